@@ -1,7 +1,7 @@
 """Version skew: agent N with controller N-1, and the reverse. What earlier releases wrote is read today with the
 meaning that it had, and what is written today they read with the meaning that it has.
 
-Each directory of tests/contract/wire is a release: what it wrote, byte for byte, and the protocol that it reads with.
+Each directory of tests/contract/wire is a release: what it wrote, byte for byte, and the schemas of what it reads.
 """
 
 from __future__ import annotations
@@ -14,7 +14,8 @@ from typing import Any
 
 import pytest
 
-from contract.wire.record import PROTOCOL, WIRE, ask, written
+from contract.wire.reader import Reader
+from contract.wire.record import PROTOCOL, WIRE, ask, frames, record, written
 from unit.agent_world import World as AgentWorld
 from unit.brain_world import KEY, Floor, Outbox
 from vagus_controller.views.snapshot import Snapshot
@@ -22,7 +23,7 @@ from vagus_protocol import topics
 from vagus_protocol.messages import Desired
 from vagus_protocol.signing import node_key, open_sealed
 
-RELEASES = sorted(path for path in WIRE.iterdir() if (path / "reader").is_dir())
+RELEASES = sorted(path for path in WIRE.iterdir() if (path / "messages.json").exists())
 
 
 @pytest.fixture(params=RELEASES, ids=lambda path: path.name)
@@ -36,16 +37,6 @@ def test_there_is_an_earlier_release() -> None:
 
 
 # --- the bytes -------------------------------------------------------------------------------------------------------
-
-
-def requests(said: dict[str, Any]) -> list[list[str]]:
-    """All that a release wrote, to be read."""
-    return [
-        *(["read", kind, payload] for kind, payload in said["samples"]),
-        *(["open", kind, payload] for kind, payload in said["sealed"]),
-        *(["unpack", packet] for packet in said["packets"]),
-        *(["parse", topic] for topic in said["topics"]),
-    ]
 
 
 def differences(known: Any, other: Any, where: str = "") -> Iterator[str]:
@@ -66,36 +57,54 @@ def differences(known: Any, other: Any, where: str = "") -> Iterator[str]:
         yield f"{where}: {str(known)[:40]!r} is read as {str(other)[:40]!r}"
 
 
-def disagreements(old: Path, new: Path, said: dict[str, Any]) -> list[str]:
-    """Where the protocol in `new` reads what was said otherwise than the one in `old`, or not at all. Of what both
-    read, the older release knows the meaning of fewer fields: those are what must agree."""
-    asked = requests(said)
-    found = []
-    for request, known, other in zip(asked, ask(old, asked), ask(new, asked), strict=True):
-        unread = known is None or (isinstance(known, dict) and "rejected" in known)
-        why = [f"the older one does not read it: {known}"] if unread else differences(known, other)
-        found += [f"{' '.join(request)[:200]}: {each}" for each in why]
-    return found
+def recorded(release: Path, what: str) -> Any:
+    return json.loads((release / f"{what}.json").read_text())
 
 
-def earlier(release: Path) -> dict[str, Any]:
-    said: dict[str, Any] = json.loads((release / "messages.json").read_text())
-    return said
+def misread(release: Path, protocol: Path, samples: list[list[str]]) -> Iterator[str]:
+    """Where `protocol` reads messages otherwise than the release, or one of them not at all. The release knows fewer
+    kinds and fields: those are what must agree."""
+    schemas = recorded(release, "schemas")
+    reader = Reader(schemas)
+    asked = [["read", kind, payload] for kind, payload in samples if kind in schemas]
+    for (_, kind, payload), other in zip(asked, ask(protocol, asked), strict=True):
+        known = reader.read(kind, payload)
+        why = [f"the older one does not read it: {known}"] if "rejected" in known else differences(known, other)
+        yield from (f"{kind} {payload[:200]}: {each}" for each in why)
+
+
+def backward(release: Path, protocol: Path) -> list[str]:
+    """What the release wrote, and `protocol` misunderstands."""
+    said = recorded(release, "messages")
+    return [
+        *misread(release, protocol, said["samples"]),
+        *differences(recorded(release, "meanings"), ask(protocol, frames(said)), "meanings"),
+    ]
+
+
+def forward(release: Path, protocol: Path) -> list[str]:
+    """What `protocol` writes, and the release misunderstands. Seals, packets and topics must be the release's own."""
+    said, says = recorded(release, "messages"), written(protocol)
+    resealed = ask(protocol, [["reseal", *each] for each in said["sealed"]])
+    return [
+        *misread(release, protocol, says["samples"]),
+        *differences([payload for _, payload in said["sealed"]], resealed, "sealed"),
+        *differences(said["packets"], says["packets"], "packets"),
+        *differences(said["topics"], says["topics"], "topics"),
+    ]
 
 
 def test_what_an_earlier_release_wrote_is_read_with_its_meaning(release: Path) -> None:
-    assert disagreements(release / "reader", PROTOCOL, earlier(release)) == []
+    assert backward(release, PROTOCOL) == []
 
 
 def test_what_is_written_today_an_earlier_release_reads_with_its_meaning(release: Path) -> None:
-    assert disagreements(release / "reader", PROTOCOL, written(PROTOCOL)) == []
+    assert forward(release, PROTOCOL) == []
 
 
-def test_what_was_recorded_is_all_that_the_earlier_release_can_say(release: Path) -> None:
-    """Nothing of it is refused by its own reader, and no kind of message or field is missing."""
-    said = earlier(release)
-    assert not [answer for answer in ask(release / "reader", requests(said)) if answer is None or "rejected" in answer]
-    assert said == written(release / "reader")
+def test_a_recording_of_today_reads_as_today_does(tmp_path: Path) -> None:
+    record(tmp_path / "today")
+    assert backward(tmp_path / "today", PROTOCOL) == []
 
 
 # --- changes that must be seen ---------------------------------------------------------------------------------------
@@ -121,8 +130,8 @@ def changed(directory: Path, was: str, becomes: str, file: str = "messages.py") 
 )
 def test_what_may_be_absent_can_be_added(tmp_path: Path, release: Path, was: str, becomes: str) -> None:
     new = changed(tmp_path, was, becomes)
-    assert disagreements(release / "reader", new, earlier(release)) == []
-    assert disagreements(release / "reader", new, written(new)) == []
+    assert backward(release, new) == []
+    assert forward(release, new) == []
 
 
 @pytest.mark.parametrize(
@@ -140,6 +149,7 @@ def test_what_may_be_absent_can_be_added(tmp_path: Path, release: Path, was: str
         ("    v: Literal[1]\n\n\n#", "    v: Literal[2]\n\n\n#", "messages.py"),
         ('b"vagus/1/desired\\0"', 'b"vagus/2/desired\\0"', "signing.py"),
         ('b"vagus/1/orders-key"', 'b"vagus/2/orders-key"', "signing.py"),
+        ("purpose, body), msgspec.Raw", "purpose, body).upper(), msgspec.Raw", "signing.py"),
         ('"!4sBQQQIQIHHB"', '"!4sBQQQIQIIHB"', "probe.py"),
         ('ROOT = "vagus/1"', 'ROOT = "vagus/2"', "topics.py"),
     ],
@@ -148,9 +158,7 @@ def test_what_an_earlier_release_cannot_read_is_found(
     tmp_path: Path, release: Path, was: str, becomes: str, file: str
 ) -> None:
     new = changed(tmp_path, was, becomes, file)
-    assert disagreements(release / "reader", new, earlier(release)) or disagreements(
-        release / "reader", new, written(new)
-    )
+    assert backward(release, new) or forward(release, new)
 
 
 # --- what they mean to each other ------------------------------------------------------------------------------------
@@ -158,7 +166,7 @@ def test_what_an_earlier_release_cannot_read_is_found(
 
 def conversation(release: Path) -> dict[str, bytes]:
     """Topic → what was said there last."""
-    return {topic: payload.encode() for topic, payload in json.loads((release / "conversation.json").read_text())}
+    return {topic: payload.encode() for topic, payload in recorded(release, "conversation")}
 
 
 class Heir(Floor):
@@ -219,7 +227,7 @@ def test_an_agent_of_today_does_what_an_earlier_controller_says(release: Path) -
 
 
 def test_an_earlier_agent_reads_what_a_controller_of_today_tells(release: Path) -> None:
-    """A trial, then its confirmation, by the old reader, signature and all."""
+    """A trial, then its confirmation."""
     floor = Floor()
     floor.kill("overlay", "a--b")
     floor.event("a", "b")
@@ -229,7 +237,7 @@ def test_an_earlier_agent_reads_what_a_controller_of_today_tells(release: Path) 
     floor.run(2)
     told.append(floor.outbox.retained[topic])
     bodies = [json.dumps(json.loads(payload)["body"], separators=(",", ":"), ensure_ascii=False) for payload in told]
-    trial, confirmed = ask(release / "reader", [["read", "Desired", body] for body in bodies])
+    trial, confirmed = (Reader(recorded(release, "schemas")).read("Desired", body) for body in bodies)
     assert (trial["assignments"]["b"]["path"], trial["assignments"]["b"]["trial"]) == ("backup", True)
     assert (confirmed["assignments"]["b"]["path"], confirmed["assignments"]["b"]["trial"]) == ("backup", False)
     for read, payload in zip((trial, confirmed), told, strict=True):

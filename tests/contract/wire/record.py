@@ -1,16 +1,16 @@
-"""Keeps what this release says, and the protocol that it reads with, for the tests of every later one.
+"""Keeps what this release says, and how it reads, for the tests of every later one.
 
     scripts/record-release 0.2       # at a release: also writes tests/contract/wire/0.2
 
-reader/            its vagus_protocol, as it was
 messages.json      what it writes: messages, sealed ones, probe packets, topics
+schemas.json       the messages that it accepts, with bounds and defaults
+meanings.json      what it reads from its own sealed messages, probe packets and topics
 conversation.json  a fleet of three under its controller: a--b is held on the backup, b--c on trial, node c paused
 """
 
 from __future__ import annotations
 
 import json
-import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -47,6 +47,15 @@ def written(protocol: Path) -> dict[str, Any]:
     return dict(zip(WRITTEN, ask(protocol, [[what] for what in WRITTEN]), strict=True))
 
 
+def frames(said: dict[str, Any]) -> list[list[str]]:
+    """Requests to read what no schema describes."""
+    return [
+        *(["open", kind, payload] for kind, payload in said["sealed"]),
+        *(["unpack", packet] for packet in said["packets"]),
+        *(["parse", topic] for topic in said["topics"]),
+    ]
+
+
 class Recorded(Floor):
     """A floor that keeps the newest of each topic."""
 
@@ -74,13 +83,17 @@ def conversation() -> list[tuple[str, str]]:
     return [(topic, payload.decode()) for topic, payload in sorted(retained.items())]
 
 
+def record_reader(directory: Path, protocol: Path) -> None:
+    """One line for each type, and for each meaning."""
+    schemas, *meanings = ask(protocol, [["schemas"], *frames(written(protocol))])
+    types = ",\n".join(f'"{name}": {json.dumps(schema)}' for name, schema in schemas.items())
+    (directory / "schemas.json").write_text("{\n" + types + "\n}\n")
+    (directory / "meanings.json").write_text("[\n" + ",\n".join(map(json.dumps, meanings)) + "\n]\n")
+
+
 def record(directory: Path) -> None:
     directory.mkdir()
-    shutil.copytree(
-        PROTOCOL / "vagus_protocol",
-        directory / "reader/vagus_protocol",
-        ignore=shutil.ignore_patterns("__pycache__"),
-    )
+    record_reader(directory, PROTOCOL)
     for name, found in (("messages", written(PROTOCOL)), ("conversation", conversation())):
         (directory / f"{name}.json").write_text(json.dumps(found, indent=0, ensure_ascii=False) + "\n")
 

@@ -2,9 +2,8 @@
 
     PYTHONPATH=<the directory that holds its vagus_protocol> python side.py <requests.json >answers.json
 
-Requests are lists: ["samples"], ["read", kind, payload], ["sealed"], ["open", kind, payload], ["packets"],
-["unpack", hex], ["topics"], ["parse", topic]. What is read is answered with every field, the defaults too; what is not,
-as {"rejected": why}.
+Requests are lists: see `answer`. What is read is answered with every field, the defaults too; what is not, as
+{"rejected": why}.
 """
 
 from __future__ import annotations
@@ -20,9 +19,23 @@ from msgspec import inspect
 from vagus_protocol import messages, probe, signing, topics
 from vagus_protocol.codec import Rejected, decode, encode
 
-KINDS = ("Presence", "Report", "Event", "Desired", "Observed", "ControllerPresence", "Orders")
+KINDS = tuple(kind.__name__ for kind in messages.Payload.__subclasses__())
 KEY = bytes(range(32))
 FLEET, NODE = "home", "tokyo"
+
+
+def schemas() -> dict[str, Any]:
+    """The JSON Schema of every message and of its parts, by name."""
+    _, found = msgspec.json.schema_components([getattr(messages, kind) for kind in KINDS], ref_template="{name}")
+    for name, schema in found.items():
+        part = getattr(messages, name)
+        assert not hasattr(part, "__post_init__"), f"{name} checks what no schema records"
+        if "prefixItems" in schema:
+            # It travels as a list: the names say what each place means.
+            schema["names"] = part.__struct_fields__
+        del schema["title"]
+        schema.pop("description", None)
+    return found
 
 
 def samples() -> list[tuple[str, str]]:
@@ -80,10 +93,14 @@ def _first(kind: str, **changes: Any) -> Any:
     return msgspec.structs.replace(plain, fleet=FLEET, **changes)
 
 
+def seal(kind: str, message: Any) -> str:
+    if kind == "Desired":
+        return signing.seal(message, signing.node_key(KEY, NODE)).decode()
+    return signing.seal_orders(message, signing.orders_key(KEY)).decode()
+
+
 def sealed() -> list[tuple[str, str]]:
-    desired = signing.seal(_first("Desired", node=NODE), signing.node_key(KEY, NODE))
-    orders = signing.seal_orders(_first("Orders"), signing.orders_key(KEY))
-    return [("Desired", desired.decode()), ("Orders", orders.decode())]
+    return [("Desired", seal("Desired", _first("Desired", node=NODE))), ("Orders", seal("Orders", _first("Orders")))]
 
 
 def opened(kind: str, payload: bytes) -> Any:
@@ -127,6 +144,8 @@ def dump(value: Any) -> Any:
 
 def answer(request: list[str]) -> Any:
     match request:
+        case ["schemas"]:
+            return schemas()
         case ["samples"]:
             return samples()
         case ["read", kind, payload]:
@@ -135,6 +154,8 @@ def answer(request: list[str]) -> Any:
             return sealed()
         case ["open", kind, payload]:
             return dump(opened(kind, payload.encode()))
+        case ["reseal", kind, payload]:
+            return seal(kind, opened(kind, payload.encode()))
         case ["packets"]:
             return packets()
         case ["unpack", packet]:
