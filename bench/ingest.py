@@ -38,7 +38,8 @@ import table
 from mqtt_flood import connect, packet, text
 from paho.mqtt.enums import CallbackAPIVersion
 
-from contract.mosquitto import Mosquitto, free_port
+from contract.mosquitto import Mosquitto
+from ports import free_port
 from vagus_controller import config
 from vagus_controller.broker import BrokerSession
 from vagus_protocol import topics

@@ -68,3 +68,14 @@ def as_json(message: msgspec.Struct) -> dict[str, Any]:
     """The message as the JSON object that travels."""
     decoded: dict[str, Any] = msgspec.json.decode(msgspec.json.encode(message))
     return decoded
+
+
+def _without_null(value: Any) -> Any:
+    if isinstance(value, dict):
+        return {key: _without_null(item) for key, item in value.items()}
+    if isinstance(value, list):
+        return [_without_null(item) for item in value]
+    return "null" if value is None else value
+
+
+toml_values = json_values.map(_without_null)

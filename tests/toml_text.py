@@ -55,3 +55,6 @@ def _value(value: Any) -> str:
     if isinstance(value, bool):
         return "true" if value else "false"
     return _string(value) if isinstance(value, str) else repr(value)
+
+
+ABSURD = (-1, -0.5, 1e300, float("nan"), float("inf"), float("-inf"))

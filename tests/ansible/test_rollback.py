@@ -10,8 +10,8 @@ from pathlib import Path
 
 import by_hand
 from hosts import BootedHost, Hosts
+from other_version import source
 from site_fleet import build_release
-from test_rollout import source
 from vagus_protocol import __version__
 
 OLD, NEW = __version__, "0.3.0"

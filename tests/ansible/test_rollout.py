@@ -5,7 +5,6 @@ The tests share one fleet and run in their order; each can run alone.
 
 from __future__ import annotations
 
-import shutil
 import subprocess
 import time
 from collections.abc import Callable
@@ -16,7 +15,8 @@ from typing import Any
 import pytest
 
 from hosts import Hosts
-from site_fleet import REPOSITORY, Fleet, build_release, changed, proven, words
+from other_version import source
+from site_fleet import Fleet, build_release, changed, proven, words
 from vagus_protocol import __version__
 
 OLD, NEW = __version__, "0.3.0"
@@ -26,26 +26,6 @@ DAEMON, PROBE = "agent/vagus_agent/daemon.py", "protocol/vagus_protocol/probe.py
 # A setting that only a newer release knows.
 SITE = '    site: str = ""\n'
 COLOUR = ("agent/vagus_agent/config.py", SITE, f'{SITE}    colour: str = ""\n')
-
-
-def source(directory: Path, version: str, *changes: tuple[str, str, str]) -> Path:
-    """This tree, as another version, with other words in some files: (file, what was there, what comes there)."""
-    listed = subprocess.run(
-        ["git", "-C", REPOSITORY, "ls-files", "--cached", "--others", "--exclude-standard"],
-        check=True,
-        capture_output=True,
-        text=True,
-    )
-    for name in listed.stdout.splitlines():
-        if (REPOSITORY / name).is_file() and not name.startswith(("tests/", "docs/images/")):
-            (directory / name).parent.mkdir(parents=True, exist_ok=True)
-            shutil.copy(REPOSITORY / name, directory / name)
-    itself = ("protocol/vagus_protocol/__init__.py", f'__version__ = "{OLD}"', f'__version__ = "{version}"')
-    for name, was, becomes in (itself, *changes):
-        text = (directory / name).read_text()
-        assert was in text, f"{name} has no {was!r} any more: change this test"
-        (directory / name).write_text(text.replace(was, becomes))
-    return directory
 
 
 @pytest.fixture(scope="module")

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import secrets
 import subprocess
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
@@ -13,9 +12,9 @@ from typing import Any
 import pytest
 
 import by_hand
+import patience
 from hosts import BootedHost, Hosts
 from lab.harness.services import FLEET
-from patience import PATIENCE_S
 from vagus_protocol import topics
 from vagus_protocol.codec import decode
 from vagus_protocol.messages import Report
@@ -32,11 +31,7 @@ AGENT: dict[str, Any] = {
 
 
 def until(host: BootedHost, ready: Callable[[], Any]) -> Any:
-    deadline = time.monotonic() + PATIENCE_S
-    while not (answer := ready()):
-        assert time.monotonic() < deadline, f"not in {PATIENCE_S:.0f} s; {status(host)}\n{journal(host)}"
-        time.sleep(0.2)
-    return answer
+    return patience.until(ready, lambda: f"{status(host)}\n{journal(host)}", every_s=0.2)
 
 
 def until_well(host: BootedHost) -> None:

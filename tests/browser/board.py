@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import socket
 import threading
 import time
 from itertools import count
@@ -15,8 +14,9 @@ from playwright.sync_api import BrowserContext, Page
 
 from browser import incident_samples, samples
 from browser.waves import Waves
-from door import PASSWORD, answers, door
+from door import PASSWORD, door
 from patience import PATIENCE_S
+from ports import answers, free_port
 from settings_under_test import keeper
 from vagus_controller.api.app import create_app, serve
 from vagus_controller.api.stream import ChangeFeed
@@ -187,9 +187,7 @@ class Site:
         # More of `[http]`.
         self.http: dict[str, Any] = {}
         self.board = board
-        with socket.socket() as probe:
-            probe.bind(("127.0.0.1", 0))
-            self.port = int(probe.getsockname()[1])
+        self.port = free_port()
         self.url = f"http://127.0.0.1:{self.port}"
         self._ids = count(1)
         self._told_at = time.monotonic()

@@ -10,8 +10,7 @@ from playwright.sync_api import BrowserContext, Page, expect
 
 from browser.axe import serious
 from browser.board import Board, Site
-from contract.oidc_standin import Standin
-from contract.test_oidc import settings
+from contract.oidc_standin import Standin, settings
 from door import VIEWER, VIEWER_PASSWORD
 
 

@@ -13,7 +13,7 @@ from playwright.sync_api import Page, expect
 from browser.axe import serious
 from browser.board import Site
 from browser.chromium import place_of
-from contract.test_notify import SECRET, Hook
+from contract.hook import SECRET, Hook
 from door import VIEWER, VIEWER_PASSWORD
 from settings_under_test import FILED
 from vagus_controller.config import Failover, Threshold, Window

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import subprocess
 from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
@@ -9,9 +10,12 @@ from pathlib import Path
 import httpx
 import pytest
 
+from contract.clients import Command, environment
 from contract.fleet_samples import TOKEN, Running
+from contract.hook import Hook
 from contract.mosquitto import Mosquitto
 from contract.postgresql import PostgresPlace, PostgreSQL
+from contract.vagusctl import vagusctl
 
 # httpx reads the world's certificates anew for each client: 30 ms of CPU, more than most of these tests.
 httpx._transports.default.create_ssl_context = cache(httpx.create_ssl_context)
@@ -60,3 +64,20 @@ def postgresql() -> Iterator[PostgreSQL]:
 def place(postgresql: PostgreSQL) -> PostgresPlace:
     """A database of its own."""
     return PostgresPlace(postgresql)
+
+
+@pytest.fixture
+def hook() -> Iterator[Hook]:
+    hook = Hook()
+    yield hook
+    hook.stop()
+
+
+@pytest.fixture
+def ctl(running: Running) -> Command:
+    def run(*arguments: str, **more: str) -> subprocess.CompletedProcess[str]:
+        result = vagusctl(*arguments, env=environment(running.url, **more))
+        assert "Traceback" not in result.stdout + result.stderr
+        return result
+
+    return run

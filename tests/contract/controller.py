@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import json
 import os
 import subprocess
 import sys
+import urllib.error
+import urllib.request
 from collections.abc import Mapping, Sequence
 from pathlib import Path
+from typing import Any
 
-from contract.mosquitto import Mosquitto, free_port
+from contract.mosquitto import Mosquitto
+from ports import free_port
 
 TOKEN = "a-token-of-some-length"
 
@@ -52,3 +57,15 @@ class Controller:
     @property
     def log(self) -> str:
         return (self.folder / "log").read_text()
+
+
+def events(controller: Controller) -> list[Any]:
+    url = f"http://127.0.0.1:{controller.port}/api/v1/events"
+    request = urllib.request.Request(url, headers={"Authorization": f"Bearer {TOKEN}"})
+    try:
+        with urllib.request.urlopen(request, timeout=10) as answer:
+            return list(json.load(answer))
+    except urllib.error.URLError:
+        # It does not listen yet.
+        assert controller.process.poll() is None, controller.log
+        return []

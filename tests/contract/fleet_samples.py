@@ -6,15 +6,15 @@ import asyncio
 import socket
 import threading
 import time
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Literal, Self
 
 import msgspec
 
 from browser import incident_samples, samples
-from door import answers, door
-from patience import PATIENCE_S
+from door import door
+from patience import PATIENCE_S, until
+from ports import answers
 from settings_under_test import keeper
 from vagus_controller.api.app import create_app, serve
 from vagus_controller.api.stream import ChangeFeed
@@ -43,6 +43,7 @@ from vagus_controller.views import (
 )
 from whole import Whole
 
+PAIR = samples.calm().pairs[0].name
 TOKEN = "a-token-for-the-contract-tests"
 
 
@@ -206,7 +207,7 @@ class Running:
         self._thread = threading.Thread(target=lambda: asyncio.run(self._serve()), daemon=True)
         self._thread.start()
         assert self._ready.wait(PATIENCE_S), "the server did not start"
-        self.until(lambda: answers(self.port), "the server answers")
+        until(lambda: answers(self.port), "the server answers")
 
     def stop(self) -> None:
         if self._thread.is_alive():
@@ -219,13 +220,6 @@ class Running:
         self._serving = asyncio.ensure_future(serve(self._app, self._http))
         self._ready.set()
         await asyncio.gather(self._serving, return_exceptions=True)
-
-    def until(self, condition: Callable[[], bool], what: str) -> None:
-        deadline = time.monotonic() + PATIENCE_S
-        pause = threading.Event()
-        while not condition():
-            assert time.monotonic() < deadline, f"not in time: {what}"
-            pause.wait(0.01)
 
     def event(self, subject: str, text: str) -> EventEntry:
         return self.store.record_event(

@@ -20,13 +20,7 @@ from paho.mqtt.enums import CallbackAPIVersion
 
 from contract.server import ServerProcess
 from patience import PATIENCE_S
-
-
-def free_port() -> int:
-    with socket.socket() as sock:
-        sock.bind(("127.0.0.1", 0))
-        port: int = sock.getsockname()[1]
-        return port
+from ports import free_port
 
 
 class Certificates(NamedTuple):

@@ -12,12 +12,16 @@ import time
 from collections.abc import Callable
 from functools import cache
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
 from typing import Any, Self
 from urllib.parse import parse_qs, urlencode, urlsplit
 
 from joserfc import jwt
 from joserfc.jwk import KeySet, RSAKey
 
+from vagus_controller.config import Oidc
+
+NAME = "http://vagus.test"
 CLIENT, SECRET = "vagus", "a-secret-of-the-client"
 
 
@@ -133,3 +137,18 @@ class Standin:
         }
         signed = self.forge(claims) if self.forge else self.sign(claims)
         return {"access_token": "an-access-token", "token_type": "Bearer", "expires_in": 300, "id_token": signed}
+
+
+def settings(standin: Standin, directory: Path, **more: Any) -> dict[str, Any]:
+    secret = directory / "oidc-secret"
+    if not secret.exists():
+        secret.touch(0o600)
+        secret.write_text(SECRET + "\n")
+    oidc: dict[str, Any] = {
+        "issuer": standin.issuer,
+        "client_id": CLIENT,
+        "client_secret_file": str(secret),
+        "operators": ("ines@example.org",),
+        "viewers": ("vera@example.org",),
+    }
+    return {"url": NAME, "oidc": Oidc(**(oidc | more))}

@@ -91,7 +91,7 @@ class PostgreSQL(ServerProcess):
 
 
 class PostgresPlace:
-    """A database of its own, as unit.test_store.Place is a file."""
+    """A database of its own, as unit.store_world.Place is a file."""
 
     def __init__(self, server: PostgreSQL, more: str = "") -> None:
         self.server = server

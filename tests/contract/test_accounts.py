@@ -15,9 +15,10 @@ from typing import Any
 import httpx
 import pytest
 
+from contract.clients import OURS, problem, read, sign_in, signed_in
 from contract.fleet_samples import TOKEN, Running
-from contract.test_api import problem, read
 from door import PASSWORD, VIEWER, VIEWER_PASSWORD, no_audit
+from patience import until
 from vagus_controller.__main__ import main
 from vagus_controller.accounts import access as accounts
 from vagus_controller.accounts import passwords
@@ -30,7 +31,6 @@ from vagus_controller.config import Http
 from vagus_runtime.settings import ConfigError
 
 BEARER = {"Authorization": f"Bearer {TOKEN}"}
-OURS = {"X-Vagus-Request": "page"}
 DAY = 86_400
 # What a viewer may ask for all the same: it is about the viewer only.
 FOR_VIEWERS = {("post", "/api/v1/me/password"), ("post", "/api/v1/tokens"), ("delete", "/api/v1/tokens/{token_id}")}
@@ -55,16 +55,6 @@ def browser(running: Running) -> Iterator[Callable[[], httpx.Client]]:
     yield browser
     for client in made:
         client.close()
-
-
-def sign_in(client: httpx.Client, user: str = "operator", password: str = PASSWORD, **more: Any) -> httpx.Response:
-    return client.post("/login", data={"user": user, "password": password}, **more)
-
-
-def signed_in(client: httpx.Client, user: str = "operator", password: str = PASSWORD) -> httpx.Client:
-    answer = sign_in(client, user, password)
-    assert (answer.status_code, answer.headers.get("location")) == (303, "/"), answer.text
-    return client
 
 
 def copied(client: httpx.Client) -> dict[str, str]:
@@ -452,13 +442,13 @@ def test_an_open_page_keeps_its_session(running: Running, browser: Browser, monk
 
 def test_a_full_disk_ends_no_session_and_says_so(running: Running, browser: Browser, tmp_path: Path) -> None:
     client = signed_in(browser())
-    running.until((tmp_path / "sessions.json").exists, "the session is on disk")
+    until((tmp_path / "sessions.json").exists, "the session is on disk")
     # The disk is full for every file that is written anew; a link that was followed is removed.
     full = [tmp_path / f".{name}.{os.getpid()}" for name in ("sessions.json", "accounts.json")]
     for partial in full:
         partial.symlink_to("/dev/full")
     other = signed_in(browser())
-    running.until(lambda: any("No space left" in each for each in running.access.problems), "the problem is told")
+    until(lambda: any("No space left" in each for each in running.access.problems), "the problem is told")
     new = {"name": "bob", "role": "viewer", "password": "a long password"}
     detail = problem(client.post("/api/v1/users", json=new, headers=OURS), 503)
     assert "nothing was changed: No space left" in detail
@@ -466,7 +456,7 @@ def test_a_full_disk_ends_no_session_and_says_so(running: Running, browser: Brow
     assert len(client.get("/api/v1/users").json()) == 2
     # There is room again.
     assert client.post("/api/v1/users", json=new, headers=OURS).status_code == 201
-    running.until(lambda: running.access.problems == [], "it is written again")
+    until(lambda: running.access.problems == [], "it is written again")
 
 
 # --- first start, and what the configuration says --------------------------------------------------------------------

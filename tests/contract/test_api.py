@@ -21,7 +21,9 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from browser import samples
 from browser.samples import OSAKA
-from contract.fleet_samples import TOKEN, MemoryOperator, Running
+from contract.clients import problem, read
+from contract.fleet_samples import PAIR, TOKEN, MemoryOperator, Running
+from patience import until
 from vagus_controller.api import auth, stream
 from vagus_controller.api.app import create_app, serve
 from vagus_controller.api.auth import load_token
@@ -32,7 +34,6 @@ from vagus_controller.views import Change, DrillAsk, EventEntry, FleetView, Node
 from vagus_runtime.settings import ConfigError
 from whole import Whole
 
-PAIR = samples.calm().pairs[0].name
 BEARER = {"Authorization": f"Bearer {TOKEN}"}
 
 
@@ -40,18 +41,6 @@ BEARER = {"Authorization": f"Bearer {TOKEN}"}
 def stranger(running: Running) -> Iterator[httpx.Client]:
     with httpx.Client(base_url=running.url, timeout=10) as client:
         yield client
-
-
-def problem(answer: httpx.Response, status: int) -> str:
-    """The detail of an error, whose form is checked."""
-    assert answer.status_code == status, answer.text
-    assert answer.headers["content-type"] == "application/problem+json"
-    body = answer.json()
-    assert set(body) == {"status", "title", "detail"}
-    assert body["status"] == status
-    assert body["detail"]
-    assert "Traceback" not in answer.text
-    return str(body["detail"])
 
 
 def test_head_answers_whatever_get_does(running: Running, client: httpx.Client, stranger: httpx.Client) -> None:
@@ -65,7 +54,7 @@ def test_head_answers_whatever_get_does(running: Running, client: httpx.Client, 
         assert head.content == b"", path
         if "stream" not in path:
             assert head.headers["content-type"] == client.get(path).headers["content-type"]
-    running.until(lambda: running.changes.subscribers == 0, "the stream's place is free")
+    until(lambda: running.changes.subscribers == 0, "the stream's place is free")
     assert stranger.head("/healthz").status_code == 200
     assert stranger.head("/api/v1/fleet").status_code == 401
     assert client.head("/api/v1/nodes/nobody").status_code == 404
@@ -502,23 +491,6 @@ def test_every_metric_is_documented() -> None:
 # --- the stream -----------------------------------------------------------------------------------------------------
 
 
-def read(lines: Iterator[str], count: int) -> list[tuple[str, str, Any]]:
-    """`count` messages, pings aside: (topic, id, data)."""
-    found: list[tuple[str, str, Any]] = []
-    topic = message_id = ""
-    for line in lines:
-        field, _, value = line.partition(": ")
-        if field == "event":
-            topic = value
-        elif field == "id":
-            message_id = value
-        elif field == "data" and topic != "ping":
-            found.append((topic, message_id, json.loads(value)))
-            if len(found) == count:
-                break
-    return found
-
-
 def test_a_new_client_gets_the_fleet_and_then_what_changes(running: Running, client: httpx.Client) -> None:
     running.event("pi-1", "before")
     with client.stream("GET", "/api/v1/stream") as answer:
@@ -607,7 +579,7 @@ def test_a_stream_that_ends_is_forgotten_and_too_many_are_refused(
         read(lines, 1)
         assert running.changes.subscribers == 1
         assert "too many" in problem(client.get("/api/v1/stream"), 503)
-    running.until(lambda: running.changes.subscribers == 0, "the client that went is forgotten")
+    until(lambda: running.changes.subscribers == 0, "the client that went is forgotten")
 
 
 def test_a_client_that_does_not_read_holds_up_nobody_and_is_dropped(
@@ -618,13 +590,13 @@ def test_a_client_that_does_not_read_holds_up_nobody_and_is_dropped(
     with socket.create_connection(("127.0.0.1", running.port)) as stuck:
         stuck.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
         stuck.sendall(f"GET /api/v1/stream HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {TOKEN}\r\n\r\n".encode())
-        running.until(lambda: running.changes.subscribers == 1, "the stuck client is in")
+        until(lambda: running.changes.subscribers == 1, "the stuck client is in")
         with client.stream("GET", "/api/v1/stream") as answer:
             lines = answer.iter_lines()
             read(lines, 1)
             running.publish("event", running.event("pi-1", "for those who read"))
             assert read(lines, 1)[0][2]["text"] == "for those who read"
-            running.until(lambda: running.changes.subscribers == 1, "the stuck client is dropped")
+            until(lambda: running.changes.subscribers == 1, "the stuck client is dropped")
             running.publish("event", running.event("pi-1", "still here"))
             assert read(lines, 1)[0][2]["text"] == "still here"
 

@@ -9,10 +9,9 @@ import msgspec
 import pytest
 
 from browser import incident_samples
+from contract.clients import Command, failed, problem
 from contract.fleet_samples import TOKEN, Running
-from contract.test_api import problem
-from contract.test_ctl import Command, failed
-from contract.test_ctl import ctl as ctl
+from patience import until
 from vagus_controller.views import ChannelView, IncidentView, Severity, Wanted
 
 OPEN = 12
@@ -130,10 +129,10 @@ def test_the_store_keeps_the_newest_of_each_over_a_restart(running: Running) -> 
     first = incident_samples.overlay_of_osaka()
     later = msgspec.structs.replace(first, state="over", ended_at=5.0, severity=Severity.WARNING)
     running.store.record_incident(first)
-    running.until(lambda: not running.store._incidents.waiting, "the first is written")
+    until(lambda: not running.store._incidents.waiting, "the first is written")
     running.store.record_incident(later)
     assert running.store.incident(OPEN) == later
-    running.until(lambda: not running.store._incidents.waiting, "the second is written")
+    until(lambda: not running.store._incidents.waiting, "the second is written")
     assert running.store.incident(OPEN) == later
     assert running.store.incidents(Wanted(10)) == [later]
     assert running.store.incident(11) is None

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from contract.postgresql import PostgresPlace, PostgreSQL
 from unit import test_archive as suite
 from unit import test_archive_clock
-from unit.test_archive import START, _breathless, site
+from unit.archive_world import START, _breathless, site
 from vagus_controller.config import History
 from vagus_controller.history.archive import Archive, _id
 from vagus_controller.history.rollup import LEVELS, MINUTE, RAW

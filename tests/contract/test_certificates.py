@@ -2,63 +2,15 @@
 
 from __future__ import annotations
 
-import contextlib
 import socket
-import ssl
-import subprocess
-import threading
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+from contract.tls_server import server
 from vagus_agent.probes.certificates import missing, read
 
 DAY = 86_400.0
-
-
-def openssl(*arguments: object) -> None:
-    done = subprocess.run(["openssl", *map(str, arguments)], capture_output=True, text=True, timeout=60, check=False)
-    assert done.returncode == 0, done.stderr
-
-
-@contextlib.contextmanager
-def server(root: Path, days: int, names: str, *, client: bool = False) -> Iterator[int]:
-    """A TLS server on 127.0.0.1 with a certificate for so many days; `client`: it asks for the client's own."""
-    key, csr, crt, san = root / "k.pem", root / "r.pem", root / "c.pem", root / "san"
-    san.write_text(f"subjectAltName={names}\nextendedKeyUsage=serverAuth,clientAuth\n")
-    openssl(
-        *("req", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-subj", "/CN=x"),
-        "-keyout",
-        key,
-        "-out",
-        csr,
-    )
-    openssl("x509", "-req", "-in", csr, "-signkey", key, "-days", days, "-extfile", san, "-out", crt)
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.load_cert_chain(crt, key)
-    if client:
-        context.verify_mode = ssl.CERT_REQUIRED
-        context.load_verify_locations(crt)
-    listener = socket.create_server(("127.0.0.1", 0))
-
-    def serve() -> None:
-        while True:
-            try:
-                connection, _ = listener.accept()
-            except OSError:
-                return
-            with contextlib.suppress(OSError), context.wrap_socket(connection, server_side=True) as tls:
-                tls.recv(1)
-
-    thread = threading.Thread(target=serve, daemon=True)
-    thread.start()
-    try:
-        yield listener.getsockname()[1]
-    finally:
-        listener.shutdown(socket.SHUT_RDWR)
-        listener.close()
-        thread.join(5)
 
 
 @pytest.mark.parametrize("days", [13, 400, -1])

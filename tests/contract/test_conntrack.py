@@ -24,6 +24,7 @@ import msgspec
 import pytest
 
 from contract.netns import Netns
+from patience import eventually
 from vagus_agent import doctor
 from vagus_agent.config import Config, Mqtt, Path, Peer
 from vagus_agent.config import Steering as Settings
@@ -179,12 +180,6 @@ def run(net: Net, work: Callable[[Steering], Awaitable[None]]) -> None:
         asyncio.run(inner())
 
 
-async def until(done: Callable[[], object]) -> None:
-    async with asyncio.timeout(10):
-        while not done():  # noqa: ASYNC110 (the condition is anything)
-            await asyncio.sleep(0.01)
-
-
 @pytest.mark.parametrize(("client", "overlay", "backup", "target"), WAYS)
 def test_a_translated_flow_is_translated_anew_once_its_peer_has_moved(
     net: Net, client: str, overlay: str, backup: str, target: str
@@ -209,7 +204,7 @@ def test_a_translated_flow_is_translated_anew_once_its_peer_has_moved(
                 assert translated.comes_from() == before, "the kernel lets go by itself: all this is needless"
                 told.clear()
                 flush.on_paths(outcome.paths, ())
-                await until(lambda: told or complaints)
+                await eventually(lambda: told or complaints)
                 assert told == [f"far goes by {path}: a translated connection was forgotten"]
                 assert translated.comes_from() == after
                 assert plain.comes_from() == own

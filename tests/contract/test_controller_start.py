@@ -2,29 +2,12 @@
 
 from __future__ import annotations
 
-import json
 import socket
-import time
-import urllib.error
-import urllib.request
 from pathlib import Path
-from typing import Any
 
-from contract.controller import TOKEN, Controller
+from contract.controller import Controller, events
 from contract.mosquitto import Mosquitto
-from patience import PATIENCE_S
-
-
-def events(controller: Controller) -> list[Any]:
-    url = f"http://127.0.0.1:{controller.port}/api/v1/events"
-    request = urllib.request.Request(url, headers={"Authorization": f"Bearer {TOKEN}"})
-    try:
-        with urllib.request.urlopen(request, timeout=10) as answer:
-            return list(json.load(answer))
-    except urllib.error.URLError:
-        # It does not listen yet.
-        assert controller.process.poll() is None, controller.log
-        return []
+from patience import PATIENCE_S, until
 
 
 def test_a_port_that_is_taken_is_one_line(tmp_path: Path) -> None:
@@ -48,10 +31,11 @@ def test_a_broker_that_refuses_the_password_is_an_event(tmp_path: Path) -> None:
         controller.write(f'mqtt.username = "brain"\nmqtt.password_file = "{tmp_path}/password"\n')
         controller.start()
         try:
-            end = time.monotonic() + PATIENCE_S
-            while not (told := [each for each in events(controller) if "refuses user 'brain'" in each["text"]]):
-                assert time.monotonic() < end, controller.log
-                time.sleep(0.1)
+            told = until(
+                lambda: [each for each in events(controller) if "refuses user 'brain'" in each["text"]],
+                lambda: controller.log,
+                every_s=0.1,
+            )
             assert len(told) == 1
             assert (told[0]["subject"], told[0]["severity"]) == ("brain", "warning")
             assert f"{tmp_path}/password" in told[0]["text"]

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 import signal
 import socket
 import subprocess
@@ -18,39 +17,10 @@ import pytest
 from msgspec.structs import replace
 
 from browser import incident_samples, samples
-from contract.fleet_samples import TOKEN, Running
-from contract.vagusctl import PROGRAM, vagusctl
+from contract.clients import Command, environment, failed
+from contract.fleet_samples import PAIR, TOKEN, Running
+from contract.vagusctl import PROGRAM
 from vagus_controller.views import DrillAsk, FleetView, PlanAsk, Severity, WindowView
-
-PAIR = samples.calm().pairs[0].name
-
-
-Command = Callable[..., subprocess.CompletedProcess[str]]
-
-
-def environment(url: str, **more: str) -> dict[str, str]:
-    kept = {key: value for key, value in os.environ.items() if not key.startswith("VAGUS_") and key != "COLUMNS"}
-    return kept | {"VAGUS_URL": url, "VAGUS_TOKEN": TOKEN} | more
-
-
-@pytest.fixture
-def ctl(running: Running) -> Command:
-    def run(*arguments: str, **more: str) -> subprocess.CompletedProcess[str]:
-        result = vagusctl(*arguments, env=environment(running.url, **more))
-        assert "Traceback" not in result.stdout + result.stderr
-        return result
-
-    return run
-
-
-def failed(result: subprocess.CompletedProcess[str], code: int) -> str:
-    """The one sentence of an error."""
-    assert result.returncode == code, result.stderr
-    assert result.stdout == ""
-    assert result.stderr.startswith("vagusctl: ")
-    assert result.stderr.count("\n") == 1
-    return result.stderr
-
 
 # --- showing --------------------------------------------------------------------------------------------------------
 

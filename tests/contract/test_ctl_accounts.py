@@ -7,11 +7,9 @@ import subprocess
 
 import httpx
 
+from contract.clients import Command, environment, failed
 from contract.fleet_samples import Running
-from contract.test_ctl import Command, ctl, environment, failed
 from contract.vagusctl import PROGRAM
-
-__all__ = ["ctl"]
 
 
 def with_input(running: Running, words: str, *arguments: str) -> subprocess.CompletedProcess[str]:

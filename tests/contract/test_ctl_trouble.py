@@ -15,8 +15,8 @@ from pathlib import Path
 import pytest
 
 from browser import samples
+from contract.clients import environment
 from contract.fleet_samples import Running
-from contract.test_ctl import environment
 from contract.vagusctl import PROGRAM, vagusctl
 from vagus_protocol import __version__
 

@@ -16,9 +16,10 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from browser import samples
-from contract.fleet_samples import Running
-from contract.test_ctl import PAIR, environment
+from contract.clients import environment
+from contract.fleet_samples import PAIR, Running
 from contract.vagusctl import PROGRAM
+from patience import until
 
 ENTER, LEAVE = "\x1b[?1049h", "\x1b[?1049l"
 _HOME = "\x1b[H"
@@ -68,7 +69,7 @@ class Terminal:
         fcntl.ioctl(self._master, termios.TIOCSWINSZ, struct.pack("HHHH", lines, columns, 0, 0))
 
     def until(self, words: str) -> None:
-        self._running.until(lambda: words in self.screen, f"{words!r} on the screen")
+        self._until(lambda: words in self.screen, f"{words!r} on the screen")
 
     def end(self, number: signal.Signals) -> int:
         self.process.send_signal(number)
@@ -119,7 +120,7 @@ def test_the_screen_follows_the_fleet_the_terminal_and_a_restart(
 
     assert max(map(len, watching.screen.splitlines())) == 80
     watching.resize(120, 40)
-    running.until(lambda: max(map(len, watching.screen.splitlines())) == 120, "it is drawn 120 columns wide")
+    until(lambda: max(map(len, watching.screen.splitlines())) == 120, "it is drawn 120 columns wide")
     assert len(watching.screen.splitlines()) <= 40
 
     running.stop()
@@ -150,7 +151,7 @@ def test_a_terminal_is_left_as_it_was_when_the_command_is_ended(
 def test_an_unknown_token_is_told_in_a_sentence(running: Running, terminal: Callable[..., Terminal]) -> None:
     watching = terminal("watch", VAGUS_TOKEN="another-token-altogether")
     assert watching.process.wait(20) == 4
-    running.until(lambda: "does not know this token" in watching.raw, "the sentence")
+    until(lambda: "does not know this token" in watching.raw, "the sentence")
     assert ENTER not in watching.raw
 
 
@@ -166,7 +167,7 @@ def test_lines_on_a_terminal(
     running: Running, terminal: Callable[..., Terminal], arguments: tuple[str, ...], environ: dict[str, str]
 ) -> None:
     watching = terminal("watch", *arguments, **environ)
-    running.until(lambda: samples.calm().summary[:40] in watching.raw, "the summary in a line")
+    until(lambda: samples.calm().summary[:40] in watching.raw, "the summary in a line")
     running.publish("event", running.event("pi-1", "the overlay is down"))
-    running.until(lambda: "pi-1 link: the overlay is down" in watching.raw, "the event in a line")
+    until(lambda: "pi-1 link: the overlay is down" in watching.raw, "the event in a line")
     assert ENTER not in watching.raw

@@ -17,7 +17,8 @@ import grpc
 import msgspec
 import pytest
 
-from patience import PATIENCE_S
+from contract.tls_server import openssl
+from patience import PATIENCE_S, until
 from unit.agent_world import A
 from vagus_agent import config, doctor
 from vagus_agent.probes import etcd as etcd_probe
@@ -33,13 +34,6 @@ def free_ports(count: int) -> list[int]:
         for sock in sockets:
             sock.bind(("127.0.0.1", 0))
         return [int(sock.getsockname()[1]) for sock in sockets]
-
-
-def until(condition: Callable[[], bool], what: str, within_s: float = PATIENCE_S) -> None:
-    deadline = time.monotonic() + within_s
-    while not condition():
-        assert time.monotonic() < deadline, f"not within {within_s} s: {what}"
-        time.sleep(0.02)
 
 
 @dataclass
@@ -385,11 +379,6 @@ def test_a_user_where_auth_is_off(single: Cluster, watch: Watch, tmp_path: Path)
     (tmp_path / "password").write_text("right\n")
     watched = watch(single.settings(username="vagus", password_file=str(tmp_path / "password")))
     assert watched.until(read_works, "a read").reason == ""
-
-
-def openssl(*arguments: str) -> None:
-    done = subprocess.run(["openssl", *arguments], capture_output=True, text=True, timeout=60, check=False)
-    assert done.returncode == 0, done.stderr
 
 
 def certificates(root: Path, member_days: int = 2) -> None:

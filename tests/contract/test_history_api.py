@@ -13,11 +13,12 @@ from typing import Any
 import httpx
 import pytest
 
+from contract.clients import problem
 from contract.controller import TOKEN as ITS_TOKEN
 from contract.controller import Controller
-from contract.fleet_samples import TOKEN, Running
+from contract.fleet_samples import PAIR, TOKEN, Running
 from contract.mosquitto import Mosquitto, Watcher
-from contract.test_api import PAIR, problem
+from patience import until
 from unit.fleet_builders import config, link, observed, report, system
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_protocol import topics
@@ -36,7 +37,7 @@ def history(running: Running, began: float, seconds: int) -> None:
             fleet.on_report(said, float(second), encode(said))
             fleet.on_observed(observed(node, paths={peer: "overlay"}), float(second))
         running.archive.take(fleet.nodes, float(second), began + second)
-    running.until(lambda: not running.archive._queue, "the writer has taken all in")
+    until(lambda: not running.archive._queue, "the writer has taken all in")
 
 
 def get(client: httpx.Client, path: str, **asked: Any) -> Any:
@@ -162,7 +163,7 @@ def test_events_and_decisions_of_a_time(running: Running, client: httpx.Client) 
     assert [each["id"] for each in get(client, "events", until=at)] == [first.id]
     assert get(client, "ledger", until=decided.at) == []
     assert [each["id"] for each in get(client, "ledger", since=decided.at, until=decided.at + 1)] == [decided.id]
-    running.until(lambda: not running.store._events.waiting, "the rows are on disk")
+    until(lambda: not running.store._events.waiting, "the rows are on disk")
     assert [each["id"] for each in get(client, "events", since=first.at, until=at)] == [first.id]
     assert "since" in problem(client.get("/api/v1/events", params={"since": "soon"}), 400)
 

@@ -10,7 +10,6 @@ import shlex
 import subprocess
 import tarfile
 import threading
-import time
 import tomllib
 from collections.abc import Iterator
 from ipaddress import ip_network
@@ -20,9 +19,8 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from contract.mosquitto import free_port
-from door import answers
-from patience import PATIENCE_S
+from patience import PATIENCE_S, until
+from ports import answers, free_port
 from vagus_controller import provision
 from vagus_controller.api.join_site import serve_joining
 from vagus_controller.config import Config, Http, Join, Mqtt
@@ -78,10 +76,7 @@ class Door:
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._run, daemon=True)
         self._thread.start()
-        deadline = time.monotonic() + PATIENCE_S
-        while not answers(self.join.port):
-            assert time.monotonic() < deadline
-            time.sleep(0.02)
+        until(lambda: answers(self.join.port), "the site answers")
 
     def _run(self) -> None:
         self._task = self._loop.create_task(serve_joining(self.joiner, self.join))

@@ -8,19 +8,21 @@ import subprocess
 import sys
 from collections.abc import Awaitable, Callable, Iterator
 from ipaddress import ip_address, ip_network
-from typing import Any, Protocol
+from typing import Protocol
 
 import pytest
 
 from contract.kernel_fake import FakeKernel
 from contract.netns import Netns
+from patience import eventually
 from vagus_agent.config import Config, Mqtt, Path, Peer
 from vagus_agent.config import Steering as Settings
 from vagus_agent.core.ladder import Route, Rule, Stray, our_rule, wanted
 from vagus_agent.net.netlink import Kernel, Netlink, SteeringError
 from vagus_agent.net.steering import Outcome, Steering, clear
 
-SETTINGS = Settings(recheck_s=30.0)
+# Longer than a test waits: what is repaired was heard from the kernel.
+SETTINGS = Settings(recheck_s=3600.0)
 LOG = logging.getLogger("test")
 STATIC = 4  # RTPROT_STATIC: what `ip route add` by a person is not, and a foreign daemon is
 
@@ -146,13 +148,6 @@ def run(host: Host, work: Callable[[], Awaitable[None]]) -> None:
             await host.kernel.close()
 
     asyncio.run(inner())
-
-
-async def until(condition: Callable[[], Any], what: str) -> None:
-    async with asyncio.timeout(5):
-        while not condition():  # noqa: ASYNC110 (the condition is anything)
-            await asyncio.sleep(0.01)
-    assert condition(), what
 
 
 DIRECT = Route(4, "10.99.0.2/32", 100, device="overlay0", source="10.99.0.1")
@@ -328,15 +323,15 @@ def test_events_tell_what_others_do_and_not_what_we_do(host: Host) -> None:
             await asyncio.sleep(0.2)
             assert heard == []
             host.delete_rules_at(5180)
-            await until(lambda: "a rule was removed" in heard, "a removed rule is told")
+            await eventually(lambda: "a rule was removed" in heard, "a removed rule is told")
             host.flush_table()
-            await until(lambda: "a route was changed" in heard, "a flushed table is told")
+            await eventually(lambda: "a route was changed" in heard, "a flushed table is told")
             await asyncio.sleep(0.1)
             heard.clear()
             host.put_route(Route(4, "10.99.0.2/32", 100, device="backup0"), protocol=SETTINGS.protocol)
-            await until(lambda: "a route was changed" in heard, "a route in our name is told")
+            await eventually(lambda: "a route was changed" in heard, "a route in our name is told")
             host.set_link("overlay0", False)
-            await until(lambda: "an interface changed" in heard, "a link that goes down is told")
+            await eventually(lambda: "an interface changed" in heard, "a link that goes down is told")
         finally:
             listener.cancel()
 
@@ -577,7 +572,7 @@ def test_an_override_that_no_configuration_offers_and_a_stale_metric_are_swept_a
             await asyncio.sleep(0.2)
             assert told == []
             host.put_route(stale, protocol=SETTINGS.protocol)
-            await until(lambda: told, "it is drift while we run, too")
+            await eventually(lambda: told, "it is drift while we run, too")
             assert told[-1].drift == (f"a route of ours that we did not set: {stale}",)
             assert told[-1].paths == {"berlin": "overlay", "oslo": "overlay"}
             await assert_in_place(host, {})
@@ -676,7 +671,7 @@ def test_a_route_of_ours_that_comes_into_another_table_is_told_and_swept_at_once
             for table in (300, 200):
                 told.clear()
                 host.put_route(ours, protocol=SETTINGS.protocol, table=table)
-                await until(lambda: told, "it is told")
+                await eventually(lambda: told, "it is told")
                 assert told[-1].drift == (f"a route of ours that we did not set: {ours} table {table}",)
                 assert not told[-1].failed
                 assert not host.has_route(ours, table)
@@ -699,11 +694,11 @@ def test_a_rule_that_comes_to_catch_our_traffic_is_told_at_once_and_until_it_goe
             assert told == []
             for family in (4, 6):
                 host.put_rule(Rule(family, 100, 77, protocol=STATIC))
-            await until(lambda: told, "a rule before ours is news")
+            await eventually(lambda: told, "a rule before ours is news")
             assert "perhaps because of IPv4 rule 100: from all lookup 77 (protocol 4, static)" in told[-1].failed
             assert Rule(4, 100, 77, protocol=STATIC) in await host.kernel.rules(), "it is not ours to remove"
             host.delete_rules_at(100)
-            await until(lambda: not told[-1].failed, "its end is news too")
+            await eventually(lambda: not told[-1].failed, "its end is news too")
             assert told[-1].paths == {"berlin": "overlay", "oslo": "overlay"}
         finally:
             watch.cancel()
@@ -743,19 +738,19 @@ def test_watch_repairs_what_others_break_and_tells_once(host: Host) -> None:
         await steering.reconcile({"berlin": "backup"}, "start")
         watch = asyncio.create_task(steering.watch(told.append, lambda seen: indexes.append(dict(seen))))
         try:
-            await until(lambda: indexes, "interfaces are told at the start")
+            await eventually(lambda: indexes, "interfaces are told at the start")
             await asyncio.sleep(0.2)
             assert told == []
 
             host.delete_rules_at(5180)
-            await until(lambda: told, "a removed rule is drift")
+            await eventually(lambda: told, "a removed rule is drift")
             assert "rule 5180" in " ".join(told[-1].drift)
             await asyncio.sleep(0.2)
             await assert_in_place(host, {"berlin": "backup"})
 
             told.clear()
             host.flush_table()
-            await until(lambda: told, "a flushed table is drift")
+            await eventually(lambda: told, "a flushed table is drift")
             assert "routes to 10.99.0.2/32 were gone or changed: metric 10, 100, 500, 9999" in told[-1].drift
             await asyncio.sleep(0.2)
             await assert_in_place(host, {"berlin": "backup"})
@@ -763,14 +758,14 @@ def test_watch_repairs_what_others_break_and_tells_once(host: Host) -> None:
             told.clear()
             before = indexes[-1]
             host.remove_link("overlay0")
-            await until(lambda: told, "a path that changed is told")
+            await eventually(lambda: told, "a path that changed is told")
             assert told[-1].paths == {"berlin": "backup", "oslo": "backup"}
             assert told[-1].drift == ()
             assert indexes[-1] == {**before, "overlay": None}
 
             told.clear()
             host.add_link("overlay0")
-            await until(lambda: told and told[-1].paths["oslo"] == "overlay", "the first rung comes back at once")
+            await eventually(lambda: told and told[-1].paths["oslo"] == "overlay", "the first rung comes back at once")
             assert told[-1].drift == ()
             assert indexes[-1]["overlay"] not in (None, before["overlay"])
             await assert_in_place(host, {"berlin": "backup"})
@@ -809,9 +804,9 @@ def test_a_service_address_that_goes_is_told_and_its_return_repairs_all_at_once(
             await asyncio.sleep(0.2)
             assert told == []
             host.remove_address(address)
-            await until(lambda: told and told[-1].failed, "its end is told")
+            await eventually(lambda: told and told[-1].failed, "its end is told")
             host.add_address(address)
-            await until(lambda: not told[-1].failed, "its return is news: nobody waits for the next look")
+            await eventually(lambda: not told[-1].failed, "its return is news: nobody waits for the next look")
             await assert_in_place(host, {"berlin": "backup"})
         finally:
             watch.cancel()

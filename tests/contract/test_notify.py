@@ -2,70 +2,21 @@
 
 from __future__ import annotations
 
-import http.server
-import json
 import logging
-import threading
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from patience import PATIENCE_S
+from contract.hook import SECRET, Hook
+from patience import until
 from vagus_controller import notify as notify_module
 from vagus_controller.config import Channel
 from vagus_controller.core.incidents.notices import Notice
 from vagus_controller.notify import Messenger, scrubbed, service_of
 from vagus_controller.views import ChannelView, Severity
 from vagus_runtime.settings import ConfigError
-
-SECRET = "s3cretpath-of-a-hook"
-
-
-class Hook:
-    """A web hook. `manner`: takes, fails (500), hangs (takes the request, and never answers), or breaks off."""
-
-    def __init__(self) -> None:
-        self.manner = "takes"
-        self.taken: list[dict[str, Any]] = []
-        self.asked = 0
-        self.free = threading.Event()
-        hook = self
-
-        class Handler(http.server.BaseHTTPRequestHandler):
-            def do_POST(self) -> None:
-                body = self.rfile.read(int(self.headers["content-length"]))
-                hook.asked += 1
-                if hook.manner == "hangs":
-                    hook.free.wait(30)
-                    return
-                if hook.manner == "takes":
-                    hook.taken.append(json.loads(body))
-                self.send_response(200 if hook.manner == "takes" else 500)
-                self.send_header("content-length", "0")
-                self.end_headers()
-
-            def log_message(self, *_: object) -> None: ...
-
-        self.server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Handler)
-        self.server.daemon_threads = True
-        self.url = f"json://127.0.0.1:{self.server.server_port}/{SECRET}"
-        self.thread = threading.Thread(target=self.server.serve_forever, daemon=True)
-        self.thread.start()
-
-    def stop(self) -> None:
-        self.free.set()
-        self.server.shutdown()
-        self.server.server_close()
-
-
-@pytest.fixture
-def hook() -> Iterator[Hook]:
-    hook = Hook()
-    yield hook
-    hook.stop()
 
 
 class Desk:
@@ -96,14 +47,6 @@ def desk_of(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[..., Desk]]:
     yield make
     for desk in desks:
         desk.messenger.stop()
-
-
-def until(condition: Callable[[], bool], what: str) -> None:
-    deadline = time.monotonic() + PATIENCE_S
-    pause = threading.Event()
-    while not condition():
-        assert time.monotonic() < deadline, f"not in time: {what}"
-        pause.wait(0.01)
 
 
 def notice(incident: int = 1, what: str = "began", **changes: Any) -> Notice:

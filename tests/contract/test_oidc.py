@@ -14,38 +14,20 @@ import pytest
 from joserfc import jwt
 from joserfc.jwk import OctKey
 
+from contract.clients import OURS, problem, signed_in
 from contract.fleet_samples import Running
-from contract.oidc_standin import CLIENT, SECRET, Standin, new_key
-from contract.test_accounts import OURS, signed_in
-from contract.test_api import problem
+from contract.oidc_standin import CLIENT, NAME, SECRET, Standin, new_key, settings
 from vagus_controller.api.auth import COOKIE
 from vagus_controller.api.oidc import COOKIE as LEAVING
 from vagus_controller.api.oidc import name_of, role_of
 from vagus_controller.config import Oidc
 from vagus_runtime.settings import ConfigError
 
-NAME = "http://vagus.test"
-
 
 @pytest.fixture
 def standin() -> Iterator[Standin]:
     with Standin() as standin:
         yield standin
-
-
-def settings(standin: Standin, directory: Path, **more: Any) -> dict[str, Any]:
-    secret = directory / "oidc-secret"
-    if not secret.exists():
-        secret.touch(0o600)
-        secret.write_text(SECRET + "\n")
-    oidc: dict[str, Any] = {
-        "issuer": standin.issuer,
-        "client_id": CLIENT,
-        "client_secret_file": str(secret),
-        "operators": ("ines@example.org",),
-        "viewers": ("vera@example.org",),
-    }
-    return {"url": NAME, "oidc": Oidc(**(oidc | more))}
 
 
 @pytest.fixture

@@ -10,11 +10,10 @@ from time import monotonic, sleep, time
 
 import pytest
 
-from contract.controller import TOKEN, Controller
+from contract.controller import TOKEN, Controller, events
 from contract.disks import Card, Memory, Server
 from contract.mosquitto import Mosquitto, Watcher
-from contract.test_controller_start import events
-from patience import PATIENCE_S
+from patience import PATIENCE_S, until
 from vagus_agent import saver
 from vagus_agent.saver import Saver
 from vagus_agent.state import State, StateFile
@@ -81,9 +80,7 @@ def written(path: Path) -> int:
 
 
 def until_written(path: Path) -> int:
-    end = monotonic() + PATIENCE_S
-    while not (path / "state.json").exists():
-        assert monotonic() < end
+    until((path / "state.json").exists)
     return written(path)
 
 
@@ -164,9 +161,7 @@ def test_looking_at_a_healthy_disk_writes_nothing(card: Card) -> None:
         with pytest.MonkeyPatch.context() as patch:
             look = StateFile.is_doubtful
             patch.setattr(StateFile, "is_doubtful", lambda file: looked.append(look(file)) or looked[-1])
-            end = monotonic() + PATIENCE_S
-            while len(looked) < 3:
-                assert monotonic() < end
+            until(lambda: len(looked) >= 3)
         assert written(card.path) == first
 
     run(card.path, story)
@@ -180,10 +175,7 @@ def test_history_on_a_disk_that_hangs_goes_on_in_memory(
     store = Store(f"sqlite:///{folder}/vagus.db", keep_days=1, keep_rows=1000)
 
     def problem_until(there: bool) -> str:
-        end = monotonic() + PATIENCE_S
-        while (store.problem != "") is not there:
-            assert monotonic() < end, store.problem
-            sleep(0.01)
+        until(lambda: (store.problem != "") is there, lambda: store.problem)
         return store.problem
 
     card.inside(store.start)
@@ -213,10 +205,7 @@ def test_a_controller_starts_without_a_disk_that_hangs(card: Card, folder: Path,
         finally:
             card.hang(False)
         try:
-            end = monotonic() + PATIENCE_S
-            while not events(controller):
-                assert monotonic() < end, controller.log
-                sleep(0.1)
+            until(lambda: events(controller), lambda: controller.log, every_s=0.1)
         finally:
             controller.stop()
     assert (card.path / "vagus.db").exists()

@@ -14,8 +14,8 @@ from pathlib import Path
 
 import pytest
 
-from contract.mosquitto import free_port
 from patience import PATIENCE_S
+from ports import free_port
 from vagus_agent.config_file import load as load_agent
 from vagus_agent.config_file import load_keys
 from vagus_controller import mosquitto, provision

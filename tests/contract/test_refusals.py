@@ -14,8 +14,8 @@ import pytest
 from typer.testing import CliRunner
 
 from contract.brain_operator import BrainOperator
+from contract.clients import environment
 from contract.fleet_samples import TOKEN, Running
-from contract.test_ctl import environment
 from unit import fleet_builders as build
 from unit.brain_world import Floor, Outbox
 from vagus_controller.ctl.client import Client, CtlError

@@ -14,7 +14,7 @@ import pytest
 
 from contract.netns import Netns
 from contract.systemd import Systemd
-from patience import PATIENCE_S
+from patience import PATIENCE_S, until
 
 # Time enough for the links of a stopped session to be called down.
 WATCH_S = 2.0
@@ -96,10 +96,7 @@ class Node:
         return self.host.ip(f"route show table 5180 to root 10.99.0.{number}")
 
     def until(self, done: Callable[[], object], what: str) -> None:
-        end = time.monotonic() + PATIENCE_S
-        while not done():
-            assert time.monotonic() < end, f"not: {what}\n{self.log}"
-            time.sleep(0.02)
+        until(done, lambda: f"{what}\n{self.log}")
 
 
 @pytest.fixture

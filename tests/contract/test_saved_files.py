@@ -11,8 +11,8 @@ from pathlib import Path
 import httpx
 import pytest
 
+from contract.clients import signed_in
 from contract.fleet_samples import Running
-from contract.test_accounts import signed_in
 from vagus_agent.core.conduct import State
 from vagus_agent.state import StateFile
 from vagus_controller.accounts import passwords

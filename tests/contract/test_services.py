@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-import socket
 import ssl
 import subprocess
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from ipaddress import ip_address
 from pathlib import Path
 
 import pytest
 
-from patience import PATIENCE_S
+from patience import PATIENCE_S, eventually
+from ports import free_port
 from vagus_agent.config import Address, Check
 from vagus_agent.probes.services import ServiceChecks, run_check
 from vagus_protocol.messages import Service
@@ -62,12 +62,6 @@ def http(status: str) -> bytes:
 
 async def checked(source: Sequence[Address] = OURS, *, timeout_s: float = PATIENCE_S, **fields: object) -> Service:
     return await run_check(Check(name="web", timeout_s=timeout_s, **fields), source)  # type: ignore[arg-type]
-
-
-def free_port() -> int:
-    with socket.socket() as sock:
-        sock.bind(("127.0.0.1", 0))
-        return int(sock.getsockname()[1])
 
 
 @pytest.mark.parametrize(("host", "text", "own"), [("127.0.0.1", "127.0.0.1", "127.0.0.9"), ("::1", "[::1]", "::1")])
@@ -164,14 +158,6 @@ def test_https(certificate: Path) -> None:
     asyncio.run(main())
 
 
-async def until(condition: Callable[[], bool]) -> None:
-    for _ in range(1000):
-        if condition():
-            return
-        await asyncio.sleep(0.01)
-    raise AssertionError("not within 10 s")
-
-
 def test_checks_run_each_on_its_own_and_tell_of_changes() -> None:
     async def main() -> None:
         changes: list[tuple[str, bool]] = []
@@ -187,13 +173,13 @@ def test_checks_run_each_on_its_own_and_tell_of_changes() -> None:
             )
             assert checks.latest() == ()
             running = asyncio.create_task(checks.run())
-            await until(lambda: len(web.askers) > 3 and len(checks.latest()) == 2)
+            await eventually(lambda: len(web.askers) > 3 and len(checks.latest()) == 2)
             assert [(service.name, service.ok) for service in checks.latest()] == [("web", True), ("hung", False)]
             assert changes == [("hung", False)], "what answers from the start is no news"
             web.answer = http("500 Oops")
-            await until(lambda: ("web", False) in changes)
+            await eventually(lambda: ("web", False) in changes)
             web.answer = http("200 OK")
-            await until(lambda: ("web", True) in changes)
+            await eventually(lambda: ("web", True) in changes)
             assert changes.count(("hung", False)) == 1
             running.cancel()
             with pytest.raises(asyncio.CancelledError):
@@ -216,23 +202,23 @@ def test_a_verification_asks_the_peer_s_services_at_once_and_tells_which_broke()
                 OURS,
             )
             checks.verify("pi-2", told.append)
-            await until(lambda: told == [()])
+            await eventually(lambda: told == [()])
             assert {service.name: service.ok for service in checks.latest()} == {"web": True, "broken": False}
             web.answer = http("500 Oops")
             checks.verify("pi-2", told.append)
-            await until(lambda: told[1:] == [("web",)])
+            await eventually(lambda: told[1:] == [("web",)])
             # What failed before the move says nothing about it.
             checks.verify("pi-2", told.append)
-            await until(lambda: told[2:] == [()])
+            await eventually(lambda: told[2:] == [()])
 
             checks.verify("pi-4", told.append)
             web.answer = broken.answer = b""
             web.requests.clear()
             checks.verify("pi-2", told.append)
-            await until(lambda: len(web.requests) == 1)
+            await eventually(lambda: len(web.requests) == 1)
             web.answer = broken.answer = http("200 OK")
             checks.verify("pi-2", told.append)
-            await until(lambda: len(told) == 4)
+            await eventually(lambda: len(told) == 4)
             assert all(service.ok for service in checks.latest()), "the newer one counts, the former is left"
 
     asyncio.run(main())

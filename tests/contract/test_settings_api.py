@@ -17,8 +17,8 @@ from msgspec.structs import replace
 from contract.controller import TOKEN as CONTROLLER_TOKEN
 from contract.controller import Controller
 from contract.fleet_samples import TOKEN, Running
+from contract.hook import SECRET, Hook
 from contract.mosquitto import Mosquitto
-from contract.test_notify import SECRET, Hook
 from contract.vagusctl import vagusctl
 from door import VIEWER, VIEWER_PASSWORD
 from settings_under_test import FILED
@@ -189,13 +189,6 @@ def test_thresholds(running: Running, api: httpx.Client, ctl: Callable[..., subp
     assert "[[thresholds]]\ndisk_used = 0.8\n" in ctl("settings", "export").stdout
     running.settings.reread(replace(FILED, thresholds=(Threshold(disk_used=0.95),)))
     assert "the settings file has thresholds of the fleet" in api.put("/thresholds", json={"disk_used": 0.8}).text
-
-
-@pytest.fixture
-def hook() -> Iterator[Hook]:
-    hook = Hook()
-    yield hook
-    hook.stop()
 
 
 class Asked(Controller):

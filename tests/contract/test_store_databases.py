@@ -9,8 +9,9 @@ from collections.abc import Callable
 import pytest
 
 from contract.postgresql import PostgresPlace, PostgreSQL
+from patience import until
 from unit import test_store as suite
-from unit.test_store import Opener, event, opened, saved, until
+from unit.store_world import Opener, event, opened, saved
 from vagus_controller.history.store import Store
 from vagus_controller.views import Wanted
 

@@ -21,11 +21,11 @@ import msgspec
 import pytest
 
 from contract.postgresql import PostgresPlace, PostgreSQL
+from contract.recordings import differences
 from contract.stored import record
-from contract.test_wire import differences
 from door import no_audit
 from install_release import RECORD, Release, Tree, read_lock, this_node
-from unit.test_store import until
+from patience import until
 from vagus_agent.state import StateFile
 from vagus_controller.accounts import files
 from vagus_controller.accounts.access import Access

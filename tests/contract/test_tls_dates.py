@@ -9,7 +9,7 @@ from pathlib import Path
 import certifi
 import pytest
 
-from contract.test_certificates import server
+from contract.tls_server import server
 from vagus_controller.ctl.client import Client, CtlError
 from vagus_runtime import tls
 

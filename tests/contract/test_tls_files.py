@@ -2,17 +2,13 @@
 
 from __future__ import annotations
 
-import subprocess
 from pathlib import Path
 
 import pytest
 
+from contract.tls_server import openssl
 from vagus_runtime import tls
 from vagus_runtime.text import Unusable
-
-
-def openssl(*arguments: str) -> None:
-    subprocess.run(["openssl", *arguments], capture_output=True, timeout=60, check=True)
 
 
 @pytest.fixture(scope="module")

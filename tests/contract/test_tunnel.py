@@ -7,14 +7,14 @@ import asyncio
 import secrets
 import sys
 from base64 import b64encode
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from ipaddress import ip_address, ip_network
 from pathlib import Path
-from time import monotonic, sleep
 
 import pytest
 
 from contract.netns import Netns
+from patience import eventually
 from vagus_agent import config
 from vagus_agent.core.tunnel_peers import Held
 from vagus_agent.net import wireguard
@@ -101,8 +101,11 @@ def test_single_peers_come_change_and_go(tunnel: Tunnel) -> None:
     assert changed.peers == {PEER: Held(frozenset({six}))}
 
 
-def test_a_disk_that_takes_no_writes_keeps_no_new_member_out(tunnel: Tunnel, tmp_path: Path) -> None:
+def test_a_disk_that_takes_no_writes_keeps_no_new_member_out(
+    tunnel: Tunnel, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """What was not noted then is noted once it can be."""
+    monkeypatch.setattr("vagus_agent.tunnel_keeper._LOOK_EVERY_S", 3600.0)
     tunnel.command("up")
     disk = tmp_path / "disk"
     disk.touch()
@@ -125,19 +128,13 @@ def test_a_disk_that_takes_no_writes_keeps_no_new_member_out(tunnel: Tunnel, tmp
         found = wireguard.read(tunnel.interface)
         return list(found.peers) if found is not None else []
 
-    def until(ready: Callable[[], object]) -> None:
-        end = monotonic() + 20
-        while not ready():
-            assert monotonic() < end
-            sleep(0.02)
-
     async def keep() -> None:
         keeper = TunnelKeeper(settings, lambda: roster)
         running = asyncio.ensure_future(keeper.run())
-        await asyncio.to_thread(until, lambda: peers() == [PEER])
+        await eventually(lambda: peers() == [PEER])
         disk.unlink()
         keeper.reconfigure(settings, ())
-        await asyncio.to_thread(until, (disk / "tunnel-peers.json").exists)
+        await eventually((disk / "tunnel-peers.json").exists)
         running.cancel()
 
     asyncio.run(keep())

@@ -15,6 +15,7 @@ import pytest
 from paho.mqtt.enums import CallbackAPIVersion
 
 from contract.mosquitto import PATIENCE_S, Mosquitto, Relay, Seen, Watcher, certificates
+from patience import until
 from vagus_agent import config
 from vagus_agent.uplink import Session, Uplink
 from vagus_protocol import brokers, topics
@@ -339,10 +340,7 @@ def test_tls_with_our_own_ca(protocol: Literal["5", "3.1.1"], tmp_path: Path) ->
         agent.session()
         for seq in range(50):
             agent.publish(event(seq))
-        deadline = time.monotonic() + PATIENCE_S
-        while agent.uplink.waiting_events and time.monotonic() < deadline:
-            time.sleep(0.01)
-        assert agent.uplink.waiting_events == 0
+        until(lambda: agent.uplink.waiting_events == 0, "no event waits")
 
 
 def test_events_that_nobody_listens_to_wait_for_a_controller() -> None:
@@ -393,9 +391,7 @@ def test_a_forbidden_publish_is_told(caplog: pytest.LogCaptureFixture, tmp_path:
     ):
         agent.session()
         agent.publish(event(1))
-        deadline = time.monotonic() + PATIENCE_S
-        while agent.uplink.waiting_events and time.monotonic() < deadline:
-            time.sleep(0.01)
+        until(lambda: agent.uplink.waiting_events == 0, "no event waits")
     assert any("does not let user 'pi' publish" in record.getMessage() for record in caplog.records)
 
 

@@ -14,6 +14,7 @@ from typing import Any
 
 import pytest
 
+from contract.recordings import differences
 from contract.wire.reader import Reader
 from contract.wire.record import PROTOCOL, WIRE, ask, frames, record, written
 from unit.agent_world import World as AgentWorld
@@ -37,24 +38,6 @@ def test_there_is_an_earlier_release() -> None:
 
 
 # --- the bytes -------------------------------------------------------------------------------------------------------
-
-
-def differences(known: Any, other: Any, where: str = "") -> Iterator[str]:
-    """Where `other` has not what `known` has; it may have more fields."""
-    if isinstance(known, dict) and isinstance(other, dict):
-        if "rejected" in other and "rejected" not in known:
-            yield f"{where or 'all of it'}: rejected: {other['rejected']}"
-            return
-        for name, value in known.items():
-            if name in other:
-                yield from differences(value, other[name], f"{where}.{name}")
-            else:
-                yield f"{where}.{name}: is not there any more"
-    elif isinstance(known, list) and isinstance(other, list) and len(known) == len(other):
-        for index, (one, two) in enumerate(zip(known, other, strict=True)):
-            yield from differences(one, two, f"{where}[{index}]")
-    elif known != other or type(known) is not type(other):
-        yield f"{where}: {str(known)[:40]!r} is read as {str(other)[:40]!r}"
 
 
 def recorded(release: Path, what: str) -> Any:

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from functools import partial
 from pathlib import Path
-from typing import Any
 
 import httpx
 import pytest
 
+import patience
 from contract.controller import TOKEN, Controller
 from contract.mosquitto import Mosquitto
 from vagus_controller.api.auth import COOKIE
@@ -26,16 +26,7 @@ def faked(clock: Path) -> dict[str, str]:
     }
 
 
-def until(condition: Callable[[], Any]) -> Any:
-    deadline = time.monotonic() + 60
-    while time.monotonic() < deadline:
-        try:
-            if found := condition():
-                return found
-        except httpx.TransportError:
-            pass
-        time.sleep(0.2)
-    raise AssertionError("not within a minute")
+until = partial(patience.until, every_s=0.2, despite=(httpx.TransportError,))
 
 
 @pytest.mark.parametrize("off", ["+43y", "+5h"])

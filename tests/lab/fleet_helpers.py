@@ -11,20 +11,20 @@ import time
 import urllib.error
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any, NamedTuple, TypeVar
+from functools import partial
+from typing import Any, NamedTuple
 
 from paho.mqtt.client import Client, MQTTMessage
 from paho.mqtt.enums import CallbackAPIVersion
 
+import patience
 from lab.harness import HostSpec, Lab
 from lab.harness.hosts import INTERFACE, PathName
-from lab.harness.namespaces import PATIENCE_S
 from lab.harness.services import FLEET, MQTT_PORT, Settings, merge
+from patience import PATIENCE_S
 from vagus_protocol import topics
 from vagus_protocol.messages import Assignment, Desired
 from vagus_protocol.signing import node_key, open_sealed, seal
-
-T = TypeVar("T")
 
 VPS = HostSpec("vps", "frankfurt", {"broker", "controller"})
 THREE = (VPS, HostSpec("pi1", "tokyo"), HostSpec("pi2", "austin"))
@@ -53,18 +53,8 @@ CONTROLLER: Settings = {
 }
 
 
-def until(ready: Callable[[], T], what: str | Callable[[], str], timeout_s: float = PATIENCE_S) -> T:
-    """Asks until the answer is true, and returns it; a controller that is away for the moment is no answer."""
-    began = time.monotonic()
-    while True:
-        with contextlib.suppress(urllib.error.URLError, ConnectionError, TimeoutError):
-            if answer := ready():
-                return answer
-        waited = time.monotonic() - began
-        if waited > timeout_s:
-            raise AssertionError(f"not in {timeout_s:.0f} s: {what if isinstance(what, str) else what()}")
-        # To ask costs the fleet the CPU that it needs to get there.
-        time.sleep(min(max(0.05, waited / 10), 0.25))
+# A controller that is away for the moment is no answer.
+until = partial(patience.until, every_s=0.05, despite=(urllib.error.URLError, ConnectionError, TimeoutError))
 
 
 def begin(lab: Lab, what: str, body: object) -> None:

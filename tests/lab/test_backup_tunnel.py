@@ -5,8 +5,7 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -15,6 +14,7 @@ import pytest
 
 from lab.harness.hosts import HERE, tunnel_keys
 from lab.harness.namespaces import Namespace
+from patience import until
 
 ROOT = Path(__file__).parents[2]
 ROLE = ROOT / "ansible/roles/vagus_backup"
@@ -96,13 +96,6 @@ class Node(Namespace):
         """What the kernel says to a packet with `mark`; "" when it takes it."""
         done = self.run(["/usr/bin/python3", "-c", SEND, address, str(mark)], check=False)
         return done.stderr.strip().rpartition("\n")[2]
-
-
-def until(ready: Callable[[], object], what: Callable[[], object]) -> None:
-    deadline = time.monotonic() + 60
-    while not ready():
-        assert time.monotonic() < deadline, what()
-        time.sleep(0.1)
 
 
 @pytest.fixture

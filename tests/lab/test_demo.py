@@ -8,7 +8,6 @@ import os
 import re
 import shutil
 import signal
-import socket
 import subprocess
 import tempfile
 from pathlib import Path
@@ -17,14 +16,10 @@ from typing import Any
 import pytest
 
 from lab.demo import BUDGET_S
+from ports import free_port
 from share import share
 
 ROOT = Path(__file__).parents[2]
-
-
-def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        return int(free.getsockname()[1])
 
 
 def unexcused(steps: list[dict[str, Any]]) -> list[dict[str, Any]]:

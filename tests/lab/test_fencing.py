@@ -9,7 +9,6 @@ import json
 import shutil
 import threading
 import time
-from collections.abc import Iterator
 
 import pytest
 
@@ -32,8 +31,8 @@ from lab.fleet_helpers import (
 )
 from lab.harness import Lab
 from lab.harness.hosts import INTERFACE
-from lab.harness.namespaces import Process
-from lab.harness.services import CONTROLLER, command, to_toml, write_private
+from lab.harness.services import CONTROLLER
+from lab.second_controller import asking, second, told
 
 PAIR = ("pi1", "pi2")
 # On a machine that is busy with anything. How short a moment has to be, tests/sim says, in virtual time.
@@ -77,48 +76,11 @@ class Watch(contextlib.AbstractContextManager["Watch"]):
         return ""
 
 
-@contextlib.contextmanager
-def second(lab: Lab, name: str) -> Iterator[str]:
-    """Another controller of the fleet, with a store of its own; its URL. `lab.api` stays with the first."""
-    host = lab["vps"]
-    directory = host.directory / "second"
-    shutil.rmtree(directory, ignore_errors=True)
-    directory.mkdir()
-    over = {"name": name, "http": {"port": 8119}, "store": {"url": f"sqlite:///{directory}/vagus.db"}}
-    config = directory / "controller.toml"
-    write_private(config, to_toml(lab.controller_settings(over)))
-    process: Process = host.spawn([*command("vagus-controller"), "run", "--config", str(config)], name="second")
-    try:
-        until(lambda: host.listens(8119), "the second controller listens")
-        if "second" not in lab.urls:
-            lab.urls["second"] = lab.publish(host, 8119)
-        yield lab.urls["second"]
-    finally:
-        process.thaw()
-        process.kill()
-
-
-@contextlib.contextmanager
-def asking(lab: Lab, url: str) -> Iterator[None]:
-    """`lab.api` asks the controller at `url`."""
-    before = lab.urls["controller"]
-    lab.urls["controller"] = url
-    try:
-        yield
-    finally:
-        lab.urls["controller"] = before
-
-
 def leads(lab: Lab, url: str) -> bool:
     """By its own last word on it."""
     with asking(lab, url):
         words = [one["text"] for one in lab.api("/api/v1/events?limit=1000") if one["kind"] == "leadership"]
     return bool(words) and str(words[0]).startswith("leads")
-
-
-def told(lab: Lab, url: str, text: str) -> bool:
-    with asking(lab, url):
-        return any(text in one["text"] for one in lab.api("/api/v1/events?limit=1000"))
 
 
 def move(lab: Lab, path: str) -> None:

@@ -35,8 +35,7 @@ from lab.fleet_helpers import (
 )
 from lab.harness import Lab
 from lab.harness.services import FLEET
-from lab.test_drill import DRILL
-from lab.test_fencing import asking, second, told
+from lab.second_controller import asking, second, told
 from share import matrix
 from vagus_protocol import topics
 
@@ -173,7 +172,9 @@ def test_a_drill_whose_controller_dies_leaves_nothing_and_is_told_as_aborted(fle
     lab = fleet_of_four
     until_well(lab)
     epoch = fleet(lab)["epoch"]
-    assert killed_once(lab, False, lambda: begin(lab, "drills", DRILL)), state(lab)
+    assert killed_once(
+        lab, False, lambda: begin(lab, "drills", {"scope": "pair", "target": pair_name(*PAIR), "reason": "a test"})
+    ), state(lab)
     with next_leader(lab, how, epoch):
         until(lambda: settled_on(lab, "overlay"), lambda: f"all at home: {state(lab)}")
         last = pair(lab, *PAIR)["drill"]

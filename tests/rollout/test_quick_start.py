@@ -6,14 +6,13 @@ The tests are one story, in the order of the page; the last one sees that no com
 from __future__ import annotations
 
 import json
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
 
+import patience
 from hosts import Hosts, booted
-from patience import PATIENCE_S
 from quick_start import Computer, places
 from site_fleet import changed, proven
 from snapshot import Snapshot, left_behind
@@ -44,13 +43,9 @@ def reader() -> Iterator[Reader]:
 
 
 def until(reader: Reader, ready: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + PATIENCE_S
-    while not ready():
-        if time.monotonic() > deadline:
-            vagusctl = "ssh root@203.0.113.7 /opt/vagus/current/bin/vagusctl"
-            pytest.fail(reader.computer.type(f"{vagusctl} links; {vagusctl} events"))
-        # To ask by ssh and vagusctl costs the hosts more CPU than anything that they do by themselves.
-        time.sleep(2)
+    vagusctl = "ssh root@203.0.113.7 /opt/vagus/current/bin/vagusctl"
+    # To ask by ssh and vagusctl costs the hosts more CPU than anything that they do by themselves.
+    patience.until(ready, lambda: reader.computer.type(f"{vagusctl} links; {vagusctl} events"), every_s=2)
 
 
 def test_a_release_is_built(reader: Reader) -> None:

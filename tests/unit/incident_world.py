@@ -24,6 +24,7 @@ from vagus_protocol.messages import Link, PeerOffer, Stalls, Throttling, Unwritt
 TICK_S = 0.5
 EVERY_S = 2.0
 WALL = 1_900_000_000.0
+CITIES = {"austin": ("austin-1", "austin-2"), "tokyo": ("tokyo-1", "tokyo-2"), "berlin": ("berlin-1", "berlin-2")}
 
 
 def coded(view: IncidentView) -> str:

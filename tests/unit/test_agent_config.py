@@ -14,8 +14,8 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from strategies import json_values
-from toml_text import change, numbers, to_toml, uncommented
+from strategies import toml_values
+from toml_text import ABSURD, change, numbers, to_toml, uncommented
 from vagus_agent.__main__ import main
 from vagus_agent.config import Config, Probe, Steering
 from vagus_agent.config_file import ConfigError, load, load_keys
@@ -55,9 +55,6 @@ def mistakes(directory: Path, raw: dict[str, Any] | str, **options: bool) -> lis
     lines = str(error.value).splitlines()
     assert all(line.startswith(f"{file}: ") for line in lines), lines
     return [line.removeprefix(f"{file}: ") for line in lines]
-
-
-ABSURD = (-1, -0.5, 1e300, float("nan"), float("inf"), float("-inf"))
 
 
 @pytest.mark.parametrize("where", sorted(set(numbers(Config))))
@@ -355,18 +352,10 @@ def test_a_file_that_is_not_there_is_told(tmp_path: Path) -> None:
         load(tmp_path)
 
 
-def _without_null(value: Any) -> Any:
-    if isinstance(value, dict):
-        return {key: _without_null(item) for key, item in value.items()}
-    if isinstance(value, list):
-        return [_without_null(item) for item in value]
-    return "null" if value is None else value
-
-
 SETTINGS = sorted({where for where, _, _ in MISTAKES})
 
 
-@given(where=st.sampled_from(SETTINGS), value=json_values.map(_without_null))
+@given(where=st.sampled_from(SETTINGS), value=toml_values)
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture])
 def test_any_value_anywhere_gives_a_configuration_or_its_mistakes(tmp_path: Path, where: str, value: Any) -> None:
     raw = tomllib.loads(FULL)

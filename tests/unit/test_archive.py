@@ -4,122 +4,16 @@ from __future__ import annotations
 
 import logging
 import subprocess
-from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 
-from unit.fleet_builders import config, link, observed, report, system
-from unit.test_store import Place, fill
-from vagus_controller.config import History
-from vagus_controller.core.fleet.fleet import Fleet
+from unit.archive_world import START, Charts, Make, Site, _breathless, place, site
+from unit.store_world import Place, fill
 from vagus_controller.history import archive as archive_module
-from vagus_controller.history.archive import SCHEMA_VERSION, Archive, beside
-from vagus_protocol.codec import encode
+from vagus_controller.history.archive import SCHEMA_VERSION, beside
 
-# Two hours before six of them are over.
-START = 1_700_000_000 // 21600 * 21600 + 4 * 3600
-
-
-@pytest.fixture(autouse=True)
-def _breathless(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(archive_module, "_BREATH_S", 0.0)
-
-
-class Site:
-    """A fleet whose nodes report every second of a clock that only the test moves, and its archive."""
-
-    def __init__(self, place: Place, *nodes: str, **settings: float) -> None:
-        self.place = place
-        self.nodes = nodes or ("a", "b")
-        self.settings = History(**settings)
-        self.wall = float(START - 10)
-        self.now = 1000.0
-        self.load = 1.0
-        self.path = "overlay"
-        self.seq = 0
-        self.open()
-        # Every node has been heard when its turn comes.
-        self.run(9)
-
-    def open(self) -> None:
-        self.fleet = Fleet(config())
-        self.archive = Archive(self.place.url, self.settings)
-        self.archive._open()
-
-    def say(self, node: str, **changes: Any) -> None:
-        self.seq += 1
-        peer = "b" if node == "a" else "a"
-        links = (link(peer, "overlay", rtt_s=0.01), link(peer, "backup", rtt_s=0.02))
-        said = report(node, self.seq, system=system(cores=1, load1=self.load), links=links, **changes)
-        self.fleet.on_report(said, self.now, encode(said))
-        self.fleet.on_observed(observed(node, paths={peer: self.path}), self.now)
-
-    def run(self, seconds: int, *, every: int = 1) -> None:
-        """So long, with the writer looking once a minute. The first second of all is START."""
-        for _ in range(seconds):
-            self.now += 1
-            self.wall += 1
-            if int(self.now) % every == 0:
-                for node in self.nodes:
-                    self.say(node)
-            self.archive.take(self.fleet.nodes, self.now, self.wall)
-            if int(self.wall) % 60 == 1:
-                self.archive.work()
-        self.archive.work()
-
-    def restart(self, *, crash: bool = False) -> None:
-        if not crash:
-            self.archive.work(all_of_it=True)
-        assert self.archive._engine is not None
-        self.archive._engine.dispose()
-        self.open()
-
-    def loads(self, start: float, end: float, step: int, node: str = "a") -> list[float | None]:
-        found = self.archive.node_history(node, int(start), int(end), step)
-        loads = dict(zip(found.at, self._column(found), strict=True))
-        return [loads.get(at) for at in range(int(start), int(end), step)]
-
-    @staticmethod
-    def _column(found: Any) -> list[float | None]:
-        columns = [column.mean for column in found.columns if column.metric == "load"]
-        return columns[0] if columns else [None] * len(found.at)
-
-    def rows(self, level: str) -> int:
-        return int(self.place.ask(f"select count(*) from history_{level}")[0][0])
-
-
-class Charts(Place):
-    """Beside the store's file, where another program looks."""
-
-    def __init__(self, file: Path) -> None:
-        super().__init__(file.with_name("vagus-history.db"))
-        self.url = f"sqlite:///{file}"
-
-    def size(self) -> int:
-        return self.file.stat().st_size
-
-
-@pytest.fixture
-def place(tmp_path: Path) -> Place:
-    return Charts(tmp_path / "vagus.db")
-
-
-@pytest.fixture
-def site(place: Place) -> Iterator[Callable[..., Site]]:
-    sites: list[Site] = []
-
-    def make(*nodes: str, **settings: float) -> Site:
-        sites.append(Site(place, *nodes, **settings))
-        return sites[-1]
-
-    yield make
-    for each in sites:
-        each.archive.stop()
-
-
-Make = Callable[..., Site]
+__all__ = ["_breathless", "place", "site"]
 
 
 def test_one_figure_in_ten_seconds_at_once_and_on_disk(site: Make) -> None:

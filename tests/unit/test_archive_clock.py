@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from unit.test_archive import START, Make, _breathless, place, site
+from unit.archive_world import START, Make, _breathless, place, site
 
 __all__ = ["_breathless", "place", "site"]
 HOUR = 3600

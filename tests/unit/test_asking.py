@@ -8,11 +8,10 @@ import os
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from time import monotonic, sleep
 
 import pytest
 
-from patience import PATIENCE_S
+from patience import until
 from vagus_agent.probes.asking import Asker
 
 
@@ -29,10 +28,7 @@ def questions(asker: Asker, *files: Path) -> Callable[[], list[str | None]]:
 def answer(asker: Asker, fifo: Path, text: str) -> None:
     """Write to who hangs, and wait until it is known that it answered."""
     fifo.write_text(text)
-    deadline = monotonic() + PATIENCE_S
-    while fifo.name in asker.hanging:
-        assert monotonic() < deadline
-        sleep(0.005)
+    until(lambda: fifo.name not in asker.hanging)
 
 
 def test_what_hangs_is_left_out_until_it_answers(tmp_path: Path, fifo: Path) -> None:

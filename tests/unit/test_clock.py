@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from door import door
-from unit.test_store import until
+from patience import until
 from vagus_controller.accounts.access import Identity
 from vagus_controller.accounts.sessions import Notes, Session, Sessions
 from vagus_controller.core.clock import SET_SINCE, Clock

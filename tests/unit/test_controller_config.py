@@ -13,8 +13,8 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from strategies import json_values
-from toml_text import change, numbers, to_toml
+from strategies import toml_values
+from toml_text import ABSURD, change, numbers, to_toml
 from vagus_agent.config_file import load as load_agent
 from vagus_agent.config_file import load_keys
 from vagus_controller.__main__ import main
@@ -199,9 +199,6 @@ def test_a_mistake_is_told_with_its_key_and_what_is_allowed(tmp_path: Path, wher
     assert any(line.startswith(f"{file}: {told}") for line in error.value.mistakes), error.value
 
 
-ABSURD = (-1, -0.5, 1e300, float("nan"), float("inf"), float("-inf"))
-
-
 @pytest.mark.parametrize("where", sorted(set(numbers(Config))))
 def test_no_number_may_be_negative_or_absurd(tmp_path: Path, where: str) -> None:
     for value in ABSURD:
@@ -240,15 +237,7 @@ def test_postgresql_without_its_driver(tmp_path: Path, monkeypatch: pytest.Monke
         load(written(tmp_path, raw))
 
 
-def _without_null(value: Any) -> Any:
-    if isinstance(value, dict):
-        return {key: _without_null(item) for key, item in value.items()}
-    if isinstance(value, list):
-        return [_without_null(item) for item in value]
-    return "null" if value is None else value
-
-
-@given(where=st.sampled_from(sorted({where for where, _, _ in MISTAKES})), value=json_values.map(_without_null))
+@given(where=st.sampled_from(sorted({where for where, _, _ in MISTAKES})), value=toml_values)
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture])
 def test_any_value_anywhere_gives_a_configuration_or_its_mistakes(tmp_path: Path, where: str, value: Any) -> None:
     raw = tomllib.loads(FULL)

@@ -10,8 +10,8 @@ from msgspec.structs import replace
 
 from unit import fleet_builders as build
 from unit.brain_world import HOLD_S, Floor
+from unit.load_world import Machine
 from unit.pair_world import DOWN, UP, World
-from unit.test_load import Machine
 from vagus_controller import config
 from vagus_controller.config import Config
 from vagus_controller.core.brain import TICK_S

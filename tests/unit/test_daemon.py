@@ -9,8 +9,8 @@ import pytest
 from msgspec.structs import replace
 
 from browser import incident_samples
+from patience import until
 from unit.fleet_builders import config, report, system
-from unit.test_store import until
 from vagus_controller.config import Store
 from vagus_controller.daemon import Controller
 from vagus_controller.views import Severity, Wanted

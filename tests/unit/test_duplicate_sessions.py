@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from unit import fleet_builders as build
 from unit.incident_world import EVERY_S, TICK_S, IncidentWorld
-from unit.test_notices import NOON, Desk, channel, whats
+from unit.notice_world import NOON, Desk, channel, whats
 from vagus_protocol.brokers import Rotation
 
 NAME = "austin-1"

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from unit.agent_world import World
-from unit.test_link import Network, healthy
+from unit.link_world import Network, healthy
 from vagus_agent.core.prober import Gap, Send
 from vagus_protocol.messages import Assignment, Desired
 

@@ -5,11 +5,10 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from unit.incident_world import IncidentWorld, coded
+from unit.incident_world import CITIES, IncidentWorld, coded
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.views import Refused, Severity
 
-CITIES = {"austin": ("austin-1", "austin-2"), "tokyo": ("tokyo-1", "tokyo-2"), "berlin": ("berlin-1", "berlin-2")}
 THREE = {"austin": ("a",), "berlin": ("b",), "tokyo": ("c",)}
 FIVE = {"austin": ("a", "d"), "berlin": ("b", "e"), "tokyo": ("c",)}
 

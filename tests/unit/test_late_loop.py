@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from unit.test_link import DOWN, SUSPECT, Network
+from unit.link_world import DOWN, SUSPECT, Network
 
 
 class Late(Network):

@@ -9,35 +9,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from unit.fleet_builders import config, goodbye, link, presence, report, system
-from vagus_controller.core.detect.load import LoadDetector
-from vagus_controller.core.detect.verdict import LoadFacts, Verdict
+from unit.fleet_builders import config, goodbye, link, presence, report
+from unit.load_world import Machine
+from vagus_controller.core.detect.verdict import LoadFacts
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.views import Severity
 from vagus_protocol.messages import DiskIo, Pressure, Process, Relay, Throttling
-
-
-class Machine:
-    """A node that reports its load every 2 s."""
-
-    def __init__(self) -> None:
-        self.detector = LoadDetector(config())
-        self.now = 1000.0
-        self.seq = 0
-        self.verdict: Verdict | None = None
-
-    def sample(self, step: float = 2.0, **figures: Any) -> Verdict:
-        self.now += step
-        self.seq += 1
-        links = figures.pop("links", ())
-        self.verdict = self.detector.on_report(
-            "pi", report("pi", self.seq, system=system(**figures), links=links), self.now
-        )
-        return self.verdict
-
-    def run(self, seconds: float, **figures: Any) -> list[str]:
-        """The states while it reports for so long."""
-        return [self.sample(**figures).state for _ in range(int(seconds / 2))]
 
 
 def test_a_pi_at_load_25_is_found_in_seconds() -> None:

@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from unit.agent_world import A
-from unit.test_link import Network
+from unit.link_world import Network
 from vagus_agent.config import Peer
 from vagus_agent.core import volume
 from vagus_agent.core.pace import MOST_WATCHED, Watch

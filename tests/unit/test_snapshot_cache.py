@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from browser import samples
-from unit.test_watch_picture import fleets
+from unit.fleet_views import fleets
 from vagus_controller.api.snapshot_cache import SnapshotCache
 from vagus_controller.views import FleetChange, FleetView
 from vagus_controller.views.delta import Deltas, lean

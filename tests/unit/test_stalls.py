@@ -11,7 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from share import examples
-from unit.test_link import DEGRADED, DOWN, SUSPECT, UP, Network
+from unit.link_world import DEGRADED, DOWN, SUSPECT, UP, Network
 from vagus_agent.core import reflex
 
 BOUND_S = 0.295

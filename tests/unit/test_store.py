@@ -2,54 +2,26 @@
 
 from __future__ import annotations
 
-import contextlib
 import logging
 import os
-import sqlite3
 import subprocess
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import msgspec
 import pytest
 from msgspec.structs import replace
 
 from browser import incident_samples
-from patience import PATIENCE_S
+from patience import until
+from unit.store_world import Opener, Place, event, fill, opened, saved
 from vagus_controller.history import journals
-from vagus_controller.history import store as store_module
 from vagus_controller.history.store import SCHEMA_VERSION, Store
-from vagus_controller.views import EventEntry, LedgerEntry, Severity, Wanted, concerns
+from vagus_controller.views import LedgerEntry, Wanted, concerns
 
-
-class Place:
-    """Where stores are: a file. tests/contract has another."""
-
-    def __init__(self, file: Path) -> None:
-        self.file = file
-        self.url = f"sqlite:///{file}"
-
-    def ask(self, sql: str) -> list[tuple[Any, ...]]:
-        """What another program finds there."""
-        with contextlib.closing(sqlite3.connect(self.file)) as other, other:
-            return other.execute(sql).fetchall()
-
-    def content(self) -> object:
-        """All of it, to be compared. Who only reads may leave an empty -wal, and a -shm."""
-        files = {each: self.file.with_name(self.file.name + each) for each in ("", "-wal")}
-        return {each: file.read_bytes() for each, file in files.items() if file.exists() and file.stat().st_size}
-
-    def size(self) -> int:
-        """Bytes on disk."""
-        return sum(each.stat().st_size for each in self.file.parent.iterdir())
-
-
-def event(store: Store, subject: str = "pi-1", *, at: float | None = None, text: str = "it happened") -> EventEntry:
-    at = time.time() if at is None else at
-    return store.record_event(at=at, source="pi-1", kind="link", subject=subject, text=text, severity=Severity.WARNING)
+__all__ = ["opened"]
 
 
 def decision(store: Store, subject: str = "a--b", outcome: str = "started") -> LedgerEntry:
@@ -64,42 +36,9 @@ def decision(store: Store, subject: str = "a--b", outcome: str = "started") -> L
     )
 
 
-def until(condition: Callable[[], bool], what: str) -> None:
-    """For what the writer thread does in its own time."""
-    deadline = time.monotonic() + PATIENCE_S
-    pause = threading.Event()
-    while not condition():
-        assert time.monotonic() < deadline, f"not in time: {what}"
-        pause.wait(0.01)
-
-
-def fill(ballast: Path) -> None:
-    """Takes all space that is left on a disk."""
-    with ballast.open("wb", buffering=0) as stream, contextlib.suppress(OSError):
-        while True:
-            stream.write(b"x" * 4096)
-
-
 @pytest.fixture
 def place(tmp_path: Path) -> Place:
     return Place(tmp_path / "vagus.db")
-
-
-@pytest.fixture
-def opened(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[..., Store]]:
-    """Opens stores, and stops them at the end."""
-    monkeypatch.setattr(store_module, "_RETRY_S", 0.05)
-    stores: list[Store] = []
-
-    def open_store(place: Place, keep_days: float = 90.0, keep_rows: int = 10_000) -> Store:
-        store = Store(place.url, keep_days, keep_rows)
-        store.start()
-        stores.append(store)
-        return store
-
-    yield open_store
-    for store in stores:
-        store.stop()
 
 
 @pytest.fixture
@@ -110,9 +49,6 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
     subprocess.run(["mount", "-t", "tmpfs", "-o", "size=1m", "vagus-test", disk], check=True, timeout=10)
     yield disk
     subprocess.run(["umount", "--lazy", disk], check=True, timeout=10)
-
-
-Opener = Callable[..., Store]
 
 
 # --- a disk that works --------------------------------------------------------------------------------------------
@@ -210,12 +146,6 @@ def test_an_incident_is_about_all_that_it_consists_of(opened: Opener, place: Pla
     assert found() == expected
     until(lambda: not store._incidents.waiting, "the rows are written")
     assert found() == expected
-
-
-def saved(store: Store, value: bytes) -> bool:
-    """Whether the state is on disk in the end."""
-    store.keep_state("controller", value)
-    return store.wait_for_state("controller", 20)
 
 
 def test_any_text_is_kept(opened: Opener, place: Place) -> None:

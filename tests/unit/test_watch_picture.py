@@ -7,18 +7,11 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from browser import samples
+from unit.fleet_views import fleets
 from vagus_controller.ctl.picture import Picture, changed, heard
 from vagus_controller.views import FleetChange, FleetView
 from vagus_controller.views.delta import Deltas, lean
 from whole import Whole
-
-SAMPLES = (samples.calm(), samples.bad_hour(), samples.stuck(), samples.one_from_loss(), samples.blind())
-
-
-def reported(fleet: FleetView, seq: int) -> FleetView:
-    """With reports of its own: two that differ have not one number."""
-    nodes = tuple(replace(node, report=node.report and replace(node.report, seq=seq)) for node in fleet.nodes)
-    return replace(fleet, nodes=nodes)
 
 
 def first_told(deltas: Deltas, fleet: FleetView) -> FleetView:
@@ -26,19 +19,6 @@ def first_told(deltas: Deltas, fleet: FleetView) -> FleetView:
     change = deltas.rest(Whole(fleet), 0.0, 10_000)
     assert change is not None
     return changed(replace(fleet, nodes=(), pairs=()), change)
-
-
-PICTURES = tuple(reported(fleet, seq) for seq, fleet in enumerate(SAMPLES))
-
-
-@st.composite
-def fleets(draw: st.DrawFn) -> FleetView:
-    """Some of the nodes and pairs of the samples, each as one of the samples has it."""
-    parts = {}
-    for kind in ("nodes", "pairs"):
-        versions = zip(*(getattr(picture, kind) for picture in PICTURES), strict=True)
-        parts[kind] = tuple(part for of in versions if (part := draw(st.sampled_from((None, *of)))) is not None)
-    return replace(draw(st.sampled_from(PICTURES)), **parts)
 
 
 @given(fleets(), fleets())

@@ -142,17 +142,17 @@ def newest(folder: Path, table: str) -> int:
 
 def _hours(folder: Path) -> int:
     """Charts of eight hours, made in virtual time; when they begin."""
-    from unit import test_archive
+    from unit import archive_world
     from vagus_controller.history import archive
 
     archive._BREATH_S = 0.0  # type: ignore[misc]
-    site = test_archive.Site(test_archive.Charts(folder / "vagus.db"), "a")
+    site = archive_world.Site(archive_world.Charts(folder / "vagus.db"), "a")
     for hour in range(8):
         site.load = 1.0 + hour / 2
         site.run(3600, every=10)
     site.archive.work(all_of_it=True)
     site.archive.stop()
-    return test_archive.START
+    return archive_world.START
 
 
 def sign_in(url: str, user: str, password: str) -> str:

@@ -15,7 +15,8 @@ from pathlib import Path
 from typing import Literal
 
 from lab.harness import tailscale_rules
-from lab.harness.namespaces import PATIENCE_S, Namespace, Process
+from lab.harness.namespaces import Namespace, Process
+from patience import PATIENCE_S
 
 PathName = Literal["overlay", "backup"]
 HERE = Path(__file__).parent

@@ -15,7 +15,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from lab.harness.hosts import HERE, INTERNET, INTERNET6, PORT, Host, PathName
-from lab.harness.namespaces import PATIENCE_S, LabError, Namespace
+from lab.harness.namespaces import LabError, Namespace
+from patience import PATIENCE_S
 
 MAX_HOSTS = 200
 _RELAY_PORTS = 20000

@@ -34,8 +34,9 @@ from typing import Any
 from lab.harness import faults, hosts, services, tailscale_rules
 from lab.harness.hosts import HERE, INTERFACE, INTERNET, NETWORKS, PORT, Host, HostSpec, PathName
 from lab.harness.internet import MAX_HOSTS, Flow, Internet, relay_port
-from lab.harness.namespaces import PATIENCE_S, LabError, Process, cpu_cgroups, remove_cgroup, start_time
+from lab.harness.namespaces import LabError, Process, cpu_cgroups, remove_cgroup, start_time
 from lab.harness.services import Settings, merge
+from patience import PATIENCE_S
 from vagus_demo import forward
 
 _PREFIX = "vagus-lab-"

@@ -13,8 +13,9 @@ from typing import Any, NamedTuple
 
 from lab.harness.hosts import HERE, Host
 from lab.harness.lab import Lab
-from lab.harness.namespaces import PATIENCE_S, LabError, Process
+from lab.harness.namespaces import LabError, Process
 from lab.harness.stream import ARRIVAL
+from patience import PATIENCE_S
 
 _SCRIPT = HERE / "stream.py"
 _ports = itertools.count(15000)

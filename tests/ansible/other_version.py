@@ -1,0 +1,30 @@
+"""The sources of another release."""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+from pathlib import Path
+
+from site_fleet import REPOSITORY
+from vagus_protocol import __version__
+
+
+def source(directory: Path, version: str, *changes: tuple[str, str, str]) -> Path:
+    """This tree, as another version, with other words in some files: (file, what was there, what comes there)."""
+    listed = subprocess.run(
+        ["git", "-C", REPOSITORY, "ls-files", "--cached", "--others", "--exclude-standard"],
+        check=True,
+        capture_output=True,
+        text=True,
+    )
+    for name in listed.stdout.splitlines():
+        if (REPOSITORY / name).is_file() and not name.startswith(("tests/", "docs/images/")):
+            (directory / name).parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy(REPOSITORY / name, directory / name)
+    itself = ("protocol/vagus_protocol/__init__.py", f'__version__ = "{__version__}"', f'__version__ = "{version}"')
+    for name, was, becomes in (itself, *changes):
+        text = (directory / name).read_text()
+        assert was in text, f"{name} has no {was!r} any more: change this test"
+        (directory / name).write_text(text.replace(was, becomes))
+    return directory

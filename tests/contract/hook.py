@@ -1,0 +1,47 @@
+"""A web hook on loopback, for notifications."""
+
+from __future__ import annotations
+
+import http.server
+import json
+import threading
+from typing import Any
+
+SECRET = "s3cretpath-of-a-hook"
+
+
+class Hook:
+    """A web hook. `manner`: takes, fails (500), hangs (takes the request, and never answers), or breaks off."""
+
+    def __init__(self) -> None:
+        self.manner = "takes"
+        self.taken: list[dict[str, Any]] = []
+        self.asked = 0
+        self.free = threading.Event()
+        hook = self
+
+        class Handler(http.server.BaseHTTPRequestHandler):
+            def do_POST(self) -> None:
+                body = self.rfile.read(int(self.headers["content-length"]))
+                hook.asked += 1
+                if hook.manner == "hangs":
+                    hook.free.wait(30)
+                    return
+                if hook.manner == "takes":
+                    hook.taken.append(json.loads(body))
+                self.send_response(200 if hook.manner == "takes" else 500)
+                self.send_header("content-length", "0")
+                self.end_headers()
+
+            def log_message(self, *_: object) -> None: ...
+
+        self.server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Handler)
+        self.server.daemon_threads = True
+        self.url = f"json://127.0.0.1:{self.server.server_port}/{SECRET}"
+        self.thread = threading.Thread(target=self.server.serve_forever, daemon=True)
+        self.thread.start()
+
+    def stop(self) -> None:
+        self.free.set()
+        self.server.shutdown()
+        self.server.server_close()

@@ -1,0 +1,24 @@
+"""Comparing with what an earlier release recorded."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+
+def differences(known: Any, other: Any, where: str = "") -> Iterator[str]:
+    """Where `other` has not what `known` has; it may have more fields."""
+    if isinstance(known, dict) and isinstance(other, dict):
+        if "rejected" in other and "rejected" not in known:
+            yield f"{where or 'all of it'}: rejected: {other['rejected']}"
+            return
+        for name, value in known.items():
+            if name in other:
+                yield from differences(value, other[name], f"{where}.{name}")
+            else:
+                yield f"{where}.{name}: is not there any more"
+    elif isinstance(known, list) and isinstance(other, list) and len(known) == len(other):
+        for index, (one, two) in enumerate(zip(known, other, strict=True)):
+            yield from differences(one, two, f"{where}[{index}]")
+    elif known != other or type(known) is not type(other):
+        yield f"{where}: {str(known)[:40]!r} is read as {str(other)[:40]!r}"

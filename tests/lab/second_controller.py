@@ -1,0 +1,49 @@
+"""A second controller beside a lab's own."""
+
+from __future__ import annotations
+
+import contextlib
+import shutil
+from collections.abc import Iterator
+
+from lab.fleet_helpers import until
+from lab.harness import Lab
+from lab.harness.namespaces import Process
+from lab.harness.services import command, to_toml, write_private
+
+
+@contextlib.contextmanager
+def second(lab: Lab, name: str) -> Iterator[str]:
+    """Another controller of the fleet, with a store of its own; its URL. `lab.api` stays with the first."""
+    host = lab["vps"]
+    directory = host.directory / "second"
+    shutil.rmtree(directory, ignore_errors=True)
+    directory.mkdir()
+    over = {"name": name, "http": {"port": 8119}, "store": {"url": f"sqlite:///{directory}/vagus.db"}}
+    config = directory / "controller.toml"
+    write_private(config, to_toml(lab.controller_settings(over)))
+    process: Process = host.spawn([*command("vagus-controller"), "run", "--config", str(config)], name="second")
+    try:
+        until(lambda: host.listens(8119), "the second controller listens")
+        if "second" not in lab.urls:
+            lab.urls["second"] = lab.publish(host, 8119)
+        yield lab.urls["second"]
+    finally:
+        process.thaw()
+        process.kill()
+
+
+@contextlib.contextmanager
+def asking(lab: Lab, url: str) -> Iterator[None]:
+    """`lab.api` asks the controller at `url`."""
+    before = lab.urls["controller"]
+    lab.urls["controller"] = url
+    try:
+        yield
+    finally:
+        lab.urls["controller"] = before
+
+
+def told(lab: Lab, url: str, text: str) -> bool:
+    with asking(lab, url):
+        return any(text in one["text"] for one in lab.api("/api/v1/events?limit=1000"))

@@ -1,0 +1,30 @@
+"""Random views of a fleet."""
+
+from __future__ import annotations
+
+from hypothesis import strategies as st
+from msgspec.structs import replace
+
+from browser import samples
+from vagus_controller.views import FleetView
+
+SAMPLES = (samples.calm(), samples.bad_hour(), samples.stuck(), samples.one_from_loss(), samples.blind())
+
+
+def reported(fleet: FleetView, seq: int) -> FleetView:
+    """With reports of its own: two that differ have not one number."""
+    nodes = tuple(replace(node, report=node.report and replace(node.report, seq=seq)) for node in fleet.nodes)
+    return replace(fleet, nodes=nodes)
+
+
+PICTURES = tuple(reported(fleet, seq) for seq, fleet in enumerate(SAMPLES))
+
+
+@st.composite
+def fleets(draw: st.DrawFn) -> FleetView:
+    """Some of the nodes and pairs of the samples, each as one of the samples has it."""
+    parts = {}
+    for kind in ("nodes", "pairs"):
+        versions = zip(*(getattr(picture, kind) for picture in PICTURES), strict=True)
+        parts[kind] = tuple(part for of in versions if (part := draw(st.sampled_from((None, *of)))) is not None)
+    return replace(draw(st.sampled_from(PICTURES)), **parts)

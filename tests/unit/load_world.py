@@ -1,0 +1,32 @@
+"""A machine whose load is judged, in virtual time."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from unit.fleet_builders import config, report, system
+from vagus_controller.core.detect.load import LoadDetector
+from vagus_controller.core.detect.verdict import Verdict
+
+
+class Machine:
+    """A node that reports its load every 2 s."""
+
+    def __init__(self) -> None:
+        self.detector = LoadDetector(config())
+        self.now = 1000.0
+        self.seq = 0
+        self.verdict: Verdict | None = None
+
+    def sample(self, step: float = 2.0, **figures: Any) -> Verdict:
+        self.now += step
+        self.seq += 1
+        links = figures.pop("links", ())
+        self.verdict = self.detector.on_report(
+            "pi", report("pi", self.seq, system=system(**figures), links=links), self.now
+        )
+        return self.verdict
+
+    def run(self, seconds: float, **figures: Any) -> list[str]:
+        """The states while it reports for so long."""
+        return [self.sample(**figures).state for _ in range(int(seconds / 2))]

@@ -1,0 +1,73 @@
+"""Incidents and their notifications, in virtual time."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+
+from unit.incident_world import CITIES, TICK_S, IncidentWorld, coded
+from vagus_controller.config import Channel, Notify, Window
+from vagus_controller.core.failover.windows import Windows
+from vagus_controller.core.incidents.notices import Notice, Notices, Saved
+
+# A Sunday, 12:00 UTC.
+NOON = 1_899_979_200.0
+
+
+def channel(name: str = "ops", **changes: Any) -> Channel:
+    return Channel(name=name, url="json://127.0.0.1", **changes)
+
+
+class Desk:
+    """The world's incidents, told to channels. `wall`: what the clock says at the world's start."""
+
+    def __init__(
+        self,
+        *channels: Channel,
+        windows: tuple[Window, ...] = (),
+        wall: float = NOON,
+        world: IncidentWorld | None = None,
+    ) -> None:
+        self.world = world or IncidentWorld(CITIES)
+        self.channels = channels or (channel(),)
+        self.windows = windows
+        self.ahead = wall - self.world.now
+        self.leads = True
+        self.told: list[Notice] = []
+        # the same by facts: what is told, and of which incident
+        self.found: list[str] = []
+        self.notices = self.life()
+
+    def life(self) -> Notices:
+        settings = Notify(channel=self.channels)
+        where = self.world.site_of
+        return Notices(
+            settings, Windows(self.windows), lambda node: where.get(node, ""), "harbour", "https://v.example"
+        )
+
+    def run(self, seconds: float) -> list[Notice]:
+        before = len(self.told)
+        for _ in range(round(seconds / TICK_S)):
+            changed = self.world.tick()
+            now = self.world.now
+            notices = self.notices.tick(changed, now, now + self.ahead, leads=self.leads)
+            self.told += notices
+            self.found += [f"{each.what}: {coded(self.world.incidents.find(each.incident, now))}" for each in notices]
+        return self.told[before:]
+
+    def hear(self, seconds: float) -> list[str]:
+        """What is told meanwhile, by facts; not that something is over."""
+        before = len(self.found)
+        self.run(seconds)
+        return [each for each in self.found[before:] if not each.startswith("over: ")]
+
+    def restart(self) -> None:
+        saved = msgspec.json.decode(msgspec.json.encode(self.notices.saved(self.world.now)), type=Saved)
+        self.world.restart()
+        self.notices = self.life()
+        self.notices.restore(saved, self.world.incidents.every(self.world.now), self.world.now)
+
+
+def whats(notices: list[Notice]) -> list[str]:
+    return [notice.what for notice in notices]
