@@ -74,13 +74,13 @@ def read(host: Netns, *, steer: bool = True) -> Facts:
         return asyncio.run(asyncio.wait_for(inside(), 20))
 
 
-def told(found: Facts, path: Path = BACKUP) -> str:
-    return obstacles.told(obstacles.of_link(CONFIG, PEER, path, found))
+def codes(found: Facts, path: Path = BACKUP) -> list[str]:
+    return [each.code for each in obstacles.of_link(CONFIG, PEER, path, found)]
 
 
 def test_a_sound_host(host: Netns) -> None:
     found = read(host)
-    assert (told(found, OVERLAY), told(found, BACKUP)) == ("", "")
+    assert (codes(found, OVERLAY), codes(found, BACKUP)) == ([], [])
     assert found.devices == {"overlay": Device(True, 1500), "backup": Device(True, 1500)}
     assert found.places == {"100.64.0.1": frozenset({"lo"})}
     assert found.ways[FAR].path == "overlay"
@@ -94,21 +94,23 @@ def test_strict_rp_filter_is_seen_where_the_way_back_is_another(host: Netns) -> 
     host.sysctl("net.ipv4.conf.overlay0.rp_filter", 1)
     host.sysctl("net.ipv4.conf.backup0.rp_filter", 1)
     found = read(host)
-    assert told(found, OVERLAY) == ""
-    assert f"strict rp_filter drops {FAR} → 100.64.0.1 when it comes in on backup0" in told(found)
+    assert codes(found, OVERLAY) == []
+    assert f"strict rp_filter drops {FAR} → 100.64.0.1 when it comes in on backup0" in found.drops[FAR, "backup0"]
+    assert codes(found) == ["rp-filter"]
     host.sysctl("net.ipv4.conf.all.rp_filter", 2)
-    assert told(read(host)) == "", "the larger of both counts, and 2 is loose"
+    assert codes(read(host)) == [], "the larger of both counts, and 2 is loose"
 
 
 def test_a_small_mtu_and_an_interface_that_is_down_or_missing(host: Netns) -> None:
     host.ip("link set backup0 mtu 1000")
-    assert "the MTU of backup0 is 1000" in told(read(host))
+    found = read(host)
+    assert (codes(found), found.devices["backup"]) == (["small-mtu"], Device(True, 1000))
     host.ip("link set backup0 down")
-    assert "interface backup0 is down" in told(read(host))
+    assert "interface-down" in codes(read(host))
     host.ip("link del backup0")
     found = read(host)
-    assert "interface backup0 is missing" in told(found)
-    assert told(found, OVERLAY) == ""
+    assert "interface-missing" in codes(found)
+    assert codes(found, OVERLAY) == []
 
 
 def test_a_tunnel_that_tailscale_may_use_itself(host: Netns) -> None:
@@ -122,26 +124,28 @@ def test_a_tunnel_that_tailscale_may_use_itself(host: Netns) -> None:
     host.ip(obstacle.remedy.removeprefix("ip ").partition(" (")[0])
     found = read(host)
     assert found.tailscale_exits == {"10.8.0.2": ""}
-    assert (told(found, OVERLAY), told(found, BACKUP)) == ("", "")
+    assert (codes(found, OVERLAY), codes(found, BACKUP)) == ([], [])
 
 
 def test_somebodys_rule_before_ours(host: Netns) -> None:
     host.ip("route add 100.64.0.2/32 dev overlay0 table 77", "rule add pref 100 lookup 77")
-    assert "IPv4 rule 100: from all lookup 77" in told(read(host))
-    assert told(read(host), OVERLAY) == "", "it goes the same way"
+    found = read(host)
+    assert codes(found) == ["rule-before-ours"]
+    assert [(rule.priority, rule.table) for rule in found.shadowing[4]] == [(100, 77)]
+    assert codes(read(host), OVERLAY) == [], "it goes the same way"
 
 
 def test_routes_that_do_not_stand(host: Netns) -> None:
     read(host)
     host.ip("route flush table 5180", "route add unreachable 100.64.0.2 table 5180 metric 9999 proto 118")
-    assert "no route to 100.64.0.2 by backup0 stands in table 5180" in told(read(host, steer=False))
+    assert "route-refused" in codes(read(host, steer=False))
 
 
 def test_an_address_that_is_nowhere_or_only_on_the_overlay(host: Netns) -> None:
     host.ip("addr add 100.64.0.1/32 dev overlay0", "addr del 100.64.0.1/32 dev lo")
-    assert "100.64.0.1 is on overlay0 only" in told(read(host))
+    assert "address-misplaced" in codes(read(host))
     host.ip("addr del 100.64.0.1/32 dev overlay0")
-    assert "100.64.0.1 is on no interface; ip addr add 100.64.0.1/32 dev lo" in told(read(host))
+    assert "address-missing" in codes(read(host))
 
 
 def test_tailscales_drop(host: Netns) -> None:
@@ -151,12 +155,12 @@ def test_tailscales_drop(host: Netns) -> None:
         "nft add rule ip filter ts-input ip saddr 100.64.0.0/10 iifname != overlay0 counter drop",
     ):
         host.run(*command.split())
-    assert told(read(host)) == "", "nothing jumps to it"
+    assert codes(read(host)) == [], "nothing jumps to it"
     host.run("nft", "add", "chain", "ip", "filter", "INPUT")
     host.run("nft", "add", "rule", "ip", "filter", "INPUT", "jump", "ts-input")
     found = read(host)
-    assert "Tailscale's firewall drops 100.64.0.2" in told(found)
-    assert told(found, OVERLAY) == ""
+    assert "cgnat-dropped" in codes(found)
+    assert codes(found, OVERLAY) == []
 
 
 @pytest.mark.parametrize(
@@ -188,4 +192,4 @@ def test_no_tool_is_no_knowledge_and_no_error(host: Netns, monkeypatch: pytest.M
     monkeypatch.setenv("PATH", "/nowhere")
     found = read(host)
     assert found.firewall is None
-    assert told(found) == ""
+    assert codes(found) == []

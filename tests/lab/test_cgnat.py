@@ -34,6 +34,8 @@ SPECS = [
     HostSpec("pi2"),
 ]
 PAIR = ("pi1", "pi2")
+# Remedies.
+LIFT, ALLOW = "disable-linux-cgnat-drop-rule", r"wg set wg0 peer \S+ allowed-ips \S+"
 OF_PI1 = [("pi1", "pi2"), ("pi1", "vps")]
 
 
@@ -49,11 +51,18 @@ def unproven(lab: Lab, a: str, b: str) -> str:
     return str(next(one["unproven"] for one in pair(lab, a, b)["paths"] if one["path"] == "backup"))
 
 
-def until_not_proven(lab: Lab, *words: str) -> str:
+def obstacles(lab: Lab) -> dict[str, list[str]]:
+    """End → the codes of what it finds in the way of the pair's backup, if any."""
+    ends = next(one["ends"] for one in pair(lab, *PAIR)["paths"] if one["path"] == "backup")
+    return {end["node"]: codes for end in ends if (codes := (end["link"] or {}).get("obstacles"))}
+
+
+def until_not_proven(lab: Lab, code: str, remedy: str) -> str:
+    """Until pi1 alone has this obstacle, and the controller gives its remedy (a pattern); returns that."""
     # An agent examines a path soon after its start; one that it has examined, half a minute later.
     restart_agents(lab, *PAIR)
-    until(lambda: all(word in unproven(lab, *PAIR) for word in words), lambda: unproven(lab, *PAIR))
-    return unproven(lab, *PAIR)
+    until(lambda: obstacles(lab) == {"pi1": [code]}, lambda: obstacles(lab))
+    return until(lambda: re.search(remedy, unproven(lab, *PAIR)), lambda: unproven(lab, *PAIR)).group()
 
 
 def test_with_the_drop_lifted_it_fails_over_and_back_under_live_tcp(lab: Lab) -> None:
@@ -78,22 +87,13 @@ def test_with_the_drop_in_place_the_standby_is_not_proven_because_of_it_and_noth
     lab.cgnat_drop(True, "pi1")
     try:
         since = Since(lab)
-        words = until_not_proven(lab, "pi1: ", "Tailscale's firewall drops 100.64.")
-        assert "disable-linux-cgnat-drop-rule" in words
-        assert "pi2: Tailscale" not in words, "pi2 drops nothing"
-        until(lambda: "because pi1: Tailscale's" in verdict(lab, *PAIR, "backup")["reason"], "the verdict says so too")
+        until_not_proven(lab, "cgnat-dropped", LIFT)
+        until(lambda: LIFT in verdict(lab, *PAIR, "backup")["reason"], "the verdict says so too")
         assert verdict(lab, *PAIR, "backup")["severity"] in ("warning", "critical")
         assert since.events("link", "", f"{pair_name(*PAIR)}/backup"), "nobody was told before the day"
 
         lab.cut("overlay", *PAIR)
-
-        def refused() -> bool:
-            return any("Tailscale's firewall" in one["reason"] for one in since.ledger("hold", pair_name(*PAIR)))
-
-        until(refused, lambda: str(since.ledger()))
-        reason = next(one["reason"] for one in since.ledger("hold", pair_name(*PAIR)) if "firewall" in one["reason"])
-        assert "backup is not proven, because pi1: " in reason
-        assert "disable-linux-cgnat-drop-rule" in reason
+        until(lambda: any(LIFT in one["reason"] for one in since.ledger("hold", pair_name(*PAIR))), since.ledger)
         holds(lambda: kernel_goes(lab, *PAIR, "overlay"), 3.0, "it moved onto a path that carries nothing")
         assert not since.moves(PAIR)
     finally:
@@ -132,8 +132,7 @@ def test_a_killed_tailscaled_leaves_its_drop_behind_and_a_stopped_one_does_not(l
     lab.cgnat_drop(True, "pi1")
     try:
         lab.tailscale_ends("pi1", "killed")
-        words = until_not_proven(lab, "pi1: Tailscale's firewall drops")
-        assert "disable-linux-cgnat-drop-rule" in words
+        until_not_proven(lab, "cgnat-dropped", LIFT)
         lab.tailscale_ends("pi1", "stopped")
         until(lambda: not unproven(lab, *PAIR), lambda: unproven(lab, *PAIR))
         until_settled(lab, "backup", OF_PI1)
@@ -148,10 +147,7 @@ def test_strict_rp_filter_at_the_receiver_is_named_and_its_remedy_mends_it(lab: 
     _sysctl(lab, "all", "0")
     _sysctl(lab, "wg0", "1")
     try:
-        words = until_not_proven(lab, "pi1: strict rp_filter drops")
-        assert f"{lab['pi2'].service} → {lab['pi1'].service} when it comes in on wg0" in words
-        assert "pi2: strict" not in words
-        _do_the_remedy(lab, r"sysctl -w net\.ipv4\.conf\.wg0\.rp_filter=2", words)
+        lab["pi1"].run(until_not_proven(lab, "rp-filter", r"sysctl -w \S+").split())
         until(lambda: not unproven(lab, *PAIR), lambda: unproven(lab, *PAIR))
     finally:
         for name, value in before.items():
@@ -162,9 +158,7 @@ def test_a_missing_allowed_ip_is_named_and_its_remedy_mends_it(lab: Lab) -> None
     key = lab["pi2"].key["backup"].public
     inner = f"{lab['pi2'].backup}/32,{lab['pi2'].backup6}/128"
     lab["pi1"].run(["wg", "set", "wg0", "peer", key, "allowed-ips", f"{inner},{lab['pi2'].service6}/128"])
-    words = until_not_proven(lab, "pi1: ", "AllowedIPs on wg0")
-    assert f"{lab['pi2'].service}/32 of pi2 is in no WireGuard peer's AllowedIPs" in words
-    _do_the_remedy(lab, r"wg set wg0 peer \S+ allowed-ips [^ ]+", words)
+    lab["pi1"].run(until_not_proven(lab, "allowed-ips", ALLOW).split())
     until(lambda: not unproven(lab, *PAIR), lambda: unproven(lab, *PAIR))
 
 
@@ -174,18 +168,15 @@ def test_what_the_probes_cannot_meet_is_a_warning_on_a_path_that_is_up(lab: Lab)
     inner = f"{lab['pi2'].backup}/32,{lab['pi2'].backup6}/128"
     lab["pi1"].run(["wg", "set", "wg0", "peer", key, "allowed-ips", f"{inner},{lab['pi2'].service}/32"])
     restart_agents(lab, "pi1")
-    lacking = f"but pi1: {lab['pi2'].service6}/128 of pi2 is in no WireGuard peer's AllowedIPs"
-    until(
-        lambda: lacking in verdict(lab, *PAIR, "backup")["reason"],
-        lambda: str(verdict(lab, *PAIR, "backup")),
-    )
-    found = verdict(lab, *PAIR, "backup")
-    assert found["severity"] == "warning"
+    until(lambda: obstacles(lab) == {"pi1": ["allowed-ips"]}, lambda: obstacles(lab))
+    until(lambda: not unproven(lab, *PAIR), "packets decide")
+    remedy = until(lambda: re.search(ALLOW, verdict(lab, *PAIR, "backup")["reason"]), "the verdict has a remedy")
+    assert verdict(lab, *PAIR, "backup")["severity"] == "warning"
     assert unproven(lab, *PAIR) == "", "packets decide"
-    _do_the_remedy(lab, r"wg set wg0 peer \S+ allowed-ips [^ ]+", found["reason"])
+    lab["pi1"].run(remedy.group().split())
     restart_agents(lab, "pi1")
     until_well(lab)
-    until(lambda: "but pi1" not in verdict(lab, *PAIR, "backup")["reason"], "the warning ends")
+    until(lambda: not re.search(ALLOW, verdict(lab, *PAIR, "backup")["reason"]), "the warning ends")
 
 
 def _sysctl(lab: Lab, interface: str, value: str = "") -> str:
@@ -193,20 +184,12 @@ def _sysctl(lab: Lab, interface: str, value: str = "") -> str:
     return lab["pi1"].run(["sysctl", "-n", name] if not value else ["sysctl", "-w", f"{name}={value}"]).stdout.strip()
 
 
-def _do_the_remedy(lab: Lab, pattern: str, words: str) -> None:
-    """What the words tell an operator to type on pi1."""
-    found = re.search(pattern, words)
-    assert found, words
-    lab["pi1"].run(found.group().split())
-
-
 def test_the_doctor_says_the_same_words(lab: Lab) -> None:
     lab.cgnat_drop(True, "pi1")
     try:
         status, found = _doctor(lab)
         assert status == 1
-        assert "Tailscale's firewall drops 100.64.0." in found
-        assert "disable-linux-cgnat-drop-rule" in found
+        assert LIFT in found
         assert "1 problem\n" in found
     finally:
         lab.cgnat_drop(False, "pi1")

@@ -144,8 +144,7 @@ def test_with_the_backup_dead_too_nothing_moves_and_the_reason_names_it(lab: Lab
     until(lambda: pair(lab, *PAIR)["status"] == "waiting", lambda: f"the pair waits: {state(lab)}")
     holds(lambda: ends_go(lab, "overlay", [PAIR]), 2.0, "it moved to a dead backup")
     assert not since.moves(PAIR)
-    reason = pair(lab, *PAIR)["reason"]
-    assert "backup is not proven" in reason
+    assert [path["proven"] for path in pair(lab, *PAIR)["paths"]] == [False, False]
     assert since.ledger("hold", pair_name(*PAIR)), "the ledger does not tell why nothing was done"
     lab.mend("backup", *PAIR)
     until_settled(lab, "backup", [PAIR])

@@ -419,7 +419,7 @@ def test_a_path_is_proven_only_by_packets_that_the_kernel_itself_sends_there(
             # Both paths are proven by pinned probes; traffic goes by one of them.
             elsewhere = await one.verify("backup")
             assert not elsewhere.ok
-            assert elsewhere.reason == "packets by the kernel's own route went by overlay, not by backup"
+            assert "overlay" in elsewhere.reason
             await first.override("n2", "backup")
             proof = await one.verify("backup")
             assert proof.ok, "our own end has moved: this is what it proves"

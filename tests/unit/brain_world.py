@@ -188,6 +188,12 @@ class Floor:
         found = self.outbox.ledger.values()
         return [each for each in found if each.action == action and subject in ("", each.subject)]
 
+    def steps(self, pair: str) -> list[tuple[str, str]]:
+        """Where each plan took the pair, and what came of that; the oldest first."""
+        plans = sorted(self.brain.plans.views(self.now), key=lambda plan: plan.id)
+        steps = (step for plan in plans for stage in plan.stages for step in stage.steps)
+        return [(step.path, step.state) for step in steps if step.pair == pair]
+
     def kill(self, path: str = "overlay", *pairs: str) -> None:
         self.dead |= {(pair, path) for pair in pairs or ("a--b", "a--c", "b--c")}
 

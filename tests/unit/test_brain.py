@@ -87,7 +87,7 @@ def test_a_canary_that_fails_keeps_the_others_where_they_are() -> None:
     floor.manner = dict.fromkeys(NODES, "failed")
     floor.run(HOLD_S + 5)
     (entry,) = floor.entries("failback")
-    assert "rolled back to backup" in entry.outcome
+    assert floor.steps(entry.subject)[-1] == ("overlay", "rolled back")
     assert "no packet came back" in entry.outcome
     for name in ("a--b", "a--c", "b--c"):
         assert floor.pair(name).assigned == "backup"
@@ -247,7 +247,7 @@ def test_an_old_agent_is_not_sent_back_onto_a_dead_path() -> None:
     floor.mend()
     floor.run(HOLD_S + PATIENCE_S + 2)
     (back,) = floor.entries("failback")
-    assert "rolled back to backup" in back.outcome
+    assert floor.steps(back.subject)[-1] == ("overlay", "rolled back")
     assert "its agent does not verify" in back.outcome
 
 

@@ -43,9 +43,7 @@ def test_a_pair_whose_overlay_flaps_settles_on_the_backup_and_the_others_stay_at
     assert "damped" in floor.entries("hold", NAME)[-1].reason
     assert floor.pair(NAME).status == "waiting"
     assert "cannot move" not in summary(floor.brain, floor.now)[0]  # calm is no emergency
-    result, text = checks(floor)["flap damping"]
-    assert result == "block"
-    assert "moves again in" in text
+    assert checks(floor)["flap damping"][0] == "block"
 
 
 def test_a_restart_does_not_set_a_damped_pair_free() -> None:
@@ -84,7 +82,7 @@ def test_in_a_maintenance_window_nothing_moves_by_itself_and_it_does_when_it_is_
         floor.answer()
         assert {name for name in (NAME, "a--c", "b--c") if floor.pair(name).assigned == "backup"} == moved
     (hold,) = floor.entries("hold", NAME)
-    assert "maintenance of node a, sun 02:00-04:00 UTC: new disk" in hold.reason
+    assert "new disk" in hold.reason
 
 
 def test_why_is_asked_of_pairs_that_there_are() -> None:

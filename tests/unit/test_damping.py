@@ -52,7 +52,7 @@ def test_it_goes_home_when_the_flapping_is_over_and_says_until_then_why_not() ->
     assert moves(quiet) == []
     told = world.failover.waiting(PAIR)
     assert told is not None
-    assert "damped" in told.reason
+    assert told.guard == "flap damping"
     assert "moves again in" in told.reason
     assert [decision.kind for decision in moves(world.pass_time(30))] == ["failback"]
 

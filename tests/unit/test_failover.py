@@ -482,7 +482,8 @@ def test_while_a_plan_is_under_way_only_what_is_urgent_moves() -> None:
     world.busy = "plan 7, 12 pairs go home"
     (hold,) = world.wishes()
     assert hold.kind == "hold"
-    assert "waits for the plan under way: plan 7" in hold.reason
+    assert hold.guard == "plan under way"
+    assert world.busy in hold.reason
     world.both(UP, DOWN)
     (decision,) = world.wishes()
     assert (decision.kind, decision.urgent) == ("failback", True)

@@ -37,7 +37,7 @@ class Warm(Floor):
 )
 def test_all_is_not_well_while_a_node_is_throttled(flags: Throttling, severity: Severity, words: str) -> None:
     floor = Warm()
-    assert summary(floor.brain, floor.now)[0].startswith("All is well")
+    assert summary(floor.brain, floor.now)[1] is Severity.OK
     floor.flags = flags
     floor.run(20)
     view = Snapshot(floor.brain, floor.now).whole()
@@ -48,7 +48,7 @@ def test_all_is_not_well_while_a_node_is_throttled(flags: Throttling, severity: 
     floor.flags = Throttling(throttled_since_boot=True, undervoltage_since_boot=True)
     floor.run(120)
     assert Snapshot(floor.brain, floor.now).whole().nodes[0].machine is None
-    assert summary(floor.brain, floor.now)[0].startswith("All is well")
+    assert summary(floor.brain, floor.now)[1] is Severity.OK
 
 
 def test_a_dip_of_two_seconds_is_no_news() -> None:
@@ -57,7 +57,7 @@ def test_a_dip_of_two_seconds_is_no_news() -> None:
     floor.run(2)
     floor.flags = Throttling()
     floor.run(2)
-    assert summary(floor.brain, floor.now)[0].startswith("All is well")
+    assert summary(floor.brain, floor.now)[1] is Severity.OK
 
 
 def test_voltage_that_dips_again_and_again_is_one_finding() -> None:

@@ -90,24 +90,37 @@ def test_a_sound_host_has_none_and_what_could_not_be_read_is_none() -> None:
 
 
 @pytest.mark.parametrize(
-    ("changes", "words", "remedy"),
+    ("changes", "code", "words", "remedy"),
     [
-        ({"devices": {"backup": None}}, "interface wg0 is missing", "start its tunnel"),
-        ({"devices": {"backup": Device(False)}}, "interface wg0 is down", "ip link set wg0 up"),
-        ({"devices": {"backup": Device(True, 1200)}}, "MTU of wg0 is 1200, below the 1280", "ip link set wg0 mtu 1280"),
-        ({"places": {"10.118.0.1": frozenset()}}, "10.118.0.1 is on no interface", "ip addr add 10.118.0.1/32 dev lo"),
+        ({"devices": {"backup": None}}, "interface-missing", "interface wg0 is missing", "start its tunnel"),
+        ({"devices": {"backup": Device(False)}}, "interface-down", "interface wg0 is down", "ip link set wg0 up"),
+        (
+            {"devices": {"backup": Device(True, 1200)}},
+            "small-mtu",
+            "MTU of wg0 is 1200, below the 1280",
+            "ip link set wg0 mtu 1280",
+        ),
+        (
+            {"places": {"10.118.0.1": frozenset()}},
+            "address-missing",
+            "10.118.0.1 is on no interface",
+            "ip addr add 10.118.0.1/32 dev lo",
+        ),
         (
             {"places": {"fd76::1": frozenset({"tailscale0"})}},
+            "address-misplaced",
             "fd76::1 is on tailscale0 only: its connections die with that interface",
             "ip addr add fd76::1/128 dev lo",
         ),
         (
             {"rungs": {"fd76::2": frozenset({"overlay"})}},
+            "route-refused",
             "no route to fd76::2 by wg0 stands in table 5180",
             "the log of vagus-agent",
         ),
         (
             {"drops": {("10.118.0.2", "wg0"): "strict rp_filter drops 10.118.0.2 → 10.118.0.1"}},
+            "rp-filter",
             "strict rp_filter drops 10.118.0.2",
             "net.ipv4.conf.wg0.rp_filter=2",
         ),
@@ -116,13 +129,15 @@ def test_a_sound_host_has_none_and_what_could_not_be_read_is_none() -> None:
                 "ways": {"10.118.0.2": Way("", "eth0", 254)},
                 "shadowing": {4: (Rule(4, 100, 254), Rule(4, 200, 77))},
             },
+            "rule-before-ours",
             "10.118.0.2 is caught before our rule and goes by dev eth0, table 254",
             "IPv4 rule 100: from all lookup 254; IPv4 rule 200",
         ),
     ],
 )
-def test_each_is_named_with_its_remedy(changes: dict[str, Any], words: str, remedy: str) -> None:
+def test_each_is_named_with_its_remedy(changes: dict[str, Any], code: str, words: str, remedy: str) -> None:
     [one] = found(sound(CONFIG, **changes))
+    assert one.code == code
     assert words in one.text
     assert remedy in one.remedy
     assert str(one) == f"{one.text}; {one.remedy}"
@@ -140,7 +155,7 @@ def test_traffic_that_another_rule_sends_by_the_same_path_is_not_in_its_way() ->
     facts = sound(CONFIG, ways={"10.118.0.2": Way("overlay", "tailscale0", 52)})
     facts = replace(facts, shadowing={4: (Rule(4, 5000, 52),)})
     assert found(facts, OVERLAY) == []
-    assert "caught before our rule" in found(facts, BACKUP)[0].text
+    assert found(facts, BACKUP)[0].code == "rule-before-ours"
 
 
 def test_while_our_own_rule_is_away_nobody_else_is_blamed() -> None:
@@ -165,32 +180,62 @@ WELL = Own(
 
 
 @pytest.mark.parametrize(
-    ("changes", "words", "remedy"),
+    ("changes", "code", "words", "remedy"),
     [
-        ({"state": "NeedsLogin"}, "Tailscale is logged out", "tailscale up"),
-        ({"state": "NeedsLogin", "key_left_s": -5.0}, "Tailscale's key has expired", "tailscale up"),
-        ({"state": "NeedsMachineAuth"}, "waits for an admin to approve this machine", "admin console"),
-        ({"state": "Stopped"}, "Tailscale was stopped (tailscale down)", "tailscale up"),
-        ({"state": "NoState"}, "Tailscale is not running: its state is NoState", "systemctl status tailscaled"),
+        ({"state": "NeedsLogin"}, "tailscale-logged-out", "Tailscale is logged out", "tailscale up"),
+        (
+            {"state": "NeedsLogin", "key_left_s": -5.0},
+            "tailscale-key-expired",
+            "Tailscale's key has expired",
+            "tailscale up",
+        ),
+        (
+            {"state": "NeedsMachineAuth"},
+            "tailscale-not-approved",
+            "waits for an admin to approve this machine",
+            "admin console",
+        ),
+        ({"state": "Stopped"}, "tailscale-stopped", "Tailscale was stopped (tailscale down)", "tailscale up"),
+        (
+            {"state": "NoState"},
+            "tailscale-stopped",
+            "Tailscale is not running: its state is NoState",
+            "systemctl status tailscaled",
+        ),
         (
             {"advertised": networks("0.0.0.0/0", "10.118.0.1/32")},
+            "route-not-advertised",
             "does not advertise fd76::1/128",
             "tailscale set --advertise-routes=0.0.0.0/0,10.118.0.1/32,fd76::1/128",
         ),
         (
             {"allowed": networks("100.64.0.1/32", "10.118.0.1/32")},
+            "route-not-approved",
             "Tailscale does not carry fd76::1/128: advertised, but not approved",
             "approve it in the admin console",
         ),
-        ({"accepts": False}, "ignores the routes to other nodes' service addresses", "tailscale set --accept-routes"),
-        ({"key_left_s": 13.9 * DAY_S}, "Tailscale's key expires in 13 days", "--force-reauth"),
-        ({"key_left_s": 0.9 * DAY_S}, "Tailscale's key expires in less than a day", "disable key expiry"),
+        (
+            {"accepts": False},
+            "routes-not-accepted",
+            "ignores the routes to other nodes' service addresses",
+            "tailscale set --accept-routes",
+        ),
+        ({"key_left_s": 13.9 * DAY_S}, "tailscale-key-expires", "Tailscale's key expires in 13 days", "--force-reauth"),
+        (
+            {"key_left_s": 0.9 * DAY_S},
+            "tailscale-key-expires",
+            "Tailscale's key expires in less than a day",
+            "disable key expiry",
+        ),
     ],
 )
-def test_what_tailscale_lacks_is_in_the_way_of_its_path_alone(changes: dict[str, Any], words: str, remedy: str) -> None:
+def test_what_tailscale_lacks_is_in_the_way_of_its_path_alone(
+    changes: dict[str, Any], code: str, words: str, remedy: str
+) -> None:
     facts = sound(CONFIG, tailscale=replace(WELL, **changes))
     config = structs.replace(CONFIG, tailscale=Tailscale())
     [one] = obstacles.of_link(config, TOKYO, OVERLAY, facts)
+    assert one.code == code
     assert words in one.text
     assert remedy in one.remedy
     assert obstacles.of_link(config, TOKYO, BACKUP, facts) == []
@@ -221,6 +266,7 @@ INSIDE = {"own": ("100.64.0.1",), "peer": ("100.64.0.2",)}
 def test_the_cgnat_drop_is_in_the_way_of_the_backup_of_a_100_address_only(line: str) -> None:
     facts = Facts(firewall=(line,))
     [one] = found(facts, BACKUP, **INSIDE)
+    assert one.code == "cgnat-dropped"
     assert "Tailscale's firewall drops 100.64.0.2" in one.text
     assert "disable-linux-cgnat-drop-rule" in one.remedy
     assert found(facts, OVERLAY, **INSIDE) == []
@@ -300,6 +346,7 @@ def with_peers(*peers: TunnelPeer, mark: int = 0x80000) -> Facts:
 def test_a_missing_allowed_ip_is_named_with_the_command_that_adds_it() -> None:
     facts = with_peers(TunnelPeer(KEY, "", networks("10.60.0.2/32", "10.118.0.2/32")))
     [one] = found(facts)
+    assert one.code == "allowed-ips"
     assert one.text == "fd76::2/128 of tokyo is in no WireGuard peer's AllowedIPs on wg0"
     assert f"wg set wg0 peer {KEY} allowed-ips 10.60.0.2/32,10.118.0.2/32,fd76::2/128" in one.remedy
 
@@ -358,6 +405,7 @@ def test_a_backup_whose_endpoint_is_inside_the_overlay_is_named_unless_its_packe
     peers = sound(CONFIG).tunnels["wg0"].peers
     inside = {"203.0.113.2": "tailscale0", "203.0.113.3": "eth0"}
     [one] = found(sound(CONFIG, tunnels={"wg0": Tunnel(0, peers)}, exits=inside))
+    assert one.code == "tunnel-captured"
     assert one.text == "the way to its endpoint 203.0.113.2 leads into tailscale0"
     assert one.remedy == "wg set wg0 fwmark 0x80000"
     assert found(sound(CONFIG, tunnels={"wg0": Tunnel(0x80000, peers)}, exits=inside)) == []
@@ -368,6 +416,7 @@ def test_a_backup_whose_endpoint_is_inside_the_overlay_is_named_unless_its_packe
 def test_a_backup_whose_own_network_an_exit_node_takes_is_named() -> None:
     facts = sound(CONFIG, exits={"203.0.113.2": "eth0", "10.60.0.2": "tailscale0"})
     [one] = found(facts)
+    assert one.code == "network-captured"
     assert one.text == "the way to 10.60.0.2, tokyo's address on wg0, leads into tailscale0"
     assert "--exit-node-allow-lan-access" in one.remedy
     assert found(sound(CONFIG, exits={"10.60.0.2": "wg0"})) == []
@@ -378,6 +427,7 @@ def test_a_peer_that_answers_elsewhere_and_not_at_its_endpoint_has_moved() -> No
     silent = with_peers(TunnelPeer(KEY, "203.0.113.2", networks("10.60.0.2/32", "10.118.0.2/32", "fd76::2/128"), True))
     assert found(silent) == []
     [one] = found(replace(silent, answering=frozenset({"tokyo"})))
+    assert one.code == "endpoint-silent"
     assert one.text == "tokyo does not answer at 203.0.113.2, its endpoint on wg0"
     assert "systemctl reload wg-quick@wg0" in one.remedy
     assert found(sound(CONFIG, answering=frozenset({"tokyo"}))) == []
@@ -399,7 +449,7 @@ def test_a_peer_with_a_new_address_is_named_within_a_minute() -> None:
     assert look(1000, 600.0, dead=False) == []
     assert look(1200, 604.0, dead=True) == []
     [one] = look(1200, 634.0, dead=True)
-    assert "does not answer at 203.0.113.2" in one.text
+    assert one.code == "endpoint-silent"
     # It answers there, and something else is wrong.
     assert look(1232, 664.0, dead=True) == []
 
@@ -428,6 +478,7 @@ def test_a_backup_that_tailscale_may_use_itself_is_named_once_with_the_rule_agai
     config = structs.replace(CONFIG, paths=(OVERLAY, backup), peers=(tokyo,), tailscale=Tailscale())
     open_to_it = sound(config, tailscale_exits={"10.60.0.2": "wg0", "fd60::2": "wg0"})
     [one] = obstacles.of_link(config, tokyo, OVERLAY, open_to_it)
+    assert one.code == "shared-path"
     assert one.text == "Tailscale may send its own packets through wg0, and then fails together with it"
     for words in ("ip rule add priority 5190 fwmark 0x80000/0xff0000 to 10.60.0.0/24", "ip -6 rule add", "fd60::/64"):
         assert words in one.remedy

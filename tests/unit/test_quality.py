@@ -312,7 +312,7 @@ def test_when_too_many_would_move_on_degraded_evidence_none_does_and_it_says_so(
     decided, pairs = fleet_in_trouble(0.6)
     assert {decision.kind for decision in decided} == {"hold"}
     assert f"of {pairs} pairs moved, or would, for poor quality alone" in decided[-1].reason
-    assert "one cause" in decided[-1].reason
+    assert decided[-1].guard == "degraded share"
 
 
 def test_one_pair_may_always_move_however_small_the_fleet() -> None:

@@ -163,7 +163,7 @@ def test_leader_after_leader_is_churning_until_it_calms() -> None:
             world.etcd(name, leader_id=f"id-db-{term % 3 + 1}", term=term)
         state = world.verdict().state
         assert state == ("churning" if term == 5 else "healthy")
-    assert "3 leader changes in 5 min" in world.verdict().reason
+    assert world.verdict().facts.leader_changes == 3
     for _ in range(70):
         world.pass_time(4.0)
         for name in DB:
@@ -626,6 +626,7 @@ def test_churning_by_a_slow_disk_or_by_nothing_that_is_seen() -> None:
     world = cluster(3)
     slow = {"db-2": system(disk_io=(DiskIo(device="mmcblk0", await_s=0.4),))}
     verdict = churn(world, links=trips(world, ""))
+    assert verdict.facts.unexplained
     assert "etcd's own log would" in verdict.reason
     for _ in range(3):
         world.pass_time(2.0)

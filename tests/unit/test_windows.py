@@ -120,7 +120,8 @@ def test_nothing_moves_in_a_window_and_it_moves_when_it_is_over() -> None:
     world.wall = (SUNDAY + timedelta(hours=3)).timestamp()
     (hold,) = world.wishes()
     assert hold.kind == "hold"
-    assert "maintenance of site site-b, sun 02:00-04:00 UTC: new router" in hold.reason
+    assert hold.guard == "maintenance window"
+    assert "new router" in hold.reason
     world.wall += 3600
     assert world.kinds() == ["failover"]
 
@@ -168,7 +169,7 @@ def test_what_an_agent_did_alone_is_taken_over_and_brought_home_also_of_a_node_t
     # From here on the node is left alone again.
     world.both(DOWN)
     (hold,) = world.wishes()
-    assert f"{node}'s own configuration forbids automatic moves" in hold.reason
+    assert hold.guard == "opt-out"
 
 
 STATES = st.sampled_from([UP, DOWN, DEGRADED, SUSPECT, LinkState.UNKNOWN])
