@@ -110,12 +110,13 @@ def test_a_node_without_history_has_an_empty_chart(client: httpx.Client) -> None
 
 def test_sparklines_of_the_whole_fleet(running: Running, client: httpx.Client) -> None:
     assert get(client, "sparklines")["nodes"] == {}
-    history(running, time.time() - 240, 240)
+    last = time.time()
+    history(running, last - 239, 240)
     body = get(client, "sparklines")
     assert set(body["nodes"]) == {A, B}
     assert len(body["nodes"][A]) == 30
     assert body["nodes"][A][-2] == 0.5
-    assert 0 <= body["end"] - time.time() <= 2 * body["step_s"]
+    assert 0 < body["end"] - last <= body["step_s"]
 
 
 @pytest.mark.parametrize(

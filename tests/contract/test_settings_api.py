@@ -5,8 +5,8 @@ from __future__ import annotations
 import json
 import stat
 import subprocess
-import time
 from collections.abc import Callable, Iterator
+from datetime import date, timedelta
 from pathlib import Path
 from typing import Any
 
@@ -21,6 +21,7 @@ from contract.hook import SECRET, Hook
 from contract.mosquitto import Mosquitto
 from contract.vagusctl import vagusctl
 from door import VIEWER, VIEWER_PASSWORD
+from patience import until
 from settings_under_test import FILED
 from vagus_controller.config import Channel, Notify, Threshold
 
@@ -85,13 +86,14 @@ def test_a_viewer_may_look_and_not_change(running: Running) -> None:
 
 def test_the_same_by_vagusctl(ctl: Callable[..., subprocess.CompletedProcess[str]]) -> None:
     assert "no window; `vagusctl windows add` makes one" in ctl("windows").stdout
-    made = ctl("windows", "add", "2026-12-24 22:00-02:00", "--node", "pi-osaka", "--reason", "new disk")
+    day = str(date.today() + timedelta(days=7))
+    made = ctl("windows", "add", f"{day} 22:00-02:00", "--node", "pi-osaka", "--reason", "new disk")
     assert made.returncode == 0, made.stderr
-    row = ["1", "2026-12-24", "22:00-02:00", "node", "pi-osaka", "closed", "new", "disk"]
+    row = ["1", day, "22:00-02:00", "node", "pi-osaka", "closed", "new", "disk"]
     assert made.stdout.splitlines()[1].split() == ctl("windows").stdout.splitlines()[1].split() == row
     assert ctl("windows", "remove", "1").stdout == "window 1 removed\n"
     assert json.loads(ctl("windows", "--json").stdout) == []
-    assert "window 2026-12-24 22:00-02:00 UTC of node pi-osaka removed" in ctl("settings", "versions").stdout
+    assert f"window {day} 22:00-02:00 UTC of node pi-osaka removed" in ctl("settings", "versions").stdout
     assert "settings of version 1 restored" in ctl("settings", "restore", "1").stdout
     assert [each["id"] for each in json.loads(ctl("windows", "--json").stdout)] == [1]
     wrong = ctl("windows", "add", "tomorrow", "--reason", "new disk")
@@ -197,13 +199,14 @@ class Asked(Controller):
     def ask(self, *arguments: str, given: str = "") -> str:
         """What it printed, as soon as the controller serves and does that."""
         address = {"VAGUS_URL": f"http://127.0.0.1:{self.port}", "VAGUS_TOKEN": CONTROLLER_TOKEN, "PATH": "/usr/bin"}
-        until = time.monotonic() + 60
-        while True:
-            done = vagusctl(*arguments, env=address, given=given)
-            if done.returncode == 0:
-                return done.stdout
-            assert time.monotonic() < until, done.stderr + self.log
-            time.sleep(0.2)
+        tries = []
+
+        def done() -> bool:
+            tries.append(vagusctl(*arguments, env=address, given=given))
+            return tries[-1].returncode == 0
+
+        until(done, lambda: tries[-1].stderr + self.log, every_s=0.2)
+        return tries[-1].stdout
 
     def windows(self) -> list[tuple[int | None, str]]:
         return [(each["id"], each["reason"]) for each in json.loads(self.ask("windows", "--json"))]
@@ -239,16 +242,11 @@ def test_a_window_holds_when_another_controller_takes_over(broker: Mosquitto, tm
         first.start()
         first.ask("windows", "add", "* 00:00-24:00", "--reason", "new router")
         second.start()
-        until = time.monotonic() + 60
-        while second.windows() != [(1, "new router")]:
-            assert time.monotonic() < until, second.log
-            time.sleep(0.2)
+        until(lambda: second.windows() == [(1, "new router")], lambda: second.log, every_s=0.2)
         first.stop(crash=True)
         second.ask("windows", "remove", "1")
         first.start()
-        while first.windows():
-            assert time.monotonic() < until + 60, first.log
-            time.sleep(0.2)
+        until(lambda: not first.windows(), lambda: first.log, every_s=0.2)
         assert "maintenance windows of second taken over" in first.ask("settings", "versions")
         assert "Traceback" not in first.log + second.log
     finally:

@@ -220,8 +220,8 @@ class Namespace:
                     _setns(own, _CLONE_NEWPID)
             finally:
                 os.close(own)
-        self._children = [one for one in self._children if one.poll() is None]
-        self._children.append(child)
+            # Under the lock: a child that another thread's list lacks is never reaped, and PID 1 cannot end.
+            self._children = [*(one for one in self._children if one.poll() is None), child]
         return child
 
     def run(
