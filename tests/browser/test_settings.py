@@ -30,7 +30,8 @@ def test_a_window_is_chosen_on_the_calendar_added_removed_and_back(page: Page, s
     expect(windows.get_by_role("button")).to_have_count(0)
     expect(page.locator(".bar-of-window")).to_have_count(1)
     # Next week's Tuesday, a little after noon.
-    page.get_by_role("button", name="Next week").click()
+    turn = "button => { const before = week.textContent; button.click(); return week.textContent !== before; }"
+    assert page.get_by_role("button", name="Next week").evaluate(turn), "a quick click would choose the old week's day"
     line = page.locator("[data-day] > svg").nth(1)
     box = place_of(line)
     line.click(position={"x": box["width"] * 12.5 / 24, "y": 3})

@@ -10,7 +10,7 @@ import { asked, complain, drawTargets, saved, where } from './forms.js';
 import { when } from './history.js';
 import { at, dayBoxes, daysOf, here } from './hours.js';
 import { page } from './shell.js';
-import { drawSoon, listen, serverTime, store } from './store.js';
+import { drawNow, drawSoon, listen, serverTime, store } from './store.js';
 import { Table } from './table.js';
 import { drawThresholds, loadThresholds } from './thresholds.js';
 import { toast } from './toast.js';
@@ -91,7 +91,7 @@ function draw(fleet) {
 for (const [id, step] of [['earlier', -1], ['later', 1]]) {
   place(id).addEventListener('click', () => {
     week += step;
-    drawSoon();
+    drawNow();
   });
 }
 
