@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import signal
 from pathlib import Path
@@ -27,6 +28,8 @@ def _signals_as_in_a_terminal() -> None:
 _signals_as_in_a_terminal()
 # Root may keep its files to itself; what a test puts onto a host, or hands to another user, must be readable.
 os.umask(0o022)
+# With Python's own 700, the collector takes up to a sixth of these processes' time.
+gc.set_threshold(50_000)
 
 
 class _Times:
@@ -44,6 +47,11 @@ class _Times:
     def pytest_sessionfinish(self) -> None:
         with self._file.open("a") as file:
             file.writelines(f"{tier} {stop - start:.0f}\n" for tier, (start, stop) in self._spans.items())
+
+
+def pytest_collection_finish() -> None:
+    """Modules and tests stay until the end: the collector need not walk them."""
+    gc.freeze()
 
 
 def pytest_report_header() -> str:

@@ -223,6 +223,7 @@ def test_dark_mode_follows_the_system(page: Page, site: Site) -> None:
 
 
 def test_reduced_motion_stops_every_animation(page: Page, site: Site) -> None:
+    page.emulate_media(reduced_motion="no-preference")
     site.open(page, "/")
     assert page.evaluate("document.getAnimations().length") > 0
     page.emulate_media(reduced_motion="reduce")
@@ -293,7 +294,6 @@ def test_nothing_inline_and_nothing_from_elsewhere_is_allowed(context: BrowserCo
 
 
 def test_axe_finds_no_serious_fault_in_a_large_fleet(page: Page, site: Site) -> None:
-    page.emulate_media(reduced_motion="reduce")
     site.tell("fleet", samples.large(24))
     for path in ("/failover", "/nodes/austin-00", "/pairs/austin-00--berlin-02", "/"):
         site.open(page, path)
@@ -302,22 +302,21 @@ def test_axe_finds_no_serious_fault_in_a_large_fleet(page: Page, site: Site) -> 
     page.get_by_role("button", name=re.compile("^austin and berlin: ")).click()
     expect(page.get_by_role("region", name="Nodes by nodes")).to_be_visible()
     assert serious(page) == []
-    page.emulate_media(color_scheme="dark", reduced_motion="reduce")
+    page.emulate_media(color_scheme="dark")
     assert serious(page, "color-contrast") == []
 
 
 @pytest.mark.parametrize("path", PAGES)
 def test_a_page_is_for_every_screen_and_every_reader(page: Page, site: Site, path: str) -> None:
-    page.emulate_media(reduced_motion="reduce")
     page.set_viewport_size({"width": 360, "height": 740})
     site.tell("fleet", samples.bad_hour())
     site.open(page, path)
     expect(page.locator("#content")).to_contain_text(OSAKA)
     assert page.evaluate("document.documentElement.scrollWidth") <= 360, "a phone needs to scroll sideways"
-    page.emulate_media(color_scheme="dark", reduced_motion="reduce")
+    page.emulate_media(color_scheme="dark")
     assert serious(page, "color-contrast") == []
 
-    page.emulate_media(color_scheme="light", reduced_motion="reduce")
+    page.emulate_media(color_scheme="light")
     page.set_viewport_size({"width": 1280, "height": 900})
     assert serious(page) == []
 

@@ -16,8 +16,10 @@ import share
 from lab.fleet_helpers import THREE, healed, running
 from lab.harness import Lab
 
-# Three files run at a time, in this order: nobody is left with a long one alone at the end.
+# Several files run at a time, in this order: nobody is left with a long one alone at the end.
 LONGEST = (
+    # Where Tailscale has to be built first.
+    "against_tailscale",
     "restart",
     "failover",
     "fencing",

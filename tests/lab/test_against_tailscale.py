@@ -1,7 +1,4 @@
-"""A fleet over Tailscale itself, in short; tests/tailscale has the long story.
-
-The first file of its tier by name: where Tailscale is not built yet, that goes on beside the others.
-"""
+"""A fleet over Tailscale itself, in short; tests/tailscale has the long story."""
 
 from __future__ import annotations
 

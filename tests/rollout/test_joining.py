@@ -136,7 +136,7 @@ def page(person: Person) -> Iterator[Page]:
     assert hosts.internet.popen(tunnel, **quiet).wait(60) == 0
     hosts.internet.popen([sys.executable, "-c", HOOK, str(person.dir / "notified")], **quiet)
     with chromium(network_of=hosts.internet.pid) as browser:
-        page = browser.new_page()
+        page = browser.new_page(reduced_motion="reduce")
         page.set_default_timeout(PATIENCE_S * 1000)
         expect.set_options(timeout=PATIENCE_S * 1000)
         page.goto("http://127.0.0.1:8118")
