@@ -10,6 +10,8 @@ from pathlib import Path
 
 import pytest
 
+import wording
+
 PLAYBOOKS = Path(__file__).parents[2] / "ansible"
 BIN = Path(sys.executable).parent
 
@@ -48,8 +50,8 @@ def test_ansible_tells_what_is_wrong_with_an_inventory(tmp_path: Path) -> None:
     inventory = tmp_path / "inventory"
     shutil.copytree(PLAYBOOKS / "inventory.example", inventory)
     told = judged(inventory, tmp_path)
-    assert "1 problem; nothing was changed anywhere" in told
-    assert "vagus_release_dir: there is no release in" in told
+    assert f"1 problem; {wording.NOTHING_CHANGED}" in told
+    assert f"vagus_release_dir: {wording.NO_RELEASE}" in told
 
     given = {"vagus_rollout_batches": ["1"], "vagus_backup_port": "wireguard"}
     (inventory / "group_vars/all.yml").write_text(
@@ -72,7 +74,7 @@ def test_ansible_tells_what_is_wrong_with_an_inventory(tmp_path: Path) -> None:
 def test_a_playbook_that_asks_no_host_first_tells_of_a_typing_mistake(playbook: str, more: str, tmp_path: Path) -> None:
     """Else the one would drill the whole fleet, and the other say only that its output is hidden."""
     told = said(str(BIN / "ansible-playbook"), "-i", "inventory.example", playbook, "-e", more, home=tmp_path)
-    assert "vagus_drill_piar: there is no such variable; did you mean vagus_drill_pair?" in told
+    assert f"vagus_drill_piar: {wording.UNKNOWN_VARIABLE}; {wording.SUGGESTION} vagus_drill_pair?" in told
     assert "has been hidden" not in told
 
 

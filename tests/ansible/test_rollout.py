@@ -14,6 +14,7 @@ from typing import Any
 
 import pytest
 
+import wording
 from hosts import Hosts
 from other_version import source
 from site_fleet import Fleet, build_release, changed, proven, words
@@ -105,7 +106,7 @@ def test_an_agent_that_runs_and_whose_links_are_down_stops_at_the_canary_and_goe
     done = roll_out(fleet, deaf)
     assert done.returncode != 0
     assert "0.2.2 was not healthy on austin: " in words(done)
-    assert "austin--tokyo lost its standby: backup is " in words(done)
+    assert f"austin--tokyo {wording.STANDBY_LOST}: backup is " in words(done)
     assert "Gone back, and all is as it was before." in words(done)
     assert versions(fleet) == {"tokyo": OLD, "austin": OLD, "controller": "0.2.2"}
     assert lives(fleet)["tokyo"] == born["tokyo"]
@@ -176,12 +177,12 @@ def test_it_refuses_while_a_node_is_away_and_changes_nothing(fleet: Fleet, relea
     fleet.until("/fleet", lambda view: view["incidents"], 60)
     done = roll_out(fleet, releases("0.4.0"))
     assert done.returncode != 0
-    assert "no rollout now: incident" in words(done)
-    assert "tokyo is offline: its agent was stopped" in words(done)
+    assert f"{wording.NO_ROLLOUT}: incident" in words(done)
+    assert f"tokyo is offline: {wording.AGENT_STOPPED}" in words(done)
     assert set(changed(done).values()) == {0}
     assert "0.4.0" not in fleet.hosts["austin"].ssh("ls /opt/vagus/releases").stdout
     done = fleet.play("rollout.yml", "-e", "vagus_rollout_force=true", check=False)
-    assert "it takes the reason" in words(done)
+    assert wording.FORCE_NEEDS_REASON in words(done)
     tokyo.ssh("systemctl start vagus-agent")
 
 

@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 import yaml
 
+import wording
 from hosts import Hosts
 from site_fleet import PATIENT, Fleet, build_release, changed, proven, words
 from snapshot import Snapshot, differences, left_behind
@@ -45,8 +46,8 @@ def test_a_mistake_changes_nothing_anywhere(fleet: Fleet, before: dict[str, Snap
     fleet.write()
     assert done.returncode != 0
     assert f"{tokyo.service}/32 is in vagus_service_addresses of" in words(done)
-    assert "there is no such variable; did you mean vagus_site?" in words(done)
-    assert "nothing was changed anywhere" in words(done)
+    assert f"{wording.UNKNOWN_VARIABLE}; {wording.SUGGESTION} vagus_site?" in words(done)
+    assert wording.NOTHING_CHANGED in words(done)
     assert set(changed(done).values()) == {0}
     assert not fleet.secrets_file.exists()
     for name, host in fleet.hosts.items():
@@ -59,7 +60,7 @@ def test_an_unreachable_host_changes_nothing_anywhere(fleet: Fleet, before: dict
     fleet.write()
     assert done.returncode != 0
     assert "tokyo: cannot be reached" in words(done)
-    assert "nothing was changed anywhere" in words(done)
+    assert wording.NOTHING_CHANGED in words(done)
     assert set(changed(done).values()) == {0}
     assert differences(before["austin"], fleet.hosts["austin"].snapshot()) == []
 
@@ -139,7 +140,7 @@ def test_a_threshold_is_taken_up_without_a_restart(fleet: Fleet) -> None:
     fleet.play("site.yml")
     assert lives() == born
     journal = fleet.hosts["tokyo"].ssh("journalctl -u vagus-agent --no-pager").stdout
-    assert "configuration read again; changed: probe.up_after" in journal
+    assert f"{wording.RELOADED}; changed: probe.up_after" in journal
     fleet.write()
     fleet.play("site.yml")
     assert lives() == born
@@ -281,7 +282,7 @@ def test_a_node_joins_by_a_line_and_the_inventory_learns_of_it(fleet: Fleet) -> 
         return len(pairs) == 6 and proven(pairs)
 
     # A playbook leaves it as it is.
-    assert "osaka: added by a line" in words(fleet.play("site.yml"))
+    assert f"osaka: {wording.JOINED}" in words(fleet.play("site.yml"))
     assert changed(fleet.play("site.yml")) == {"vps": 0, "tokyo": 0, "austin": 0}
     fleet.until("/links", whole)
 

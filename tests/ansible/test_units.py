@@ -13,6 +13,7 @@ import pytest
 
 import by_hand
 import patience
+import wording
 from hosts import BootedHost, Hosts
 from lab.harness.services import FLEET
 from vagus_protocol import topics
@@ -143,7 +144,7 @@ def test_a_dead_path_is_left_and_translated_connections_can_be_forgotten(fleet: 
         fleet.mend()
     for host in fleet.values():
         until_well(host)
-    assert "cannot be forgotten" not in journal(tokyo)
+    assert wording.CONNTRACK_FAILED not in journal(tokyo)
     assert "not permitted" not in journal(tokyo)
 
 
@@ -153,13 +154,13 @@ def test_reload_takes_a_good_file_and_refuses_a_broken_one(fleet: Hosts) -> None
     with onlooker(tokyo) as seen:
         configure(fleet, "tokyo", site="Shibuya")
         tokyo.ssh("systemctl reload vagus-agent")
-        until(tokyo, lambda: "configuration read again; changed: site" in journal(tokyo))
+        until(tokyo, lambda: f"{wording.RELOADED}; changed: site" in journal(tokyo))
         configure(fleet, "tokyo", nonsense=1)
         assert tokyo.ssh("systemctl reload vagus-agent", check=False).returncode != 0
         assert "nonsense: unknown key" in journal(tokyo)
         configure(fleet, "tokyo")
         tokyo.ssh("systemctl reload vagus-agent")
-        until(tokyo, lambda: journal(tokyo).count("configuration read again; changed: site") == 2)
+        until(tokyo, lambda: journal(tokyo).count(f"{wording.RELOADED}; changed: site") == 2)
         assert seen() == ""
     assert shown(tokyo, "ActiveState") == "active"
     assert shown(tokyo, "MainPID") == pid

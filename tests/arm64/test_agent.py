@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+import wording
 from arm64.userlands import PYTHONPATH, built, installed
 from lab.fleet_helpers import (
     AGENT,
@@ -111,7 +112,7 @@ def test_it_reports_probes_and_moves_traffic(lab: Lab, root: Path) -> None:
     assert system["memory_bytes"] > system["memory_available_bytes"] > 0
     said = agent.log.read_text()
     assert "Traceback" not in said
-    assert "this kernel does not tell when a packet came" in said
+    assert f"this kernel {wording.NO_TIMESTAMPS}" in said
 
     since = Since(lab)
     lab.cut("overlay", PI.name, "pi2")

@@ -10,6 +10,7 @@ import pytest
 from msgspec.structs import replace
 from playwright.sync_api import Page, expect
 
+import wording
 from browser.axe import serious
 from browser.board import Site
 from browser.chromium import place_of
@@ -90,7 +91,7 @@ def test_a_channel_is_set_up_tried_changed_and_removed(page: Page, site: Site, h
     form.get_by_label("Quiet hours").check()
     form.get_by_role("button", name="Save and send a test").click()
     expect(page.get_by_text("night-watch: test sent.")).to_be_visible()
-    assert "If you can read this, night-watch works." in hook.taken[0]["message"]
+    assert f"{wording.TEST_NOTIFICATION}, night-watch works." in hook.taken[0]["message"]
     row = page.locator("#channels tbody").filter(has_text="night-watch")
     expect(row).to_contain_text("critical, warning; at osaka")
     expect(row).to_contain_text("* 22:00-06:00")

@@ -15,6 +15,7 @@ from typing import Any
 import httpx
 import pytest
 
+import wording
 from contract.clients import OURS, problem, read, sign_in, signed_in
 from contract.fleet_samples import TOKEN, Running
 from door import PASSWORD, VIEWER, VIEWER_PASSWORD, no_audit
@@ -223,7 +224,7 @@ def test_a_viewer_sees_everything_and_commands_nothing(running: Running, browser
         for headers in (OURS, {"Authorization": f"Bearer {token}"}):
             client = viewer if headers == OURS else browser()
             answer = client.request(method, re.sub(r"\{\w+\}", "1", path), json={}, headers=headers)
-            assert "this needs an operator" in problem(answer, 403), path
+            assert wording.NEEDS_OPERATOR in problem(answer, 403), path
     assert running.operator.asked == []
     fleet = running.operator.view
     for path in ("fleet", "nodes", f"links/{fleet.pairs[0].name}", "events", "ledger", "why/fleet", "plans", "drills"):
@@ -273,8 +274,8 @@ def test_an_operator_makes_changes_and_removes_users(running: Running, browser: 
     assert changes == [
         ("operator", "user bob", "made, as viewer"),
         ("operator", "user bob", "is operator now, was viewer"),
-        ("operator", "user bob", "has a new password; its sessions end"),
-        ("operator", "user bob", "removed, with its sessions and tokens"),
+        ("operator", "user bob", wording.NEW_PASSWORD),
+        ("operator", "user bob", f"removed, {wording.USER_REMOVED}"),
     ]
 
 
@@ -381,7 +382,7 @@ def test_an_api_token_leaves_nothing_behind_that_outlives_it(browser: Browser) -
         client.put(f"/api/v1/users/{VIEWER}", json={"password": "a long password"}, headers=bearer),
         client.delete(f"/api/v1/users/{VIEWER}", headers=bearer),
     ):
-        assert "an API token cannot change accounts" in problem(answer, 403)
+        assert f"an API token {wording.TOKEN_FORBIDDEN}" in problem(answer, 403)
 
 
 # --- how long it lasts ----------------------------------------------------------------------------------------------
@@ -471,7 +472,7 @@ def started(directory: Path, **http: Any) -> Access:
 def test_the_first_start_tells_a_password_once(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.ERROR, "vagus")
     started(tmp_path)
-    [told] = re.findall(r"as operator with the password (\S+), which is told only now", caplog.text)
+    [told] = re.findall(rf"as operator with the password (\S+), which is {wording.FIRST_PASSWORD}", caplog.text)
     file = tmp_path / "accounts.json"
     assert told not in file.read_text()
     assert stat.S_IMODE(file.stat().st_mode) == 0o600
@@ -494,7 +495,7 @@ def test_the_password_in_the_configuration_counts(tmp_path: Path, caplog: pytest
             assert "http.password_file" in detail
             assert "http.password_file" in problem(client.delete("/api/v1/users/operator", headers=OURS), 409)
             client.close()
-    assert "told only now" not in caplog.text
+    assert wording.FIRST_PASSWORD not in caplog.text
     file.write_text("short")
     with pytest.raises(ConfigError, match="10 to 200 characters") as error:
         started(tmp_path, password_file=str(file))
@@ -535,7 +536,7 @@ def test_accounts_of_a_newer_release_stay_as_they_are_and_the_operator_comes_in(
     password = re.search(r"as operator with the password (\S+),", caplog.text)
     assert password is not None
     [note] = access.notes
-    assert f"{files[0]}: written by a newer release" in note
+    assert f"{files[0]}: {wording.NEWER_FORMAT}" in note
     for _ in range(2):
         with Running(tmp_path / "vagus.db") as running, httpx.Client(base_url=running.url) as client:
             answer = sign_in(client, VIEWER, VIEWER_PASSWORD)
@@ -552,7 +553,7 @@ def test_accounts_of_a_newer_release_stay_as_they_are_and_the_operator_comes_in(
 
 def test_a_directory_that_cannot_be_written_keeps_nobody_out(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     access = started(tmp_path / "nowhere")
-    assert "told only now" in caplog.text
+    assert wording.FIRST_PASSWORD in caplog.text
     assert access.user("operator") is not None
     assert "users last until a restart" in access.problems[0]
 
@@ -621,7 +622,7 @@ def test_users_are_made_on_the_controller_while_it_runs(
     assert [words.partition(",")[0] for words in told] == [
         "made",
         "is operator now",
-        "has a new password; its sessions end",
+        wording.NEW_PASSWORD,
         "removed",
     ]
 

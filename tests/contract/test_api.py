@@ -19,6 +19,7 @@ import msgspec
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
+import wording
 from browser import samples
 from browser.samples import OSAKA
 from contract.clients import problem, read
@@ -220,7 +221,7 @@ def test_a_plan_is_made_and_rehearsed(running: Running, client: httpx.Client) ->
     assert who == "the API"
     assert [each["id"] for each in client.get("/api/v1/plans").json()] == [7]
     unknown = {"path": "backup", "scope": "node", "target": "pi-osakka"}
-    assert "did you mean pi-osaka" in problem(client.post("/api/v1/plans", json=unknown), 404)
+    assert f"{wording.SUGGESTION} pi-osaka" in problem(client.post("/api/v1/plans", json=unknown), 404)
     assert "no pair 'a--b'" in problem(client.post("/api/v1/plans", json={"path": "backup", "pairs": ["a--b"]}), 404)
     assert "path" in problem(client.post("/api/v1/plans", json={"scope": "fleet"}), 400)
 
@@ -239,7 +240,7 @@ def test_a_drill_of_a_pair_a_site_or_all(running: Running, client: httpx.Client)
     ]
     assert [each["id"] for each in client.get("/api/v1/drills").json()] == [3]
     assert "no pair" in problem(client.post("/api/v1/drills", json={"scope": "pair", "target": "a--b"}), 404)
-    assert "did you mean osaka" in problem(
+    assert f"{wording.SUGGESTION} osaka" in problem(
         client.post("/api/v1/drills", json={"scope": "site", "target": "osakka"}), 404
     )
     assert "target" in problem(client.post("/api/v1/drills", json={"scope": "fleet", "target": "osaka"}), 409)
@@ -262,7 +263,7 @@ def test_pause_and_resume(running: Running, client: httpx.Client) -> None:
     assert client.get("/api/v1/pauses").json()[-1]["id"] == pause_id
     assert client.delete(f"/api/v1/pauses/{pause_id}").status_code == 204
     assert f"no pause {pause_id}; there are: " in problem(client.delete(f"/api/v1/pauses/{pause_id}"), 404)
-    assert "did you mean pi-osaka" in problem(
+    assert f"{wording.SUGGESTION} pi-osaka" in problem(
         client.post("/api/v1/pauses", json={"scope": "node", "target": "pi-osakka", "for_s": 60}), 404
     )
     assert "target" in problem(client.post("/api/v1/pauses", json={"scope": "fleet", "target": "x", "for_s": 60}), 409)
@@ -819,9 +820,7 @@ def test_a_port_in_use_is_told_in_words(running: Running) -> None:
         Http(),
         settings=running.settings,
     )
-    with pytest.raises(
-        OSError, match=f"127.0.0.1:{running.port}: another program listens there; stop it, or set http.port"
-    ):
+    with pytest.raises(OSError, match=f"127.0.0.1:{running.port}: {wording.PORT_TAKEN}; stop it, or set http.port"):
         asyncio.run(serve(app, Http(host="127.0.0.1", port=running.port)))
     with pytest.raises(OSError, match=r"no such address; set http\.host"):
         asyncio.run(serve(app, Http(host="203.0.113.1", port=running.port)))

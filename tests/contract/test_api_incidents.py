@@ -8,6 +8,7 @@ import httpx
 import msgspec
 import pytest
 
+import wording
 from browser import incident_samples
 from contract.clients import Command, failed, problem
 from contract.fleet_samples import TOKEN, Running
@@ -108,7 +109,7 @@ def test_vagusctl_lists_shows_and_acts(running: Running, ctl: Command) -> None:
     listed = ctl("incidents")
     assert "overlay of pi-osaka is dead" in listed.stdout
     assert "load spike" not in listed.stdout
-    assert "load spike on pi-berlin" in ctl("incidents", "--all").stdout
+    assert f"{wording.LOAD_SPIKE} pi-berlin" in ctl("incidents", "--all").stdout
     one = ctl("incident", str(OPEN)).stdout
     for words in (
         "moved 3 pairs to backup",
@@ -151,7 +152,7 @@ def test_channels_are_shown_and_tried(running: Running, client: httpx.Client) ->
     assert client.post("/api/v1/notifications/test", json={"channel": "team"}).json()["delivered"] is False
     assert running.operator.asked == [("test", "ops", "ines"), ("test", "team", "ines")]
     unknown = client.post("/api/v1/notifications/test", json={"channel": "opps"})
-    assert "did you mean ops" in problem(unknown, 404)
+    assert f"{wording.SUGGESTION} ops" in problem(unknown, 404)
     text = client.get("/metrics").text
     assert 'vagus_notify_works{channel="team"} 0.0' in text
     assert 'vagus_notify_works{channel="ops"} 1.0' in text

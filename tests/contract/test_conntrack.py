@@ -23,6 +23,7 @@ from ipaddress import ip_address, ip_network
 import msgspec
 import pytest
 
+import wording
 from contract.netns import Netns
 from patience import eventually
 from vagus_agent import doctor
@@ -294,8 +295,8 @@ def test_where_it_cannot_be_done_that_is_a_complaint_and_nothing_else(net: Net) 
     drop = ["setpriv", "--bounding-set", "-net_admin", "--inh-caps", "-net_admin"]
     done = net.router.run(*drop, sys.executable, "-c", _UNPRIVILEGED, pickle.dumps(CONFIG).hex())
     why = "not permitted: needs CAP_NET_ADMIN"
-    assert f"flush_conntrack is on, but translated connections cannot be forgotten here: {why}" in done
-    assert f"connections that a move left behind cannot be forgotten: {why}\nstill runs\n" in done
+    assert f"flush_conntrack is on, but translated connections {wording.CONNTRACK_FAILED} here: {why}" in done
+    assert f"connections that a move left behind {wording.CONNTRACK_FAILED}: {why}\nstill runs\n" in done
 
 
 def test_a_kernel_without_it_is_named(monkeypatch: pytest.MonkeyPatch) -> None:

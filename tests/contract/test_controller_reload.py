@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+import wording
 from contract.controller import TOKEN, Controller
 from contract.mosquitto import Mosquitto, Watcher
 from contract.systemd import Systemd
@@ -84,7 +85,7 @@ def test_thresholds_and_channels_change_while_it_leads(broker: Mosquitto, contro
         )
         (window,) = controller.api("windows")
         assert (window["at"], window["scope"], window["open"]) == ("* 00:00-24:00", "fleet", True)
-        assert "changed, and needs a restart: nodes" in controller.log
+        assert f"changed, {wording.NEEDS_RESTART}: nodes" in controller.log
         told = fleet.wait_for(
             lambda seen: seen.topic == presence and json.loads(seen.payload).get("mode") == "recommend",
             "word of its new mode",
@@ -92,7 +93,7 @@ def test_thresholds_and_channels_change_while_it_leads(broker: Mosquitto, contro
         )
         assert json.loads(told.payload)["session"] == session
         assert json.loads(told.payload)["leader"] is True
-    assert "broker session lost" not in controller.log
+    assert wording.SESSION_LOST not in controller.log
 
 
 @pytest.mark.parametrize(
@@ -108,7 +109,7 @@ def test_a_broken_file_leaves_the_old_settings_and_says_what_is_wrong(
 ) -> None:
     controller.write('failover.mode = "recommend"\n' + text if "failover = " not in text else text)
     controller.reload()
-    assert "the configuration was not taken, and the old one stays" in controller.log
+    assert wording.RELOAD_REFUSED in controller.log
     assert words in controller.log
     assert "Traceback" not in controller.log
     assert controller.api("fleet")["mode"] == "auto"

@@ -5,6 +5,7 @@ from __future__ import annotations
 import socket
 from pathlib import Path
 
+import wording
 from contract.controller import Controller, events
 from contract.mosquitto import Mosquitto
 from patience import PATIENCE_S, until
@@ -19,7 +20,7 @@ def test_a_port_that_is_taken_is_one_line(tmp_path: Path) -> None:
             assert controller.process.wait(PATIENCE_S) == 1
         told = [line for line in controller.log.splitlines() if "cannot serve" in line]
         assert len(told) == 1
-        assert f"127.0.0.1:{controller.port}: another program listens there; stop it, or set http.port" in told[0]
+        assert f"127.0.0.1:{controller.port}: {wording.PORT_TAKEN}; stop it, or set http.port" in told[0]
         assert "Errno" not in controller.log
         assert "Traceback" not in controller.log
 

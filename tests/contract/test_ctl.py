@@ -16,6 +16,7 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
+import wording
 from browser import incident_samples, samples
 from contract.clients import Command, environment, failed
 from contract.fleet_samples import PAIR, TOKEN, Running
@@ -39,7 +40,7 @@ def test_status_says_how_the_fleet_is(running: Running, ctl: Command) -> None:
     assert samples.bad_hour().pauses[0].reason in bad
     assert "standby and decides" not in bad
     running.operator.view = samples.standby()
-    assert "this controller is on standby and decides nothing: brain-1 leads under epoch 3" in ctl("status").stdout
+    assert f"this controller is on standby and decides nothing: brain-1 {wording.LEADER} 3" in ctl("status").stdout
 
 
 def test_pauses_and_windows_come_first(running: Running, ctl: Command) -> None:
@@ -232,7 +233,7 @@ def test_drills(running: Running, ctl: Command) -> None:
     shown = ctl("drills").stdout
     for words in (PAIR, "ok", "40 ms", "none"):
         assert words in shown
-    assert "last drill 3 d ago: ok: backup: done at both ends" in ctl("why", PAIR).stdout
+    assert f"last drill 3 d ago: ok: backup: {wording.MOVE_DONE}" in ctl("why", PAIR).stdout
 
 
 def test_approve(running: Running, ctl: Command) -> None:
@@ -470,12 +471,12 @@ def test_a_viewers_token_looks_and_commands_nothing(running: Running, ctl: Comma
     made = httpx.post(f"{running.url}/api/v1/tokens", json=body, headers={"Authorization": f"Bearer {TOKEN}"})
     viewer = {"VAGUS_TOKEN": made.json()["secret"]}
     assert ctl("status", **viewer).returncode == 0
-    assert "this needs an operator" in failed(ctl("pause", "--fleet", "--for", "1h", "--reason", "tea", **viewer), 4)
+    assert wording.NEEDS_OPERATOR in failed(ctl("pause", "--fleet", "--for", "1h", "--reason", "tea", **viewer), 4)
     assert running.operator.asked == []
 
 
 def test_the_token(ctl: Command, tmp_path: Path) -> None:
-    assert "does not know this token" in failed(ctl("status", VAGUS_TOKEN="another-token-altogether"), 4)
+    assert wording.UNKNOWN_TOKEN in failed(ctl("status", VAGUS_TOKEN="another-token-altogether"), 4)
     assert "not one word" in failed(ctl("status", VAGUS_TOKEN="zwei wörter"), 4)
     file = tmp_path / "token"
     assert f"no token: {file}: does not exist" in failed(ctl("--token-file", str(file), "status"), 4)
@@ -564,5 +565,5 @@ def test_watch_in_json(running: Running, watch: Callable[..., Watch]) -> None:
 
 
 def test_watch_says_at_once_what_is_wrong(ctl: Command) -> None:
-    assert "does not know this token" in failed(ctl("watch", VAGUS_TOKEN="another-token-altogether"), 4)
+    assert wording.UNKNOWN_TOKEN in failed(ctl("watch", VAGUS_TOKEN="another-token-altogether"), 4)
     assert "cannot be reached" in failed(ctl("watch", VAGUS_URL="http://127.0.0.1:1"), 3)

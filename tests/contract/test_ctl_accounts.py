@@ -7,6 +7,7 @@ import subprocess
 
 import httpx
 
+import wording
 from contract.clients import Command, environment, failed
 from contract.fleet_samples import Running
 from contract.vagusctl import PROGRAM
@@ -37,7 +38,7 @@ def test_a_token_works_until_it_is_revoked(running: Running, ctl: Command) -> No
     assert (token["name"], token["role"]) == ("grafana", "viewer")
     assert secret not in ctl("tokens", "list").stdout
     # What an API token leaks must not make others.
-    assert "cannot change accounts" in failed(ctl("tokens", "create", "more", VAGUS_TOKEN=secret), 4)
+    assert wording.TOKEN_FORBIDDEN in failed(ctl("tokens", "create", "more", VAGUS_TOKEN=secret), 4)
     assert ctl("tokens", "revoke", token["id"]).stdout == f"token {token['id']} revoked\n"
     assert httpx.get(f"{running.url}/api/v1/fleet", headers=headers).status_code == 401
     assert "--expires: a duration is like" in failed(ctl("tokens", "create", "x", "--expires", "soon"), 2)

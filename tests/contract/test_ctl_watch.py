@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
+import wording
 from browser import samples
 from contract.clients import environment
 from contract.fleet_samples import PAIR, Running
@@ -151,7 +152,7 @@ def test_a_terminal_is_left_as_it_was_when_the_command_is_ended(
 def test_an_unknown_token_is_told_in_a_sentence(running: Running, terminal: Callable[..., Terminal]) -> None:
     watching = terminal("watch", VAGUS_TOKEN="another-token-altogether")
     assert watching.process.wait(20) == 4
-    until(lambda: "does not know this token" in watching.raw, "the sentence")
+    until(lambda: wording.UNKNOWN_TOKEN in watching.raw, "the sentence")
     assert ENTER not in watching.raw
 
 

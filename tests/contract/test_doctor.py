@@ -10,6 +10,7 @@ from ipaddress import ip_address, ip_network
 
 import pytest
 
+import wording
 from contract.netns import Netns
 from vagus_agent import doctor, routes_command
 from vagus_agent.config import Config, Etcd, Mqtt, Path, Peer
@@ -99,7 +100,7 @@ def test_a_rule_that_catches_a_prefix(host: Netns) -> None:
     host.ip("route add default dev lan0 table 77", "rule add pref 4000 to 192.168.30.0/25 lookup 77 protocol static")
     rule = "IPv4 rule 4000: from all to 192.168.30.0/25 lookup 77"
     assert findings(host) == {
-        ("problem", "peer tokyo", "192.168.30.0/24 is caught before our rule and goes by dev lan0, table 77"),
+        ("problem", "peer tokyo", f"192.168.30.0/24 is {wording.RULE_BEFORE_OURS} and goes by dev lan0, table 77"),
         ("note", "rule", f"{rule} (protocol 4, static) is asked before ours: what meets its condition goes its way"),
     }
 

@@ -9,6 +9,7 @@ from ipaddress import ip_address
 
 import pytest
 
+import wording
 from contract.netns import Netns
 from vagus_agent.config import Config, Mqtt, Path, Peer, Tailscale
 from vagus_agent.core import obstacles
@@ -95,7 +96,7 @@ def test_strict_rp_filter_is_seen_where_the_way_back_is_another(host: Netns) -> 
     host.sysctl("net.ipv4.conf.backup0.rp_filter", 1)
     found = read(host)
     assert codes(found, OVERLAY) == []
-    assert f"strict rp_filter drops {FAR} → 100.64.0.1 when it comes in on backup0" in found.drops[FAR, "backup0"]
+    assert f"strict rp_filter drops {FAR} → 100.64.0.1 {wording.INBOUND_ON} backup0" in found.drops[FAR, "backup0"]
     assert codes(found) == ["rp-filter"]
     host.sysctl("net.ipv4.conf.all.rp_filter", 2)
     assert codes(read(host)) == [], "the larger of both counts, and 2 is loose"

@@ -13,6 +13,7 @@ from typing import Any
 import httpx
 import pytest
 
+import wording
 from contract.clients import problem
 from contract.controller import TOKEN as ITS_TOKEN
 from contract.controller import Controller
@@ -148,7 +149,7 @@ def test_the_longest_time_is_answered(client: httpx.Client) -> None:
 
 
 def test_who_is_not_there_and_who_may_not_ask(running: Running, client: httpx.Client) -> None:
-    assert "did you mean" in problem(client.get(f"/api/v1/nodes/{A}x/history"), 404)
+    assert wording.SUGGESTION in problem(client.get(f"/api/v1/nodes/{A}x/history"), 404)
     assert "no pair" in problem(client.get("/api/v1/links/a--b/history"), 404)
     with httpx.Client(base_url=running.url, timeout=10) as stranger:
         for path in (f"nodes/{A}/history", f"links/{PAIR}/history", "sparklines"):

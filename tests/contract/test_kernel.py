@@ -12,6 +12,7 @@ from typing import Protocol
 
 import pytest
 
+import wording
 from contract.kernel_fake import FakeKernel
 from contract.netns import Netns
 from patience import eventually
@@ -471,8 +472,8 @@ def test_an_override_over_an_interface_that_is_gone_fails_in_words_and_nothing_i
         host.remove_link("backup0")
         outcome = await steering.override("berlin", "backup")
         assert outcome.paths == {"berlin": "overlay", "oslo": "overlay"}
-        assert "berlin is assigned to backup, which cannot stand; it goes by overlay" in outcome.failed
-        assert "no override backup to berlin: interface backup0 is missing or down" in outcome.missing
+        assert f"berlin is assigned to backup, {wording.ROUTE_IMPOSSIBLE}; it goes by overlay" in outcome.failed
+        assert f"no override backup to berlin: interface backup0 {wording.INTERFACE_GONE}" in outcome.missing
 
     run(host, work)
 
@@ -501,8 +502,8 @@ def test_a_restart_adopts_what_stands_and_sweeps_what_is_stale(host: Host) -> No
         assert outcome.changed
         assert outcome.paths == {"berlin": "backup", "oslo": "overlay"}
         assert outcome.drift == (
-            f"left by an earlier run: {ghost}",
-            "left by an earlier run: IPv4 rule 900: from all lookup 901",
+            f"{wording.LEFT_BEHIND}: {ghost}",
+            f"{wording.LEFT_BEHIND}: IPv4 rule 900: from all lookup 901",
         )
         await assert_in_place(host, {"berlin": "backup"})
         assert (await host.kernel.routes()).foreign == {theirs}
@@ -526,7 +527,7 @@ def test_what_an_earlier_configuration_left_in_another_table_is_swept_and_told(h
         assert await host.kernel.strays() == set(strays)
         outcome = await Steering(host.kernel, CONFIG, LOG).reconcile({}, "start")
         assert (outcome.changed, outcome.failed) == (True, "")
-        assert set(outcome.drift) == {f"left by an earlier run: {stray}" for stray in strays}
+        assert set(outcome.drift) == {f"{wording.LEFT_BEHIND}: {stray}" for stray in strays}
         assert await host.kernel.strays() == frozenset()
         await assert_in_place(host, {})
         again = await Steering(host.kernel, CONFIG, LOG).reconcile({}, "again")
@@ -563,7 +564,7 @@ def test_an_override_that_no_configuration_offers_and_a_stale_metric_are_swept_a
         steering = Steering(host.kernel, CONFIG, LOG)
         assert await steering.standing_overrides() == {}
         outcome = await steering.reconcile({}, "second life")
-        assert outcome.drift == (f"left by an earlier run: {stale}",)
+        assert outcome.drift == (f"{wording.LEFT_BEHIND}: {stale}",)
         await assert_in_place(host, {})
 
         told: list[Outcome] = []

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+import wording
 from contract.hook import SECRET, Hook
 from patience import until
 from vagus_controller import notify as notify_module
@@ -142,7 +143,7 @@ def test_what_is_being_sent_is_not_what_a_next_life_sends(hook: Hook, desk_of: C
 def test_the_test_button(hook: Hook, desk_of: Callable[..., Desk]) -> None:
     desk = desk_of(Channel(name="ops", url=hook.url))
     assert desk.messenger.test("ops").result(30).delivered
-    assert "If you can read this, ops works." in hook.taken[0]["message"]
+    assert f"{wording.TEST_NOTIFICATION}, ops works." in hook.taken[0]["message"]
     hook.manner = "fails"
     failed = desk.messenger.test("ops").result(30)
     assert not failed.delivered

@@ -10,6 +10,7 @@ from time import monotonic, sleep, time
 
 import pytest
 
+import wording
 from contract.controller import TOKEN, Controller, events
 from contract.disks import Card, Memory, Server
 from contract.mosquitto import Mosquitto, Watcher
@@ -182,7 +183,7 @@ def test_history_on_a_disk_that_hangs_goes_on_in_memory(
     card.hang(True)
     try:
         event = store.record_event(at=time(), source="a", kind="k", subject="s", text="t", severity=Severity.INFO)
-        assert "history is kept in memory only: its disk does not answer" in problem_until(True)
+        assert f"history is {wording.MEMORY_ONLY}: its disk does not answer" in problem_until(True)
         assert store.events(Wanted(10)) == [event]
     finally:
         card.hang(False)

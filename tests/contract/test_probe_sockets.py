@@ -9,6 +9,7 @@ from ipaddress import ip_address
 
 import pytest
 
+import wording
 from vagus_agent.config import Config, Mqtt, Path, Peer
 from vagus_agent.core.prober import Prober
 from vagus_agent.net import udp
@@ -22,7 +23,7 @@ def test_without_receive_times_it_says_so_and_probes(
     monkeypatch.setattr(udp, "_SO_TIMESTAMPNS", 9999)
     own = ip_address(address)
     with udp._socket(own, 0) as sock:
-        assert "does not tell when a packet came" in caplog.text
+        assert wording.NO_TIMESTAMPS in caplog.text
         with socket.socket(sock.family, socket.SOCK_DGRAM) as other:
             other.sendto(b"probe", sock.getsockname()[:2])
         sock.setblocking(True)

@@ -13,6 +13,7 @@ import httpx
 import pytest
 from typer.testing import CliRunner
 
+import wording
 from contract.brain_operator import BrainOperator
 from contract.clients import environment
 from contract.fleet_samples import TOKEN, Running
@@ -136,7 +137,7 @@ def test_plans_that_do_nothing_or_are_unclear(place: Place) -> None:
     for body in ({"path": "backup"}, {"path": "backup", "pairs": ["a--b"], "scope": "fleet"}):
         answer = place.client.post("/plans", json=body)
         assert answer.status_code == 409
-        assert "name the pairs, or one of fleet, site and node" in answer.json()["detail"]
+        assert f"{wording.NAME_THE_PAIRS}, or one of fleet, site and node" in answer.json()["detail"]
     for body in ({"pairs": ["a--b"]}, {"scope": "fleet"}):
         answer = place.client.post("/plans", json=body | {"path": "backup", "target": "a"})
         assert answer.status_code == 409
@@ -155,7 +156,7 @@ def test_a_switchover_to_an_unproven_backup_is_refused_and_forced_with_a_reason_
     place.floor.kill("backup", "a--b")
     place.floor.run(1)
     body = {"pair": "a--b", "path": "backup"}
-    unproven = "backup is not proven between a and b, because"
+    unproven = f"backup {wording.NOT_PROVEN} between a and b, because"
     place.refused("switchover a--b --to backup", "/switchover", body, unproven, "force it and give a reason")
     plan = {"path": "backup", "scope": "fleet"}
     place.refused("switchover --fleet --to backup", "/plans", plan, "1 of 3 pairs should not move: a--b", "force it")
@@ -165,13 +166,13 @@ def test_a_switchover_to_an_unproven_backup_is_refused_and_forced_with_a_reason_
     place.refused("switchover --fleet --to backup --force", "/plans", force, "a forced switchover needs a reason")
     dry = place.ctl("switchover", "--fleet", "--to", "backup", "--dry-run")
     assert dry.returncode == 0
-    assert "it would be refused" in dry.stdout
+    assert f"it {wording.DRY_RUN_REFUSED}" in dry.stdout
     assert place.ledger("switchover") == []
     done = place.ctl("switchover", "a--b", "--to", "backup", "--force", "--reason", "the probe port is blocked")
     assert done.returncode == 0, done.stderr
     [entry] = place.ledger("switchover")
     assert entry["who"]
-    assert "the probe port is blocked (forced although backup is not proven" in entry["reason"]
+    assert f"the probe port is blocked (forced although backup {wording.NOT_PROVEN}" in entry["reason"]
 
 
 def test_a_move_of_what_is_on_trial_and_a_plan_beside_another(place: Place) -> None:
@@ -182,11 +183,11 @@ def test_a_move_of_what_is_on_trial_and_a_plan_beside_another(place: Place) -> N
         "switchover a--c b--c --to backup",
         "/plans",
         {"path": "backup", "pairs": ["a--c", "b--c"]},
-        "a plan is under way (switchover of 3 pairs to backup)",
+        f"{wording.PLAN_UNDER_WAY} (switchover of 3 pairs to backup)",
         "ask again when it has ended, `vagusctl plans` shows it",
     )
     drill = {"scope": "pair", "target": "b--c"}
-    place.refused("drill b--c", "/drills", drill, "a plan is under way", "ask again when it has ended")
+    place.refused("drill b--c", "/drills", drill, wording.PLAN_UNDER_WAY, "ask again when it has ended")
 
 
 def test_a_drill_during_an_incident(place: Place) -> None:
@@ -201,7 +202,7 @@ def test_a_drill_during_an_incident(place: Place) -> None:
     floor.kill("overlay", "a--c")
     floor.report()
     floor.run(3)
-    place.refused("drill --fleet", "/drills", fleet, "on backup already: a--c", "fail them back first")
+    place.refused("drill --fleet", "/drills", fleet, f"{wording.ALREADY_ON_BACKUP}: a--c", "fail them back first")
     floor.mend()
     floor.run(60)
     assert place.ctl("pause", "--site", "a", "--for", "1h", "--reason", "new switch").returncode == 0
@@ -244,7 +245,7 @@ def test_one_that_stands_by_sends_everybody_to_the_one_that_leads(place: Place) 
     assert place.ctl("pause", "--node", "a", "--for", "2h").returncode == 0
     rival = ControllerPresence(v=1, controller="zz", session="zz", online=True, leader=True, epoch=99)
     place.floor.brain.on_message("vagus/1/test/controllers/zz", encode(rival), place.floor.now)
-    words = ("this controller does not lead (zz leads under epoch 99", "ask the one that does")
+    words = (f"this controller {wording.NOT_LEADER} (zz {wording.LEADER} 99", wording.ASK_THE_LEADER)
     place.refused("switchover a--b --to backup", "/switchover", {"pair": "a--b", "path": "backup"}, *words)
     place.refused("switchover --fleet --to backup", "/plans", {"path": "backup", "scope": "fleet"}, *words)
     place.refused("failback a--b", "/failback", {"pair": "a--b"}, *words)

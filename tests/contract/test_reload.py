@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+import wording
 from contract.netns import Netns
 from contract.systemd import Systemd
 from patience import PATIENCE_S, until
@@ -132,7 +133,7 @@ def test_peers_and_thresholds_change_and_no_route_and_no_session_is_lost(nodes: 
     before = austin.routes_to(2)
     austin.write("probe.burst = 3\n", "orphaned_after_s = 7\n", BERLIN, OSAKA)
     austin.reload()
-    assert "configuration read again; changed: peers, orphaned_after_s, probe.burst" in austin.log
+    assert f"{wording.RELOADED}; changed: peers, orphaned_after_s, probe.burst" in austin.log
     assert austin.routes_to(2) == before
     assert "dev backup0" in austin.routes_to(3)
     time.sleep(WATCH_S)
@@ -154,8 +155,8 @@ def test_what_needs_a_restart_is_told_by_its_name_and_the_rest_counts(nodes: tup
     austin, _ = nodes
     austin.write("probe.port = 5181\n", 'site = "Texas"\n', "steering.table = 5181\n", BERLIN)
     austin.reload()
-    assert "changed, and needs a restart: probe.port, steering.table" in austin.log
-    assert "configuration read again; changed: site" in austin.log
+    assert f"changed, {wording.NEEDS_RESTART}: probe.port, steering.table" in austin.log
+    assert f"{wording.RELOADED}; changed: site" in austin.log
     assert "dev overlay0" in austin.routes_to(2)
 
 
@@ -175,7 +176,7 @@ def test_a_broken_file_leaves_the_old_settings_and_says_what_is_wrong(
     austin.look_on()
     austin.write(text, OSAKA)
     austin.reload()
-    assert "the configuration was not taken, and the old one stays" in austin.log
+    assert wording.RELOAD_REFUSED in austin.log
     assert words in austin.log
     assert "Traceback" not in austin.log
     assert "dev overlay0" in austin.routes_to(2)

@@ -12,6 +12,7 @@ from typing import Any
 import msgspec
 import pytest
 
+import wording
 from browser import samples
 from contract.fleet_samples import TOKEN, MemoryOperator, Running
 from vagus_controller.views import CauseView, DrillView, FleetView, IncidentBrief, NodeView, PlanView, Severity
@@ -123,11 +124,13 @@ def test_an_open_incident_refuses_it_and_a_reason_is_noted(operator: Operator, a
     asked = {"state": "begin", "nodes": NAMES, "version": NEW, **api}
     refused = run("vagus_rollout", asked)
     assert refused["failed"]
-    assert refused["msg"].startswith("no rollout now: incident 12 is open: overlay of osaka is dead. Mend or end that")
+    assert refused["msg"].startswith(
+        f"{wording.NO_ROLLOUT}: incident 12 is open: overlay of osaka is dead. Mend or end that"
+    )
     assert operator.asked == []
     no_reason = run("vagus_rollout", {**asked, "force": "yes"})
     assert no_reason["failed"]
-    assert "it takes the reason" in no_reason["msg"]
+    assert wording.FORCE_NEEDS_REASON in no_reason["msg"]
     forced = run("vagus_rollout", {**asked, "force": "it is what this mends", "note": True})
     assert not forced["failed"]
     assert forced["forced"] == ["incident 12 is open: overlay of osaka is dead"]
@@ -141,7 +144,7 @@ def test_a_blind_controller_refuses_whatever_the_reason(operator: Operator, api:
     operator.view = samples.blind()
     refused = run("vagus_rollout", {"state": "begin", "nodes": NAMES, "version": NEW, "force": "because", **api})
     assert refused["failed"]
-    assert "the controller is in doubt about itself" in refused["msg"]
+    assert wording.SELF_DOUBT in refused["msg"]
     assert "no force helps" in refused["msg"]
 
 
@@ -152,7 +155,7 @@ def test_what_keeps_the_controller_from_being_asked_is_said_with_a_remedy(api: d
     assert "systemctl status vagus-controller" in nobody["msg"]
     (tmp_path / "other").write_text("another-token-that-nobody-knows")
     stranger = run("vagus_rollout", {**begin, **api, "token_file": str(tmp_path / "other")})
-    assert "does not know this token" in stranger["msg"]
+    assert wording.UNKNOWN_TOKEN in stranger["msg"]
     missing = run("vagus_rollout", {**begin, **api, "token_file": str(tmp_path / "none")})
     assert "none: No such file or directory" in missing["msg"]
     # While a batch is watched, that is no healthy batch, and no failure either.

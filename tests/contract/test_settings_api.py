@@ -14,6 +14,7 @@ import httpx
 import pytest
 from msgspec.structs import replace
 
+import wording
 from contract.controller import TOKEN as CONTROLLER_TOKEN
 from contract.controller import Controller
 from contract.fleet_samples import TOKEN, Running
@@ -247,7 +248,7 @@ def test_a_window_holds_when_another_controller_takes_over(broker: Mosquitto, tm
         second.ask("windows", "remove", "1")
         first.start()
         until(lambda: not first.windows(), lambda: first.log, every_s=0.2)
-        assert "maintenance windows of second taken over" in first.ask("settings", "versions")
+        assert f"{wording.WINDOWS_OF} second taken over" in first.ask("settings", "versions")
         assert "Traceback" not in first.log + second.log
     finally:
         first.stop(crash=True)

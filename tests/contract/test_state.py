@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import wording
 from vagus_agent.core.trial import Kept
 from vagus_agent.state import State, StateFile
 
@@ -47,5 +48,5 @@ def test_of_a_newer_release_s_file_the_fence_stays(tmp_path: Path) -> None:
     (tmp_path / "state.json").write_bytes(newer)
     state, trouble = StateFile(str(tmp_path)).load()
     assert state == State(epoch=3, generation=6, author="brain 1f")
-    assert "written by a newer release" in trouble
+    assert wording.NEWER_FORMAT in trouble
     assert (tmp_path / "state.damaged").read_bytes() == newer

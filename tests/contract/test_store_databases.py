@@ -8,6 +8,7 @@ from collections.abc import Callable
 
 import pytest
 
+import wording
 from contract.postgresql import PostgresPlace, PostgreSQL
 from patience import until
 from unit import test_store as suite
@@ -56,7 +57,7 @@ def test_a_server_that_stops_is_told_outlived_and_recovered_from(
         with caplog.at_level(logging.WARNING, "vagus.store"):
             rest = [event(store) for _ in range(50)]
             until(lambda: store.problem != "", "the problem is told")
-            assert "kept in memory only" in store.problem
+            assert wording.MEMORY_ONLY in store.problem
             assert "\n" not in store.problem
             assert not saved(store, b"while away")
             assert store.load_state("controller") == b"while away"

@@ -20,6 +20,7 @@ from typing import Any
 import msgspec
 import pytest
 
+import wording
 from contract.postgresql import PostgresPlace, PostgreSQL
 from contract.recordings import differences
 from contract.stored import record
@@ -169,13 +170,13 @@ def test_after_a_rollback_the_controller_leads_and_leaves_all_as_it_is(folder: P
         def told() -> list[str]:
             """As an event, for who reads the page."""
             events = record.answers(controller, ["/api/v1/events"])["/api/v1/events"]
-            return [each["severity"] for each in events if "written by a newer release" in each["text"]]
+            return [each["severity"] for each in events if wording.NEWER_FORMAT in each["text"]]
 
         until(lambda: told() == ["warning"] * 3, "it is told")
         with urllib.request.urlopen(f"http://127.0.0.1:{controller.port}/healthz", timeout=10) as answer:
             notes = json.load(answer)["notes"]
         for name, note in zip(("vagus.db", "vagus-history.db", "accounts.json"), notes, strict=True):
-            assert f"{own / name}: written by a newer release" in note
+            assert f"{own / name}: {wording.NEWER_FORMAT}" in note
             assert note in controller.log
         until(lambda: record.answers(controller, ["/api/v1/fleet"])["/api/v1/fleet"]["leads"], "it leads")
         controller.stop()

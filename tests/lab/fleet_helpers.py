@@ -177,7 +177,11 @@ class Since:
         """Pairs that failed over although neither end called the overlay down. (On a starved machine a tunnel may stand
         still for longer than an overlay may: a pair that nobody cut moves too, and rightly so.)"""
         failed_over = {subject for action, subject in self.moves() if action == "failover"}
-        return {name for name in failed_over if not self.events("link", "is down", f"{name}/overlay")}
+        return {name for name in failed_over if not self.downs(f"{name}/overlay")}
+
+    def downs(self, link: str = "") -> list[Any]:
+        """Events in which an agent calls a link down."""
+        return self.events("link", "is down", link)
 
     def events(self, kind: str = "", text: str = "", subject: str = "") -> list[Any]:
         """Oldest first."""

@@ -14,6 +14,7 @@ from urllib.request import urlopen
 
 import msgspec
 
+import wording
 from lab.fleet_helpers import (
     REPORT_S,
     Since,
@@ -234,7 +235,7 @@ def test_garbage_on_the_probe_port_is_counted_and_told_once(lab: Lab) -> None:
     unmoved.check()
     assert len(since.events("refused", "on the probe port")) == 1
     # A machine that is busy with other tests may stand still for long enough to be suspected, for a moment.
-    assert not since.events("link", "is down"), "a link was called down"
+    assert not since.downs(), "a link was called down"
 
 
 # --- who may command -----------------------------------------------------------------------------------------------
@@ -402,7 +403,7 @@ def test_a_full_disk_under_the_store_is_told_and_stops_no_failover(lab: Lab) -> 
 
 
 def _kept_in_memory(lab: Lab) -> list[Any]:
-    return [one for one in _events(lab) if one["kind"] == "store" and "kept in memory only" in one["text"]]
+    return [one for one in _events(lab) if one["kind"] == "store" and wording.MEMORY_ONLY in one["text"]]
 
 
 def _problems(lab: Lab) -> list[str]:

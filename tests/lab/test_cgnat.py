@@ -11,6 +11,7 @@ from collections.abc import Iterator
 
 import pytest
 
+import wording
 from lab.fleet_helpers import (
     Since,
     holds,
@@ -194,7 +195,7 @@ def test_the_doctor_says_the_same_words(lab: Lab) -> None:
     finally:
         lab.cgnat_drop(False, "pi1")
     status, found = _doctor(lab)
-    assert "no firewall rule drops 100.64.0.0/10 on other interfaces" in found
+    assert f"{wording.CGNAT_PASSES} 100.64.0.0/10 on other interfaces" in found
     assert "WireGuard's AllowedIPs have every peer's addresses" in found
     assert status == 0, found
 

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+import wording
 from lab.fleet_helpers import (
     Since,
     ends_go,
@@ -114,7 +115,7 @@ def test_what_a_crashed_agent_of_another_configuration_left_is_swept_at_the_star
     for words in (f"10.99.99.99/32 dev {BACKUP} metric 100", "dev lo metric 10", "rule 4900", "table 6000"):
 
         def told(words: str = words) -> bool:
-            return any("left by an earlier run" in one["text"] for one in since.events("drift", words, "pi1"))
+            return any(wording.LEFT_BEHIND in one["text"] for one in since.events("drift", words, "pi1"))
 
         until(told, f"{words} is told")
     assert not lab["pi1"].run(["sh", "-c", "ip route show table 6000; ip -6 route show table 6000"], check=False).stdout

@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from typing import Any
 
+import wording
 from lab.fleet_helpers import (
     begin,
     failback,
@@ -65,7 +66,7 @@ def test_during_an_incident_it_is_refused(lab: Lab) -> None:
     until_settled(lab, "backup", [OTHER])
     status, detail = problem(lab, "/api/v1/drills", DRILL)
     assert status == 409
-    assert f"on backup already: {pair_name(*OTHER)}" in detail
+    assert f"{wording.ALREADY_ON_BACKUP}: {pair_name(*OTHER)}" in detail
     failback(lab, *OTHER)
 
 

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
+import wording
 from lab.fleet_helpers import (
     FAILBACK_HOLD_S,
     FOUR_WITH_ETCD,
@@ -58,13 +59,13 @@ def test_overlay_dead_everywhere_moves_every_pair_and_every_connection_lives(lab
         until(lambda: udp.arrivals()[-1].sent > moved, "the UDP stream goes on")
         assert since.moves() == {("failover", name) for name in names}
         for entry in since.ledger("failover"):
-            assert entry["outcome"].startswith("done at both ends"), entry
+            assert entry["outcome"].startswith(wording.MOVE_DONE), entry
             assert entry["who"] == "vagus"
             assert "overlay is down" in entry["reason"]
             assert "backup is proven from both ends" in entry["reason"]
             assert entry["evidence"]
         for name in names:
-            assert since.events("link", "is down", f"{name}/overlay"), f"no agent's event of {name}"
+            assert since.downs(f"{name}/overlay"), f"no agent's event of {name}"
             assert since.events("link", "down:", f"{name}/overlay"), f"no verdict of {name}"
             assert since.events("failover", "now by backup", name), f"the end of the move of {name} is not told"
 
@@ -164,7 +165,7 @@ def test_a_relayed_overlay_between_members_is_left_before_quorum_goes_and_gone_h
         lab.degrade(*PAIR, delay_s=0.035, jitter_s=0.005)
         until_settled(lab, "backup", [PAIR])
         reasons = [entry["reason"] for entry in since.ledger("failover", pair_name(*PAIR))]
-        assert any("is relayed" in reason and "better by the margin" in reason for reason in reasons), since.ledger()
+        assert any("is relayed" in reason and wording.BETTER_PATH in reason for reason in reasons), since.ledger()
         lab.mend("overlay", *PAIR)
         restart_agents(lab, *PAIR)
         until_settled(lab, "overlay", [PAIR])
@@ -209,7 +210,7 @@ def test_switchover_and_failback_by_hand(lab: Lab) -> None:
         assert stream.connections() == 1
     assert since.moves(PAIR) == {("switchover", name), ("failback", name)}
     done = [one["outcome"] for one in since.ledger() if one["subject"] == name]
-    assert [one.startswith("done at both ends") for one in done] == [True, True]
+    assert [one.startswith(wording.MOVE_DONE) for one in done] == [True, True]
     assert since.ledger("switchover")[0]["reason"] == "maintenance in Tokyo"
 
 
@@ -221,7 +222,7 @@ def test_switchover_to_an_unproven_backup_is_refused_and_force_needs_a_reason(la
     asked = {"pair": name, "path": "backup"}
     status, detail = problem(lab, "/api/v1/switchover", asked)
     assert status == 409
-    assert "backup is not proven" in detail
+    assert f"backup {wording.NOT_PROVEN}" in detail
     status, detail = problem(lab, "/api/v1/switchover", {**asked, "force": True})
     assert status == 409
     assert "reason" in detail

@@ -12,6 +12,7 @@ import time
 
 import pytest
 
+import wording
 from lab.fleet_helpers import (
     Since,
     Wire,
@@ -137,7 +138,7 @@ def test_a_leader_that_wakes_after_another_took_over_changes_nothing(lab: Lab) -
         finally:
             sleeper.thaw()
         until(lambda: not leads(lab, first), "the old one stands by")
-        assert told(lab, first, "stands by: second-brain leads under epoch")
+        assert told(lab, first, f"stands by: second-brain {wording.LEADER}")
         with asking(lab, other):
             holds(lambda: ends_go(lab, "backup", [PAIR]), 6.0, "an old decision was applied")
             until_settled(lab, "backup", [PAIR])

@@ -14,6 +14,7 @@ from typing import Any, cast
 
 import pytest
 
+import wording
 from lab.fleet_helpers import (
     FAILBACK_HOLD_S,
     REPORT_S,
@@ -217,8 +218,8 @@ def test_a_lan_behind_a_node_rides_three_paths_in_order_and_home_under_live_tcp(
     moves = [entry for entry in since.ledger(subject=pair_name(*PAIR)) if entry["action"] in ("failover", "failback")]
     assert [entry["action"] for entry in moves] == ["failover", "failover", "failover", "failback"]
     back = moves[2]["reason"]
-    assert "backup has been proven from both ends" in back
-    assert back.endswith("and comes before lte")
+    assert f"backup {wording.PROVEN_LONG_ENOUGH}" in back
+    assert back.endswith(f"{wording.PREFERRED_TO} lte")
     assert float(back.partition(" for ")[2].partition(" s")[0]) >= FAILBACK_HOLD_S
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 
+import wording
 from lab.fleet_helpers import (
     ORPHANED_AFTER_S,
     Since,
@@ -45,8 +46,8 @@ def test_orphaned_agents_move_both_ends_and_the_controller_adopts_and_brings_hom
         until_settled(lab, "backup")
         assert since.moves() == {("adopt", name) for name in names}
         for entry in since.ledger("adopt"):
-            assert "by itself: taken over" in entry["reason"]
-            assert entry["outcome"].startswith("done at both ends")
+            assert wording.ADOPTED in entry["reason"]
+            assert entry["outcome"].startswith(wording.MOVE_DONE)
         for one in pairs(lab):
             assert pair(lab, *one)["origin"] == "reflex"
 
@@ -87,7 +88,7 @@ def test_with_the_broker_dead_too_the_agents_save_their_links(lab: Lab) -> None:
     assert {action for action, _ in since.moves()} <= {"adopt", "failover"}
 
     def told() -> set[str]:
-        return {one["source"] for one in since.events("reflex", "no controller is reachable")}
+        return {one["source"] for one in since.events("reflex", wording.ORPHANED)}
 
     until(lambda: told() == {"vps", "pi1", "pi2"}, lambda: f"what the agents did alone is told, not only by {told()}")
     lab.mend("overlay")

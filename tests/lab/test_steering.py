@@ -25,6 +25,7 @@ from typing import Any
 import msgspec
 import pytest
 
+import wording
 from contract.netns import Netns
 from vagus_agent import config as settings
 from vagus_agent import doctor, routes_command
@@ -493,7 +494,7 @@ def test_the_doctor_finds_a_sound_node_sound(hosts: tuple[Host, Host], capsys: p
     assert problems(one) == {}
     capsys.readouterr()
     assert in_host(one, doctor.run) == 0
-    assert capsys.readouterr().out.endswith("fit to fail over\n")
+    assert capsys.readouterr().out.endswith(f"{wording.FIT}\n")
 
 
 def test_the_doctor_names_each_sickness_and_its_remedy(
@@ -509,7 +510,7 @@ def test_the_doctor_names_each_sickness_and_its_remedy(
     one.netns.sysctl("net.ipv4.conf.backup0.rp_filter", 1)
     assert problems(one) == {
         "rp_filter": (
-            "strict rp_filter drops 10.99.0.2 → 10.99.0.1 when it comes in on backup0",
+            f"strict rp_filter drops 10.99.0.2 → 10.99.0.1 {wording.INBOUND_ON} backup0",
             "sysctl -w net.ipv4.conf.backup0.rp_filter=2 (and in /etc/sysctl.d)",
         )
     }
@@ -522,7 +523,7 @@ def test_the_doctor_names_each_sickness_and_its_remedy(
 
     one.netns.ip("addr del 10.99.0.1/32 dev lo")
     found = problems(one)
-    assert found["service address"][0] == "10.99.0.1 is on no interface"
+    assert found["service address"][0] == f"10.99.0.1 {wording.ADDRESS_MISSING}"
     assert "ip addr add 10.99.0.1/32 dev lo" in found["service address"][1]
     one.netns.ip("addr add 10.99.0.1/32 dev lo")
 

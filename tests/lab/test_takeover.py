@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+import wording
 from lab.fleet_helpers import (
     FOUR,
     PATIENCE_S,
@@ -180,7 +181,7 @@ def test_a_drill_whose_controller_dies_leaves_nothing_and_is_told_as_aborted(fle
         last = pair(lab, *PAIR)["drill"]
         assert last is not None
         assert not last["ok"]
-        assert "its controller stopped during it" in last["words"]
+        assert wording.DRILL_ABORTED in last["words"]
         lines = [one for one in lab.api("/api/v1/ledger?limit=200") if one["action"] == "drill"]
         assert lines[0]["outcome"] == "aborted"
         assert not [one for one in lines if one["outcome"] == "under way"]

@@ -8,6 +8,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
+import wording
 from lab.fleet_helpers import AGENT, CONTROLLER, THREE, Since, pairs, until, verdict
 from lab.harness.services import command, to_toml
 from tailscale.fleet import TailscaleLab, proven
@@ -107,7 +108,7 @@ def test_an_exit_node_that_takes_the_backup_s_network_is_named(lab: TailscaleLab
     assert words in doctor(lab, "pi1")
     lab.tailscale(pi1, "set", "--exit-node-allow-lan-access")
     until(lambda: words not in told(), told, NAMED_WITHIN_S)
-    assert "fit to fail over" in doctor(lab, "pi1")
+    assert wording.FIT in doctor(lab, "pi1")
     lab.tailscale(pi1, "set", "--exit-node=")
 
 
@@ -118,9 +119,9 @@ def test_what_tailscale_s_firewall_drops_is_named(lab: TailscaleLab) -> None:
     for peer in settings["peers"]:
         peer["addresses"] = list(lab[peer["name"]].tunnel_addresses("overlay"))
     (pi1.directory / "old.toml").write_text(to_toml(settings))
-    assert "Tailscale's firewall drops 100.64.0." in doctor(lab, "pi1", "old.toml")
+    assert f"{wording.CGNAT_DROPPED} 100.64.0." in doctor(lab, "pi1", "old.toml")
     lab.tailscale(pi1, "set", "--netfilter-mode=nodivert")
-    until(lambda: "no firewall rule drops 100.64.0.0/10" in doctor(lab, "pi1", "old.toml"), "nothing drops them")
+    until(lambda: f"{wording.CGNAT_PASSES} 100.64.0.0/10" in doctor(lab, "pi1", "old.toml"), "nothing drops them")
     lab.tailscale(pi1, "set", "--netfilter-mode=on")
 
 

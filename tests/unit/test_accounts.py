@@ -7,6 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+import wording
 from vagus_controller.accounts import book as books
 from vagus_controller.accounts.book import Book, Role, Token, User
 from vagus_controller.accounts.sessions import MAX_EACH, MAX_SESSIONS, Session, Sessions
@@ -206,11 +207,11 @@ def test_users_are_made_changed_and_removed_with_their_tokens() -> None:
     assert changed.known("bob") == User(name="bob", role="operator", password="$new", serial="2", made_at=0)
     assert books.changes(book, changed) == [
         ("bob", "is operator now, was viewer"),
-        ("bob", "has a new password; its sessions end"),
+        ("bob", wording.NEW_PASSWORD),
     ]
     left = books.remove_user(book, "bob")
     assert [each.owner for each in left.tokens] == ["ines"]
-    assert books.changes(book, left) == [("bob", "removed, with its sessions and tokens")]
+    assert books.changes(book, left) == [("bob", f"removed, {wording.USER_REMOVED}")]
     assert books.changes(left, book) == [("bob", "made, as viewer")]
 
 

@@ -14,6 +14,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+import wording
 from strategies import toml_values
 from toml_text import ABSURD, change, numbers, to_toml, uncommented
 from vagus_agent.__main__ import main
@@ -480,7 +481,7 @@ def test_another_users_file_is_told_with_the_remedy(tmp_path: Path) -> None:
     if is_root:  # whom no mode stops
         os.seteuid(65534)
     try:
-        with pytest.raises(ConfigError, match="may not be read by user "):
+        with pytest.raises(ConfigError, match=f"{wording.UNREADABLE} by user "):
             load(file)
     finally:
         if is_root:

@@ -12,7 +12,8 @@ from typing import NamedTuple
 
 import pytest
 
-REPOSITORY = Path(__file__).parents[2]
+from sources import REPOSITORY, parsed
+
 PACKAGES = {
     "vagus_protocol": REPOSITORY / "protocol",
     "vagus_runtime": REPOSITORY / "runtime",
@@ -45,7 +46,7 @@ def sources() -> dict[str, Path]:
 
 @cache
 def trees() -> dict[str, ast.Module]:
-    return {module: ast.parse(file.read_text(), str(file)) for module, file in sources().items()}
+    return {module: parsed(file) for module, file in sources().items()}
 
 
 @cache

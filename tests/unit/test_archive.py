@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+import wording
 from unit.archive_world import START, Charts, Make, Site, _breathless, place, site
 from unit.store_world import Place, fill
 from vagus_controller.history import archive as archive_module
@@ -199,7 +200,7 @@ def test_a_full_disk_is_told_survived_and_made_good(tmp_path: Path, caplog: pyte
         fill(disk / "ballast")
         with caplog.at_level(logging.ERROR, "vagus.history"):
             here.run(300)
-        assert "make room on its disk" in here.archive.problem
+        assert wording.MAKE_ROOM in here.archive.problem
         assert len(caplog.records) == 1, "told once"
         assert here.loads(START + 60, START + 420, 60) == [1.0] * 6
         (disk / "ballast").unlink()
@@ -218,7 +219,7 @@ def test_a_disk_that_never_works_takes_bounded_memory(site: Make, tmp_path: Path
     database._url = database._url.set(database=str(tmp_path / "missing/vagus-history.db"))
     here.archive._problem = "broken"
     here.run(3600)
-    assert "make its directory" in here.archive.problem
+    assert wording.MAKE_DIRECTORY in here.archive.problem
     assert all(len(samples) == archive_module._MOST_WAITING for samples in here.archive._waiting.values())
     assert here.loads(here.wall - 600, here.wall, 60)[5] == 1.0
 

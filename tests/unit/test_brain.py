@@ -7,6 +7,7 @@ from typing import Any
 import msgspec
 import pytest
 
+import wording
 from browser.incident_samples import brief, spike_of_last_week
 from unit import fleet_builders as build
 from unit.brain_world import HOLD_S, KEY, NODES, Floor, Outbox
@@ -51,7 +52,7 @@ def test_a_dead_path_is_left_in_the_call_that_tells_of_it_and_confirmed_when_bot
     assert (floor.word("a", "b").path, floor.word("a", "b").trial) == ("backup", False)
     assert floor.pair("a--b").status == "settled"
     (entry,) = floor.entries("failover")
-    assert entry.outcome == "done at both ends after 100 ms"
+    assert entry.outcome == f"{wording.MOVE_DONE} after 100 ms"
     assert "overlay is down" in entry.reason
 
 
@@ -136,7 +137,7 @@ def test_a_trial_that_fails_goes_back_and_is_not_tried_again_at_once() -> None:
     assert floor.pair("a--b").assigned == "overlay"
     (entry,) = floor.entries("switchover")
     assert "rolled back to overlay: b: no packet came back" in entry.outcome
-    with pytest.raises(Refused, match="failed its trial"):
+    with pytest.raises(Refused, match=wording.TRIAL_FAILED):
         floor.commands.switchover("a--b", "backup", floor.now + 1, who="ann", reason="work")
 
 
@@ -243,12 +244,12 @@ def test_an_old_agent_is_not_sent_back_onto_a_dead_path() -> None:
     floor.run(PATIENCE_S + 2)
     assert floor.pair("a--b").assigned == "backup"
     (entry,) = floor.entries("failover")
-    assert "its agent does not verify" in entry.outcome
+    assert f"its agent {wording.NOT_VERIFIED}" in entry.outcome
     floor.mend()
     floor.run(HOLD_S + PATIENCE_S + 2)
     (back,) = floor.entries("failback")
     assert floor.steps(back.subject)[-1] == ("overlay", "rolled back")
-    assert "its agent does not verify" in back.outcome
+    assert f"its agent {wording.NOT_VERIFIED}" in back.outcome
 
 
 def test_a_restarted_brain_resumes_a_trial_under_its_new_epoch() -> None:
@@ -267,7 +268,7 @@ def test_a_restarted_brain_resumes_a_trial_under_its_new_epoch() -> None:
     floor.answer()
     floor.run(TICK_S)
     assert not floor.word("a", "b").trial
-    assert "done at both ends" in floor.entries("failover")[-1].outcome
+    assert wording.MOVE_DONE in floor.entries("failover")[-1].outcome
     assert "goes on" in floor.entries("failover")[-1].reason
 
 
@@ -333,8 +334,8 @@ def test_what_agents_did_alone_is_taken_over_on_trial() -> None:
     floor.run(TICK_S)
     assert (floor.word("b", "a").path, floor.word("b", "a").trial) == ("backup", False)
     (entry,) = floor.entries("adopt")
-    assert "by itself: taken over" in entry.reason
-    assert entry.outcome.startswith("done at both ends")
+    assert wording.ADOPTED in entry.reason
+    assert entry.outcome.startswith(wording.MOVE_DONE)
 
 
 def test_while_the_session_is_away_no_trial_is_judged() -> None:
@@ -348,7 +349,7 @@ def test_while_the_session_is_away_no_trial_is_judged() -> None:
     floor.connect()
     floor.run(1)
     assert floor.pair("a--b").assigned == "backup"
-    assert floor.entries("switchover")[0].outcome.startswith("done at both ends")
+    assert floor.entries("switchover")[0].outcome.startswith(wording.MOVE_DONE)
 
 
 def test_a_plan_of_many_pairs_goes_in_stages_and_its_rehearsal_says_so() -> None:
@@ -369,7 +370,7 @@ def test_a_plan_of_many_pairs_goes_in_stages_and_its_rehearsal_says_so() -> None
     assert {floor.pair(name).origin for name in ("a--b", "a--c", "b--c")} == {"operator"}
     (entry,) = floor.entries("plan")
     assert entry.outcome == "done: 3 of 3 pairs moved"
-    assert [each.outcome[:17] for each in floor.entries("switchover")] == ["done at both ends"] * 3
+    assert [each.outcome[:17] for each in floor.entries("switchover")] == [wording.MOVE_DONE] * 3
     home = floor.plan("ann", path="", scope="node", target="a", reason="over")
     assert {step.pair for stage in home.stages for step in stage.steps} == {"a--b", "a--c"}
     floor.run(2)
@@ -429,7 +430,7 @@ def test_plans_that_make_no_sense_are_refused_with_what_to_do_instead() -> None:
         floor.plan("ann", path="backup", pairs=("a--z",))
     with pytest.raises(KeyError):
         floor.plan("ann", path="backup", scope="node", target="z")
-    with pytest.raises(Refused, match="name the pairs"):
+    with pytest.raises(Refused, match=wording.NAME_THE_PAIRS):
         floor.plan(
             "ann",
             path="backup",
@@ -443,10 +444,10 @@ def test_an_unproven_path_is_refused_shown_by_the_rehearsal_and_forced_with_a_re
     floor = Floor()
     floor.kill("backup", "a--c")
     floor.run(1)
-    with pytest.raises(Refused, match="1 of 3 pairs should not move: a--c: backup is not proven"):
+    with pytest.raises(Refused, match=f"1 of 3 pairs should not move: a--c: backup {wording.NOT_PROVEN}"):
         floor.plan("ann", path="backup", scope="fleet", reason="work")
     dry = floor.plan("ann", path="backup", scope="fleet", reason="work", dry_run=True)
-    assert "would be refused" in dry.stops[0]
+    assert wording.DRY_RUN_REFUSED in dry.stops[0]
     assert {step.pair: step.state for stage in dry.stages for step in stage.steps}["a--c"] == "refused"
     for reason in ("", " "):
         with pytest.raises(Refused, match="needs a reason"):
@@ -457,7 +458,7 @@ def test_an_unproven_path_is_refused_shown_by_the_rehearsal_and_forced_with_a_re
                 floor.commands.switchover(pair, "backup", floor.now, who="ann", reason=reason, force=True)
     entry = floor.commands.switchover("a--c", "backup", floor.now, who="ann", reason="I know", force=True)
     assert entry.who == "ann"
-    assert "I know (forced although backup is not proven" in entry.reason
+    assert f"I know (forced although backup {wording.NOT_PROVEN}" in entry.reason
 
 
 def test_a_recommendation_waits_for_a_person_and_is_carried_out_when_approved() -> None:
@@ -566,7 +567,7 @@ def test_a_node_at_load_that_says_goodbye_is_at_load_no_more() -> None:
         floor.seq += 1
         floor.say("a", "report", build.report("a", floor.seq, links=floor.links("a"), system=build.system(runnable=25)))
         floor.brain.tick(floor.now)
-    assert "load spike on a" in Snapshot(floor.brain, floor.now).whole().summary
+    assert f"{wording.LOAD_SPIKE} a" in Snapshot(floor.brain, floor.now).whole().summary
     floor.say("a", "presence", build.goodbye("a"))
     floor.brain.tick(floor.now)
     assert "load" not in Snapshot(floor.brain, floor.now).whole().summary
@@ -621,7 +622,7 @@ def test_who_loses_the_lead_ends_no_trial() -> None:
     floor.run(PATIENCE_S + 1, answering=False)
     assert not [each for each in floor.outbox.published[published:] if each.endswith("desired")]
     assert "on trial" in floor.entries("switchover")[0].outcome
-    with pytest.raises(Refused, match="does not lead"):
+    with pytest.raises(Refused, match=wording.NOT_LEADER):
         floor.commands.switchover("a--c", "backup", floor.now, who="ann", reason="")
 
 

@@ -8,7 +8,6 @@ from unit.brain_world import Floor
 from vagus_controller.config import Window
 from vagus_controller.core.brain import TICK_S
 from vagus_controller.views.explain import explain_pair
-from vagus_controller.views.snapshot import summary
 
 NAME = "a--b"
 # A Sunday, 03:00 UTC.
@@ -42,7 +41,7 @@ def test_a_pair_whose_overlay_flaps_settles_on_the_backup_and_the_others_stay_at
     }
     assert "damped" in floor.entries("hold", NAME)[-1].reason
     assert floor.pair(NAME).status == "waiting"
-    assert "cannot move" not in summary(floor.brain, floor.now)[0]  # calm is no emergency
+    assert not floor.brain.failover.stuck()  # calm is no emergency
     assert checks(floor)["flap damping"][0] == "block"
 
 

@@ -7,6 +7,7 @@ from typing import Any
 import msgspec
 import pytest
 
+import wording
 from unit import fleet_builders as build
 from unit.incident_world import IncidentWorld
 from vagus_controller.core.detect.quorum import Quorum
@@ -34,7 +35,7 @@ def test_the_chain_reads_from_cause_to_consequence() -> None:
     text = why(cause, [load, quorum, link], lambda each: each is link, lambda at: time_of_day(11_424.0 + at))
     assert text == (
         "overlay austin ↔ tokyo relayed through a DERP relay since 03:12:04 UTC, round trip 38 ms → 210 ms "
-        "→ 4 leader changes in 5 min → load 25 on tokyo, from etcd and tailscaled"
+        f"→ 4 {wording.LEADER_CHANGES} 5 min → load 25 on tokyo, from etcd and tailscaled"
     )
 
 

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+import wording
 from door import door
 from patience import until
 from vagus_controller.accounts.access import Identity
@@ -115,7 +116,7 @@ def test_a_boot_with_a_wrong_clock_deletes_nothing_and_is_put_right(file: Path, 
     assert abs(found["meanwhile"] - began) < 2
     assert abs(found["later"] - began - 600) < 2
     assert life.told[-1].startswith("this machine's clock ")
-    assert "times written in the last 10 min were corrected" in life.told[-1]
+    assert f"{wording.TIMES_CORRECTED} 10 min were corrected" in life.told[-1]
 
 
 def test_a_clock_that_cannot_be_is_told_and_not_followed(file: Path) -> None:
@@ -211,7 +212,7 @@ def test_what_was_written_by_a_steady_clock_stays_when_it_jumps(file: Path) -> N
     life.run(5)
     life.stop()
     assert abs(kept(file)["first"] - TRUE) < 10
-    assert life.told == ["this machine's clock was set forward by 1 h"]
+    assert life.told == [f"{wording.CLOCK_SET} forward by 1 h"]
 
 
 def test_a_session_is_as_old_as_before_when_the_clock_is_set() -> None:

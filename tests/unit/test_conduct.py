@@ -6,6 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+import wording
 from share import examples
 from unit.agent_world import A, Word, World
 from vagus_protocol.messages import ControllerPresence, EventKind, LinkState, ObservedState
@@ -93,7 +94,7 @@ def test_an_agent_that_nobody_leads_is_orphaned_after_its_time_and_saves_its_lin
     assert world.paths == {"b": "backup", "c": "overlay"}
     assert world.observed.reflex == {"b": "backup"}
     assert world.disk.reflex == {"b": "backup"}
-    assert "no controller is reachable" in world.said(EventKind.REFLEX)[0]
+    assert wording.ORPHANED in world.said(EventKind.REFLEX)[0]
 
 
 def test_a_leader_that_only_the_broker_remembers_is_none() -> None:

@@ -8,6 +8,7 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
+import wording
 from browser import incident_samples
 from patience import until
 from unit.fleet_builders import config, report, system
@@ -27,7 +28,7 @@ def test_a_store_that_does_not_work_is_an_event_once_when_it_begins(tmp_path: Pa
             controller._tell_troubles()
         told = [each for each in controller._store.events(Wanted(100)) if each.kind == "store"]
         assert [(each.subject, each.severity) for each in told] == [(controller.config.name, Severity.WARNING)]
-        assert f"{tmp_path}/file/vagus.db: history is kept in memory only" in told[0].text
+        assert f"{tmp_path}/file/vagus.db: history is {wording.MEMORY_ONLY}" in told[0].text
     finally:
         controller._store.stop()
 
@@ -66,7 +67,7 @@ def test_a_clock_that_jumps_moves_all_that_it_stamped_and_is_an_event(tmp_path: 
         until(lambda: not controller._store._moves, "the rows have moved")
         told = controller._store.events(Wanted(10))
         assert [(each.kind, each.at) for each in told] == [("clock", wall), ("x", wall)]
-        assert told[0].text == "this machine's clock was set back by 3 h; times written in the last 0 ms were corrected"
+        assert told[0].text == f"{wording.CLOCK_SET} back by 3 h; {wording.TIMES_CORRECTED} 0 ms were corrected"
     finally:
         controller._store.stop()
 

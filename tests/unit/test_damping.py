@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+import wording
 from share import examples
 from unit.pair_world import DEGRADED, DOWN, PAIR, SUSPECT, UP, World
 from vagus_controller import config
@@ -53,7 +54,7 @@ def test_it_goes_home_when_the_flapping_is_over_and_says_until_then_why_not() ->
     told = world.failover.waiting(PAIR)
     assert told is not None
     assert told.guard == "flap damping"
-    assert "moves again in" in told.reason
+    assert wording.DAMPED in told.reason
     assert [decision.kind for decision in moves(world.pass_time(30))] == ["failback"]
 
 

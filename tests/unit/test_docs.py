@@ -16,6 +16,7 @@ import typer.testing
 import yaml
 
 import build_release
+from sources import REPOSITORY, parsed, texts
 from vagus_agent import __main__ as agent_commands
 from vagus_agent.config import Config as AgentConfig
 from vagus_controller import __main__ as controller_commands
@@ -24,7 +25,6 @@ from vagus_controller.core.detect import machine
 from vagus_controller.ctl.main import app as vagusctl
 from vagus_runtime.settings import show
 
-REPOSITORY = Path(__file__).parents[2]
 _ROW = re.compile(r"^\| `([^`]+)` \| (?:`(.*?)`|(\w+)) \|", re.MULTILINE)
 
 
@@ -144,21 +144,6 @@ def test_pages_that_programs_name_exist() -> None:
 
 # --- error texts that are quoted, and commands ----------------------------------------------------------------------
 
-SOURCES = ("agent", "controller", "demo", "protocol", "runtime", "ansible", "packaging")
-
-
-def texts() -> Iterator[str]:
-    """Every text in the sources, as a person sees it; `…` stands for what is filled in."""
-    for file in (file for root in SOURCES for file in (REPOSITORY / root).rglob("*.py")):
-        tree = ast.parse(file.read_text())
-        for node in ast.walk(tree):
-            if isinstance(node, ast.JoinedStr):
-                yield "".join(str(part.value) if isinstance(part, ast.Constant) else "…" for part in node.values)
-            elif isinstance(node, ast.Constant) and isinstance(node.value, str):
-                yield re.sub(r"%[-.0-9]*[sdgfr]", "…", node.value)
-    for file in (file for root in SOURCES for file in (REPOSITORY / root).rglob("*.yml")):
-        yield re.sub(r"\{\{.*?\}\}", "…", " ".join(file.read_text().split()))
-
 
 def quoted() -> list[str]:
     """The messages that the manual explains: what stands in backticks at the beginning of a row of their tables."""
@@ -175,7 +160,7 @@ def quoted() -> list[str]:
 
 
 def test_every_message_that_the_manual_quotes_is_one_that_can_be_seen() -> None:
-    known = "\0".join(texts())
+    known = texts()
     missing = []
     for quote in quoted():
         pattern = "[^\0]*".join(re.escape(part) for part in quote.split("…"))
@@ -185,7 +170,7 @@ def test_every_message_that_the_manual_quotes_is_one_that_can_be_seen() -> None:
 
 
 # Where programs put what is wrong: the call, and which argument of it has the words.
-TROUBLES = {"Obstacle": 1, "Finding": 2, "warning": 0, "error": 0, "critical": 0, "complain": 1}
+TROUBLES = {"Obstacle": 2, "Finding": 2, "warning": 0, "error": 0, "critical": 0, "complain": 1}
 # Nobody needs to do anything; or what follows has a row of its own.
 HARMLESS = (
     'on_stop = "clear": removed …',
@@ -220,7 +205,7 @@ def spoken(words: ast.expr, function: ast.AST) -> list[str]:
 
 def troubles() -> Iterator[str]:
     for file in (file for root in ("agent", "controller") for file in (REPOSITORY / root).rglob("*.py")):
-        for function in ast.walk(ast.parse(file.read_text())):
+        for function in ast.walk(parsed(file)):
             if not isinstance(function, ast.FunctionDef | ast.AsyncFunctionDef):
                 continue
             for call in (node for node in ast.walk(function) if isinstance(node, ast.Call)):

@@ -8,6 +8,7 @@ from typing import Any
 import msgspec
 import pytest
 
+import wording
 from unit.brain_world import NODES, Floor
 from vagus_controller.core.brain import TICK_S
 from vagus_controller.core.fleet.fleet import Pair
@@ -93,7 +94,7 @@ def test_a_drill_goes_out_stays_and_comes_back_and_everything_is_as_it_was(floor
     assert (floor.last().ok, floor.last().gap_s) == (True, 0.04)
     lines = [entry for entry in floor.outbox.ledger.values() if entry.action == "drill"]
     assert [(line.who, line.subject) for line in lines] == [("ops", "a--b")]
-    assert lines[0].outcome.startswith("ok: backup: done at both ends")
+    assert lines[0].outcome.startswith(f"ok: backup: {wording.MOVE_DONE}")
     assert "a gap of 40 ms" in lines[0].outcome
     assert floor.last("a--c") is None
     floor.run(60)
@@ -236,7 +237,7 @@ def test_refused_with_what_to_do_instead(floor: Ground) -> None:
         floor.drill()
     floor.answer()
     floor.run(1)
-    with pytest.raises(Refused, match=r"on backup already: a--c.*vagusctl status"):
+    with pytest.raises(Refused, match=rf"{wording.ALREADY_ON_BACKUP}: a--c.*vagusctl status"):
         floor.drill()
     floor.commands.failback("a--c", floor.now, who="eva", reason="because")
     floor.answer()

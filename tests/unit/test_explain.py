@@ -6,6 +6,7 @@ import msgspec
 from hypothesis import given
 from hypothesis import strategies as st
 
+import wording
 from unit.pair_world import BLIND, DEGRADED, DOWN, PAIR, SUSPECT, UP, World
 from vagus_controller.config import Window
 from vagus_controller.core.failover.policy import Decision
@@ -42,7 +43,7 @@ def test_an_unproven_way_out_says_which_end_misses_what() -> None:
     world.decide()
     checks = looked_at(world)
     assert checks["overlay alive"].result == "block"
-    assert "down at both ends" in checks["overlay alive"].text
+    assert wording.DOWN_AT_BOTH_ENDS in checks["overlay alive"].text
     assert checks["backup proven"].result == "block"
     assert "a sees backup down" in checks["backup proven"].text
     assert checks["next move"].result == "block"
@@ -72,7 +73,7 @@ def test_the_way_home_a_failed_trial_and_damping_say_when() -> None:
     (away,) = world.decide()
     assert away.kind == "failover"
     world.pass_time(20)
-    assert looked_at(world)["failback"].text == "overlay has been good for 19 s of 60 s"
+    assert looked_at(world)["failback"].text == f"overlay {wording.GOOD_FOR} 19 s of 60 s"
     world.pass_time(39)
     (home,) = world.pass_time(2) or world.pass_time(1)
     assert home.kind == "failback"
@@ -84,10 +85,10 @@ def test_the_way_home_a_failed_trial_and_damping_say_when() -> None:
     world.now += 4
     world.both(DOWN)
     checks = looked_at(world)
-    assert checks["backup trials"].text == "failed its last trial, 4.0 s ago: b had no echo; tried again in 6.0 s"
+    assert checks["backup trials"].text == f"failed its last trial, 4.0 s ago: b had no echo; {wording.RETRY_IN} 6.0 s"
     assert checks["backup proven"].result == "block"
     assert checks["flap damping"].result == "pass"  # what leaves a dead path is not damped
-    assert "moves again in" in checks["flap damping"].text
+    assert wording.DAMPED in checks["flap damping"].text
 
 
 def test_it_says_who_must_approve_and_what_it_waits_for() -> None:

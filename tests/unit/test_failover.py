@@ -8,6 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+import wording
 from share import examples
 from unit import fleet_builders
 from unit.pair_world import BLIND, DEGRADED, DOWN, PAIR, SUSPECT, UP, World
@@ -26,7 +27,7 @@ def test_overlay_down_at_both_ends_and_backup_proven_moves() -> None:
     world.both(DOWN)
     (decision,) = world.decide()
     assert (decision.kind, decision.path, decision.origin) == ("failover", "backup", "auto")
-    assert "down at both ends" in decision.reason
+    assert wording.DOWN_AT_BOTH_ENDS in decision.reason
     assert any("said so" in line for line in decision.evidence)
     assert world.path == "backup"
     assert world.decide() == []
@@ -61,7 +62,7 @@ def test_an_unproven_backup_holds_and_says_why(backup: LinkState) -> None:
     world.both(DOWN, backup)
     (decision,) = world.decide()
     assert decision.kind == "hold"
-    assert "backup is not proven" in decision.reason
+    assert f"backup {wording.NOT_PROVEN}" in decision.reason
     assert world.path == "overlay"
     world.now += 0.5
     assert world.decide() == []  # told once
@@ -359,7 +360,7 @@ def test_what_stands_is_followed_and_told_once_by_the_one_that_takes_the_lead() 
         world.failover.follow(world.fleet, world.now)
     (found,) = world.failover.take_found()
     assert (found.kind, found.pair, found.path, found.origin) == ("adopt", PAIR, "backup", "reflex")
-    assert "by itself: taken over" in found.reason
+    assert wording.ADOPTED in found.reason
     assert world.failover.take_found() == []
     assert world.path == "backup"
 
@@ -430,14 +431,17 @@ def test_a_failed_trial_restores_path_and_origin_and_waits_twice_as_long_each_ti
         world.both(DOWN)
         (hold,) = world.wishes()
         assert hold.kind == "hold"
-        assert f"failed its trial {seconds(expected - 1)} ago: b never had an echo; tried again in 1.0 s" in hold.reason
-        assert "failed its trial" in world.failover.limitation(world.fleet, PAIR, "backup", world.now)
+        assert (
+            f"{wording.TRIAL_FAILED} {seconds(expected - 1)} ago: b never had an echo; {wording.RETRY_IN} 1.0 s"
+            in hold.reason
+        )
+        assert wording.TRIAL_FAILED in world.failover.limitation(world.fleet, PAIR, "backup", world.now)
         world.now += 1
         world.both(DOWN)
     # Else it may be ten.
     world.now += 530
     world.both()
-    assert "tried again in 10 s" in world.failover.unfit(world.fleet, PAIR, "backup", world.now)
+    assert f"{wording.RETRY_IN} 10 s" in world.failover.unfit(world.fleet, PAIR, "backup", world.now)
     world.now += 10
     world.both()
     assert not world.failover.unfit(world.fleet, PAIR, "backup", world.now)

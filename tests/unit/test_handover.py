@@ -8,6 +8,7 @@ from typing import Any
 import msgspec
 import pytest
 
+import wording
 from unit import fleet_builders as build
 from unit.brain_world import KEY, NODES, Floor, Outbox
 from vagus_controller.core.brain import TICK_S
@@ -216,10 +217,10 @@ def test_what_is_not_fit_any_more_ends_a_plan_that_goes_on_and_is_told() -> None
     floor.run(5)
     view = floor.brain.plans.views(floor.now)[0]
     assert view.state == "under way", "it waits a while: nodes may only be late"
-    with pytest.raises(Refused, match="a plan is under way"):
+    with pytest.raises(Refused, match=wording.PLAN_UNDER_WAY):
         floor.plan("bob", path="backup", pairs=("a--c",), reason="more")
     floor.run(TAKE_UP_S)
-    assert "b--c: backup is not proven" in floor.last_plan().outcome
+    assert f"b--c: backup {wording.NOT_PROVEN}" in floor.last_plan().outcome
     assert "1 of 3 pairs moved" in floor.last_plan().outcome
     assert floor.brain.plans.views(floor.now)[0].state == "stopped"
     assert floor.pair("a--b").assigned == "backup"
@@ -381,9 +382,9 @@ def test_a_standby_shows_the_pauses_of_who_leads_and_refuses_its_own() -> None:
     floor.brain.on_message(*leader.presence(online=True), floor.now)
     assert not floor.brain.leadership.leads
     [pause] = Snapshot(floor.brain, floor.now).whole().pauses
-    with pytest.raises(Refused, match=r"does not lead .*ask the one that does"):
+    with pytest.raises(Refused, match=rf"{wording.NOT_LEADER} .*{wording.ASK_THE_LEADER}"):
         floor.pause()
-    with pytest.raises(Refused, match="does not lead"):
+    with pytest.raises(Refused, match=wording.NOT_LEADER):
         floor.commands.resume(pause.id, floor.now, who="eva")
     first = explain_pair(floor.brain, "a--b", floor.now)[0]
     assert (first.what, first.result) == ("leadership", "block")
@@ -402,7 +403,7 @@ def test_the_picture_of_a_standby_says_who_leads() -> None:
     floor.brain.on_message(*leader.presence(online=True), floor.now)
     floor.run(1)
     shown = Snapshot(floor.brain, floor.now).whole()
-    assert (shown.leads, shown.standing) == (False, f"brain leads under epoch {leader.leadership.epoch}")
+    assert (shown.leads, shown.standing) == (False, f"brain {wording.LEADER} {leader.leadership.epoch}")
 
 
 def test_a_pause_is_told_again_so_that_who_comes_later_knows_what_is_left_of_it() -> None:
@@ -600,7 +601,7 @@ def test_a_drill_ends_with_its_controller_and_is_told_as_aborted(how: str, after
     drill = floor.pair("a--b").drill
     assert drill is not None
     assert not drill.ok
-    assert "its controller stopped during it" in drill.words
+    assert wording.DRILL_ABORTED in drill.words
     lines = floor.entries("drill")
     assert (lines[-1].subject, lines[-1].who) == ("fleet", "ops")
     assert lines[-1].outcome == "stopped: its controller ended; 0 of 3 pairs drilled"

@@ -8,6 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+import wording
 from unit.fleet_builders import PATHS, World, event, goodbye, last_will, link, links, member, presence, report
 from vagus_controller.core.detect import link as link_module
 from vagus_controller.core.detect.link import Links
@@ -152,7 +153,7 @@ def test_a_silent_end_that_is_believed_by_a_late_event_is_looked_at_until_that_i
     world.tell(event("a", "b", *links("b")))
     world.run(4.0, "b")
     found.evaluate(world.fleet, world.now)
-    assert {verdict.reason for verdict in found.verdicts.values()} == {"both ends see it up"}
+    assert {verdict.reason for verdict in found.verdicts.values()} == {wording.LINK_UP}
     world.run(7.0, "b")
     found.evaluate(world.fleet, world.now)
     assert {verdict.reason for verdict in found.verdicts.values()} == {"b sees it up; a is silent"}

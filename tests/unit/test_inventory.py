@@ -17,6 +17,7 @@ import yaml
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+import wording
 from share import examples
 from unit.inventory_samples import KNOWN, REPOSITORY, example, read, sound
 from vagus_agent.config_file import load
@@ -310,7 +311,9 @@ def test_a_release_is_asked_for_what_can_be_made() -> None:
 
 def test_an_unreachable_host_is_told() -> None:
     problems = _problems("", unreachable=True, msg="Connection timed out")
-    assert problems == ["tokyo: cannot be reached: Connection timed out. Bring it back, or run with --limit '!tokyo'"]
+    assert problems == [
+        f"tokyo: cannot be reached: Connection timed out. {wording.BRING_BACK}, or run with --limit '!tokyo'"
+    ]
 
 
 def test_a_shell_that_says_nothing_is_told() -> None:
@@ -338,7 +341,7 @@ def test_what_a_host_runs_is_asked_of_the_right_python() -> None:
 
 def test_a_release_is_told_from_what_is_none(tmp_path: Any) -> None:
     folder = tmp_path / "vagus-0.1.0"
-    assert "there is no release in" in hosts.release_in(folder)[1][0]
+    assert wording.NO_RELEASE in hosts.release_in(folder)[1][0]
     folder.mkdir()
     (folder / "release.json").write_text("{")
     assert "is damaged" in hosts.release_in(folder)[1][0]
@@ -482,8 +485,8 @@ def test_a_node_that_joined_stays_with_the_broker_and_all_agents(tmp_path: Any) 
 def test_what_would_harm_a_node_that_joined_is_told() -> None:
     fleet = sound({"austin": {"vagus_service_addresses": ["10.99.0.5"]}})
     assert list(joined.problems(_joined(OSAKA), fleet, rotates=True)) == [
-        "austin: 10.99.0.5 is that of osaka, which was added by a line",
-        "osaka was added by a line, and new keys would lock it out: `vagusctl nodes export osaka` prints it "
+        f"austin: 10.99.0.5 is that of osaka, which was {wording.JOINED}",
+        f"osaka was {wording.JOINED}, and new keys would lock it out: `vagusctl nodes export osaka` prints it "
         "for the inventory",
     ]
 

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+import wording
 from unit.inventory_samples import sound
 from vagus_inventory import calm, hosts, reload, settings, tailscale
 
@@ -104,7 +105,7 @@ def pair(**changes: Any) -> dict[str, Any]:
         (
             {},
             [{"state": "under way", "what": "all home"}, {"state": "done", "what": "x"}],
-            ["a plan is under way: all home"],
+            [f"{wording.PLAN_UNDER_WAY}: all home"],
         ),
         ({"pairs": [pair(assigned="backup")]}, [], ["austin--tokyo is settled on backup: it works"]),
         ({"pairs": [pair(status="moving")]}, [], ["austin--tokyo is moving on overlay: it works"]),

@@ -18,6 +18,7 @@ import yaml
 from ansible.errors import AnsibleActionFail
 from ansible.parsing.vault import VaultLib, VaultSecret
 
+import wording
 from unit.ansible_itself import Control
 from unit.inventory_samples import EXAMPLE, REPOSITORY
 
@@ -192,7 +193,7 @@ def test_all_mistakes_are_told_at_once_whatever_they_are(tmp_path: Path) -> None
         "austin: vagus_site: ",
         "vps: vagus_tailscale: must be true or false, not 'perhaps'",
         "berlin: vagus_backup_addresses: 10.88.0.4 is that of vps too",
-        "vagus_release_dir: there is no release in",
+        f"vagus_release_dir: {wording.NO_RELEASE}",
     ):
         assert [problem for problem in told if problem.startswith(start)], (start, told)
     assert any(problem.endswith("write vagus_node_name: tokyo_1") for problem in told)
@@ -309,4 +310,4 @@ def test_a_host_that_cannot_be_reached_is_told_with_a_likely_cause(tmp_path: Pat
     said = {"unreachable": True, "msg": "Task failed: Failed to connect to the host via ssh: no such name: austin"}
     told = problems(control, "check", registered={"austin": {"_vagus_common_seen": said}})
     [one] = [problem for problem in told if problem.startswith("austin: cannot be reached")]
-    assert "reached: no such name: austin; ansible-host has no effect: write ansible_host. Bring it back" in one
+    assert f"reached: no such name: austin; ansible-host has no effect: write ansible_host. {wording.BRING_BACK}" in one

@@ -7,6 +7,7 @@ from ipaddress import ip_address, ip_network
 from hypothesis import given
 from hypothesis import strategies as st
 
+import wording
 from vagus_agent.config import Config, Mqtt, Path, Peer
 from vagus_agent.core.ladder import Route, Rule, diff, path_of, wanted, wanted_rules
 
@@ -96,9 +97,9 @@ def test_a_missing_interface_leaves_its_rungs_out_and_says_so() -> None:
     found = wanted(config(OSLO), {"overlay": None, "lte": None}, {"oslo": "lte"})
     assert lines(found.routes) == ["unreachable 10.99.0.3/32 metric 9999"]
     assert found.missing == (
-        "no rung overlay to oslo: interface tailscale0 is missing or down",
-        "no rung lte to oslo: interface wwan0 is missing or down",
-        "no override lte to oslo: interface wwan0 is missing or down",
+        f"no rung overlay to oslo: interface tailscale0 {wording.INTERFACE_GONE}",
+        f"no rung lte to oslo: interface wwan0 {wording.INTERFACE_GONE}",
+        f"no override lte to oslo: interface wwan0 {wording.INTERFACE_GONE}",
     )
 
 

@@ -11,6 +11,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+import wording
 from share import examples
 from unit.link_world import DEGRADED, DOWN, KEY, SUSPECT, UNKNOWN, UP, Network, config, healthy
 from vagus_agent.config import Path
@@ -251,7 +252,7 @@ def test_a_link_that_never_answered_has_time_for_a_second_handshake_and_claims_n
     dead.lost = lambda sender, to, path: path == "overlay"
     dead.probers["a"].starve(True)
     dead.run(8)
-    assert {change.reason for _, change in dead.downs()} == {"5 of 5 burst probes lost"}
+    assert {change.reason for _, change in dead.downs()} == {f"5 of 5 {wording.BURST_LOST}"}
 
 
 @pytest.mark.parametrize(

@@ -8,6 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+import wording
 from unit.fleet_builders import World, event, goodbye, link, presence
 from vagus_controller.core.detect.ends import proven
 from vagus_controller.core.detect.link import Links
@@ -79,12 +80,12 @@ def test_down_words_name_both_ends() -> None:
     world.both(view(B, "up"), view(A, "up"))
     assert world.verdict().severity is Severity.OK
     world.pass_time(0.5)
-    world.event(B, view(A, "down", reason="5 of 5 burst probes lost", since_s=0.1))
-    world.event(A, view(B, "down", reason="5 of 5 burst probes lost", since_s=0.05))
+    world.event(B, view(A, "down", reason=f"5 of 5 {wording.BURST_LOST}", since_s=0.1))
+    world.event(A, view(B, "down", reason=f"5 of 5 {wording.BURST_LOST}", since_s=0.05))
     world.pass_time(0.2)
     verdict = world.verdict()
     assert verdict.state == "down"
-    assert verdict.reason == "tokyo-1 sees it down for 0.3 s: 5 of 5 burst probes lost; austin-1 agrees"
+    assert verdict.reason == f"tokyo-1 {wording.SEES_DOWN} for 0.3 s: 5 of 5 {wording.BURST_LOST}; austin-1 agrees"
     assert len(verdict.evidence) == 2
 
 
@@ -355,7 +356,7 @@ def test_packets_decide_and_an_obstacle_that_they_do_not_meet_is_a_warning_befor
     assert world.proven() == (True, "")
     verdict = world.verdict()
     assert (verdict.state, verdict.severity, verdict.since) == ("up", Severity.WARNING, well.since)
-    assert verdict.reason == f"both ends see it up, but austin-1: {six}"
+    assert verdict.reason == f"{wording.LINK_UP}, but austin-1: {six}"
     assert world.links.hindered() == [PAIR]
     world.both(view(B, "up"), view(A, "up"))
     assert (world.verdict().severity, world.verdict().reason) == (Severity.OK, well.reason)

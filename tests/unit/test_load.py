@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+import wording
 from unit.fleet_builders import config, goodbye, link, presence, report
 from unit.load_world import Machine
 from vagus_controller.core.detect.verdict import LoadFacts
@@ -293,7 +294,7 @@ def test_a_spike_ends_with_the_agent_that_told_of_it() -> None:
     fleet.on_presence(goodbye("pi"), machine.now)
     machine.detector.on_presence(fleet.nodes["pi"], machine.now)
     (verdict,) = machine.detector.take_news()
-    assert (verdict.state, verdict.reason) == ("unknown", "its agent was stopped")
+    assert (verdict.state, verdict.reason) == ("unknown", wording.AGENT_STOPPED)
     assert machine.detector.found == {}
     machine.detector.on_presence(fleet.nodes["pi"], machine.now + 2.0)
     machine.detector.on_presence(None, machine.now + 2.0)

@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 from msgspec import structs
 
+import wording
 from vagus_agent.config import Config, Mqtt, Path, Peer, Probe, Tailscale
 from vagus_agent.core import obstacles
 from vagus_agent.core.ladder import Rule
@@ -103,7 +104,7 @@ def test_a_sound_host_has_none_and_what_could_not_be_read_is_none() -> None:
         (
             {"places": {"10.118.0.1": frozenset()}},
             "address-missing",
-            "10.118.0.1 is on no interface",
+            f"10.118.0.1 {wording.ADDRESS_MISSING}",
             "ip addr add 10.118.0.1/32 dev lo",
         ),
         (
@@ -130,7 +131,7 @@ def test_a_sound_host_has_none_and_what_could_not_be_read_is_none() -> None:
                 "shadowing": {4: (Rule(4, 100, 254), Rule(4, 200, 77))},
             },
             "rule-before-ours",
-            "10.118.0.2 is caught before our rule and goes by dev eth0, table 254",
+            f"10.118.0.2 is {wording.RULE_BEFORE_OURS} and goes by dev eth0, table 254",
             "IPv4 rule 100: from all lookup 254; IPv4 rule 200",
         ),
     ],
@@ -267,7 +268,7 @@ def test_the_cgnat_drop_is_in_the_way_of_the_backup_of_a_100_address_only(line: 
     facts = Facts(firewall=(line,))
     [one] = found(facts, BACKUP, **INSIDE)
     assert one.code == "cgnat-dropped"
-    assert "Tailscale's firewall drops 100.64.0.2" in one.text
+    assert f"{wording.CGNAT_DROPPED} 100.64.0.2" in one.text
     assert "disable-linux-cgnat-drop-rule" in one.remedy
     assert found(facts, OVERLAY, **INSIDE) == []
     assert found(facts, BACKUP) == [], "addresses outside of 100.64.0.0/10 pass"

@@ -10,6 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+import wording
 from unit.fleet_builders import World as Many
 from unit.fleet_builders import link, presence
 from unit.pair_world import BLIND, CONNECTED, DOWN, HEALTHY, PAIR, UP, World
@@ -52,7 +53,7 @@ def test_a_path_in_trouble_is_left_for_a_better_one_after_a_while_and_not_before
     (decision,) = world.pass_time(5)
     assert (decision.kind, decision.path, decision.degraded, decision.urgent) == ("failover", "backup", True, False)
     assert trouble in decision.reason
-    assert "better by the margin" in decision.reason
+    assert wording.BETTER_PATH in decision.reason
     assert any(line.startswith("overlay: round trip") for line in decision.evidence)
     assert any("99 of 100 messages within" in line for line in decision.evidence)
 

@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+import wording
 from unit.fleet_builders import World, goodbye, link, links, member, presence, report, system
 from vagus_agent.probes import etcd_timers
 from vagus_controller.config import Failover, Quality
@@ -342,7 +343,7 @@ def test_the_links_to_blame_are_named() -> None:
         world.etcd(name, links=told, **TIMED_OUT)
     verdict = world.verdict()
     assert verdict.state == "lost"
-    assert "db-1--db-2/overlay: db-1 sees it down: burst lost" in verdict.evidence
+    assert f"db-1--db-2/overlay: db-1 {wording.SEES_DOWN}: burst lost" in verdict.evidence
     assert not any("/backup" in line for line in verdict.evidence)
     assert world.quorum.findings.impaired
 
@@ -543,7 +544,7 @@ def test_churning_says_how_often_and_which_pairs_explain_it_against_etcds_timers
     world = cluster(3)
     verdict = churn(world, links=trips(world, "db-3", rtt_s=0.21))
     assert verdict.state == "churning"
-    assert "4 leader changes in 5 min (one every 20 s)" in verdict.reason
+    assert f"4 {wording.LEADER_CHANGES} 5 min (one every 20 s)" in verdict.reason
     assert "db-1--db-3/overlay: RTT 210 ms" in verdict.reason
     assert "db-1--db-2" not in verdict.reason
     assert "backup" not in verdict.reason, "nothing goes by it"

@@ -7,6 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+import wording
 from vagus_agent.config import Config, Mqtt, Path, Peer, Probe
 from vagus_agent.core.desired import Accepted, Refusal, judge
 from vagus_agent.core.link import Link
@@ -113,7 +114,7 @@ DEAD = (link("overlay", DOWN, 5.0), link("backup", UP, 10.0))
 
 def test_an_orphan_saves_its_own_link_and_says_why() -> None:
     step = decide("orphaned", True, "b", DEAD, "overlay", None)
-    assert step == Step("b", "backup", "overlay is down (because), backup answers, and no controller is reachable")
+    assert step == Step("b", "backup", f"overlay is down (because), backup answers, and {wording.ORPHANED}")
 
 
 @pytest.mark.parametrize(

@@ -9,6 +9,7 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
+import wording
 from unit.agent_world import A, Word, World
 from vagus_agent.config import Check, Config, Etcd, Mqtt, Path, Peer, Probe, Report, Roster, Steering, Tailscale, Tunnel
 from vagus_agent.core.prober import Prober, Send
@@ -219,7 +220,7 @@ def test_thresholds_count_from_the_next_burst_on() -> None:
     wire.ends["a"].reconfigure(node("a", "b", probe=Probe(burst=3)), wire.now, 0.7)
     wire.dead_path = "overlay"
     wire.run(2)
-    assert wire.ends["a"].links[0].reason.startswith("3 of 3 burst probes lost")
+    assert wire.ends["a"].links[0].reason.startswith(f"3 of 3 {wording.BURST_LOST}")
 
 
 # --- conduct -------------------------------------------------------------------------------------------------------

@@ -11,6 +11,7 @@ from typing import Any
 import msgspec
 import pytest
 
+import wording
 from unit import fleet_builders as build
 from unit.brain_world import NODES, Floor
 from vagus_controller.views import CauseView, IncidentBrief, PlanView, Severity
@@ -171,7 +172,7 @@ def test_a_node_that_does_not_come_back_is_not(fleet: Fleet) -> None:
     fleet.stop("a")
     fleet.run(5)
     (first, *_) = troubles(fleet, before, "a")
-    assert first == "a is offline: its agent was stopped"
+    assert first == f"a is offline: {wording.AGENT_STOPPED}"
 
 
 def test_a_node_that_falls_silent_is_not(fleet: Fleet) -> None:
@@ -197,7 +198,7 @@ def test_links_that_stay_down_are_told_with_what_was_lost(fleet: Fleet) -> None:
     found = troubles(fleet, before, "a")
     assert len(found) == 4
     assert "overlay carries a--b, and is down: a sees overlay down" in "; ".join(found)
-    assert "a--c lost its standby: backup is down: a sees backup down" in "; ".join(found)
+    assert f"a--c {wording.STANDBY_LOST}: backup is down: a sees backup down" in "; ".join(found)
 
 
 def test_a_lost_standby_is_told_wherever_it_is(fleet: Fleet) -> None:
@@ -206,7 +207,7 @@ def test_a_lost_standby_is_told_wherever_it_is(fleet: Fleet) -> None:
     fleet.kill("backup", "b--c")
     fleet.run(2)
     (found,) = troubles(fleet, before, "a")
-    assert found.startswith("b--c lost its standby: backup is down")
+    assert found.startswith(f"b--c {wording.STANDBY_LOST}: backup is down")
 
 
 def test_a_standby_that_was_not_there_before_is_not_missed(fleet: Fleet) -> None:
@@ -244,7 +245,7 @@ def test_another_node_that_is_lost_meanwhile_is_told(fleet: Fleet) -> None:
     fleet.upgrade("a")
     fleet.stop("c")
     fleet.run(2)
-    assert troubles(fleet, before, "a")[0] == "c is offline: its agent was stopped"
+    assert troubles(fleet, before, "a")[0] == f"c is offline: {wording.AGENT_STOPPED}"
 
 
 def test_a_pair_that_vanishes_is_told(fleet: Fleet) -> None:
@@ -258,8 +259,8 @@ def test_only_incidents_that_have_opened_since_count(fleet: Fleet) -> None:
     before = rollout.portrait(fleet.picture)
     fleet.upgrade("a")
     assert troubles(fleet, before, "a") == []
-    fleet.opens(8, "load spike on a")
-    assert troubles(fleet, before, "a") == ["incident 8 has opened: load spike on a"]
+    fleet.opens(8, f"{wording.LOAD_SPIKE} a")
+    assert troubles(fleet, before, "a") == [f"incident 8 has opened: {wording.LOAD_SPIKE} a"]
     fleet.incidents[-1] = msgspec.structs.replace(fleet.incidents[-1], troubles=0)
     assert troubles(fleet, before, "a") == [], "nothing of it lasts"
 
@@ -270,7 +271,7 @@ def test_a_blind_controller_finds_nobody_healthy(fleet: Fleet) -> None:
     fleet.brain.on_session(False, "the broker is gone", fleet.now)
     fleet.now += 1
     fleet.brain.tick(fleet.now)
-    assert troubles(fleet, before, "a")[0].startswith("the controller is in doubt about itself: no broker session")
+    assert troubles(fleet, before, "a")[0].startswith(f"{wording.SELF_DOUBT}: no broker session")
 
 
 def test_the_controllers_own_version(fleet: Fleet) -> None:
@@ -313,7 +314,7 @@ def test_it_fails_at_the_end_of_its_patience_with_the_last_reasons(fleet: Fleet)
     state, took = follow(fleet, watching)
     assert state == "failed"
     assert 60 <= took < 64
-    assert "a is offline: its agent was stopped" in watching.why()
+    assert f"a is offline: {wording.AGENT_STOPPED}" in watching.why()
 
 
 def test_an_agent_that_crashes_again_and_again_is_never_healthy(fleet: Fleet) -> None:
@@ -399,7 +400,7 @@ def test_what_a_person_holds_on_the_backup_is_not_in_the_way(fleet: Fleet) -> No
 def test_a_plan_under_way_is_in_the_way(fleet: Fleet) -> None:
     made: PlanView = fleet.plan("ann", path="backup", scope="fleet", reason="work")
     found = rollout.hindrances(fleet.picture, ["a"])
-    assert found[0] == f"a plan is under way: {made.what} (ann)"
+    assert found[0] == f"{wording.PLAN_UNDER_WAY}: {made.what} (ann)"
 
 
 def test_a_drill_is_in_the_way(fleet: Fleet) -> None:
@@ -411,7 +412,7 @@ def test_a_node_that_is_not_there_is_in_the_way(fleet: Fleet) -> None:
     fleet.stop("a")
     fleet.run(1)
     assert rollout.hindrances(fleet.picture, ["a", "z"]) == [
-        "a is offline: its agent was stopped",
+        f"a is offline: {wording.AGENT_STOPPED}",
         "z is not known to the controller: site.yml installs what is new",
     ]
 
@@ -420,7 +421,7 @@ def test_a_blind_controller_judges_nothing(fleet: Fleet) -> None:
     fleet.brain.on_session(False, "the broker is gone", fleet.now)
     fleet.now += 1
     fleet.brain.tick(fleet.now)
-    assert rollout.doubt(fleet.picture).startswith("the controller is in doubt about itself: no broker session")
+    assert rollout.doubt(fleet.picture).startswith(f"{wording.SELF_DOUBT}: no broker session")
 
 
 @pytest.mark.parametrize(
@@ -431,9 +432,9 @@ def test_a_blind_controller_judges_nothing(fleet: Fleet) -> None:
         (False, "", ""),
         ("false", "", ""),
         ("the router is known to be dead", "the router is known to be dead", ""),
-        (True, "", "it takes the reason"),
-        ("True", "", "it takes the reason"),
-        ("yes", "", "it takes the reason"),
+        (True, "", wording.FORCE_NEEDS_REASON),
+        ("True", "", wording.FORCE_NEEDS_REASON),
+        ("yes", "", wording.FORCE_NEEDS_REASON),
     ],
 )
 def test_force_takes_a_reason(given: object, reason: str, mistake: str) -> None:

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+import wording
 from toml_text import change, to_toml
 from vagus_agent import __main__ as agent
 from vagus_runtime.service_user import acting_as
@@ -66,7 +67,7 @@ def test_check_config_names_each_file_that_is_closed_to_the_service(
     told = re.sub(r"chgrp \S+ ", "chgrp GROUP ", capsys.readouterr().err).splitlines()
     if os.geteuid() != 0:
         # Judged as the user that asks, whose files these are.
-        assert not any("may not be read" in line for line in told)
+        assert not any(wording.UNREADABLE in line for line in told)
         return
     assert code == 2
     closed, password = folder / "closed", folder / "password"

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+import wording
 from settings_under_test import FILED, keeper
 from vagus_controller.config import Channel, Config, Failover, Notify, Window
 from vagus_controller.kept_files import Unsaved
@@ -119,7 +120,7 @@ def test_after_a_rollback_the_newer_file_waits(tmp_path: Path) -> None:
     (tmp_path / FILE).chmod(0o600)
     kept = keeper(tmp_path)
     (note,) = kept.notes
-    assert "written by a newer release" in note
+    assert wording.NEWER_FORMAT in note
     add(kept, SUNDAY)
     assert (tmp_path / FILE).read_text() == newer
     assert keeper(tmp_path).config.failover.windows == (SUNDAY,)
@@ -157,14 +158,14 @@ def test_the_windows_of_whoever_leads_are_ours(tmp_path: Path) -> None:
     add(leader, TOKYO)
     asyncio.run(leader.remove_window(1, who="ines"))
     for change in (lambda: add(standby, SUNDAY), lambda: asyncio.run(standby.remove_window(2, who="ines"))):
-        with pytest.raises(Refused, match=r"does not lead \(brain-1 leads\): ask the one that does"):
+        with pytest.raises(Refused, match=rf"{wording.NOT_LEADER} \(brain-1 leads\): {wording.ASK_THE_LEADER}"):
             change()
     newer = WindowOrder(id=9, at="every full moon", reason="of a newer release")
     asyncio.run(standby.follow("brain-1", (*leader.window_orders, newer)))
     assert [(each.id, each.reason) for each in standby.windows()] == [(2, "backup")]
     assert keeper(second).config.failover.windows == (TOKYO,)
     asyncio.run(standby.follow("brain-1", leader.window_orders))
-    assert [each.what for each in standby.versions] == ["maintenance windows of brain-1 taken over"]
+    assert [each.what for each in standby.versions] == [f"{wording.WINDOWS_OF} brain-1 taken over"]
     # It leads now.
     assert add(keeper(second), SUNDAY) == 3
 

@@ -6,6 +6,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+import wording
 from unit.brain_world import Floor
 from vagus_controller.views import Severity
 from vagus_controller.views.snapshot import Snapshot
@@ -64,7 +65,7 @@ def test_with_the_first_path_dead_too_nothing_moves_and_the_ledger_says_host_set
     floor.run(5)
     assert floor.pair(NAME).assigned == "overlay"
     assert not floor.entries("failover")
-    assert f"backup is not proven, because a: {DROP} (" in floor.entries("hold", NAME)[-1].reason
+    assert f"backup {wording.NOT_PROVEN}, because a: {DROP} (" in floor.entries("hold", NAME)[-1].reason
 
 
 def test_packets_decide_a_proven_path_is_moved_to_whatever_is_said_of_it() -> None:

@@ -14,6 +14,7 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
+import wording
 from browser import incident_samples
 from patience import until
 from unit.store_world import Opener, Place, event, fill, opened, saved
@@ -286,7 +287,7 @@ def test_a_full_disk_is_told_outlived_and_recovered_from(
         ids = [event(store, text="x" * 500).id for _ in range(3000)]
         until(lambda: store.problem != "", "the problem is told")
         assert "full" in store.problem
-        assert "make room on its disk" in store.problem
+        assert wording.MAKE_ROOM in store.problem
         started = time.monotonic()
         assert not saved(store, b"while full")
         assert time.monotonic() - started < 0.5
@@ -358,7 +359,7 @@ def test_a_damaged_file_is_told_and_a_new_one_is_made_once_it_is_away(
 
 def test_a_missing_directory_is_told(opened: Opener, tmp_path: Path) -> None:
     store = opened(Place(tmp_path / "nowhere" / "vagus.db"))
-    assert "make its directory" in store.problem
+    assert wording.MAKE_DIRECTORY in store.problem
     (tmp_path / "nowhere").mkdir()
     until(lambda: store.problem == "", "the store recovers")
 

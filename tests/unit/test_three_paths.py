@@ -6,6 +6,7 @@ from collections.abc import Mapping
 
 import pytest
 
+import wording
 from unit.pair_world import DEGRADED, DOWN, PAIR, UP, World
 from vagus_controller.core.failover.policy import Decision
 from vagus_protocol.messages import Link, LinkState, PathOffer, PeerOffer, Presence, Report
@@ -73,8 +74,8 @@ def test_with_every_path_dead_it_stays_and_says_why_of_each() -> None:
     world = Three()
     (decision,) = world.live(2, overlay=DOWN, backup=DOWN, lte=DOWN)
     assert decision.kind == "hold"
-    assert "backup is not proven" in decision.reason
-    assert "lte is not proven" in decision.reason
+    assert f"backup {wording.NOT_PROVEN}" in decision.reason
+    assert f"lte {wording.NOT_PROVEN}" in decision.reason
     assert world.path == "overlay"
 
 
@@ -84,7 +85,7 @@ def test_it_leaves_the_metered_path_for_the_backup_after_a_hold_though_home_is_d
     assert moves(world.live(int(HOLD_S), overlay=DOWN)) == []
     (decision,) = world.live(2, overlay=DOWN)
     assert (decision.kind, decision.path, decision.urgent) == ("failover", "backup", False)
-    assert decision.reason == "backup has been proven from both ends for 10 s, and comes before lte"
+    assert decision.reason == f"backup {wording.PROVEN_LONG_ENOUGH} for 10 s, {wording.PREFERRED_TO} lte"
     assert moves(world.live(60, overlay=DOWN)) == [], "there it stays"
 
 
@@ -128,6 +129,6 @@ def test_the_way_home_is_told_in_words(away: str) -> None:
     words = world.failover.failback_words(world.fleet, PAIR, world.now)
     if away == "overlay":
         assert "overlay is not good enough to fail back to" in words
-        assert "backup has been good for 2.0 s of 10 s" in words
+        assert f"backup {wording.GOOD_FOR} 2.0 s of 10 s" in words
     else:
-        assert words == "overlay has been good for 2.0 s of 10 s"
+        assert words == f"overlay {wording.GOOD_FOR} 2.0 s of 10 s"

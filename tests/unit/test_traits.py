@@ -10,6 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+import wording
 from unit.fleet_builders import World, link, report, system
 from vagus_controller.core.detect.link import Links
 from vagus_controller.core.detect.verdict import Verdict
@@ -107,11 +108,11 @@ def test_an_end_that_lost_a_whole_burst_makes_it_one_way_only_while_the_other_lo
 ) -> None:
     """The other end is degraded in both: by what it loses, or by what it lost a minute ago."""
     wire.pass_for(10, there=0.3, back=0.3, state="degraded", reason="15 of 40 lost")
-    wire.says[A] = {"state": "down", "reason": "5 of 5 burst probes lost", "since_s": 4.0}
+    wire.says[A] = {"state": "down", "reason": f"5 of 5 {wording.BURST_LOST}", "since_s": 4.0}
     verdict = wire.pass_for(8, there=0.3, back=0.3, state="degraded", reason="15 of 40 lost", loss_10s=loses_now)
     assert verdict.state == state
     assert "tokyo sees it degraded: " in verdict.reason
-    assert "5 of 5 burst probes lost" in verdict.reason
+    assert f"5 of 5 {wording.BURST_LOST}" in verdict.reason
 
 
 def test_an_agent_that_does_not_count_is_judged_without(wire: Wire) -> None:

@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+import wording
 from share import examples
 from vagus_controller.core.failover.policy import Decision, Pair
 from vagus_controller.core.moves.transaction import (
@@ -108,7 +109,7 @@ def test_a_trial_that_both_ends_verify_is_confirmed_at_once() -> None:
     floor.now += 0.03
     confirmed, finished = floor.say("b", AB, "verified")
     assert isinstance(confirmed, Confirm)
-    assert confirmed.outcome == "done at both ends after 50 ms"
+    assert confirmed.outcome == f"{wording.MOVE_DONE} after 50 ms"
     assert isinstance(finished, Finished)
     assert finished.stopped == ""
     assert floor.executor.on_trial(AB) is None
@@ -202,7 +203,7 @@ def test_agents_that_know_no_trials(dead: bool) -> None:
     assert isinstance(end, Confirm if dead else RollBack)
     words = end.outcome if isinstance(end, Confirm) else end.reason  # type: ignore[union-attr]
     assert "a: it has applied it" in words
-    assert "does not verify" in words
+    assert wording.NOT_VERIFIED in words
 
 
 def test_an_end_that_refuses_has_failed() -> None:
@@ -288,12 +289,12 @@ def test_a_stage_goes_back_as_a_whole_but_nobody_onto_a_dead_path() -> None:
 def test_what_became_unfit_stops_the_plan_before_its_stage() -> None:
     floor = Floor()
     floor.start((step(AB),), (step(AC),))
-    floor.unfit[AC] = "backup is not proven"
+    floor.unfit[AC] = f"backup {wording.NOT_PROVEN}"
     floor.say("a", AB, "verified")
     confirmed, refused, finished = floor.say("b", AB, "verified")
     assert isinstance(confirmed, Confirm)
     assert isinstance(refused, Refuse)
-    assert refused.reason == "backup is not proven"
+    assert refused.reason == f"backup {wording.NOT_PROVEN}"
     assert isinstance(finished, Finished)
     assert "before stage 2" in finished.stopped
 

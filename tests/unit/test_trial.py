@@ -7,6 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+import wording
 from unit.agent_world import Word, World
 from vagus_agent.core.conduct import State
 from vagus_protocol.messages import EventKind, LinkState, ObservedState
@@ -82,7 +83,7 @@ def test_packets_that_do_not_come_back_fail_it_and_the_controller_decides() -> N
     world.run(1)
     assert world.verification("b").state == "failed"
     assert world.verification("b").reason == "none of 5 came back"
-    assert world.said(EventKind.TRIAL) == ["b by backup failed its trial: none of 5 came back"]
+    assert world.said(EventKind.TRIAL) == [f"b by backup {wording.TRIAL_FAILED}: none of 5 came back"]
     assert world.paths["b"] == "backup", "whoever began it knows whether the old path is better"
     world.run(10)
     assert world.paths["b"] == "overlay"
@@ -91,10 +92,10 @@ def test_packets_that_do_not_come_back_fail_it_and_the_controller_decides() -> N
 
 def test_a_kernel_that_does_not_obey_fails_it_in_the_kernel_s_words() -> None:
     world = World()
-    world.kernel_refuses["b"] = "b is assigned to backup, which cannot stand"
+    world.kernel_refuses["b"] = f"b is assigned to backup, {wording.ROUTE_IMPOSSIBLE}"
     world.say((1, 1), b=TRIAL)
     assert world.verification("b").state == "failed"
-    assert "which cannot stand" in world.verification("b").reason
+    assert wording.ROUTE_IMPOSSIBLE in world.verification("b").reason
     assert world.verified == []
 
 
