@@ -54,14 +54,16 @@ def pytest_collection_finish() -> None:
     gc.freeze()
 
 
-def pytest_report_header() -> str:
-    if share.PART is None:
-        return "random searches: everything"
-    again = f"again: VAGUS_PART={share.PART}; everything: VAGUS_PART=all"
-    return f"random searches: part {share.PART} of {share.PARTS} ({again})"
+def pytest_report_header(config: pytest.Config) -> str:
+    part = "everything" if share.PART is None else f"part {share.PART} of {share.PARTS}"
+    again = f"VAGUS_PART={share.PART or 'all'} scripts/test -- --hypothesis-seed={config.option.hypothesis_seed}"
+    return f"random searches: {part} (again: {again})"
 
 
+@pytest.hookimpl(tryfirst=True)
 def pytest_configure(config: pytest.Config) -> None:
+    if config.option.hypothesis_seed is None:
+        config.option.hypothesis_seed = share.SEED
     file = os.environ.get("VAGUS_TIER_TIMES")
     if file and not hasattr(config, "workerinput"):
         config.pluginmanager.register(_Times(Path(file)))

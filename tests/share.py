@@ -17,19 +17,23 @@ PARTS: Final = 3
 T = TypeVar("T")
 
 
-def _of_the_commit() -> int:
+def _commit() -> int:
     git = ("git", "-C", str(Path(__file__).parent), "rev-parse", "HEAD")
     try:
         commit = subprocess.run(git, capture_output=True, text=True, check=True).stdout
     except (OSError, subprocess.CalledProcessError):
         # An unpacked archive.
-        return 1
-    return int(commit, 16) % PARTS + 1
+        return 0
+    return int(commit[:8], 16)
+
+
+# Of property tests: the same commit draws the same examples.
+SEED: Final = _commit()
 
 
 def _chosen() -> int | None:
     """None: everything."""
-    asked = os.environ.setdefault("VAGUS_PART", str(_of_the_commit()))
+    asked = os.environ.setdefault("VAGUS_PART", str(SEED % PARTS + 1))
     if asked == "all":
         return None
     if asked not in map(str, range(1, PARTS + 1)):
@@ -56,5 +60,5 @@ def matrix(*axes: Iterable[Any], part: int | None = PART) -> list[tuple[Any, ...
 
 
 def examples(everything: int) -> int:
-    """For `max_examples` of Hypothesis, which draws others in every run."""
+    """For `max_examples` of Hypothesis, which draws others for every commit."""
     return everything if PART is None else math.ceil(everything / PARTS)
