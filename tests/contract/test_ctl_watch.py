@@ -31,7 +31,6 @@ class Terminal:
     """A command on a terminal of its own; `screen` is what stands on it now, when it draws from the top each time."""
 
     def __init__(self, running: Running, *arguments: str, **more: str) -> None:
-        self._running = running
         self._output = b""
         self._master, slave = pty.openpty()
         self.resize(80, 24)
@@ -70,7 +69,7 @@ class Terminal:
         fcntl.ioctl(self._master, termios.TIOCSWINSZ, struct.pack("HHHH", lines, columns, 0, 0))
 
     def until(self, words: str) -> None:
-        self._until(lambda: words in self.screen, f"{words!r} on the screen")
+        until(lambda: words in self.screen, f"{words!r} on the screen")
 
     def end(self, number: signal.Signals) -> int:
         self.process.send_signal(number)
