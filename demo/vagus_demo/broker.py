@@ -4,14 +4,25 @@ from __future__ import annotations
 
 import asyncio
 import sys
+from collections.abc import Iterator
 
 from amqtt.broker import Broker
+
+
+class _Subscriptions(dict[str, object]):
+    """amqtt awaits while it iterates over them for a new client. If another client subscribes meanwhile, a plain dict
+    raises, and the new one stays connected and is never heard."""
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(list(self.keys()))
 
 
 async def main() -> None:
     plugins = {"amqtt.plugins.authentication.AnonymousAuthPlugin": {"allow_anonymous": True}}
     listener = {"type": "tcp", "bind": ":".join(sys.argv[1:3])}
-    await Broker({"listeners": {"default": listener}, "plugins": plugins}).start()
+    broker = Broker({"listeners": {"default": listener}, "plugins": plugins})
+    await broker.start()
+    broker._subscriptions = _Subscriptions(broker._subscriptions)
     await asyncio.Event().wait()
 
 

@@ -1,0 +1,28 @@
+"""The demo's broker, when agents and controller all start at the same moment."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from contextlib import ExitStack
+
+from contract.mosquitto import Watcher
+from patience import until
+from ports import answers, free_port
+
+
+def test_a_client_that_connects_while_others_subscribe_is_heard() -> None:
+    port = free_port()
+    with ExitStack() as stack:
+        broker = stack.enter_context(
+            subprocess.Popen([sys.executable, "-m", "vagus_demo.broker", "127.0.0.1", str(port)])
+        )
+        stack.callback(broker.kill)
+        until(lambda: answers(port), "the broker listens")
+        controller = stack.enter_context(Watcher(port))
+        nodes = [f"nodes/{number}" for number in range(20)]
+        for node in nodes:
+            controller.publish(node, b"desired", retain=True)
+        for node, agent in [(node, Watcher(port, node)) for node in nodes]:
+            stack.enter_context(agent).publish("reports", node.encode())
+            controller.wait_for(lambda seen, node=node: seen.payload == node.encode(), f"report of {node}")
