@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
@@ -9,13 +10,12 @@ from vagus_controller.core.detect.verdict import RANK
 from vagus_controller.core.incidents.incident import Incident
 from vagus_controller.core.incidents.lifecycle import HOLD_MOST_S, SETTLE_MOST_S
 from vagus_controller.core.incidents.scopes import Cause, Key, link_of
-from vagus_controller.views import CauseView
+from vagus_controller.views import CauseView, IncidentView, Severity
 
 if TYPE_CHECKING:
     from sim.chief import Chief
     from sim.world import World
     from vagus_controller.core.incidents.notices import Notice
-    from vagus_controller.views import IncidentView, Severity
 
 Pair = tuple[str, str]
 
@@ -42,6 +42,9 @@ class Cases:
         # (controller, life of its disk, incident) → what people know of it: how bad, and whether that it is over
         self._told: dict[tuple[str, int, int], tuple[Severity, bool]] = {}
         self._known: set[tuple[str, int, int]] = set()
+        # the same → its critical troubles, and how often one was added to them that no notice has told yet
+        self._critical: dict[tuple[str, int, int], set[tuple[str, str]]] = {}
+        self._untold: Counter[tuple[str, int, int]] = Counter()
         world.network.watchers.append(lambda a, b, path: self._note("wire", *sorted((a, b)), path))
 
     # --- what happens ------------------------------------------------------------------------------------------------
@@ -84,6 +87,11 @@ class Cases:
 
     def incident(self, chief: Chief, view: IncidentView) -> None:
         key = (chief.name, chief.disks, view.id)
+        critical = {
+            (one.kind, one.subject) for one in view.troubles if one.severity is Severity.CRITICAL and not one.over
+        }
+        self._untold[key] += any(kind != "link" for kind, _ in critical - self._critical.get(key, critical))
+        self._critical[key] = critical
         if view.id and key not in self._known:
             self._known.add(key)
             if not self._lately(chief, view.cause):
@@ -97,9 +105,13 @@ class Cases:
             self._fail("alarm-with-cause", f"{chief.name} tells of what is no incident: {notice.title}")
         if before is not None:
             worst, was_over = before
+            worse = notice.quorum_lost or RANK.index(notice.severity) > RANK.index(worst)
+            if notice.what == "worse" and self._untold[key]:
+                worse = True
+                self._untold[key] -= 1
             again = {
                 "began": True,
-                "worse": was_over or not (notice.quorum_lost or RANK.index(notice.severity) > RANK.index(worst)),
+                "worse": was_over or not worse,
                 "lasts": was_over,
                 "back": not was_over,
                 "over": was_over,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Final
 
 from sim.schedule import Fault, Schedule
@@ -95,5 +96,17 @@ REGRESSIONS: Final[dict[str, Schedule]] = {
         Fault(33.6, "controller_thaws", ("north",)),
         controllers=1,
         reflex="off",
+    ),
+    "a pair that got stuck in a critical incident was taken for the same event": replace(
+        _schedule(
+            683,
+            "leader and broker die",
+            Fault(8.556, "interface_gone", ("a", "overlay")),
+            Fault(14.382, "mend", ("a", "b", "backup")),
+        ),
+        mode="recommend",
+        opted_out="a",
+        twins=True,
+        adopts=False,
     ),
 }
