@@ -48,6 +48,11 @@ def share(items: Sequence[T]) -> Sequence[T]:
     return items if PART is None else items[PART - 1 :: PARTS]
 
 
+def sixth(items: Sequence[T]) -> Sequence[T]:
+    """Of the costliest search: the half of its third that the commit chooses."""
+    return items if PART is None else share(items)[SEED // PARTS % 2 :: 2]
+
+
 def matrix(*axes: Iterable[Any], part: int | None = PART) -> list[tuple[Any, ...]]:
     """The combinations of the axes' values that this run does. With three values or more, each axis has all or nearly
     all of them in every part: neighbours are in different ones."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import socket
 import threading
 import time
 from pathlib import Path
@@ -14,7 +13,7 @@ import msgspec
 from browser import incident_samples, samples
 from door import door
 from patience import PATIENCE_S, until
-from ports import answers
+from ports import answers, free_port
 from settings_under_test import keeper
 from vagus_controller.api.app import create_app, serve
 from vagus_controller.api.stream import ChangeFeed
@@ -180,9 +179,7 @@ class Running:
             lambda: self.notes,
             settings=self.settings,
         )
-        with socket.socket() as probe:
-            probe.bind(("127.0.0.1", 0))
-            self.port = int(probe.getsockname()[1])
+        self.port = free_port()
         self.url = f"http://127.0.0.1:{self.port}"
         self._sequence = 0
         self._http = msgspec.structs.replace(http, host="127.0.0.1", port=self.port)

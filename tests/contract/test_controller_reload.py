@@ -16,7 +16,7 @@ import wording
 from contract.controller import TOKEN, Controller
 from contract.mosquitto import Mosquitto, Watcher
 from contract.systemd import Systemd
-from patience import PATIENCE_S
+from patience import PATIENCE_S, until
 from vagus_protocol import topics
 
 
@@ -96,23 +96,22 @@ def test_thresholds_and_channels_change_while_it_leads(broker: Mosquitto, contro
     assert wording.SESSION_LOST not in controller.log
 
 
-@pytest.mark.parametrize(
-    ("text", "words"),
-    [
-        ("failover = ", "not valid TOML"),
-        ("failover.max_moves = -1\n", "failover.max_moves: must be between"),
-        ('notify.channel = [{ name = "ops", url = "nosuch://x" }]\n', "is no service that Apprise knows"),
-    ],
-)
-def test_a_broken_file_leaves_the_old_settings_and_says_what_is_wrong(
-    controller: Watched, text: str, words: str
-) -> None:
-    controller.write('failover.mode = "recommend"\n' + text if "failover = " not in text else text)
-    controller.reload()
-    assert wording.RELOAD_REFUSED in controller.log
-    assert words in controller.log
+BROKEN = {
+    "failover = ": "not valid TOML",
+    "failover.max_moves = -1\n": "failover.max_moves: must be between",
+    'notify.channel = [{ name = "ops", url = "nosuch://x" }]\n': "is no service that Apprise knows",
+}
+
+
+def test_a_broken_file_leaves_the_old_settings_and_says_what_is_wrong(controller: Watched) -> None:
+    for text, words in BROKEN.items():
+        before = len(controller.log)
+        controller.write('failover.mode = "recommend"\n' + text)
+        controller.reload()
+        until(lambda words=words, before=before: words in controller.log[before:], words)
+        assert wording.RELOAD_REFUSED in controller.log[before:]
+        assert controller.api("fleet")["mode"] == "auto"
     assert "Traceback" not in controller.log
-    assert controller.api("fleet")["mode"] == "auto"
     controller.write('failover.mode = "recommend"\n')
     controller.reload()
     assert controller.api("fleet")["mode"] == "recommend"

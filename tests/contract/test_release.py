@@ -17,6 +17,7 @@ import pytest
 
 import install_release
 from build_release import build
+from share import share
 from unit.fleet_builders import World
 from vagus_controller.core.detect.quorum import Quorum
 from vagus_controller.views import Severity
@@ -27,6 +28,7 @@ REPOSITORY = Path(__file__).parents[2]
 NODE = install_release.this_node()
 TARGET = Target(NODE.platform, NODE.python)
 AGENT = ("--parts", "agent")
+FIRST = {"changed": True, "version": "1.0", "active": "1.0", "previous": None}
 
 
 def house() -> Wheelhouse:
@@ -76,7 +78,7 @@ def root(place: Path) -> Iterator[Path]:
 @pytest.fixture(scope="module")
 def first(releases: dict[str, Path], place: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """What there is when the agent of 1.0 was installed and activated: made once, to be copied."""
-    install(place, releases["1.0"], *AGENT, "--activate")
+    assert install(place, releases["1.0"], *AGENT, "--activate") == FIRST
     return place.rename(tmp_path_factory.mktemp("first") / "opt")
 
 
@@ -135,10 +137,9 @@ def version_of(root: Path) -> str:
     return subprocess.run(command, capture_output=True, text=True, timeout=60, check=True).stdout.split()[-1]
 
 
+@pytest.mark.usefixtures("installed")
 def test_two_versions_side_by_side(releases: dict[str, Path], root: Path) -> None:
-    first = install(root, releases["1.0"], *AGENT, "--activate")
-    assert first == {"changed": True, "version": "1.0", "active": "1.0", "previous": None}
-    assert install(root, releases["1.0"], *AGENT, "--activate") == {**first, "changed": False}
+    assert install(root, releases["1.0"], *AGENT, "--activate") == {**FIRST, "changed": False}
     # Installed, and not yet active.
     assert install(root, releases["2.0"], *AGENT)["active"] == "1.0"
     assert version_of(root) == "1.0"
@@ -269,7 +270,7 @@ def test_killed_in_the_middle_it_is_half_made_and_run_again_it_is_finished(
 ) -> None:
     """Again and again: each run finds what one left that was killed a stage before."""
     arguments = ["--root", str(root), "--release", str(releases["2.0"]), *AGENT, "--activate"]
-    for stage in STAGES.values():
+    for stage in share(list(STAGES.values())):
         program = f"""
 import os, signal, sys
 sys.path.insert(0, {str(REPOSITORY / "packaging/release")!r})

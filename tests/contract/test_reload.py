@@ -160,24 +160,23 @@ def test_what_needs_a_restart_is_told_by_its_name_and_the_rest_counts(nodes: tup
     assert "dev overlay0" in austin.routes_to(2)
 
 
-@pytest.mark.parametrize(
-    ("text", "words"),
-    [
-        ("burst = ", "not valid TOML"),
-        ("probe.burst = 0\n", "probe.burst: must be between 2 and 100, not 0"),
-        ("bursts = 3\n", "unknown key"),
-        ('mqtt.ca_file = "/nowhere/ca.pem"\n', "/nowhere/ca.pem: does not exist"),
-    ],
-)
-def test_a_broken_file_leaves_the_old_settings_and_says_what_is_wrong(
-    nodes: tuple[Node, Node], text: str, words: str
-) -> None:
+BROKEN = {
+    "burst = ": "not valid TOML",
+    "probe.burst = 0\n": "probe.burst: must be between 2 and 100, not 0",
+    "bursts = 3\n": "unknown key",
+    'mqtt.ca_file = "/nowhere/ca.pem"\n': "/nowhere/ca.pem: does not exist",
+}
+
+
+def test_a_broken_file_leaves_the_old_settings_and_says_what_is_wrong(nodes: tuple[Node, Node]) -> None:
     austin, _ = nodes
     austin.look_on()
-    austin.write(text, OSAKA)
-    austin.reload()
-    assert wording.RELOAD_REFUSED in austin.log
-    assert words in austin.log
+    for text, words in BROKEN.items():
+        before = len(austin.log)
+        austin.write(text, OSAKA)
+        austin.reload()
+        austin.until(lambda words=words, before=before: words in austin.log[before:], words)
+        assert wording.RELOAD_REFUSED in austin.log[before:]
     assert "Traceback" not in austin.log
     assert "dev overlay0" in austin.routes_to(2)
     assert austin.routes_to(3) == ""

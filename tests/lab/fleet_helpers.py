@@ -31,13 +31,15 @@ THREE = (VPS, HostSpec("pi1", "tokyo"), HostSpec("pi2", "austin"))
 FOUR = (*THREE, HostSpec("pi3", "berlin"))
 FOUR_WITH_ETCD = (VPS, *(HostSpec(spec.name, spec.site, {"etcd"}) for spec in FOUR[1:]))
 
-# Shorter than the defaults, so that silence and orphanhood are found while a test waits; everything else is as shipped.
+# Shorter than the defaults, so that a test does not wait for silence, orphanhood or a quiet link's next probe.
+# Everything else is as shipped; test_defaults.py, test_demo.py and tests/rollout change nothing.
 REPORT_S = 1.0
 ORPHANED_AFTER_S = 2.0
 FAILBACK_HOLD_S = 1.0
 AGENT: Settings = {
     "report": {"interval_s": REPORT_S},
     "orphaned_after_s": ORPHANED_AFTER_S,
+    "probe": {"quiet_interval_s": 1.0},
     "tailscale": {"interval_s": 1.0},
 }
 # Tests share a lab: what one of them did to a pair must not hold it in the next. And what a busy machine does to round
@@ -84,6 +86,14 @@ def holds(condition: Callable[[], object], seconds: float, what: str) -> None:
         time.sleep(0.2)
 
 
+def shake_hands(lab: Lab) -> None:
+    """One end opens each tunnel. If both begin at once, WireGuard waits 5 s: the fleet starts with an incident."""
+    hosts = list(lab.hosts.values())
+    for turn, host in enumerate(hosts[:-1], 1):
+        peers = [address for peer in hosts[turn:] for address in (peer.overlay, peer.backup)]
+        host.run(["bash", "-c", 'for peer; do echo >"/dev/udp/$peer/9"; done', "bash", *peers], check=False)
+
+
 @contextlib.contextmanager
 def running(
     specs: Sequence[HostSpec],
@@ -98,6 +108,7 @@ def running(
     with Lab(specs, cgnat=cgnat, agent=settings[0], controller=settings[1]) as lab:
         if cgnat:
             lab.cgnat_drop(False)
+        shake_hands(lab)
         lab.start_broker()
         lab.start_agents()
         lab.start_controller()

@@ -29,4 +29,4 @@ def test_a_radio_that_holds_packets_moves_nothing_and_a_cut_after_it_does(lab: L
         assert since.downs() == []
         assert [one["title"] for one in lab.api("/api/v1/incidents") if one["severity"] == "critical"] == []
         lab.cut("overlay", "pi1", "pi2")
-        until(lambda: settled_on(lab, "backup", [("pi1", "pi2")]), "the pair is on its backup", 5.0)
+        until(lambda: settled_on(lab, "backup", [("pi1", "pi2")]), "the pair is on its backup")

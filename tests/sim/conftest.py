@@ -1,5 +1,5 @@
 """`scripts/test sim -- --schedules 1000000 --jobs 2`: how many, from which seed, on how many processes. Without
-`--schedules` and `--seed`, this run's third of the first 6,000."""
+`--schedules` and `--seed`, this run's sixth of the first 6,000."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import pytest
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     group = parser.getgroup("sim", "the simulation")
-    group.addoption("--schedules", type=int, help="how many schedules; without it, a third of 6,000")
+    group.addoption("--schedules", type=int, help="how many schedules; without it, a sixth of 6,000")
     group.addoption("--seed", type=int, help="of the first one")
     group.addoption("--jobs", type=int, default=2, help="processes")
     group.addoption("--probed", action="store_const", const=True, help="real probers in every schedule")

@@ -25,7 +25,7 @@ _FLEETS: Final = 20
 _BOUND_S: Final = 0.295 + 0.055
 _A, _B = settings.NODES[:2]
 _OVERLAY, _BACKUP = settings.PATHS
-_SETTLED_S: Final = 10.0
+_SETTLED_S: Final = 5.0
 _GIVEN_UP_S: Final = 3.0
 _STALLS: Final = ((), ("a",), ("a", "b"), ("controller",), ("a", "b", "c", "controller"))
 

@@ -14,7 +14,7 @@ from typing import Final
 
 import pytest
 
-from share import share
+from share import sixth
 from sim import run, schedule
 from sim.faults import Faults
 from sim.regressions import REGRESSIONS
@@ -39,7 +39,7 @@ def test_no_schedule_breaks_an_invariant(request: pytest.FixtureRequest, capsys:
         return
     seeds: Sequence[int] = range(first, first + (count or _SCHEDULES))
     if seed is None and count is None:
-        seeds = share(seeds)
+        seeds = sixth(seeds)
     failures: list[run.Failure] = []
     done = 0
     for tally in run.many(seeds, jobs, probed):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from functools import lru_cache
 from typing import Any
 
 from unit import fleet_builders as build
@@ -27,6 +28,13 @@ from vagus_protocol.signing import node_key, open_sealed
 KEY = b"k" * 32
 NODES = ("a", "b", "c")
 HOLD_S = 5.0
+
+
+@lru_cache
+def _opened(payload: bytes, node: str) -> Desired:
+    found = open_sealed(payload, node_key(KEY, node), "test", node)
+    assert isinstance(found, Desired)
+    return found
 
 
 class Outbox:
@@ -130,9 +138,7 @@ class Floor:
 
     def desired(self, node: str, outbox: Outbox | None = None) -> Desired:
         payload = (outbox or self.outbox).retained[topics.node("test", node, "desired")]
-        found = open_sealed(payload, node_key(KEY, node), "test", node)
-        assert isinstance(found, Desired)
-        return found
+        return _opened(payload, node)
 
     def word(self, node: str, peer: str) -> Assignment:
         return self.desired(node).assignments[peer]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from functools import cache
 from itertools import combinations
 
 from unit import fleet_builders as build
@@ -25,6 +26,8 @@ TICK_S = 0.5
 EVERY_S = 2.0
 WALL = 1_900_000_000.0
 CITIES = {"austin": ("austin-1", "austin-2"), "tokyo": ("tokyo-1", "tokyo-2"), "berlin": ("berlin-1", "berlin-2")}
+# Messages never change, and a world says the same few again and again.
+_link, _system, _member = cache(build.link), cache(build.system), cache(build.member)
 
 
 def coded(view: IncidentView) -> str:
@@ -86,7 +89,7 @@ class IncidentWorld:
         self.verdicts: dict[tuple[str, str], Verdict] = {}
         self.told: list[IncidentView] = []
         self.incidents = self.life()
-        self._said: dict[str, tuple[tuple[str, str, str], ...]] = {}
+        self._said: dict[str, tuple[Link, ...]] = {}
         self._seq = 0
         for name in self.names:
             self.fleet.on_presence(self.presence(name), self.now)
@@ -133,11 +136,11 @@ class IncidentWorld:
     def _links(self, name: str) -> tuple[Link, ...]:
         found = []
         for peer in self.peers[name]:
-            pair = (min(name, peer), max(name, peer))
+            pair = (name, peer) if name < peer else (peer, name)
             for path in build.PATHS:
                 silent = peer in self.down or peer in self.stopped or (pair, path) in self.dead
                 state = "down" if silent else self.sick.get((pair, path), "up")
-                found.append(build.link(peer, path, state, reason="no answer" if silent else ""))
+                found.append(_link(peer, path, state, reason="no answer" if silent else ""))
         return tuple(found)
 
     def _speak(self) -> None:
@@ -146,17 +149,16 @@ class IncidentWorld:
             if name in self.down or name in self.mute or name in self.stopped:
                 continue
             links = self._links(name)
-            said = tuple((link.peer, link.path, link.state.value) for link in links)
-            if not beat and said == self._said.get(name):
+            if not beat and links == self._said.get(name):
                 continue
-            self._said[name] = said
+            self._said[name] = links
             self.world.seq[name] += 1
             busy = name in self.busy
             report = build.report(
                 name,
                 self.world.seq[name],
                 links=links,
-                system=build.system(
+                system=_system(
                     runnable=40 if busy else 1,
                     blocked=0,
                     temperature_c=86.4,
@@ -179,8 +181,8 @@ class IncidentWorld:
         others = [member for member in self.members if member != name]
         how = self.etcd.get(name, "reads")
         if how == "reads":
-            return build.member(name, *others, term=self.term, alarms=self.alarms)
-        return build.member(name, *others, read_s=None, read_error="timed out", leader_id="", term=self.term)
+            return _member(name, *others, term=self.term, alarms=self.alarms)
+        return _member(name, *others, read_s=None, read_error="timed out", leader_id="", term=self.term)
 
     # --- time ------------------------------------------------------------------------------------------------------
 

@@ -6,11 +6,12 @@ from typing import Any
 
 import msgspec
 
-from unit.incident_world import CITIES, TICK_S, IncidentWorld, coded
+from unit.incident_world import TICK_S, IncidentWorld, coded
 from vagus_controller.config import Channel, Notify, Window
 from vagus_controller.core.failover.windows import Windows
 from vagus_controller.core.incidents.notices import Notice, Notices, Saved
 
+FOUR = {"austin": ("austin-1",), "tokyo": ("tokyo-1", "tokyo-2"), "berlin": ("berlin-1",)}
 # A Sunday, 12:00 UTC.
 NOON = 1_899_979_200.0
 
@@ -29,7 +30,7 @@ class Desk:
         wall: float = NOON,
         world: IncidentWorld | None = None,
     ) -> None:
-        self.world = world or IncidentWorld(CITIES)
+        self.world = world or IncidentWorld(FOUR)
         self.channels = channels or (channel(),)
         self.windows = windows
         self.ahead = wall - self.world.now

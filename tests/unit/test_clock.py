@@ -13,6 +13,7 @@ import pytest
 import wording
 from door import door
 from patience import until
+from share import share
 from vagus_controller.accounts.access import Identity
 from vagus_controller.accounts.sessions import Notes, Session, Sessions
 from vagus_controller.core.clock import SET_SINCE, Clock
@@ -243,7 +244,7 @@ def test_a_token_that_a_wrong_clock_made_ends_when_it_should(tmp_path: Path) -> 
     asyncio.run(check())
 
 
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.parametrize("seed", share(range(40)))
 def test_no_order_of_jumps_makes_time_run_away(seed: int) -> None:
     """Whatever the machine's clock did in a day: it is right soon after it is, and never was old rows' end."""
     rng = random.Random(seed)

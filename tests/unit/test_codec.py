@@ -42,15 +42,11 @@ def report(**changes: Any) -> bytes:
 
 @pytest.mark.parametrize("kind", KINDS)
 @given(data=st.data())
-def test_every_message_survives_the_round_trip(kind: type[Payload], data: st.DataObject) -> None:
+def test_every_message_survives_the_round_trip_and_unknown_fields_are_ignored(
+    kind: type[Payload], data: st.DataObject
+) -> None:
     message = data.draw(messages(kind))
     assert decode(encode(message), kind) == message
-
-
-@pytest.mark.parametrize("kind", KINDS)
-@given(data=st.data())
-def test_unknown_fields_are_ignored(kind: type[Payload], data: st.DataObject) -> None:
-    message = data.draw(messages(kind))
     strangers = data.draw(st.dictionaries(texts.map(lambda t: "new_" + t), json_values, max_size=3))
     assert decode(msgspec.json.encode({**as_json(message), **strangers}), kind) == message
 

@@ -12,7 +12,7 @@ from typing import Any
 
 import msgspec
 import pytest
-import typer.testing
+import typer.main
 import yaml
 
 import build_release
@@ -227,6 +227,7 @@ COMMAND = re.compile(r"(?:vagus-agent|vagus-controller|vagusctl|ansible-playbook
 DOCUMENTS = [REPOSITORY / "README.md", REPOSITORY / "CONTRIBUTING.md", *sorted((REPOSITORY / "docs").glob("*.md"))]
 
 
+VAGUSCTL = typer.main.get_command(vagusctl)
 PARSERS = {
     "vagus-agent": agent_commands._parser,
     "vagus-controller": controller_commands._parser,
@@ -267,8 +268,10 @@ def wrong(command: list[str]) -> str:
     """Why it is no command of ours; "" when it is one."""
     program, *arguments = command
     if program == "vagusctl":
-        done = typer.testing.CliRunner().invoke(vagusctl, [*arguments, "--help"])
-        return "" if done.exit_code == 0 else done.output or str(done.exception)
+        try:
+            VAGUSCTL.main([*arguments, "--help"], "vagusctl")
+        except SystemExit as end:
+            return "its parser does not take that" if end.code else ""
     if program in PARSERS:
         try:
             PARSERS[program]().parse_args(arguments)

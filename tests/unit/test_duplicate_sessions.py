@@ -7,6 +7,7 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
+from share import share
 from unit import fleet_builders as build
 from unit.incident_world import EVERY_S, TICK_S, IncidentWorld
 from unit.notice_world import NOON, Desk, channel, whats
@@ -145,7 +146,7 @@ def states(place: Place, desk: Desk, seconds: float) -> list[str]:
     return seen
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", share(range(8)))
 def test_two_agents_of_one_name_are_told_first_and_once_until_it_is_over(seed: int) -> None:
     told, place = desk(seed=seed)
     assert place.brokers is not None
@@ -162,7 +163,7 @@ def test_two_agents_of_one_name_are_told_first_and_once_until_it_is_over(seed: i
     assert place.open == ()
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", share(range(4)))
 def test_the_one_that_was_there_first_may_be_the_one_that_goes(seed: int) -> None:
     told, place = desk(seed=seed)
     assert place.brokers is not None
@@ -177,7 +178,7 @@ def test_the_one_that_was_there_first_may_be_the_one_that_goes(seed: int) -> Non
     assert [notice.title for notice in told.told if "two agents" not in notice.title] == []
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", share(range(4)))
 def test_agents_that_find_a_broker_each_and_meet_once_a_minute_are_told_as_long_as_they_do(seed: int) -> None:
     """The first meeting cannot be told from a reboot; from the second on it is."""
     told, place = desk(brokers=2, seed=seed)

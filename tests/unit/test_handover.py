@@ -9,6 +9,7 @@ import msgspec
 import pytest
 
 import wording
+from share import share
 from unit import fleet_builders as build
 from unit.brain_world import KEY, NODES, Floor, Outbox
 from vagus_controller.core.brain import TICK_S
@@ -156,7 +157,7 @@ def deaths(until: str = "") -> Iterator[Ground]:
 # --- plans -----------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("how", ["disk", "bare", "standby"])
+@pytest.mark.parametrize("how", share(["disk", "bare", "standby"]))
 def test_a_plan_whose_controller_dies_at_any_word_is_brought_to_its_end(how: str) -> None:
     taken_up = 0
     for floor in deaths():

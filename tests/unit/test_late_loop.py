@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from share import share
 from unit.link_world import DOWN, SUSPECT, Network
 
 
@@ -46,7 +47,7 @@ def test_a_living_path_is_not_called_dead(seconds: float, nodes: str) -> None:
 
 @pytest.mark.parametrize("nodes", ["a", "abc"])
 @pytest.mark.parametrize("seconds", [0.012, 0.03, 0.1, 0.3])
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", share(range(3)))
 def test_a_dead_path_is_found(seed: int, seconds: float, nodes: str) -> None:
     network = late(seed, seconds, *nodes)
     network.lost = lambda sender, to, path: path == "overlay" and {sender, to} == {"a", "b"}
@@ -66,7 +67,7 @@ def test_a_verification_on_a_dead_path_has_an_end() -> None:
     assert network.state("a", "b", "overlay") is DOWN
 
 
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("seed", share(range(5)))
 @pytest.mark.parametrize("node", ["a", "b"])
 def test_patience_that_ends_in_the_middle_of_a_burst_is_no_lateness_of_ours(seed: int, node: str) -> None:
     """Of a starved machine, or of its peer: the end of the burst is in the past at once, and nobody was late for it."""

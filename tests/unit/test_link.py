@@ -12,7 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 import wording
-from share import examples
+from share import examples, share
 from unit.link_world import DEGRADED, DOWN, KEY, SUSPECT, UNKNOWN, UP, Network, config, healthy
 from vagus_agent.config import Path
 from vagus_agent.core.link import TRANSITIONS
@@ -71,7 +71,7 @@ def metered(seed: int) -> Network:
     return network
 
 
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", share(range(10)))
 def test_a_metered_path_is_known_soon_after_a_start_and_idles_at_its_interval(seed: int) -> None:
     """Before anybody is told that it is not proven."""
     network = metered(seed)
@@ -85,7 +85,7 @@ def test_a_metered_path_is_known_soon_after_a_start_and_idles_at_its_interval(se
     assert network.changes == []
 
 
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", share(range(10)))
 def test_a_metered_path_is_up_soon_after_its_first_reply(seed: int) -> None:
     network = metered(seed)
     network.run(10)
@@ -224,7 +224,7 @@ def test_a_starved_machines_tunnel_has_time_to_wake_up() -> None:
     assert {node for node, _ in network.downs()} == {"a", "b"}
 
 
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", share(range(10)))
 def test_a_starved_machine_finds_a_cut_later_and_still_finds_it(seed: int) -> None:
     network = healthy(seed)
     network.probers["b"].starve(True)

@@ -48,11 +48,11 @@ def test_what_vagus_did_is_told() -> None:
     desk = Desk()
     desk.world.cut("overlay")
     [notice] = desk.run(60)
-    assert "vagus: moved 15 pairs to backup" in notice.text.splitlines()
+    assert "vagus: moved 6 pairs to backup" in notice.text.splitlines()
 
 
 def test_what_vagus_has_handled_is_a_warning_and_waits_for_the_morning() -> None:
-    desk = Desk(channel(quiet=("* 11:00-12:05",)), channel("day"))
+    desk = Desk(channel(quiet=("* 11:00-12:05",)), channel("day"), world=IncidentWorld(CITIES))
     desk.world.cut("overlay", "tokyo-1")
     desk.world.dead.add((("austin-1", "berlin-1"), "backup"))
     notices = desk.run(60)
@@ -97,7 +97,7 @@ def test_a_cut_that_was_over_before_it_was_told_asks_for_nothing() -> None:
     desk.world.heal()
     notice = desk.run(10)[0]
     assert notice.severity is Severity.WARNING
-    assert notice.text.startswith("Impact: over by now\nvagus: moved 15 pairs to backup\nWhy: ")
+    assert notice.text.startswith("Impact: over by now\nvagus: moved 6 pairs to backup\nWhy: ")
 
 
 def test_what_comes_back_is_over_after_the_time_that_it_lasted_this_time() -> None:
@@ -471,7 +471,7 @@ def test_what_waits_for_the_morning_is_told_after_a_restart_too() -> None:
 
 
 def test_an_incident_that_becomes_part_of_another_is_not_told_again() -> None:
-    desk = Desk()
+    desk = Desk(world=IncidentWorld(CITIES))
     for peer in ("austin-1", "austin-2", "berlin-1", "berlin-2", "tokyo-1"):
         desk.world.dead.add(((min(peer, "tokyo-2"), "tokyo-2"), "overlay"))
         desk.run(20)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
+from share import share
 from unit.agent_world import A
 from unit.link_world import Network
 from vagus_agent.config import Peer
@@ -61,7 +62,7 @@ def test_a_fleet_of_eighteen_comes_up_at_once_and_costs_little_when_quiet() -> N
     assert of_a_pair < 5e6
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", share(range(6)))
 def test_a_quiet_pair_finds_its_cut_within_ten_seconds(seed: int) -> None:
     network = fleet(names=NAMES[:2], seed=seed)
     network.run(seed * 1.7)

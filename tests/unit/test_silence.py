@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import pytest
-from hypothesis import given
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from share import examples
 from unit.incident_world import IncidentWorld
 
 CITIES = {"austin": ("austin-1", "austin-2"), "tokyo": ("tokyo-1",), "berlin": ("berlin-1",)}
@@ -84,6 +85,7 @@ def test_a_blind_controller_says_that_and_nothing_else() -> None:
     assert {each.cause.kind for each in world.told} == {"controller"}
 
 
+@settings(max_examples=examples(45))
 @given(st.lists(st.tuples(st.sampled_from(("deaf", "restart", "sleep", "run")), st.floats(0.5, 25.0)), max_size=5))
 def test_whatever_happens_to_the_observer_alone(story: list[tuple[str, float]]) -> None:
     world = IncidentWorld(CITIES, members=MEMBERS)

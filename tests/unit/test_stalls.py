@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from share import examples
+from share import examples, share
 from unit.link_world import DEGRADED, DOWN, SUSPECT, UP, Network
 from vagus_agent.core import reflex
 
@@ -99,7 +99,7 @@ def test_a_radio_that_holds_packets_moves_nothing(seed: int, ways: str, both: bo
     assert cut_found_s(network) <= BOUND_S + 0.05
 
 
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", share(range(10)))
 def test_held_packets_are_counted_at_both_ends(seed: int) -> None:
     network = radio(seed)
     for seconds in (0.4, 0.3, 2.0, 0.5, 0.6):
@@ -131,7 +131,7 @@ def test_packets_that_are_lost_or_late_on_one_path_are_not_held() -> None:
     assert all(prober.stalls(network.now) == () for prober in network.probers.values())
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", share(range(20)))
 def test_an_answer_from_before_the_silence_is_no_proof(seed: int) -> None:
     network = radio(seed, longer_s=0.06)
     network.run(2)
@@ -141,7 +141,7 @@ def test_an_answer_from_before_the_silence_is_no_proof(seed: int) -> None:
     assert network.downs() == []
 
 
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("seed", share(range(5)))
 @pytest.mark.parametrize("seconds", [3.5, 8.0])
 def test_a_silence_of_all_paths_is_told_and_moves_nothing_when_it_ends(seed: int, seconds: float) -> None:
     network = radio(seed)
@@ -154,7 +154,7 @@ def test_a_silence_of_all_paths_is_told_and_moves_nothing_when_it_ends(seed: int
     assert all(link.state is UP for prober in network.probers.values() for link in prober.links)
 
 
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", share(range(10)))
 @pytest.mark.parametrize("seconds", [0.3, 2.0, 5.0])
 def test_a_path_that_dies_in_a_silence_of_all_is_found_when_it_ends(seed: int, seconds: float) -> None:
     network = radio(seed)
@@ -169,7 +169,7 @@ def test_a_path_that_dies_in_a_silence_of_all_is_found_when_it_ends(seed: int, s
     assert network.moves() == ["a → b", "b → a"]
 
 
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("seed", share(range(5)))
 @pytest.mark.parametrize(("seconds", "downs"), [(0.7, 0), (5.0, 20)])
 def test_packets_that_all_paths_lose_for_a_while_move_nothing(seed: int, seconds: float, downs: int) -> None:
     """As a radio does that changes its access point."""
@@ -190,7 +190,7 @@ def test_a_backup_that_takes_longer_than_a_burst_is_proof_too() -> None:
     assert cut_found_s(network) <= BOUND_S + 0.3 + 0.08
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", share(range(20)))
 def test_a_backup_that_loses_packets_is_proof_in_time(seed: int) -> None:
     network = radio(seed)
     network.may_move = True
