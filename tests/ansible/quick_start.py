@@ -43,9 +43,11 @@ Dir::Cache::pkgcache "";
 Dir::Cache::srcpkgcache "";
 """
 
-# What nobody should read who did all as the page says. A recap has failed=0, whoever that is.
+# What nobody should read who did all as the page says. A recap has failed=0, whoever that is; Ansible
+# says FAILED - RETRYING while it waits for a node's first report.
 _TROUBLE: Final = re.compile(
-    r"warning|deprecat|error|fatal|fail(?!ed=0|over|back)|unreachable(?!=0)|traceback|ignoring|denied", re.I
+    r"warning|deprecat|error|fatal|fail(?!ed=0|ed - retrying|over|back)|unreachable(?!=0)|traceback|ignoring|denied",
+    re.I,
 )
 
 
