@@ -4,5 +4,8 @@ from hypothesis import settings
 
 from share import examples
 
-settings.register_profile("vagus", deadline=None, database=None, print_blob=True, max_examples=examples(100))
+# In CI, Hypothesis would draw the same examples for ever; tests/conftest.py seeds it by the commit.
+settings.register_profile(
+    "vagus", deadline=None, database=None, print_blob=True, derandomize=False, max_examples=examples(100)
+)
 settings.load_profile("vagus")
