@@ -48,8 +48,13 @@ def share(items: Sequence[T]) -> Sequence[T]:
     return items if PART is None else items[PART - 1 :: PARTS]
 
 
+def either(first: T, second: T) -> list[T]:
+    """Of two costly variants of a test, the one of this part."""
+    return [first, second] if PART is None else [(second, first)[PART % 2]]
+
+
 def sixth(items: Sequence[T]) -> Sequence[T]:
-    """Of the costliest search: the half of its third that the commit chooses."""
+    """Of the costliest searches: the half of its third that the commit chooses."""
     return items if PART is None else share(items)[SEED // PARTS % 2 :: 2]
 
 

@@ -25,8 +25,12 @@ def browser() -> Iterator[Browser]:
 
 
 @pytest.fixture
-def board() -> Board:
-    return Board()
+def board(request: pytest.FixtureRequest) -> Board:
+    """Its parameter, if any, makes the fleet that is there from the start."""
+    board = Board()
+    if hasattr(request, "param"):
+        board.view = request.param()
+    return board
 
 
 @pytest.fixture

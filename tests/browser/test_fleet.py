@@ -304,8 +304,8 @@ def matrix(page: Page, name: str) -> Locator:
     return page.locator(f'[role="region"][aria-label="{name}"]')
 
 
+@pytest.mark.parametrize("board", [samples.one_site], indirect=True)
 def test_a_hundred_nodes_of_no_site_are_read_by_node_at_once(page: Page, site: Site) -> None:
-    site.tell("fleet", samples.one_site())
     expect(page.locator("#links .count")).to_contain_text("4950 pairs · 99 need attention")
     nodes = matrix(page, "Nodes by nodes")
     expect(nodes.locator("a.cell")).to_have_count(4950)
@@ -327,8 +327,8 @@ def test_a_hundred_nodes_of_no_site_are_read_by_node_at_once(page: Page, site: S
     expect(page.locator("#links .count")).to_contain_text("99 shown")
 
 
+@pytest.mark.parametrize("board", [samples.as_many_sites], indirect=True)
 def test_a_hundred_sites_of_one_node_are_read_by_site(page: Page, site: Site) -> None:
-    site.tell("fleet", samples.as_many_sites())
     sites = matrix(page, "Sites by sites")
     expect(sites.locator("button.cell")).to_have_count(4950)
     sites.locator('[data-a="home of austin-00"][data-b="home of austin-99"]').click()
@@ -336,8 +336,8 @@ def test_a_hundred_sites_of_one_node_are_read_by_site(page: Page, site: Site) ->
     expect(page.get_by_role("table", name="Pairs and their paths").locator("tbody tr")).to_have_count(1)
 
 
+@pytest.mark.parametrize("board", [samples.large], indirect=True)
 def test_a_hundred_nodes_are_read_by_site_and_then_by_node(page: Page, site: Site) -> None:
-    site.tell("fleet", samples.large())
     expect(page.locator("#links .count")).to_contain_text("4950 pairs · 294 need attention")
     rows = page.get_by_role("table", name="Pairs and their paths").locator("tbody tr")
     expect(rows).to_have_count(30)

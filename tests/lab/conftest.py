@@ -21,17 +21,20 @@ LONGEST = (
     # Where Tailscale has to be built first.
     "against_tailscale",
     "restart",
-    "failover",
-    "fencing",
-    "reflex",
-    "cgnat",
-    "incidents",
     "bad_input",
+    "incidents",
+    "cgnat",
+    "quorum",
+    "fencing",
     "demo",
     "takeover",
     "page",
     "crash_matrix",
     "roster",
+    "failover",
+    "reflex",
+    "trials",
+    "paths",
 )
 
 

@@ -4,19 +4,14 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import Iterator
-
-import pytest
 
 import wording
 from lab.fleet_helpers import (
     FAILBACK_HOLD_S,
-    FOUR_WITH_ETCD,
     Since,
     Wire,
     desired_topic,
     ends_go,
-    fleet,
     holds,
     kernel_goes,
     node,
@@ -24,15 +19,12 @@ from lab.fleet_helpers import (
     pair_name,
     pairs,
     problem,
-    restart_agents,
     retained,
     route,
-    running,
     state,
     table,
     until,
     until_settled,
-    until_well,
     verdict,
 )
 from lab.harness import Lab, TcpStream, UdpStream
@@ -40,17 +32,14 @@ from lab.harness import Lab, TcpStream, UdpStream
 PAIR = ("pi1", "pi2")
 
 
-@pytest.fixture(scope="module")
-def shared() -> Iterator[Lab]:
-    """A VPS with broker and controller, three Pis with etcd: a test that breaks something mends it."""
-    with running(FOUR_WITH_ETCD, etcd=True) as lab:
-        yield lab
-
-
 def test_overlay_dead_everywhere_moves_every_pair_and_every_connection_lives(lab: Lab) -> None:
     since = Since(lab)
     names = {pair_name(*one) for one in pairs(lab)}
-    with TcpStream(lab, *PAIR) as four, TcpStream(lab, *PAIR, ipv6=True) as six, UdpStream(lab, "pi3", "vps") as udp:
+    with (
+        TcpStream(lab, *PAIR) as four,
+        TcpStream(lab, *PAIR, ipv6=True) as six,
+        UdpStream(lab, "pi2", "vps", interval_s=0.02) as udp,
+    ):
         streams = (four, six)
         lab.cut("overlay")
         until_settled(lab, "backup")
@@ -151,30 +140,6 @@ def test_with_the_backup_dead_too_nothing_moves_and_the_reason_names_it(lab: Lab
     until_settled(lab, "backup", [PAIR])
 
 
-def test_a_relayed_overlay_between_members_is_left_before_quorum_goes_and_gone_home_to_when_it_is_direct(
-    lab: Lab,
-) -> None:
-    # A lost probe counts for a minute, in the agent's memory.
-    restart_agents(lab, *PAIR)
-    lab.kill_controller()
-    lab.start_controller(settings={"failover": {"quality": {"members": "auto", "for_s": 5.0}}})
-    until_well(lab)
-    since = Since(lab)
-    try:
-        # Well above the backup, also where a busy machine makes that one jitter, and below what etcd's timers bear.
-        lab.degrade(*PAIR, delay_s=0.035, jitter_s=0.005)
-        until_settled(lab, "backup", [PAIR])
-        reasons = [entry["reason"] for entry in since.ledger("failover", pair_name(*PAIR))]
-        assert any("is relayed" in reason and wording.BETTER_PATH in reason for reason in reasons), since.ledger()
-        lab.mend("overlay", *PAIR)
-        restart_agents(lab, *PAIR)
-        until_settled(lab, "overlay", [PAIR])
-        assert ("failback", pair_name(*PAIR)) in since.moves()
-    finally:
-        lab.kill_controller()
-        lab.start_controller()
-
-
 def test_tailscale_riding_the_backup_is_flagged(lab: Lab) -> None:
     since = Since(lab)
     file = lab["pi1"].directory / "localapi.json"
@@ -235,37 +200,3 @@ def test_switchover_to_an_unproven_backup_is_refused_and_force_needs_a_reason(la
     assert "not proven" in entry["reason"]
     # The backup is dead and the overlay lives: traffic does not stay in the void, whoever sent it there.
     until_settled(lab, "overlay", [PAIR])
-
-
-def test_quorum_at_risk_lost_and_healthy_again_and_a_relayed_pair_of_members_moves_when_it_is_lost(lab: Lab) -> None:
-    def quorum(found: str, because: str = "") -> None:
-        until(
-            lambda: (one := fleet(lab)["quorum"]["verdict"])["state"] == found and because in one["reason"],
-            lambda: f"quorum {found}, {because}: {fleet(lab)['quorum']}",
-        )
-
-    # What other tests did to etcd's leaders is not this controller's to know: for five minutes it may be churn.
-    lab.kill_controller()
-    lab.start_controller()
-    until_well(lab)
-    quorum("healthy")
-    since = Since(lab)
-    lab.degrade(*PAIR, delay_s=0.02, jitter_s=0.005)
-    until(lambda: verdict(lab, *PAIR, "overlay")["state"] == "relayed", "pi1--pi2 is relayed")
-    try:
-        lab.process("pi3", "etcd").kill()
-        quorum(
-            "at-risk", "pi3"
-        )  # perhaps another one first: with its leader, every member loses its reads for a second
-        assert not since.moves()
-        lab.process("pi2", "etcd").freeze()
-        quorum("lost", "2 must agree")
-        until_settled(lab, "backup", [PAIR])
-        assert {subject for _, subject in since.moves()} == {pair_name(*PAIR)}
-        assert "no quorum" in since.ledger("failover")[0]["reason"]
-        lab.process("pi2", "etcd").thaw()
-        quorum("at-risk")
-    finally:
-        lab.process("pi2", "etcd").thaw()
-        lab.restart_etcd("pi3")
-    quorum("healthy")

@@ -21,31 +21,19 @@ from lab.fleet_helpers import (
     pair,
     pair_name,
     pairs,
-    running,
     state,
     until,
     until_settled,
 )
-from lab.harness import HostSpec, Lab, TcpStream, UdpStream
+from lab.harness import Lab, TcpStream, UdpStream
 from lab.harness.hosts import INTERFACE, PathName
 from lab.harness.services import HTTP_PORT
 
-FLEET = (
-    HostSpec("vps", "frankfurt", {"broker", "controller", "etcd"}),
-    HostSpec("pi1", "tokyo", {"etcd"}),
-    HostSpec("pi2", "austin", {"etcd"}),
-)
 PAIR = ("pi1", "pi2")
 NAME = pair_name(*PAIR)
 DESK = ViewportSize(width=1280, height=900)
 PATIENCE_MS = PATIENCE_S * 1000
 expect.set_options(timeout=PATIENCE_MS)
-
-
-@pytest.fixture(scope="module")
-def shared() -> Iterator[Lab]:
-    with running(FLEET, etcd=True) as lab:
-        yield lab
 
 
 @pytest.fixture(scope="module")
@@ -242,7 +230,7 @@ def test_switchover_and_failback_by_clicks_move_traffic_and_every_connection_liv
         ("overlay", "backup", "Switch over to backup", "Switch over", "until an operator fails it back to overlay"),
         ("backup", "overlay", "Fail back to overlay", "Fail back", "Automatic failover then covers this pair again"),
     ]
-    with TcpStream(lab, *PAIR) as tcp, UdpStream(lab, *PAIR) as udp:
+    with TcpStream(lab, *PAIR) as tcp, UdpStream(lab, *PAIR, interval_s=0.02) as udp:
         for left, taken, words, does, means in ways:
             page.get_by_role("button", name=words).click()
             dialog = page.get_by_role("dialog", name=f"{does} pi1 ↔ pi2 to {taken}")

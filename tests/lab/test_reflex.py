@@ -35,7 +35,7 @@ def until_alone_on(lab: Lab, path: str) -> None:
 def test_orphaned_agents_move_both_ends_and_the_controller_adopts_and_brings_home(lab: Lab) -> None:
     since = Since(lab)
     names = {pair_name(*one) for one in pairs(lab)}
-    with TcpStream(lab, *PAIR) as tcp, UdpStream(lab, *PAIR) as udp:
+    with TcpStream(lab, *PAIR) as tcp, UdpStream(lab, *PAIR, interval_s=0.02) as udp:
         lab.kill_controller()
         lab.cut("overlay")
         until_alone_on(lab, "backup")

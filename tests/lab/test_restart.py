@@ -38,6 +38,7 @@ from lab.fleet_helpers import (
 )
 from lab.harness import Lab, TcpStream, UdpStream
 from lab.harness.services import FLEET, command, to_toml, write_private
+from share import either
 from vagus_protocol import topics
 from vagus_protocol.codec import decode
 from vagus_protocol.messages import ControllerPresence
@@ -69,7 +70,7 @@ def test_a_controller_killed_in_mid_failover_resumes_under_a_higher_epoch_withou
     # With the reflex off, only the restarted controller can bring it to an end.
     restart_agents(lab, settings={"reflex": "off"})
     try:
-        for keeps_its_database in (True, False):
+        for keeps_its_database in either(False, True):
             until_well(lab)
             before = max(epochs(lab))
             _killed_at_its_first_word(lab)
@@ -102,11 +103,11 @@ def _killed_at_its_first_word(lab: Lab) -> None:
         assert fired.wait(PATIENCE_S), "the controller decided nothing"
 
 
-@pytest.mark.parametrize("keeps_its_database", [True, False], ids=["database", "no-database"])
+@pytest.mark.parametrize("keeps_its_database", either(True, False))
 def test_a_controller_restarted_after_a_failover_moves_nothing(lab: Lab, keeps_its_database: bool) -> None:
     lab.cut("overlay", *PAIR)
     until_settled(lab, "backup", [PAIR])
-    with UdpStream(lab, *PAIR) as udp:
+    with UdpStream(lab, *PAIR, interval_s=0.02) as udp:
         at = time.monotonic()
         tables = (table(lab, "pi1", "pi2"), table(lab, "pi2", "pi1"))
         lab.kill_controller()
@@ -196,14 +197,17 @@ def settled(lab: Lab, path: str, which: tuple[str, str]) -> bool:
 # --- agents --------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("keeps_its_state", [True, False], ids=["state", "no-state"])
+@pytest.mark.parametrize("keeps_its_state", either(False, True))
 def test_an_agent_killed_while_failed_over_adopts_what_stands_in_the_kernel(lab: Lab, keeps_its_state: bool) -> None:
     lab.cut("overlay", *PAIR)
     until_settled(lab, "backup", [PAIR])
     since = Since(lab)
     before = table(lab, "pi1", "pi2")
     told = node(lab, "pi1")
-    with UdpStream(lab, *PAIR) as there, UdpStream(lab, *PAIR[::-1], ipv6=True) as back:
+    with (
+        UdpStream(lab, *PAIR, interval_s=0.02) as there,
+        UdpStream(lab, *PAIR[::-1], ipv6=True, interval_s=0.02) as back,
+    ):
         at = time.monotonic()
         lab.process("pi1", "agent").kill()
         assert table(lab, "pi1", "pi2") == before

@@ -37,7 +37,7 @@ from lab.fleet_helpers import (
 from lab.harness import Lab
 from lab.harness.services import FLEET
 from lab.second_controller import asking, second, told
-from share import matrix
+from share import either, matrix
 from vagus_protocol import topics
 
 PAIR = ("pi1", "pi2")
@@ -168,7 +168,7 @@ def test_nothing_moves_under_a_pause_after_a_takeover(fleet_of_four: Lab, how: s
     until_well(lab)
 
 
-@pytest.mark.parametrize("how", ["again", "without its database"])
+@pytest.mark.parametrize("how", either("again", "without its database"))
 def test_a_drill_whose_controller_dies_leaves_nothing_and_is_told_as_aborted(fleet_of_four: Lab, how: str) -> None:
     lab = fleet_of_four
     until_well(lab)

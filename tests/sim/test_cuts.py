@@ -13,7 +13,7 @@ from typing import Final
 
 import pytest
 
-from share import share
+from share import sixth
 from sim import links, settings
 from sim.chief import Chief
 from sim.member import Member
@@ -77,7 +77,7 @@ def _silence_s(seed: int, reflex: str, stalled: tuple[str, ...], lasts_s: float,
 @pytest.mark.parametrize("lasts_s", [0.05, 0.17, 0.3])
 @pytest.mark.parametrize("stalled", _STALLS, ids="+".join)
 def test_a_silent_cut_is_left_in_time(stalled: tuple[str, ...], lasts_s: float, reflex: str) -> None:
-    seeds = share(range(round(1000 * lasts_s), round(1000 * lasts_s) + _FLEETS))
+    seeds = sixth(range(round(1000 * lasts_s), round(1000 * lasts_s) + _FLEETS))
     worst, seed = max((_silence_s(seed, reflex, stalled, lasts_s), seed) for seed in seeds)
     assert worst <= _BOUND_S + (2 * lasts_s if stalled else 0.0), f"seed {seed}"
 
