@@ -58,9 +58,11 @@ def test_every_answer_is_one_that_the_document_promises(
     described = schemathesis.openapi.from_url(
         f"{running.url}/api/v1/openapi.json", headers=BEARER, config=schemathesis.Config.from_dict(REFUSALS)
     )
-    tried, found = [], []
-    for result in described.get_all_operations():
-        operation = result.ok()
+    found = []
+    operations = [result.ok() for result in described.get_all_operations()]
+    assert len(operations) > 36
+    # The brain answers all of them in every run.
+    for operation in operations if isinstance(operator, BrainOperator) else share.share(operations):
         if operation.path in LEFT_OUT:
             continue
         names = known | ({"name": VIEWER} if "/users" in operation.path else {})
@@ -69,11 +71,9 @@ def test_every_answer_is_one_that_the_document_promises(
                 _try(operation, mode, over, examples)
             except (FailureGroup, Failure, Unsatisfiable) as failure:
                 found.append(f"{operation.label} ({mode.value}): {failure}")
-        tried.append(operation.label)
         if isinstance(operator, BrainOperator):
             # Time goes on: trials end, plans go to their next stage.
             operator.floor.run(1)
-    assert len(tried) >= 36
     assert not found, "\n\n".join(found)
 
 

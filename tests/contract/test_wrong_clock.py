@@ -23,6 +23,8 @@ def faked(clock: Path) -> dict[str, str]:
         "FAKETIME_TIMESTAMP_FILE": str(clock),
         "FAKETIME_NO_CACHE": "1",
         "FAKETIME_DONT_FAKE_MONOTONIC": "1",
+        # With its workaround for other programs, threads that wait for the GIL spin.
+        "FAKETIME_FORCE_MONOTONIC_FIX": "0",
     }
 
 

@@ -179,7 +179,7 @@ def test_a_plan_whose_controller_dies_at_any_word_is_brought_to_its_end(how: str
     assert taken_up > 3
 
 
-@pytest.mark.parametrize("how", ["disk", "bare", "standby"])
+@pytest.mark.parametrize("how", share(["standby", "disk", "bare"]))
 def test_a_plan_that_fails_leaves_nothing_on_trial_wherever_its_controller_dies(how: str) -> None:
     for floor in deaths(until="b"):
         named = floor.orders().plan is not None

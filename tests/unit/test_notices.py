@@ -8,7 +8,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from share import examples, matrix
+from share import examples, matrix, share
 from unit.incident_world import CITIES, IncidentWorld
 from unit.notice_world import NOON, Desk, channel, whats
 from vagus_controller.config import Window
@@ -295,7 +295,7 @@ STORIES: dict[str, list[tuple[int, str, list[str]]]] = {
 }
 
 
-@pytest.mark.parametrize("story", STORIES)
+@pytest.mark.parametrize("story", share(list(STORIES)))
 def test_each_fault_is_told_once_by_its_cause_also_when_it_comes_again(story: str) -> None:
     members = ("austin-1", "berlin-1", "tokyo-1") if "member" in story else ()
     desk = Desk(world=IncidentWorld(CITIES, members=members))
