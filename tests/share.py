@@ -1,4 +1,4 @@
-"""What is searched at random runs in thirds: another commit, another third, and three hold everything.
+"""Random searches and large tables of cases run in parts: another commit, another part, and a few hold everything.
 
 VAGUS_PART=1, 2 or 3 chooses one; VAGUS_PART=all searches everything. A run shows in its first lines which it has.
 """

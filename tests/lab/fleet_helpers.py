@@ -32,7 +32,7 @@ FOUR = (*THREE, HostSpec("pi3", "berlin"))
 FOUR_WITH_ETCD = (VPS, *(HostSpec(spec.name, spec.site, {"etcd"}) for spec in FOUR[1:]))
 
 # Shorter than the defaults, so that a test does not wait for silence, orphanhood or a quiet link's next probe.
-# Everything else is as shipped; test_defaults.py, test_demo.py and tests/rollout change nothing.
+# Everything else is as shipped; test_defaults.py and tests/rollout run agents with all defaults.
 REPORT_S = 1.0
 ORPHANED_AFTER_S = 2.0
 FAILBACK_HOLD_S = 1.0
