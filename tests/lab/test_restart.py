@@ -184,7 +184,8 @@ def test_a_broker_that_lost_everything_is_told_again_and_nobody_is_declared_down
     until(lambda: set(retained(lab, "observed")) == set(desired), "the agents' observed is retained again")
     until(lambda: all(one["liveness"]["state"] == "fresh" for one in fleet(lab)["nodes"]), "all are heard")
     assert settled(lab, "backup", PAIR)
-    assert not since.events("liveness")
+    # Whether a report is late depends on how long the broker takes to start.
+    assert not [one for one in since.events("liveness") if one["severity"] in ("warning", "critical")]
     assert not since.events("steering", subject=pair_name(*PAIR))
     assert not since.moves(PAIR)
 
