@@ -72,6 +72,7 @@ def install(host: BootedHost, *programs: str) -> None:
     host.copy(archive, "/run/release.tar")
     host.ssh(
         f"mkdir -p {_RELEASE} && tar -C {_RELEASE} --no-same-owner -xf /run/release.tar && rm /run/release.tar"
+        f" && chmod -R a+rX {_RELEASE}"
         f" && python3 -m compileall -q {_RELEASE}/lib && ln -sfn releases/test /opt/vagus/current"
     )
     for program in programs:
