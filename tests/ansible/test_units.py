@@ -251,4 +251,5 @@ def test_after_a_reboot_it_is_there_by_itself(fleet: Hosts) -> None:
     tokyo = fleet["tokyo"]
     tokyo.reboot()
     until_well(tokyo)
-    assert "dev tailscale0" in tokyo.run(["ip", "route", "get", fleet["vps"].service]).stdout
+    # An earlier test may have left the pair on its backup, until the failback's hold is over.
+    until(tokyo, lambda: "dev tailscale0" in tokyo.run(["ip", "route", "get", fleet["vps"].service]).stdout)
