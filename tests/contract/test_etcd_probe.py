@@ -15,6 +15,7 @@ from pathlib import Path
 
 import grpc
 import msgspec
+import psutil
 import pytest
 
 from contract.tls_server import openssl
@@ -326,6 +327,14 @@ def test_a_status_that_is_refused_leaves_the_read(watch: Watch) -> None:
     assert (etcd.answering, etcd.term, etcd.read_error) == (True, None, "")
     assert "its status is refused" in etcd.reason
     assert "etcd.username" in etcd.reason
+
+
+def test_a_new_channel_has_a_connection_of_its_own(single: Cluster, watch: Watch) -> None:
+    """Else it may get one that is dead, and take a member that is gone for one that wants TLS."""
+    for _ in range(2):
+        watch(single.settings()).until(read_works, "a read")
+    port = int(single.clients[0].rpartition(":")[2])
+    assert sum(each.raddr[1:] == (port,) for each in psutil.Process().net_connections()) >= 2
 
 
 def test_the_doctor_says_how_the_member_is(single: Cluster) -> None:

@@ -51,6 +51,8 @@ _ALARM: Final = re.compile(rb"memberID:(\d+) alarm:(\w+)")
 _CHANNEL: Final = (
     # No proxy stands between a node and its own member, whatever the environment says.
     ("grpc.enable_http_proxy", 0),
+    # Else a new channel may get the dead connection of the last one.
+    ("grpc.use_local_subchannel_pool", 1),
     # grpc's own backoff grows to 2 minutes; a member that is back must be seen at the next probe.
     ("grpc.initial_reconnect_backoff_ms", 100),
     ("grpc.min_reconnect_backoff_ms", 100),
