@@ -121,8 +121,10 @@ def _users(options: argparse.Namespace) -> int:
 
 
 def _run(file: Path, config: Config) -> int:
-    from vagus_controller.daemon import run
-    from vagus_runtime import logs
+    from vagus_runtime import logs, memory
+
+    with memory.importing():
+        from vagus_controller.daemon import run
 
     logs.set_up(config.log_level, os.environ)
     return run(file, config, load_fleet_key(config))

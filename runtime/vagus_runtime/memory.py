@@ -1,9 +1,11 @@
-"""A long-running process that stays small: settings of the C library, and one of Python's garbage collector."""
+"""A long-running process that stays small: settings of the C library, and of Python's garbage collector."""
 
 from __future__ import annotations
 
 import ctypes
 import gc
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Final
 
 # malloc.h
@@ -29,6 +31,18 @@ def one_heap() -> bool:
     except (AttributeError, OSError):
         return False
     return bool(set_option(_M_ARENA_MAX, 1) and set_option(_M_MMAP_THRESHOLD, _LARGE))
+
+
+@contextmanager
+def importing() -> Iterator[None]:
+    """Around large imports. Nearly all that they make stays, so the collector need not walk it: neither meanwhile nor
+    later, nor when the process ends."""
+    gc.disable()
+    try:
+        yield
+    finally:
+        gc.freeze()
+        gc.enable()
 
 
 def settle() -> None:

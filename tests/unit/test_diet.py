@@ -37,3 +37,14 @@ def test_all_threads_share_one_heap() -> None:
 def test_what_exists_after_the_start_is_not_looked_at_again() -> None:
     program = f"{IMPORTS}, gc; from vagus_runtime import memory; memory.settle(); print(len(gc.get_objects()) < 1000)"
     assert python(program) == "True"
+
+
+def test_garbage_is_collected_again_after_imports_that_the_collector_does_not_walk() -> None:
+    program = """
+import gc
+from vagus_runtime import memory
+with memory.importing():
+    import asyncio
+print(gc.isenabled(), len(gc.get_objects()) < 1000)
+"""
+    assert python(program) == "True True"
