@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import fcntl
 import gc
 import os
 import signal
+from collections.abc import Generator
 from pathlib import Path
 from types import FrameType
 
@@ -47,6 +49,16 @@ class _Times:
     def pytest_sessionfinish(self) -> None:
         with self._file.open("a") as file:
             file.writelines(f"{tier} {stop - start:.0f}\n" for tier, (start, stop) in self._spans.items())
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection(session: pytest.Session) -> Generator[None, object, object]:
+    """One worker at a time: in a fresh clone the first writes the byte code that each would otherwise compile."""
+    if not hasattr(session.config, "workerinput"):
+        return (yield)
+    with Path(session.config.option.basetemp).with_name("collecting").open("w") as turn:
+        fcntl.flock(turn, fcntl.LOCK_EX)
+        return (yield)
 
 
 def pytest_collection_finish() -> None:
