@@ -181,13 +181,13 @@ class Past:
 class Site:
     """The real application on a port of its own, in a thread; it can be stopped and started again on that port."""
 
-    def __init__(self, board: Board, directory: Path) -> None:
+    def __init__(self, board: Board, directory: Path, port: int = 0) -> None:
         self._directory = directory
         self.gate: Gate | None = None
         # More of `[http]`.
         self.http: dict[str, Any] = {}
         self.board = board
-        self.port = free_port()
+        self.port = port or free_port()
         self.url = f"http://127.0.0.1:{self.port}"
         self._ids = count(1)
         self._told_at = time.monotonic()

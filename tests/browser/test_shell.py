@@ -40,11 +40,11 @@ def test_a_lost_stream_is_said_and_heals_by_itself(page: Page, site: Site, compl
 
 
 def test_a_controller_that_gives_no_stream_says_why(
-    page: Page, context: BrowserContext, site: Site, complaints: list[str], monkeypatch: pytest.MonkeyPatch
+    page: Page, site: Site, complaints: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     site.open(page, "/")
     monkeypatch.setattr(stream, "MAX_SUBSCRIBERS", 1)
-    second = context.new_page()
+    second = page.context.new_page()
     second.goto(site.url + "/")
     refused = second.get_by_role("alert").filter(has_text="The controller refuses to send live data.")
     expect(refused).to_contain_text("too many streams are open; close some pages or `vagusctl watch`.")
@@ -64,15 +64,13 @@ def few_streams(page: Page, site: Site) -> None:
     pytest.fail(f"{site.streams} streams of one browser")
 
 
-def test_many_tabs_of_one_browser_leave_each_other_connections(
-    page: Page, context: BrowserContext, site: Site, board: Board
-) -> None:
+def test_many_tabs_of_one_browser_leave_each_other_connections(page: Page, site: Site, board: Board) -> None:
     """A browser makes six to a host, and each stream keeps one."""
     site.open(page, "/")
     tabs = [page]
     for _ in range(6):
         tabs[-1].evaluate(HIDE, True)
-        tabs.append(context.new_page())
+        tabs.append(page.context.new_page())
         site.open(tabs[-1], "/")
     few_streams(page, site)
     site.tell("fleet", samples.bad_hour())
@@ -134,6 +132,7 @@ def test_the_browser_notifies_whoever_wants_it_of_new_incidents(page: Page, site
     wait_noted(page, 2)
     title = incident.title[0].upper() + incident.title[1:]
     assert page.evaluate("window.noted") == [[f"{title}.", "21"], [f"{title}.", "24"]]
+    page.close()
 
 
 def test_a_controller_without_its_broker_is_said(page: Page, site: Site) -> None:
