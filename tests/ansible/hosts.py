@@ -202,7 +202,9 @@ class BootedHost(Host):
     ) -> subprocess.CompletedProcess[str]:
         """Runs a shell command, or argv, on the host as root."""
         line = command if isinstance(command, str) else shlex.join(command)
-        argv = ["ssh", *self._fleet.ssh_options, f"root@{self.address}", line]
+        # One connection for each life of the host: to log in costs more than most commands.
+        kept = ("-S", f"{self._fleet.dir}/ssh-{self.pid}", "-o", "ControlMaster=auto", "-o", "ControlPersist=yes")
+        argv = ["ssh", *self._fleet.ssh_options, *kept, f"root@{self.address}", line]
         return self._fleet.internet.run(argv, check=check, input=input, timeout_s=timeout_s)
 
     def write(self, path: str, text: str, mode: str = "0644", owner: str = "root:root") -> None:

@@ -104,7 +104,7 @@ def tell_story(lab: Lab, story: Story, port: int) -> None:
     # Load of this machine's own is told, and stops no story.
     _until(lambda: _protected(lab), 60, lambda: f"not every path is proven: {_fleet(lab)['summary']}")
     story.tell(f"every pair has two proven paths: {_fleet(lab)['summary']}", time.monotonic() - began)
-    with UdpStream(lab, *STREAM) as udp, TcpStream(lab, *STREAM) as tcp, EtcdWatch(lab) as etcd:
+    with UdpStream(lab, *STREAM) as udp, TcpStream(lab, *STREAM, interval_s=0.02) as tcp, EtcdWatch(lab) as etcd:
         story.tell(f"a TCP and a UDP stream run from {STREAM[0]} to {STREAM[1]}, by their service addresses")
         time.sleep(3)
         _overlay_dies(lab, story, udp, tcp, etcd)

@@ -56,7 +56,7 @@ CONTROLLER: Settings = {
 
 
 # A controller that is away for the moment is no answer.
-until = partial(patience.until, every_s=0.05, despite=(urllib.error.URLError, ConnectionError, TimeoutError))
+until = partial(patience.until, every_s=0.15, despite=(urllib.error.URLError, ConnectionError, TimeoutError))
 
 
 def begin(lab: Lab, what: str, body: object) -> None:

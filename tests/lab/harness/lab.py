@@ -700,4 +700,4 @@ def _wait(ready: Callable[[], bool], timeout_s: float, problem: str, process: Pr
         waited = time.monotonic() - began
         if waited > timeout_s:
             raise LabError(f"{problem} after {timeout_s} s:\n{process.tail()}")
-        time.sleep(min(max(0.02, waited / 10), 0.2))
+        time.sleep(min(max(0.05, waited / 4), 0.25))

@@ -81,7 +81,7 @@ class _Measure:
                     raise LabError(f"{what}: {process.name} ended with {process.returncode}:\n{process.tail()}")
             if time.monotonic() > deadline:
                 raise LabError(f"{what}: nothing after {timeout_s} s")
-            time.sleep(0.005)
+            time.sleep(0.05)
 
 
 class UdpStream(_Measure):
@@ -140,7 +140,7 @@ def worst_gap(arrivals: Sequence[Arrival], at: float, until: float) -> Gap:
 class TcpStream(_Measure):
     """One TCP connection between service addresses, never reopened; each chunk is acknowledged by the other end."""
 
-    def __init__(self, lab: Lab, a: str, b: str, *, interval_s: float = 0.02, ipv6: bool = False) -> None:
+    def __init__(self, lab: Lab, a: str, b: str, *, interval_s: float = 0.1, ipv6: bool = False) -> None:
         super().__init__()
         self._a, self._b, self.interval_s = lab[a], lab[b], interval_s
         self._addresses = (self._a.service6, self._b.service6) if ipv6 else (self._a.service, self._b.service)
