@@ -42,7 +42,7 @@ from base_root import base_root
 from lab.harness import hosts as lab_hosts
 from lab.harness.hosts import INTERNET, INTERNET6, Host, HostSpec, PathName
 from lab.harness.internet import Flow, Internet
-from lab.harness.namespaces import LabError, Process, start_time
+from lab.harness.namespaces import LabError, Process, start_time, weigh
 from lab.harness.services import need
 from patience import PATIENCE_S
 from snapshot import ASK, Snapshot, told
@@ -155,7 +155,7 @@ class BootedHost(Host):
             self.run(["sh", "-ec", _LAN.format(number=number, address=_first(prefix))])
         for cgroup in self._cgroups:
             cgroup.mkdir(parents=True, exist_ok=True)
-            _weigh(cgroup.parent, len(self._fleet))
+            weigh(cgroup.parent, len(self._fleet))
         nspawn = [
             *(need("systemd-nspawn", "systemd-container"), "-q", "-D", str(self.directory / "root"), "-M", self.name),
             *("--boot", "--register=no", "--keep-unit", "--link-journal=no", "--resolv-conf=off", "--timezone=off"),
@@ -407,13 +407,6 @@ def cgroup_roots() -> list[Path]:
     if (top / "cgroup.procs").exists():
         return [top]
     return [top / name for name in ("systemd", "unified", "cpu", "memory", "pids") if (top / name).is_dir()]
-
-
-def _weigh(cgroup: Path, hosts: int) -> None:
-    """On a busy machine each host gets what a terminal gets; the kernel would give that to all of them together."""
-    for name, one in (("cpu.shares", 1024), ("cpu.weight", 100)):
-        if (cgroup / name).exists():
-            (cgroup / name).write_text(str(one * hosts))
 
 
 def remove_cgroups(cgroup: Path) -> None:

@@ -5,6 +5,7 @@ A test that fails shows the logs of its labs, which are gone with the lab.
 
 from __future__ import annotations
 
+import os
 import shlex
 from collections.abc import Generator, Iterator
 from pathlib import Path
@@ -15,6 +16,10 @@ import pytest
 import share
 from lab.fleet_helpers import THREE, healed, running
 from lab.harness import Lab
+
+# Fleets get the CPU before the other tiers. With an equal share their round trips are hundreds of milliseconds: they
+# probe more, move traffic and take longer. In the environment, so that it holds for the demo that a test starts.
+os.environ.setdefault("VAGUS_LAB_WEIGHT", "12")
 
 # Several files run at a time, in this order: nobody is left with a long one alone at the end.
 LONGEST = (

@@ -34,7 +34,7 @@ from typing import Any
 from lab.harness import faults, hosts, services, tailscale_rules
 from lab.harness.hosts import HERE, INTERFACE, INTERNET, NETWORKS, PORT, Host, HostSpec, PathName
 from lab.harness.internet import MAX_HOSTS, Flow, Internet, relay_port
-from lab.harness.namespaces import LabError, Process, cpu_cgroups, remove_cgroup, start_time
+from lab.harness.namespaces import LabError, Process, cpu_cgroups, remove_cgroup, start_time, weigh
 from lab.harness.services import Settings, merge
 from patience import PATIENCE_S
 from vagus_demo import forward
@@ -158,6 +158,8 @@ class Lab:
         self.internet.start()
         for host in self.hosts.values():
             host.start()
+        if self._cgroup is not None:
+            weigh(self._cgroup, int(os.environ.get("VAGUS_LAB_WEIGHT", "1")))
         self.internet.ready()
         self.internet.set_up()
         if self._cgnat:

@@ -336,6 +336,13 @@ class Namespace:
             remove_cgroup(self._cgroup)
 
 
+def weigh(cgroup: Path, terminals: int) -> None:
+    """On a busy machine, its processes together get as much CPU as so many terminals; by default, as one."""
+    for name, one in (("cpu.shares", 1024), ("cpu.weight", 100)):
+        if (cgroup / name).exists():
+            (cgroup / name).write_text(str(one * terminals))
+
+
 def remove_cgroup(cgroup: Path) -> None:
     """Removes an emptied cgroup; the kernel needs a moment after its last process."""
     for _ in range(100):
