@@ -296,11 +296,11 @@ class _Line:
         channel = self.channel
         if self._made_of is not channel and (failure := self._set_up(channel)):
             return failure
+        # Apprise refuses a title alone.
+        text = notice.text or f"Incident {notice.incident}"
         with _Words() as said:
             try:
-                taken = self._service.notify(
-                    title=notice.title, body=notice.text + late, notify_type=_LOOKS[notice.severity]
-                )
+                taken = self._service.notify(title=notice.title, body=text + late, notify_type=_LOOKS[notice.severity])
             except Exception as error:
                 # A plugin's own; what it says may hold a URL.
                 said.lines.append(f"{type(error).__name__}: {error}")

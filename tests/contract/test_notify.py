@@ -66,6 +66,16 @@ def test_a_notice_arrives_once_with_title_text_and_look(hook: Hook, desk_of: Cal
     assert desk.persisted >= 1, "on disk before it is sent"
 
 
+def test_a_notice_whose_title_says_it_all_arrives_and_holds_up_no_other(
+    hook: Hook, desk_of: Callable[..., Desk]
+) -> None:
+    """So is the end of an incident in which nothing moved, without `http.url`."""
+    desk = desk_of(Channel(name="ops", url=hook.url))
+    desk.messenger.send([notice(1, "over", text=""), notice(2)])
+    until(lambda: len(desk.sent) == 2 or desk.view.failed)
+    assert [taken["message"] for taken in hook.taken] == ["Incident 1", "Cause: a cable"]
+
+
 def test_a_channel_that_fails_is_tried_again_and_shown(
     hook: Hook, desk_of: Callable[..., Desk], caplog: pytest.LogCaptureFixture
 ) -> None:
