@@ -89,6 +89,12 @@ class Person:
             pair["name"]: len(pair["paths"]) == 2 and all(each["proven"] for each in pair["paths"]) for pair in found
         }
 
+    def incidents(self) -> list[str]:
+        """The kinds of those that are open."""
+        return [
+            each["cause"]["kind"] for each in json.loads(self.hosts["austin"].ssh("vagusctl incidents --json").stdout)
+        ]
+
     @property
     def notified(self) -> str:
         file = self.dir / "notified"
@@ -102,7 +108,9 @@ class Person:
     def until(self, ready: Callable[[], bool]) -> None:
         deadline = time.monotonic() + PATIENCE_S
         while not ready():
-            assert time.monotonic() < deadline, self.hosts["austin"].ssh("vagusctl status; vagusctl links").stdout
+            assert time.monotonic() < deadline, (
+                self.hosts["austin"].ssh("vagusctl status; vagusctl links; vagusctl incidents").stdout + self.notified
+            )
             # To ask by ssh and vagusctl costs the hosts more CPU than anything that they do by themselves.
             time.sleep(1)
 
@@ -181,6 +189,8 @@ def test_traffic_leaves_a_dead_overlay_by_itself_and_the_person_is_notified(pers
     form.get_by_role("button", name="Save and send a test").click()
     expect(page.get_by_text("phone: test sent.")).to_be_visible()
     page.get_by_role("link", name="Fleet").click()
+    # A new tunnel whose first handshakes collide is an incident, and a cut right after it would be part of that.
+    person.until(lambda: "link" not in person.incidents())
     person.until(lambda: person.way("tokyo", "berlin") == "tailscale0")
     person.hosts.cut("overlay", "tokyo", "berlin")
     person.until(lambda: {person.way("tokyo", "berlin"), person.way("berlin", "tokyo")} == {"wg-vagus"})
