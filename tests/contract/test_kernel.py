@@ -15,7 +15,7 @@ import pytest
 import wording
 from contract.kernel_fake import FakeKernel
 from contract.netns import Netns
-from patience import eventually
+from patience import PATIENCE_S, eventually
 from vagus_agent.config import Config, Mqtt, Path, Peer
 from vagus_agent.config import Steering as Settings
 from vagus_agent.core.ladder import Route, Rule, Stray, our_rule, wanted
@@ -139,11 +139,18 @@ def host(request: pytest.FixtureRequest) -> Iterator[Host]:
     host.destroy()
 
 
+async def at_rest(steering: Steering) -> None:
+    """Its watch is between two looks. What changes in the middle of one is told in part, and whole by the next."""
+    await asyncio.sleep(0.2)
+    async with steering._lock:
+        pass
+
+
 def run(host: Host, work: Callable[[], Awaitable[None]]) -> None:
     async def inner() -> None:
         await host.open()
         try:
-            async with asyncio.timeout(20):
+            async with asyncio.timeout(PATIENCE_S):
                 await work()
         finally:
             await host.kernel.close()
@@ -570,7 +577,7 @@ def test_an_override_that_no_configuration_offers_and_a_stale_metric_are_swept_a
         told: list[Outcome] = []
         watch = asyncio.create_task(steering.watch(told.append))
         try:
-            await asyncio.sleep(0.2)
+            await at_rest(steering)
             assert told == []
             host.put_route(stale, protocol=SETTINGS.protocol)
             await eventually(lambda: told, "it is drift while we run, too")
@@ -667,9 +674,10 @@ def test_a_route_of_ours_that_comes_into_another_table_is_told_and_swept_at_once
         await steering.reconcile({}, "start")
         watch = asyncio.create_task(steering.watch(told.append))
         try:
-            await asyncio.sleep(0.2)
+            await at_rest(steering)
             host.put_route(theirs, protocol=STATIC, table=300)
             for table in (300, 200):
+                await at_rest(steering)
                 told.clear()
                 host.put_route(ours, protocol=SETTINGS.protocol, table=table)
                 await eventually(lambda: told, "it is told")
@@ -691,13 +699,14 @@ def test_a_rule_that_comes_to_catch_our_traffic_is_told_at_once_and_until_it_goe
         assert not (await steering.reconcile({}, "start")).failed
         watch = asyncio.create_task(steering.watch(told.append))
         try:
-            await asyncio.sleep(0.2)
+            await at_rest(steering)
             assert told == []
             for family in (4, 6):
                 host.put_rule(Rule(family, 100, 77, protocol=STATIC))
             await eventually(lambda: told, "a rule before ours is news")
             assert "perhaps because of IPv4 rule 100: from all lookup 77 (protocol 4, static)" in told[-1].failed
             assert Rule(4, 100, 77, protocol=STATIC) in await host.kernel.rules(), "it is not ours to remove"
+            await at_rest(steering)
             host.delete_rules_at(100)
             await eventually(lambda: not told[-1].failed, "its end is news too")
             assert told[-1].paths == {"berlin": "overlay", "oslo": "overlay"}
@@ -740,22 +749,22 @@ def test_watch_repairs_what_others_break_and_tells_once(host: Host) -> None:
         watch = asyncio.create_task(steering.watch(told.append, lambda seen: indexes.append(dict(seen))))
         try:
             await eventually(lambda: indexes, "interfaces are told at the start")
-            await asyncio.sleep(0.2)
+            await at_rest(steering)
             assert told == []
 
             host.delete_rules_at(5180)
             await eventually(lambda: told, "a removed rule is drift")
             assert "rule 5180" in " ".join(told[-1].drift)
-            await asyncio.sleep(0.2)
             await assert_in_place(host, {"berlin": "backup"})
 
+            await at_rest(steering)
             told.clear()
             host.flush_table()
             await eventually(lambda: told, "a flushed table is drift")
             assert "routes to 10.99.0.2/32 were gone or changed: metric 10, 100, 500, 9999" in told[-1].drift
-            await asyncio.sleep(0.2)
             await assert_in_place(host, {"berlin": "backup"})
 
+            await at_rest(steering)
             told.clear()
             before = indexes[-1]
             host.remove_link("overlay0")
@@ -764,6 +773,7 @@ def test_watch_repairs_what_others_break_and_tells_once(host: Host) -> None:
             assert told[-1].drift == ()
             assert indexes[-1] == {**before, "overlay": None}
 
+            await at_rest(steering)
             told.clear()
             host.add_link("overlay0")
             await eventually(lambda: told and told[-1].paths["oslo"] == "overlay", "the first rung comes back at once")
@@ -802,7 +812,7 @@ def test_a_service_address_that_goes_is_told_and_its_return_repairs_all_at_once(
         await steering.reconcile({"berlin": "backup"}, "start")
         watch = asyncio.create_task(steering.watch(told.append))
         try:
-            await asyncio.sleep(0.2)
+            await at_rest(steering)
             assert told == []
             host.remove_address(address)
             await eventually(lambda: told and told[-1].failed, "its end is told")
