@@ -189,8 +189,8 @@ def test_traffic_leaves_a_dead_overlay_by_itself_and_the_person_is_notified(pers
     form.get_by_role("button", name="Save and send a test").click()
     expect(page.get_by_text("phone: test sent.")).to_be_visible()
     page.get_by_role("link", name="Fleet").click()
-    # A new tunnel whose first handshakes collide is an incident, and a cut right after it would be part of that.
-    person.until(lambda: "link" not in person.incidents())
+    # A new node may begin with an incident, which could take in the cut. Load and disk are those of this machine.
+    person.until(lambda: set(person.incidents()) <= {"load", "machine"})
     person.until(lambda: person.way("tokyo", "berlin") == "tailscale0")
     person.hosts.cut("overlay", "tokyo", "berlin")
     person.until(lambda: {person.way("tokyo", "berlin"), person.way("berlin", "tokyo")} == {"wg-vagus"})
