@@ -16,6 +16,7 @@ from contract.hook import Hook
 from contract.mosquitto import Mosquitto
 from contract.postgresql import PostgresPlace, PostgreSQL
 from contract.vagusctl import vagusctl
+from patience import PATIENCE_S
 
 # httpx reads the world's certificates anew for each client: 30 ms of CPU, more than most of these tests.
 httpx._transports.default.create_ssl_context = cache(httpx.create_ssl_context)
@@ -44,7 +45,7 @@ def running(request: pytest.FixtureRequest, standing: dict[str, Running], tmp_pa
 
 @pytest.fixture
 def client(running: Running) -> Iterator[httpx.Client]:
-    with httpx.Client(base_url=running.url, headers={"Authorization": f"Bearer {TOKEN}"}, timeout=10) as client:
+    with httpx.Client(base_url=running.url, headers={"Authorization": f"Bearer {TOKEN}"}, timeout=PATIENCE_S) as client:
         yield client
 
 

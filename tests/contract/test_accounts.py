@@ -19,7 +19,7 @@ import wording
 from contract.clients import OURS, problem, read, sign_in, signed_in
 from contract.fleet_samples import TOKEN, Running
 from door import PASSWORD, VIEWER, VIEWER_PASSWORD, no_audit
-from patience import until
+from patience import PATIENCE_S, until
 from vagus_controller.__main__ import main
 from vagus_controller.accounts import access as accounts
 from vagus_controller.accounts import passwords
@@ -50,7 +50,7 @@ def browser(running: Running) -> Iterator[Callable[[], httpx.Client]]:
     made = []
 
     def browser() -> httpx.Client:
-        made.append(httpx.Client(base_url=running.url, timeout=20))
+        made.append(httpx.Client(base_url=running.url, timeout=PATIENCE_S))
         return made[-1]
 
     yield browser

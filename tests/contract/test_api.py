@@ -24,7 +24,7 @@ from browser import samples
 from browser.samples import OSAKA
 from contract.clients import problem, read
 from contract.fleet_samples import PAIR, TOKEN, MemoryOperator, Running
-from patience import until
+from patience import PATIENCE_S, until
 from vagus_controller.api import auth, stream
 from vagus_controller.api.app import create_app, serve
 from vagus_controller.api.auth import load_token
@@ -40,7 +40,7 @@ BEARER = {"Authorization": f"Bearer {TOKEN}"}
 
 @pytest.fixture
 def stranger(running: Running) -> Iterator[httpx.Client]:
-    with httpx.Client(base_url=running.url, timeout=10) as client:
+    with httpx.Client(base_url=running.url, timeout=PATIENCE_S) as client:
         yield client
 
 

@@ -18,6 +18,7 @@ import share
 from contract.brain_operator import BrainOperator
 from contract.fleet_samples import TOKEN, MemoryOperator, Running
 from door import VIEWER
+from patience import PATIENCE_S
 from unit.brain_world import Floor
 
 POSITIVE, NEGATIVE = schemathesis.GenerationMode.POSITIVE, schemathesis.GenerationMode.NEGATIVE
@@ -56,7 +57,10 @@ def test_every_answer_is_one_that_the_document_promises(
     known = {"name": first.nodes[0], "pair": first.name, "subject": first.name, "path": "backup", "pause_id": 1}
     known |= {"incident_id": 12, "pairs": [first.name], "target": ""}
     described = schemathesis.openapi.from_url(
-        f"{running.url}/api/v1/openapi.json", headers=BEARER, config=schemathesis.Config.from_dict(REFUSALS)
+        f"{running.url}/api/v1/openapi.json",
+        headers=BEARER,
+        timeout=PATIENCE_S,
+        config=schemathesis.Config.from_dict(REFUSALS),
     )
     found = []
     operations = [result.ok() for result in described.get_all_operations()]
@@ -95,6 +99,6 @@ def _try(
                 part.update({key: value for key, value in over.items() if key in part})
         # Which parameters go together, OpenAPI cannot say.
         untold = [positive_data_acceptance] if operation.path.endswith(("/history", "/history.csv")) else []
-        case.call_and_validate(headers=BEARER, timeout=20, checks=CHECKS.get_all(), excluded_checks=untold)
+        case.call_and_validate(headers=BEARER, timeout=PATIENCE_S, checks=CHECKS.get_all(), excluded_checks=untold)
 
     answers()

@@ -12,7 +12,7 @@ import wording
 from browser import incident_samples
 from contract.clients import Command, failed, problem
 from contract.fleet_samples import TOKEN, Running
-from patience import until
+from patience import PATIENCE_S, until
 from vagus_controller.views import ChannelView, IncidentView, Severity, Wanted
 
 OPEN = 12
@@ -21,7 +21,7 @@ OPEN = 12
 @pytest.fixture
 def client(running: Running) -> Iterator[httpx.Client]:
     headers = {"Authorization": f"Bearer {TOKEN}", "X-Vagus-Who": "ines"}
-    with httpx.Client(base_url=running.url, headers=headers, timeout=10) as client:
+    with httpx.Client(base_url=running.url, headers=headers, timeout=PATIENCE_S) as client:
         yield client
 
 

@@ -315,7 +315,7 @@ def test_a_burst_is_taken_whole_and_the_loop_keeps_its_turns() -> None:
             assert most <= 2 * BATCH
 
     with Mosquitto() as broker, Watcher(broker.port, "nothing") as watcher:
-        asyncio.run(asyncio.wait_for(run(), 30))
+        asyncio.run(asyncio.wait_for(run(), PATIENCE_S))
 
 
 @pytest.mark.parametrize("protocol", ["5", "3.1.1"])

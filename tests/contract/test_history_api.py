@@ -19,7 +19,7 @@ from contract.controller import TOKEN as ITS_TOKEN
 from contract.controller import Controller
 from contract.fleet_samples import PAIR, TOKEN, Running
 from contract.mosquitto import Mosquitto, Watcher
-from patience import until
+from patience import PATIENCE_S, until
 from unit.fleet_builders import config, link, observed, report, system
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_protocol import topics
@@ -151,7 +151,7 @@ def test_the_longest_time_is_answered(client: httpx.Client) -> None:
 def test_who_is_not_there_and_who_may_not_ask(running: Running, client: httpx.Client) -> None:
     assert wording.SUGGESTION in problem(client.get(f"/api/v1/nodes/{A}x/history"), 404)
     assert "no pair" in problem(client.get("/api/v1/links/a--b/history"), 404)
-    with httpx.Client(base_url=running.url, timeout=10) as stranger:
+    with httpx.Client(base_url=running.url, timeout=PATIENCE_S) as stranger:
         for path in (f"nodes/{A}/history", f"links/{PAIR}/history", "sparklines"):
             problem(stranger.get(f"/api/v1/{path}"), 401)
     assert TOKEN

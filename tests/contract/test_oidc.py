@@ -17,6 +17,7 @@ from joserfc.jwk import OctKey
 from contract.clients import OURS, problem, signed_in
 from contract.fleet_samples import Running
 from contract.oidc_standin import CLIENT, NAME, SECRET, Standin, new_key, settings
+from patience import PATIENCE_S
 from vagus_controller.api.auth import COOKIE
 from vagus_controller.api.oidc import COOKIE as LEAVING
 from vagus_controller.api.oidc import name_of, role_of
@@ -49,7 +50,7 @@ def there_and_back(running: Running, client: httpx.Client, wanted: str = "") -> 
 
 @pytest.fixture
 def client(running: Running) -> Iterator[httpx.Client]:
-    with httpx.Client(base_url=running.url, timeout=20) as client:
+    with httpx.Client(base_url=running.url, timeout=PATIENCE_S) as client:
         yield client
 
 

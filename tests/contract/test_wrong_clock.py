@@ -12,6 +12,7 @@ import pytest
 import patience
 from contract.controller import TOKEN, Controller
 from contract.mosquitto import Mosquitto
+from patience import PATIENCE_S
 from vagus_controller.api.auth import COOKIE
 
 
@@ -35,7 +36,10 @@ until = partial(patience.until, every_s=0.2, despite=(httpx.TransportError,))
 def test_nobody_and_nothing_is_lost(tmp_path: Path, off: str) -> None:
     clock = tmp_path / "clock"
     clock.write_text("+0\n")
-    with Mosquitto() as broker, httpx.Client(headers={"Authorization": f"Bearer {TOKEN}"}, timeout=30) as client:
+    with (
+        Mosquitto() as broker,
+        httpx.Client(headers={"Authorization": f"Bearer {TOKEN}"}, timeout=PATIENCE_S) as client,
+    ):
         controller = Controller(broker, tmp_path)
         controller.write("")
         client.base_url = f"http://127.0.0.1:{controller.port}"  # type: ignore[assignment]
