@@ -16,7 +16,7 @@ class Section(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
 
 
 class Tunnel(Section, frozen=True, kw_only=True):
-    """A WireGuard interface that `vagus-agent tunnel up` makes. Its peers come from the roster."""
+    """A WireGuard interface that `vagus-agent tunnel up` makes. Its peers come from the roster and `peers.tunnels`."""
 
     # This node's own, inside the path's networks.
     addresses: tuple[Address, ...]
@@ -24,6 +24,8 @@ class Tunnel(Section, frozen=True, kw_only=True):
     key_file: str
     port: int = 51820
     mtu: int = 1420
+    # Whether this node relays for pairs that cannot reach each other, if its path has an endpoint and is not metered.
+    relay: bool = True
 
 
 class Path(Section, frozen=True, kw_only=True):
@@ -43,6 +45,21 @@ class Path(Section, frozen=True, kw_only=True):
     tunnel: Tunnel | None = None
 
 
+class PeerTunnel(Section, frozen=True, kw_only=True):
+    """A peer's end of a WireGuard path."""
+
+    # Its public key.
+    key: str
+    # host:port where it is reachable; empty behind NAT.
+    endpoint: str = ""
+    # Its listen port; 0 if its agent does not manage its WireGuard peers: then only `endpoint` is used.
+    port: int = 51820
+    # Whether it relays between other nodes.
+    relay: bool = False
+    # Its addresses on its LAN. Without them, two nodes on one LAN need a relay to find each other.
+    lan: tuple[Address, ...] = ()
+
+
 class Peer(Section, frozen=True, kw_only=True):
     name: str
     # The peer's service addresses (/32, /128).
@@ -54,6 +71,8 @@ class Peer(Section, frozen=True, kw_only=True):
     via: dict[str, tuple[Address, ...]] = {}
     # The paths to this peer; empty: all.
     paths: tuple[str, ...] = ()
+    # path → the WireGuard peer that the agent manages for it. Without an entry, somebody else manages that peer.
+    tunnels: dict[str, PeerTunnel] = {}
 
 
 class Broker(Section, frozen=True, kw_only=True):

@@ -108,6 +108,14 @@ class Relay(StrEnum):
     RIDING_BACKUP = "riding-backup"
 
 
+class Transport(StrEnum):
+    """How a path's tunnel reaches a peer. It travels as text: a value that the reader does not know means unknown."""
+
+    LAN = "lan"
+    DIRECT = "direct"
+    RELAYED = "relayed"
+
+
 class Link(Message, frozen=True, kw_only=True):
     """One peer over one path, as the sender sees it."""
 
@@ -140,6 +148,20 @@ class Link(Message, frozen=True, kw_only=True):
     large_lost_s: Seconds | None = None
     # From one probe to the next, now; None: as the path's offer says.
     every_s: Seconds | None = None
+    # A `Transport`; "": unknown.
+    transport: Text = ""
+    # Who relays: a node's name, or one of Tailscale's relays.
+    relayed_by: Text = ""
+
+
+class Relayed(Message, frozen=True, kw_only=True):
+    """What this node passed on from `peer` to other members. `bytes` starts again when the relay's members change;
+    `bps`: bytes a second, now."""
+
+    path: Name
+    peer: Name
+    bytes: Count = 0
+    bps: Number = 0.0
 
 
 class Pressure(Message, frozen=True, kw_only=True):
@@ -356,6 +378,7 @@ class Report(Payload, frozen=True, kw_only=True):
     # The agent's state: after a restart an old decision could be accepted.
     unwritten: Unwritten | None = None
     stalls: tuple[Stalls, ...] = ()
+    relayed: tuple[Relayed, ...] = ()
 
 
 # --- event ---------------------------------------------------------------------------------------------------------
@@ -489,6 +512,12 @@ class Tunnel(Message, frozen=True, kw_only=True):
 
     key: Text
     endpoint: Text = ""
+    # Its listen port; 0: an agent of release 0.2, which neither discovers endpoints nor uses relays.
+    port: Annotated[int, Meta(ge=0, le=65535)] = 0
+    # Whether it relays between other members.
+    relay: bool = False
+    # Its private IPv4 addresses, for members on the same LAN.
+    lan: Annotated[tuple[Text, ...], Meta(max_length=8)] = ()
 
 
 class Member(Message, frozen=True, kw_only=True):
