@@ -99,14 +99,7 @@ class TailscaleLab(Lab):
             self._join(host)
 
     def _move_away(self, host: Host) -> None:
-        n = host.number
-        self.internet.python(HERE / "distance.py", _DISTANCE_S, f"a{n}", f"b{n}", name=f"distance{n}")
-        until(lambda: not self.internet.run(["ip", "link", "show", f"b{n}"], check=False).returncode, "two taps")
-        self.internet.run(
-            ["ip", "-batch", "-"],
-            input=f"link add br{n} type bridge forward_delay 0 mcast_snooping 0\nlink set br{n} up\n"
-            f"link set a{n} master br{n} up\nlink set b{n} master inet0 up\nlink set h{n} master br{n}\n",
-        )
+        self.internet.delay(host, _DISTANCE_S)
 
     def _join(self, host: Host) -> None:
         argv = [str(self._programs / "tailscaled"), f"--statedir={host.directory}/tailscale", "--no-logs-no-support"]

@@ -12,11 +12,11 @@ import sys
 import time
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 from lab.harness.hosts import HERE, INTERNET, INTERNET6, PORT, Host, PathName
 from lab.harness.namespaces import LabError, Namespace
-from patience import PATIENCE_S
+from patience import PATIENCE_S, until
 
 MAX_HOSTS = 200
 _RELAY_PORTS = 20000
@@ -42,7 +42,7 @@ table bridge lab {
 _SETUP = f"""
 nft -f -
 sysctl -qw net.ipv6.conf.all.accept_dad=0 net.ipv6.conf.default.accept_dad=0
-ip link add inet0 type bridge forward_delay 0 mcast_snooping 0
+ip link add inet0 address 02:00:00:00:00:01 type bridge forward_delay 0 mcast_snooping 0
 ip addr add {INTERNET}/16 dev inet0
 ip addr add {INTERNET6}/64 dev inet0 nodad
 ip link set inet0 up
@@ -55,6 +55,13 @@ class Flow(NamedTuple):
     path: PathName
     src: Host
     dst: Host
+
+
+class Subscriber(Protocol):
+    """A host or a router with a cable to the internet."""
+
+    number: int
+    pid: int
 
 
 class Internet(Namespace):
@@ -73,7 +80,7 @@ class Internet(Namespace):
         )
         self.run(["nft", "-f", "-"], input="\n".join(lines) + "\n")
 
-    def wire(self, hosts: Iterable[Host]) -> None:
+    def wire(self, hosts: Iterable[Subscriber]) -> None:
         """Gives each host its `wan0` and plugs the other end into the bridge."""
         hosts = tuple(hosts)
         links = [f"link add h{host.number} type veth peer name wan0 netns {host.pid}" for host in hosts]
@@ -89,6 +96,28 @@ class Internet(Namespace):
         )
         if done.returncode != 0:
             raise LabError(f"internet: {done.stderr.strip()}")
+
+    def route(self, prefix6: str, via: str) -> None:
+        """Routes a home's IPv6 prefix to its router. From then on the internet forwards between its subscribers."""
+        settings = ["net.ipv4.ip_forward=1", "net.ipv6.conf.all.forwarding=1"]
+        settings += [f"net.ipv4.conf.{device}.send_redirects=0" for device in ("all", "inet0")]
+        settings += [f"net.bridge.bridge-nf-call-{tables}=0" for tables in ("iptables", "ip6tables")]
+        self.run(["sh", "-ec", f"sysctl -eqw {' '.join(settings)}\nip route add {prefix6} via {via}"])
+
+    def delay(self, subscriber: Subscriber, seconds: float) -> None:
+        """Delays each direction of a subscriber's cable. Call it after every `wire`."""
+        n = subscriber.number
+        script = f"ip link set h{n} master br{n}"
+        if f"distance{n}" not in self.processes:
+            self.python(HERE / "distance.py", seconds, f"a{n}", f"b{n}", name=f"distance{n}")
+            until(lambda: not self.run(["ip", "link", "show", f"b{n}"], check=False).returncode, "two taps")
+            # Without arp_ignore the near end would answer for the gateway, and packets would skip the delay.
+            script = f"""ip link add br{n} up type bridge forward_delay 0 mcast_snooping 0
+sysctl -qw net.ipv4.conf.br{n}.arp_ignore=1
+ip link set a{n} master br{n} up
+ip link set b{n} master inet0 up
+{script}"""
+        self.run(["sh", "-ec", script])
 
     def filter(self, cut: Iterable[Flow], loss: Mapping[Flow, float], narrow: Mapping[Flow, int]) -> float:
         """Drops the flows in `cut`, a share of those in `loss`, of those in `narrow` the packets of more bytes, and
