@@ -33,6 +33,7 @@ from vagus_agent.core.conduct import Conduct
 from vagus_agent.core.link import Change, Link
 from vagus_agent.core.pace import Watch
 from vagus_agent.core.prober import Gap, Prober, Proof, starved
+from vagus_agent.core.tailscale import Connection
 from vagus_agent.membership import Membership
 from vagus_agent.net import addresses
 from vagus_agent.net import facts as read_facts
@@ -58,7 +59,6 @@ from vagus_protocol.messages import (
     Event,
     EventKind,
     LinkState,
-    Relay,
     Report,
     Service,
     System,
@@ -96,7 +96,7 @@ class Agent:
         self._notifier = Notifier(os.environ)
         # Leading controllers of release 0.1
         self._unpaced: set[str] = set()
-        self._relays: dict[tuple[str, str], Relay] = {}
+        self._relays: dict[tuple[str, str], Connection] = {}
         self._tailscale: Tailscale | None = None
         self._announcer = report.Announcer()
         self._session: Session | None = None

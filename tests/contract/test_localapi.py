@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from vagus_agent import config
-from vagus_agent.core.tailscale import Own
+from vagus_agent.core.tailscale import Connection, Own
 from vagus_agent.probes.tailscale import MAX_ANSWER, TailscaleProbe, own
 from vagus_protocol.messages import Relay, Tailscale
 
@@ -33,7 +33,7 @@ def path() -> Iterator[str]:
         yield str(Path(folder) / "tailscaled.sock")
 
 
-async def ask(path: str, answer: bytes | None, *, hold: bool = False) -> tuple[Tailscale, dict[str, Relay], bytes]:
+async def ask(path: str, answer: bytes | None, *, hold: bool = False) -> tuple[Tailscale, dict[str, Connection], bytes]:
     """The probe's result against a server that answers so, and the request it saw. None: nobody listens."""
     requests: list[bytes] = []
 
@@ -82,7 +82,7 @@ def chunked(body: bytes) -> bytes:
 def test_every_framing(path: str, answer: bytes, hold: bool) -> None:
     told, relays, request = asyncio.run(ask(path, answer, hold=hold))
     assert told == Tailscale(backend_state="Running", health=("a warning",))
-    assert relays == {"pi-2": Relay.RIDING_BACKUP}
+    assert relays == {"pi-2": Connection(Relay.RIDING_BACKUP)}
     lines = request.split(b"\r\n")
     assert lines[0] == b"GET /localapi/v0/status HTTP/1.1"
     assert b"Host: local-tailscaled.sock" in lines

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from sim import settings
 from vagus_agent.core.ladder import Route, Rule
+from vagus_agent.core.tailscale import Connection
 from vagus_protocol import topics
 from vagus_protocol.messages import Assignment, Desired, Relay
 from vagus_protocol.signing import seal
@@ -100,7 +101,7 @@ class Faults:
         """The overlay has no direct way between two nodes any more, or has one again."""
         self._both(a, b, "overlay", relayed=there_is, delay=0.3 if there_is else 0.005)
         for node, peer in ((a, b), (b, a)):
-            self.members[node].relays[peer, "overlay"] = Relay.DERP if there_is else Relay.DIRECT
+            self.members[node].relays[peer, "overlay"] = Connection(Relay.DERP if there_is else Relay.DIRECT)
 
     def disorder(self, a: str, b: str, path: str, share: float) -> None:
         self._both(a, b, path, reorder=share, duplicate=share)

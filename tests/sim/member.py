@@ -20,10 +20,11 @@ from vagus_agent.core.backlog import Backlog
 from vagus_agent.core.conduct import Conduct, State
 from vagus_agent.core.link import Change, Link
 from vagus_agent.core.prober import Gap, Proof
+from vagus_agent.core.tailscale import Connection
 from vagus_agent.net.steering import Outcome, Steering
 from vagus_protocol import messages, topics
 from vagus_protocol.codec import Rejected, decode, encode
-from vagus_protocol.messages import ControllerPresence, Etcd, Event, EventKind, Relay, Report
+from vagus_protocol.messages import ControllerPresence, Etcd, Event, EventKind, Report
 from vagus_protocol.signing import open_sealed
 
 Trace = Callable[[str, str], None]
@@ -78,7 +79,7 @@ class Member:
         # (peer, path) over which the peer's service does not answer
         self.deaf_services: set[tuple[str, str]] = set()
         # (peer, path) → how the overlay carries the peer
-        self.relays: dict[tuple[str, str], Relay] = {}
+        self.relays: dict[tuple[str, str], Connection] = {}
         self._etcd = etcd
         self._engine, self._broker, self._rng, self._witness, self._trace = engine, broker, rng, witness, trace
         self._all_links = links

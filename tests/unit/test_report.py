@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import pytest
+from msgspec.structs import replace
+
 from unit.agent_world import A
 from vagus_agent.config import Probe
 from vagus_agent.core import report
 from vagus_agent.core.link import Link as Probed
 from vagus_protocol.codec import MAX_LINKS, MAX_PAYLOAD, decode, encode
-from vagus_protocol.messages import Etcd, Link, LinkState, Presence, Relay, Report, Service, System
+from vagus_protocol.messages import Etcd, Link, LinkState, Presence, Relay, Relayed, Report, Service, System
 
 
 def test_the_last_will_and_the_goodbye() -> None:
@@ -55,6 +58,20 @@ def test_a_report_that_would_be_refused_for_its_size_keeps_its_figures() -> None
     # There is room for the machine's own figures.
     assert len(sent) < MAX_PAYLOAD - 4096
     assert decode(sent, Report) == small
+
+
+@pytest.mark.parametrize("length", [8, 26, 40, 63])
+def test_the_largest_report_of_a_relay_is_accepted(length: int) -> None:
+    full = said("no reply")
+    names = [str(number).rjust(length, "n") for number in range(MAX_LINKS // 2)]
+    links = tuple(
+        replace(link, peer=name, transport="relayed", relayed_by=names[0], every_s=0.25)
+        for link, name in zip(full.links, names * 2, strict=True)
+    )
+    relayed = tuple(Relayed(path="backup", peer=name, bytes=10**15, bps=12345678.123456) for name in names)
+    got = decode(report.payload(replace(full, links=links, relayed=relayed)), Report)
+    assert isinstance(got, Report)
+    assert [(link.peer, link.rtt_s) for link in got.links] == [(link.peer, link.rtt_s) for link in links]
 
 
 def probed(peer: str, path: str, state: LinkState) -> Probed:

@@ -11,6 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from vagus_agent.core.tailscale import Connection
 from vagus_agent.probes.tailscale import SESSION_S, interpret
 from vagus_protocol.codec import decode, encode
 from vagus_protocol.messages import Relay, Report, Tailscale
@@ -55,7 +56,7 @@ def status(*peers: dict[str, Any], **changes: Any) -> bytes:
 
 
 def relay(*peers: dict[str, Any], **changes: Any) -> Relay | None:
-    return interpret(status(*peers, **changes), PEERS, BACKUP, WALL)[1].get("pi-2")
+    return interpret(status(*peers, **changes), PEERS, BACKUP, WALL)[1].get("pi-2", Connection()).relay
 
 
 @pytest.mark.parametrize(
@@ -80,10 +81,34 @@ def test_how_a_peer_is_carried(fields: dict[str, Any], expected: Relay) -> None:
     assert relay(peer(**fields)) is expected
 
 
+@pytest.mark.parametrize(
+    ("fields", "transport", "relayed_by"),
+    [
+        ({}, "", ""),
+        ({"CurAddr": "10.9.0.2:41641"}, "", ""),
+        ({"CurAddr": "192.168.1.7:41641"}, "lan", ""),
+        ({"CurAddr": "[fe80::7%eth0]:41641"}, "lan", ""),
+        ({"CurAddr": "[2001:db8:1::7]:41641"}, "lan", ""),
+        ({"CurAddr": "[2001:db8:2::7]:41641"}, "direct", ""),
+        ({"CurAddr": "198.51.100.7:41641"}, "direct", ""),
+        ({"CurAddr": "100.72.0.7:41641"}, "direct", ""),
+        ({"PeerRelay": "198.51.100.9:7777:vni:5"}, "relayed", "peer relay 198.51.100.9"),
+        ({"PeerRelay": "[2001:db8::9]:7777:vni:5"}, "relayed", "peer relay 2001:db8::9"),
+        ({"PeerRelay": "?"}, "relayed", "peer relay"),
+        ({"Active": True, "LastHandshake": JUST_NOW}, "relayed", "DERP fra"),
+        ({"Active": True, "LastHandshake": JUST_NOW, "Relay": ""}, "relayed", "DERP"),
+    ],
+)
+def test_transport_and_relay(fields: dict[str, Any], transport: str, relayed_by: str) -> None:
+    itself = {"Addrs": ["198.51.100.6:41641", "[2001:db8:1::6]:41641", "rubbish"]}
+    found = interpret(status(peer(**fields), Self=itself), PEERS, BACKUP, WALL)[1]["pi-2"]
+    assert (found.transport, found.relayed_by) == (transport, relayed_by)
+
+
 def test_a_session_ends_with_wireguards_own_limit() -> None:
     answer = status(peer(Active=True, LastHandshake="2026-11-21T12:00:00Z"))
-    assert interpret(answer, PEERS, (), WALL + SESSION_S - 1)[1] == {"pi-2": Relay.DERP}
-    assert interpret(answer, PEERS, (), WALL + SESSION_S + 1)[1] == {"pi-2": Relay.IDLE}
+    assert interpret(answer, PEERS, (), WALL + SESSION_S - 1)[1]["pi-2"].relay is Relay.DERP
+    assert interpret(answer, PEERS, (), WALL + SESSION_S + 1)[1]["pi-2"].relay is Relay.IDLE
 
 
 DIRECT = {"CurAddr": "198.51.100.7:41641"}

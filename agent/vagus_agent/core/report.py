@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from math import inf
 from typing import Final, overload
 
@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from vagus_agent.config import Config
 from vagus_agent.core.link import Link
 from vagus_agent.core.obstacles import Obstacle, told
+from vagus_agent.core.tailscale import Connection
 from vagus_protocol import messages
 from vagus_protocol.codec import MAX_PAYLOAD, encode
 from vagus_protocol.messages import (
@@ -22,7 +23,6 @@ from vagus_protocol.messages import (
     PathOffer,
     PeerOffer,
     Presence,
-    Relay,
     Report,
     System,
 )
@@ -78,9 +78,10 @@ def goodbye(config: Config, session: str) -> Presence:
 
 
 def describe(
-    link: Link, now: float, current: str, relays: Mapping[tuple[str, str], Relay], found: Sequence[Obstacle] = ()
+    link: Link, now: float, current: str, relays: Mapping[tuple[str, str], Connection], found: Sequence[Obstacle] = ()
 ) -> messages.Link:
     """The wire form of a link. `current`: the path that carries the peer now; `found`: what is in the way."""
+    connection = relays.get((link.peer, link.path)) or Connection()
     return messages.Link(
         peer=link.peer,
         path=link.path,
@@ -93,7 +94,9 @@ def describe(
         loss_60s=_short(link.loss(now, 60)),
         proven_s=_short(max(now - link.last_reply, 0.0)) if link.last_reply is not None else None,
         peer_state=link.peer_state,
-        relay=relays.get((link.peer, link.path)),
+        relay=connection.relay,
+        transport=connection.transport,
+        relayed_by=connection.relayed_by,
         current=link.path == current,
         obstacle=told(found),
         obstacles=tuple(each.code for each in found),
@@ -115,13 +118,26 @@ def _short(value: float | None, digits: int = 3) -> float | None:
 
 
 def payload(report: Report) -> bytes:
-    """As it is sent. One that would be refused for its size says its figures without the words."""
-    whole = encode(report)
-    if len(whole) <= MAX_PAYLOAD:
-        return whole
-    links = tuple(replace(link, reason="", obstacle="") for link in report.links)
-    services = tuple(replace(service, reason="") for service in report.services)
-    return encode(replace(report, links=links, services=services))
+    """As it is sent: with as much detail as the controller accepts."""
+    for each in _shortened(report):
+        if len(encoded := encode(each)) <= MAX_PAYLOAD:
+            break
+    return encoded
+
+
+def _shortened(report: Report) -> Iterator[Report]:
+    """The report, then ever shorter versions. What decisions need least goes first."""
+    yield report
+    report = replace(report, services=tuple(replace(service, reason="") for service in report.services))
+    yield (report := _with_links(report, reason="", obstacle=""))
+    yield (report := replace(report, relayed=()))
+    yield (report := _with_links(report, relayed_by=""))
+    yield (report := _with_links(report, transport=""))
+    yield _with_links(report, sent=0, heard=0, reordered=0, obstacles=())
+
+
+def _with_links(report: Report, **changes: object) -> Report:
+    return replace(report, links=tuple(replace(link, **changes) for link in report.links))
 
 
 def link_event(config: Config, session: str, seq: int, link: Link, links: Sequence[messages.Link]) -> Event:

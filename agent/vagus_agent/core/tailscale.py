@@ -8,6 +8,7 @@ from ipaddress import ip_network
 from typing import Final
 
 from vagus_agent.config import Network
+from vagus_protocol.messages import Relay
 
 # Of these Tailscale gives each node one.
 _OWN: Final = (ip_network("100.64.0.0/10"), ip_network("fd7a:115c:a1e0::/48"))
@@ -23,6 +24,15 @@ class Own:
     advertised: tuple[Network, ...] = ()
     allowed: tuple[Network, ...] = ()
     accepts: bool = True
+
+
+@dataclass(frozen=True, slots=True)
+class Connection:
+    """How Tailscale reaches a peer, as the fields of `messages.Link`."""
+
+    relay: Relay | None = None
+    transport: str = ""
+    relayed_by: str = ""
 
 
 def is_tailscales(network: Network) -> bool:

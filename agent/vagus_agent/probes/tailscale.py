@@ -19,9 +19,9 @@ from msgspec import Struct
 
 from vagus_agent import config
 from vagus_agent.config import Address, Network
-from vagus_agent.core.tailscale import Own
+from vagus_agent.core.tailscale import Connection, Own
 from vagus_agent.probes import http
-from vagus_protocol.messages import Relay, Tailscale
+from vagus_protocol.messages import Relay, Tailscale, Transport
 
 # A tailnet of thousands of nodes answers with some MB.
 MAX_ANSWER: Final = 8 << 20
@@ -29,6 +29,10 @@ MAX_ANSWER: Final = 8 << 20
 SESSION_S: Final = 180.0
 _MAX_HEALTH: Final = 16
 _TEXT: Final = 1024
+_MAX_REGION: Final = 32
+_PRIVATE: Final = tuple(
+    map(ip_network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "169.254.0.0/16", "fc00::/7", "fe80::/10"))
+)
 
 
 class _Peer(Struct, rename="pascal"):
@@ -37,7 +41,11 @@ class _Peer(Struct, rename="pascal"):
     tailscale_ips: list[str] | None = msgspec.field(name="TailscaleIPs", default=None)
     allowed_ips: list[str] | None = msgspec.field(name="AllowedIPs", default=None)
     primary_routes: list[str] | None = None
+    # Of this node only: its own endpoints.
+    addrs: list[str] | None = None
     cur_addr: str = ""
+    # The peer's home DERP region, whether in use or not.
+    relay: str = ""
     peer_relay: str = ""
     last_handshake: str = ""
     active: bool = False
@@ -71,7 +79,9 @@ class TailscaleProbe:
         self._config = tailscale
         self._other_networks = [network for networks in other_networks.values() for network in networks]
 
-    async def read(self, peers: Mapping[str, Sequence[Address]]) -> tuple[Tailscale, dict[str, Relay], dict[str, int]]:
+    async def read(
+        self, peers: Mapping[str, Sequence[Address]]
+    ) -> tuple[Tailscale, dict[str, Connection], dict[str, int]]:
         """The backend; how it carries each of `peers` (name → service addresses) that it knows, and how many bytes so
         far.
 
@@ -121,7 +131,7 @@ async def _get(path: str, what: str) -> bytes:
 
 def interpret(
     status_json: bytes, peers: Mapping[str, Sequence[Address]], other_networks: Sequence[Network], wall: float
-) -> tuple[Tailscale, dict[str, Relay], dict[str, int]]:
+) -> tuple[Tailscale, dict[str, Connection], dict[str, int]]:
     """Tailscale's status in our words, how it carries each of `peers` that it knows, and how many bytes so far.
 
     `wall` (seconds since 1970) is of the clock that tailscaled on this node uses too: it makes its dates durations.
@@ -137,20 +147,20 @@ def interpret(
         key_expires_s=_left(status.self, wall) if status.self is not None else None,
         exit_node=status.exit_node_status is not None,
     )
-    relays: dict[str, Relay] = {}
+    connections: dict[str, Connection] = {}
     carried: dict[str, int] = {}
     # A backend that does not run still lists peers, with what they were.
     if status.backend_state == "Running" and status.peer:
-        routes = _Routes(status.peer.values())
+        routes, lans = _Routes(status.peer.values()), _lans(status.self or _Peer())
         for name, addresses in peers.items():
             carrier = next((peer for address in addresses if (peer := routes.to(address)) is not None), None)
             if carrier is not None:
-                relays[name] = _relay(carrier, other_networks, wall)
+                connections[name] = _connection(carrier, other_networks, lans, wall)
                 carried[name] = carrier.rx_bytes + carrier.tx_bytes
-    return told, relays, carried
+    return told, connections, carried
 
 
-def _failed(error: str) -> tuple[Tailscale, dict[str, Relay], dict[str, int]]:
+def _failed(error: str) -> tuple[Tailscale, dict[str, Connection], dict[str, int]]:
     return Tailscale(backend_state="", error=error[:_TEXT]), {}, {}
 
 
@@ -164,18 +174,28 @@ def _networks(texts: Iterable[str] | None) -> tuple[Network, ...]:
     return tuple(ip_network(text, strict=False) for text in texts or ())
 
 
-def _relay(peer: _Peer, other_networks: Sequence[Network], wall: float) -> Relay:
+def _lans(itself: _Peer) -> list[Network]:
+    """Private ranges, and this node's own IPv6 subnets: neighbours may use their global addresses."""
+    addresses = filter(None, map(_address, itself.addrs or ()))
+    return [*_PRIVATE, *(ip_network((each.packed, 64), strict=False) for each in addresses if each.version == 6)]
+
+
+def _connection(peer: _Peer, other_networks: Sequence[Network], lans: Sequence[Network], wall: float) -> Connection:
     if peer.cur_addr:
         endpoint = _address(peer.cur_addr)
         if endpoint is not None and any(endpoint in network for network in other_networks):
-            return Relay.RIDING_BACKUP
-        return Relay.DIRECT
+            return Connection(Relay.RIDING_BACKUP)
+        on_lan = endpoint is not None and any(endpoint in network for network in lans)
+        return Connection(Relay.DIRECT, Transport.LAN if on_lan else Transport.DIRECT)
     if peer.peer_relay:
-        return Relay.PEER_RELAY
+        address = _address(peer.peer_relay.partition(":vni:")[0])
+        return Connection(Relay.PEER_RELAY, Transport.RELAYED, f"peer relay {address or ''}"[:_TEXT].strip())
     # `Active` is only that we send; a live session shows that the peer answered.
     handshake = _seconds(peer.last_handshake)
     answered = handshake is not None and wall - handshake < SESSION_S
-    return Relay.DERP if peer.active and answered else Relay.IDLE
+    if peer.active and answered:
+        return Connection(Relay.DERP, Transport.RELAYED, f"DERP {peer.relay[:_MAX_REGION]}".strip())
+    return Connection(Relay.IDLE)
 
 
 class _Routes:

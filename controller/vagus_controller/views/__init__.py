@@ -127,6 +127,9 @@ class LinkEnd(View, frozen=True, kw_only=True):
 
 
 class PathView(View, frozen=True, kw_only=True):
+    """`transport`: how the path's tunnel connects the pair; "": unknown, or the link is down. `relayed_by`: a node,
+    "DERP REGION" or "peer relay ADDRESS"; two of them, joined by ", ", if the ends send through different relays."""
+
     path: str
     verdict: VerdictView
     ends: tuple[LinkEnd, LinkEnd]
@@ -136,6 +139,8 @@ class PathView(View, frozen=True, kw_only=True):
     # of the slower end: a cut is found as much later at most; None: neither has told
     idle_interval_s: float | None = None
     metered: bool = False
+    transport: Literal["", "lan", "direct", "relayed"] = ""
+    relayed_by: str = ""
 
 
 class LastDrill(View, frozen=True, kw_only=True):

@@ -237,6 +237,7 @@ def _path_news(told: PathView, path: PathView) -> bool:
         or told.verdict.severity != path.verdict.severity
         or told.proven != path.proven
         or told.path != path.path
+        or (told.transport, told.relayed_by) != (path.transport, path.relayed_by)
         or _end_news(told.ends[0].link, path.ends[0].link)
         or _end_news(told.ends[1].link, path.ends[1].link)
     )
@@ -248,6 +249,7 @@ def _end_news(told: Link | None, link: Link | None) -> bool:
     return (
         told.state is not link.state
         or told.relay is not link.relay
+        or (told.transport, told.relayed_by) != (link.transport, link.relayed_by)
         or told.peer_state is not link.peer_state
         or told.obstacle != link.obstacle
     )

@@ -11,6 +11,7 @@ from vagus_controller.core.detect.ends import proven_by
 from vagus_controller.core.detect.quorum import Quorum
 from vagus_controller.core.detect.verdict import RANK, Verdict, count, some_of
 from vagus_controller.core.failover.policy import Pair
+from vagus_controller.core.fleet.connection import connection
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.views import (
     AgentView,
@@ -310,6 +311,7 @@ def _path(brain: Brain, pair: Pair, path: str, now: float) -> PathView:
         fit, why_not = False, verdict.reason
     offers = [state.path_offer(path) for node in pair if (state := fleet.nodes.get(node)) is not None]
     first, second = words
+    connected = connection((fleet.believed(a, b, path, now), fleet.believed(b, a, path, now)))
     return PathView(
         path=path,
         verdict=shown(verdict, now) if verdict is not None else _not_looked_at(pair, path),
@@ -321,6 +323,8 @@ def _path(brain: Brain, pair: Pair, path: str, now: float) -> PathView:
         unproven=why_not,
         idle_interval_s=fleet.every_s(pair, path),
         metered=any(offer is not None and offer.metered for offer in offers),
+        transport=connected.transport,
+        relayed_by=", ".join(connected.relays),
     )
 
 

@@ -220,6 +220,8 @@ def _says_the_same(before: tuple[Link, ...], after: tuple[Link, ...]) -> bool:
     for old, new in zip(before, after, strict=True):
         if old.state is not new.state or old.relay is not new.relay or old.path != new.path or old.peer != new.peer:
             return False
+        if old.transport != new.transport or old.relayed_by != new.relayed_by:
+            return False
         if old.obstacle != new.obstacle or (old.large_lost_s is None) is not (new.large_lost_s is None):
             return False
     return True

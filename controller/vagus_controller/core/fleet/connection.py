@@ -1,0 +1,46 @@
+"""How a path's tunnel connects a pair: on the LAN, directly, or through relays."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final, Literal, NamedTuple
+
+from vagus_controller.core.fleet.node import LinkSeen
+from vagus_protocol.messages import Link, LinkState, Relay, Transport
+
+# Agents of releases 0.1 and 0.2 report only `Link.relay`.
+_UNNAMED: Final[dict[Relay | None, str]] = {Relay.DERP: "DERP", Relay.PEER_RELAY: "peer relay"}
+_NOT_CONNECTED: Final = (LinkState.DOWN, LinkState.UNKNOWN)
+
+
+class Connection(NamedTuple):
+    """`transport` "": unknown. `relays`: sorted; each end may send through another one. `tailscale_relay`: their kind,
+    if they are Tailscale's."""
+
+    transport: Literal["", "lan", "direct", "relayed"] = ""
+    relays: tuple[str, ...] = ()
+    tailscale_relay: Relay | None = None
+
+
+UNKNOWN: Final = Connection()
+_LAN: Final = Connection("lan")
+_DIRECT: Final = Connection("direct")
+
+
+def connection(ends: Iterable[LinkSeen | None]) -> Connection:
+    """According to the ends that get replies."""
+    return claimed([end.link for end in ends if end is not None and end.link.state not in _NOT_CONNECTED])
+
+
+def claimed(links: list[Link]) -> Connection:
+    """According to the tunnels, whether packets pass or not. Where the ends differ, the less direct one counts."""
+    if relayed := [link for link in links if link.transport == Transport.RELAYED or link.relay in _UNNAMED]:
+        kind = next((link.relay for link in relayed if link.relay in _UNNAMED), None)
+        names = sorted({link.relayed_by for link in relayed} - {""})
+        return Connection("relayed", tuple(names or ([_UNNAMED[kind]] if kind else [])), kind)
+    transports = [link.transport for link in links]
+    if Transport.DIRECT in transports:
+        return _DIRECT
+    if Transport.LAN in transports:
+        return _LAN
+    return _DIRECT if any(link.relay is Relay.DIRECT for link in links) else UNKNOWN
