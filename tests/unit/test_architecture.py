@@ -225,6 +225,7 @@ _PURE = frozenset(
             "__future__",
             "abc",
             "array",
+            "base64",
             "bisect",
             "calendar",
             "collections",

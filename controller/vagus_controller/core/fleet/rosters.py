@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
+from vagus_controller.core.fleet import cards
 from vagus_protocol.codec import Rejected
 from vagus_protocol.messages import Card, Member, Roster
 from vagus_protocol.signing import open_card, seal_roster
@@ -24,6 +25,8 @@ class Rosters:
         self.members: tuple[Member, ...] = ()
         # node → the newest that it said of itself, until that is looked at
         self._cards: dict[str, Member] = {}
+        # node and reason, until they are reported
+        self._faults: list[tuple[str, str]] = []
         # those that take a roster
         self._takers: set[str] = set()
         self._epoch = self._generation = 0
@@ -31,8 +34,13 @@ class Rosters:
         self.told: dict[str, bytes] = {}
 
     def follow(self, members: tuple[Member, ...]) -> None:
-        """As another leader, or an earlier life of ours, had them."""
-        self.members = tuple(each for each in members if not self._expected or each.name in self._expected)
+        """As another leader, or an earlier life of ours, had them. Release 0.2 did not check them."""
+        checked = [(each, cards.check(each)) for each in members if not self._expected or each.name in self._expected]
+        self.members, self._faults = (), []
+        # Of two spellings of one address, the canonical one is an agent's own: it goes first.
+        checked.sort(key=lambda each: _claims(each[0]) != _claims(each[1].member or each[0]))
+        for member, result in checked:
+            self._admit(member.name, result)
 
     def on_card(self, node: str, text: str) -> Card | Rejected:
         card = open_card(text, self._key(node), self._fleet, node)
@@ -66,20 +74,26 @@ class Rosters:
 
     def settle(self) -> Iterator[tuple[str, str]]:
         """Take the cards that came since. Node and reason for each that cannot be."""
-        cards, self._cards = self._cards, {}
-        for name, member in sorted(cards.items()):
-            if member in self.members:
-                continue
-            others = [each for each in self.members if each.name != name]
-            rival = next((other for other in others if _claims(member) & _claims(other)), None)
-            if rival is not None:
-                yield (
-                    name,
-                    f"its addresses are not in the fleet's roster: {rival.name} has one of them, or its WireGuard key",
-                )
-                continue
-            self.members = tuple(sorted((*others, member), key=lambda each: each.name))
+        before, new, self._cards = self.members, self._cards, {}
+        for name, member in sorted(new.items()):
+            self._admit(name, cards.check(member))
+        if self.members is not before:
             self.told.clear()
+        faults, self._faults = self._faults, []
+        yield from faults
+
+    def _admit(self, name: str, checked: cards.Checked) -> None:
+        member = checked.member
+        self._faults += [(name, fault) for fault in checked.faults]
+        if member is None or member in self.members:
+            return
+        others, claims = [each for each in self.members if each.name != name], _claims(member)
+        for other in others:
+            if taken := claims & _claims(other):
+                remedy = "give each node its own addresses and WireGuard key"
+                self._faults.append((name, f"card refused: {other.name} already has {min(taken)}; {remedy}"))
+                return
+        self.members = tuple(sorted((*others, member), key=lambda each: each.name))
 
     def due(self, epoch: int) -> Iterator[tuple[str, bytes]]:
         """Node and roster, for each that has not been told what counts now."""
