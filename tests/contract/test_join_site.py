@@ -228,3 +228,10 @@ def test_the_pin_is_that_of_the_certificate(door: Door) -> None:
     with Path(door.join.certificate_file).open() as file:
         pin = subprocess.run(["sh", "-c", show], stdin=file, capture_output=True, text=True, check=True).stdout.strip()
     assert f"sha256//{pin}" in door.line("tokyo")
+
+
+def test_no_line_is_made_for_an_unusable_endpoint(door: Door) -> None:
+    for endpoint, words in (("192.0.2.10:", "expected HOST:PORT"), ("100.64.0.5:51820", "inside Tailscale's network")):
+        with pytest.raises(Refused, match=words):
+            door.joiner.add("tokyo", "", endpoint, again=False, who="ann")
+    assert door.joiner.names == ()

@@ -14,10 +14,11 @@ from msgspec.structs import replace
 
 from vagus_agent.config_file import load
 from vagus_controller.config import Join
-from vagus_controller.joining import book, registry
+from vagus_controller.ctl.nodes import as_inventory
+from vagus_controller.joining import book, endpoints, registry
 from vagus_controller.joining.registry import VALID_S, Entry, Line, Registry
 from vagus_controller.joining.settings import agent_toml
-from vagus_controller.views import Refused
+from vagus_controller.views import AddedView, Refused
 from vagus_runtime.settings import ConfigError
 
 NETWORKS = (("10.99.0.0/24", "fd99::/64"), ("10.88.0.0/24",))
@@ -169,3 +170,52 @@ def test_its_settings_are_sound_and_lead_to_the_broker_over_the_backup_first(tmp
 def test_a_secret_is_kept_as_its_hash_alone() -> None:
     assert registry.digest("s") == hashlib.sha256(b"s").hexdigest()
     assert "tokyo-secret" not in repr(registry.invite(Registry(), entry("tokyo", "tokyo-secret"), (), again=False))
+
+
+def test_nodes_behind_nat_have_a_listen_port_each() -> None:
+    def port(number: int, endpoint: str = "") -> int:
+        node = Entry(name="pi", inner=(f"10.88.0.{number}",), endpoint=endpoint)
+        settings = tomllib.loads(agent_toml("home", JOIN, node, None, tailscale=False))
+        return int(settings["paths"][0]["tunnel"].get("port", 51820))
+
+    assert len({port(number) for number in range(1, 255)} - {51820, 51821}) == 254
+    assert port(2, "home.example.org:51820") == 51820
+    joined = {"site": "", "addresses": (), "joined_at": NOW, "line_ends_in_s": None, "who": ""}
+    assert f"vagus_backup_port: {port(2)}" in as_inventory(
+        AddedView(name="pi", backup_addresses=("10.88.0.2",), **joined)
+    )
+
+
+@pytest.mark.parametrize(
+    ("client", "own", "endpoint"),
+    [
+        ("192.0.2.7", ["127.0.0.1", "192.0.2.7"], "192.0.2.7:51820"),
+        ("::ffff:192.0.2.7", ["192.0.2.7"], "192.0.2.7:51820"),
+        ("2001:db8::7", ["100.64.0.7", "192.0.2.7", "2001:db8:0::7"], "192.0.2.7:51820"),
+        ("2001:db8::7", ["192.168.1.7", "2001:db8::7"], ""),
+        ("192.0.2.7", ["192.168.1.7", "no address"], ""),
+        *((each, [each], "") for each in ("192.168.1.7", "100.64.0.7", "fd7a:115c:a1e0::7", "10.42.1.0", "10.88.0.7")),
+    ],
+)
+def test_only_a_public_ipv4_address_is_guessed_to_be_an_endpoint(client: str, own: list[str], endpoint: str) -> None:
+    assert endpoints.guess(JOIN, client, own, here=False) == endpoint
+
+
+@pytest.mark.parametrize(
+    "host",
+    ["100.64.0.1", "::ffff:100.64.0.1", "a.tail1.TS.net.", "fd99:0::1", "10.88.0.1", "10.42.0.1", "240.0.0.1", "a b"],
+)
+def test_no_endpoint_is_inside_a_network_that_depends_on_the_paths(host: str) -> None:
+    assert endpoints.fault(f"[{host}]:51820" if ":" in host else f"{host}:51820", JOIN)
+    assert endpoints.guess(replace(JOIN, address=host), "127.0.0.1", [], here=True) == ""
+
+
+@pytest.mark.parametrize("host", ["austin.example.org", "192.168.1.2", "[2001:db8::1]"])
+def test_the_controllers_machine_is_reached_where_the_controller_is(host: str) -> None:
+    assert endpoints.guess(replace(JOIN, address=host.strip("[]")), "127.0.0.1", [], here=True) == f"{host}:51820"
+
+
+def test_a_node_that_is_added_again_takes_a_new_endpoint() -> None:
+    joined, _ = claim(invited("tokyo"), "tokyo", "m1")
+    again = registry.invite(joined, entry("tokyo", "newer", endpoint="a.example:51820"), (), again=True)
+    assert claim(again, "newer", "m2")[1].endpoint == "a.example:51820"

@@ -14,7 +14,6 @@ from vagus_controller.ctl.output import Json, show
 from vagus_controller.views import AddedView, JoiningView, LineView, NodeView
 
 # What the inventory has without being told.
-_TUNNEL_PORT = 51820
 
 nodes = typer.Typer(
     help="Every node, with its state and load; add or remove one.",
@@ -44,7 +43,9 @@ def nodes_add(
     endpoint: Annotated[
         str,
         typer.Option(
-            "--endpoint", metavar="HOST:PORT", help="Where others reach its WireGuard, if a router forwards it."
+            "--endpoint",
+            metavar="HOST:PORT",
+            help="Its public address, if a router forwards a port to its UDP 51820. Only one node needs one.",
         ),
     ] = "",
     again: Annotated[bool, typer.Option("--again", help="The node has a new disk, or is a new machine.")] = False,
@@ -86,15 +87,18 @@ def nodes_export(
 
 
 def as_inventory(node: AddedView) -> str:
+    # Not at the top: it loads the controller's settings, which slows every other command.
+    from vagus_controller.joining.settings import TUNNEL_PORT, own_port
+
     host, _, port = node.endpoint.rpartition(":")
     values = {
         "vagus_site": node.site,
         "vagus_service_addresses": node.addresses,
         "vagus_backup_addresses": node.backup_addresses,
         "vagus_backup_endpoint": host.strip("[]"),
-        "vagus_backup_port": int(port or _TUNNEL_PORT),
+        "vagus_backup_port": int(port) if port else own_port(node.backup_addresses[0]),
     }
-    given = {key: value for key, value in values.items() if value not in ("", _TUNNEL_PORT)}
+    given = {key: value for key, value in values.items() if value not in ("", TUNNEL_PORT)}
     # A text or list of JSON is one of YAML.
     lines = [f"{key}: {codec.dumps(value, ensure_ascii=False)}" for key, value in given.items()]
     ssh = f"ansible_host: {codec.dumps(host.strip('[]'))}" if host else "# ansible_host: where ssh reaches it"

@@ -12,12 +12,13 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from vagus_controller.config import Config, Join
 from vagus_controller.history.database import START_S
-from vagus_controller.joining import book, registry
+from vagus_controller.joining import book, endpoints, registry
 from vagus_controller.joining.registry import VALID_S, Entry, Line
-from vagus_controller.joining.settings import TUNNEL_PORT, agent_toml
+from vagus_controller.joining.settings import agent_toml
 from vagus_controller.provision import archive, keys_file
 from vagus_controller.views import AddedView, JoiningView, LineView, Refused
 from vagus_protocol.signing import broker_password
@@ -87,6 +88,11 @@ class Joiner:
         # What cannot be read must not be written either.
         self.is_known = found is not None
         self._registry = found or registry.Registry()
+        if (join := config.join) is not None:
+            # Release 0.2 kept any endpoint.
+            nodes = self._registry.nodes
+            usable = (replace(each, endpoint="") if endpoints.fault(each.endpoint, join) else each for each in nodes)
+            self._registry = replace(self._registry, nodes=tuple(usable))
         self._changed = False
         self._repeat_at: list[float] = []
 
@@ -113,6 +119,8 @@ class Joiner:
 
     def add(self, name: str, site: str, endpoint: str, *, again: bool, who: str) -> LineView:
         join = self._settings
+        if endpoint and (fault := endpoints.fault(endpoint, join)):
+            raise Refused(f"endpoint {endpoint!r}: {fault}. Give the node's public address and port, or no endpoint")
         pin = self._pin(join.certificate_file)
         self._offered_digest()
         secret = secrets.token_urlsafe(24)
@@ -189,10 +197,6 @@ class Joiner:
         """Uses up the line; what belongs into the machine's /etc/vagus, as a tar archive. `client`: its address as we
         see it; `here`: it is this machine."""
         join, key = self._settings, self._key
-        endpoint = ""
-        if here or client in claim.addresses:
-            host = join.address if here else client
-            endpoint = f"{f'[{host}]' if ':' in host else host}:{TUNNEL_PORT}"
         found, entry = registry.claim(
             self._registry,
             secret,
@@ -200,7 +204,7 @@ class Joiner:
             self._clock(),
             networks=([*map(str, join.service_networks)], [*map(str, join.backup_networks)]),
             taken=self._around.addresses(),
-            endpoint=endpoint,
+            endpoint=endpoints.guess(join, client, claim.addresses, here=here),
             here=here,
         )
         if found is not self._registry:

@@ -84,7 +84,7 @@ def invite(registry: Registry, entry: Entry, others: Collection[str], *, again: 
                 f"{entry.name} is a node already. If it has a new disk, or is a new machine, say so: --again, or the "
                 "box on the page"
             )
-        entry = replace(known, line=entry.line, who=entry.who)
+        entry = replace(known, line=entry.line, who=entry.who, endpoint=entry.endpoint or known.endpoint)
     registry = _end_line(registry, known, "replaced")
     return _put(replace(registry, removed=tuple(name for name in registry.removed if name != entry.name)), entry)
 

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable
+from ipaddress import ip_address
 
 from vagus_controller.config import Join
 from vagus_controller.joining.registry import Entry
 
 INTERFACE = "wg-vagus"
 TUNNEL_PORT = 51820
-_TAILSCALE = ("100.64.0.0/10", "fd7a:115c:a1e0::/48")
+TAILSCALE = ("100.64.0.0/10", "fd7a:115c:a1e0::/48")
 
 
 def agent_toml(fleet: str, join: Join, entry: Entry, here: Entry | None, *, tailscale: bool) -> str:
@@ -24,11 +25,12 @@ def agent_toml(fleet: str, join: Join, entry: Entry, here: Entry | None, *, tail
         'keys_file = "/etc/vagus/agent/keys.toml"',
     ]
     if tailscale:
-        lines += ["", "[[paths]]", 'name = "overlay"', 'interface = "tailscale0"', f"networks = {_list(_TAILSCALE)}"]
+        lines += ["", "[[paths]]", 'name = "overlay"', 'interface = "tailscale0"', f"networks = {_list(TAILSCALE)}"]
     lines += ["", "[[paths]]", 'name = "backup"', f"interface = {_text(INTERFACE)}"]
     lines += [f"networks = {_list(map(str, join.backup_networks))}"]
     lines += [f"endpoint = {_text(entry.endpoint)}"] if entry.endpoint else []
     lines += ["", "[paths.tunnel]", f"addresses = {_list(entry.inner)}", 'key_file = "/etc/vagus/agent/wireguard.key"']
+    lines += [] if entry.endpoint else [f"port = {own_port(entry.inner[0])}"]
     lines += ["", "# Peers come from the controller.", "[roster]"]
     lines += [f"networks = {_list(map(str, join.service_networks))}"]
     lines += ["", "[mqtt]", 'password_file = "/etc/vagus/agent/mqtt-password"', 'ca_file = "/etc/vagus/ca.pem"']
@@ -40,6 +42,12 @@ def agent_toml(fleet: str, join: Join, entry: Entry, here: Entry | None, *, tail
         lines += [f"peer = {_text(peer)}", 'path = "backup"'] if peer else []
     lines += ["", "[tailscale]"] if tailscale else []
     return "\n".join(lines) + "\n"
+
+
+def own_port(tunnel_address: str) -> int:
+    """The listen port of a node behind NAT: 52002 for 10.88.0.2. Nodes with the same port would compete for it at their
+    router. Clear of 51820 and 51821, which flannel uses."""
+    return 52000 + int(ip_address(tunnel_address)) % 1024
 
 
 def _text(value: str) -> str:

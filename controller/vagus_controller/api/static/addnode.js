@@ -26,7 +26,7 @@ function wanted() {
       'You get a line to paste on the machine. It works once, for an hour.',
       h('label', {}, 'Name, such as tokyo ', name),
       h('label', {}, 'Site, such as Tokyo ', site),
-      h('details', {}, h('summary', {}, 'Options'), h('label', {}, 'Where others reach its WireGuard, if a router forwards the port ', endpoint), h('label.check', {}, again, ' It was a node before, and has a new disk or is a new machine')),
+      h('details', {}, h('summary', {}, 'Options'), h('label', {}, 'Public endpoint, if a router forwards a port to its UDP 51820. Only one node needs one ', endpoint), h('label.check', {}, again, ' It was a node before, and has a new disk or is a new machine')),
     ],
     confirm: 'Create line',
     async act() {

@@ -1,0 +1,67 @@
+"""Which endpoint a joining node gets. A node with an endpoint counts as reachable from every site, and relays."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import suppress
+from ipaddress import ip_network
+from typing import Final
+
+from vagus_controller.config import Join
+from vagus_controller.core.fleet import cards
+from vagus_controller.joining.settings import TAILSCALE, TUNNEL_PORT
+
+# The defaults of k3s (pods, services) and of flannel.
+_CLUSTER: Final = ("10.42.0.0/16", "10.43.0.0/16", "10.244.0.0/16")
+_PRIVATE: Final = tuple(map(ip_network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "192.0.0.0/24")))
+
+
+def fault(endpoint: str, join: Join) -> str:
+    """Why the backup cannot use `endpoint`; "" if it can."""
+    try:
+        host = cards.endpoint_host(endpoint)
+    except ValueError as error:
+        return str(error)
+    if isinstance(host, str):
+        return "it is a Tailscale name, so the backup would fail with Tailscale" if host.endswith(".ts.net") else ""
+    if host.is_link_local or host.is_reserved:
+        return f"other nodes cannot reach {host}"
+    for name, networks in (
+        ("Tailscale's network", TAILSCALE),
+        ("the service network", join.service_networks),
+        ("the backup network", join.backup_networks),
+        ("the Kubernetes network", _CLUSTER),
+    ):
+        for network in networks:
+            if host in ip_network(network):
+                return f"{host} is inside {name} {network}, which cannot carry the backup"
+    return ""
+
+
+def guess(join: Join, client: str, addresses: Iterable[str], *, here: bool) -> str:
+    """For a machine that has `addresses` and connects from `client`; "" unless it looks reachable from everywhere.
+
+    Every node reaches the controller's own machine (`here`). Any other needs a public IPv4 address: a private one works
+    only on its LAN, and a home router lets nothing in to an IPv6 address. The agents discover those two by themselves.
+    """
+    if here:
+        hosts = [f"[{join.address}]" if ":" in join.address else join.address]
+    else:
+        own, seen = _parsed(addresses), _parsed([client])
+        if not seen or seen[0] not in own:
+            return ""
+        hosts = [str(each) for each in (seen if seen[0].version == 4 else own) if _is_public_ipv4(each)]
+    endpoints = (f"{host}:{TUNNEL_PORT}" for host in hosts)
+    return next((each for each in endpoints if not fault(each, join)), "")
+
+
+def _is_public_ipv4(address: cards.Address) -> bool:
+    return address.version == 4 and not any(address in network for network in _PRIVATE)
+
+
+def _parsed(texts: Iterable[str]) -> list[cards.Address]:
+    found = []
+    for text in texts:
+        with suppress(ValueError):
+            found.append(cards.address(text))
+    return found
