@@ -9,9 +9,11 @@ import contextlib
 import io
 import json
 import lzma
+import secrets
 import shutil
 import sqlite3
 import subprocess
+import sys
 import tarfile
 import urllib.request
 from pathlib import Path
@@ -21,18 +23,23 @@ import msgspec
 import pytest
 
 import wording
+from contract.netns import Netns
 from contract.postgresql import PostgresPlace, PostgreSQL
 from contract.recordings import differences
-from contract.stored import record
+from contract.stored import joined, record
 from door import no_audit
 from install_release import RECORD, Release, Tree, read_lock, this_node
 from patience import until
+from ports import free_port
+from vagus_agent.config_file import load
+from vagus_agent.membership import with_roster
 from vagus_agent.state import StateFile
 from vagus_controller.accounts import files
 from vagus_controller.accounts.access import Access
 from vagus_controller.accounts.book import Book
 from vagus_controller.accounts.sessions import Notes
 from vagus_controller.config import Http
+from vagus_controller.joining import book
 
 RELEASES = sorted(path for path in record.STORED.iterdir() if (path / "shown.json").exists())
 
@@ -152,6 +159,62 @@ def test_a_release_and_its_installation_are_read(release: Path, tmp_path: Path) 
     assert noted is not None
     assert (noted["version"], noted["parts"]) == (made.version, ["agent"])
     tree.write_record(made.version, this_node(), noted["parts"], noted["wheels"])
+
+
+# --- a fleet that joined by the line --------------------------------------------------------------------------------
+
+
+@pytest.fixture(params=sorted(record.STORED.glob("*/joined.json")), ids=lambda path: path.parent.name)
+def joined_fleet(request: pytest.FixtureRequest, tmp_path: Path) -> dict[str, Any]:
+    """Its files are in `tmp_path`, and name that place."""
+    # All namespaces share the directory of wireguard-go's sockets.
+    text = request.param.read_text().replace("wg-vagus", f"vt-{secrets.token_hex(4)}")
+    for place in (joined.STATE, "/var/lib/vagus-agent", "/etc/vagus"):
+        text = text.replace(place, str(tmp_path))
+    found: dict[str, Any] = json.loads(text)
+    for name, content in (found["controller"] | found["node"]).items():
+        Path(name).parent.mkdir(exist_ok=True)
+        Path(name).touch(0o600)
+        Path(name).write_text(content)
+    return found
+
+
+def test_added_nodes_and_settings_of_the_page_are_shown(joined_fleet: dict[str, Any], tmp_path: Path) -> None:
+    read = json.loads(msgspec.json.encode(book.read(tmp_path)))
+    assert lost(json.loads((tmp_path / "nodes.json").read_text()), read) == []
+    join = joined.JOIN.format(address="vps.example") + f'host = "127.0.0.1"\nport = {free_port()}\n'
+    with record.controller(tmp_path, "ab" * 32, more=join) as controller:
+
+        def missing() -> list[str]:
+            return lost(joined_fleet["shown"], record.answers(controller, list(joined_fleet["shown"])))
+
+        # Notification channels load in the background.
+        until(lambda: not missing(), missing)
+
+
+def test_a_joined_node_keeps_its_peers_without_a_broker(joined_fleet: dict[str, Any], tmp_path: Path) -> None:
+    file = tmp_path / "agent.toml"
+    file.write_text(f'state_dir = "{tmp_path}"\n' + file.read_text())
+    config = with_roster(load(file, files=True))
+    assert [peer.name for peer in config.peers] == ["pi2", "vps"]
+    [(interface, keys)] = json.loads((tmp_path / "tunnel-peers.json").read_text()).items()
+    agent, options = (sys.executable, "-m", "vagus_agent"), ("--config", str(file))
+
+    def allowed(shown: str) -> set[tuple[str, str]]:
+        return {(key, each) for key, *networks in map(str.split, shown.splitlines()) for each in networks}
+
+    with contextlib.closing(Netns()) as netns, contextlib.ExitStack() as end:
+        netns.ip(*(f"address add {address} dev lo" for address in config.addresses))
+        netns.run(*agent, "tunnel", "up", *options)
+        end.callback(netns.run, *agent, "tunnel", "down", *options)
+        # The agent corrects only peers that tunnel-peers.json lists as its own.
+        for number, key in enumerate(keys):
+            netns.run("wg", "set", interface, "peer", key, "allowed-ips", f"192.0.2.{number}/32")
+        end.callback(
+            end.enter_context(subprocess.Popen(["nsenter", f"--net={netns.path}", *agent, "run", *options])).kill
+        )
+        before = allowed(joined_fleet["allowed_ips"])
+        until(lambda: before <= allowed(netns.run("wg", "show", interface, "allowed-ips")), "its peers are as before")
 
 
 # --- a newer release wrote it ---------------------------------------------------------------------------------------

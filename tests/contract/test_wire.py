@@ -16,14 +16,14 @@ import pytest
 
 from contract.recordings import differences
 from contract.wire.reader import Reader
-from contract.wire.record import PROTOCOL, WIRE, ask, frames, record, written
+from contract.wire.record import PROTOCOL, WIRE, ask, frames, member, record, written
 from share import share
 from unit.agent_world import World as AgentWorld
 from unit.brain_world import KEY, Floor, Outbox
 from vagus_controller.views.snapshot import Snapshot
 from vagus_protocol import topics
-from vagus_protocol.messages import Desired
-from vagus_protocol.signing import node_key, open_sealed
+from vagus_protocol.messages import Desired, Roster
+from vagus_protocol.signing import node_key, open_roster, open_sealed
 
 RELEASES = sorted(path for path in WIRE.iterdir() if (path / "messages.json").exists())
 
@@ -176,7 +176,7 @@ def test_a_controller_of_today_goes_on_with_an_earlier_fleet(release: Path) -> N
     floor = Heir(conversation(release))
     view = Snapshot(floor.brain, floor.now).whole()
     assert [(node.name, node.version, node.liveness.state) for node in view.nodes] == [
-        (name, "0.1.0", "fresh") for name in ("a", "b", "c")
+        (name, f"{release.name}.0", "fresh") for name in ("a", "b", "c")
     ]
     assert [node.addresses for node in view.nodes] == [(f"10.99.0.{ord(name)}",) for name in "abc"]
     held = floor.pair("a--b")
@@ -194,6 +194,23 @@ def test_a_controller_of_today_goes_on_with_an_earlier_fleet(release: Path) -> N
     assert view.epoch > 1, "its decisions count for agents that knew the leader before"
     word = floor.desired("a")
     assert word.epoch == view.epoch
+
+
+@pytest.mark.parametrize("release", RELEASES[1:], ids=lambda path: path.name)
+@pytest.mark.parametrize("source", ["cards", "orders"])
+def test_the_members_of_an_earlier_fleet_stay(release: Path, source: str) -> None:
+    """Release 0.1 had no roster."""
+    said = conversation(release)
+    earlier = open_roster(said.pop(topics.roster("test", "a")), node_key(KEY, "a"), "test", "a")
+    assert isinstance(earlier, Roster)
+    assert earlier.members == tuple(map(member, "abc"))
+    if source == "cards":
+        del said[topics.orders("test", "brain")]
+    else:
+        presence = topics.node("test", "c", "presence")
+        said[presence] = json.dumps(json.loads(said[presence]) | {"card": ""}).encode()
+    body = json.loads(Heir(said).outbox.retained[topics.roster("test", "a")])["body"]
+    assert body["members"] == json.loads(conversation(release)[topics.roster("test", "a")])["body"]["members"]
 
 
 def test_an_agent_of_today_does_what_an_earlier_controller_says(release: Path) -> None:

@@ -5,6 +5,7 @@ controller.tar.xz  a controller's state directory after a SIGKILL: both database
 shown.json         what its API answered of that, and the secrets to ask with
 postgresql.sql.xz  the same databases in PostgreSQL, by pg_dump
 agent/state.json   an agent's state: a pair on its backup
+joined.json        nodes.json and settings.json; a joined node's settings, keys, units, roster.json, tunnel-peers.json
 secrets.yml, secrets-vaulted.yml   the secrets file, plain and encrypted
 release/           a release without its wheels, and the note of its installation
 """
@@ -169,20 +170,22 @@ def sign_in(url: str, user: str, password: str) -> str:
 
 
 @contextlib.contextmanager
-def controller(folder: Path, fleet_key: str, store: str = "") -> Iterator[Any]:
-    """A controller on a copy of what is in `folder`, that has a broker and no fleet."""
+def controller(folder: Path, fleet_key: str, store: str = "", more: str = "") -> Iterator[Any]:
+    """A controller on a copy of what is in `folder`, that has a broker and no fleet. `more`: settings."""
     from contract.controller import Controller
     from contract.mosquitto import Mosquitto
 
     with Mosquitto() as broker, tempfile.TemporaryDirectory() as name:
         own = Path(name)
-        for each in KEPT:
+        for each in (*KEPT, "nodes.json", "settings.json"):
             if (folder / each).exists():
                 shutil.copy(folder / each, own)
         one = Controller(broker, own)
         (own / "fleet.key").write_text(fleet_key + "\n")
         # Nothing is too old to be shown, whenever this is run.
-        one.write("store.keep_days = 36500\nhistory = { raw_hours = 168, minute_days = 366, hour_days = 36500 }\n")
+        one.write(
+            "store.keep_days = 36500\nhistory = { raw_hours = 168, minute_days = 366, hour_days = 36500 }\n" + more
+        )
         if store:
             settings = own / "controller.toml"
             settings.write_text(settings.read_text().replace(f"sqlite:///{own}/vagus.db", store))
@@ -301,8 +304,11 @@ def release(folder: Path) -> None:
 
 
 def record(directory: Path) -> None:
+    from contract.stored import joined
+
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
+        joined.record(folder / "joined.json")
         about = live(folder)
         about["shown"] = shown(folder, about)
         directory.mkdir(parents=True)
@@ -315,6 +321,7 @@ def record(directory: Path) -> None:
         (directory / "shown.json").write_text(json.dumps(about, indent=0, ensure_ascii=False) + "\n")
         shutil.copytree(folder / "agent", directory / "agent")
         (directory / "postgresql.sql.xz").write_bytes(lzma.compress(postgresql(folder), preset=9))
+        shutil.copy(folder / "joined.json", directory)
         secrets(directory)
         release(directory / "release")
 

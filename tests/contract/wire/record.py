@@ -5,7 +5,8 @@
 messages.json      what it writes: messages, sealed ones, probe packets, topics
 schemas.json       the messages that it accepts, with bounds and defaults
 meanings.json      what it reads from its own sealed messages, probe packets and topics
-conversation.json  a fleet of three under its controller: a--b is held on the backup, b--c on trial, node c paused
+conversation.json  a fleet of three under its controller: a--b is held on the backup, b--c on trial, node c paused;
+                   with their cards and rosters
 """
 
 from __future__ import annotations
@@ -13,14 +14,16 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
+from base64 import b64encode
 from pathlib import Path
 from typing import Any
 
 from unit import fleet_builders as build
-from unit.brain_world import NODES, Floor
-from vagus_protocol import topics
+from unit.brain_world import KEY, NODES, Floor
+from vagus_protocol import __version__, topics
 from vagus_protocol.codec import encode
-from vagus_protocol.messages import Presence
+from vagus_protocol.messages import Card, Member, Presence, Tunnel
+from vagus_protocol.signing import node_key, seal_card
 
 WIRE = Path(__file__).parent
 PROTOCOL = WIRE.parents[2] / "protocol"
@@ -56,6 +59,12 @@ def frames(said: dict[str, Any]) -> list[list[str]]:
     ]
 
 
+def member(node: str) -> Member:
+    tunnel = Tunnel(key=b64encode(node.encode() * 32).decode(), endpoint="a.example.org:51820" if node == "a" else "")
+    paths = {"overlay": (), "backup": (f"10.88.0.{ord(node)}",)}
+    return Member(name=node, addresses=(f"10.99.0.{ord(node)}",), paths=paths, tunnels={"backup": tunnel})
+
+
 class Recorded(Floor):
     """A floor that keeps the newest of each topic."""
 
@@ -65,9 +74,9 @@ class Recorded(Floor):
 
     def say(self, node: str, leaf: Any, message: Any) -> None:
         if isinstance(message, Presence):
-            message = build.presence(
-                node, *(peer for peer in NODES if peer != node), version="0.1.0", addresses=(f"10.99.0.{ord(node)}",)
-            )
+            peers, own = (peer for peer in NODES if peer != node), member(node)
+            card = seal_card(Card(v=1, fleet="test", member=own), node_key(KEY, node))
+            message = build.presence(node, *peers, version=__version__, addresses=own.addresses, card=card)
         self.broker[topics.node("test", node, leaf)] = encode(message)
         super().say(node, leaf, message)
 

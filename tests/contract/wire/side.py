@@ -96,16 +96,26 @@ def _first(kind: str, **changes: Any) -> Any:
 def seal(kind: str, message: Any) -> str:
     if kind == "Desired":
         return signing.seal(message, signing.node_key(KEY, NODE)).decode()
+    if kind == "Card":
+        return signing.seal_card(message, signing.node_key(KEY, NODE))
+    if kind == "Roster":
+        return signing.seal_roster(message, signing.node_key(KEY, NODE)).decode()
     return signing.seal_orders(message, signing.orders_key(KEY)).decode()
 
 
 def sealed() -> list[tuple[str, str]]:
-    return [("Desired", seal("Desired", _first("Desired", node=NODE))), ("Orders", seal("Orders", _first("Orders")))]
+    member = msgspec.structs.replace(_first("Card").member, name=NODE)
+    changes = {"Desired": {"node": NODE}, "Orders": {}, "Card": {"member": member}, "Roster": {"node": NODE}}
+    return [(kind, seal(kind, _first(kind, **fields))) for kind, fields in changes.items()]
 
 
 def opened(kind: str, payload: bytes) -> Any:
     if kind == "Desired":
         return signing.open_sealed(payload, signing.node_key(KEY, NODE), FLEET, NODE)
+    if kind == "Card":
+        return signing.open_card(payload.decode(), signing.node_key(KEY, NODE), FLEET, NODE)
+    if kind == "Roster":
+        return signing.open_roster(payload, signing.node_key(KEY, NODE), FLEET, NODE)
     return signing.open_orders(payload, signing.orders_key(KEY), FLEET)
 
 

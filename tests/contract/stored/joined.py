@@ -1,0 +1,114 @@
+"""joined.json: the files of a fleet whose nodes joined by the line, at their usual paths, and what the API showed.
+
+Each host has its own /etc and /var/lib, so that the files name no path of the machine that records them.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import sys
+from pathlib import Path
+from typing import Any
+
+from lab.fleet_helpers import THREE, fleet, until
+from lab.harness import Lab
+from lab.harness.hosts import Host
+from lab.harness.services import command
+
+STATE = "/var/lib/vagus-controller"
+QUESTIONS = [f"/api/v1/{name}" for name in ("joining", "settings/versions", "windows", "thresholds", "notifications")]
+UNITS = ("vagus-agent.service", "vagus-address@.service", "vagus-tunnel.service")
+JOIN = """
+[join]
+address = "{address}"
+service_networks = ["10.118.0.0/24", "fd76::/64"]
+backup_networks = ["10.60.0.0/24", "fd60::/64"]
+"""
+_CONTROLLER = f"""\
+fleet = "home"
+name = "brain"
+fleet_key_file = "/etc/vagus/controller/fleet.key"
+http.token_file = "{STATE}/token"
+store.url = "sqlite:///{STATE}/vagus.db"
+[mqtt]
+username = "controller"
+password_file = "/etc/vagus/controller/mqtt-password"
+ca_file = "/etc/vagus/ca.pem"
+brokers = [{{ host = "127.0.0.1", port = 8883, tls = true }}]
+"""
+_OWN_FILES = f"""
+mkdir /run/upper /run/work /run/release
+mount -t overlay overlay -o lowerdir=/etc,upperdir=/run/upper,workdir=/run/work /etc
+mount -t tmpfs tmpfs /var/lib
+mkdir -p /etc/vagus {STATE} /var/lib/vagus-broker
+printf 'vagus-%s:x:0:0::/:/bin/false\\n' agent broker controller >>/etc/passwd
+echo vagus-agent:x:0: >>/etc/group
+touch /run/release/SHA256SUMS
+"""
+_CLAIM = """
+import json, sys
+from vagus_controller.joining import newcomer
+newcomer.PARAMETERS.update(json.load(sys.stdin))
+newcomer.claim(newcomer.make_key())
+"""
+
+
+def record(file: Path) -> None:
+    with Lab(THREE) as lab:
+        for host in lab.hosts.values():
+            lab.process(host.name, "wireguard-backup").kill()
+            host.run(["sh", "-ec", _OWN_FILES])
+        vps = lab["vps"]
+        settings = _CONTROLLER + JOIN.format(address=vps.underlay) + 'release = "/run/release"\n'
+        vps.run(["tee", "/etc/vagus/controller.toml"], input=settings)
+        vps.run([*command("vagus-controller"), "provision"])
+        vps.spawn([*command("vagus-controller"), "run"], name="controller")
+        until(lambda: vps.listens(8118) and vps.listens(8119), "the controller listens")
+        lab.urls["controller"] = lab.publish(vps, 8118)
+        lab.token = vps.run(["cat", f"{STATE}/token"]).stdout.strip()
+        for name in ("vps", "pi1", "pi2"):
+            _join(lab, lab[name])
+        vps.run([*command("vagus-controller"), "provision"])
+        vps.run(["sed", "-i", "1i user root", "/etc/vagus/broker/mosquitto.conf"])
+        vps.spawn(["mosquitto", "-c", "/etc/vagus/broker/mosquitto.conf"], name="mosquitto")
+        for host in lab.hosts.values():
+            host.run([*command("vagus-agent"), "tunnel", "up"])
+            host.spawn([*command("vagus-agent"), "run"], name="agent")
+        until(lambda: sum(path["proven"] for pair in fleet(lab)["pairs"] for path in pair["paths"]) == 3, lab.logs)
+        _use_the_page(lab)
+        shown = {question: lab.api(question) for question in QUESTIONS}
+        # Whether a window is open depends on when one asks.
+        del shown["/api/v1/windows"][0]["open"]
+        # What else nodes.json holds: lines that were replaced, and a removed node.
+        for _ in range(2):
+            lab.api("/api/v1/joining", method="POST", body={"name": "gone"})
+        lab.api("/api/v1/joining/gone", method="DELETE")
+        node = lab["pi1"]
+        found = {
+            "controller": _files(vps, *(f"{STATE}/{name}" for name in ("nodes.json", "settings.json", "channels"))),
+            "node": _files(node, "/etc/vagus", "/var/lib/vagus-agent"),
+            "units": {unit: node.run([*command("vagus-agent"), "example", unit]).stdout for unit in UNITS},
+            "allowed_ips": node.run(["wg", "show", "wg-vagus", "allowed-ips"]).stdout,
+            "shown": shown,
+        }
+    file.write_text(json.dumps(found, indent=1, ensure_ascii=False) + "\n")
+
+
+def _join(lab: Lab, host: Host) -> None:
+    line = lab.api("/api/v1/joining", method="POST", body={"name": host.name, "site": "Zürich"})["line"]
+    parameters = {"url": re.findall(r"https://\S+", line)[0], "ca": lab["vps"].run(["cat", "/etc/vagus/ca.pem"]).stdout}
+    host.run([sys.executable, "-c", _CLAIM], input=json.dumps(parameters), env={"no_proxy": "*"})
+
+
+def _use_the_page(lab: Lab) -> None:
+    window = {"at": "sun 02:00-04:00", "reason": "router firmware ☕", "scope": "node", "target": "pi1"}
+    channel = {"name": "ops", "severities": ["critical"], "url": "json://127.0.0.1:9/hook"}
+    lab.api("/api/v1/windows", method="POST", body=window)
+    lab.api("/api/v1/thresholds", method="PUT", body={"disk_used": 0.8})
+    lab.api("/api/v1/notifications", method="POST", body=channel)
+
+
+def _files(host: Host, *paths: str) -> dict[str, Any]:
+    names = sorted(host.run(["find", *paths, "-type", "f"]).stdout.split())
+    return {name: host.run(["cat", name]).stdout for name in names}
