@@ -11,7 +11,7 @@ argument_specs:
       vagus_release_dir:
         type: path
         required: true
-        description: What `scripts/build-release` made, on the control machine, such as `dist/vagus-0.2.0`.
+        description: What `scripts/build-release` made, on the control machine, such as `dist/vagus-0.3.0`.
       vagus_secrets_file:
         type: path
         default: ""
