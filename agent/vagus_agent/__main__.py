@@ -125,12 +125,12 @@ def _run(file: Path, config: Config) -> int:
 
 
 def _tunnel(config: Config, action: str) -> int:
-    from vagus_agent import tunnel_command
+    from vagus_agent.wireguard import interface
 
     if not _may_change_routes():
         return _fail("interfaces are changed by root only: run it with sudo", FAILED)
     try:
-        tunnel_command.run(config, action, _say)
+        interface.run(config, action, _say)
     except OSError as error:
         return _fail(f"tunnel {action}: {error.strerror or error}", FAILED)
     return 0

@@ -10,6 +10,9 @@ from msgspec import Struct
 Address = IPv4Address | IPv6Address
 Network = IPv4Network | IPv6Network
 
+# A node behind NAT must speak first, and again before its router forgets.
+KEEPALIVE_S = 25
+
 
 class Section(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """A table of the TOML file; unknown keys are errors."""
@@ -24,6 +27,8 @@ class Tunnel(Section, frozen=True, kw_only=True):
     key_file: str
     port: int = 51820
     mtu: int = 1420
+    # WireGuard's persistent keepalive, which holds routers open while the agent is stopped; 0: off.
+    keepalive_s: int = KEEPALIVE_S
     # Whether this node relays for pairs that cannot reach each other, if its path has an endpoint and is not metered.
     relay: bool = True
 

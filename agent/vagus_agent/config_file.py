@@ -25,6 +25,7 @@ from vagus_agent.config import (
     Network,
     Path,
     Peer,
+    PeerTunnel,
     Probe,
     Report,
     Roster,
@@ -32,6 +33,7 @@ from vagus_agent.config import (
     Tailscale,
     Tunnel,
 )
+from vagus_agent.wireguard.peers import is_key
 from vagus_protocol.codec import MAX_LINKS, Rejected
 from vagus_protocol.probe import MAX_VIEWS, name_hash, path_hash
 from vagus_protocol.signing import parse_key
@@ -166,7 +168,19 @@ def _check_tunnel(tunnel: Tunnel, say: Say) -> None:
     if not tunnel.key_file:
         say("key_file", "must not be empty")
     checks.check_absolute(tunnel.key_file, "key_file", say)
-    within({"port": checks.PORT, "mtu": (1280, 9000)})(tunnel, say)
+    within({"port": checks.PORT, "mtu": (1280, 9000), "keepalive_s": (0, 65535)})(tunnel, say)
+
+
+def _check_peer_tunnel(tunnel: PeerTunnel, say: Say) -> None:
+    if not is_key(tunnel.key):
+        say("key", "must be a WireGuard public key: 44 characters, as `wg pubkey` prints it")
+    if tunnel.endpoint:
+        check_host_port(tunnel.endpoint, "endpoint", say)
+    elif tunnel.relay:
+        say("relay", "needs an endpoint: other nodes must be able to reach a relay")
+    for index, address in enumerate(tunnel.lan):
+        _check_unicast(address, element("lan", index), say)
+    within({"port": (0, 65535)})(tunnel, say)
 
 
 def _is_interface(name: str) -> bool:
@@ -332,6 +346,7 @@ _CHECKS: dict[type, settings.Check] = {
     Config: _check_config,
     Path: _check_path,
     Peer: _check_peer,
+    PeerTunnel: _check_peer_tunnel,
     Tunnel: _check_tunnel,
     Broker: _check_broker,
     Mqtt: _check_mqtt,
@@ -356,6 +371,8 @@ def _check_names(config: Config, say: Say) -> None:
     }.items():
         for name in checks.twice(names):
             say(key, f"{show(name)} is named twice")
+    for path, key in checks.twice((path, each.key) for peer in config.peers for path, each in peer.tunnels.items()):
+        say("peers", f"two peers have the WireGuard key {key} on path {path}: each node needs its own")
     if config.node in {peer.name for peer in config.peers}:
         say("peers", f"{show(config.node)} is this node itself")
     nodes = {config.node, *(peer.name for peer in config.peers)}
@@ -436,6 +453,12 @@ def _check_peer_in(config: Config, peer: Peer, say: Say) -> None:
     for name in peer.paths:
         if name not in paths:
             say("paths", _unknown("path", name, paths))
+    offered = [path.name for path in config.paths_to(peer)]
+    for name in peer.tunnels:
+        if name not in offered:
+            say(f"tunnels.{name}", _unknown("path", name, offered))
+        elif config.tailscale is not None and name == config.tailscale.path:
+            say(f"tunnels.{name}", "Tailscale manages the peers of this path: remove the table")
     own = {address.version for address in config.addresses}
     families = {address.version for address in peer.addresses}
     if not own & families:
@@ -455,7 +478,7 @@ def _check_peer_in(config: Config, peer: Peer, say: Say) -> None:
         if peer.paths and name not in peer.paths:
             say(key, f"{name} is not among this peer's paths ({', '.join(peer.paths)})")
         for via in vias:
-            if via.version not in carried:
+            if via.version not in carried and name not in peer.tunnels:
                 say(key, f"{via} is of a family in which this peer has neither address nor prefix")
             networks = [network for network in paths[name].networks if network.version == via.version]
             if networks and not any(via in network for network in networks):

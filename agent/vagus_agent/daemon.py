@@ -49,8 +49,8 @@ from vagus_agent.probes.tailscale import TailscaleProbe
 from vagus_agent.saver import Saver, why
 from vagus_agent.state import StateFile
 from vagus_agent.traffic_watch import TrafficWatch
-from vagus_agent.tunnel_keeper import TunnelKeeper
 from vagus_agent.uplink import Session, Uplink
+from vagus_agent.wireguard.service import WireGuard
 from vagus_protocol import __version__, messages, topics
 from vagus_protocol.codec import Rejected, decode, encode
 from vagus_protocol.messages import (
@@ -142,7 +142,7 @@ class Agent:
             partial(self._complain, "conntrack", EventKind.STEERING),
         )
         self._checks = ServiceChecks(self.config.checks, self.config.addresses, self._service_changed)
-        self._tunnels = TunnelKeeper(self.config, lambda: self._membership.roster)
+        self._wireguard = WireGuard(self.config, self.keys.probe)
         self._keep_tunnels()
         self._watch, self._traffic = Watch(), TrafficWatch(self.config, self._links)
         # before its time: its tunnel carries something new
@@ -228,11 +228,12 @@ class Agent:
             self._checks.run(),
             self._obstacles.run(),
             self._watch_loop(),
+            self._wireguard.run(),
         ]
         if self.config.steering.flush_conntrack:
             loops.append(self._flush.run())
         if self.config.roster is not None:
-            loops += [self._membership.run(self._introduce), self._roster_loop(), self._tunnels.run()]
+            loops += [self._membership.run(self._introduce), self._roster_loop()]
         if self.config.tailscale is not None:
             loops.append(self._tailscale_loop(TailscaleProbe(self.config.tailscale, self._other_networks())))
         tasks = [asyncio.ensure_future(loop) for loop in loops]
@@ -413,6 +414,7 @@ class Agent:
 
     async def _look_for_traffic(self) -> None:
         in_use = await self._traffic.look(self._carriers, monotonic())
+        self._wireguard.set_traffic({peer: path for peer, path in self._carriers.items() if peer in in_use})
         self._watch.look(in_use, self._links, monotonic())
         self._set_pace()
         tailscale = self.config.tailscale
@@ -478,6 +480,7 @@ class Agent:
             broker=self._session.name if self._session is not None else "",
             unwritten=self._unwritten,
             stalls=self._prober.stalls(now),
+            relayed=self._wireguard.relayed,
         )
 
     def _tell_unread(self, system: System) -> None:
@@ -630,7 +633,9 @@ class Agent:
 
     def _describe(self, link: Link, now: float) -> messages.Link:
         found = self._obstacles.of(link.peer, link.path)
-        return report.describe(link, now, self._conduct.paths.get(link.peer, ""), self._relays, found)
+        described = report.describe(link, now, self._conduct.paths.get(link.peer, ""), self._relays, found)
+        transport, relay = self._wireguard.transport(link.peer, link.path)
+        return msgspec.structs.replace(described, transport=transport, relayed_by=relay) if transport else described
 
     def _tell(self, kind: EventKind, text: str, level: int = logging.INFO, peer: str = "") -> None:
         log.log(level, "%s", text)
@@ -668,7 +673,7 @@ class Agent:
         return {path.name: path.networks for path in self.config.paths if path.name != self.config.tailscale.path}
 
     def _keep_tunnels(self) -> None:
-        self._tunnels.reconfigure(self.config, [peer.name for peer in self._own_peers])
+        self._wireguard.reconfigure(self.config, [peer.name for peer in self._own_peers])
 
     def _path_names(self) -> str:
         return ", ".join(path.name for path in self.config.paths)

@@ -12,9 +12,10 @@ from msgspec.structs import replace
 
 from vagus_agent.config import Config
 from vagus_agent.config_file import load_keys
-from vagus_agent.core import roster, tunnel_peers
-from vagus_agent.net import facts, wireguard
+from vagus_agent.core import roster
+from vagus_agent.net import facts
 from vagus_agent.state import RosterFile
+from vagus_agent.wireguard import device, peers
 from vagus_protocol.codec import Rejected
 from vagus_protocol.messages import Card, Member, Roster
 from vagus_protocol.signing import open_roster, seal_card
@@ -121,17 +122,17 @@ class Membership:
         return self._member != before
 
     def _own(self) -> Member:
-        keys = {}
-        for path in tunnel_peers.paths(self._config):
+        devices = {}
+        for path in peers.paths(self._config):
             try:
-                device = wireguard.read(path.interface)
+                found = device.read(path.interface)
             except OSError as error:
-                # The keeper of its peers warns.
+                # Its reconciler warns.
                 log.debug("%s: its WireGuard key cannot be read: %s", path.interface, error)
                 continue
-            if device is not None and device.key:
-                keys[path.name] = device.key
-        return roster.own(self._config, facts.interfaces(()), keys)
+            if found is not None and found.key:
+                devices[path.name] = found.key, found.port
+        return roster.own(self._config, facts.interfaces(()), devices)
 
     def _open(self, payload: bytes) -> str:
         found = open_roster(payload, self._key, self._config.fleet, self._config.node)

@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import os
 import threading
+from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Final, Generic, TypeVar
 
 import msgspec
 
 from vagus_agent.core.conduct import State
 from vagus_runtime import text
 
-__all__ = ["OursFile", "RosterFile", "State", "StateFile"]
+__all__ = ["JsonFile", "RosterFile", "State", "StateFile"]
+
+T = TypeVar("T")
 
 # bytes: less is a disk that is full
 _ROOM: Final = 1 << 16
@@ -93,22 +96,25 @@ class RosterFile:
         _write(self._path, payload)
 
 
-class OursFile:
-    """Interface → the public keys of the WireGuard peers that this agent made there."""
+class JsonFile(Generic[T]):
+    """A mapping that the agent can do without."""
 
-    def __init__(self, directory: str) -> None:
-        self._path = Path(directory) / "tunnel-peers.json"
+    def __init__(self, directory: str, name: str, kind: type[dict[str, T]]) -> None:
+        self._path = Path(directory) / name
+        self._kind = kind
+        self._stored: dict[str, T] = {}
 
-    def load(self) -> dict[str, list[str]]:
-        """Nothing where it cannot be read: then a peer of ours counts as somebody else's, and stays."""
-        try:
-            return msgspec.json.decode(text.read(self._path)[0], type=dict[str, list[str]])
-        except (text.Unusable, msgspec.MsgspecError):
-            return {}
+    def load(self) -> dict[str, T]:
+        """Empty where it cannot be read."""
+        with suppress(text.Unusable, msgspec.MsgspecError, UnicodeDecodeError):
+            self._stored = msgspec.json.decode(text.read(self._path)[0], type=self._kind)
+        return dict(self._stored)
 
-    def save(self, ours: dict[str, list[str]]) -> None:
-        """Write durably. Raises OSError."""
-        _write(self._path, msgspec.json.encode(ours))
+    def save(self, content: dict[str, T]) -> None:
+        """Write durably, if it has changed. Raises OSError."""
+        if content != self._stored:
+            _write(self._path, msgspec.json.encode(content))
+            self._stored = content
 
 
 def _write(path: Path, data: bytes) -> None:

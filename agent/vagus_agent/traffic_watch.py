@@ -5,14 +5,16 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Mapping, Sequence
-from functools import partial
+from functools import lru_cache, partial
+from ipaddress import ip_network
 from math import exp, inf
 from typing import Final, NamedTuple
 
-from vagus_agent.config import Config, Peer
+from vagus_agent.config import Address, Config, Network, Peer
 from vagus_agent.core.link import Link
 from vagus_agent.probes.traffic import connected, flows
-from vagus_agent.probes.tunnels import Carried, carried
+from vagus_agent.wireguard import device
+from vagus_agent.wireguard.peers import PeerState
 from vagus_runtime import threads
 
 log = logging.getLogger("vagus")
@@ -29,6 +31,7 @@ _SUDDEN: Final = 0.25
 _CURIOUS_S: Final = 3.0
 # Of a shorter time one packet makes a rate.
 _LEAST_S: Final = 0.5
+_TIMEOUT_S: Final = 0.5
 
 
 class _Seen(NamedTuple):
@@ -118,15 +121,20 @@ class TrafficWatch:
         return seen is not None and seen.left(now) >= _LEAST_BYTES
 
 
-def _by_peer(peers: Sequence[Peer], counters: Sequence[Carried]) -> dict[str, int]:
+def _by_peer(peers: Sequence[Peer], counters: Sequence[PeerState]) -> dict[str, int]:
     found = {}
     for peer in peers:
-        hosts = {(address.packed, address.max_prefixlen) for address in peer.addresses}
-        found[peer.name] = sum(one.sent + one.received for one in counters if not hosts.isdisjoint(one.networks))
+        hosts = _hosts(peer.addresses)
+        found[peer.name] = sum(one.sent + one.received for one in counters if not hosts.isdisjoint(one.allowed))
     return found
 
 
-def _ask(interfaces: Sequence[str]) -> tuple[frozenset[bytes] | None, dict[str, list[Carried]], dict[str, int]]:
+@lru_cache(maxsize=256)
+def _hosts(addresses: tuple[Address, ...]) -> frozenset[Network]:
+    return frozenset(map(ip_network, addresses))
+
+
+def _ask(interfaces: Sequence[str]) -> tuple[frozenset[bytes] | None, dict[str, list[PeerState]], dict[str, int]]:
     """The far ends of connections, None where the kernel does not tell; what each interface that tells has carried for
     whom, and all that any has."""
     counters, totals = {}, {}
@@ -136,8 +144,9 @@ def _ask(interfaces: Sequence[str]) -> tuple[frozenset[bytes] | None, dict[str, 
         log.debug("cannot see what interfaces carry: %s", error)
     for interface in interfaces:
         try:
-            counters[interface] = carried(interface)
-        except (OSError, ValueError) as error:
+            if (found := device.read(interface, _TIMEOUT_S)) is not None:
+                counters[interface] = list(found.peers.values())
+        except OSError as error:
             log.debug("%s does not tell what it carries: %s", interface, error)
     try:
         return connected(), counters, totals

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import socket
 from base64 import b64encode
-from ipaddress import ip_address
+from ipaddress import ip_address, ip_network
 
-import pytest
 from pyroute2.netlink.generic.wireguard import wgmsg
 
 from vagus_agent.probes.traffic import connected
-from vagus_agent.probes.tunnels import Carried, carried, parse_kernel, parse_uapi
+from vagus_agent.wireguard.device import parse_kernel, parse_uapi
+from vagus_agent.wireguard.peers import PeerState
+from vagus_protocol.discovery import Endpoint
 
 # What this machine itself has on loopback stays out of the way.
 SERVER, CLIENT, FAR = "127.77.0.1", "127.77.0.2", "127.77.0.3"
@@ -46,13 +47,16 @@ def test_a_connected_udp_socket_and_an_ipv4_client_of_an_ipv6_server_are_seen() 
 
 def test_wireguard_go_tells_what_it_carried() -> None:
     answer = (
-        "private_key=00\nlisten_port=51820\n"
+        "listen_port=51820\n"
         "public_key=aa\nendpoint=198.18.0.2:51820\nlast_handshake_time_sec=0\ntx_bytes=1000\nrx_bytes=20\n"
         "allowed_ip=10.118.0.2/32\nallowed_ip=fd76::2/128\nprotocol_version=1\n"
         "public_key=bb\ntx_bytes=0\nrx_bytes=0\nerrno=0\n\n"
     )
-    networks = frozenset({(far("10.118.0.2"), 32), (far("fd76::2"), 128)})
-    assert parse_uapi(answer) == [Carried(networks, 1000, 20), Carried(frozenset(), 0, 0)]
+    networks = frozenset(map(ip_network, ("10.118.0.2", "fd76::2")))
+    assert [*parse_uapi(answer).peers.values()] == [
+        PeerState(networks, 0, Endpoint(ip_address("198.18.0.2"), 51820), 1000, 20),
+        PeerState(),
+    ]
 
 
 def test_the_kernels_wireguard_tells_the_same_in_as_many_messages_as_it_needs() -> None:
@@ -84,9 +88,5 @@ def test_the_kernels_wireguard_tells_the_same_in_as_many_messages_as_it_needs() 
         return bytes(made.data[20:])
 
     messages = iter([message("10.118.0.2/32", TX_BYTES=1000, RX_BYTES=20), message("fd76::/64")])
-    assert parse_kernel(messages) == [Carried(frozenset({(far("10.118.0.2"), 32), (far("fd76::"), 64)}), 1000, 20)]
-
-
-def test_an_interface_that_is_no_tunnel_tells_nothing() -> None:
-    with pytest.raises(OSError, match="WireGuard"):
-        carried("lo")
+    networks = frozenset(map(ip_network, ("10.118.0.2", "fd76::/64")))
+    assert [*parse_kernel(messages).peers.values()] == [PeerState(networks, sent=1000, received=20)]

@@ -16,11 +16,9 @@ import pytest
 from contract.netns import Netns
 from patience import eventually
 from vagus_agent import config
-from vagus_agent.core.tunnel_peers import Held
-from vagus_agent.net import wireguard
-from vagus_agent.tunnel_keeper import TunnelKeeper
-from vagus_protocol.messages import Member, Roster
-from vagus_protocol.messages import Tunnel as MemberTunnel
+from vagus_agent.wireguard import device
+from vagus_agent.wireguard.peers import Change
+from vagus_agent.wireguard.service import WireGuard
 
 AGENT = str(Path(sys.executable).with_name("vagus-agent"))
 PEER, OTHER = (b64encode(letter * 32).decode() for letter in (b"a", b"b"))
@@ -85,32 +83,34 @@ def test_an_interface_is_made_once_and_goes_with_its_rules(netns: Netns, tunnel:
 def test_single_peers_come_change_and_go(tunnel: Tunnel) -> None:
     tunnel.command("up")
     four, six = ip_network("10.88.0.2/32"), ip_network("fd88::2/128")
-    wireguard.set_peer(tunnel.interface, PEER, [four, six], ("198.18.0.2", 51820))
-    wireguard.set_peer(tunnel.interface, OTHER, [], ("2001:db8::2", 51820))
-    found = wireguard.read(tunnel.interface)
-    assert found is not None
-    assert found.peers == {PEER: Held(frozenset({four, six})), OTHER: Held(frozenset())}
-    assert found.key == wireguard.public_key(tunnel.private)
-    wireguard.set_peer(tunnel.interface, PEER, [six], None)
-    wireguard.remove_peer(tunnel.interface, OTHER)
-    wireguard.remove_peer(tunnel.interface, OTHER)
+    near, far = map(device.parse_endpoint, ("198.18.0.2:51820", "[2001:db8::2]:51820"))
+
+    def after(*changes):
+        for change in changes:
+            device.apply(tunnel.interface, change)
+        return {key: state[:3] for key, state in device.read(tunnel.interface).peers.items()}
+
+    both = after(Change(PEER, {four, six}, 25, near), Change(OTHER, set(), 0, far))
+    assert both == {PEER: ({four, six}, 25, near), OTHER: (set(), 0, far)}
+    assert device.read(tunnel.interface)[:3] == (device.public_key(tunnel.private), 51999, 0x80000)
+    after(Change(PEER, {six}), Change(OTHER, remove=True), Change(OTHER, remove=True), Change(OTHER, endpoint=near))
     # Its settings again: peers stay.
     tunnel.command("up")
-    changed = wireguard.read(tunnel.interface)
-    assert changed is not None
-    assert changed.peers == {PEER: Held(frozenset({six}))}
+    assert after() == {PEER: ({six}, 25, near)}
 
 
 def test_a_disk_that_takes_no_writes_keeps_no_new_member_out(
-    tunnel: Tunnel, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    netns: Netns, tunnel: Tunnel, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """What was not noted then is noted once it can be."""
-    monkeypatch.setattr("vagus_agent.tunnel_keeper._LOOK_EVERY_S", 3600.0)
+    monkeypatch.setattr("vagus_agent.wireguard.service._SAVE_EVERY_S", 0.1)
     tunnel.command("up")
     disk = tmp_path / "disk"
     disk.touch()
     path = config.Path(name="backup", interface=tunnel.interface)
-    peer = config.Peer(name="austin", addresses=(ip_address("10.99.0.2"),), via={"backup": (ip_address("10.88.0.2"),)})
+    peer = config.Peer(
+        name="austin", addresses=(ip_address("10.99.0.2"),), tunnels={"backup": config.PeerTunnel(key=PEER)}
+    )
     settings = config.Config(
         fleet="home",
         node="tokyo",
@@ -121,31 +121,28 @@ def test_a_disk_that_takes_no_writes_keeps_no_new_member_out(
         keys_file="/nowhere",
         state_dir=str(disk),
     )
-    austin = Member(name="austin", addresses=(), paths={}, tunnels={"backup": MemberTunnel(key=PEER)})
-    roster = Roster(v=1, fleet="home", node="tokyo", epoch=1, generation=1, members=(austin,))
 
     def peers() -> list[str]:
-        found = wireguard.read(tunnel.interface)
+        found = device.read(tunnel.interface)
         return list(found.peers) if found is not None else []
 
     async def keep() -> None:
-        keeper = TunnelKeeper(settings, lambda: roster)
-        running = asyncio.ensure_future(keeper.run())
+        running = asyncio.ensure_future(WireGuard(settings, bytes(32)).run())
         await eventually(lambda: peers() == [PEER])
         disk.unlink()
-        keeper.reconfigure(settings, ())
         await eventually((disk / "tunnel-peers.json").exists)
         running.cancel()
 
-    asyncio.run(keep())
+    with netns.inside():
+        asyncio.run(keep())
 
 
 def test_what_is_no_wireguard_has_no_peers() -> None:
-    assert wireguard.read("lo") is None
+    assert device.read("lo") is None
 
 
 def test_a_public_key_is_the_one_that_wg_has(netns: Netns) -> None:
     for _ in range(5):
         private = secrets.token_bytes(32)
         done = netns.run("sh", "-c", f"echo {b64encode(private).decode()} | wg pubkey")
-        assert wireguard.public_key(private) == done.strip()
+        assert device.public_key(private) == done.strip()

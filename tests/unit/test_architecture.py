@@ -123,8 +123,7 @@ BANS: list[tuple[str, tuple[str, ...], str, tuple[str, ...]]] = [
         (
             "vagus_agent.net.netlink",
             "vagus_agent.net.conntrack",
-            "vagus_agent.net.wireguard",
-            "vagus_agent.tunnel_command",
+            "vagus_agent.wireguard.interface",
         ),
     ),
     ("vagus_agent", ("paho",), "one place knows the MQTT library", ("vagus_agent.uplink",)),
@@ -145,7 +144,7 @@ BANS: list[tuple[str, tuple[str, ...], str, tuple[str, ...]]] = [
         ("subprocess",),
         "a node at load 25 must not fork to save itself; netlink and /proc tell all (facts only explain, rarely; the "
         "tunnel is a command of its own)",
-        ("vagus_agent.net.facts", "vagus_agent.tunnel_command"),
+        ("vagus_agent.net.facts", "vagus_agent.wireguard.interface"),
     ),
     ("vagus_controller", ("etcd3", "grpc", "pyroute2"), "only agents touch etcd and the kernel", ()),
     ("vagus_controller", ("paho",), "one place knows the MQTT library", ("vagus_controller.broker",)),
@@ -246,9 +245,11 @@ _DECIDING = (
     "vagus_controller.views",
     "vagus_controller.durations",
 )
+_WIREGUARD = tuple(f"vagus_agent.wireguard.{name}" for name in ("endpoints", "peers", "mesh"))
 PURE_PACKAGES = {
     "vagus_protocol": ("vagus_protocol",),
-    "vagus_agent.core": ("vagus_protocol", "vagus_agent.core", "vagus_agent.config"),
+    "vagus_agent.core": ("vagus_protocol", "vagus_agent.core", "vagus_agent.config", *_WIREGUARD),
+    **dict.fromkeys(_WIREGUARD, ("vagus_protocol", "vagus_agent.config", *_WIREGUARD)),
     "vagus_controller.accounts.book": ("vagus_controller.views",),
     "vagus_controller.accounts.throttle": (),
     "vagus_controller.accounts.sessions": ("vagus_controller.accounts.book",),

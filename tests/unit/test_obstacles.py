@@ -19,7 +19,8 @@ from vagus_agent.core.ladder import Rule
 from vagus_agent.core.link import Link
 from vagus_agent.core.obstacles import Device, Facts, Obstacle, Rounds, Tunnel, TunnelPeer, Way
 from vagus_agent.core.tailscale import Own
-from vagus_agent.net.facts import parse_dump, parse_uapi
+from vagus_agent.net.facts import tunnel_of
+from vagus_agent.wireguard.device import parse_uapi
 from vagus_protocol.messages import LinkState
 
 OVERLAY, BACKUP = Path(name="overlay", interface="tailscale0"), Path(name="backup", interface="wg0")
@@ -461,7 +462,7 @@ def test_a_peer_with_a_new_address_is_named_within_a_minute() -> None:
         ("203.0.113.2:1", 60, False),
         ("203.0.113.2:1", 400, True),
         ("203.0.113.2:1", 10**9, False),
-        ("(none)", 400, False),
+        ("", 400, False),
     ],
 )
 def test_wireguards_last_handshake_tells_who_is_silent(
@@ -469,7 +470,8 @@ def test_wireguards_last_handshake_tells_who_is_silent(
 ) -> None:
     monkeypatch.setattr("time.time", lambda: 2e9)
     monkeypatch.setattr("time.monotonic", lambda: 5000.0)
-    [peer] = parse_dump(["s\tp\t1\toff", f"{KEY}\t(none)\t{endpoint}\t(none)\t{2 * 10**9 - ago}\t0\t0\toff"]).peers
+    answer = f"public_key=00\nlast_handshake_time_sec={2 * 10**9 - ago}\n{endpoint and f'endpoint={endpoint}'}"
+    [peer] = tunnel_of(parse_uapi(answer)).peers
     assert peer.silent == silent
 
 
@@ -492,7 +494,7 @@ def test_a_backup_that_tailscale_may_use_itself_is_named_once_with_the_rule_agai
     assert obstacles.of_link(structs.replace(config, tailscale=None), tokyo, OVERLAY, open_to_it) == []
 
 
-def test_both_ways_to_ask_wireguard_tell_the_same() -> None:
+def test_wireguards_answer_becomes_facts() -> None:
     raw = "00" * 31 + "01"
     key = "AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAE="
     uapi = f"""private_key={"f" * 64}
@@ -508,18 +510,11 @@ allowed_ip=10.60.0.2/32
 allowed_ip=fd76::2/128
 public_key={"ff" * 32}
 protocol_version=1
-""".splitlines()
-    dump = [
-        f"secret\tpublic\t51820\t{0x80000:#x}",
-        f"{key}\t(none)\t[2001:db8::1]:51820\t10.60.0.2/32,fd76::2/128\t1\t1012\t7\toff",
-        "//////////////////////////////////////////8=\t(none)\t(none)\t(none)\t0\t0\t0\toff",
-    ]
-    assert parse_uapi(uapi) == parse_dump(dump)
-    tunnel = parse_uapi(uapi)
+"""
+    tunnel = tunnel_of(parse_uapi(uapi))
     assert tunnel.mark == 0x80000
     assert tunnel.peers[0] == TunnelPeer(key, "2001:db8::1", networks("10.60.0.2/32", "fd76::2/128"), received=1012)
     assert tunnel.peers[1].allowed == ()
-    assert parse_dump(["secret\tpublic\t51820\toff"]) == Tunnel(0, ())
 
 
 # --- many, and when --------------------------------------------------------------------------------------------------

@@ -11,9 +11,10 @@ from msgspec.structs import replace
 
 from unit.brain_world import KEY, Floor, Outbox
 from unit.fleet_builders import presence
-from vagus_agent.config import Config, Mqtt, Path, Peer, Roster, Tailscale
-from vagus_agent.core import roster, tunnel_peers
-from vagus_agent.core.tunnel_peers import Held, Step, Wanted
+from vagus_agent.config import Config, Mqtt, Path, Peer, PeerTunnel, Roster, Tailscale
+from vagus_agent.core import roster
+from vagus_agent.wireguard import peers
+from vagus_agent.wireguard.peers import Change, PeerState, Wanted
 from vagus_protocol import messages, topics
 from vagus_protocol.codec import MAX_LINKS, Rejected
 from vagus_protocol.messages import Card, Member, Tunnel
@@ -36,7 +37,7 @@ TOKYO = Config(
 BERLIN = Member(name="berlin", addresses=("10.99.0.3",), paths={"overlay": (), "backup": ("10.88.0.3",)})
 
 
-KEY_1, KEY_2, KEY_3 = (letter * 43 + "=" for letter in "ABC")
+KEY_1, KEY_2, KEY_3 = (letter * 43 + "=" for letter in "AEI")
 
 
 def said(*members: Member, epoch: int = 1, generation: int = 1) -> messages.Roster:
@@ -69,6 +70,8 @@ def test_what_the_file_says_of_a_peer_and_of_itself_wins() -> None:
         ({"addresses": ("192.168.2.9",)}, "inside 192.168.2.0/24 of austin"),
         ({"addresses": ()}, "no service address of this node's family"),
         ({"addresses": ("10.99.0.0/24",)}, "does not appear to be an IPv4 or IPv6 address"),
+        ({"addresses": ("10.99.0.3", "fd99:0::2")}, "must be written fd99::2"),
+        ({"tunnels": {"backup": Tunnel(key=KEY_1, lan=("nowhere",))}}, "does not appear to be"),
         ({"paths": {"lte": ()}}, "none of the paths overlay, backup"),
     ],
 )
@@ -91,7 +94,10 @@ def test_of_two_members_with_one_address_one_is_a_peer() -> None:
 
 
 def test_there_are_no_more_links_than_a_report_has_room_for() -> None:
-    many = [replace(BERLIN, name=f"n{index:03}", addresses=(f"192.168.9.{index}",)) for index in range(100)]
+    many = [
+        replace(BERLIN, name=f"n{index:03}", addresses=(f"192.168.9.{index}",), paths={"overlay": (), "backup": ()})
+        for index in range(100)
+    ]
     joined = roster.join(TOKYO, said(*many))
     assert 2 * len(joined.config.peers) == MAX_LINKS
     assert len(joined.refused) == 1 + 100 - MAX_LINKS // 2
@@ -102,16 +108,20 @@ def test_a_node_tells_its_addresses_inside_its_own_paths() -> None:
         ("tailscale0", "100.64.0.1/32"),
         ("wg0", "10.88.0.1/24"),
         ("wg0", "fe80::1/64"),
+        ("cni0", "10.42.0.1/24"),
+        ("docker0", "172.17.0.1/16"),
         ("eth0", "192.168.1.5/24"),
     ]
     backup = replace(TOKYO.paths[1], endpoint="tokyo.example.org:51820")
-    config = replace(TOKYO, paths=(TOKYO.paths[0], backup))
-    mine = roster.own(config, [(device, ip_interface(address)) for device, address in machine], {"backup": KEY_1})
+    config = replace(TOKYO, paths=(TOKYO.paths[0], backup), roster=None)
+    mine = roster.own(
+        config, [(device, ip_interface(address)) for device, address in machine], {"backup": (KEY_1, 51820)}
+    )
     assert mine == Member(
         name="tokyo",
         addresses=("10.99.0.1",),
         paths={"overlay": (), "backup": ("10.88.0.1",)},
-        tunnels={"backup": Tunnel(key=KEY_1, endpoint="tokyo.example.org:51820")},
+        tunnels={"backup": Tunnel(key=KEY_1, endpoint="tokyo.example.org:51820", port=51820, lan=("192.168.1.5",))},
     )
 
 
@@ -122,56 +132,57 @@ def networks(*texts: str) -> frozenset[Any]:
     return frozenset(map(ip_network, texts))
 
 
-NAMED = {"berlin": KEY_1, "cairo": KEY_2, "delhi": KEY_3}
-B = Wanted("berlin", networks("10.88.0.3/32", "10.99.0.3/32"), "berlin.example.org:51820")
+B = Wanted(networks("10.88.0.3/32", "10.99.0.3/32"), 25)
+WITH_KEY = replace(BERLIN, tunnels={"backup": Tunnel(key=KEY_1, endpoint="berlin.example.org:51820")})
 
 
-def steps(there: dict[str, Held], ours: str | tuple[str, ...] = (), **others: Any) -> list[Step]:
-    return list(tunnel_peers.steps(there, others.get("wanted", {KEY_1: B}), ours, others.get("before", {})))
+def changes(there, before=(), *, members=(WITH_KEY,), in_file=()):
+    known, path = roster.join(TOKYO, said(*members)).config.peers, TOKYO.paths[1]
+    wanted = {each.tunnels["backup"].key: Wanted(peers.allowed(each, path), 25) for each in known if each.tunnels}
+    return list(peers.changes(there, wanted, peers.owned(before, known, in_file, path, there)))
 
 
-def test_a_peer_of_the_roster_has_a_tunnel_and_one_of_the_file_has_its_own() -> None:
+@pytest.mark.parametrize("key", ["not a key", "B" * 43 + "=", KEY_3 + "\n"])
+def test_a_peer_of_the_roster_has_a_tunnel_and_one_of_the_file_has_its_own(key) -> None:
     members = [
-        replace(BERLIN, tunnels={"backup": Tunnel(key=KEY_1, endpoint=B.endpoint)}),
+        WITH_KEY,
         replace(BERLIN, name="austin", addresses=("10.99.0.2",), tunnels={"backup": Tunnel(key=KEY_2)}),
-        replace(BERLIN, name="cairo", addresses=("172.16.0.1",), tunnels={"backup": Tunnel(key=KEY_3)}),
-        replace(BERLIN, name="delhi", addresses=("10.99.0.4",), tunnels={"backup": Tunnel(key="not a key")}),
+        Member(name="delhi", addresses=("10.99.0.4",), paths={"backup": ()}, tunnels={"backup": Tunnel(key=key)}),
     ]
-    config = roster.join(TOKYO, said(*members)).config
-    assert tunnel_peers.wanted(config, ["austin"], said(*members), TOKYO.paths[1]) == {KEY_1: B}
-    assert tunnel_peers.wanted(config, ["austin"], None, TOKYO.paths[1]) == {}
+    berlin = {"backup": PeerTunnel(key=KEY_1, endpoint="berlin.example.org:51820", port=0)}
+    assert [peer.tunnels for peer in roster.join(TOKYO, said(*members)).config.peers] == [{}, berlin, {}]
+
+
+@pytest.mark.parametrize(("differs", "why"), [({"tunnels": {}}, "10.88.0.3/32"), ({"paths": {"backup": ()}}, "key")])
+def test_a_tunnel_address_or_key_belongs_to_one_peer(differs, why) -> None:
+    rival = replace(WITH_KEY, name="cairo", addresses=("10.99.0.4",), **differs)
+    assert f"{why} of berlin" in roster.join(TOKYO, said(WITH_KEY, rival)).refused["cairo"]
 
 
 def test_what_is_missing_is_made_and_what_is_there_stays() -> None:
-    assert steps({}) == [Step(KEY_1, B, call=True)]
-    assert steps({KEY_1: Held(B.allowed, 5)}, (KEY_1,)) == []
-    assert steps({KEY_1: Held(networks("10.88.0.9/32"), 5)}, (KEY_1,)) == [Step(KEY_1, B)]
+    assert changes({}) == [Change(KEY_1, *B)]
+    assert changes({KEY_1: PeerState(*B)}, [KEY_1]) == []
+    assert changes({KEY_1: PeerState(networks("10.88.0.9/32"))}, [KEY_1]) == [Change(KEY_1, *B)]
+    assert changes({KEY_1: PeerState(B.allowed)}, [KEY_1]) == [Change(KEY_1, keepalive_s=25)]
 
 
-def test_the_name_of_a_silent_peer_is_looked_up_again() -> None:
-    there = {KEY_1: Held(B.allowed, 5)}
-    assert steps(there, (KEY_1,), before=there) == [Step(KEY_1, B, call=True)]
-    assert steps(there, (KEY_1,), before={KEY_1: Held(B.allowed, 4)}) == []
-    assert steps(there, (KEY_1,), before=there, wanted={KEY_1: B._replace(endpoint="")}) == []
+def test_only_our_own_peer_goes_when_its_member_leaves() -> None:
+    there = {KEY_1: PeerState(*B), KEY_2: PeerState(networks("10.88.0.4/32"))}
+    assert changes(there, [KEY_1, KEY_3], members=()) == [Change(KEY_1, remove=True)]
 
 
-def test_who_left_the_roster_loses_the_peer_that_was_made_for_him_alone() -> None:
-    there = {KEY_1: Held(B.allowed), KEY_2: Held(networks("10.88.0.4/32"))}
-    assert steps(there, (KEY_1, KEY_3), wanted={}) == [Step(KEY_1, None)]
+def test_a_member_that_moves_into_the_file_keeps_its_wireguard_peer() -> None:
+    there = {KEY_1: PeerState(*B), KEY_2: PeerState()}
+    assert changes(there, [KEY_1, KEY_2], members=[BERLIN], in_file=["berlin"]) == [Change(KEY_2, remove=True)]
 
 
-def test_who_comes_to_be_named_in_the_file_keeps_the_peer_that_was_made_for_him_there() -> None:
-    members = said(*(replace(BERLIN, name=name, tunnels={"backup": Tunnel(key=key)}) for name, key in NAMED.items()))
-    there = {KEY_1: Held(B.allowed), KEY_2: Held(frozenset()), KEY_3: Held(B.allowed)}
-    path = TOKYO.paths[1]
-    assert tunnel_peers.left_to_others(["berlin", "cairo"], members, path, there) == {KEY_1}
-    assert tunnel_peers.left_to_others(["berlin"], None, path, there) == frozenset()
+def test_a_peer_whose_key_the_file_names_is_adopted() -> None:
+    assert changes({KEY_1: PeerState()}, in_file=["berlin"]) == [Change(KEY_1, *B)]
 
 
 def test_a_peer_that_somebody_else_made_keeps_all_that_it_has() -> None:
-    assert steps({KEY_1: Held(networks("10.0.0.0/8"))}) == []
-    other = {KEY_2: Held(networks("10.99.0.3/32"))}
-    assert steps(other) == [Step(KEY_1, B._replace(allowed=networks("10.88.0.3/32")), call=True)]
+    assert changes({KEY_1: PeerState(networks("10.0.0.0/8"))}) == []
+    assert changes({KEY_2: PeerState(networks("10.99.0.3/32"))}) == [Change(KEY_1, networks("10.88.0.3/32"), 25)]
 
 
 # --- the controller --------------------------------------------------------------------------------------------------

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from ipaddress import ip_address
+from ipaddress import ip_address, ip_network
 
 import pytest
 from msgspec.structs import replace
@@ -12,8 +12,9 @@ from unit.agent_world import A
 from vagus_agent import traffic_watch
 from vagus_agent.config import Check, Config, Peer, Probe
 from vagus_agent.core.link import Link
-from vagus_agent.probes.tunnels import Carried
 from vagus_agent.traffic_watch import TrafficWatch
+from vagus_agent.wireguard.device import Device
+from vagus_agent.wireguard.peers import PeerState
 
 B, C = ip_address("10.118.0.2"), ip_address("10.118.0.3")
 FLEET = replace(A, peers=(Peer(name="b", addresses=(B,)), Peer(name="c", addresses=(C,))), checks=())
@@ -34,19 +35,18 @@ class Machine:
         self.flows = {"w": 0, "l": 0}
         monkeypatch.setattr(traffic_watch, "connected", self._connected)
         monkeypatch.setattr(traffic_watch, "flows", lambda: self.flows)
-        monkeypatch.setattr(traffic_watch, "carried", self._carried)
+        monkeypatch.setattr(traffic_watch.device, "read", self._read)
 
     def _connected(self) -> frozenset[bytes]:
         if self.far is None:
             raise OSError("no such family")
         return self.far
 
-    def _carried(self, interface: str) -> list[Carried]:
+    def _read(self, interface: str, _timeout_s: float) -> Device:
         if interface == "l":
-            raise OSError("not WireGuard")
-        if interface == "w":
-            return [Carried(frozenset({(address.packed, 32)}), 10**9 * self.reports, 0) for address in self.carried]
-        return [Carried(frozenset({(address.packed, 32)}), count, 0) for address, count in self.carried.items()]
+            raise OSError("not ours to ask")
+        sent = dict.fromkeys(self.carried, 10**9 * self.reports) if interface == "w" else self.carried
+        return Device("", 0, 0, {str(to): PeerState(frozenset({ip_network(to)}), sent=sent[to]) for to in sent})
 
     def look(self, now: float) -> set[str]:
         return asyncio.run(self.watch.look({"b": "overlay", "c": "overlay"}, now))

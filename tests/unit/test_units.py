@@ -14,7 +14,7 @@ REPOSITORY = Path(__file__).parents[2]
 AGENT = REPOSITORY / "agent/vagus_agent/examples"
 CONTROLLER = REPOSITORY / "controller/vagus_controller/examples"
 # Overall exposure level, ten times what systemd-analyze prints.
-MOST = {"vagus-agent": 17, "vagus-controller": 13, "vagus-broker": 13}
+MOST = {"vagus-agent": 18, "vagus-controller": 13, "vagus-broker": 13}
 
 
 def unit_file(unit: str) -> Path:
@@ -81,7 +81,7 @@ def settings(unit: str) -> dict[str, list[str]]:
 
 def test_its_privileges_are_what_is_needed_and_no_more() -> None:
     agent, controller = settings("vagus-agent"), settings("vagus-controller")
-    assert agent["CapabilityBoundingSet"] == agent["AmbientCapabilities"] == ["CAP_NET_ADMIN"]
+    assert agent["CapabilityBoundingSet"] == agent["AmbientCapabilities"] == ["CAP_NET_ADMIN CAP_NET_RAW"]
     assert controller["CapabilityBoundingSet"] == controller["AmbientCapabilities"] == [""]
     assert (agent["User"], controller["User"]) == (["vagus-agent"], ["vagus-controller"])
 

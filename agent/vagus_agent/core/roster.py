@@ -7,13 +7,15 @@ What the file itself says wins: its `[[peers]]`, and this node's addresses.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from ipaddress import IPv4Interface, IPv6Interface, ip_address, ip_network
+from collections.abc import Iterable, Mapping, Sequence
+from ipaddress import ip_address, ip_network
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from vagus_agent.config import Address, Config, Network, Peer
+from vagus_agent.config import Address, Config, Network, Peer, PeerTunnel
+from vagus_agent.wireguard import endpoints
+from vagus_agent.wireguard.peers import is_key, relays
 from vagus_protocol.codec import MAX_LINKS
 from vagus_protocol.messages import Member, Roster, Tunnel
 from vagus_protocol.probe import name_hash
@@ -53,10 +55,10 @@ def join(config: Config, roster: Roster | None) -> Joined:
 
 
 def own(
-    config: Config, interfaces: Iterable[tuple[str, IPv4Interface | IPv6Interface]], keys: Mapping[str, str]
+    config: Config, interfaces: Sequence[tuple[str, endpoints.Interface]], devices: Mapping[str, tuple[str, int]]
 ) -> Member:
-    """This node as others need it. `interfaces`: device and address, of all that the machine has; `keys`: path → the
-    public key of its WireGuard."""
+    """This node as others need it. `interfaces`: device and address, of all that the machine has; `devices`: path →
+    the public key and listen port of its WireGuard."""
     found = [(device, interface.ip) for device, interface in interfaces]
     overlay = config.tailscale.path if config.tailscale is not None else ""
     return Member(
@@ -72,7 +74,19 @@ def own(
             for path in config.paths
         },
         tunnels={
-            path.name: Tunnel(key=keys[path.name], endpoint=path.endpoint) for path in config.paths if path.name in keys
+            path.name: Tunnel(
+                key=devices[path.name][0],
+                endpoint=path.endpoint,
+                port=devices[path.name][1],
+                relay=relays(path),
+                lan=tuple(
+                    str(each.ip)
+                    for each in endpoints.local(config, path, interfaces, 4)
+                    if endpoints.is_private(each.ip)
+                ),
+            )
+            for path in config.paths
+            if path.name in devices
         },
     )
 
@@ -81,8 +95,9 @@ def _peer(config: Config, member: Member, others: Sequence[Peer]) -> Peer | str:
     """The member as a peer, or why it is none."""
     assert config.roster is not None
     try:
-        addresses = tuple(map(ip_address, member.addresses))
-        own = {name: tuple(map(ip_address, each)) for name, each in member.paths.items()}
+        addresses = tuple(map(_address, member.addresses))
+        own = {name: tuple(map(_address, each)) for name, each in member.paths.items()}
+        lan = {name: tuple(map(_address, tunnel.lan)) for name, tunnel in member.tunnels.items()}
     except ValueError as error:
         return str(error)
     for address in addresses:
@@ -91,22 +106,41 @@ def _peer(config: Config, member: Member, others: Sequence[Peer]) -> Peer | str:
     families = {address.version for address in addresses}
     if not families & {address.version for address in config.addresses}:
         return "it has no service address of this node's family"
-    for owner, network in _taken(config, others):
-        if any(address in network for address in addresses):
-            return f"its service address is inside {network} of {owner}"
+    if taken := _taken(addresses, config, others):
+        return f"its service address is inside {taken}"
     paths = tuple(path for path in config.paths if path.name in own)
     if not paths:
         return f"it has none of the paths {', '.join(path.name for path in config.paths)}"
     if name_hash(member.name) in {name_hash(name) for name in (config.node, *(peer.name for peer in others))}:
         return "its name has the same hash in probes as another one: rename one of them"
-    via = {}
+    via, tunnels = {}, {}
     for path in paths:
         inside = [each for each in own[path.name] if each not in addresses and _inside(each, path.networks)]
-        first = {each.version: each for each in reversed(inside) if each.version in families}
+        # Relays use the IPv4 address in the tunnel, whatever the family of the services.
+        needed = families | {4} if path.name in member.tunnels else families
+        first = {each.version: each for each in reversed(inside) if each.version in needed}
         if first:
             via[path.name] = tuple(first[version] for version in sorted(first))
+        if taken := _taken(first.values(), config, others):
+            return f"its address on {path.name} is inside {taken}"
+        tunnel = member.tunnels.get(path.name)
+        if tunnel is not None and is_key(tunnel.key):
+            for other in others:
+                if path.name in other.tunnels and other.tunnels[path.name].key == tunnel.key:
+                    return f"it has the WireGuard key of {other.name}"
+            tunnels[path.name] = PeerTunnel(
+                key=tunnel.key, endpoint=tunnel.endpoint, port=tunnel.port, relay=tunnel.relay, lan=lan[path.name]
+            )
     names = () if len(paths) == len(config.paths) else tuple(path.name for path in paths)
-    return Peer(name=member.name, addresses=addresses, via=via, paths=names)
+    return Peer(name=member.name, addresses=addresses, via=via, paths=names, tunnels=tunnels)
+
+
+def _address(text: str) -> Address:
+    """Only in the spelling that agents write: controllers of release 0.2 tell addresses apart by their text."""
+    address = ip_address(text)
+    if str(address) != text:
+        raise ValueError(f"its address {text!r} must be written {address}")
+    return address
 
 
 def _inside(address: Address, networks: Iterable[Network]) -> bool:
@@ -114,9 +148,17 @@ def _inside(address: Address, networks: Iterable[Network]) -> bool:
     return not named and any(address in network for network in networks)
 
 
-def _taken(config: Config, peers: Iterable[Peer]) -> Iterator[tuple[str, Network]]:
-    """What leads elsewhere already."""
-    yield from ((config.node, ip_network(address)) for address in config.addresses)
-    for peer in peers:
-        yield from ((peer.name, ip_network(address)) for address in peer.addresses)
-        yield from ((peer.name, prefix) for prefix in peer.prefixes)
+def _taken(addresses: Iterable[Address], config: Config, peers: Sequence[Peer]) -> str:
+    """Whose network one of the addresses is in already, in words; "" if they are all free."""
+    for address in addresses:
+        if address in config.addresses or any(
+            path.tunnel and address in path.tunnel.addresses for path in config.paths
+        ):
+            return f"{ip_network(address)} of {config.node}"
+        for peer in peers:
+            if address in peer.addresses or any(address in inner for inner in peer.via.values()):
+                return f"{ip_network(address)} of {peer.name}"
+            for prefix in peer.prefixes:
+                if address in prefix:
+                    return f"{prefix} of {peer.name}"
+    return ""

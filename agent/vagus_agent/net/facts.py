@@ -1,6 +1,6 @@
 """Reads the facts that `core/obstacles.py` puts into words: interfaces, addresses, lookups, WireGuard, the firewall.
 
-Nothing here writes. A tool, socket or file that is not there leaves its fact out. Other programs (wg, nft,
+Nothing here writes. A tool, socket or file that is not there leaves its fact out. Other programs (nft,
 iptables-save) are run only where the kernel cannot be asked directly, a few times an hour, and never to act on.
 """
 
@@ -15,25 +15,25 @@ import time
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from functools import partial
 from ipaddress import IPv4Interface, IPv6Interface, ip_address, ip_interface, ip_network
-from pathlib import Path as File
 from typing import Final
 
 import psutil
 
-from vagus_agent.config import Config, Network, Path, Peer
+from vagus_agent.config import Config, Path, Peer
 from vagus_agent.core import ladder, obstacles
 from vagus_agent.core.obstacles import Device, Facts, Tunnel, TunnelPeer, Way
 from vagus_agent.core.tailscale import is_tailscales
 from vagus_agent.net.netlink import Kernel
 from vagus_agent.net.steering import shadowing
 from vagus_agent.probes import tailscale
+from vagus_agent.wireguard import device as wireguard
 from vagus_runtime import threads
 
 _SIOCGIFFLAGS, _SIOCGIFMTU = 0x8913, 0x8921
 # WireGuard renews a session in use every 2 min, and drops it after 3.
 _SESSION_S: Final = 180.0
 _IFF_POINTOPOINT: Final = 0x10
-# Other programs and the tunnel's own socket answer at once or not at all.
+# Other programs answer at once or not at all.
 _TIMEOUT_S: Final = 5.0
 
 Ends = Sequence[tuple[Peer, Path]]
@@ -213,84 +213,26 @@ def _ask(interface: str, question: int) -> bytes | None:
 
 
 def _tunnel(interface: str) -> Tunnel | None:
-    """None: not WireGuard, not ours to ask, or in words that we do not know."""
+    """None: not WireGuard, or not ours to ask."""
     try:
-        lines = _uapi(interface)
-        if lines is not None:
-            return parse_uapi(lines)
-        if "DEVTYPE=wireguard" not in _text(File("/sys/class/net") / interface / "uevent"):
-            return None
-        dump = _lines("wg", "show", interface, "dump")
-        return None if dump is None else parse_dump(dump)
-    except ValueError:
-        return None
-
-
-def _uapi(interface: str) -> list[str] | None:
-    """wireguard-go's own answer; kernel WireGuard has no such socket."""
-    try:
-        with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as control:
-            control.settimeout(_TIMEOUT_S)
-            control.connect(f"/run/wireguard/{interface}.sock")
-            control.sendall(b"get=1\n\n")
-            lines: list[str] = []
-            with control.makefile(errors="replace") as answer:
-                for line in answer:
-                    if line.startswith("errno="):
-                        return lines if line.strip() == "errno=0" else None
-                    lines.append(line)
+        found = wireguard.read(interface)
     except OSError:
         return None
-    return None
+    return None if found is None else tunnel_of(found)
 
 
-def parse_uapi(lines: Iterable[str]) -> Tunnel:
-    """`key=value` lines; keys are hex there, base64 wherever people see them."""
-    import base64
-
-    mark, key, endpoint, answered, received = 0, "", "", 0, 0
-    peers: list[TunnelPeer] = []
-    networks: list[Network] = []
-    for line in (*lines, "public_key="):
-        name, _, value = line.strip().partition("=")
-        if name == "fwmark":
-            mark = int(value)
-        elif name == "public_key":
-            if key:
-                peers.append(TunnelPeer(key, endpoint, tuple(networks), _silent(endpoint, answered), received))
-            key, endpoint, networks = base64.b64encode(bytes.fromhex(value)).decode(), "", []
-            answered = received = 0
-        elif name == "endpoint":
-            endpoint = _host(value)
-        elif name == "last_handshake_time_sec":
-            answered = int(value)
-        elif name == "rx_bytes":
-            received = int(value)
-        elif name == "allowed_ip":
-            networks.append(ip_network(value, strict=False))
-    return Tunnel(mark, tuple(peers))
-
-
-def parse_dump(lines: Sequence[str]) -> Tunnel:
-    """`wg show IF dump`: the interface (…, fwmark), then a line a peer (key, psk, endpoint, allowed, …); tabs."""
-    mark = lines[0].split("\t")[-1].strip() if lines else "off"
+def tunnel_of(device: wireguard.Device) -> Tunnel:
     peers = []
-    for line in lines[1:]:
-        key, _, endpoint, allowed, answered, received, *_ = line.split("\t")
-        host = "" if endpoint == "(none)" else _host(endpoint)
-        networks = () if allowed == "(none)" else tuple(ip_network(one, strict=False) for one in allowed.split(","))
-        peers.append(TunnelPeer(key, host, networks, _silent(host, int(answered)), int(received)))
-    return Tunnel(0 if mark == "off" else int(mark, 0), tuple(peers))
+    for key, peer in device.peers.items():
+        host = str(peer.endpoint.address) if peer.endpoint is not None else ""
+        allowed = tuple(sorted(peer.allowed, key=lambda network: (network.version, network)))
+        peers.append(TunnelPeer(key, host, allowed, _silent(host, peer.handshake), peer.received))
+    return Tunnel(device.mark, tuple(peers))
 
 
 def _silent(endpoint: str, answered: int) -> bool:
     """`answered`: the date of the last handshake, 0 for none. One from before this boot: the clock has jumped."""
     return bool(endpoint) and (answered == 0 or _SESSION_S < time.time() - answered < time.monotonic())
-
-
-def _host(endpoint: str) -> str:
-    """The address of "1.2.3.4:5" or "[fe80::1%eth0]:5"."""
-    return endpoint.rpartition(":")[0].strip("[]").partition("%")[0]
 
 
 def _firewall() -> tuple[str, ...] | None:
@@ -323,10 +265,3 @@ def _lines(*command: str, keep: Callable[[str], bool] = bool) -> list[str] | Non
     except OSError:
         return None
     return lines if child.returncode == 0 else None
-
-
-def _text(file: File) -> str:
-    try:
-        return file.read_text(errors="replace")
-    except OSError:
-        return ""

@@ -10,10 +10,11 @@ import subprocess
 from collections.abc import Callable, Iterator
 from ipaddress import ip_interface
 from pathlib import Path as File
+from time import monotonic, sleep
 from typing import Any, Final
 
 from vagus_agent.config import Config, Path, Tunnel
-from vagus_agent.net import wireguard
+from vagus_agent.wireguard import device, peers, relay
 from vagus_runtime.settings import ConfigError, read_line
 from vagus_runtime.text import trimmed
 
@@ -21,6 +22,7 @@ from vagus_runtime.text import trimmed
 # Tailscale's.
 _KEEP_OUT: Final = {"priority": 5190, "fwmark": 0x80000, "fwmask": 0xFF0000, "action": "prohibit"}
 _FAMILIES: Final = {4: 2, 6: 10}
+_START_S: Final = 5.0
 
 
 def run(config: Config, action: str, say: Callable[[str], None]) -> None:
@@ -37,10 +39,12 @@ def _up(config: Config, say: Callable[[str], None]) -> None:
 
     for path, tunnel in _tunnels(config):
         key = trimmed(read_line(File(tunnel.key_file), secret=True))
+        if not peers.is_key(key):
+            raise ConfigError([f"{tunnel.key_file}: not a WireGuard private key; `wg genkey` prints one"])
         with IPRoute() as kernel:
             if not kernel.link_lookup(ifname=path.interface):
                 _make(kernel, path.interface)
-            wireguard.set_device(path.interface, key, tunnel.port, config.steering.mark)
+            device.configure(path.interface, key, tunnel.port, config.steering.mark)
             index = kernel.link_lookup(ifname=path.interface)[0]
             for address in tunnel.addresses:
                 length = next(network.prefixlen for network in path.networks if address in network)
@@ -52,7 +56,7 @@ def _up(config: Config, say: Callable[[str], None]) -> None:
 
 
 def _down(config: Config, say: Callable[[str], None]) -> None:
-    """Remove the interfaces and the rules. Removing what is already gone is no error."""
+    """Remove the interfaces, the rules and the relay. Removing what is already gone is no error."""
     from pyroute2 import IPRoute
 
     for path, tunnel in _tunnels(config):
@@ -61,6 +65,7 @@ def _down(config: Config, say: Callable[[str], None]) -> None:
                 _rule(kernel, "del", family, network, but=errno.ENOENT)
             for index in kernel.link_lookup(ifname=path.interface):
                 kernel.link("del", index=index)
+        relay.remove(path.interface)
         say(f"{path.interface}: removed")
 
 
@@ -97,7 +102,12 @@ def _make(kernel: Any, interface: str) -> None:
     quiet = subprocess.DEVNULL
     if subprocess.run([program, interface], check=False, stdin=quiet, stdout=quiet, stderr=quiet).returncode != 0:
         raise OSError(errno.EIO, f"wireguard-go does not start: run {program} -f {interface} to see why")
-    wireguard.await_go(interface)
+    # Its socket must stay as it is: with another owner or mode it ends.
+    deadline = monotonic() + _START_S
+    while device.read(interface) is None:
+        if monotonic() > deadline:
+            raise OSError(errno.EIO, f"wireguard-go does not answer: run {program} -f {interface} to see why")
+        sleep(0.05)
 
 
 def _rule(kernel: Any, action: str, family: int, network: str, *, but: int) -> None:

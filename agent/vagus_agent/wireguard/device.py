@@ -1,0 +1,227 @@
+"""Reads and changes a WireGuard interface: wireguard-go's by its socket, the kernel's by netlink. Every call blocks for
+a moment, and raises OSError."""
+
+from __future__ import annotations
+
+import errno
+import os
+import socket
+import struct
+import sys
+from base64 import b64decode, b64encode
+from collections.abc import Iterable, Iterator
+from functools import lru_cache
+from ipaddress import ip_address, ip_network
+from typing import Final, NamedTuple
+
+from vagus_agent.config import Network
+from vagus_agent.wireguard import netlink
+from vagus_agent.wireguard.netlink import attribute, attributes, nested
+from vagus_agent.wireguard.peers import Change, PeerState
+from vagus_protocol.discovery import Endpoint
+
+_TIMEOUT_S: Final = 5.0
+# The kernel has no WireGuard, the interface is not there, or is of another kind.
+_NOT_WIREGUARD: Final = (errno.ENOENT, errno.ENODEV, errno.EOPNOTSUPP)
+_FAMILIES: Final = {4: socket.AF_INET, 6: socket.AF_INET6}
+
+
+class Device(NamedTuple):
+    """`key`: its public key; `mark`: of its own packets; `peers`: by public key."""
+
+    key: str
+    port: int
+    mark: int
+    peers: dict[str, PeerState]
+
+
+def read(interface: str, timeout_s: float = _TIMEOUT_S) -> Device | None:
+    """None: there is no such interface, or it is not WireGuard's."""
+    try:
+        if (answer := _uapi(interface, ["get=1"], timeout_s)) is not None:
+            return parse_uapi(answer)
+        return parse_kernel(_kernel(interface, _GET, netlink.DUMP))
+    except ValueError:
+        raise OSError(errno.EPROTO, "unexpected answer from WireGuard") from None
+    except OSError as error:
+        if error.errno in _NOT_WIREGUARD:
+            return None
+        raise
+
+
+def configure(interface: str, private: str, port: int, mark: int) -> None:
+    """Its peers stay."""
+    key = b64decode(private)
+    if _uapi(interface, ["set=1", f"private_key={key.hex()}", f"listen_port={port}", f"fwmark={mark}"]) is None:
+        _kernel(
+            interface, _SET, netlink.ACK, attribute(_PRIVATE, key), _number(_PORT, port, 2), _number(_MARK, mark, 4)
+        )
+
+
+def apply(interface: str, change: Change) -> None:
+    if _uapi(interface, _uapi_change(change)) is None:
+        _kernel(interface, _SET, netlink.ACK, nested(_PEERS, nested(0, *kernel_change(change))))
+
+
+# --- the kernel: linux/wireguard.h -----------------------------------------------------------------------------------
+
+_CONTROL, _GET_FAMILY, _FAMILY_ID, _FAMILY_NAME = 0x10, 3, 1, 2
+_GET, _SET = 0, 1
+_IFNAME, _PRIVATE, _PUBLIC, _PORT, _MARK, _PEERS = 2, 3, 4, 6, 7, 8
+_KEY, _FLAGS, _ENDPOINT, _KEEPALIVE, _HANDSHAKE, _RX, _TX, _ALLOWED = 1, 3, 4, 5, 6, 7, 8, 9
+_REMOVE, _REPLACE_ALLOWED, _UPDATE_ONLY = 1, 2, 4
+_FAMILY, _ADDRESS, _MASK = 1, 2, 3
+
+
+def _kernel(interface: str, command: int, flags: int, *parts: bytes) -> list[bytes]:
+    """The attributes of each reply."""
+
+    def ask(family: int, command: int, flags: int, *parts: bytes) -> list[bytes]:
+        message = netlink.message(family, flags, bytes([command, 1, 0, 0]), *parts)
+        return [reply[4:] for reply in netlink.request(netlink.GENERIC, message)]
+
+    [family] = ask(_CONTROL, _GET_FAMILY, netlink.ACK, attribute(_FAMILY_NAME, "wireguard"))
+    return ask(_int(dict(attributes(family)), _FAMILY_ID), command, flags, attribute(_IFNAME, interface), *parts)
+
+
+def parse_kernel(messages: Iterable[bytes]) -> Device:
+    own: dict[int, bytes] = {}
+    peers: dict[str, PeerState] = {}
+    for message in messages:
+        own |= attributes(message)
+        for _, peer in attributes(own.pop(_PEERS, b"")):
+            its = dict(attributes(peer))
+            key, allowed = b64encode(its[_KEY]).decode(), _kernel_networks(its.get(_ALLOWED, b""))
+            if key in peers:
+                # A peer with many networks goes on in the next message.
+                peers[key] = peers[key]._replace(allowed=peers[key].allowed | allowed)
+            else:
+                endpoint = _kernel_endpoint(its[_ENDPOINT]) if _ENDPOINT in its else None
+                counters = _int(its, _TX), _int(its, _RX), _int(its, _HANDSHAKE)
+                peers[key] = PeerState(allowed, _int(its, _KEEPALIVE), endpoint, *counters)
+    return Device(b64encode(own.get(_PUBLIC, b"")).decode(), _int(own, _PORT), _int(own, _MARK), peers)
+
+
+def kernel_change(change: Change) -> Iterator[bytes]:
+    yield attribute(_KEY, b64decode(change.key))
+    yield _number(_FLAGS, _REMOVE if change.remove else _UPDATE_ONLY if change.allowed is None else _REPLACE_ALLOWED, 4)
+    if change.endpoint is not None:
+        address, port = change.endpoint
+        rest = address.packed + bytes(8) if address.version == 4 else bytes(4) + address.packed + bytes(4)
+        yield attribute(_ENDPOINT, struct.pack("=H", _FAMILIES[address.version]) + port.to_bytes(2) + rest)
+    if change.keepalive_s is not None:
+        yield _number(_KEEPALIVE, change.keepalive_s, 2)
+    if change.allowed:
+        yield nested(_ALLOWED, *map(_network_attribute, change.allowed))
+
+
+def _network_attribute(network: Network) -> bytes:
+    family, mask = _number(_FAMILY, _FAMILIES[network.version], 2), _number(_MASK, network.prefixlen, 1)
+    return nested(0, family, attribute(_ADDRESS, network.network_address.packed), mask)
+
+
+@lru_cache(maxsize=256)
+def _kernel_networks(data: bytes) -> frozenset[Network]:
+    entries = (dict(attributes(entry)) for _, entry in attributes(data))
+    return frozenset(ip_network((entry[_ADDRESS], entry[_MASK][0]), strict=False) for entry in entries)
+
+
+@lru_cache(maxsize=256)
+def _kernel_endpoint(sockaddr: bytes) -> Endpoint:
+    return Endpoint(ip_address(sockaddr[4:8] if len(sockaddr) == 16 else sockaddr[8:24]), int.from_bytes(sockaddr[2:4]))
+
+
+def _number(kind: int, value: int, size: int) -> bytes:
+    return attribute(kind, value.to_bytes(size, sys.byteorder))
+
+
+def _int(found: dict[int, bytes], kind: int) -> int:
+    return int.from_bytes(found.get(kind, b"")[:8], sys.byteorder)
+
+
+# --- wireguard-go: `key=value` lines, keys in hex ---------------------------------------------------------------------
+
+
+def _uapi(interface: str, lines: Iterable[str], timeout_s: float = _TIMEOUT_S) -> str | None:
+    """None: no wireguard-go serves this interface."""
+    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as control:
+        control.settimeout(timeout_s)
+        try:
+            control.connect(f"/run/wireguard/{interface}.sock")
+        except (FileNotFoundError, ConnectionRefusedError):
+            return None
+        control.sendall("\n".join((*lines, "\n")).encode())
+        answer = b""
+        while not answer.endswith(b"\n\n") and (more := control.recv(65536)):
+            answer += more
+    text, _, status = answer.decode(errors="replace").rpartition("errno=")
+    digits = status.strip("-\n")
+    if code := int(digits) if digits.isdecimal() else errno.EPROTO:
+        raise OSError(code, os.strerror(code))
+    return text
+
+
+def parse_uapi(answer: str) -> Device:
+    head, *sections = answer.split("public_key=")
+    peers = {}
+    for section in sections:
+        key, *lines = section.split()
+        its = dict(line.split("=", 1) for line in lines)
+        peers[b64encode(bytes.fromhex(key)).decode()] = PeerState(
+            _uapi_networks(*(line for line in lines if line.startswith("allowed_ip="))),
+            int(its.get("persistent_keepalive_interval", 0)),
+            parse_endpoint(its["endpoint"]) if "endpoint" in its else None,
+            *(int(its.get(name, 0)) for name in ("tx_bytes", "rx_bytes", "last_handshake_time_sec")),
+        )
+    own = dict(line.split("=", 1) for line in head.split())
+    public = public_key(bytes.fromhex(own["private_key"])) if "private_key" in own else ""
+    return Device(public, int(own.get("listen_port", 0)), int(own.get("fwmark", 0)), peers)
+
+
+def _uapi_change(change: Change) -> Iterator[str]:
+    yield from ("set=1", f"public_key={b64decode(change.key).hex()}")
+    if change.remove:
+        yield "remove=true"
+    elif change.allowed is None:
+        yield "update_only=true"
+    else:
+        yield from ("replace_allowed_ips=true", *(f"allowed_ip={network}" for network in change.allowed))
+    if change.endpoint is not None:
+        yield f"endpoint={change.endpoint}"
+    if change.keepalive_s is not None:
+        yield f"persistent_keepalive_interval={change.keepalive_s}"
+
+
+@lru_cache(maxsize=256)
+def _uapi_networks(*lines: str) -> frozenset[Network]:
+    return frozenset(ip_network(line.partition("=")[2], strict=False) for line in lines)
+
+
+@lru_cache(maxsize=256)
+def parse_endpoint(text: str) -> Endpoint:
+    """Of "192.0.2.1:5" or "[fe80::1%eth0]:5". Raises ValueError."""
+    host, _, port = text.rpartition(":")
+    if not 0 <= int(port) <= 0xFFFF:
+        raise ValueError(f"{port} is not a port")
+    return Endpoint(ip_address(host.strip("[]").partition("%")[0]), int(port))
+
+
+@lru_cache(maxsize=8)
+def public_key(private: bytes) -> str:
+    """wireguard-go reports only its private key. Python has OpenSSL loaded, but does not offer its X25519."""
+    import _hashlib
+    from ctypes import CDLL, byref, c_size_t, c_void_p, create_string_buffer
+
+    x25519 = 1034
+    # Symbols are also looked up in what a module links to. A Python that has it built in needs the system's.
+    openssl = CDLL(getattr(_hashlib, "__file__", "libcrypto.so.3"))
+    if not hasattr(openssl, "EVP_PKEY_new_raw_private_key"):
+        openssl = CDLL("libcrypto.so.3")
+    openssl.EVP_PKEY_new_raw_private_key.restype = c_void_p
+    pair = c_void_p(openssl.EVP_PKEY_new_raw_private_key(x25519, None, private, c_size_t(len(private))))
+    public = create_string_buffer(32)
+    derived = pair and openssl.EVP_PKEY_get_raw_public_key(pair, public, byref(c_size_t(32)))
+    openssl.EVP_PKEY_free(pair)
+    if not derived:
+        raise OSError(errno.EINVAL, "OpenSSL cannot derive the interface's public key")
+    return b64encode(public.raw).decode()

@@ -1,0 +1,122 @@
+"""What an endpoint's address says: how good it is, whether it may be used, and which relay it leads through.
+
+A relay mirrors the tunnel's IPv4 network into an *alias* network inside the reserved 240.0.0.0/4. A packet to a
+member's alias is routed into the tunnel to the relay, which passes it on from the sender's alias (`relay.py`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from enum import IntEnum
+from ipaddress import IPv4Address, IPv4Interface, IPv4Network, IPv6Interface, ip_network
+from typing import Final, NamedTuple
+
+from vagus_agent.config import Address, Config, Network, Path
+from vagus_protocol.messages import Transport
+
+Interface = IPv4Interface | IPv6Interface
+
+_ALIASES: Final = IPv4Network("240.0.0.0/4")
+# One /16 for each relay, up to 254.255.0.0.
+_ALIAS_NETWORKS: Final = 15 * 256
+_PRIVATE: Final = tuple(map(ip_network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "fc00::/7")))
+# Interfaces of overlays and pod networks: what leaves by one depends on the network that the backup has to replace.
+_OVERLAID: Final = ("tailscale", "cni", "flannel", "cali", "cilium", "kube-", "tunl", "vxlan.", "weave")
+# Interfaces whose addresses no neighbour on the LAN can reach.
+_INTERNAL: Final = ("lo", "docker", "podman", "virbr", "lxcbr", "lxdbr", "wg", "tun", "zt", "nebula")
+_MAX_LOCAL: Final = 4
+
+
+class Rank(IntEnum):
+    """Lower is better."""
+
+    LAN = 0
+    IPV6 = 1
+    DIRECT = 2
+    RELAYED = 3
+
+    @property
+    def transport(self) -> Transport:
+        return (Transport.LAN, Transport.DIRECT, Transport.DIRECT, Transport.RELAYED)[self]
+
+
+class Aliases(NamedTuple):
+    """One relay's mapping from tunnel addresses (`members`) to aliases (`network`)."""
+
+    members: IPv4Network
+    network: IPv4Network
+
+    def of(self, member: IPv4Address | None) -> IPv4Address | None:
+        if member is None or member not in self.members:
+            return None
+        return self.network[int(member) - int(self.members.network_address)]
+
+
+def aliases(relay: IPv4Address) -> Aliases:
+    """A function of the relay's tunnel address alone, so that all nodes and all releases agree on it."""
+    base = int(_ALIASES.network_address) + (int(relay) % _ALIAS_NETWORKS << 16)
+    return Aliases(IPv4Network((relay, 16), strict=False), IPv4Network((base, 16)))
+
+
+def is_alias(address: Address) -> bool:
+    return address in _ALIASES
+
+
+def is_private(address: Address) -> bool:
+    return any(address in network for network in _PRIVATE)
+
+
+def first_ipv4(addresses: Iterable[Address]) -> IPv4Address | None:
+    return next((address for address in addresses if address.version == 4), None)
+
+
+def rank(address: Address, local: Iterable[Interface]) -> Rank:
+    if is_alias(address):
+        return Rank.RELAYED
+    if is_private(address):
+        return Rank.LAN
+    if address.version == 4:
+        return Rank.DIRECT
+    return Rank.LAN if any(address in own.network for own in local) else Rank.IPV6
+
+
+def forbidden(config: Config, path: Path) -> tuple[Network, ...]:
+    """Where no endpoint may be: the tunnel would run through the overlay, or through itself."""
+    overlay = config.tailscale.path if config.tailscale is not None else config.paths[0].name
+    return (
+        *(network for each in config.paths if each.name in (overlay, path.name) for network in each.networks),
+        *(config.roster.networks if config.roster is not None else ()),
+        *map(ip_network, config.addresses),
+        *(ip_network(address) for peer in config.peers for address in peer.addresses),
+    )
+
+
+def is_usable(address: Address, forbidden: Iterable[Network]) -> bool:
+    """Whether a peer may be reached there directly."""
+    if address.version == 6 and (address.ipv4_mapped is not None or address.scope_id is not None):
+        return False
+    special = address.is_unspecified or address.is_loopback or address.is_multicast or address.is_link_local
+    return not special and not is_alias(address) and not any(address in network for network in forbidden)
+
+
+def overlaid(path: Path, interfaces: Iterable[tuple[str, Interface]]) -> frozenset[Address]:
+    """Source addresses that show a route into an overlay, a pod network or the tunnel itself."""
+    return frozenset(own.ip for device, own in interfaces if device == path.interface or device.startswith(_OVERLAID))
+
+
+def local(config: Config, path: Path, interfaces: Iterable[tuple[str, Interface]], version: int) -> list[Interface]:
+    """This machine's addresses that peers may try. None for a metered tunnel or one of several: each is meant to stay
+    on its own uplink."""
+    if path.metered or sum(each.tunnel is not None or each.endpoint != "" for each in config.paths) > 1:
+        return []
+    paths, networks = {each.interface for each in config.paths}, forbidden(config, path)
+    return [
+        own
+        for device, own in interfaces
+        if own.version == version and device not in paths and _is_uplink(device) and is_usable(own.ip, networks)
+    ][:_MAX_LOCAL]
+
+
+def _is_uplink(device: str) -> bool:
+    dockers_bridge = device.startswith("br-") and len(device) == 15
+    return not dockers_bridge and not device.startswith(_OVERLAID + _INTERNAL)

@@ -1,0 +1,59 @@
+"""Netlink requests and attributes, for what is asked every second: pyroute2 takes many times the CPU to decode it."""
+
+from __future__ import annotations
+
+import os
+import socket
+import struct
+from collections.abc import Iterator
+from typing import Final
+
+ROUTE, NETFILTER, GENERIC = 0, 12, 16
+ACK, REPLACE, DUMP, CREATE, APPEND = 0x4, 0x100, 0x300, 0x400, 0x800
+
+_REQUEST: Final = 0x1
+_ERROR, _DONE = 2, 3
+_NESTED: Final = 0x8000
+_HEADER: Final = struct.Struct("=IHHII")
+_ATTRIBUTE: Final = struct.Struct("=HH")
+_TIMEOUT_S: Final = 5.0
+
+
+def attribute(kind: int, value: bytes | str) -> bytes:
+    data = value.encode() + b"\0" if isinstance(value, str) else value
+    return _ATTRIBUTE.pack(_ATTRIBUTE.size + len(data), kind) + data + bytes(-len(data) % 4)
+
+
+def nested(kind: int, *parts: bytes) -> bytes:
+    return attribute(kind | _NESTED, b"".join(parts))
+
+
+def attributes(data: bytes) -> Iterator[tuple[int, bytes]]:
+    at = 0
+    while at + _ATTRIBUTE.size <= len(data):
+        length, kind = _ATTRIBUTE.unpack_from(data, at)
+        yield kind & 0x3FFF, data[at + _ATTRIBUTE.size : at + length]
+        at += max((length + 3) & ~3, _ATTRIBUTE.size)
+
+
+def message(kind: int, flags: int, *parts: bytes) -> bytes:
+    body = b"".join(parts)
+    return _HEADER.pack(_HEADER.size + len(body), kind, flags | _REQUEST, 1, 0) + body
+
+
+def request(protocol: int, *messages: bytes) -> list[bytes]:
+    """The bodies of the replies. One of the messages must have the flag ACK or DUMP. Raises OSError."""
+    replies: list[bytes] = []
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, protocol) as kernel:
+        kernel.settimeout(_TIMEOUT_S)
+        kernel.send(b"".join(messages))
+        while True:
+            data = kernel.recv(65536)
+            while data:
+                length, kind, _, _, _ = _HEADER.unpack_from(data)
+                if kind in (_ERROR, _DONE):
+                    if code := -struct.unpack_from("=i", data, _HEADER.size)[0]:
+                        raise OSError(code, os.strerror(code))
+                    return replies
+                replies.append(data[_HEADER.size : length])
+                data = data[(length + 3) & ~3 :]

@@ -1,0 +1,96 @@
+"""Which peers a WireGuard interface should have, and the changes that lead there.
+
+The agent changes only the peers that it owns: those that it made, and those whose key its settings file names. Any
+other peer keeps its addresses: WireGuard gives a network to one peer, and the last to ask for it would win.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from ipaddress import ip_network
+from typing import Final, NamedTuple
+
+from vagus_agent.config import Config, Network, Path, Peer
+from vagus_protocol.discovery import Endpoint
+
+# 32 bytes in base64, in the one spelling that WireGuard prints.
+_KEY: Final = re.compile(r"[A-Za-z0-9+/]{42}[AEIMQUYcgkosw048]=")
+
+
+class PeerState(NamedTuple):
+    """A peer as the interface has it. `sent`, `received`: bytes; `handshake`: Unix time of the last, 0 for none."""
+
+    allowed: frozenset[Network] = frozenset()
+    keepalive_s: int = 0
+    endpoint: Endpoint | None = None
+    sent: int = 0
+    received: int = 0
+    handshake: int = 0
+
+
+class Wanted(NamedTuple):
+    allowed: frozenset[Network]
+    keepalive_s: int
+
+
+class Change(NamedTuple):
+    """Add or change the peer with this key; None leaves a field as it is."""
+
+    key: str
+    allowed: frozenset[Network] | None = None
+    keepalive_s: int | None = None
+    endpoint: Endpoint | None = None
+    remove: bool = False
+
+
+def is_key(text: str) -> bool:
+    return _KEY.fullmatch(text) is not None
+
+
+def paths(config: Config) -> list[Path]:
+    """Those that may be WireGuard's: Tailscale keeps its own peers."""
+    return [path for path in config.paths if config.tailscale is None or path.name != config.tailscale.path]
+
+
+def relays(path: Path) -> bool:
+    """Whether this node offers to relay on the path."""
+    return path.tunnel is not None and path.tunnel.relay and path.endpoint != "" and not path.metered
+
+
+def allowed(peer: Peer, path: Path) -> frozenset[Network]:
+    return frozenset((*map(ip_network, (*peer.via.get(path.name, ()), *peer.addresses)), *peer.prefixes))
+
+
+def owned(
+    before: Collection[str],
+    peers: Iterable[Peer],
+    in_file: Collection[str],
+    path: Path,
+    there: Mapping[str, PeerState],
+) -> set[str]:
+    """The keys that the agent may add, change and remove. `in_file`: the names of the settings file's own peers."""
+    named, manual = set[str](), set[Network]()
+    for peer in peers:
+        tunnel = peer.tunnels.get(path.name)
+        if tunnel is None:
+            if peer.name in in_file:
+                # Whoever moved it from the roster into the file has taken over its WireGuard peer.
+                manual.update(map(ip_network, peer.addresses))
+        elif peer.name in in_file or tunnel.key not in there:
+            named.add(tunnel.key)
+    return named | {key for key in before if key in there and manual.isdisjoint(there[key].allowed)}
+
+
+def changes(there: Mapping[str, PeerState], wanted: Mapping[str, Wanted], owned: Collection[str]) -> Iterator[Change]:
+    taken = {network for key, state in there.items() if key not in owned for network in state.allowed}
+    for key in sorted(owned):
+        state, peer = there.get(key), wanted.get(key)
+        if peer is None:
+            if state is not None:
+                yield Change(key, remove=True)
+        elif state is None or state.allowed != peer.allowed - taken:
+            yield Change(key, peer.allowed - taken, peer.keepalive_s)
+        elif state.keepalive_s != peer.keepalive_s:
+            # Without its networks: replacing them drops packets for a moment.
+            yield Change(key, keepalive_s=peer.keepalive_s)

@@ -1,0 +1,427 @@
+"""WireGuard in the running agent: one reconciler for each path, which reads the device, asks `peers` and `mesh`, and
+writes what they say. An interface that is missing, or is not WireGuard's, is left alone."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import secrets
+import socket
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from functools import partial
+from ipaddress import IPv4Address, ip_address
+from math import inf
+from time import monotonic
+from typing import Final
+
+from vagus_agent.config import KEEPALIVE_S, Address, Config, Network, Path, Peer
+from vagus_agent.net import facts
+from vagus_agent.state import JsonFile
+from vagus_agent.wireguard import device, endpoints, peers, relay
+from vagus_agent.wireguard.device import Device
+from vagus_agent.wireguard.mesh import Host, Member, Mesh
+from vagus_agent.wireguard.peers import Change, Wanted
+from vagus_agent.wireguard.sockets import PingSockets, source_for
+from vagus_protocol.discovery import Endpoint
+from vagus_protocol.messages import Relayed, Transport
+from vagus_runtime import checks, names, threads
+
+log = logging.getLogger("vagus")
+
+_READ_EVERY_S: Final = 1.0
+# This machine's addresses and routes.
+_SURVEY_EVERY_S: Final = 5.0
+# The name of a peer that does not answer directly.
+_RESOLVE_EVERY_S, _RESOLVE_TIMEOUT_S = 30.0, 20.0
+# Cached endpoints are not worth more writes to an SD card.
+_SAVE_EVERY_S: Final = 30.0
+# A disk that hangs delays a new peer no longer.
+_DISK_S: Final = 2.0
+# Never contacted: the route there shows our preferred IPv6 address.
+_ANY_IPV6: Final = ip_address("2000::1")
+
+_FAULTS: Final = {
+    "device": "cannot manage its WireGuard peers",
+    "discovery": "cannot test direct endpoints (the agent needs CAP_NET_RAW: install this release's unit)",
+    "relay": "cannot relay (the kernel needs the module nft_fwd_netdev)",
+    "route": "cannot add the route to a relay",
+}
+
+
+class WireGuard:
+    def __init__(self, config: Config, probe_key: bytes) -> None:
+        self._files = _Files(config.state_dir)
+        self._paths = {path.name: _Reconciler(config, path, probe_key, self._files) for path in peers.paths(config)}
+
+    def reconfigure(self, config: Config, in_file: Collection[str]) -> None:
+        """`config`: with all peers; `in_file`: the names of those that its file has."""
+        for path in peers.paths(config):
+            self._paths[path.name].reconfigure(config, path, frozenset(in_file))
+
+    def set_traffic(self, carriers: Mapping[str, str]) -> None:
+        """Peer → the path that carries it, of those that have traffic."""
+        for path, reconciler in self._paths.items():
+            reconciler.busy = {peer for peer, carrier in carriers.items() if carrier == path}
+
+    def transport(self, peer: str, path: str) -> tuple[Transport | None, str]:
+        """How the path reaches the peer, None if that is unknown; and through which relay."""
+        return self._paths[path].transport(peer) if path in self._paths else (None, "")
+
+    @property
+    def relayed(self) -> tuple[Relayed, ...]:
+        return tuple(each for reconciler in self._paths.values() for each in reconciler.relay.carried)
+
+    @property
+    def faults(self) -> dict[str, dict[str, str]]:
+        """Path → what fails there, a key of `_FAULTS` → the system's error."""
+        return {path: reconciler.faults for path, reconciler in self._paths.items()}
+
+    async def run(self) -> None:
+        await self._files.load()
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._files.run())
+            for reconciler in self._paths.values():
+                tasks.create_task(reconciler.run(tasks))
+
+
+class _Files:
+    """By interface: the keys of the peers that the agent owns, and each peer's last direct endpoint."""
+
+    def __init__(self, directory: str) -> None:
+        self.owned: dict[str, list[str]] = {}
+        self.endpoints: dict[str, dict[str, str]] = {}
+        self._owned = JsonFile(directory, "tunnel-peers.json", dict[str, list[str]])
+        self._endpoints = JsonFile(directory, "tunnel-endpoints.json", dict[str, dict[str, str]])
+        self._due, self._saved = asyncio.Event(), asyncio.Event()
+
+    async def load(self) -> None:
+        self.owned = await threads.run("wireguard", self._owned.load)
+        self.endpoints = await threads.run("wireguard", self._endpoints.load)
+
+    async def save(self) -> None:
+        self._saved.clear()
+        self._due.set()
+        await _wait(self._saved, _DISK_S)
+
+    async def run(self) -> None:
+        while True:
+            await _wait(self._due, _SAVE_EVERY_S)
+            self._due.clear()
+            # The agent's saver reports a disk that takes no writes.
+            with suppress(OSError):
+                await threads.run("wireguard", partial(self._owned.save, dict(self.owned)))
+                await threads.run("wireguard", partial(self._endpoints.save, dict(self.endpoints)))
+            self._saved.set()
+
+
+class _Relay:
+    """This node as a relay: keeps the table installed, and reads its counters. Blocks."""
+
+    def __init__(self, path: Path) -> None:
+        self.carried: tuple[Relayed, ...] = ()
+        self._path = path
+        # The interface's index, our address and the members that the table was made for; None: unknown.
+        self._installed: tuple[int, IPv4Address | None, Mapping[str, IPv4Address]] | None = None
+        self._read_at = -inf
+
+    def reconcile(self, own: IPv4Address | None, members: Mapping[str, IPv4Address]) -> None:
+        interface, now = self._path.interface, monotonic()
+        wanted = socket.if_nametoindex(interface), own, members
+        carried: tuple[Relayed, ...] = ()
+        if own is None or len(members) < 2:
+            if wanted != self._installed:
+                relay.remove(interface)
+        elif wanted != self._installed or (counts := relay.counters(interface, len(members))) is None:
+            relay.install(interface, endpoints.aliases(own), list(members.values()))
+        else:
+            before, seconds = {each.peer: each.bytes for each in self.carried}, now - self._read_at
+            carried = tuple(
+                Relayed(
+                    path=self._path.name, peer=name, bytes=count, bps=max(count - before.get(name, 0), 0) // seconds
+                )
+                for name, count in zip(members, counts, strict=True)
+                if count
+            )
+        self._installed, self._read_at, self.carried = wanted, now, carried
+
+
+class _Resolver:
+    """Peers' configured endpoints as addresses. They come from other nodes, and are checked here."""
+
+    def __init__(self, on_change: Callable[[], None]) -> None:
+        self._on_change = on_change
+        self._found: dict[str, tuple[Endpoint, ...]] = {}
+        self._asked_at: dict[str, float] = {}
+
+    def get(self, endpoint: str, tasks: asyncio.TaskGroup, *, refresh: bool) -> tuple[Endpoint, ...]:
+        """What is known now; a name is looked up in the background. Raises ValueError in words."""
+        checks.check_host_port(endpoint, "", _refuse)
+        with suppress(ValueError):
+            return (device.parse_endpoint(endpoint),)
+        if endpoint not in self._asked_at or (refresh and monotonic() - self._asked_at[endpoint] >= _RESOLVE_EVERY_S):
+            self._asked_at[endpoint] = monotonic()
+            tasks.create_task(self._look_up(endpoint))
+        return self._found.get(endpoint, ())
+
+    async def _look_up(self, endpoint: str) -> None:
+        host, _, port = endpoint.rpartition(":")
+        try:
+            addresses = map(ip_address, await names.look_up(host, _RESOLVE_TIMEOUT_S))
+        except OSError as error:
+            if self._found.get(endpoint) != ():
+                log.warning("cannot resolve the WireGuard endpoint %s: %s", endpoint, error.strerror)
+            # At boot, the name servers may be only seconds away.
+            self._found[endpoint], self._asked_at[endpoint] = (), -inf
+            return
+        # The best of each family, IPv4 first: it is the one that people open in their firewalls.
+        best = {address.version: Endpoint(address, int(port)) for address in reversed([*addresses])}
+        self._found[endpoint] = tuple(best[version] for version in sorted(best))
+        self._on_change()
+
+
+class _Reconciler:
+    def __init__(self, config: Config, path: Path, probe_key: bytes, files: _Files) -> None:
+        self.busy: Collection[str] = ()
+        self.faults: dict[str, str] = {}
+        self.relay = _Relay(path)
+        self._config, self._path, self._files = config, path, files
+        self._in_file: Collection[str] = ()
+        self._cached: dict[str, Endpoint] = {}
+        self._mesh = Mesh(config.node, path.name, probe_key, secrets.randbits(63), self._cached)
+        self._resolver = _Resolver(self._survey_now)
+        self._device: Device | None = None
+        self._sockets: PingSockets | None = None
+        # Of the last survey. By key: the managed peers and their networks. By name: how all others are reached.
+        self._members: dict[str, tuple[Member, frozenset[Network]]] = {}
+        self._unmanaged: dict[str, Transport] = {}
+        self._overlaid: frozenset[Address] = frozenset()
+        self._routes: set[Network] = set()
+        # (peer, subject) → the last line in the log
+        self._logged: dict[tuple[str, str], str] = {}
+        self._next_read = self._next_survey = -inf
+        self._wake = asyncio.Event()
+        self._timer: asyncio.TimerHandle | None = None
+
+    def reconfigure(self, config: Config, path: Path, in_file: Collection[str]) -> None:
+        self._config, self._path, self._in_file = config, path, in_file
+        self._survey_now()
+
+    def transport(self, peer: str) -> tuple[Transport | None, str]:
+        if self._device is None:
+            return None, ""
+        return (self._unmanaged[peer], "") if peer in self._unmanaged else self._mesh.transport(peer)
+
+    async def run(self, tasks: asyncio.TaskGroup) -> None:
+        for name, text in self._files.endpoints.get(self._path.interface, {}).items():
+            with suppress(ValueError):
+                self._cached[name] = device.parse_endpoint(text)
+        try:
+            while True:
+                self._wake.clear()
+                # Reads and writes take turns, so that the mesh never sees an endpoint from before its last move.
+                with self._noting("device"):
+                    await self._write(await self._read(tasks) if monotonic() >= self._next_read else [])
+                await _wait(self._wake, self._next_read - monotonic())
+        finally:
+            self._close()
+
+    def _survey_now(self) -> None:
+        self._next_read = self._next_survey = -inf
+        self._wake.set()
+
+    @property
+    def _manages(self) -> bool:
+        return any(self._path.name in peer.tunnels for peer in self._config.peers)
+
+    async def _read(self, tasks: asyncio.TaskGroup) -> list[Change]:
+        interface, before = self._path.interface, self._device
+        self._next_read = monotonic() + (_READ_EVERY_S if self._manages else _RESOLVE_EVERY_S)
+        found = self._device = await threads.run("wireguard", partial(device.read, interface))
+        if found is None:
+            # A pong would promise a tunnel that is not there.
+            self._close()
+            return []
+        if before is None or before.peers.keys() != found.peers.keys() or monotonic() >= self._next_survey:
+            self._next_survey = monotonic() + _SURVEY_EVERY_S
+            await self._survey(found, tasks)
+        states = {member.name: found.peers[key] for key, (member, _) in self._members.items() if key in found.peers}
+        self._mesh.observe(states, self.busy, monotonic())
+        self._step()
+        keepalive_s = self._path.tunnel.keepalive_s if self._path.tunnel is not None else KEEPALIVE_S
+        wanted = {}
+        for key, (member, allowed) in self._members.items():
+            if self._mesh.is_relayed(member.name):
+                # No router has to remember this pair, and nothing is relayed twice.
+                wanted[key] = Wanted(allowed, 0)
+            else:
+                wanted[key] = Wanted(allowed | {member.aliases.network} if member.aliases else allowed, keepalive_s)
+        return list(peers.changes(found.peers, wanted, self._files.owned.get(interface, ())))
+
+    async def _write(self, changes: Sequence[Change]) -> None:
+        moves, self._mesh.moves = self._mesh.moves, {}
+        by_key = {change.key: change for change in changes}
+        for key, (member, _) in self._members.items():
+            if member.name in moves:
+                by_key[key] = by_key.get(key, Change(key))._replace(endpoint=moves[member.name])
+        if by_key and self._device is not None:
+            await threads.run("wireguard", partial(_apply, self._path.interface, list(by_key.values())))
+
+    async def _survey(self, found: Device, tasks: asyncio.TaskGroup) -> None:
+        """Everything that changes seldom: who the peers are, this machine's addresses, routes and the relay."""
+        config, path, in_file = self._config, self._path, self._in_file
+        before = self._files.owned.get(path.interface, [])
+        owned = peers.owned(before, config.peers, in_file, path, found.peers) - {found.key}
+        if sorted(owned) != before:
+            # Saved before it is true: a peer that nobody knows to be ours would stay for ever.
+            self._files.owned[path.interface] = sorted(owned)
+            await self._files.save()
+        interfaces = await threads.run("wireguard", partial(facts.interfaces, ()))
+        own = endpoints.first_ipv4(each.ip for name, each in interfaces if name == path.interface)
+        six = source_for(_ANY_IPV6, found.mark)
+        local = endpoints.local(config, path, interfaces, 4)
+        local += endpoints.local(config, path, (each for each in interfaces if each[1].ip == six), 6)
+        host = Host(found.port, tuple(local), endpoints.forbidden(config, path))
+        self._overlaid = endpoints.overlaid(path, interfaces)
+        self._members, self._unmanaged = {}, {}
+        for peer in config.peers:
+            tunnel, allowed = peer.tunnels.get(path.name), peers.allowed(peer, path)
+            if tunnel is not None and tunnel.key in owned:
+                inner = endpoints.first_ipv4(peer.via.get(path.name, ()))
+                aliases = endpoints.aliases(inner) if inner and tunnel.relay and tunnel.endpoint else None
+                configured = self._configured(peer, host, found.mark, tasks)
+                self._members[tunnel.key] = (
+                    Member(peer.name, inner, tunnel.port, configured, tunnel.lan, aliases),
+                    allowed,
+                )
+            elif at := next((each.endpoint for each in found.peers.values() if each.allowed & allowed), None):
+                self._unmanaged[peer.name] = endpoints.rank(at.address, local).transport
+        members = [member for member, _ in self._members.values()]
+        self._mesh.configure(host, members, monotonic())
+        if members:
+            self._files.endpoints[path.interface] = {name: str(at) for name, at in self._mesh.last_direct.items()}
+            self._open(found)
+        for member in members:
+            transport, by = self._mesh.transport(member.name)
+            if transport is not None:
+                self._log(logging.INFO, member.name, "transport", f"{transport} by {by}" if by else transport)
+        await self._reconcile_relays(own, members)
+
+    async def _reconcile_relays(self, own: IPv4Address | None, members: Sequence[Member]) -> None:
+        path = self._path
+        routes: set[Network] = {member.aliases.network for member in members if member.aliases}
+        if own is not None and (routes or self._routes):
+            with self._noting("route"):
+                await threads.run("wireguard", partial(_route, path.interface, own, routes, self._routes - routes))
+                self._routes = routes
+        if path.tunnel is not None:
+            reach = endpoints.aliases(own).members if own is not None and peers.relays(path) else ()
+            served = {each.name: each.inner for each in members if each.port and each.inner and each.inner in reach}
+            with self._noting("relay"):
+                await threads.run("wireguard", partial(self.relay.reconcile, own, served))
+
+    def _configured(self, peer: Peer, host: Host, mark: int, tasks: asyncio.TaskGroup) -> tuple[Endpoint, ...]:
+        text, usable = peer.tunnels[self._path.name].endpoint, []
+        try:
+            found = self._resolver.get(text, tasks, refresh=not self._mesh.works_directly(peer.name)) if text else ()
+        except ValueError as error:
+            self._log(logging.WARNING, peer.name, "endpoint", f"ignored: {error}; correct it in that node's settings")
+            return ()
+        for endpoint in found:
+            source = source_for(endpoint.address, mark)
+            if source in self._overlaid or not endpoints.is_usable(endpoint.address, host.forbidden):
+                why = "it is a special address, or inside the overlay, service, pod or backup network"
+                self._log(logging.WARNING, peer.name, f"endpoint {endpoint}", f"ignored: {why}; set a public address")
+            elif source is not None:
+                usable.append(endpoint)
+        return tuple(usable)
+
+    # --- pings -----------------------------------------------------------------------------------------------------
+
+    def _open(self, found: Device) -> None:
+        if self._sockets is None or (self._sockets.port, self._sockets.mark) != (found.port, found.mark):
+            self._close()
+            with self._noting("discovery"):
+                self._sockets = PingSockets(found.port, found.mark, self._on_datagram)
+
+    def _close(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        if self._sockets is not None:
+            self._sockets.close()
+        self._sockets = None
+
+    def _on_datagram(self, data: bytes, source: Endpoint, local: Address) -> None:
+        self._mesh.receive(data, source, local, monotonic())
+        self._step()
+
+    def _step(self) -> None:
+        self._mesh.poll(monotonic())
+        sends, self._mesh.sends = self._mesh.sends, []
+        if self._mesh.moves:
+            self._wake.set()
+        if self._sockets is None:
+            return
+        for send in sends:
+            source = send.source or source_for(send.to.address, self._sockets.mark)
+            # To an alias only through the tunnel, to anything else only outside of all tunnels.
+            if source is not None and (source in self._overlaid) == endpoints.is_alias(send.to.address):
+                self._sockets.send(send.data, source, send.to, send.ttl)
+        if self._timer is not None:
+            self._timer.cancel()
+        due = self._mesh.deadline
+        self._timer = asyncio.get_running_loop().call_at(due, self._step) if due < inf else None
+
+    # --- the log ---------------------------------------------------------------------------------------------------
+
+    @contextmanager
+    def _noting(self, fault: str) -> Iterator[None]:
+        try:
+            yield
+        except OSError as error:
+            why = error.strerror or str(error)
+            if self._manages and self.faults.get(fault) != why:
+                log.warning("%s: %s: %s", self._path.interface, _FAULTS[fault], why)
+                self.faults[fault] = why
+        else:
+            self.faults.pop(fault, None)
+
+    def _log(self, level: int, peer: str, subject: str, text: str) -> None:
+        """Only when it changes."""
+        if self._logged.get((peer, subject)) != text:
+            self._logged[peer, subject] = text
+            log.log(level, "%s to %s: %s %s", self._path.name, peer, subject, text)
+
+
+def _apply(interface: str, changes: Sequence[Change]) -> None:
+    """A peer that the device refuses keeps no other from its change."""
+    failed = None
+    for change in changes:
+        try:
+            device.apply(interface, change)
+        except TimeoutError:
+            raise
+        except OSError as error:
+            failed = error
+        else:
+            if change.remove:
+                log.info("%s: removed WireGuard peer %s", interface, change.key)
+    if failed is not None:
+        raise failed
+
+
+def _route(interface: str, source: IPv4Address, wanted: Collection[Network], stale: Collection[Network]) -> None:
+    for network in wanted:
+        relay.add_route(interface, network, source)
+    for network in stale:
+        relay.remove_route(interface, network)
+
+
+def _refuse(_key: str, why: str) -> None:
+    raise ValueError(why)
+
+
+async def _wait(event: asyncio.Event, seconds: float) -> None:
+    with suppress(TimeoutError):
+        async with asyncio.timeout(max(seconds, 0.0)):
+            await event.wait()

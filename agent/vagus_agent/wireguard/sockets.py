@@ -1,0 +1,106 @@
+"""Sends and receives discovery pings on WireGuard's UDP port. WireGuard has bound it, so these are raw sockets; a
+kernel filter keeps every other packet from them. They see only what the host's firewall lets in."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import socket
+import struct
+from array import array
+from collections.abc import Callable
+from contextlib import suppress
+from ipaddress import ip_address
+from typing import Final
+
+from vagus_agent.config import Address
+from vagus_protocol.discovery import MAGIC, MAX_PACKET, Endpoint
+
+_FAMILIES: Final = {4: socket.AF_INET, 6: socket.AF_INET6}
+_SO_ATTACH_FILTER, _IP_PKTINFO = 26, 8
+_UDP: Final = struct.Struct("!HHHH")
+_MAX_BYTES: Final = 60 + _UDP.size + MAX_PACKET
+# Datagrams in one turn of the event loop: a flood must not delay the probes.
+_BATCH: Final = 32
+
+
+def source_for(address: Address, mark: int) -> Address | None:
+    """Our address in packets with this mark to `address`; None without a route. Sends nothing."""
+    try:
+        with socket.socket(_FAMILIES[address.version], socket.SOCK_DGRAM) as lookup:
+            lookup.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, mark)
+            lookup.connect((str(address), 9))
+            return ip_address(lookup.getsockname()[0])
+    except OSError:
+        return None
+
+
+class PingSockets:
+    def __init__(self, port: int, mark: int, on_datagram: Callable[[bytes, Endpoint, Address], None]) -> None:
+        """`on_datagram(payload, source, our address)`. Raises PermissionError without CAP_NET_RAW."""
+        self.port, self.mark = port, mark
+        self._on_datagram = on_datagram
+        self._sockets: dict[int, socket.socket] = {}
+        for version in _FAMILIES:
+            try:
+                self._open(version)
+            except OSError as error:
+                if error.errno != errno.EAFNOSUPPORT:
+                    self.close()
+                    raise
+
+    def _open(self, version: int) -> None:
+        raw = self._sockets[version] = socket.socket(_FAMILIES[version], socket.SOCK_RAW, socket.IPPROTO_UDP)
+        steps = (
+            # X = the length of the IP header, which only IPv4 sockets see
+            (0xB1 if version == 4 else 0x01, 0, 0, 0),
+            (0x48, 0, 0, 2),  # the destination port
+            (0x15, 0, 3, self.port),
+            (0x40, 0, 0, _UDP.size),  # the payload's first four bytes
+            (0x15, 0, 1, int.from_bytes(MAGIC)),
+            (0x06, 0, 0, _MAX_BYTES),  # accept
+            (0x06, 0, 0, 0),  # ignore
+        )
+        program = array("B", b"".join(struct.pack("HBBI", *step) for step in steps))
+        raw.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_FILTER, struct.pack("HP", len(steps), program.buffer_info()[0]))
+        raw.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, self.mark)
+        if version == 6:
+            raw.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)
+        raw.setblocking(False)
+        asyncio.get_running_loop().add_reader(raw, self._read, version, raw)
+
+    def close(self) -> None:
+        while self._sockets:
+            _, raw = self._sockets.popitem()
+            asyncio.get_running_loop().remove_reader(raw)
+            raw.close()
+
+    def send(self, data: bytes, source: Address, to: Endpoint, ttl: int) -> None:
+        """What the kernel refuses is lost, like any other datagram."""
+        length = _UDP.size + len(data)
+        summed = source.packed + to.address.packed + _UDP.pack(self.port, to.port, length, 0) + data + bytes(length % 2)
+        checksum = 0xFFFF - (int.from_bytes(summed) + socket.IPPROTO_UDP + length) % 0xFFFF
+        if source.version == 4:
+            options = [(socket.IPPROTO_IP, _IP_PKTINFO, bytes(4) + source.packed + bytes(4))]
+            limit = socket.IPPROTO_IP, socket.IP_TTL
+        else:
+            options = [(socket.IPPROTO_IPV6, socket.IPV6_PKTINFO, source.packed + bytes(4))]
+            limit = socket.IPPROTO_IPV6, socket.IPV6_HOPLIMIT
+        if ttl:
+            options.append((*limit, struct.pack("i", ttl)))
+        with suppress(OSError, KeyError):
+            header = _UDP.pack(self.port, to.port, length, checksum)
+            self._sockets[source.version].sendmsg([header, data], options, 0, (str(to.address), 0))
+
+    def _read(self, version: int, raw: socket.socket) -> None:
+        for _ in range(_BATCH):
+            try:
+                packet, options, _, sender = raw.recvmsg(_MAX_BYTES, socket.CMSG_SPACE(20))
+            except OSError:
+                return
+            if version == 4:
+                local, packet = packet[16:20], packet[4 * (packet[0] & 0xF) :]
+            else:
+                local = options[0][2][:16]
+            source = Endpoint(ip_address(sender[0]), int.from_bytes(packet[:2]))
+            self._on_datagram(packet[_UDP.size :], source, ip_address(local))

@@ -1,0 +1,78 @@
+"""The ping with which agents test WireGuard endpoints. It travels between their WireGuard ports, beside WireGuard's own
+packets, which begin with a type from 1 to 4: WireGuard ignores it.
+
+    magic 4 | flags 1 | sender 8 | nonce 8 | n × (length 1, address 4 or 16, port 2) | tag 12
+
+The tag is a BLAKE2b under the probe key, and also covers the receiver and the path. So the node that has the same
+192.168.1.10 in another home does not answer.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import hmac
+import struct
+from ipaddress import IPv4Address, IPv6Address, ip_address
+from typing import Final, NamedTuple
+
+MAGIC: Final = b"vgd1"
+MAX_CANDIDATES: Final = 10
+_TAG: Final = 12
+_HEAD: Final = struct.Struct("!4sBQQ")
+MAX_PACKET: Final = _HEAD.size + (MAX_CANDIDATES + 1) * 19 + _TAG
+_PONG, _KEEPALIVE, _OBSERVED, _CANDIDATES = 1, 2, 4, 8
+
+
+class Endpoint(NamedTuple):
+    address: IPv4Address | IPv6Address
+    port: int
+
+    def __str__(self) -> str:
+        return f"[{self.address}]:{self.port}" if self.address.version == 6 else f"{self.address}:{self.port}"
+
+
+class Ping(NamedTuple):
+    # The `name_hash` of the node that sends this packet.
+    sender: int
+    nonce: int
+    # The reply to the ping with this nonce.
+    pong: bool = False
+    # The sender uses this endpoint, and its previous ping there was answered.
+    keepalive: bool = False
+    # In a pong: where the ping came from.
+    observed: Endpoint | None = None
+    # Where the sender may be reachable. A ping that has them asks for the receiver's.
+    candidates: tuple[Endpoint, ...] | None = None
+
+
+def pack(ping: Ping, key: bytes, receiver: str, path: str) -> bytes:
+    observed = () if ping.observed is None else (ping.observed,)
+    flags = _PONG * ping.pong | _KEEPALIVE * ping.keepalive | _OBSERVED * len(observed)
+    body = _HEAD.pack(MAGIC, flags | _CANDIDATES * (ping.candidates is not None), ping.sender, ping.nonce)
+    for address, port in (*observed, *(ping.candidates or ())[:MAX_CANDIDATES]):
+        body += bytes([len(address.packed)]) + address.packed + port.to_bytes(2)
+    return body + _tag(body, key, receiver, path)
+
+
+def unpack(data: bytes, key: bytes, receiver: str, path: str) -> Ping | None:
+    """None: malformed, forged, or meant for another node or path."""
+    body = data[:-_TAG]
+    if len(body) < _HEAD.size or not hmac.compare_digest(_tag(body, key, receiver, path), data[-_TAG:]):
+        return None
+    magic, flags, sender, nonce = _HEAD.unpack_from(body)
+    if magic != MAGIC:
+        return None
+    endpoints, rest = [], body[_HEAD.size :]
+    while rest:
+        end = 1 + rest[0]
+        if rest[0] not in (4, 16) or len(rest) < end + 2:
+            return None
+        endpoints.append(Endpoint(ip_address(rest[1:end]), int.from_bytes(rest[end : end + 2])))
+        rest = rest[end + 2 :]
+    observed = endpoints.pop(0) if flags & _OBSERVED and endpoints else None
+    candidates = tuple(endpoints[:MAX_CANDIDATES]) if flags & _CANDIDATES else None
+    return Ping(sender, nonce, bool(flags & _PONG), bool(flags & _KEEPALIVE), observed, candidates)
+
+
+def _tag(body: bytes, key: bytes, receiver: str, path: str) -> bytes:
+    return hashlib.blake2b(f"{receiver}\0{path}\0".encode() + body, digest_size=_TAG, key=key, person=MAGIC).digest()
