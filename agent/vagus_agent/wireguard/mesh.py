@@ -49,7 +49,7 @@ _PUNCHES: Final = 2
 # A direct endpoint that failed sooner than this does not restart the rounds: each failure interrupts traffic.
 _STABLE_S: Final = 60.0
 # WireGuard acknowledges within 10 s, starts a new handshake after 15 s, and repeats that after 5 s.
-_STALLED_S: Final = 25.0
+_STALLED_S, _STALLS = 25.0, 3
 _KEEPALIVE_BYTES: Final = 32
 # For an endpoint that passes pings and no WireGuard, as behind a filter that knows the protocol.
 _BLOCKED_S: Final = 3600.0
@@ -119,11 +119,12 @@ class _Peer:
     punches: list[float] = field(default_factory=list)
     next_pin: float = inf
     pinned_until: float = -inf
-    # WireGuard's counters, when they last changed, and since when it has sent without receiving.
+    # WireGuard's counters, when they last changed, and since when and how often it has sent without receiving.
     sent: int = 0
     received: int = 0
     active_at: float = -inf
     stalled_since: float = inf
+    stalls: int = 0
     busy: bool = False
 
     @property
@@ -222,7 +223,7 @@ class Mesh:
                 peer.check(now)
             peer.busy = name in busy
             self._count(peer, state, now)
-            if peer.current is None or now - peer.stalled_since >= _STALLED_S:
+            if peer.current is None or (peer.stalls >= _STALLS and now - peer.stalled_since >= _STALLED_S):
                 self._unstall(peer, now)
 
     def receive(self, data: bytes, source: Endpoint, local: Address | None, now: float) -> None:
@@ -348,8 +349,10 @@ class Mesh:
             if peer.blocked_until and state.endpoint is not None:
                 peer.blocked_until.pop(state.endpoint, None)
         elif state.sent > peer.sent + _KEEPALIVE_BYTES:
+            peer.stalls = 1 if peer.stalled_since == inf else peer.stalls + 1
             peer.stalled_since = min(peer.stalled_since, now)
-            if not peer.unanswered:
+            # The first time, the reply may be on its way.
+            if peer.stalls > 1 and not peer.unanswered:
                 peer.check(now)
         peer.sent, peer.received = state.sent, state.received
 
@@ -361,6 +364,7 @@ class Mesh:
                 peer.blocked_until[peer.current], peer.stalled_since = now + _BLOCKED_S, inf
                 peer.check(now)
             return
+        peer.blocked_until.clear()
         # Without pongs, as from a peer whose agent is stopped or older, guesses take turns.
         guesses = [*peer.member.configured, *sorted(self._relayed(peer))]
         if guesses and guesses != [peer.current]:
@@ -401,7 +405,14 @@ class Mesh:
     def _public(self) -> list[Endpoint]:
         """Where reachable nodes see us. A NAT that shows each another port cannot be punched: two are enough."""
         seen = (peer.observed for peer in sorted(self._peers.values(), key=lambda peer: peer.failed))
-        return [*dict.fromkeys(filter(None, seen))][:2]
+        # A reachable node in our own home does not see it, and has the same address.
+        shared = (
+            Endpoint(each.address, self._host.port)
+            for peer in self._peers.values()
+            for each in peer.member.configured
+            if peer.current is not None and self._rank(peer.current) is Rank.LAN and self._rank(each) is Rank.DIRECT
+        )
+        return list(dict.fromkeys(filter(None, seen)) or shared)[:2]
 
     def _own_candidates(self) -> tuple[Endpoint, ...]:
         public = self._public()

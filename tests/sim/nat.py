@@ -1,0 +1,304 @@
+"""Homes behind routers in virtual time, with the product's mesh on every node.
+
+Routers and host firewalls are modelled on Linux' connection tracking; WireGuard roams and counts, and has no handshake.
+"""
+
+from __future__ import annotations
+
+import random
+from dataclasses import dataclass
+from ipaddress import ip_address, ip_interface
+from math import inf
+from typing import NamedTuple
+
+from sim.engine import Engine, Process
+from vagus_agent.wireguard import endpoints
+from vagus_agent.wireguard.mesh import Host, Member, Mesh
+from vagus_agent.wireguard.peers import PeerState
+from vagus_protocol.discovery import Endpoint
+
+KEY = bytes(32)
+FLOW_S = 30.0
+
+
+@dataclass(frozen=True)
+class Kind:
+    """`hard`: a random port for each destination; `tracks`: an unsolicited packet takes its port; `hops`: NATs in a
+    row, 0 for a VPS; `forwards`: the first node's port is forwarded; `delay`: one way, to the internet."""
+
+    nodes: int = 1
+    hops: int = 1
+    hard: bool = False
+    tracks: bool = False
+    ipv6: bool = False
+    forwards: bool = False
+    delay: float = 0.02
+
+
+VPS = Kind(hops=0, delay=0.005)
+CARRIER_GRADE = Kind(hard=True, hops=2)
+
+
+class Datagram(NamedTuple):
+    source: Endpoint
+    to: Endpoint
+    payload: bytes | Sealed
+    ttl: int = 64
+
+
+class Sealed(NamedTuple):
+    """WireGuard's packet. `inner`: a datagram to or from an alias, the time when traffic was sent, or a keepalive."""
+
+    sender: str
+    receiver: str
+    inner: Datagram | float | None
+
+
+class Site:
+    def __init__(self, world, name, number, kind):
+        self.world, self.name, self.kind = world, name, kind
+        self.public = ip_address(f"198.18.{number}.1")
+        self.nodes = []
+        self.down_until = -inf
+        # (public port, remote) → (local endpoint, or None for the router itself; last use)
+        self.flows = {}
+
+    def reboot(self, down_s=0.0, *, new_address=False):
+        self.flows.clear()
+        self.down_until = self.world.now + down_s
+        self.public += new_address
+
+    def outbound(self, packet):
+        now = self.world.now
+        if now < self.down_until or packet.ttl <= self.kind.hops:
+            return None
+        if not self.kind.hops or packet.to.address.version == 6:
+            return packet
+        self.flows = {key: flow for key, flow in self.flows.items() if now - flow[1] < FLOW_S}
+        own = {remote: port for (port, remote), (local, _) in self.flows.items() if local == packet.source}
+        port = own.get(packet.to, packet.source.port)
+        if packet.to not in own and (self.kind.hard or (port, packet.to) in self.flows):
+            port = self.world.rng.randrange(1024, 50000)
+        self.flows[port, packet.to] = packet.source, now
+        return packet._replace(source=Endpoint(self.public, port))
+
+    def inbound(self, packet):
+        now, key = self.world.now, (packet.to.port, packet.source)
+        if now < self.down_until:
+            return
+        if self.kind.hops and packet.to.address.version == 4:
+            local, used = self.flows.get(key, (None, -inf))
+            if now - used >= FLOW_S:
+                first = self.nodes[0]
+                local = Endpoint(first.local[0].ip, first.port) if first.endpoint == packet.to else None
+            if local is not None or self.kind.tracks:
+                self.flows[key] = local, now
+            if local is None:
+                return
+            packet = packet._replace(to=local)
+        if packet.ttl > self.kind.hops:
+            self.deliver(packet)
+
+    def deliver(self, packet):
+        for node in self.nodes:
+            if any(own.ip == packet.to.address for own in node.local):
+                node.receive(packet)
+
+
+class Node:
+    """A host that denies by default, its WireGuard, and its agent."""
+
+    def __init__(self, world, site, name, number):
+        self.world, self.site, self.name = world, site, name
+        reachable = not site.kind.hops or (site.kind.forwards and not site.nodes)
+        self.inner, self.port = ip_address(f"10.88.0.{number}"), 51820 if reachable else 52000 + number
+        self.endpoint = Endpoint(site.public, self.port) if reachable else None
+        self.aliases = endpoints.aliases(self.inner) if reachable else None
+        self.local = (ip_interface(f"192.168.1.{10 + len(site.nodes)}/24" if site.kind.hops else site.public),)
+        if site.kind.ipv6:
+            self.local += (ip_interface(f"2001:db8:{site.public.packed[2]}::{number}/64"),)
+        self.agent, self.mesh, self.timer = Process(world.engine, name), None, inf
+        self.powered, self.can_ping = False, True
+        self.peers, self.flows, self.unacknowledged = {}, {}, {}
+
+    @property
+    def member(self):
+        lan = (self.local[0].ip,) if self.site.kind.hops else ()
+        return Member(self.name, self.inner, self.port, tuple(filter(None, [self.endpoint])), lan, self.aliases)
+
+    def start(self):
+        others = [node for node in self.world.nodes.values() if node is not self]
+        if not self.powered:
+            self.powered, self.flows, self.peers = True, {}, {node.name: PeerState() for node in others}
+        self.agent.begin()
+        cached = self.mesh.last_direct if self.mesh else {}
+        self.mesh, self.timer = Mesh(self.name, "backup", KEY, self.world.rng.getrandbits(63), cached), inf
+        self.mesh.configure(Host(self.port, self.local), [node.member for node in others], self.world.now)
+        self._observe()
+
+    def power_off(self):
+        self.agent.end()
+        self.powered = False
+
+    def _observe(self):
+        self.mesh.observe(self.peers, {b for a, b in self.world.streams if a == self.name}, self.world.now)
+        self._step()
+        self.agent.after(1.0, self._observe)
+
+    def _step(self, timer=None):
+        if timer == self.timer:
+            self.timer = inf
+        mesh = self.mesh
+        mesh.poll(self.world.now)
+        for name, endpoint in mesh.moves.items():
+            self.peers[name] = self.peers[name]._replace(endpoint=endpoint)
+        for send in mesh.sends if self.can_ping else ():
+            self.world.pings += 1
+            self._send(send.to, send.data, send.ttl or 64)
+        mesh.moves, mesh.sends = {}, []
+        if (due := mesh.deadline) < self.timer:
+            self.timer = due
+            self.agent.after(due - self.world.now + 1e-4, self._step, due)
+
+    def seal(self, peer, inner):
+        """Two relays that are reached through each other end in a RecursionError."""
+        state = self.peers.get(peer)
+        if self.powered and state.endpoint is not None:
+            self.peers[peer] = state._replace(sent=state.sent + (32 if inner is None else 144))
+            self.unacknowledged.pop(peer, None)
+            self._send(state.endpoint, Sealed(self.name, peer, inner))
+
+    def _send(self, to, payload, ttl=64):
+        self.flows[to] = self.world.now
+        if endpoints.is_alias(to.address):
+            [relay] = [node for node in self.world.relays if to.address in node.aliases.network]
+            if not self.mesh.is_relayed(relay.name):
+                self.seal(relay.name, Datagram(Endpoint(self.inner, self.port), to, payload))
+        elif own := next((each for each in self.local if each.version == to.address.version), None):
+            packet = Datagram(Endpoint(own.ip, self.port), to, payload, ttl)
+            if to.address in own.network:
+                self.world.engine.after(0.0003, self.site.deliver, packet)
+            else:
+                assert self.site.kind.hops or not endpoints.is_private(to.address), "a VPS sends to a private address"
+                self.world.route(self.site, packet)
+
+    def receive(self, packet):
+        now, payload = self.world.now, packet.payload
+        let_in = self.endpoint is not None or now - self.flows.get(packet.source, -inf) < FLOW_S
+        if not (self.powered and let_in and packet.to.port == self.port):
+            return
+        self.flows[packet.source] = now
+        if isinstance(payload, bytes):
+            if self.agent.running and self.can_ping:
+                self.mesh.receive(payload, packet.source, packet.to.address, now)
+                self._step()
+        elif payload.receiver == self.name:
+            state = self.peers[payload.sender]
+            self.peers[payload.sender] = state._replace(endpoint=packet.source, received=state.received + 1)
+            self._unsealed(payload.sender, payload.inner)
+
+    def _unsealed(self, sender, inner):
+        if inner is None:
+            return
+        self.unacknowledged.setdefault(sender, self.world.now)
+        if isinstance(inner, float):
+            self.world.arrived.setdefault((sender, self.name), []).append(inner)
+        elif inner.to.address == self.inner:
+            self.receive(inner)
+        else:
+            [to] = [node for node in self.world.nodes.values() if self.aliases.of(node.inner) == inner.to.address]
+            source = Endpoint(self.aliases.of(inner.source.address), inner.source.port)
+            self.seal(to.name, Datagram(source, Endpoint(to.inner, inner.to.port), inner.payload))
+
+
+class Homes:
+    """Site `a` has the nodes a1, a2 …; they start within three seconds."""
+
+    def __init__(self, seed, **kinds):
+        self.engine, self.rng = Engine(), random.Random(seed)
+        self.sites, self.nodes = {}, {}
+        # (from site, to site) that pass nothing; that pass pings but no WireGuard
+        self.blocked, self.filtered = set(), set()
+        self.loss, self.pings = 0.0, 0
+        # (from, to) → when each packet of traffic was sent: all, and those that arrived
+        self.streams, self.arrived = {}, {}
+        for name, kind in kinds.items():
+            site = self.sites[name] = Site(self, name, len(self.sites) + 1, kind)
+            for index in range(1, kind.nodes + 1):
+                node = self.nodes[f"{name}{index}"] = Node(self, site, f"{name}{index}", len(self.nodes) + 1)
+                site.nodes.append(node)
+                self.engine.after(self.rng.uniform(0, 3), node.start)
+        self.relays = [node for node in self.nodes.values() if node.aliases]
+        self.engine.after(4.0, self._probe)
+        self._acknowledge()
+
+    @property
+    def now(self):
+        return self.engine.now
+
+    def run(self, seconds):
+        self.engine.run(self.now + seconds)
+
+    def route(self, site, packet):
+        if (packet := site.outbound(packet)) is None or self.rng.random() < self.loss:
+            return
+        address, ttl = packet.to.address, packet.ttl - site.kind.hops - 1
+        for far in self.sites.values():
+            if far is not site and (
+                address == far.public or (far.kind.ipv6 and address in far.nodes[0].local[1].network)
+            ):
+                wire = site.name, far.name
+                if (
+                    ttl > 0
+                    and wire not in self.blocked
+                    and (wire not in self.filtered or isinstance(packet.payload, bytes))
+                ):
+                    self.engine.after(site.kind.delay + far.kind.delay, far.inbound, packet._replace(ttl=ttl))
+
+    def _acknowledge(self):
+        """WireGuard's passive keepalive."""
+        for node in self.nodes.values():
+            for peer in [peer for peer, at in node.unacknowledged.items() if self.now - at > 9.0]:
+                node.seal(peer, None)
+        self.engine.after(1.0, self._acknowledge)
+
+    def _probe(self):
+        """As the agents probe a quiet standby."""
+        for node in self.nodes.values():
+            for peer in node.peers:
+                node.agent.after(self.rng.uniform(0, 54), node.seal, peer, -1.0)
+        self.engine.after(54.0, self._probe)
+
+    def stream(self, a, b, every_s=0.1):
+        """Traffic both ways, from now on."""
+
+        def send(a, b):
+            self.streams.setdefault((a, b), []).append(self.now)
+            self.nodes[a].seal(b, self.now)
+            self.engine.after(every_s * self.rng.uniform(0.5, 1.5), send, a, b)
+
+        send(a, b)
+        send(b, a)
+
+    def lost(self, since):
+        """When the streams' packets were sent that never arrived."""
+        missing = (set(sent) - set(self.arrived.get(pair, ())) for pair, sent in self.streams.items())
+        return sorted(at for each in missing for at in each if since <= at < self.now - 1.0)
+
+    def dead_pairs(self):
+        """Sends one packet each way between all nodes that have power."""
+        names, at = [name for name, node in self.nodes.items() if node.powered], self.now
+        pairs = [(a, b) for a in names for b in names if a != b]
+        for a, b in pairs:
+            self.nodes[a].seal(b, at)
+        self.run(1.0)
+        return {tuple(sorted(pair)) for pair in pairs if at not in self.arrived.get(pair, ())}
+
+    def transport(self, a, b):
+        """By the two devices: lan, ipv6, direct, or the relay's name; both, if they differ."""
+        found = set()
+        for near, far in ((self.nodes[a], self.nodes[b]), (self.nodes[b], self.nodes[a])):
+            address = near.peers[far.name].endpoint.address
+            direct = "lan" if near.site is far.site else "ipv6" if address.version == 6 else "direct"
+            found.add(next((node.name for node in self.relays if address in node.aliases.network), direct))
+        return "/".join(sorted(found))

@@ -1,0 +1,196 @@
+"""Every pair has a backup behind any router, and keeps it: the mesh in virtual time."""
+
+from __future__ import annotations
+
+import random
+from dataclasses import replace
+from itertools import combinations
+
+import pytest
+
+from sim.nat import CARRIER_GRADE, VPS, Homes, Kind
+from vagus_agent.wireguard import mesh
+
+FIVE = {"v": VPS, "a": Kind(nodes=2), "b": Kind(delay=0.06), "c": CARRIER_GRADE}
+
+
+def settled(seed=0, **kinds):
+    homes = Homes(seed, **(kinds or FIVE))
+    homes.run(15)
+    assert not homes.dead_pairs()
+    return homes
+
+
+def not_at_their_best(homes):
+    """Judged by the routers' kinds. Two NATs in a row and one that tracks may or may not be passed."""
+    found = {}
+    for a, b in combinations(homes.nodes.values(), 2):
+        kinds, relays = (a.site.kind, b.site.kind), {node.name for node in homes.relays}
+        if a.site is b.site:
+            best = {"lan"}
+        elif all(kind.ipv6 for kind in kinds):
+            best = {"ipv6"}
+        elif a.endpoint or b.endpoint:
+            best = {"direct"}
+        elif any(kind.hard for kind in kinds):
+            best = relays
+        else:
+            best = {"direct", *(relays if any(kind.tracks and kind.hops > 1 for kind in kinds) else ())}
+        if not set(homes.transport(a.name, b.name).split("/")) <= best:
+            found[a.name, b.name] = homes.transport(a.name, b.name)
+    return found
+
+
+def random_schedule(seed):
+    rng = random.Random(seed)
+    kinds = {"v": replace(VPS, ipv6=rng.random() < 0.5)}
+    if rng.random() < 0.3:
+        kinds["w"] = replace(VPS, delay=0.04)
+    for name in "abc":
+        traits = {trait: rng.random() < 0.3 for trait in ("hard", "tracks", "ipv6")}
+        kinds[name] = Kind(rng.choice((1, 1, 2)), rng.choice((1, 1, 2)), delay=rng.uniform(0.005, 0.08), **traits)
+    homes = settled(seed, **kinds)
+    homes.stream(*rng.sample(sorted(homes.nodes), 2), every_s=0.5)
+    for _ in range(rng.randint(1, 5)):
+        node, site = rng.choice([*homes.nodes.values()]), homes.sites[rng.choice("abc")]
+        match rng.randrange(6):
+            case 0 | 1:
+                site.reboot(rng.choice((0, 5, 60)), new_address=rng.random() < 0.5)
+            case 2:
+                node.power_off()
+            case 3:
+                node.agent.end()
+            case 4:
+                homes.blocked.add(tuple(rng.sample(sorted(kinds), 2)))
+            case 5:
+                homes.loss = rng.choice((0.05, 0.3))
+        homes.run(rng.choice((0.5, 5, 70)) * rng.uniform(0.5, 1))
+    homes.blocked, homes.loss = set(), 0.0
+    for site in homes.sites.values():
+        site.down_until = 0.0
+    for node in homes.nodes.values():
+        if not node.agent.running:
+            node.start()
+    homes.run(30)
+    calm = homes.now
+    assert not homes.dead_pairs(), "every pair has a backup 30 s after the last fault"
+    homes.run(200)
+    assert not homes.lost(calm), "looking for a better endpoint loses nothing"
+    assert not not_at_their_best(homes)
+    assert not homes.dead_pairs()
+
+
+@pytest.mark.parametrize("seed", range(40))
+def test_random_homes_under_random_faults(seed):
+    random_schedule(seed)
+
+
+def test_the_reference_fleet_connects_and_then_says_little():
+    homes = settled(v=VPS, a=Kind(5), b=Kind(4, ipv6=True), c=replace(CARRIER_GRADE, nodes=4), d=Kind(4, tracks=True))
+    assert not not_at_their_best(homes)
+    homes.run(400)
+    homes.pings = 0
+    homes.run(300)
+    # A ping and its pong every 20 s are 30; the rest is for rounds, and for asking the VPS.
+    assert homes.pings / 153 < 50
+
+
+@pytest.mark.parametrize("new_address", [False, True])
+@pytest.mark.parametrize("down_s", [0, 90])
+@pytest.mark.parametrize(("site", "pair"), [("a", "a1 b1"), ("b", "b1 c1"), ("c", "b1 c1"), ("c", "c1 v1")])
+def test_traffic_is_back_5_s_after_its_router(site, pair, down_s, new_address):
+    homes = settled()
+    homes.stream(*pair.split())
+    homes.run(5)
+    homes.sites[site].reboot(down_s, new_address=new_address)
+    homes.run(down_s + 60)
+    assert not homes.lost(homes.sites[site].down_until + 5)
+    assert not not_at_their_best(homes)
+
+
+@pytest.mark.parametrize("wires", [{("a", "b")}, {("b", "a")}, {("a", "b"), ("b", "a")}])
+def test_a_silent_direct_endpoint_is_left_and_taken_again_without_loss(wires):
+    homes = settled()
+    homes.stream("a1", "b1", every_s=0.02)
+    homes.run(2)
+    homes.blocked, cut = wires, homes.now
+    homes.run(30)
+    assert homes.transport("a1", "b1") == "v1"
+    assert homes.nodes["a1"].mesh.transport("b1") == ("relayed", "v1")
+    homes.blocked = set()
+    homes.run(45)
+    assert homes.transport("a1", "b1") == "direct"
+    assert not homes.lost(cut + 5)
+
+
+def test_an_endpoint_that_passes_pings_and_no_wireguard_is_left():
+    homes = settled()
+    homes.stream("a1", "b1")
+    homes.filtered, cut = {("a", "b"), ("b", "a")}, homes.now
+    homes.run(200)
+    assert not homes.lost(cut + 35)
+
+
+def test_direct_pairs_outlive_the_vps_and_their_own_reboots():
+    homes = settled()
+    homes.nodes["v1"].power_off()
+    homes.nodes["a1"].power_off()
+    homes.sites["b"].reboot(60)
+    homes.run(300)
+    homes.nodes["a1"].start()
+    homes.run(30)
+    assert homes.dead_pairs() == {("a1", "c1"), ("a2", "c1"), ("b1", "c1")}
+
+
+@pytest.mark.parametrize(("near", "far"), ["vw", "wv"])
+def test_the_nearer_relay_is_preferred_and_the_other_takes_over(near, far):
+    homes = settled(a=Kind(), c=CARRIER_GRADE, **{near: VPS, far: replace(VPS, delay=0.06)})
+    homes.stream("a1", "c1")
+    homes.run(400)
+    assert homes.transport("a1", "c1") == f"{near}1"
+    homes.nodes[f"{near}1"].power_off()
+    died = homes.now
+    homes.run(400)
+    assert homes.transport("a1", "c1") == f"{far}1"
+    homes.nodes[f"{near}1"].start()
+    homes.run(40)
+    assert homes.transport("a1", "c1") == f"{near}1"
+    assert not homes.lost(died + 5)
+
+
+def test_a_forwarded_port_at_home_is_enough():
+    homes = settled(a=Kind(nodes=2, forwards=True), b=Kind(), c=CARRIER_GRADE)
+    assert [homes.transport(*pair.split()) for pair in ("a1 a2", "a2 b1", "b1 c1")] == ["lan", "direct", "a1"]
+
+
+@pytest.mark.parametrize("stopped", ["a1", "c1", "v1"])
+def test_an_agent_that_stops_and_starts_costs_traffic_nothing(stopped):
+    homes = settled()
+    for peer in ("a2", "b1", "c1", "v1"):
+        homes.stream("a1", peer)
+    homes.nodes[stopped].agent.end()
+    homes.run(100)
+    homes.nodes[stopped].start()
+    homes.run(30)
+    assert not homes.lost(0)
+    assert not not_at_their_best(homes)
+
+
+def test_agents_that_cannot_ping_use_the_relay():
+    homes = Homes(0, **FIVE)
+    for node in homes.nodes.values():
+        node.can_ping = False
+    homes.run(60)
+    homes.dead_pairs()
+    assert not homes.dead_pairs()
+
+
+@pytest.mark.parametrize(("ttls", "transport"), [(mesh._TTLS, "direct"), ((64,), "v1")])
+def test_routers_that_track_unsolicited_packets_are_passed_by_a_short_ttl(ttls, transport, monkeypatch):
+    monkeypatch.setattr(mesh, "_TTLS", ttls)
+    homes = Homes(0, v=VPS, a=Kind(tracks=True), b=Kind(tracks=True))
+    homes.blocked = {("a", "b"), ("b", "a")}
+    homes.run(20)
+    homes.blocked = set()
+    homes.run(100)
+    assert homes.transport("a1", "b1") == transport
