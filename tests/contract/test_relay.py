@@ -1,0 +1,199 @@
+"""Discovery and the relay against the real kernel and wireguard-go: three nodes whose settings files name each other,
+without broker or controller. `a` and `b` cannot reach each other until a test lets them; all deny by default."""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+import socket
+import sys
+import threading
+from base64 import b64encode
+from contextlib import ExitStack, closing
+from ipaddress import ip_address
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+from contract.netns import Netns
+from patience import until
+from vagus_agent.config import Peer, PeerTunnel
+from vagus_agent.config_file import load
+from vagus_agent.wireguard import device, endpoints
+from vagus_agent.wireguard.service import WireGuard
+from vagus_runtime import names
+
+ALIASES = endpoints.aliases(ip_address("10.88.0.1"))
+SETTINGS = """\
+fleet = "home"
+node = "{0.name}"
+addresses = ["10.99.0.{0.number}"]
+keys_file = "/nowhere"
+state_dir = "{0.directory}"
+mqtt.brokers = [{{ host = "127.0.0.1" }}]
+[[paths]]
+name = "overlay"
+interface = "tailscale0"
+networks = ["100.64.0.0/10"]
+[[paths]]
+name = "backup"
+interface = "{0.interface}"
+networks = ["10.88.0.0/24"]
+endpoint = "{0.endpoint}"
+tunnel = {{ addresses = ["{0.inner}"], key_file = "{0.directory}/key" }}
+"""
+FIREWALL = """table inet host {{
+  chain forward {{ type filter hook forward priority 0; policy drop; }}
+  chain input {{
+    type filter hook input priority 0; policy drop;
+    ct state established accept; meta l4proto icmpv6 accept; udp dport {{ {} }} accept
+  }}
+}}"""
+
+
+class Node:
+    def __init__(self, name, number, internet, directory, stack):
+        self.name, self.number, self.inner = name, number, f"10.88.0.{number}"
+        self.interface, self.directory = f"vt-{secrets.token_hex(4)}", directory / name
+        self.endpoint = "198.18.1.2:51820" if name == "vps" else ""
+        self.netns = stack.enter_context(closing(Netns()))
+        internet.ip(f"link add to-{name} up type veth peer wan0 netns {self.netns.path}")
+        internet.ip(f"addr add 198.18.{number}.1/24 dev to-{name}")
+        self.netns.ip(f"addr add 198.18.{number}.2/24 dev wan0", "link set wan0 up")
+        self.netns.ip(f"route add default via 198.18.{number}.1")
+        self.netns.run("nft", FIREWALL.format("9, 51820" if self.endpoint else "9"))
+        self.directory.mkdir()
+        (self.directory / "key").touch(0o600)
+        (self.directory / "key").write_bytes(b64encode(secrets.token_bytes(32)))
+        (self.directory / "agent.toml").write_text(SETTINGS.format(self))
+        stack.callback(self.tunnel, "down")
+        self.tunnel("up")
+        self.key = device.read(self.interface).key
+        self._thread, self._stop = None, threading.Event()
+        stack.callback(self.stop)
+
+    def tunnel(self, action):
+        agent = str(Path(sys.executable).with_name("vagus-agent"))
+        self.netns.run(agent, "tunnel", action, "--config", str(self.directory / "agent.toml"))
+
+    def peer(self, **changes):
+        tunnel = replace(PeerTunnel(key=self.key, endpoint=self.endpoint, relay=bool(self.endpoint)), **changes)
+        addresses, via = (ip_address(f"10.99.0.{self.number}"),), {"backup": (ip_address(self.inner),)}
+        return Peer(name=self.name, addresses=addresses, via=via, tunnels={"backup": tunnel})
+
+    def start(self, *peers):
+        async def serve():
+            running = asyncio.create_task(self.wireguard.run())
+            await asyncio.to_thread(self._stop.wait)
+            assert running.cancel(), running.exception()
+
+        self.stop()
+        self.wireguard = WireGuard(replace(load(self.directory / "agent.toml"), peers=peers), bytes(32))
+        self._thread, self._stop = threading.Thread(target=asyncio.run, args=(serve(),)), threading.Event()
+        with self.netns.inside():
+            self._thread.start()
+
+    def stop(self):
+        self._stop.set()
+        if self._thread is not None:
+            self._thread.join()
+
+    def reaches(self, other, size=100, to=None):
+        """The source address with which a datagram arrives; None if it is lost."""
+        udp, data = (socket.AF_INET, socket.SOCK_DGRAM), secrets.token_bytes(size)
+        with self.netns.socket(*udp) as near, other.netns.socket(*udp) as far:
+            far.bind((other.inner, 9))
+            far.settimeout(2.0)
+            try:
+                near.sendto(data, (to or other.inner, 9))
+                while (arrived := far.recvfrom(65536))[0] != data:
+                    pass
+            except OSError:
+                return None
+            return arrived[1][0]
+
+
+@pytest.fixture
+def internet():
+    with closing(Netns()) as netns:
+        netns.sysctl("net.ipv4.ip_forward", 1)
+        netns.sysctl("net.ipv6.conf.all.forwarding", 1)
+        rule = "iifname != to-vps oifname != to-vps drop"
+        netns.run("nft", f"table ip apart {{ chain forward {{ type filter hook forward priority 0; {rule}; }}; }}")
+        yield netns
+
+
+@pytest.fixture
+def nodes(internet, tmp_path):
+    with ExitStack() as stack:
+        found = [Node(name, number, internet, tmp_path, stack) for number, name in enumerate(("vps", "a", "b"), 1)]
+        for node in found:
+            node.start(*(other.peer() for other in found if other is not node))
+        until(lambda: found[1].reaches(found[2]), "a reaches b")
+        yield found
+
+
+def test_the_relay_carries_all_sizes_outlives_the_agents_and_is_restored(nodes):
+    vps, a, b = nodes
+    assert a.wireguard.transport("b", "backup") == ("relayed", "vps")
+    for size in (1332, 1392, 20_000):
+        until(lambda size=size: a.reaches(b, size) and b.reaches(a, size), f"{size} bytes pass")
+    until(lambda: [each.peer for each in vps.wireguard.relayed if each.bytes > 20_000] == ["a", "b"])
+    vps.netns.run("nft", "flush ruleset")
+    a.netns.ip(f"route del {ALIASES.network}")
+    until(lambda: a.reaches(b), "table and route are back")
+    for action in ("down", "up"):
+        assert ("vagus-relay" in vps.netns.run("nft", "list ruleset")) == (action == "down")
+        vps.tunnel(action)
+    until(lambda: vps.reaches(a) and vps.reaches(b) and a.reaches(b), "the new interface relays")
+    for node in nodes:
+        node.stop()
+    until(lambda: a.reaches(b), "it works without agents")
+
+
+def test_the_relay_serves_members_only(nodes):
+    vps, a, b = nodes
+    alias = {node: str(ALIASES.of(ip_address(node.inner))) for node in nodes}
+    assert until(lambda: a.reaches(b, to=alias[b])) == alias[a]
+    # `a` stays on the interface as a peer that somebody made by hand; another member takes its place.
+    vps.stop()
+    (vps.directory / "tunnel-peers.json").write_text(f'{{"{vps.interface}": ["{b.key}"]}}')
+    other = a.peer(key=device.public_key(bytes(range(32))))
+    vps.start(b.peer(), replace(other, name="c", via={"backup": (ip_address("10.88.0.9"),)}))
+    until(lambda: "10.88.0.9" in vps.netns.run("nft", "list ruleset") and a.reaches(vps))
+    assert not a.reaches(b, to=alias[b])
+    assert not b.reaches(a, to=alias[a])
+
+
+def test_a_pair_goes_direct_and_then_to_ipv6(internet, nodes):
+    vps, a, b = nodes
+
+    def endpoints_are(*wanted):
+        found = (device.read(near.interface).peers[far.key].endpoint for near, far in ((b, a), (a, b)))
+        return tuple(str(each.address) for each in found) == wanted and a.reaches(b)
+
+    internet.run("nft", "flush ruleset")
+    until(lambda: endpoints_are("198.18.2.2", "198.18.3.2"))
+    vps.tunnel("down")
+    for node in (a, b):
+        prefix = f"2001:db8:{node.number}::"
+        internet.ip(f"addr add {prefix}1/64 dev to-{node.name} nodad")
+        node.netns.ip(f"addr add {prefix}2/64 dev wan0 nodad", f"route add default via {prefix}1")
+    until(lambda: endpoints_are("2001:db8:2::2", "2001:db8:3::2"))
+
+
+def test_a_bad_endpoint_is_named_and_its_node_is_relayed(nodes, caplog, monkeypatch):
+    vps, a, b = nodes
+    monkeypatch.setattr(names, "_ask", {"vps.test": ["198.18.1.2"], "magic.test": ["100.64.0.3"]}.get)
+    a.netns.ip("link add cni0 up type veth peer pod", "link set pod up", "addr add 10.42.0.1/16 dev cni0")
+    malformed = ("192.0.2.10:", ":1", "192.0.2.10:70000", "192.0.2.10:²", "[::1", "a\0b:1", "x" * 900 + ":1")
+    inside = ("100.64.0.3", "magic.test", "10.99.0.3", "10.88.0.1", "10.42.1.1", "127.0.0.1", "[::ffff:10.88.0.1]")
+    for endpoint in (*malformed, *(f"{host}:51820" for host in inside)):
+        a.stop()
+        caplog.clear()
+        a.start(vps.peer(endpoint="vps.test:51820"), b.peer(endpoint=endpoint))
+        until(lambda: "backup to b: endpoint" in caplog.text and a.reaches(b), endpoint)
+    a.tunnel("down")
+    a.tunnel("up")
+    until(lambda: a.reaches(b), "the relay is found by its name")

@@ -1,0 +1,63 @@
+"""The discovery ping, and the aliases of relays. Both are formats that releases must agree on."""
+
+from __future__ import annotations
+
+from ipaddress import ip_address
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from vagus_agent.wireguard import endpoints
+from vagus_agent.wireguard.mesh import Host, Member, Mesh
+from vagus_protocol import discovery
+from vagus_protocol.discovery import MAGIC, MAX_CANDIDATES, MAX_PACKET, Endpoint, Ping, pack, unpack
+from vagus_protocol.probe import name_hash
+
+KEY = bytes(range(32))
+TO = (KEY, "tokyo", "backup")
+ENDPOINTS = st.builds(Endpoint, st.ip_addresses(), st.integers(0, 65535))
+NUMBERS = st.integers(0, 2**64 - 1)
+CANDIDATES = st.none() | st.lists(ENDPOINTS, max_size=MAX_CANDIDATES).map(tuple)
+PINGS = st.builds(Ping, NUMBERS, NUMBERS, st.booleans(), st.booleans(), st.none() | ENDPOINTS, CANDIDATES)
+
+
+@given(PINGS, st.integers(0, MAX_PACKET))
+def test_a_ping_opens_unchanged_and_only_for_its_receiver(ping, at):
+    data = pack(ping, *TO)
+    assert len(data) <= MAX_PACKET
+    assert unpack(data, *TO) == ping
+    for other in ((bytes(32), "tokyo", "backup"), (KEY, "oslo", "backup"), (KEY, "tokyo", "lte")):
+        assert unpack(data, *other) is None
+    changed = bytearray(data)
+    changed[at % len(data)] ^= 1
+    assert unpack(bytes(changed), *TO) is None
+
+
+@given(st.binary(min_size=1, max_size=6))
+def test_a_members_malformed_ping_is_dropped(rest):
+    body = MAGIC + b"\x0c" + bytes(16) + rest
+    assert unpack(body + discovery._tag(body, *TO), *TO) is None
+
+
+def test_the_formats_stay():
+    ping = Ping(1, 2, pong=True, observed=Endpoint(ip_address("192.0.2.1"), 51820), candidates=())
+    assert pack(ping, *TO).hex() == "766764310d0000000000000001000000000000000204c0000201ca6c346ebbe9ce7ab691d7b342a1"
+    assert str(endpoints.aliases(ip_address("10.88.0.1")).of(ip_address("10.88.3.5"))) == "248.1.3.5"
+
+
+def test_only_two_fresh_pongs_from_the_pinged_endpoint_move_a_peer():
+    there, elsewhere = (Endpoint(ip_address(f"192.0.2.{last}"), 51820) for last in (1, 2))
+    mesh = Mesh("tokyo", "backup", KEY, 0, {})
+    mesh.configure(Host(51820), [Member("oslo", None, 51820, (there,))], 0.0)
+    mesh.poll(0.0)
+
+    def pong():
+        return pack(Ping(name_hash("oslo"), unpack(mesh.sends[-1].data, KEY, "oslo", "backup").nonce, pong=True), *TO)
+
+    first = pong()
+    for _ in range(2):
+        mesh.receive(first, there, None, 0.1)
+    mesh.receive(pong(), elsewhere, None, 0.2)
+    assert not mesh.moves
+    mesh.receive(pong(), there, None, 0.2)
+    assert mesh.moves == {"oslo": there}
