@@ -47,7 +47,7 @@ from vagus_agent.probes.services import ServiceChecks
 from vagus_agent.probes.system import SystemProbe, boot_id, machine
 from vagus_agent.probes.tailscale import TailscaleProbe
 from vagus_agent.saver import Saver, why
-from vagus_agent.state import StateFile
+from vagus_agent.state import State, StateFile
 from vagus_agent.traffic_watch import TrafficWatch
 from vagus_agent.uplink import Session, Uplink
 from vagus_agent.wireguard.service import WireGuard
@@ -202,6 +202,8 @@ class Agent:
         state, trouble = await self._saver.load()
         if trouble:
             self._tell(EventKind.AGENT, trouble, logging.ERROR)
+        elif state == State():
+            self._prober.introduce(self._prober.links, monotonic())
         self._conduct.restore(state, await self._steering.standing_overrides(), monotonic())
         outcome = await self._steering.reconcile(self._conduct.overrides, "start")
         self._conduct.on_kernel(self._steering.overrides, outcome.paths, outcome.failed, outcome.drift)
@@ -415,6 +417,7 @@ class Agent:
     async def _look_for_traffic(self) -> None:
         in_use = await self._traffic.look(self._carriers, monotonic())
         self._wireguard.set_traffic({peer: path for peer, path in self._carriers.items() if peer in in_use})
+        self._prober.set_transports(self._transport, monotonic())
         self._watch.look(in_use, self._links, monotonic())
         self._set_pace()
         tailscale = self.config.tailscale
@@ -630,6 +633,11 @@ class Agent:
     def _introduce(self) -> None:
         birth = report.birth(self.config, self.session, self.boot_id, __version__, machine(), self._membership.card)
         self._uplink.publish_retained("presence", encode(birth))
+
+    def _transport(self, link: Link) -> tuple[str, str]:
+        if (overlay := self._relays.get((link.peer, link.path))) is not None:
+            return overlay.transport or "", overlay.relayed_by
+        return self._wireguard.transport(link.peer, link.path)
 
     def _describe(self, link: Link, now: float) -> messages.Link:
         found = self._obstacles.of(link.peer, link.path)

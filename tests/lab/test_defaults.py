@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from lab.fleet_helpers import CONTROLLER, fleet, pairs, settled_on, shake_hands, state, until, until_well
+from lab.fleet_helpers import CONTROLLER, fleet, pairs, settled_on, state, until, until_well
 from lab.harness import HostSpec, Lab
 from lab.harness.measure import TcpStream
 
@@ -23,7 +23,6 @@ SPECS = [
 @pytest.fixture(scope="module")
 def ten() -> Iterator[Lab]:
     with Lab(SPECS, controller=CONTROLLER) as lab:
-        shake_hands(lab)
         lab.start_broker()
         lab.start_controller()
         lab.start_agents()

@@ -76,6 +76,7 @@ class IncidentWorld:
         self.unfit: dict[Pair, str] = {}
         self.alarms: tuple[str, ...] = ()
         self.term = 2
+        self.unknown_for_s = 600.0
         self.world = build.World(*self.names)
         self.config = self.world.config
         self.fleet = self.world.fleet
@@ -140,7 +141,8 @@ class IncidentWorld:
             for path in build.PATHS:
                 silent = peer in self.down or peer in self.stopped or (pair, path) in self.dead
                 state = "down" if silent else self.sick.get((pair, path), "up")
-                found.append(_link(peer, path, state, reason="no answer" if silent else ""))
+                since_s = self.unknown_for_s if state == "unknown" else 0.0
+                found.append(_link(peer, path, state, reason="no answer" if silent else "", since_s=since_s))
         return tuple(found)
 
     def _speak(self) -> None:

@@ -8,11 +8,15 @@ unknown ─streak─► up ⇄ degraded            the burst decides: any reply 
 A burst is lost when another path to the peer answered meanwhile. Where all fall silent together, no path is to blame:
 a radio or a busy machine holds everybody's packets, or the peer is gone. The link stays `suspect` then, and is down
 after `_SILENCE_S`; as soon as the peer answers on any path, it is suspect again, and judged anew.
+
+A link that has never answered may still be starting: its tunnel needs an endpoint and a handshake, and the peer needs
+its agent and the roster. It stays `unknown` for `_STARTUP_S`, unless a failover is waiting for the verdict.
 """
 
 from __future__ import annotations
 
 from enum import StrEnum
+from math import inf
 from typing import Final
 
 from msgspec import Struct
@@ -65,6 +69,11 @@ _INITIAL_TIMEOUT_S: Final = 1.0
 # A link that has never answered is not called down for so long: where both ends of a WireGuard tunnel begin a handshake
 # at once, neither may succeed, and they try again after 5 s (its REKEY_TIMEOUT) and up to a third of one.
 _FIRST_WAIT_S: Final = 5.5
+# The wait for a peer's first reply on any path, and from then on for its standbys: enough for two retries each of the
+# handshake with a relay and of the one through it. A standby that never works is reported this much later.
+_STARTUP_S: Final = 25.0
+# To a new peer, one end probes this much later, so that their first handshakes do not cross.
+_STAGGER_S: Final = 0.6
 # Replies before an unknown link is up: two, so that one stray echo is not proof.
 _FIRST_STREAK: Final = 2
 # The first probe of a link is no later, and one that answers and is not up yet is asked again as soon, also where idle
@@ -110,12 +119,18 @@ class Link:
         "_burst_deadline",
         "_burst_left",
         "_counts_from",
+        "_handshakes",
+        "_overtaken",
+        "_peer_seen",
         "_phase",
+        "_relearn_from",
         "_sendable",
         "_settings",
         "_silent",
         "_streak",
+        "_transport",
         "_up_since",
+        "carries",
         "changes",
         "heard",
         "heard_seq",
@@ -160,6 +175,17 @@ class Link:
         # Lateness in seconds of either end: of its event loop, or of whatever carries the path on a starved machine.
         self.own_lag = self.peer_lag = 0.0
         self.changes = changes
+        # the peer's traffic is routed over it
+        self.carries = False
+        # when the first probe was sent that the peer answered on another path
+        self._peer_seen: float | None = None
+        # how many failed handshakes a failover waits for
+        self._handshakes = 1
+        # how the tunnel reaches the peer, and when that changed, until the new round trip is known
+        self._transport = ("", "")
+        self._relearn_from = inf
+        # the peer's last probe came after a later one
+        self._overtaken = False
         # its next burst probe has its place in the node's budget
         self.paid = False
         self._settings = settings
@@ -186,6 +212,12 @@ class Link:
         # second → [probes, lost], idle probes only: a burst would bias the loss
         self._buckets: dict[int, list[int]] = {}
 
+    def introduce(self, now: float, *, second: bool) -> None:
+        """The peer is new to this node, so no outage is under way. `second`: the peer probes first."""
+        self._handshakes = 2
+        if second:
+            self.last_sent = self.next_send = max(self.next_send, now) + _STAGGER_S
+
     # --- what time asks for ------------------------------------------------------------------------------------
 
     @property
@@ -204,7 +236,7 @@ class Link:
                 self._apply(Signal.SILENCE, now, f"{self.peer} answers on no path")
             elif self.state in (SUSPECT, UNKNOWN):
                 unanswered = f"{self._settings.burst} of {self._settings.burst} burst probes lost"
-                why = f" ({self.reason}){self._patience_words()}" if self.state is SUSPECT else ""
+                why = f" ({self.reason}){self._patience_words()}" if self.state is SUSPECT or not self._sendable else ""
                 self._apply(Signal.LOST, now, unanswered + why)
         if now < (self.next_send if self._burst_left else self.next_send - early):
             return False
@@ -216,6 +248,8 @@ class Link:
         else:
             # Keep the phase, unless we are late by more than a whole interval.
             self.next_send = max(self.next_send + self.idle_interval, now + self.idle_interval / 2)
+        if self.state is UNKNOWN:
+            self.next_send = min(self.next_send, now + FIRST_WITHIN_S)
         return True
 
     @property
@@ -225,7 +259,15 @@ class Link:
         enough = self._burst_deadline
         if self.state is SUSPECT:
             enough = max(enough, self.since + _SILENCE_S if self._counts_from is None else self._counts_from)
+        elif self.state is UNKNOWN and self.peer_state is not DOWN:
+            wait = _INITIAL_TIMEOUT_S + self._handshakes * _FIRST_WAIT_S if self._delays_failover else _STARTUP_S
+            enough = max(enough, (self.since if self._peer_seen is None else self._peer_seen) + wait)
         return enough + self._patience
+
+    @property
+    def _delays_failover(self) -> bool:
+        """Of an unknown link: whether traffic is routed over it although another path answers."""
+        return self.carries and self._peer_seen is not None
 
     @property
     def told(self) -> LinkState:
@@ -293,7 +335,8 @@ class Link:
 
     def ask(self, now: float) -> None:
         """A probe at once, where the next would be long in coming: something tells that this link may have changed."""
-        if not self.in_burst and self.next_send > now + _AGAIN_WITHIN_S:
+        free = self.heard and not self._burst_left if self.state is UNKNOWN else not self.in_burst
+        if free and self.next_send > now + _AGAIN_WITHIN_S:
             self.next_send = now
 
     def retune(self, idle_interval: float, settings: Probe, now: float, *, odd: bool = False) -> None:
@@ -333,9 +376,13 @@ class Link:
         if self.rtt is None or rtt < self.rtt / 2:
             # RFC 6298's start; also when the path became much shorter: a wait for a handshake is no measure of it.
             self.rtt, self.rttvar = rtt, rtt / 2
+        elif sent >= self._relearn_from:
+            self.rtt, self.rttvar = rtt, min(self.rttvar, rtt / 2)
         else:
             self.rttvar += _BETA * (abs(self.rtt - rtt) - self.rttvar)
             self.rtt += _ALPHA * (rtt - self.rtt)
+        if sent >= self._relearn_from:
+            self._relearn_from = inf
         self.last_reply = now if self.last_reply is None else max(self.last_reply, now)
         self._sendable = True
         if idle:
@@ -352,6 +399,15 @@ class Link:
         elif self.state in (UNKNOWN, DOWN):
             self.next_send = min(self.next_send, now + _AGAIN_WITHIN_S)
 
+    def set_transport(self, transport: tuple[str, str], now: float) -> bool:
+        """How the tunnel reaches the peer, and through which relay. Returns whether that changed: then the round trip
+        is measured again."""
+        if not transport[0] or transport == self._transport:
+            return False
+        self._transport, self._relearn_from = transport, now
+        self.ask(now)
+        return True
+
     def missed(self, now: float) -> None:
         """A probe was not answered within `timeout`: late, or lost."""
         self._streak = 0
@@ -363,6 +419,9 @@ class Link:
     def other_answered(self, sent: float, now: float) -> bool:
         """Another path to the peer brought a reply, to a probe that was `sent` then. Whether that changes when this
         link is judged."""
+        if self.state is UNKNOWN and self._peer_seen is None:
+            self._peer_seen = sent
+            return True
         if self._silent:
             self._apply(Signal.BACK, now, f"{self.peer} answers on another path")
             self._start_burst(now)
@@ -384,10 +443,13 @@ class Link:
         if self.state in (UP, DEGRADED):
             self._suspect(Signal.ALARM, now, "the peer had no reply")
 
-    def refused(self, why: str, now: float) -> None:
-        """The kernel did not take a probe for this path."""
+    def refused(self, why: str, now: float, *, unconfigured: bool = False) -> None:
+        """The kernel did not take a probe for this path. `unconfigured`: because the tunnel has no key or endpoint for
+        the peer, which is normal while a link starts."""
         self._streak = 0
-        if self._sendable or self.state is not DOWN:
+        if unconfigured and self.state is UNKNOWN and not self._delays_failover:
+            self._sendable, self.reason = False, why
+        elif self._sendable or self.state is not DOWN:
             self._sendable = False
             self._end_burst()
             self._apply(Signal.UNSENDABLE, now, why)
@@ -413,10 +475,12 @@ class Link:
     def take_probe(self, *, late: bool, seq: int | None) -> None:
         """The peer's own probe came in over this path; `late`: after one that was sent later. `seq`: the newest's."""
         self.heard += 1
-        if late:
-            self.reordered += 1
-        else:
+        if not late:
             self.heard_seq = seq
+        elif not self._overtaken and self.state not in (UNKNOWN, DOWN):
+            # Once for a whole run: after a move to a shorter route, one probe overtakes all that were under way.
+            self.reordered += 1
+        self._overtaken = late
 
     def wide_sent(self, now: float, *, before_lost: bool) -> None:
         """A wide probe goes out; `before_lost`: the one before was never answered."""

@@ -13,7 +13,7 @@ and on a long one, two and a half round trips from the burst's beginning instead
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from math import inf
 from typing import Final
 
@@ -224,6 +224,7 @@ class Prober:
             if link is None:
                 start = now + phase * min(path.idle_interval_s, FIRST_WITHIN_S)
                 link = Link(peer.name, path.name, path.idle_interval_s, self._settings, start, self.changes)
+                link.carries = path is paths[0]
             else:
                 link.retune(path.idle_interval_s, self._settings, now)
             entry.links[path.name] = link
@@ -236,9 +237,11 @@ class Prober:
         self._settings = config.probe
         self._usual = {path.name: path.idle_interval_s for path in config.paths}
         before, self._peers, self._by_hash = self._peers, {}, {}
+        old = set(self.links)
         self.links.clear()
         for peer in config.peers:
             self.add_peer(peer, config.paths_to(peer), now, phase, before.get(peer.name))
+        self.introduce([link for link in self.links if link not in old], now)
         self._be_patient()
         self._outstanding = {seq: probe for seq, probe in self._outstanding.items() if self._has(probe.link)}
         self._verifications = {peer: one for peer, one in self._verifications.items() if self._has(one.link)}
@@ -247,11 +250,23 @@ class Prober:
         self.changes[:] = [change for change in self.changes if self._has(change.link)]
         self.stale = True
 
+    def introduce(self, links: Sequence[Link], now: float) -> None:
+        """These links are new, and not just unknown after a restart. Call it before their first probe."""
+        for link in links:
+            link.introduce(now, second=self._self > self._peers[link.peer].hash)
+
+    def set_transports(self, transport_of: Callable[[Link], tuple[str, str]], now: float) -> None:
+        for link in self.links:
+            self.stale |= link.set_transport(transport_of(link), now)
+
     def set_pace(self, watched: Collection[str] | None, carriers: Mapping[str, str], now: float) -> None:
         """How often each link is probed from now on (core/pace.py). `watched`: peers; None, as until the first call:
         all at full rate. `carriers`: peer → the path that carries it."""
         self._watched = watched
         for link in self.links:
+            if link.peer in carriers and link.carries != (carriers[link.peer] == link.path):
+                link.carries = not link.carries
+                self.stale = True
             interval = self._usual[link.path]
             if watched is not None:
                 is_watched = link.peer in watched
@@ -503,6 +518,7 @@ class Prober:
                 link.take_probe(late=late, seq=packet.seq if known else link.heard_seq)
                 if link.state in (DOWN, UNKNOWN):
                     link.ask(now)
+                    self.stale |= link.state is UNKNOWN
             answers_wide = packet.hold_us == ANSWERS_WIDE
             if answers_wide and not peer.answers_wide:
                 peer.answers_wide = True
@@ -519,11 +535,11 @@ class Prober:
         self.stale |= not settled
         return []
 
-    def refused(self, peer: str, path: str, why: str, now: float) -> list[Send]:
-        """The kernel did not take a probe: `why` in words. Returns what to tell the peer over other paths."""
+    def refused(self, peer: str, path: str, why: str, now: float, *, unconfigured: bool = False) -> list[Send]:
+        """The kernel did not take a probe, as in `Link.refused`. Returns what to tell the peer over other paths."""
         link = self._peers[peer].links[path]
         count = len(self.changes)
-        link.refused(why, now)
+        link.refused(why, now, unconfigured=unconfigured)
         if len(self.changes) == count:
             return []
         self._ask_others(link, now)

@@ -257,15 +257,16 @@ class ProbeSockets:
             if not send.pinned:
                 self._transmit_unpinned(send)
             elif (refused := self._transmit(send)) is not None:
-                now = self._now()
-                for news in self._prober.refused(send.peer, send.path, refused, now):
+                why, unconfigured = refused
+                for news in self._prober.refused(send.peer, send.path, why, self._now(), unconfigured=unconfigured):
                     self._transmit(news)
 
-    def _transmit(self, send: Send) -> str | None:
-        """Send one datagram pinned to its path; why the kernel would not, in words."""
+    def _transmit(self, send: Send) -> tuple[str, bool] | None:
+        """Send one datagram pinned to its path. If the kernel refuses: why, and whether WireGuard only lacks the peer's
+        key or endpoint."""
         way = self._ways.get((send.peer, send.path)) or self._way(send.peer, send.path)
         if isinstance(way, str):
-            return way
+            return way, False
         sock, where, control = way
         try:
             sock.sendmsg((send.data,), (control,), 0, where)
@@ -274,9 +275,11 @@ class ProbeSockets:
                 # A full queue, an ICMP answer to an earlier probe, or a wide one too large for what the kernel knows of
                 # the path: this one is lost, which its timeout will notice.
                 return None
-            self._index_of.pop(send.path, None)
-            self._ways.clear()
-            return _refusal(error, self._interface_of[send.path], send.peer)
+            unconfigured = error.errno in (errno.ENOKEY, errno.EDESTADDRREQ)
+            if not unconfigured:
+                self._index_of.pop(send.path, None)
+                self._ways.clear()
+            return _refusal(error, self._interface_of[send.path], send.peer), unconfigured
         return None
 
     def _transmit_unpinned(self, send: Send) -> None:

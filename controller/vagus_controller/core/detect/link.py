@@ -74,6 +74,8 @@ _INDIRECT: Final = (*RELAYED, Relay.RIDING_BACKUP)
 _TRUSTED_S: Final = 15.0
 # After an outage Tailscale begins with its relay, until it has found a direct way again.
 _RECOVERS_S: Final = 60.0
+# Within this time an agent calls a new link up or down by itself.
+_STARTUP_S: Final = 60.0
 # An end that is so late with its own work, or where so many tasks wait for each core, is slow to answer.
 _LATE_S: Final = 0.1
 # What was bad for longer before its end was busy is not bad for that.
@@ -267,6 +269,7 @@ class Links:
             brief=known or brief,
             relay=relays[0] if relays and state not in DEAD else None,
             step=memory.traits.step() if state in _CARRIES else None,
+            starting=state == "unproven" and _is_starting(ends, now),
         )
         return follow(memory.verdict, "link", subject, state, severity, reason, evidence, now, facts)
 
@@ -303,6 +306,11 @@ class Links:
             )
             return "one-way", words, brief
         return "down", f"{seen}; {other} suspects it", brief
+
+
+def _is_starting(ends: Ends, now: float) -> bool:
+    waiting = (end for end in ends if end is not None and end.link.state is LinkState.UNKNOWN)
+    return all(end.link.since_s + now - end.at < _STARTUP_S for end in waiting)
 
 
 def _is_silent(fleet: Fleet, state: NodeState, now: float) -> bool:

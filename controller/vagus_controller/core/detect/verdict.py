@@ -35,6 +35,8 @@ class LinkFacts(Facts, frozen=True, gc=False, kw_only=True):
 
     relay: Relay | None = None
     step: tuple[float, float] | None = None
+    # Unproven, and its agents are still waiting for the first reply.
+    starting: bool = False
 
 
 class LoadFacts(Facts, frozen=True, gc=False, kw_only=True):

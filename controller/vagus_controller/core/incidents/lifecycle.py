@@ -250,7 +250,7 @@ class Incidents:
         if kept.id == 0:
             if self._is_news(incident, now):
                 self._announce(incident, now, at)
-            elif quiet_s is not None and quiet_s >= HOLD_S:
+            elif quiet_s is not None and (quiet_s >= HOLD_S or _only_awaited(incident)):
                 self._correlation.drop(incident)
                 return
         elif kept.state == "resolved" and incident.worse_than_resolved():
@@ -536,6 +536,11 @@ class Incidents:
             if key[0] == "stuck" and lasting is not None:
                 self._stuck[key[1]] = lasting.state
         return ""
+
+
+def _only_awaited(incident: Incident) -> bool:
+    """Whether nothing was known to be wrong, as while agents start: a later trouble must not be blamed on that."""
+    return not incident.acted and all(trouble.state == "unknown" for trouble in incident.troubles.values())
 
 
 def _save(incident: Incident, now: float) -> _SavedIncident:

@@ -20,7 +20,7 @@ import math
 from collections import Counter, deque
 from typing import Final, Literal, NamedTuple
 
-from vagus_controller.core.detect.verdict import Facts, Verdict, some_of
+from vagus_controller.core.detect.verdict import Facts, LinkFacts, Verdict, some_of
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.views import CauseView, Severity
 
@@ -119,6 +119,8 @@ def judge(verdict: Verdict) -> Literal["bad", "good", "unsure"]:
     if verdict.kind == "load":
         return "bad" if state == "spike" else "good"
     if verdict.kind == "link" and state == "unknown":
+        return "unsure"
+    if isinstance(verdict.facts, LinkFacts) and verdict.facts.starting:
         return "unsure"
     return "good" if verdict.severity in (Severity.OK, Severity.INFO) else "bad"
 

@@ -1,0 +1,112 @@
+"""New links come up without a false alarm, and a restart during an outage still finds it quickly."""
+
+from __future__ import annotations
+
+import pytest
+
+from unit.incident_world import CITIES, IncidentWorld
+from unit.link_world import DOWN, KEY, UNKNOWN, UP, Network, config, healthy
+from vagus_agent.core.prober import Prober
+
+
+def start(network: Network, nodes: str = "ab", *, first: bool, carrier: str = "overlay") -> Network:
+    """New agents, at the slow pace of a pair without traffic."""
+    for node in nodes:
+        peer = "ab".replace(node, "")
+        prober = Prober(config(node, (peer,)), KEY, ord(node), network.now, 0.0)
+        if first:
+            prober.introduce(prober.links, network.now)
+        prober.set_pace((), {peer: carrier}, network.now)
+        network.probers[node], network.due[node] = prober, network.now
+    return network
+
+
+def fresh(**works_after_s: float) -> Network:
+    network = start(Network(("a", "b")), first=True)
+    began = network.now
+    network.lost = lambda sender, to, path: network.now - began < works_after_s.get(path, 0)
+    return network
+
+
+@pytest.mark.parametrize(
+    ("overlay", "backup"),
+    [(10.7, 0), (0, 21.4), (15, 15), (25.4, 20), (20, 36)],
+    ids=["two-handshakes", "four-through-a-relay", "late-peer", "late-peer-backup-first", "late-peer-slow-backup"],
+)
+def test_a_slow_start_is_no_outage(overlay: float, backup: float) -> None:
+    network = fresh(overlay=overlay, backup=backup)
+    network.run(max(overlay, backup) + 2)
+    assert DOWN not in {change.new for _, change in network.changes}
+    assert {link.state for prober in network.probers.values() for link in prober.links} == {UP}
+
+
+@pytest.mark.parametrize(("paths", "within_s"), [(["overlay"], 13), (["backup"], 26), (["overlay", "backup"], 26)])
+def test_a_path_that_never_works_is_reported(paths: list[str], within_s: float) -> None:
+    network = fresh(**dict.fromkeys(paths, 1e9))
+    network.run(within_s)
+    assert all(len(network.downs(path)) == 2 for path in paths)
+
+
+def test_only_one_end_of_a_new_pair_begins_the_handshake() -> None:
+    network = fresh(backup=5)
+    network.run(0.5)
+    assert sorted(prober.links[1].sent for prober in network.probers.values()) == [0, 1]
+
+
+@pytest.mark.parametrize(("nodes", "carrier"), [("ab", "overlay"), ("ab", "backup"), ("a", "overlay")])
+def test_a_restart_during_an_outage_waits_for_one_handshake_only(nodes: str, carrier: str) -> None:
+    network = healthy()
+    network.lost = lambda sender, to, path: path == carrier
+    network.run(2)
+    start(network, nodes, first=False, carrier=carrier).run(6.51)
+    assert network.state("a", "b", carrier) is network.state("b", "a", carrier) is DOWN
+
+
+def test_a_missing_endpoint_is_normal_only_while_a_link_starts() -> None:
+    network = fresh(backup=1e9)
+    network.run(2)
+    for path in ("overlay", "backup"):
+        network.probers["a"].refused("b", path, "no endpoint", network.now, unconfigured=True)
+    assert [link.state for link in network.probers["a"].links] == [DOWN, UNKNOWN]
+    network.run(25)
+    assert "no endpoint" in dict(network.downs("backup"))["a"].reason
+
+
+@pytest.mark.parametrize("rtt", [0.07, 0.14])
+def test_another_transport_has_its_own_round_trip_at_once(rtt: float) -> None:
+    network = fresh()
+    network.delay = lambda *_: 0.05
+    network.run(10)
+    network.delay = lambda *_: rtt / 2
+    network.probers["a"].set_transports(lambda _: ("relayed", "vps"), network.now)
+    network.turn("a")
+    network.run(1)
+    assert network.probers["a"].links[1].rtt == pytest.approx(rtt)
+
+
+def test_a_burst_that_one_probe_overtakes_counts_as_reordered_once() -> None:
+    link = healthy().probers["a"].links[0]
+    for seq in (105, 101, 102, 103, 104, 107, 106):
+        link.take_probe(late=seq not in (105, 107), seq=seq)
+    assert link.reordered == 2
+
+
+def test_a_starting_link_neither_opens_an_incident_nor_closes_one() -> None:
+    world, link = IncidentWorld(CITIES), (("berlin-1", "tokyo-1"), "backup")
+    world.unknown_for_s = 20.0
+    for state, incidents in (("unknown", 0), ("down", 1), ("unknown", 1)):
+        world.sick[link] = state
+        world.run(40)
+        assert len(world.open) == incidents
+
+
+def test_a_trouble_soon_after_the_start_is_not_blamed_on_the_wait_for_a_first_report() -> None:
+    class LateNode(IncidentWorld):
+        def _speak(self) -> None:
+            self.mute = {"tokyo-1"} if self.now < 104 else set()
+            super()._speak()
+
+    world = LateNode(CITIES)
+    world.dead = {(("berlin-1", "tokyo-1"), "backup")}
+    world.run(10)
+    assert world.found == ["link berlin-1--tokyo-1/backup down"]
