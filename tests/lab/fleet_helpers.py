@@ -19,7 +19,7 @@ from paho.mqtt.enums import CallbackAPIVersion
 
 import patience
 from lab.harness import HostSpec, Lab
-from lab.harness.hosts import INTERFACE, PathName
+from lab.harness.hosts import PathName
 from lab.harness.services import FLEET, MQTT_PORT, Settings, merge
 from patience import PATIENCE_S
 from vagus_protocol import topics
@@ -87,7 +87,7 @@ def holds(condition: Callable[[], object], seconds: float, what: str) -> None:
 
 
 def shake_hands(lab: Lab) -> None:
-    """One end opens each tunnel. If both begin at once, WireGuard waits 5 s: the fleet starts with an incident."""
+    """One end opens each tunnel. For experiments that want the handshakes done; tests start without it."""
     hosts = list(lab.hosts.values())
     for turn, host in enumerate(hosts[:-1], 1):
         peers = [address for peer in hosts[turn:] for address in (peer.overlay, peer.backup)]
@@ -108,7 +108,6 @@ def running(
     with Lab(specs, cgnat=cgnat, agent=settings[0], controller=settings[1]) as lab:
         if cgnat:
             lab.cgnat_drop(False)
-        shake_hands(lab)
         lab.start_broker()
         lab.start_agents()
         lab.start_controller()
@@ -222,7 +221,7 @@ def route(lab: Lab, host: str, peer: str) -> tuple[str, str]:
 
 
 def kernel_goes(lab: Lab, host: str, peer: str, path: PathName) -> bool:
-    return route(lab, host, peer) == (INTERFACE[path],) * 2
+    return route(lab, host, peer) == (lab.interfaces[path],) * 2
 
 
 def table(lab: Lab, host: str, peer: str = "") -> list[str]:
@@ -249,7 +248,7 @@ def ends_go(lab: Lab, path: PathName, which: Iterable[tuple[str, str]]) -> bool:
     for a, b in which:
         peers.setdefault(a, []).append(b)
         peers.setdefault(b, []).append(a)
-    return all({*routes(lab, host, mine).values()} == {(INTERFACE[path],) * 2} for host, mine in peers.items())
+    return all({*routes(lab, host, mine).values()} == {(lab.interfaces[path],) * 2} for host, mine in peers.items())
 
 
 def settled_on(lab: Lab, path: PathName, which: Iterable[tuple[str, str]] | None = None) -> bool:

@@ -81,12 +81,7 @@ class TailscaleLab(Lab):
     """Its backup, broker, agents and controller are those of any lab."""
 
     def _set_up(self, fresh: Sequence[Host]) -> None:
-        self._programs = programs()
-        no_names = self.dir / "resolv.conf"
-        no_names.touch()
-        for host in (self.internet, *fresh):
-            host.run(["mount", "--bind", str(no_names), "/etc/resolv.conf"])
-        self.internet.run(["ip", "addr", "add", f"{_INTERNET}/24", "dev", "inet0"])
+        self._prepare_tailnet(fresh)
         for host in fresh:
             host.underlay = f"198.51.100.{host.number}"
         self.internet.wire(fresh)
@@ -94,9 +89,19 @@ class TailscaleLab(Lab):
             self._move_away(host)
             host.start_tunnel("backup")
         self._shell((host, f"{_network(host)}\n{self._tunnel(host, 'backup')}") for host in fresh)
-        self.internet.spawn([str(self._programs / "control"), _INTERNET, str(self.dir)], name="control")
         for host in fresh:
             self._join(host)
+
+    def _prepare_tailnet(self, fresh: Sequence[Host]) -> None:
+        """Takes DNS away from the hosts, and starts Tailscale's servers unless they are running."""
+        self._programs = programs()
+        no_names = self.dir / "resolv.conf"
+        no_names.touch()
+        for host in (self.internet, *fresh):
+            host.run(["mount", "--bind", str(no_names), "/etc/resolv.conf"])
+        if "control" not in self.internet.processes:
+            self.internet.run(["ip", "addr", "add", f"{_INTERNET}/24", "dev", "inet0"])
+            self.internet.spawn([str(self._programs / "control"), _INTERNET, str(self.dir)], name="control")
 
     def _move_away(self, host: Host) -> None:
         self.internet.delay(host, _DISTANCE_S)

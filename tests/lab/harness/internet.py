@@ -157,12 +157,14 @@ ip link set b{n} master inet0 up
 
     # --- relay -------------------------------------------------------------------------------------------------------
 
-    def relay(self, a: Host, b: Host, delay_s: float, jitter_s: float, loss: float) -> None:
+    def relay(
+        self, a: Host, b: Host, ends: Sequence[tuple[str, int]], delay_s: float, jitter_s: float, loss: float
+    ) -> None:
         """Relays the overlay of a pair, once their endpoints point to `relay_port`. Again: with the new numbers."""
         self._tell(
             op="add",
             address=INTERNET,
-            ends=[[a.underlay, PORT["overlay"]], [b.underlay, PORT["overlay"]]],
+            ends=ends,
             ports=[relay_port(a, b), relay_port(b, a)],
             delay_s=delay_s,
             jitter_s=jitter_s,

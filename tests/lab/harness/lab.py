@@ -54,6 +54,8 @@ class Lab:
     hosts' service addresses are their overlay addresses, in 100.64.0.0/10.
     """
 
+    interfaces: Mapping[PathName, str] = INTERFACE
+
     def __init__(
         self,
         specs: Sequence[HostSpec],
@@ -318,8 +320,13 @@ class Lab:
         """The DERP case: the overlay of the pair(s) goes through a relay; delay, jitter and loss are each way."""
         pairs = self._pairs(a, b)
         for x, y in pairs:
-            self.internet.relay(self[x], self[y], delay_s, jitter_s, loss)
+            ends = [self._overlay_endpoint(self[name]) for name in (x, y)]
+            self.internet.relay(self[x], self[y], ends, delay_s, jitter_s, loss)
         self._repoint(pairs, to_relay=True)
+
+    def _overlay_endpoint(self, host: Host) -> tuple[str, int]:
+        """Where the internet reaches the host's overlay."""
+        return host.underlay, PORT["overlay"]
 
     def _endpoint(self, host: Host, peer: Host, path: PathName) -> str:
         if path == "overlay" and _pair(host.name, peer.name) in self._relayed:
@@ -356,11 +363,14 @@ class Lab:
     def _filter(self, change: Callable[[], None]) -> float:
         with self._lock:
             change()
-            at = self.internet.filter(self._cut, self._loss, self._narrow)
+            at = self._apply_faults()
             cut = {_pair(flow.src.name, flow.dst.name) for flow in self._cut if flow.path == "overlay"}
             self._cut_since = {pair: self._cut_since.get(pair, at) for pair in cut}
             self._write_localapis()
             return at
+
+    def _apply_faults(self) -> float:
+        return self.internet.filter(self._cut, self._loss, self._narrow)
 
     def static_routes(self, path: PathName, *names: str) -> None:
         """Routes all peers' service addresses over `path` on `names` (default: all hosts), as a hand would."""
@@ -466,7 +476,7 @@ class Lab:
                     "routes": [f"{peer.service}/32", f"{peer.service6}/128"][:families],
                     "key": peer.key["overlay"].public_hex,
                     "path": "relay" if relayed else "cut" if pair in self._cut_since else "direct",
-                    "endpoint": "" if relayed else f"{peer.underlay}:{PORT['overlay']}",
+                    "endpoint": "" if relayed else self._endpoint(host, peer, "overlay"),
                     "since": self._cut_since.get(pair, 0.0),
                 }
             )
@@ -566,7 +576,8 @@ class Lab:
             def routed(host: Host = host, script: str = script, count: int = len(peers)) -> bool:
                 out = host.run(["sh", "-c", script], check=False).stdout
                 return (
-                    sum(f"dev {device} " in line for line in out.splitlines() for device in INTERFACE.values()) == count
+                    sum(f"dev {device} " in line for line in out.splitlines() for device in self.interfaces.values())
+                    == count
                 )
 
             left = timeout_s - (time.monotonic() - began)

@@ -105,6 +105,14 @@ class Router(Namespace):
             nat.run(["nft", f"add rule inet home ports iifname wan0 {protocol} dport {port} dnat ip to {target}"])
         return f"{self.public}:{port}"
 
+    def map_port(self, port: int, host: Host, to: int) -> None:
+        """A forwarded UDP port that outgoing packets use too, as NAT-PMP sets it up."""
+        self.forward(port, host, to)
+        for nat in self._nats:
+            address, source = (host.underlay, to) if nat is self._nats[-1] else (f"{_CARRIER}.2", port)
+            rule = f"oifname wan0 ip saddr {address} udp sport {source} masquerade to :{port}"
+            nat.run(["nft", f"insert rule inet home postrouting {rule}"])
+
     def reboot(self, *, new_address: bool = False, down_s: float = 0.0) -> float:
         """Forwards nothing for `down_s` and forgets every connection. Returns the monotonic time when it is back."""
         self.run(["nft", "add rule inet home power drop"])

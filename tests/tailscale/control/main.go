@@ -10,8 +10,10 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"net/netip"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -63,6 +65,7 @@ func main() {
 	secure.StartTLS()
 
 	go func() {
+		approved := map[key.NodePublic][]netip.Prefix{}
 		for range time.Tick(time.Second) {
 			for _, node := range control.AllNodes() {
 				file := filepath.Join(folder, node.Hostinfo.Hostname())
@@ -70,7 +73,11 @@ func main() {
 				if _, err := os.Stat(file + ".unapproved"); err == nil {
 					routes = nil
 				}
-				control.SetSubnetRoutes(node.Key, routes)
+				// Each call sends every node a new map.
+				if !slices.Equal(routes, approved[node.Key]) {
+					approved[node.Key] = routes
+					control.SetSubnetRoutes(node.Key, routes)
+				}
 				date, _ := os.ReadFile(file + ".expiry")
 				expiry, _ := time.Parse(time.RFC3339, string(date))
 				if !node.KeyExpiry.Equal(expiry) {

@@ -1,0 +1,213 @@
+"""A lab whose sites are homes behind routers, with agents configured exactly as the join line configures them.
+
+Hosts of a site without a router have a public address. Every host has a firewall that denies by default. The agents
+create the backup network themselves. The overlay is the lab's stand-in, which gets through the routers by mapped ports;
+tests/tailscale/reference.py replaces it with Tailscale.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import subprocess
+import time
+import tomllib
+from collections.abc import Mapping, Sequence
+from ipaddress import ip_address, ip_network
+from typing import Any
+
+from lab.harness import hosts, services, tailscale_rules
+from lab.harness.hosts import HERE, INTERFACE, NETWORKS, PORT, Host, HostSpec, PathName
+from lab.harness.lab import Lab
+from lab.harness.namespaces import LabError, Process
+from lab.harness.routers import Router, RouterSpec, uplink_script
+from patience import PATIENCE_S
+from vagus_controller.config import Join
+from vagus_controller.joining import settings as joining
+from vagus_controller.joining.registry import Entry
+
+_SERVICE_NETWORKS = ("10.118.0.0/24", "fd76::/64")
+_RELAY_ALIASES = ip_network("240.0.0.0/4")
+# IPv4, UDP and WireGuard headers.
+_TUNNEL_OVERHEAD = 60
+
+
+class HomesLab(Lab):
+    """`homes`: site → its router. `delays`: public site → its one-way delay to the internet, in seconds."""
+
+    interfaces = {**INTERFACE, "backup": joining.INTERFACE}  # noqa: RUF012
+
+    def __init__(
+        self,
+        specs: Sequence[HostSpec],
+        homes: Mapping[str, RouterSpec],
+        delays: Mapping[str, float] | None = None,
+        **options: Any,
+    ) -> None:
+        super().__init__(specs, tls=True, **options)
+        self._homes = homes
+        self._delays = delays or {}
+        self.routers: dict[str, Router] = {}
+
+    def close(self) -> None:
+        with contextlib.ExitStack() as rest:
+            rest.callback(super().close)
+            for router in self.routers.values():
+                rest.callback(router.close)
+
+    def router(self, site: str) -> Router:
+        if site not in self.routers:
+            raise LabError(f"no home {site!r}; there are {', '.join(self.routers)}")
+        return self.routers[site]
+
+    # --- network -----------------------------------------------------------------------------------------------------
+
+    def _set_up(self, fresh: Sequence[Host]) -> None:
+        for index, (site, spec) in enumerate(self._homes.items(), 1):
+            if site not in self.routers:
+                self.routers[site] = Router(site, index, spec, self.internet)
+                self.routers[site].power_on()
+        for host in fresh:
+            self._connect(host)
+        self._shell((host, self._network(host)) for host in fresh)
+        self._apply_faults()
+        self._start_overlay(fresh)
+
+    def _connect(self, host: Host) -> None:
+        if host.site in self.routers:
+            self.routers[host.site].plug_in(host)
+            return
+        self.internet.wire([host])
+        if delay_s := self._delays.get(host.site):
+            self.internet.delay(host, delay_s)
+        self._shell([(host, uplink_script(host.underlay, host.underlay6))])
+
+    def _network(self, host: Host) -> str:
+        """The firewall admits Tailscale, the cluster's own traffic, and the ports that docs/add-nodes.md lists."""
+        backup = self.interfaces["backup"]
+        return f"""sysctl -qw net.ipv4.ip_forward=0 net.ipv4.conf.all.rp_filter=2
+ip addr add {host.service}/32 dev lo
+ip addr add {host.service6}/128 dev lo nodad
+nft -f - <<'END'
+{hosts.BROKER_FILTER}
+table inet lab {{
+  chain faults {{ type filter hook input priority -20; }}
+}}
+table inet firewall {{
+  chain forward {{ type filter hook forward priority 0; policy drop; }}
+  chain input {{
+    type filter hook input priority 0; policy drop;
+    ct state established,related accept
+    meta l4proto {{ icmp, icmpv6 }} accept
+    iifname {{ lo, tailscale0 }} accept
+    udp dport {PORT["overlay"]} accept
+    iifname {backup} ip saddr {_SERVICE_NETWORKS[0]} accept
+    iifname {backup} ip6 saddr {_SERVICE_NETWORKS[1]} accept
+    {f"tcp dport {services.MQTT_TLS_PORT} accept" if "broker" in host.roles else ""}
+    {"" if host.site in self.routers else f"udp dport {joining.TUNNEL_PORT} accept"}
+  }}
+}}
+END"""
+
+    def _start_overlay(self, fresh: Sequence[Host]) -> None:
+        for host in fresh:
+            if host.site in self.routers:
+                self.routers[host.site].map_port(self._overlay_endpoint(host)[1], host, PORT["overlay"])
+            host.start_tunnel("overlay")
+            self._write_localapi(host)
+            state = self._localapi_file(host)
+            host.python(HERE / "localapi_standin.py", "/run/tailscale/tailscaled.sock", state, name="localapi")
+        rules = f"{tailscale_rules.rules_script('add', self.ipv6)}\n{tailscale_rules.filter_script(drop=True)}"
+        self._shell((host, f"{self._tunnel(host, 'overlay')}\n{rules}") for host in fresh)
+
+    def _overlay_endpoint(self, host: Host) -> tuple[str, int]:
+        if host.site in self.routers:
+            return self.routers[host.site].public, PORT["overlay"] + host.number
+        return super()._overlay_endpoint(host)
+
+    def _endpoint(self, host: Host, peer: Host, path: PathName) -> str:
+        if host.site == peer.site or tuple(sorted((host.name, peer.name))) in self._relayed:
+            return super()._endpoint(host, peer, path)
+        return "{}:{}".format(*self._overlay_endpoint(peer))
+
+    def _apply_faults(self) -> float:
+        """In each receiver, behind its tunnel: the internet sees no pair on a LAN, and cannot tell pairs behind NAT."""
+        faults = [(flow, "") for flow in self._cut]
+        faults += [(flow, f"numgen random mod 10000 < {round(share * 10000)}") for flow, share in self._loss.items()]
+        faults += [(flow, f"meta length > {size - _TUNNEL_OVERHEAD}") for flow, size in self._narrow.items()]
+        scripts = dict.fromkeys(self.hosts.values(), "flush chain inet lab faults\n")
+        for (path, sender, receiver), condition in faults:
+            four, six = sender.tunnel_addresses(path)
+            for source in (f"ip saddr {{ {four}, {sender.service} }}", f"ip6 saddr {{ {six}, {sender.service6} }}"):
+                rule = f"iifname {self.interfaces[path]} {source} {condition} drop"
+                scripts[receiver] += f"add rule inet lab faults {rule}\n"
+        return self._nft(scripts)
+
+    @staticmethod
+    def _nft(scripts: Mapping[Host, str]) -> float:
+        """Applies the scripts in all running hosts at nearly the same moment. Returns the time just before."""
+        waiting = {host: host.popen(["nft", "-f", "-"], stdin=subprocess.PIPE) for host in scripts if host.alive}
+        at = time.monotonic()
+        for host, nft in waiting.items():
+            assert nft.stdin is not None
+            with nft.stdin:
+                nft.stdin.write(scripts[host])
+        for host, nft in waiting.items():
+            if nft.wait(PATIENCE_S):
+                raise LabError(f"{host.name}: nft refused:\n{scripts[host]}")
+        return at
+
+    # --- agents ------------------------------------------------------------------------------------------------------
+
+    def _entry(self, host: Host) -> Entry:
+        return Entry(
+            name=host.name,
+            site=host.site,
+            addresses=(host.service, host.service6),
+            inner=(host.backup, host.backup6),
+            endpoint="" if host.site in self.routers else f"{host.underlay}:{joining.TUNNEL_PORT}",
+            here="broker" in host.roles,
+        )
+
+    def agent_settings(self, host: Host, over: services.Settings | None = None) -> dict[str, Any]:
+        """What the controller writes for a joining node, with the files moved to the host's directory."""
+        broker = self.the("broker")
+        join = Join(
+            address=broker.underlay,
+            service_networks=tuple(map(ip_network, _SERVICE_NETWORKS)),
+            backup_networks=tuple(map(ip_network, NETWORKS["backup"])),
+        )
+        text = joining.agent_toml(services.FLEET, join, self._entry(host), self._entry(broker), tailscale=True)
+        settings = tomllib.loads(text.replace("/etc/vagus/agent", str(host.directory)))
+        settings["state_dir"] = str(host.directory / "agent-state")
+        settings["mqtt"]["ca_file"] = str(broker.directory / "broker/ca.pem")
+        settings["mqtt"]["password_file"] = str(host.directory / "password")
+        if "etcd" in host.roles:
+            settings["etcd"] = {"endpoint": "127.0.0.1:2379"}
+        return services.merge(services.merge(settings, self._agent_settings), over or {})
+
+    @staticmethod
+    def _run_agent(host: Host) -> Process:
+        """The units vagus-tunnel and vagus-agent, in that order."""
+        services.write_private(host.directory / "wireguard.key", host.key["backup"].private + "\n")
+        # In its own session, so that wireguard-go outlives a signal to the agent.
+        script = 'GOMAXPROCS=1 setsid -w "$0" tunnel up --config "$1" && exec "$0" run --config "$1"'
+        argv = ["sh", "-c", script, *services.command("vagus-agent"), str(host.directory / "agent.toml")]
+        return host.spawn(argv, name="agent")
+
+    def transports(self) -> dict[tuple[str, str], str]:
+        """(host, peer) → "lan", "direct", "relayed" or "", by the endpoint in the host's own WireGuard device."""
+        found = {}
+        for host in (one for one in self.hosts.values() if one.alive):
+            shown = host.run(["wg", "show", self.interfaces["backup"], "endpoints"], check=False).stdout
+            endpoints = dict(line.split() for line in shown.splitlines())
+            for peer in self.others(host):
+                address = endpoints.get(peer.key["backup"].public, "").rpartition(":")[0].strip("[]")
+                found[host.name, peer.name] = self._transport(host, peer, address)
+        return found
+
+    def _transport(self, host: Host, peer: Host, address: str) -> str:
+        if host.site == peer.site and address in (peer.underlay, peer.underlay6):
+            return "lan"
+        if address in (self._overlay_endpoint(peer)[0], peer.underlay6):
+            return "direct"
+        return "relayed" if address and ip_address(address) in _RELAY_ALIASES else ""

@@ -1,0 +1,112 @@
+"""The reference fleet: a VPS and Pis in homes, 40 to 160 ms apart, with Tailscale itself and the shipped settings.
+
+| site | router | 5 nodes | 18 nodes |
+| --- | --- | --- | --- |
+| cloud | none | vps: broker and controller | vps |
+| a | ordinary | a1, a2 | a1 to a5 |
+| b | ordinary | b1 | b1 to b4 |
+| c | behind carrier-grade NAT | c1 | c1 to c4 |
+| d | ordinary, with IPv6 | | d1 to d4 |
+
+a1, b1 and c1 are etcd members with k3s' timers. There is no pod network, and the disks are this machine's.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+from typing import Any, Final
+
+from lab.fleet_helpers import fleet, until
+from lab.harness.homes import HomesLab
+from lab.harness.hosts import PORT, Host, HostSpec
+from lab.harness.routers import CARRIER_GRADE, RouterSpec
+from tailscale.fleet import TailscaleLab
+
+HOMES: Final = {
+    "a": RouterSpec(delay_s=0.015),
+    "b": RouterSpec(delay_s=0.025),
+    "c": replace(CARRIER_GRADE, delay_s=0.035),
+    "d": RouterSpec(ipv6=True, delay_s=0.045),
+}
+_PIS: Final = {5: {"a": 2, "b": 1, "c": 1}, 18: {"a": 5, "b": 4, "c": 4, "d": 4}}
+_CLOUDS: Final = {"cloud": 0.005, "cloud2": 0.03}
+_MEMBERS: Final = ("a1", "b1", "c1")
+_K3S_TIMERS: Final = ("--heartbeat-interval=500", "--election-timeout=5000")
+# The only setting that is not as shipped: every host sees the load of the whole machine as its own.
+_CONTROLLER: Final = {"load": {"enter_per_core": 1000.0}}
+
+
+class ReferenceLab(HomesLab, TailscaleLab):
+    """`second_vps` adds vps2, a reachable node that is farther away. Without `distances` nothing delays packets."""
+
+    def __init__(
+        self,
+        size: int = 5,
+        *,
+        second_vps: bool = False,
+        etcd: bool = True,
+        distances: bool = True,
+        homes: Mapping[str, RouterSpec] = HOMES,
+        **options: Any,
+    ) -> None:
+        specs = [HostSpec("vps", "cloud", {"broker", "controller"})]
+        for site, count in _PIS[size].items():
+            names = (f"{site}{number}" for number in range(1, count + 1))
+            specs += [HostSpec(name, site, {"etcd"} if etcd and name in _MEMBERS else set()) for name in names]
+        if second_vps:
+            specs.append(HostSpec("vps2", "cloud2"))
+        routers = {site: homes[site] if distances else replace(homes[site], delay_s=0.0) for site in _PIS[size]}
+        super().__init__(specs, routers, _CLOUDS if distances else {}, **{"controller": _CONTROLLER, **options})
+
+    def _start_overlay(self, fresh: Sequence[Host]) -> None:
+        self._prepare_tailnet(fresh)
+        with ThreadPoolExecutor(5) as pool:
+            list(pool.map(self._join, fresh))
+
+    def start_cluster(self) -> None:
+        """What runs before vagus is installed: Tailscale routes the service addresses, and etcd uses them."""
+
+        def routed(host: Host) -> bool:
+            routes = host.run(["ip", "route", "show", "table", "52"], check=False).stdout.split()
+            return all(peer.service in routes for peer in self.others(host))
+
+        until(lambda: all(map(routed, self.hosts.values())), "Tailscale has a route to every service address")
+        # With Tailscale's own routes, etcd's connections would have 100.x source addresses.
+        self.static_routes("overlay")
+        self.start_etcd(*_K3S_TIMERS)
+
+    def start(self) -> None:
+        """Starts the cluster and then vagus; does not wait for the agents."""
+        self.start_cluster()
+        self.start_broker()
+        self.start_controller()
+        self.start_agents()
+
+    def tailscale_dies(self) -> float:
+        """Silently and everywhere: its servers and DERP, and its packets inside homes too. Returns the time."""
+        self.internet.processes["control"].freeze()
+        chain = f"chain input {{ type filter hook input priority -20; udp dport {PORT['overlay']} drop; }}"
+        return self._nft(dict.fromkeys(self.hosts.values(), f"table inet outage {{\n{chain}\n}}\n"))
+
+    def proven(self, path: str) -> set[tuple[str, str]]:
+        """The pairs for which the controller shows `path` as proven."""
+        return {
+            tuple(pair["nodes"])
+            for pair in fleet(self)["pairs"]
+            if any(one["path"] == path and one["proven"] for one in pair["paths"])
+        }
+
+    def best_transport(self, a: str, b: str) -> str:
+        """What the routers between two hosts allow."""
+        sites = {self[a].site, self[b].site}
+        if len(sites) == 1:
+            return "lan"
+        routers = [self.routers[site].spec for site in sites if site in self.routers]
+        direct = len(routers) < 2 or all(one.ipv6 for one in routers) or not any(one.hard for one in routers)
+        return "direct" if direct else "relayed"
+
+    def detours(self) -> dict[tuple[str, str], str]:
+        """Those of `transports` that are not the best."""
+        return {ends: one for ends, one in self.transports().items() if one != self.best_transport(*ends)}
