@@ -133,3 +133,10 @@ groups:
         annotations:
           summary: "{{ $labels.path }} is not proven for {{ $value }} pairs: they have no working standby"
           description: "vagusctl why PAIR names the host and setting responsible."
+      - alert: VagusRelayBusy
+        expr: vagus_relay_bytes_per_second > 1000000
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.node }} has relayed more than 1 MB/s on {{ $labels.path }} for an hour"
+          description: "This may use up its traffic allowance. vagusctl links shows the pairs that it relays."

@@ -178,6 +178,8 @@ def path_view(
         ends=(ends[0], ends[1]),
         proven=not down,
         unproven=f"no answer for 41 s at {a} and {b}" if down else "",
+        transport="" if down else "relayed" if relay is Relay.DERP else "direct",
+        relayed_by="DERP" if relay is Relay.DERP else "",
     )
 
 

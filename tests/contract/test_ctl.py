@@ -21,6 +21,7 @@ from browser import incident_samples, samples
 from contract.clients import Command, environment, failed
 from contract.fleet_samples import PAIR, TOKEN, Running
 from contract.vagusctl import PROGRAM
+from unit.relay_world import Homes
 from vagus_controller.views import DrillAsk, FleetView, PlanAsk, Severity, WindowView
 
 # --- showing --------------------------------------------------------------------------------------------------------
@@ -63,6 +64,12 @@ def test_nodes_links_and_quorum(running: Running, ctl: Command) -> None:
     quorum = ctl("quorum").stdout
     assert view.quorum.verdict.state in quorum
     assert all(member.node in quorum for member in view.quorum.members)
+
+
+def test_links_and_nodes_show_what_a_relay_carries(running: Running, ctl: Command) -> None:
+    running.operator.view = Homes().view()
+    for command in ("links", "nodes"):
+        assert ctl(command).stdout.endswith("vps relays 3 pairs on backup: 2.0 KiB/s, 4.0 MiB in total\n")
 
 
 def test_events_and_why(running: Running, ctl: Command) -> None:

@@ -112,7 +112,7 @@ def test_the_screen_follows_the_fleet_the_terminal_and_a_restart(
     moved = next(pair for pair in samples.bad_hour().pairs if pair.assigned == "backup")
     [line] = [line for line in watching.screen.splitlines() if line.startswith(moved.name)]
     assert "✗ down" in line
-    assert "▶ ✓ up" in line
+    assert "▶ ✓ direct" in line
     running.publish("event", running.event("pi-1", "the overlay is down"))
     watching.until("pi-1: the overlay is down")
     running.publish("ledger", running.decision(PAIR))

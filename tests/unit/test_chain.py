@@ -51,8 +51,8 @@ class Story(IncidentWorld):
         found = []
         for link in super()._links(name):
             pair = (min(name, link.peer), max(name, link.peer))
-            relay = Relay.DERP if link.path == "overlay" and pair in self.relayed else None
-            trip = 0.21 if relay is not None else 0.038
+            relay = None if link.path != "overlay" else Relay.DERP if pair in self.relayed else Relay.DIRECT
+            trip = 0.21 if relay is Relay.DERP else 0.038
             found.append(
                 build.link(link.peer, link.path, link.state.value, relay=relay, rtt_s=trip, reason=link.reason)
             )

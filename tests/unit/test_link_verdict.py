@@ -194,6 +194,8 @@ def test_suspect_is_no_change() -> None:
 )
 def test_relayed_by_either_end(relay: Relay, words: str) -> None:
     world = Watch()
+    world.both(view(B, "up", relay=Relay.DIRECT), view(A, "up", relay=Relay.DIRECT))
+    assert world.verdict().state == "up"
     world.both(view(B, "up", relay=Relay.DIRECT), view(A, "degraded", relay=relay, reason="8% lost"))
     verdict = world.verdict()
     assert verdict.state == ("riding-backup" if relay is Relay.RIDING_BACKUP else "relayed")
@@ -203,6 +205,8 @@ def test_relayed_by_either_end(relay: Relay, words: str) -> None:
 
 def test_a_relay_is_no_trouble_while_the_link_recovers() -> None:
     world = Watch()
+    world.both(view(B, "up", relay=Relay.DIRECT), view(A, "up", relay=Relay.DIRECT))
+    assert world.verdict().state == "up"
     relayed = (view(B, "up", relay=Relay.DERP), view(A, "up", relay=Relay.DIRECT))
     world.both(*relayed)
     assert world.verdict().severity is Severity.WARNING

@@ -26,7 +26,7 @@ def exposed() -> dict[str, tuple[tuple[str, ...], str]]:
     view = samples.bad_hour()
     assert view.quorum.margin is not None
     return {
-        family.name: (tuple(family._labelnames), family.documentation)  # type: ignore[attr-defined]
+        family.name + "_total" * (family.type == "counter"): (tuple(family._labelnames), family.documentation)  # type: ignore[attr-defined]
         for family in _Collector(view, 0, 0).collect()
     }
 

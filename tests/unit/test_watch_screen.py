@@ -99,10 +99,10 @@ def test_a_link_says_state_traffic_figures_and_whether_the_standby_is_proven() -
     screen = shown(picture(bad_hour()))
     moved = line_of(f"{BERLIN}--{OSAKA} ", screen)
     assert "○ ✗ down 100 %" in moved
-    assert "▶ ✓ up 244 ms" in moved
+    assert "▶ ✓ direct 244 ms" in moved
     assert "» on backup 41 s" in moved
     at_home = line_of(f"{BERLIN}--{LISBON} ", screen)
-    assert " ".join(at_home.split()) == f"{BERLIN}--{LISBON} ▶ ✓ up 46 ms ● ✓ up 51 ms on primary"
+    assert " ".join(at_home.split()) == f"{BERLIN}--{LISBON} ▶ ✓ direct 46 ms ● ✓ direct 51 ms on primary"
     relayed = line_of("pi-lisbon--vps-fra ", screen)
     assert "212 ms 1 %" in relayed
     assert "! waits 12 min" in relayed
@@ -126,8 +126,8 @@ def test_traffic_of_one_end_only_is_marked_as_such() -> None:
     still = samples.calm()
     torn = replace(still.pairs[0], observed=("overlay", "backup"))
     screen = shown(picture(replace(still, pairs=(torn, *still.pairs[1:]))))
-    assert "▷ ✓ up 46 ms" in line_of(f"{BERLIN}--{LISBON} ", screen)
-    assert "▷ ✓ up 51 ms" in line_of(f"{BERLIN}--{LISBON} ", screen)
+    assert "▷ ✓ direct 46 ms" in line_of(f"{BERLIN}--{LISBON} ", screen)
+    assert "▷ ✓ direct 51 ms" in line_of(f"{BERLIN}--{LISBON} ", screen)
 
 
 def test_a_node_says_load_per_core_pressure_heat_and_what_holds_it_back() -> None:
@@ -207,15 +207,15 @@ def test_it_is_told_by_shape_and_words_and_colour_only_adds() -> None:
     assert "\x1b[31" in coloured or "\x1b[1;31" in coloured
     without = shown(seen, colour=True, environment={"NO_COLOR": "1"})
     assert not any(f"{code}m" in without for code in ("[31", ";31", "[32", "[33", ";33", "[34"))
-    for words in ("✗ down", "✓ up", "! spike", "! WARNING", "» on backup"):
+    for words in ("✗ down", "✓ direct", "! spike", "! WARNING", "» on backup"):
         assert words in plain
 
 
 def test_a_terminal_of_few_letters() -> None:
     screen = shown(picture(bad_hour()), signs=PLAIN)
     assert "- X down 100 %" in screen
-    assert "T + up 244 ms" in screen
-    assert "s + up 51 ms" in screen
+    assert "T + direct 244 ms" in screen
+    assert "s + direct 51 ms" in screen
 
 
 def test_hostile_words_are_words() -> None:

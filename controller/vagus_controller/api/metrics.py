@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from prometheus_client import CollectorRegistry, generate_latest
-from prometheus_client.core import GaugeMetricFamily
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 
@@ -66,6 +66,7 @@ class _Collector(Collector):
         yield _one("vagus_pauses", "Active pauses", len(fleet.pauses))
         yield from self._nodes()
         yield from self._pairs()
+        yield from self._relays()
         yield from self._quorum()
 
     def _nodes(self) -> Iterator[Metric]:
@@ -101,6 +102,11 @@ class _Collector(Collector):
         ):
             unproven.add_metric([name], count)
         yield unproven
+        by_transport = _gauge("vagus_links_by_transport", "Working links by transport", "path", "transport")
+        transports = Counter((path.path, path.transport) for pair in pairs for path in pair.paths if path.transport)
+        for (name, how), count in sorted(transports.items()):
+            by_transport.add_metric([name, how], count)
+        yield by_transport
         yield _one(
             "vagus_pair_series_omitted", "1 when there are too many pairs for series per pair", len(pairs) > MAX_PAIRS
         )
@@ -113,6 +119,7 @@ class _Collector(Collector):
         rtt = _gauge("vagus_link_rtt_seconds", "Smoothed round-trip time at the worse end", *labels)
         jitter = _gauge("vagus_link_jitter_seconds", "Jitter at the worse end", *labels)
         loss = _gauge("vagus_link_loss_ratio", "Loss over 60 s at the worse end", *labels)
+        transport = _gauge("vagus_link_transport", "1 for the current transport", *labels, "transport", "relayed_by")
         obstacles = _gauge(
             "vagus_link_obstacle", "1 for what keeps a path from carrying traffic", *labels, "node", "code"
         )
@@ -124,11 +131,25 @@ class _Collector(Collector):
                         obstacles.add_metric([*which, end.node, code], 1)
                 up.add_metric([*which, each.verdict.state], 1)
                 proven.add_metric(which, each.proven)
+                if each.transport:
+                    transport.add_metric([*which, each.transport, each.relayed_by], 1)
                 assigned.add_metric(which, pair.assigned == each.path)
                 for family, field in ((rtt, "rtt_s"), (jitter, "jitter_s"), (loss, "loss_60s")):
                     if (value := _worst(each, field)) is not None:
                         family.add_metric(which, value)
-        yield from (up, proven, assigned, rtt, jitter, loss, obstacles)
+        yield from (up, proven, assigned, rtt, jitter, loss, transport, obstacles)
+
+    def _relays(self) -> Iterator[Metric]:
+        labels = ("node", "path")
+        pairs = _gauge("vagus_relay_pairs", "Pairs that the node relays", *labels)
+        rate = _gauge("vagus_relay_bytes_per_second", "Traffic that the node relays now", *labels)
+        total = CounterMetricFamily("vagus_relay_bytes_total", "Traffic that the node has relayed", labels=labels)
+        for node in self._fleet.nodes:
+            for relay in node.relaying:
+                for family, value in ((pairs, len(relay.pairs)), (rate, relay.bps), (total, relay.bytes)):
+                    if value is not None:
+                        family.add_metric([node.name, relay.path], value)
+        yield from (pairs, rate, total)
 
     def _quorum(self) -> Iterator[Metric]:
         quorum = self._fleet.quorum

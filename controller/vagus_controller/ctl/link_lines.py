@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 from rich.text import Text
 
 from vagus_controller.ctl.signs import GAP, Signs, counted, head, plural, rank, rest, row, worst
-from vagus_controller.ctl.tables import duration, percent, slower, text
+from vagus_controller.ctl.tables import duration, percent, slower, text, transport
 from vagus_controller.views import FleetView, PairView, PathView, Severity
 
 _NAME_AT_MOST: Final = 40
@@ -116,11 +116,20 @@ def _cell(pair: PairView, path: PathView, width: int, signs: Signs) -> Text:
     figures = " ".join(
         (*((duration(rtt),) if rtt is not None else ()), *((percent(loss),) if loss and loss >= 0.005 else ()))
     )
-    state = text(verdict.state.replace("-", " "), verdict.severity)
-    state.truncate(max(width - 5 - len(figures), 1), overflow="ellipsis")
+    room = max(width - 5 - len(figures), 1)
+    state = text(_state(path, room), verdict.severity)
+    state.truncate(room, overflow="ellipsis")
     found = Text().append(f"{mark} ", style="" if senders or path.proven else "yellow")
     found.append_text(text(f"{signs.severity[verdict.severity]} ", verdict.severity)).append_text(state)
     return found.append(f" {figures}" if figures else "")
+
+
+def _state(path: PathView, room: int) -> str:
+    """A healthy link shows its transport instead."""
+    if path.verdict.severity is not Severity.OK or not path.transport:
+        return path.verdict.state.replace("-", " ")
+    words = transport(path)
+    return "relay" if path.transport == "relayed" and len(words) > room else words
 
 
 def _standing(pair: PairView, age: float, signs: Signs) -> Text:

@@ -13,6 +13,7 @@ from typing import Annotated, Any, Final, NoReturn, TypeVar
 from urllib.parse import quote
 
 import typer
+from rich.console import Console
 
 from vagus_controller.ctl import complete, incident_tables, tables
 from vagus_controller.ctl import watch as watching
@@ -43,6 +44,7 @@ from vagus_controller.views import (
     FleetView,
     IncidentView,
     LedgerEntry,
+    NodeView,
     NotificationTest,
     PairView,
     PauseView,
@@ -222,8 +224,14 @@ def status(context: typer.Context, json: Json = False) -> None:
 @app.command()
 def links(context: typer.Context, json: Json = False) -> None:
     """Every pair of nodes, with its paths and the one in use."""
-    data = _client(context).ask("GET", "/links")
-    show(json, data, tuple[PairView, ...], tables.links)
+    client = _client(context)
+
+    def draw(console: Console, pairs: tuple[PairView, ...]) -> None:
+        tables.links(console, pairs)
+        if any(path.relayed_by for pair in pairs for path in pair.paths):
+            tables.relays(console, decode(client.ask("GET", "/nodes"), tuple[NodeView, ...]))
+
+    show(json, client.ask("GET", "/links"), tuple[PairView, ...], draw)
 
 
 @app.command()

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 from rich.text import Text
 
 from vagus_controller.ctl.signs import GAP, Signs, counted, head, rank, rest, row, worst
-from vagus_controller.ctl.tables import ABSENT, duration, percent, text
+from vagus_controller.ctl.tables import ABSENT, duration, percent, relaying, text
 from vagus_controller.views import FleetView, NodeView, Severity
 from vagus_protocol.messages import Pressure, System, Unread
 
@@ -124,7 +124,7 @@ def _notes(node: NodeView, age: float) -> Text:
     found += [f"drift: {each}" for each in node.drift]
     if node.report is not None:
         found += [f"{each.name} fails: {each.reason}" for each in node.report.services if not each.ok]
-    return text("; ".join(found))
+    return text("; ".join([*found, *relaying(node)]))
 
 
 def _missing(unread: Unread) -> str:

@@ -55,6 +55,37 @@ def percent(share: float | None) -> str:
     return ABSENT if share is None else f"{share * 100:.0f} %"
 
 
+def _size(value: float) -> str:
+    units = ["B", "KiB", "MiB", "GiB", "TiB"]
+    while value >= 1024 and len(units) > 1:
+        value /= 1024
+        del units[0]
+    return f"{value:.{1 if value < 9.95 and units[0] != 'B' else 0}f} {units[0]}"
+
+
+def transport(path: PathView) -> str:
+    """LAN, direct, or via whom; "" if unknown."""
+    if path.relayed_by:
+        return f"via {path.relayed_by}"
+    return "LAN" if path.transport == "lan" else path.transport
+
+
+def relaying(node: NodeView) -> list[str]:
+    """What the node relays, a phrase for each path."""
+    return [
+        f"relays {len(each.pairs)} pair{'' if len(each.pairs) == 1 else 's'} on {each.path}"
+        + ("" if each.bps is None or each.bytes is None else f": {_size(each.bps)}/s, {_size(each.bytes)} in total")
+        for each in node.relaying
+        if each.pairs
+    ]
+
+
+def relays(console: Console, found: Sequence[NodeView]) -> None:
+    for node in found:
+        for words in relaying(node):
+            console.print(text(f"{node.name} {words}"))
+
+
 def moment(at: float) -> str:
     """In UTC, as whatever the controller writes: a fleet has no time zone of its own."""
     try:
@@ -133,6 +164,7 @@ def nodes(console: Console, found: Sequence[NodeView]) -> None:
         *(Column("memory", 3), Column("disk", 4), Column("temp", 5), Column("version", 6), Column("note", wraps=True)),
     )
     table(console, columns, map(_node_row, found), "no node has reported yet")
+    relays(console, found)
 
 
 def _node_row(node: NodeView) -> tuple[Text | str, ...]:
@@ -158,7 +190,7 @@ def links(console: Console, found: Sequence[PairView], *, told: bool = False) ->
     """The table, and beneath it, a line each, why something is not as it should be. `told`: what needs attention was
     listed before."""
     columns = (
-        *(Column("pair"), Column("path"), Column("state"), Column("rtt", 1), Column("loss", 2)),
+        *(Column("pair"), Column("path"), Column("state"), Column("transport"), Column("rtt", 1), Column("loss", 2)),
         *(Column("standby", 3), Column("traffic"), Column("status")),
     )
     rows = [_link_row(pair, path) for pair in found for path in pair.paths]
@@ -179,16 +211,18 @@ def _link_row(pair: PairView, path: PathView) -> tuple[Text | str, ...]:
     first = path is pair.paths[0]
     sides = [node for node, used in zip(pair.nodes, pair.observed, strict=True) if used == path.path]
     traffic = {0: "", 1: f"from {sides[0]}" if sides else "", 2: "both ends"}[len(sides)]
+    status = pair.status if pair.origin == "default" else f"{pair.status} ({pair.origin})"
     return (
         *(
             pair.name if first else "",
             f"{path.path} (metered)" if path.metered else path.path,
             text(path.verdict.state, path.verdict.severity),
+            transport(path) or ABSENT,
         ),
         *(duration(slower(path, "rtt_s")), percent(slower(path, "loss_10s"))),
         "proven" if path.proven else text("not proven", Severity.WARNING),
         traffic,
-        f"{pair.status} ({pair.origin})" if pair.assigned == path.path else "",
+        status if pair.assigned == path.path else "",
     )
 
 

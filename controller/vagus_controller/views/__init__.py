@@ -45,6 +45,16 @@ class VerdictView(View, frozen=True, kw_only=True):
     since_s: float
 
 
+class RelayView(View, frozen=True, kw_only=True):
+    """What a node relays on one path. `bytes` restarts at 0 when the relay's members change; `bps`: bytes a second.
+    Both are None while the node does not report them."""
+
+    path: str
+    pairs: tuple[str, ...]
+    bytes: int | None
+    bps: float | None
+
+
 class NodeView(View, frozen=True, kw_only=True):
     """`drawn_s`: how long ago it was so, and its ages count from then; 0 but in the first picture of a stream."""
 
@@ -69,6 +79,7 @@ class NodeView(View, frozen=True, kw_only=True):
     report: Report | None
     # what is wrong with its disk, voltage or heat; None when it reports nothing of that kind
     machine: VerdictView | None = None
+    relaying: tuple[RelayView, ...] = ()
     # the last: see api/snapshot_cache.py
     drawn_s: float = 0.0
 
@@ -316,8 +327,9 @@ class CauseView(View, frozen=True, kw_only=True):
 
 class TroubleView(View, frozen=True, kw_only=True):
     """A bad verdict in an incident: `is_cause`, or a consequence. `over`: not bad any more. `because`: what a
-    consequence comes of: a "silent node" or a "busy node" at one end, a "bad path" that it needs, an "etcd member" or
-    its links, "extra work" that quorum or a bad path makes, the "load" of its machine; "" where it is not known."""
+    consequence comes of: a "silent node" (an end or the relay), a "busy node" at one end, a "bad path" that it needs,
+    an "etcd member" or its links, "extra work" that quorum or a bad path makes, the "load" of its machine; "" where it
+    is not known."""
 
     kind: str
     subject: str

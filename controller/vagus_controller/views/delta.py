@@ -194,6 +194,7 @@ def _node_news(told: NodeView, view: NodeView) -> bool:
         != [(each.state, each.severity) for each in view.verdicts]
         or told.online != view.online
         or told.drift != view.drift
+        or [each.pairs for each in told.relaying] != [each.pairs for each in view.relaying]
         or told.observed != view.observed
         or (told.report is None) != (view.report is None)
     )
@@ -202,6 +203,7 @@ def _node_news(told: NodeView, view: NodeView) -> bool:
 def _node_same(told: NodeView, view: NodeView) -> bool:
     return (
         _same_report(told.report, view.report)
+        and told.relaying == view.relaying
         and [each.reason for each in told.verdicts] == [each.reason for each in view.verdicts]
         and (told.epoch, told.generation, told.version, told.site)
         == (view.epoch, view.generation, view.version, view.site)

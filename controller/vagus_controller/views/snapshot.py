@@ -25,6 +25,7 @@ from vagus_controller.views import (
     PathView,
     PeerSetting,
     QuorumView,
+    RelayView,
     Severity,
     Steering,
     VerdictView,
@@ -242,7 +243,26 @@ def _node(brain: Brain, name: str, now: float) -> NodeView:
         observed=observed.paths if observed is not None else {},
         drift=observed.drift if observed is not None else (),
         report=report,
+        relaying=_relaying(brain, name, now),
     )
+
+
+def _relaying(brain: Brain, name: str, now: float) -> tuple[RelayView, ...]:
+    state, links = brain.fleet.nodes[name], brain.links.relayed_by(name)
+    heard = state.report_at is not None and now - state.report_at <= brain.fleet.silent_after(state)
+    counters = state.report.relayed if heard and state.report is not None else ()
+    found = []
+    for path in sorted({path for _, path in links} | {each.path for each in counters}):
+        counted = [each for each in counters if each.path == path]
+        found.append(
+            RelayView(
+                path=path,
+                pairs=tuple("--".join(pair) for pair, over in links if over == path),
+                bytes=sum(each.bytes for each in counted) if counted else None,
+                bps=sum(each.bps for each in counted) if counted else None,
+            )
+        )
+    return tuple(found)
 
 
 def agent_view(fleet: Fleet, name: str) -> AgentView:

@@ -2,9 +2,10 @@
 // level down the matrix of two sites' nodes (at once where all are at one site), and the pairs that need attention.
 
 import { since } from './ages.js';
-import { h, icon, redraw } from './dom.js';
-import { ABSENT, closed, duration, known, plural, rank, relay, sentence, share, worst } from './format.js';
-import { figures, matches, mood, moved, needsAttention, pairUrl, senders, standing } from './pairs.js';
+import { h, icon, redraw, replaceChildren } from './dom.js';
+import { ABSENT, closed, duration, known, plural, rank, sentence, share, worst } from './format.js';
+import { figures, matches, mood, moved, needsAttention, pairUrl, pathShape, pathState, senders, standing } from './pairs.js';
+import { transport, transportLines } from './transports.js';
 
 // Above this many pairs only those that need attention are listed, below a matrix.
 export const MANY_PAIRS = 40;
@@ -27,6 +28,7 @@ export function drawLinks(place, fleet, ui) {
   );
   const words = fleet.pairs.length ? counted(fleet.pairs, wanted.length) : 'No pair of nodes yet: a pair appears when two agents name each other as peers.';
   redraw(place('links-count'), [words], () => [h('span', {}, words)]);
+  replaceChildren(place('links-transports'), transportLines(fleet));
   const cells = many ? siteCells(fleet.pairs) : null;
   redraw(place('links-sites'), [cells && signature(cells), String(ui.sites)], () => [cells && siteMatrix(cells, ui)]);
   const two = ui.sites ?? (ui.filter ? null : onlySite(cells));
@@ -115,19 +117,19 @@ function pairRow(pair, paths) {
 
 function pathCell(pair, path, name) {
   if (!path) return h('td', { role: 'cell', 'data-label': name }, h('span.muted', {}, 'none'));
-  const { rtt, loss, relays } = figures(path);
+  const { rtt, loss } = figures(path);
   const { verdict } = path;
   const severity = known(verdict.severity);
   const carriers = senders(pair, path.path);
   const carries = carriers.length > 0;
-  const facts = [duration(rtt), loss > 0 ? `${share(loss)} loss` : ABSENT, ...relays.map((value) => relay(value))];
+  const facts = [duration(rtt), loss > 0 ? `${share(loss)} loss` : ABSENT, transport(path)];
   return h(
     'td',
     { role: 'cell', 'data-label': name, 'data-path': name, 'data-carries': carries ? 'yes' : 'no' },
     h(
       `span.path.${severity}`,
       {},
-      h('span.path-top', {}, icon(verdict.state, severity, 14), h('span.path-state', {}, sentence(verdict.state.replaceAll('-', ' '))), h('span.path-facts', {}, facts.filter((fact) => fact !== ABSENT).join(' · '))),
+      h('span.path-top', {}, icon(pathShape(path), severity, 14), h('span.path-state', {}, sentence(pathState(path))), h('span.path-facts', {}, facts.filter((fact) => fact !== ABSENT).join(' · '))),
       carries
         ? h('span.tag.traffic', {}, carriers.length === 2 ? 'traffic' : `traffic from ${carriers[0]}`)
         : h(`span.standby${path.proven ? '.proven' : ''}`, {}, path.proven ? '✓ standby proven' : 'standby not proven'),
@@ -229,7 +231,7 @@ const seals = new WeakMap();
 function seen(pair) {
   let found = seals.get(pair);
   if (found === undefined) {
-    found = [pair.name, pair.observed, mood(pair), ...pair.paths.map(({ path, verdict }) => [path, verdict.state, verdict.severity])].join(' ');
+    found = [pair.name, pair.observed, mood(pair), ...pair.paths.map((path) => [path.path, path.verdict.state, path.verdict.severity, transport(path)])].join(' ');
     seals.set(pair, found);
   }
   return found;
@@ -255,7 +257,7 @@ function nodeMatrix(pairs, [one, other]) {
   if (!cells.size || lines.size * columns.size > MOST_CELLS) return null;
   return matrix({
     key: 'nodes',
-    caption: `${one === other ? `Within ${one}` : `${one} and ${other}`}: each pair's paths in their order; the one that carries traffic is framed.`,
+    caption: `${one === other ? `Within ${one}` : `${one} and ${other}`}: each pair's paths in their order; the one that carries traffic is framed, a diamond is relayed.`,
     label: 'Nodes by nodes',
     dense: columns.size > 6,
     lines: [...lines].sort(),
@@ -268,11 +270,11 @@ function nodeMatrix(pairs, [one, other]) {
 }
 
 function pairLink(pair) {
-  const states = pair.paths.map((path) => `${path.path} ${path.verdict.state}${senders(pair, path.path).length ? ', traffic' : ''}`);
+  const states = pair.paths.map((path) => `${path.path} ${path.verdict.state}${path.transport ? `, ${transport(path)}` : ''}${senders(pair, path.path).length ? ', traffic' : ''}`);
   const label = `${pair.nodes.join(' ↔ ')}: ${states.join('; ')}`;
   return h(
     `a.cell.${mood(pair)}`,
     { href: pairUrl(pair), 'aria-label': label, title: label },
-    pair.paths.map((path) => h('span.glyph', { 'data-carries': senders(pair, path.path).length ? 'yes' : 'no' }, icon(path.verdict.state, known(path.verdict.severity), 12))),
+    pair.paths.map((path) => h('span.glyph', { 'data-carries': senders(pair, path.path).length ? 'yes' : 'no' }, icon(pathShape(path), known(path.verdict.severity), 12))),
   );
 }

@@ -17,6 +17,7 @@ import { dark, dead, moved } from './pairs.js';
 import { covering, heldList, onPauseClick, pauseButton } from './pauses.js';
 import { MOODS, page, subject } from './shell.js';
 import { drawSoon, listen, named, store } from './store.js';
+import { relayBody } from './transports.js';
 
 const place = (id) => document.getElementById(id);
 const name = subject();
@@ -81,6 +82,8 @@ function draw(fleet) {
   replaceChildren(place('pauses'), heldList(fleet, node));
   replaceChildren(place('who'), ...who(node));
   replaceChildren(place('links'), ...linksBody(node, pairs, agent));
+  place('relay-card').hidden = !node.relaying.length;
+  replaceChildren(place('relay'), ...relayBody(node));
   replaceChildren(place('machine'), ...machineBody(node));
   replaceChildren(place('services'), ...servicesBody(node));
   replaceChildren(place('overlay'), ...overlayBody(fleet, node));

@@ -1,9 +1,10 @@
 // The links of a node: each peer, the path that its traffic takes, what was wanted, and every path's state.
 
 import { h, icon } from './dom.js';
-import { ABSENT, closed, duration, rank, relay, sentence, share, text } from './format.js';
+import { ABSENT, closed, duration, rank, sentence, share, text } from './format.js';
 import { nodeUrl } from './nodes.js';
 import { home, mood, pairUrl, standing } from './pairs.js';
+import { transport } from './transports.js';
 
 const MOST_ROWS = 20;
 const COLUMNS = ['Peer', 'Actual path', 'Assigned path', 'Paths, as this node sees them', 'Last trial'];
@@ -48,7 +49,7 @@ function row(node, pair, agent) {
 function pathLine(path, end) {
   const { link } = path.ends[end];
   const severity = { up: 'ok', degraded: 'warning', suspect: 'warning', down: 'critical' }[link?.state] ?? 'unknown';
-  const facts = link ? [duration(link.rtt_s), `loss ${share(link.loss_10s)}`, link.relay && relay(link.relay)].filter(Boolean).join(', ') : 'no report';
+  const facts = link ? [duration(link.rtt_s), `loss ${share(link.loss_10s)}`, (link.transport || link.relay) && transport(link)].filter(Boolean).join(', ') : 'no report';
   return h(
     'li',
     { 'data-key': path.path },

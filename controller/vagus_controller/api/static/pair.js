@@ -3,15 +3,16 @@
 import { since } from './ages.js';
 import * as api from './api.js';
 import { h, icon, replaceChildren } from './dom.js';
-import { ABSENT, closed, duration, known, relay, sentence, share, text } from './format.js';
+import { ABSENT, closed, duration, known, sentence, share, text } from './format.js';
 import { timeline } from './history.js';
 import { moveButtons, onMoveClick } from './moves.js';
 import { OverTime, ofPair } from './overtime.js';
 import { PairCharts } from './paircharts.js';
-import { dark, lastDrill, ORIGINS, senders, standing } from './pairs.js';
+import { dark, lastDrill, ORIGINS, pathShape, pathState, senders, standing } from './pairs.js';
 import { evidence } from './quorum.js';
 import { page, subject } from './shell.js';
 import { drawSoon, listen, named } from './store.js';
+import { transport } from './transports.js';
 
 const place = (id) => document.getElementById(id);
 const asked = subject();
@@ -96,13 +97,13 @@ function standingBody(pair) {
 
 const FIGURES = [
   ['State', (link) => h('span.status-line', {}, icon(link.state, STATE_SEVERITY[link.state] ?? 'unknown', 14), sentence(link.state))],
+  ['Transport', transport],
   ['Round trip', (link) => duration(link.rtt_s)],
   ['Jitter', (link) => duration(link.jitter_s)],
   ['Loss, 10 s', (link) => share(link.loss_10s)],
   ['Loss, 60 s', (link) => share(link.loss_60s)],
   ['Last answer', (link, pair) => since(link.proven_s, pair.heard, 'ago')],
   ['Other end reports', (link) => text(link.peer_state)],
-  ['Carried', (link) => relay(link.relay)],
   ['So since', (link, pair) => since(link.since_s ?? 0, pair.heard)],
 ];
 
@@ -121,7 +122,7 @@ function pathCard(pair, path) {
       h('h2', {}, path.path),
       carriers.length > 0 && h('span.tag', {}, carriers.length === 2 ? 'carries traffic' : `carries traffic from ${carriers[0]}`),
     ),
-    h('p.state-line', {}, icon(path.verdict.state, severity, 20), h('span', {}, sentence(path.verdict.state.replaceAll('-', ' '))), h('span.muted.for', {}, 'for ', since(path.verdict.since_s, pair.heard))),
+    h('p.state-line', {}, icon(pathShape(path), severity, 20), h('span', {}, sentence(pathState(path))), h('span.muted.for', {}, 'for ', since(path.verdict.since_s, pair.heard))),
     h('p', {}, closed(sentence(path.verdict.reason))),
     h(`p.note.${path.proven ? 'ok' : 'warning'}`, {}, icon(path.proven ? 'ok' : 'warning', path.proven ? 'ok' : 'warning', 16), h('span', {}, path.proven ? 'Proven from both ends by real packets.' : `Not proven, because ${closed(path.unproven || 'no reason was given')}`)),
     path.idle_interval_s > 1 && h('p.muted', {}, `${path.metered ? 'Metered: p' : 'P'}robed every ${duration(path.idle_interval_s)} while idle, so a cut is found up to that much later.`),

@@ -33,10 +33,13 @@ export const senders = (pair, path) => pair.nodes.filter((_, end) => pair.observ
 export function figures(path) {
   const links = path.ends.map((end) => end.link).filter(Boolean);
   const most = (key) => links.reduce((top, link) => (link[key] == null ? top : Math.max(top ?? 0, link[key])), null);
-  // An idle or dead path says nothing of how it would be carried.
-  const live = links.filter((link) => link.relay && link.relay !== 'idle' && link.state !== 'down');
-  return { rtt: most('rtt_s'), loss: most('loss_10s'), relays: [...new Set(live.map((link) => link.relay))] };
+  return { rtt: most('rtt_s'), loss: most('loss_10s') };
 }
+
+// A link that works through a relay looks the same on every network: up, with the relay's shape.
+const worksRelayed = (path) => path.verdict.severity === 'ok' && path.transport === 'relayed';
+export const pathShape = (path) => (worksRelayed(path) ? 'relayed' : path.verdict.state);
+export const pathState = (path) => (worksRelayed(path) ? 'up' : path.verdict.state.replaceAll('-', ' '));
 
 // A path that carries nothing for this pair: down, or one way only.
 export const dead = (path) => ['down', 'one-way', 'direct-but-dead'].includes(path.verdict.state);

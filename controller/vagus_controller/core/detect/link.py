@@ -11,10 +11,10 @@
 | up or degraded | up, degraded or silent | the first of the following that holds, else up |
 | silent | silent | unknown |
 
-A link that carries is: black-hole (large packets get lost one way); relayed (no trouble in the first minute after an
-outage); riding-backup (the overlay goes over the backup network); overloaded (bad, and an end's own report says that
+A link that carries is: black-hole (large packets get lost one way); relayed (Tailscale just fell back to a relay, and
+it hurts); riding-backup (the overlay goes over the backup network); overloaded (bad, and an end's own report says that
 its machine is); one-way-loss; degraded; slow (its round trip made a step); reordering; over-threshold. `traits.py` has
-how these are told apart.
+how these are told apart. With none of these, a link on Tailscale's relay is `relayed` too, but healthy.
 
 `suspect` is an end that is still finding out: its last settled word stands. An end that knows what is in the way of
 traffic says so; the reason tells it, with the remedy. A path that is up and yet has such an obstacle (for the address
@@ -31,12 +31,14 @@ from itertools import islice
 from typing import Final
 
 from vagus_controller.config import Config
-from vagus_controller.core.detect.ends import ALIVE, RELAYED, Ends, down, obstacles
+from vagus_controller.core.detect.ends import ALIVE, Ends, down, obstacles
 from vagus_controller.core.detect.thresholds import NO_THRESHOLDS, Thresholds
 from vagus_controller.core.detect.traits import Traits
 from vagus_controller.core.detect.verdict import LinkFacts, Verdict, follow, seconds
+from vagus_controller.core.fleet.connection import UNKNOWN, Connection, claimed, connection
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.fleet.node import LinkSeen, NodeState
+from vagus_controller.core.fleet.trip import Trip
 from vagus_controller.views import Severity
 from vagus_protocol.messages import Link, LinkState, Relay
 
@@ -61,14 +63,13 @@ _SEVERITY: Final = {
 _BADNESS: Final = {state: index for index, state in enumerate(_SEVERITY)}
 DEAD: Final = ("one-way", "direct-but-dead", "down")
 _CARRIES: Final = frozenset(_SEVERITY) - {*DEAD, "unproven", "unknown"}
-_HINDERED: Final = ("up", "unproven", "riding-backup")
+_HINDERED: Final = ("unproven", "riding-backup")
 _BOTH_UP: Final = (LinkState.UP, LinkState.UP)
 _THROUGH: Final = {
     Relay.DERP: "through a DERP relay",
     Relay.PEER_RELAY: "through a peer relay",
 }
 _RIDING: Final = "riding the backup network, so it is not independent of it"
-_INDIRECT: Final = (*RELAYED, Relay.RIDING_BACKUP)
 # Tailscale trusts a path for 6.5 s after its last packet; an agent asks it every 5 s and reports every 2 s. Who says
 # direct after that is wrong.
 _TRUSTED_S: Final = 15.0
@@ -107,9 +108,12 @@ class _Memory:
     """What one (pair, path) was: its verdict, whether both ends saw it up and nothing in its way, their last settled
     states, since when they disagree, and when it was last dead."""
 
-    __slots__ = ("dead_at", "disagree_since", "settled", "traits", "verdict", "well")
+    __slots__ = ("connection", "dead_at", "disagree_since", "hindered", "settled", "traits", "trip", "verdict", "well")
 
-    def __init__(self, traits: Traits) -> None:
+    def __init__(self, traits: Traits, trip: Trip) -> None:
+        self.trip = trip
+        self.connection = UNKNOWN
+        self.hindered = False
         self.traits = traits
         self.verdict: Verdict | None = None
         self.settled: list[LinkState | None] = [None, None]
@@ -136,6 +140,7 @@ class Links:
         self._dead: set[Pair] = set()
         self._hindered: set[Pair] = set()
         self._silent: set[str] = set()
+        self._by_relay: dict[str, set[Key]] = {}
         # those whose figures are looked at next
         self._turn: list[Pair] = []
         self._stirs = 0
@@ -151,6 +156,10 @@ class Links:
     def hindered(self) -> list[Pair]:
         """The pairs with a path that is unproven, rides the backup, or that an end knows an obstacle of; sorted."""
         return sorted(self._hindered)
+
+    def relayed_by(self, relay: str) -> list[Key]:
+        """The working links that go through the relay; sorted."""
+        return sorted(self._by_relay.get(relay, ()))
 
     def evaluate(self, fleet: Fleet, now: float, pair: Pair | None = None) -> dict[Key, Verdict]:
         """`verdicts`, brought up to date; with a pair only that one, and only its own are returned."""
@@ -191,7 +200,8 @@ class Links:
             key = (pair, path)
             memory = self._memory.get(key)
             if memory is None:
-                memory = self._memory[key] = _Memory(Traits(self._quality, fleet.trip(pair, path)))
+                trip = fleet.trip(pair, path)
+                memory = self._memory[key] = _Memory(Traits(self._quality, trip), trip)
             verdict = self._judge(fleet, pair, path, memory, now)
             if verdict is not memory.verdict:
                 self.verdicts[key] = memory.verdict = verdict
@@ -202,7 +212,7 @@ class Links:
             self._dead.add(pair)
         else:
             self._dead.discard(pair)
-        if any(verdict.state in _HINDERED and verdict.severity is Severity.WARNING for verdict in found.values()):
+        if any(self._memory[key].hindered for key in found):
             self._hindered.add(pair)
         else:
             self._hindered.discard(pair)
@@ -216,6 +226,7 @@ class Links:
     def _forget_gone(self, fleet: Fleet) -> None:
         gone = [key for key in self._memory if not fleet.has(key[0]) or key[1] not in fleet.paths_of(key[0])]
         for key in gone:
+            self._connect(key, UNKNOWN)
             del self._memory[key]
             fleet.forget_trip(*key)
             self.verdicts.pop(key, None)
@@ -224,10 +235,24 @@ class Links:
             self._hindered.discard(key[0])
             self._changed.pop(key[0], None)
 
+    def _connect(self, key: Key, connected: Connection) -> None:
+        memory = self._memory[key]
+        for relay in memory.connection.relays:
+            self._by_relay[relay].remove(key)
+            if not self._by_relay[relay]:
+                del self._by_relay[relay]
+        for relay in connected.relays:
+            self._by_relay.setdefault(relay, set()).add(key)
+        memory.connection, memory.well = connected, False
+
     def _judge(self, fleet: Fleet, pair: Pair, path: str, memory: _Memory, now: float) -> Verdict:
         a, b = pair
         ends = (fleet.believed(a, b, path, now), fleet.believed(b, a, path, now))
         states = (_settle(ends[0], memory, 0), _settle(ends[1], memory, 1))
+        connected = connection(ends)
+        if connected != memory.connection:
+            self._connect((pair, path), connected)
+        memory.trip.connect(connected, now)
         memory.traits.observe(ends, self._thresholds.between(a, b))
         if (
             memory.verdict is not None
@@ -235,7 +260,7 @@ class Links:
             and states == _BOTH_UP
             and not any(
                 end is not None
-                and (end.link.relay in _INDIRECT or end.link.obstacle or end.link.large_lost_s is not None)
+                and (end.link.relay is Relay.RIDING_BACKUP or end.link.obstacle or end.link.large_lost_s is not None)
                 for end in ends
             )
             and not memory.traits.slow()
@@ -252,22 +277,28 @@ class Links:
             memory.disagree_since = None
             state, reason, brief = _agreement(fleet, pair, ends, states, memory, now)
         severity, known = _SEVERITY[state], obstacles(pair, ends)
-        memory.well = state == "up" and states == _BOTH_UP and not known
         if state in DEAD:
             memory.dead_at = now
-        elif state == "relayed" and now - memory.dead_at < _RECOVERS_S:
-            severity = Severity.INFO
+        elif state == "relayed":
+            severity = _relay_severity(memory, states, now)
+        healthy = severity is Severity.OK
+        memory.well = healthy and states == _BOTH_UP and not known
+        memory.hindered = state in _HINDERED or (healthy and bool(known))
         if known and state in _CARRIES and state != "riding-backup":
             severity = Severity.WARNING if severity is Severity.OK else severity
             reason = f"{reason}, but {known}"
         elif known:
             reason = f"{reason}, because {known}"
-        evidence = () if state == "up" else tuple(_tell(node, seen, now) for node, seen in zip(pair, ends, strict=True))
+        evidence = () if healthy else tuple(_tell(node, seen, now) for node, seen in zip(pair, ends, strict=True))
         subject = f"{a}--{b}/{path}" if memory.verdict is None else memory.verdict.subject
-        relays = [seen.link.relay for seen in ends if seen is not None and seen.link.relay in RELAYED]
+        last = memory.trip.connection
+        if not last.transport:
+            # It has not worked since this controller started.
+            last = claimed([seen.link for seen in ends if seen is not None])
         facts = LinkFacts(
             brief=known or brief,
-            relay=relays[0] if relays and state not in DEAD else None,
+            relay=connected.tailscale_relay if state not in DEAD else None,
+            relays=() if last.tailscale_relay else last.relays,
             step=memory.traits.step() if state in _CARRIES else None,
             starting=state == "unproven" and _is_starting(ends, now),
         )
@@ -313,6 +344,17 @@ def _is_starting(ends: Ends, now: float) -> bool:
     return all(end.link.since_s + now - end.at < _STARTUP_S for end in waiting)
 
 
+def _relay_hurts(trip: Trip, states: States) -> bool:
+    return trip.fell_back and (trip.slowed or LinkState.DEGRADED in states)
+
+
+def _relay_severity(memory: _Memory, states: States, now: float) -> Severity:
+    if not memory.trip.fell_back:
+        return Severity.OK
+    recovering = now - memory.dead_at < _RECOVERS_S
+    return Severity.WARNING if _relay_hurts(memory.trip, states) and not recovering else Severity.INFO
+
+
 def _is_silent(fleet: Fleet, state: NodeState, now: float) -> bool:
     return state.report_at is None or now - state.report_at > fleet.silent_after(state)
 
@@ -356,6 +398,9 @@ def _agreement(fleet: Fleet, pair: Pair, ends: Ends, states: States, memory: _Me
     found = _impaired(fleet, pair, ends, states, memory, now)
     if found is not None:
         return found[0], found[1] + tail, found[2]
+    if kind := memory.connection.tailscale_relay:
+        words = f"it works {_THROUGH[kind]}"
+        return "relayed", words + tail, words
     if silent:
         return "up", f"{pair[0] if silent[0] == pair[1] else pair[1]} sees it up{tail}", ""
     return "up", "both ends see it up", ""
@@ -373,7 +418,7 @@ def _impaired(fleet: Fleet, pair: Pair, ends: Ends, states: States, memory: _Mem
     )
     if hole := traits.black_hole(pair, ends, now):
         return "black-hole", hole, "packets as large as traffic's get lost"
-    if relayed := _reached(pair, ends, _THROUGH):
+    if _relay_hurts(memory.trip, states) and (relayed := _reached(pair, ends, _THROUGH)):
         return "relayed", "; ".join([*relayed, worse] if worse else relayed) + step, relayed[0]
     if riding := _reached(pair, ends, {Relay.RIDING_BACKUP: _RIDING}):
         return "riding-backup", "; ".join([*riding, worse] if worse else riding) + step, riding[0]

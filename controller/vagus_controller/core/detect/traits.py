@@ -43,6 +43,8 @@ _LEAST_RATE: Final = 0.3
 _REORDERS: Final = (0.05, 0.02)
 # The mean share of those that arrive late is of about so many: of a link that is seldom probed, one says nothing.
 _MANY: Final = 40.0
+# A tunnel that switches to a faster connection overtakes its own packets. Both ends have reported that after this.
+_SWITCH_S: Final = 20.0
 # With more loss than this large packets are lost like all others.
 _LOST_ALIKE: Final = 0.1
 _SLOW_FOR_S: Final = 15.0
@@ -104,6 +106,8 @@ class Traits:
                 end.forget()
             elif seen.at > end.at:
                 end.take(seen)
+            if end.at - self._trip.switched_at < _SWITCH_S:
+                end.disorder = 0.0
         self._measure(ends, limits)
         disorder = max(end.disorder for end in self._ends)
         self._reorders = disorder >= _REORDERS[0] or (self._reorders and disorder > _REORDERS[1])

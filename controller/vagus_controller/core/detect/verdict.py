@@ -31,9 +31,11 @@ class ControllerFacts(Facts, frozen=True, gc=False, kw_only=True):
 
 
 class LinkFacts(Facts, frozen=True, gc=False, kw_only=True):
-    """`step`: the usual round trip and the present one, in seconds, while that is far above it."""
+    """`step`: the usual round trip and the present one, in seconds, while that is far above it. `relays`: who
+    relays the link, or did when it last worked."""
 
     relay: Relay | None = None
+    relays: tuple[str, ...] = ()
     step: tuple[float, float] | None = None
     # Unproven, and its agents are still waiting for the first reply.
     starting: bool = False

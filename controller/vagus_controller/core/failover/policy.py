@@ -34,6 +34,7 @@ from vagus_controller.core.failover.trials import Trials
 from vagus_controller.core.failover.windows import Windows
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.durations import seconds
+from vagus_controller.views import Severity
 from vagus_protocol.messages import Origin
 
 __all__ = ["Decision", "Failover", "Intent", "Kind", "Memory", "Pair", "Situation"]
@@ -303,7 +304,7 @@ class Failover:
             wish = replace(alone, reason=alone.reason + why, evidence=down[1:])
         elif down:
             wish = self._escape(fleet, pair, paths, intent, down, now, dead=True)
-        elif impaired := self._impaired(situation, pair, intent.path, now):
+        elif impaired := self._impaired(fleet, situation, pair, intent.path, now):
             better = [path for path in paths if _rank(situation, pair, path) < _rank(situation, pair, intent.path)]
             # What goes one way only carries nothing.
             dead = _state(situation, pair, intent.path) in DEAD
@@ -366,7 +367,7 @@ class Failover:
         """Why the path counts as dead, and evidence; empty when it does not."""
         return ends.down(fleet, pair, path, now, self.settings.confirm_within_s)
 
-    def _impaired(self, situation: Situation, pair: Pair, path: str, now: float) -> tuple[str, ...]:
+    def _impaired(self, fleet: Fleet, situation: Situation, pair: Pair, path: str, now: float) -> tuple[str, ...]:
         """Why two members should leave `path` though it is not dead, with evidence: it is impaired and quorum lost."""
         since = situation.quorum_lost_since
         if since is None or now - since < self.settings.quorum_lost_for_s or not situation.members.issuperset(pair):
@@ -374,10 +375,20 @@ class Failover:
         verdict = situation.links.get((pair, path))
         if verdict is None or not _rank(situation, pair, path):
             return ()
+        if verdict.severity is Severity.OK and not self._beats_relay(fleet, situation, pair, path, now):
+            return ()
         return (
             f"is {verdict.state} and etcd has no quorum for {now - since:.1f} s",
             verdict.reason,
             situation.quorum.reason,
+        )
+
+    def _beats_relay(self, fleet: Fleet, situation: Situation, pair: Pair, relayed: str, now: float) -> bool:
+        """Whether the pair has a healthy path that is faster than the relayed one, or is not relayed itself."""
+        return any(
+            fleet.trip(pair, path).connection.transport != "relayed" or self.quality.is_better(pair, path, relayed)
+            for path in fleet.paths_of(pair)
+            if not _rank(situation, pair, path) and not self.unfit(fleet, pair, path, now)
         )
 
     def unfit(self, fleet: Fleet, pair: Pair, path: str, now: float) -> str:

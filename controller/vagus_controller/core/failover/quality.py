@@ -4,6 +4,9 @@ A path is in trouble by what both ends measure: loss, a round trip far above the
 a relay in the way; between two etcd members also a round trip that etcd's timers do not bear. Each has a threshold to
 enter and a lower one to leave, and trouble must last before it counts, and be over as long before it does not.
 
+Tailscale's relay is trouble for a pair that was direct before. For one that never was, it counts only against a path
+that is not relayed, and never asks a person for a move.
+
 Whether another path is better is one figure, `reach_s`: the time within which 99 of 100 small messages are across and
 answered, each lost one sent again as TCP does. It must be better by a margin, beyond what chance makes of the lost
 probes of a minute, and over the same time.
@@ -20,6 +23,7 @@ from vagus_controller import config
 from vagus_controller.core.detect.ends import RELAYED
 from vagus_controller.core.detect.members import timers
 from vagus_controller.core.detect.verdict import Hysteresis, ms
+from vagus_controller.core.fleet.connection import connection
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.fleet.trip import LEAST_EXCESS_S
 from vagus_protocol.messages import Link, LinkState
@@ -128,7 +132,7 @@ class Quality:
         if self.mode(members) == "off":
             return
         for path in paths:
-            self._sample(fleet, pair, path, members, now)
+            self._sample(fleet, pair, path, current, members, now)
         here = self._paths[pair, current] if current in paths else None
         for path in paths:
             if path != current and here is not None:
@@ -192,7 +196,7 @@ class Quality:
 
     # --- inside --------------------------------------------------------------------------------------------------
 
-    def _sample(self, fleet: Fleet, pair: Pair, path: str, members: bool, now: float) -> None:
+    def _sample(self, fleet: Fleet, pair: Pair, path: str, current: str, members: bool, now: float) -> None:
         memory = self._paths.get((pair, path))
         if memory is None:
             memory = self._paths[pair, path] = _Path()
@@ -217,12 +221,21 @@ class Quality:
             memory.trouble = Hysteresis(self.dwell_s(members), self.dwell_s(members))
         memory.trouble.enter_s = memory.trouble.leave_s = self.dwell_s(members)
         trip = fleet.trip(pair, path)
+        trip.connect(connection(ends), now)
         trip.take(reading.rtt_s, at, self._settings)
         memory.reading = reading = reading._replace(baseline_s=trip.usual_s)
-        memory.kinds = self._judge(reading, memory.kinds, members, slow=trip.high)
+        relayed = reading.relayed and (trip.lost_direct or self._can_avoid_relay(fleet, pair, path, current, members))
+        memory.kinds = self._judge(reading, memory.kinds, members, slow=trip.high, relayed=relayed)
         memory.trouble.update(bool(memory.kinds), not memory.kinds, at)
 
-    def _judge(self, reading: Reading, before: dict[str, str], members: bool, *, slow: bool) -> dict[str, str]:
+    def _can_avoid_relay(self, fleet: Fleet, pair: Pair, path: str, current: str, members: bool) -> bool:
+        """Whether the pair is on a path that is not relayed, or may move to one without approval."""
+        others = fleet.paths_of(pair) if path == current and self.mode(members) == "auto" else [current]
+        return any(fleet.trip(pair, other).connection.transport != "relayed" for other in others if other != path)
+
+    def _judge(
+        self, reading: Reading, before: dict[str, str], members: bool, *, slow: bool, relayed: bool
+    ) -> dict[str, str]:
         """Each kind of trouble that the reading shows; one that was there before stays until its lower threshold."""
         its = self._settings
         strict = 0.5 if members else 1.0
@@ -235,7 +248,7 @@ class Quality:
             found["slow"] = f"takes {ms(reading.rtt_s)} for a round trip, usually {ms(reading.baseline_s)}"
         if _sticks("jitter" in before, reading.jitter_s, its.jitter_enter_s, its.jitter_exit_s):
             found["jitter"] = f"jitters by {ms(reading.jitter_s)}"
-        if reading.relayed and its.relayed:
+        if relayed and its.relayed:
             found["relayed"] = "is relayed"
         if members:
             limit = self.timers.round_trip_s

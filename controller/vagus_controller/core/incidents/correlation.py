@@ -6,7 +6,7 @@
 | trouble | comes of | because |
 | --- | --- | --- |
 | a node | its site, when nearly all nodes of that are away; cut off from us alone: its links | bad path |
-| a link | an end that is not heard; an end that is too busy to answer | silent node; busy node |
+| a link | an end or relay that is not heard; an end that is too busy to answer | silent node; busy node |
 | etcd's quorum | a missing member or its link that failed since quorum was well; a dead node first | etcd member |
 | load | a node that is not heard; quorum or a bad link that its processes work for | silent node; extra work |
 | heat | load of the machine | load |
@@ -186,6 +186,10 @@ class Correlation:
         """What it has goes to the wider incidents that explain it."""
         for each in home.bad():
             wider = self._wider(each, but=home) if each.key[0] in ("link", "load") else None
+            if each.relays:
+                # Its relay is back and an end is not, or the other way round.
+                silent = self._unheard((*link_of(each.key[1])[0], *each.relays), ())
+                wider = next((self._home[key] for key, _ in silent if self._home[key] is not home), wider)
             if wider is not None and wider.kept.state == "open":
                 self._move(each, wider, at)
 
@@ -202,7 +206,7 @@ class Correlation:
 
     def _coming_back(self, trouble: Trouble, now: float) -> Incident | None:
         """The open incident of an end that was away until a moment ago: its paths return one by one, and may waver."""
-        for node in link_of(trouble.key[1])[0] if trouble.key[0] in ("link", "stuck") else ():
+        for node in (*link_of(trouble.key[1])[0], *trouble.relays) if trouble.key[0] in ("link", "stuck") else ():
             home = self._home.get(("liveness", node))
             away = home.troubles[("liveness", node)] if home is not None else None
             if home is not None and away is not None and away.over is not None and home.kept.state == "open":
@@ -229,7 +233,7 @@ class Correlation:
             ends = link_of(subject)[0]
             if trouble.state == "overloaded":
                 yield from ((key, "busy node") for node in ends if self.lasting(key := ("load", node)) is not None)
-            yield from self._unheard(ends, unplaced)
+            yield from self._unheard((*ends, *trouble.relays), unplaced)
         elif kind == "stuck":
             pair, _ = link_of(subject)
             yield from self._links((self._failover.intent(self._fleet, pair).path, ""), pair)
@@ -424,6 +428,8 @@ class Correlation:
             name = "--".join(pair)
             keys += [("link", f"{name}/{path}") for path in self._fleet.paths_of(pair)]
             keys.append(("stuck", name))
+        fresh = self.scopes.fresh(Cause("link", "node", node))
+        keys += [key for key in fresh if node not in link_of(key[1])[0]]  # the links that it relayed
         sources: dict[int, Incident] = {}
         for key in keys:
             each, source = self.lasting(key), self._home.get(key)

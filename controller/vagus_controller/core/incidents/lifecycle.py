@@ -292,9 +292,9 @@ class Incidents:
     def _waits(self, incident: Incident) -> bool:
         """Whether a node in it has not been heard since it began, and is not judged yet."""
         nodes: set[str] = set()
-        for kind, subject in incident.troubles:
+        for (kind, subject), trouble in incident.troubles.items():
             if kind in ("link", "stuck"):
-                nodes.update(link_of(subject)[0])
+                nodes.update(link_of(subject)[0], trouble.relays)
             elif kind == "liveness":
                 site = self._fleet.nodes[subject].site if subject in self._fleet.nodes else ""
                 nodes.update(name for name in self._late if site and self._fleet.nodes[name].site == site)

@@ -5,7 +5,7 @@ are nearly all that a scope has: all links of a node over one path, all nodes of
 holds the cause is the one with the most such troubles, and of those that have the same ones the smallest.
 
     link a--b/overlay   →  every path between a and b; overlay of a, of b; of a's site, of b's; of the fleet; between
-                           the two sites; and the same over every path
+                           the two sites; and the same over every path. A relayed link is also its relay's
     node                →  its site
     load of a node      →  its site; the fleet
 
@@ -103,6 +103,12 @@ class Trouble:
     def facts(self) -> Facts:
         """Of one that was saved: none, until it is told again."""
         return self.verdict.facts if self.verdict is not None else Facts()
+
+    @property
+    def relays(self) -> tuple[str, ...]:
+        """Of a link: the nodes that relay it."""
+        facts = self.facts
+        return facts.relays if isinstance(facts, LinkFacts) else ()
 
     @property
     def brief(self) -> str:
@@ -245,7 +251,8 @@ class Scopes:
             if len(sites - {""}) == 2:
                 far += [Cause("link", "sites", "--".join(sorted(sites)), over) for over in (path, "")]
             every = (*near, *far)
-            return every, every if not self._apart or _leaves(sites) else tuple(near)
+            relays = [Cause("link", "node", relay, over) for relay in trouble.relays for over in (path, "")]
+            return (*every, *relays), every if not self._apart or _leaves(sites) else tuple(near)
         site = nodes[subject].site if subject in nodes else ""
         found: tuple[Cause, ...] = ()
         if kind == "liveness" and trouble.severity is not Severity.INFO and site:

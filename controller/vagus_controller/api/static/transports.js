@@ -1,0 +1,49 @@
+// How tunnels connect pairs (on the LAN, directly, through a relay), and what the fleet's own relays carry.
+
+import { h } from './dom.js';
+import { ABSENT, bytes, plural, relay } from './format.js';
+import { nodeUrl } from './nodes.js';
+import { pairUrl } from './pairs.js';
+
+const WORDS = { __proto__: null, lan: 'LAN', direct: 'direct', relayed: 'relayed' };
+// A longer list of pairs is folded.
+const MOST_PAIRS = 12;
+
+// Of a pair's path, or of one end's link: "LAN", "direct", "via vps". Older agents report only `relay`.
+export function transport(of) {
+  if (of.transport === 'relayed' && of.relayed_by) return `via ${of.relayed_by}`;
+  return WORDS[of.transport] ?? relay(of.relay);
+}
+
+// A line for each path: how many pairs have each transport, and its relays.
+export function transportLines(fleet) {
+  const counts = new Map();
+  for (const pair of fleet.pairs) {
+    for (const { path, transport: how } of pair.paths) {
+      if (!counts.has(path)) counts.set(path, { lan: 0, direct: 0, relayed: 0 });
+      if (how in WORDS) counts.get(path)[how] += 1;
+    }
+  }
+  return [...counts].map(([path, count]) => {
+    const parts = Object.keys(WORDS).filter((how) => count[how]).map((how) => `${count[how]} ${WORDS[how]}`);
+    const relays = fleet.nodes.flatMap(({ name, relaying }) =>
+      relaying.filter((one) => one.path === path && one.pairs.length).map((one) => [' · ', h('a', { href: nodeUrl(name) }, name), ` relays ${load(one)}`]),
+    );
+    return parts.length > 0 && h('p.muted.count', { 'data-key': path }, h('strong', {}, path), `: ${parts.join(', ')}`, relays);
+  });
+}
+
+const load = ({ pairs, bps }) => `${plural(pairs.length, 'pair')}${bps === null ? '' : ` at ${bytes(bps)}/s`}`;
+
+export function relayBody(node) {
+  const fact = (term, value) => h('div', {}, h('dt', {}, term), h('dd', {}, value));
+  return node.relaying.map(({ path, pairs, bps, bytes: total }) => {
+    const list = h('ul.relayed-pairs', {}, pairs.map((name) => h('li', { 'data-key': name }, h('a', { href: pairUrl({ name }) }, name.replace('--', ' ↔ ')))));
+    return h(
+      'div',
+      { 'data-key': path },
+      h('dl.facts', {}, fact('Path', path), fact('Pairs', pairs.length), fact('Rate', bps === null ? ABSENT : `${bytes(bps)}/s`), fact('Total', bytes(total))),
+      pairs.length > MOST_PAIRS ? h('details.rest', {}, h('summary', {}, `Show ${pairs.length} pairs`), list) : pairs.length > 0 && list,
+    );
+  });
+}

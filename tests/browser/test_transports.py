@@ -1,0 +1,38 @@
+"""LAN, direct or relayed, on the pages of the fleet, a node and a pair."""
+
+from __future__ import annotations
+
+import pytest
+from playwright.sync_api import Page, expect
+
+from browser.board import Site
+from browser.samples import AT
+from unit.relay_world import EIGHTEEN, Homes
+
+
+@pytest.mark.parametrize("board", [lambda: Homes().view(AT)], indirect=True)
+def test_from_the_fleet_to_its_relay_to_a_relayed_pair(page: Page, site: Site) -> None:
+    site.open(page, "/")
+    expect(page.locator("#links-count")).to_contain_text("none needs attention")
+    for pair, words in (("austin-1--austin-2", ["LAN", "LAN"]), ("lima-1--tokyo-1", ["via DERP fra", "via vps"])):
+        expect(page.locator(f'#links tr[data-key="{pair}"] td[data-path]')).to_contain_text(words)
+    summary = page.locator("#links-transports")
+    expect(summary).to_contain_text("backup: 1 LAN, 6 direct, 3 relayed · vps relays 3 pairs at 2.0 KiB/s")
+    summary.get_by_role("link", name="vps").click()
+    relay = page.get_by_role("region", name="Relayed by this node")
+    expect(relay.locator("dd")).to_have_text(["backup", "3", "2.0 KiB/s", "4.0 MiB"])
+    relay.scroll_into_view_if_needed()
+    relay.get_by_role("link", name="lima-1 ↔ tokyo-1").click()
+    expect(page.locator('tr[data-key="Transport"] td')).to_have_text(["via DERP fra"] * 2 + ["via vps"] * 2)
+    site.open(page, "/nodes/lima-1")
+    expect(page.locator("#links")).to_contain_text("via vps")
+    expect(relay).to_be_hidden()
+
+
+@pytest.mark.parametrize("board", [lambda: Homes(EIGHTEEN).view(AT)], indirect=True)
+def test_a_large_fleet_counts_its_transports_and_lists_them_by_site(page: Page, site: Site) -> None:
+    site.open(page, "/")
+    expect(page.locator("#links-transports")).to_contain_text("overlay: 28 LAN, 73 direct, 52 relayed")
+    expect(page.locator("#links-pairs")).to_have_text("No pair needs attention.")
+    page.locator('#links-sites button[data-a="lima"][data-b="tokyo"]').click()
+    expect(page.locator("#links-pairs").get_by_text("via vps")).to_have_count(16)
