@@ -23,6 +23,7 @@ from typing import Final
 
 import msgspec
 
+from vagus_agent import status
 from vagus_agent.config import METERED_REPORT_FACTOR, Address, Config, Network
 from vagus_agent.config_file import ConfigError, Keys, load, load_keys
 from vagus_agent.conntrack_flush import ConntrackFlush
@@ -133,7 +134,7 @@ class Agent:
         )
         self._links: dict[str, list[Link]] = {}
         self._sort_links()
-        self._obstacles = ObstacleWatch(self.config, self._prober.links)
+        self._obstacles = ObstacleWatch(self.config, self._prober.links, self._describe, lambda: self._wireguard.faults)
         self._conduct = Conduct(self.config, self._links, self.session, now)
         self._saver = Saver(StateFile(self.config.state_dir), lambda: self._conduct.state)
         self._flush = ConntrackFlush(
@@ -229,6 +230,7 @@ class Agent:
             self._reload_loop(),
             self._checks.run(),
             self._obstacles.run(),
+            status.serve(self.config, self._obstacles.status),
             self._watch_loop(),
             self._wireguard.run(),
         ]
@@ -640,7 +642,7 @@ class Agent:
         return self._wireguard.transport(link.peer, link.path)
 
     def _describe(self, link: Link, now: float) -> messages.Link:
-        found = self._obstacles.of(link.peer, link.path)
+        found = self._obstacles.of(link)
         described = report.describe(link, now, self._conduct.paths.get(link.peer, ""), self._relays, found)
         transport, relay = self._wireguard.transport(link.peer, link.path)
         return msgspec.structs.replace(described, transport=transport, relayed_by=relay) if transport else described

@@ -12,19 +12,21 @@ from typing import Final, Literal
 
 import msgspec
 
-from vagus_agent import config_file
-from vagus_agent.config import Config, Etcd
+from vagus_agent import config_file, status
+from vagus_agent.config import Config, Etcd, Peer
 from vagus_agent.core import ladder, obstacles, pace, volume
-from vagus_agent.core.obstacles import Facts, Obstacle
+from vagus_agent.core.obstacles import Facts, Obstacle, Status
 from vagus_agent.net import conntrack
 from vagus_agent.net import facts as read_facts
 from vagus_agent.net.netlink import Kernel, Netlink, SteeringError
 from vagus_agent.probes.etcd import EtcdProbe
 from vagus_agent.routes_command import wanted_now
-from vagus_protocol.messages import EtcdMember
+from vagus_protocol.messages import EtcdMember, Link, LinkState, Transport
 from vagus_runtime import threads
 
 _CAP_NET_ADMIN: Final = 12
+# For links that are undecided, as after a start. Seconds, with one question each.
+_SETTLE_S: Final = 10
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,6 +59,7 @@ def run(config: Config, *, json: bool = False) -> int:
 
 async def examine(config: Config) -> list[Finding]:
     """All findings, without printing them."""
+    agent = await _ask_agent(config)
     places = await threads.run("facts", partial(read_facts.places, config))
     findings = [*_keys(config), *_addresses(config, places), *_privilege(), *_pressure(), *_networkd(), _volume(config)]
     if config.etcd is not None:
@@ -69,6 +72,8 @@ async def examine(config: Config) -> list[Finding]:
         facts = await read_facts.read(
             config, kernel, [(peer, path) for peer in config.peers for path in config.paths_to(peer)]
         )
+        if agent is not None:
+            facts = replace(facts, agent=agent, answering=agent.answering)
         findings += _interfaces(config, kernel, facts)
         if config.steering.enabled:
             findings += [finding async for finding in _routes(config, kernel, facts)]
@@ -81,7 +86,79 @@ async def examine(config: Config) -> list[Finding]:
     finally:
         await kernel.close()
     findings += [*_lans(config), *_tunnels(config, facts), *_tailscale(config, facts), *_apart(config, facts)]
-    return [*findings, *_cgnat(config, facts)]
+    return [*findings, *_cgnat(config, facts), *_managed(config, facts), *standbys(config, agent)]
+
+
+async def _ask_agent(config: Config) -> Status | None:
+    for _ in range(_SETTLE_S):
+        agent = await threads.run("status", partial(status.ask, config))
+        if agent is None or not any(link.state in (LinkState.UNKNOWN, LinkState.SUSPECT) for link in agent.links):
+            break
+        await asyncio.sleep(1)
+    return agent
+
+
+def standbys(config: Config, agent: Status | None) -> Iterator[Finding]:
+    """Whether probes come back from each peer over two paths: one for its traffic, and one to fail over to."""
+    if agent is None:
+        remedy = "run the doctor as root; systemctl restart vagus-agent if the agent is stopped, or was just upgraded"
+        yield Finding("problem", "agent", "does not answer, so no standby is proven", remedy, "agent-silent")
+        return
+    peers = {peer.name: peer for peer in config.peers}
+    for name in sorted({link.peer for link in agent.links} - peers.keys()):
+        remedy = "systemctl reload vagus-agent; if the peer comes from the roster, check the disk of state_dir"
+        yield Finding("problem", f"peer {name}", "is known to the running agent, but not in this node's files", remedy)
+    if not peers:
+        yield Finding("note", "standby", "this node has no peers yet")
+    for peer in peers.values():
+        yield _standby(config, peer, agent)
+
+
+def _standby(config: Config, peer: Peer, agent: Status) -> Finding:
+    links = [agent.link(peer, path) for path in config.paths_to(peer)]
+    answering = [link for link in links if link.state in obstacles.ANSWERS]
+    shown = "; ".join(map(_link, links))
+    if sum(link.large_lost_s is None for link in answering) > 1:
+        return Finding("ok", f"peer {peer.name}", f"standby proven: {shown}")
+    if len(links) < 2:
+        remedy = "add a second network to [[paths]] on both nodes"
+    elif any(link not in agent.links for link in links):
+        remedy = "the agent runs with older settings: systemctl restart vagus-agent"
+    elif not answering:
+        remedy = f"check that {peer.name} is up and its agent runs"
+    elif len(answering) > 1:
+        remedy = "lower the MTU of that path's interface on both nodes"
+    else:
+        remedy = (
+            f"fix any problem above, then run vagus-agent doctor on {peer.name}; both firewalls must allow UDP port"
+            f" {config.probe.port} on every path"
+        )
+    return Finding("problem", f"peer {peer.name}", f"no proven standby: {shown}", remedy, "standby-unproven")
+
+
+def _link(link: Link) -> str:
+    if link.state not in obstacles.ANSWERS:
+        return f"{link.path} {'never answered' if link.proven_s is None else link.state}"
+    transport = "LAN" if link.transport == Transport.LAN else link.transport
+    details = [
+        f"{transport} by {link.relayed_by}" if link.relayed_by else transport,
+        "" if link.large_lost_s is None else "loses large packets",
+        f"reply {link.proven_s or 0:.0f} s ago",
+    ]
+    return f"{link.path} {link.state} ({', '.join(filter(None, details))})"
+
+
+def _managed(config: Config, facts: Facts) -> Iterator[Finding]:
+    """Of the WireGuard peers that the agent manages. What harms no peer, or one that may just be off, is a note."""
+    all_running = replace(facts, answering=frozenset(peer.name for peer in config.peers))
+    for path in config.paths:
+        certain: list[Obstacle] = []
+        possible = [*obstacles.faults(config, path, facts)]
+        for peer in config.peers:
+            certain += [*obstacles.faults(config, path, facts, peer), *obstacles.unreachable(config, peer, path, facts)]
+            possible += obstacles.unreachable(config, peer, path, all_running)
+        for each in dict.fromkeys(possible):
+            yield Finding("problem" if each in certain else "note", each.subject, each.text, each.remedy, each.code)
 
 
 def _problems(found: Iterable[Obstacle]) -> list[Finding]:
@@ -99,8 +176,9 @@ def _keys(config: Config) -> Iterator[Finding]:
 
 
 def _addresses(config: Config, places: Mapping[str, frozenset[str]]) -> Iterator[Finding]:
+    units = read_facts.address_units(config)
     for own in config.addresses:
-        found = obstacles.misplaced(own, places[str(own)])
+        found = obstacles.misplaced(own, places[str(own)], units.get(str(own), ""))
         if found is None:
             yield Finding("ok", "service address", f"{own} is on lo")
         else:
@@ -282,8 +360,10 @@ def _tunnels(config: Config, facts: Facts) -> Iterator[Finding]:
         asked = replace(facts, answering=frozenset(peer.name for peer in peers))
         for silent in dict.fromkeys(each for peer in peers for each in obstacles.moved(peer, path, asked)):
             yield Finding("note", silent.subject, silent.text, silent.remedy)
+        if facts.devices.get(path.name) is None:
+            continue
         if path.interface not in facts.tunnels:
-            text = f"cannot tell whether {first.name} captures the packets of {path.interface}: wg does not know it"
+            text = f"cannot tell whether {first.name} captures the packets of {path.interface}: it is not WireGuard"
             yield Finding("note", f"path {path.name}", text)
             continue
         captured = _problems(obstacles.captured(config, path, facts))

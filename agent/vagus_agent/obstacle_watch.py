@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from time import monotonic
 from typing import Final
@@ -12,21 +12,30 @@ from typing import Final
 from vagus_agent.config import Config, Path, Peer
 from vagus_agent.core import obstacles
 from vagus_agent.core.link import Link
-from vagus_agent.core.obstacles import Obstacle
+from vagus_agent.core.obstacles import Obstacle, Status
 from vagus_agent.net import facts
 from vagus_agent.net.netlink import Netlink, SteeringError
+from vagus_protocol import messages
 from vagus_protocol.messages import LinkState
 
 log = logging.getLogger("vagus")
 
 _LOOK_EVERY_S: Final = 2.0
-_ANSWERS: Final = (LinkState.UP, LinkState.DEGRADED)
 
 
 class ObstacleWatch:
-    def __init__(self, config: Config, links: Sequence[Link]) -> None:
+    def __init__(
+        self,
+        config: Config,
+        links: Sequence[Link],
+        describe: Callable[[Link, float], messages.Link],
+        faults: Callable[[], Mapping[str, Mapping[str, str]]],
+    ) -> None:
         self._config = config
         self._links = links
+        self._describe = describe
+        self._faults = faults
+        self._silent: frozenset[str] = frozenset()
         self._rounds = obstacles.Rounds()
         self._ends = _ends(config)
         self._found: dict[tuple[str, str], list[Obstacle]] = {}
@@ -41,12 +50,20 @@ class ObstacleWatch:
         """At all links, soon: something on this node changed."""
         self._rounds = obstacles.Rounds()
 
-    def of(self, peer: str, path: str) -> Sequence[Obstacle]:
-        """What is known to keep `path` from carrying `peer`, the most likely first."""
-        return self._found.get((peer, path), ())
+    def of(self, link: Link) -> Sequence[Obstacle]:
+        """What is known to keep the link from carrying traffic, the most likely first."""
+        return obstacles.current(self._found.get((link.peer, link.path), ()), link.state)
+
+    def status(self) -> Status:
+        links = tuple(self._describe(link, monotonic()) for link in self._links)
+        return Status(links=links, faults=self._faults(), silent=self._silent)
 
     async def run(self) -> None:
+        known: set[tuple[str, str]] = set()
         while True:
+            if (failing := {(path, part) for path, parts in self._faults().items() for part in parts}) != known:
+                known = failing
+                self.look_again()
             due = self._rounds.due(self._links, self._found, monotonic())
             if due:
                 try:
@@ -65,9 +82,11 @@ class ObstacleWatch:
             found = await facts.read(config, kernel, ends)
         finally:
             await kernel.close()
-        found = replace(found, answering=frozenset(link.peer for link in self._links if link.state in _ANSWERS))
+        status = replace(self.status(), silent=frozenset())
+        found = replace(found, answering=status.answering, agent=status)
         dead = [self._ends.get((link.peer, link.path)) for link in self._links if link.state is LinkState.DOWN]
         found = self._hearing.judge(found, filter(None, dead), monotonic())
+        self._silent = frozenset(end.key for tunnel in found.tunnels.values() for end in tunnel.peers if end.silent)
         for key, end in zip(keys, ends, strict=True):
             if key not in self._ends:
                 continue  # it went meanwhile

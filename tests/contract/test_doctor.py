@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
+import sys
 from collections.abc import Iterator
 from ipaddress import ip_address, ip_network
 
@@ -12,8 +13,9 @@ import pytest
 
 import wording
 from contract.netns import Netns
-from vagus_agent import doctor, routes_command
+from vagus_agent import doctor, routes_command, status
 from vagus_agent.config import Config, Etcd, Mqtt, Path, Peer
+from vagus_agent.core.obstacles import Status
 from vagus_agent.net.netlink import Netlink
 from vagus_agent.net.steering import Steering
 from vagus_agent.probes.etcd import EtcdProbe
@@ -75,7 +77,8 @@ def findings(host: Netns) -> Found:
     return {
         (one.state, one.subject, one.text)
         for one in found
-        if one.state != "ok" and one.subject not in ("keys", "pressure", "path backup", "systemd-networkd", "rp_filter")
+        if one.state != "ok"
+        and one.subject not in ("agent", "keys", "pressure", "path backup", "systemd-networkd", "rp_filter")
     }
 
 
@@ -165,3 +168,24 @@ def test_a_member_of_etcd_on_an_address_that_one_path_carries(
     [found] = doctor.etcd(CONFIG, Etcd())
     assert found.state == state
     assert ("cannot fail over" in found.text) is (state == "problem")
+
+
+def test_the_agents_status_is_for_root_and_ends_with_the_agent(host: Netns) -> None:
+    link = messages.Link(peer="tokyo", path="backup", state=messages.LinkState.UP, reason="x" * 1000)
+    # More than a socket's buffer holds.
+    told = Status(links=(link,) * 500, faults={"backup": {"relay": "no"}}, silent=frozenset({"key"}))
+    as_nobody = (
+        "import os, socket; os.setuid(65534); s = socket.socket(socket.AF_UNIX);"
+        f"s.connect({status._address(CONFIG)!r}); print(len(s.recv(9)))"
+    )
+
+    async def ask() -> None:
+        serving = asyncio.ensure_future(status.serve(CONFIG, lambda: told))
+        await asyncio.sleep(0)
+        assert await asyncio.to_thread(host.run, sys.executable, "-c", as_nobody) == "0\n"
+        assert await asyncio.to_thread(status.ask, CONFIG) == told
+        serving.cancel()
+
+    with host.inside():
+        asyncio.run(ask())
+        assert status.ask(CONFIG) is None

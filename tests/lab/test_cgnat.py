@@ -191,9 +191,10 @@ def test_the_doctor_says_the_same_words(lab: Lab) -> None:
         status, found = _doctor(lab)
         assert status == 1
         assert LIFT in found
-        assert "1 problem\n" in found
+        assert found.count("problem  ") - found.count("no proven standby") == 1
     finally:
         lab.cgnat_drop(False, "pi1")
+    until(lambda: _doctor(lab)[0] == 0, lambda: _doctor(lab))
     status, found = _doctor(lab)
     assert f"{wording.CGNAT_PASSES} 100.64.0.0/10 on other interfaces" in found
     assert "WireGuard's AllowedIPs have every peer's addresses" in found

@@ -108,7 +108,7 @@ def test_an_exit_node_that_takes_the_backup_s_network_is_named(lab: TailscaleLab
     assert words in doctor(lab, "pi1")
     lab.tailscale(pi1, "set", "--exit-node-allow-lan-access")
     until(lambda: words not in told(), told, NAMED_WITHIN_S)
-    assert wording.FIT in doctor(lab, "pi1")
+    until(lambda: wording.FIT in doctor(lab, "pi1"), lambda: doctor(lab, "pi1"))
     lab.tailscale(pi1, "set", "--exit-node=")
 
 

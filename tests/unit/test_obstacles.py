@@ -409,7 +409,7 @@ def test_a_backup_whose_endpoint_is_inside_the_overlay_is_named_unless_its_packe
     [one] = found(sound(CONFIG, tunnels={"wg0": Tunnel(0, peers)}, exits=inside))
     assert one.code == "tunnel-captured"
     assert one.text == "the way to its endpoint 203.0.113.2 leads into tailscale0"
-    assert one.remedy == "wg set wg0 fwmark 0x80000"
+    assert one.remedy.startswith("wg set wg0 fwmark 0x80000 ")
     assert found(sound(CONFIG, tunnels={"wg0": Tunnel(0x80000, peers)}, exits=inside)) == []
     elsewhere = {"203.0.113.2": "eth0", "203.0.113.3": "tailscale0"}
     assert found(sound(CONFIG, tunnels={"wg0": Tunnel(0, peers)}, exits=elsewhere)) == [], "another peer's endpoint"
@@ -428,7 +428,7 @@ def test_a_backup_whose_own_network_an_exit_node_takes_is_named() -> None:
 def test_a_peer_that_answers_elsewhere_and_not_at_its_endpoint_has_moved() -> None:
     silent = with_peers(TunnelPeer(KEY, "203.0.113.2", networks("10.60.0.2/32", "10.118.0.2/32", "fd76::2/128"), True))
     assert found(silent) == []
-    [one] = found(replace(silent, answering=frozenset({"tokyo"})))
+    [one] = found(replace(silent, answering=frozenset({"tokyo"}), wg_quick=frozenset({"wg0"})))
     assert one.code == "endpoint-silent"
     assert one.text == "tokyo does not answer at 203.0.113.2, its endpoint on wg0"
     assert "systemctl reload wg-quick@wg0" in one.remedy

@@ -18,7 +18,8 @@ from vagus_agent.core import ladder
 from vagus_agent.core.ladder import Rule
 from vagus_agent.core.link import Link
 from vagus_agent.core.tailscale import Own, unadvertised, unapproved
-from vagus_protocol.messages import LinkState
+from vagus_protocol import messages
+from vagus_protocol.messages import LinkState, Transport
 
 # Tailscale's ts-input chain drops this source on every interface but its own, replies included.
 CGNAT: Final = IPv4Network("100.64.0.0/10")
@@ -31,6 +32,7 @@ _DAY_S: Final = 86_400.0
 _UNHEARD_S: Final = 15.0
 # Of a report's field (1024 characters), with room for the controller's words around it.
 _MOST_TEXT: Final = 900
+ANSWERS: Final = (LinkState.UP, LinkState.DEGRADED)
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,6 +87,25 @@ class Tunnel:
 
 
 @dataclass(frozen=True, kw_only=True)
+class Status:
+    """What only the running agent knows."""
+
+    links: tuple[messages.Link, ...] = ()
+    # path → the part of its WireGuard that fails (device, discovery, relay, route) → the system's error
+    faults: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
+    # keys of the WireGuard peers that `Hearing` found silent
+    silent: frozenset[str] = frozenset()
+
+    @property
+    def answering(self) -> frozenset[str]:
+        return frozenset(link.peer for link in self.links if link.state in ANSWERS)
+
+    def link(self, peer: Peer, path: Path) -> messages.Link:
+        found = next((link for link in self.links if (link.peer, link.path) == (peer.name, path.name)), None)
+        return found or messages.Link(peer=peer.name, path=path.name, state=LinkState.UNKNOWN)
+
+
+@dataclass(frozen=True, kw_only=True)
 class Facts:
     """This host at one moment; what is not in a mapping was not asked for or could not be read."""
 
@@ -112,6 +133,11 @@ class Facts:
     answering: frozenset[str] = frozenset()
     # the firewall's rules that drop CGNAT somewhere; None: no tool could tell
     firewall: tuple[str, ...] | None = None
+    # the interfaces whose unit wg-quick@ is enabled or running
+    wg_quick: frozenset[str] = frozenset()
+    # own service address → the unit that puts it on lo
+    address_units: Mapping[str, str] = field(default_factory=dict)
+    agent: Status = field(default_factory=Status)
 
 
 def of_link(config: Config, peer: Peer, path: Path, facts: Facts) -> list[Obstacle]:
@@ -123,10 +149,12 @@ def of_link(config: Config, peer: Peer, path: Path, facts: Facts) -> list[Obstac
         *address(config, path, facts),
         *cgnat(peer, path, facts),
         *reverse_path(peer, path, facts),
+        *faults(config, path, facts, peer),
         *allowed(config, peer, path, facts),
         *captured(config, path, facts, _tunnel_peers(peer, path, facts)),
         *swallowed(config, peer, path, facts),
         *moved(peer, path, facts),
+        *unreachable(config, peer, path, facts),
         *shared(config, peer, path, facts),
         *small(config, path, facts),
         *shadowed(config, peer, facts, path),
@@ -134,10 +162,48 @@ def of_link(config: Config, peer: Peer, path: Path, facts: Facts) -> list[Obstac
     ]
 
 
+# Causes of a dead link, which its first reply disproves.
+_SILENCE: Final = frozenset(
+    {"endpoint-silent", "own-endpoint-unreached", "relay-silent", "relayed-peer-silent"}
+    | {"no-reachable-node", "no-relay", "peer-not-relayable"}
+)
+
+
+def current(found: Iterable[Obstacle], state: LinkState) -> list[Obstacle]:
+    """What still holds of an earlier look, for a link that is in `state` now."""
+    return [each for each in found if state is LinkState.DOWN or each.code not in _SILENCE]
+
+
 def told(obstacles: Sequence[Obstacle]) -> str:
     """For the report: one text, "" for no obstacle."""
     text = ". Also: ".join(str(obstacle) for obstacle in obstacles)
     return text if len(text) <= _MOST_TEXT else text[: _MOST_TEXT - 1] + "…"
+
+
+# --- remedies, by who makes the interface: vagus-tunnel, wg-quick, or the user -------------------------------------
+
+
+# Sets mark, MTU and rules again, and keeps the peers.
+_RELOAD_TUNNEL: Final = "systemctl reload-or-restart vagus-tunnel"
+
+
+def _start(path: Path, facts: Facts) -> str:
+    if path.tunnel is not None:
+        return "systemctl restart vagus-tunnel"
+    if path.interface in facts.wg_quick:
+        return f"systemctl restart wg-quick@{path.interface}"
+    return "systemctl restart tailscaled" if path.interface.startswith("tailscale") else "start its tunnel"
+
+
+def _lasting(command: str, setting: str, path: Path, facts: Facts) -> str:
+    """`command`, and where it goes to survive a reboot. `setting`: wg-quick's name for it."""
+    if path.interface in facts.wg_quick:
+        return f"{command} (and as {setting} in /etc/wireguard/{path.interface}.conf)"
+    return f"{command} (and in its tunnel's configuration)"
+
+
+def _set_on_interface(command: str, setting: str, path: Path, facts: Facts) -> str:
+    return _RELOAD_TUNNEL if path.tunnel is not None else _lasting(command, setting, path, facts)
 
 
 # --- one kind each -------------------------------------------------------------------------------------------------
@@ -149,10 +215,10 @@ def interface(path: Path, facts: Facts) -> Iterator[Obstacle]:
     device = facts.devices[path.name]
     if device is None:
         yield Obstacle(
-            "interface-missing", f"path {path.name}", f"interface {path.interface} is missing", "start its tunnel"
+            "interface-missing", f"path {path.name}", f"interface {path.interface} is missing", _start(path, facts)
         )
     elif not device.up:
-        remedy = f"ip link set {path.interface} up"
+        remedy = _RELOAD_TUNNEL if path.tunnel is not None else f"ip link set {path.interface} up"
         yield Obstacle("interface-down", f"path {path.name}", f"interface {path.interface} is down", remedy)
 
 
@@ -224,11 +290,13 @@ def _own(config: Config, path: Path, facts: Facts) -> Own | None:
     return facts.tailscale if config.tailscale is not None and path.name == config.tailscale.path else None
 
 
-def misplaced(own: Address, devices: Iterable[str]) -> Obstacle | None:
-    """A service address that is not on lo."""
+def misplaced(own: Address, devices: Iterable[str], unit: str) -> Obstacle | None:
+    """A service address that is not on lo. `unit`: the one that should put it there, or ""."""
     if "lo" in devices:
         return None
     remedy = f"ip addr add {own}/{own.max_prefixlen} dev lo (and in the network configuration, for the next boot)"
+    if unit:
+        remedy = f"systemctl restart {unit}"
     names = ", ".join(sorted(devices))
     if names:
         return Obstacle(
@@ -246,7 +314,7 @@ def address(config: Config, path: Path, facts: Facts) -> Iterator[Obstacle]:
     for own in config.addresses:
         devices = facts.places.get(str(own))
         if devices is not None and devices <= others:
-            found = misplaced(own, devices)
+            found = misplaced(own, devices, facts.address_units.get(str(own), ""))
             if found is not None:
                 yield found
 
@@ -354,10 +422,20 @@ def allowed(config: Config, peer: Peer, path: Path, facts: Facts) -> Iterator[Ob
             f"{' and '.join(nowhere)} of {peer.name} {verb} in no WireGuard peer's AllowedIPs on {path.interface}"
         )
     remedy = f"add what is missing to the AllowedIPs of {peer.name} (wg set, and in its configuration file)"
-    if expected is not None:
+    if path.name in peer.tunnels:
+        remedy = (
+            "the running agent sets them, unless a peer that it did not add has this key or these addresses: remove"
+            f" that peer from {path.interface}; journalctl -u vagus-agent shows other errors"
+        )
+    elif path.tunnel is not None:
+        remedy = (
+            f"this node has no WireGuard key of {peer.name}: run vagus-agent doctor there or, if agent.toml lists that"
+            f" peer, add its tunnels.{path.name}"
+        )
+    elif expected is not None:
         wanted = [*(str(network) for network in expected.allowed), *nowhere, *(each for each, _ in elsewhere)]
         command = f"wg set {path.interface} peer {expected.key} allowed-ips {','.join(wanted)}"
-        remedy = f"{command} (and in its configuration file)"
+        remedy = _lasting(command, "AllowedIPs", path, facts)
     yield Obstacle("allowed-ips", f"path {path.name}", ", and ".join(words), remedy)
 
 
@@ -394,7 +472,7 @@ def captured(config: Config, path: Path, facts: Facts, ends: Iterable[TunnelPeer
                 "tunnel-captured",
                 f"path {path.name}",
                 f"the way to its endpoint {end.endpoint} leads into {first.interface}",
-                f"wg set {path.interface} fwmark {config.steering.mark:#x}",
+                _set_on_interface(f"wg set {path.interface} fwmark {config.steering.mark:#x}", "FwMark", path, facts),
             )
 
 
@@ -414,17 +492,127 @@ def swallowed(config: Config, peer: Peer, path: Path, facts: Facts) -> Iterator[
 
 def moved(peer: Peer, path: Path, facts: Facts) -> Iterator[Obstacle]:
     """WireGuard looks a name up once: a peer with a new address stays dead. One that answers nowhere is just down."""
-    if peer.name not in facts.answering or path.name not in peer.via:
+    if peer.name not in facts.answering or path.name not in peer.via or path.name in peer.tunnels:
         return
     for end in _tunnel_peers(peer, path, facts):
         if end.silent:
+            update = f"wg set {path.interface} peer {end.key} endpoint HOST:PORT"
+            if path.interface in facts.wg_quick:
+                update = f"systemctl reload wg-quick@{path.interface} (looks its name up again)"
             yield Obstacle(
                 "endpoint-silent",
                 f"path {path.name}",
                 f"{peer.name} does not answer at {end.endpoint}, its endpoint on {path.interface}",
-                f"if it has a new address: systemctl reload wg-quick@{path.interface} (looks its name up again; the"
-                f" service wg-endpoints@{path.interface} does so by itself); else a firewall is in the way",
+                f"if it has a new address: {update}; else a firewall is in the way",
             )
+
+
+def faults(config: Config, path: Path, facts: Facts, peer: Peer | None = None) -> Iterator[Obstacle]:
+    """What the agent cannot do with the path's WireGuard; with `peer`, only what harms that peer."""
+    errors, subject = facts.agent.faults.get(path.name, {}), f"path {path.name}"
+    parts = errors.keys() & (errors if peer is None else _needed_parts(config, peer, path, facts))
+    if "device" in parts:
+        text = f"the agent cannot manage the WireGuard peers of {path.interface}: {errors['device']}"
+        yield Obstacle("wireguard-refused", subject, text, f"with wireguard-go: {_grant('CAP_DAC_OVERRIDE')}")
+    if "discovery" in parts:
+        text = f"the agent cannot find LAN or direct endpoints without CAP_NET_RAW: {errors['discovery']}"
+        yield Obstacle("discovery-refused", subject, text, _grant("CAP_NET_RAW"))
+    if "relay" in parts:
+        text = f"this relay cannot write its nftables table: {errors['relay']}"
+        remedy = (
+            "modprobe nft_fwd_netdev (in a container: on its host; after a kernel upgrade: reboot), or set relay ="
+            " false in [paths.tunnel] and let another node relay"
+        )
+        yield Obstacle("relay-refused", subject, text, remedy)
+    if "route" in parts:
+        text = f"the agent cannot add the route to a relay on {path.interface}: {errors['route']}"
+        yield Obstacle("route-refused", subject, text, _start(path, facts))
+
+
+def _needed_parts(config: Config, peer: Peer, path: Path, facts: Facts) -> Iterator[str]:
+    tunnel, link = peer.tunnels.get(path.name), facts.agent.link(peer, path)
+    if tunnel is None:
+        return
+    if link.state is LinkState.DOWN:
+        yield "device"
+    if tunnel.endpoint or not tunnel.port:
+        return
+    if sum(not each.tunnels[path.name].endpoint for each in config.peers if path.name in each.tunnels) > 1:
+        yield "relay"
+    if not path.endpoint and (link.state is LinkState.DOWN or link.transport == Transport.RELAYED):
+        yield from ("discovery", "route")
+
+
+def _grant(capability: str) -> str:
+    return (
+        f"systemctl edit vagus-agent, add AmbientCapabilities={capability} and CapabilityBoundingSet={capability} under"
+        " [Service], and restart it"
+    )
+
+
+def unreachable(config: Config, peer: Peer, path: Path, facts: Facts) -> Iterator[Obstacle]:
+    """Why WireGuard hears nothing from a peer that the agent manages. One that answers nowhere is just down."""
+    tunnel, ends = peer.tunnels.get(path.name), _tunnel_peers(peer, path, facts)
+    if tunnel is None or facts.agent.link(peer, path).state is not LinkState.DOWN:
+        return
+    if peer.name not in facts.answering and len(config.paths_to(peer)) > 1:
+        return
+    if not any(
+        end.key == tunnel.key and (not end.endpoint or end.silent or end.key in facts.agent.silent) for end in ends
+    ):
+        return
+    if tunnel.endpoint:
+        yield _silent_endpoint(peer, path)
+    elif path.endpoint:
+        text = f"{peer.name} does not reach this node at {path.endpoint}"
+        remedy = f"{_open_port(config.node, path.endpoint)}; if it is open, run vagus-agent doctor on {peer.name}"
+        yield Obstacle("own-endpoint-unreached", f"path {path.name}", text, remedy)
+    else:
+        yield from _not_relayed(config, peer, path, facts)
+
+
+def _not_relayed(config: Config, peer: Peer, path: Path, facts: Facts) -> Iterator[Obstacle]:
+    """Both ends are behind NAT."""
+    subject = f"path {path.name}"
+    reachable = [each for each in config.peers if path.name in each.tunnels and each.tunnels[path.name].endpoint]
+    relays = [each for each in reachable if each.tunnels[path.name].relay]
+    working = [each for each in relays if facts.agent.link(each, path).state is not LinkState.DOWN]
+    if not peer.tunnels[path.name].port:
+        text = f"{peer.name} cannot be relayed: it runs release 0.2, or its agent does not manage its WireGuard peers"
+        yield Obstacle("peer-not-relayable", subject, text, f"upgrade {peer.name}, or give either node an endpoint")
+    elif not reachable:
+        remedy = (
+            "add a node with a public address, or forward a UDP port to one node and set its endpoint (agent.toml;"
+            " with Ansible: vagus_backup_endpoint)"
+        )
+        yield Obstacle("no-reachable-node", subject, "no node has an endpoint, so none can relay", remedy)
+    elif not relays:
+        remedy = f"{reachable[0].name} needs release 0.3, [paths.tunnel] with relay = true, and an unmetered path"
+        yield Obstacle("no-relay", subject, "no reachable node offers to relay", remedy)
+    elif not any(address.version == 4 for address in peer.via.get(path.name, ())):
+        text = f"{peer.name} cannot be relayed: it has no IPv4 address on {path.interface}"
+        yield Obstacle("peer-not-relayable", subject, text, "give every node an IPv4 address in this path's networks")
+    elif not working:
+        yield from (_silent_endpoint(each, path) for each in relays)
+    else:
+        text = f"relay {working[0].name} answers, but {peer.name} does not answer through it"
+        yield Obstacle(
+            "relayed-peer-silent", subject, text, f"run vagus-agent doctor on {peer.name} and {working[0].name}"
+        )
+
+
+def _silent_endpoint(peer: Peer, path: Path) -> Obstacle:
+    tunnel = peer.tunnels[path.name]
+    text = f"{peer.name} does not answer at {tunnel.endpoint}, its endpoint on {path.interface}"
+    remedy = _open_port(peer.name, tunnel.endpoint)
+    if tunnel.relay:
+        return Obstacle("relay-silent", f"path {path.name}", f"relay {text}", remedy)
+    return Obstacle("endpoint-silent", f"path {path.name}", text, remedy)
+
+
+def _open_port(node: str, endpoint: str) -> str:
+    host, _, port = endpoint.rpartition(":")
+    return f"check that {node} is up at {host}, and open UDP port {port} in its firewall and at its provider or router"
 
 
 # Between our own rule and Tailscale's, which has 5200 to 5299 for itself.
@@ -452,7 +640,7 @@ def shared(config: Config, peer: Peer, path: Path, facts: Facts) -> Iterator[Obs
                 "shared-path",
                 f"path {other.name}",
                 f"Tailscale may send its own packets through {other.interface}, and then fails together with it",
-                f"{' and '.join(commands)} (and as PostUp in its tunnel's configuration)",
+                _set_on_interface(" and ".join(commands), "PostUp", other, facts),
             )
 
 
@@ -466,7 +654,7 @@ def small(config: Config, path: Path, facts: Facts) -> Iterator[Obstacle]:
             "small-mtu",
             f"path {path.name}",
             f"the MTU of {path.interface} is {device.mtu}, below the {LEAST_MTU} that traffic needs: {lost}",
-            f"ip link set {path.interface} mtu {LEAST_MTU} (and in its tunnel's configuration)",
+            _set_on_interface(f"ip link set {path.interface} mtu {LEAST_MTU}", "MTU", path, facts),
         )
 
 

@@ -7,6 +7,7 @@ iptables-save) are run only where the kernel cannot be asked directly, a few tim
 from __future__ import annotations
 
 import fcntl
+import os
 import socket
 import struct
 import subprocess
@@ -61,6 +62,8 @@ async def read(config: Config, kernel: Kernel, ends: Ends) -> Facts:
         tailscale_exits=await _tailscale_exits(config, kernel, peers.values()),
         tailscale=await tailscale.own(config.tailscale) if config.tailscale is not None else None,
         firewall=firewall,
+        wg_quick=await threads.run("facts", partial(_wg_quick, config)),
+        address_units=await threads.run("facts", partial(address_units, config)),
     )
 
 
@@ -159,6 +162,26 @@ def places(config: Config) -> dict[str, frozenset[str]]:
             if plain in found:
                 found[plain].add(device)
     return {address: frozenset(devices) for address, devices in found.items()}
+
+
+def address_units(config: Config) -> dict[str, str]:
+    """Own service address → the unit that puts it on lo: the join line's and the manual's, or Ansible's."""
+    return {
+        str(own): unit
+        for own in config.addresses
+        for unit in (f"vagus-address@{own}", "vagus-addresses")
+        if _in_use(unit)
+    }
+
+
+def _wg_quick(config: Config) -> frozenset[str]:
+    return frozenset(path.interface for path in config.paths if _in_use(f"wg-quick@{path.interface}"))
+
+
+def _in_use(unit: str) -> bool:
+    """Whether the service is enabled or running, by links that every user can see."""
+    links = ("/etc/systemd/system/multi-user.target.wants/", "/run/systemd/units/invocation:")
+    return any(os.path.lexists(f"{link}{unit}.service") for link in links)
 
 
 def only_path(config: Config, host: str) -> str:

@@ -1,0 +1,69 @@
+"""How `vagus-agent doctor` asks the running agent: it connects to a socket and reads one JSON document.
+
+The socket is abstract, so it needs no disk and ends with the agent. It has no file mode: each end checks the other's
+user. The agent reads nothing from it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import socket
+import struct
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from vagus_agent.config import Config
+from vagus_agent.core.obstacles import Status
+
+log = logging.getLogger("vagus")
+
+_TIMEOUT_S: Final = 10.0
+_RETRY_S: Final = 60.0
+_CREDENTIALS: Final = struct.Struct("iII")
+
+
+async def serve(config: Config, status: Callable[[], Status]) -> None:
+    """Until it is cancelled; no error here ends the agent."""
+    loop = asyncio.get_running_loop()
+    while True:
+        try:
+            with socket.socket(socket.AF_UNIX) as server:
+                server.bind(_address(config))
+                server.listen()
+                server.setblocking(False)
+                while True:
+                    client, _ = await loop.sock_accept(server)
+                    with client, suppress(OSError):
+                        if _user(client) in (0, os.geteuid()):
+                            async with asyncio.timeout(_TIMEOUT_S):
+                                await loop.sock_sendall(client, msgspec.json.encode(status()))
+                    # Any local user can connect, and must not keep the probes waiting.
+                    await asyncio.sleep(0.05)
+        except OSError as error:
+            log.warning("cannot answer the doctor: %s", error.strerror)
+            await asyncio.sleep(_RETRY_S)
+
+
+def ask(config: Config) -> Status | None:
+    """None: no agent answers, or not to this user. Blocks."""
+    with socket.socket(socket.AF_UNIX) as agent, suppress(OSError, msgspec.MsgspecError):
+        agent.settimeout(_TIMEOUT_S)
+        agent.connect(_address(config))
+        if (user := _user(agent)) in (0, os.geteuid()) or user == Path(config.state_dir).stat().st_uid:
+            with agent.makefile("rb") as answer:
+                return msgspec.json.decode(answer.read(), type=Status)
+    return None
+
+
+def _address(config: Config) -> str:
+    return f"\0vagus-agent/{config.node}/{config.probe.port}"
+
+
+def _user(connection: socket.socket) -> int:
+    return int(_CREDENTIALS.unpack(connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size))[1])
