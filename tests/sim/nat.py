@@ -133,7 +133,9 @@ class Node:
         self.agent.begin()
         cached = self.mesh.last_direct if self.mesh else {}
         self.mesh, self.timer = Mesh(self.name, "backup", KEY, self.world.rng.getrandbits(63), cached), inf
-        self.mesh.configure(Host(self.port, self.local), [node.member for node in others], self.world.now)
+        self.mesh.configure(
+            Host(self.port, self.local, relays=bool(self.aliases)), [node.member for node in others], self.world.now
+        )
         self._observe()
 
     def power_off(self):
@@ -161,7 +163,10 @@ class Node:
             self.agent.after(due - self.world.now + 1e-4, self._step, due)
 
     def seal(self, peer, inner):
-        """Two relays that are reached through each other end in a RecursionError."""
+        layers, payload = 0, inner
+        while isinstance(payload, Datagram) and isinstance(payload.payload, Sealed):
+            layers, payload = layers + 1, payload.payload.inner
+        assert layers <= len(self.world.relays), "relays pass a packet to each other"
         state = self.peers.get(peer)
         if self.powered and state.endpoint is not None:
             self.peers[peer] = state._replace(sent=state.sent + (32 if inner is None else 144))
@@ -172,8 +177,7 @@ class Node:
         self.flows[to] = self.world.now
         if endpoints.is_alias(to.address):
             [relay] = [node for node in self.world.relays if to.address in node.aliases.network]
-            if not self.mesh.is_relayed(relay.name):
-                self.seal(relay.name, Datagram(Endpoint(self.inner, self.port), to, payload))
+            self.seal(relay.name, Datagram(Endpoint(self.inner, self.port), to, payload))
         elif own := next((each for each in self.local if each.version == to.address.version), None):
             packet = Datagram(Endpoint(own.ip, self.port), to, payload, ttl)
             if to.address in own.network:

@@ -80,7 +80,7 @@ def random_schedule(seed):
     assert not homes.dead_pairs()
 
 
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.parametrize("seed", [*range(36), 41, 451, 465, 469])
 def test_random_homes_under_random_faults(seed):
     random_schedule(seed)
 
@@ -156,6 +156,22 @@ def test_the_nearer_relay_is_preferred_and_the_other_takes_over(near, far):
     homes.run(40)
     assert homes.transport("a1", "c1") == f"{near}1"
     assert not homes.lost(died + 5)
+
+
+@pytest.mark.parametrize(("cut", "other"), ["vw", "wv"])
+def test_a_relay_is_relayed_itself_and_never_in_a_circle(cut, other):
+    homes = settled(v=VPS, w=VPS, a=Kind(), c=CARRIER_GRADE)
+    for peer in ("v1", "w1", "a1"):
+        homes.stream("c1", peer, every_s=0.5)
+    homes.blocked, began = {("c", cut)}, homes.now
+    homes.run(40)
+    assert homes.transport("c1", f"{cut}1") == f"{other}1"
+    assert not homes.lost(began + 5)
+    homes.blocked.add(("c", other))
+    homes.run(100)
+    homes.blocked.remove(("c", cut))
+    homes.run(30)
+    assert not homes.dead_pairs()
 
 
 def test_a_forwarded_port_at_home_is_enough():

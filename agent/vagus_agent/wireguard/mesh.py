@@ -3,7 +3,10 @@
 The store of truth is the device: WireGuard moves a peer's endpoint by itself to wherever its last packet came from.
 Pings leave from WireGuard's own port, so they meet the same NAT mappings and firewalls, and never touch the traffic.
 
-Invariant: an endpoint that may carry traffic is replaced only by one that has just answered two pings.
+Invariants:
+1. An endpoint that may carry traffic is replaced only by one that has just answered two pings.
+2. No two relays are reached through each other, which would wrap a packet for ever. A pair with a relay at one end is
+   never relayed on a guess, and its pings pass only a relay that has been direct for longer than a pong counts.
 
     answering ─ping unanswered─► suspect ─`_MISSES` in a row─► failed ─another endpoint answers─► answering
         │                        (fallbacks are pinged too)      │
@@ -73,11 +76,12 @@ class Member(NamedTuple):
 
 
 class Host(NamedTuple):
-    """This node: its listen port, its addresses outside the tunnel, and where no endpoint may be."""
+    """This node: its listen port, its addresses outside the tunnel, where no endpoint may be, whether it relays."""
 
     port: int
     local: tuple[Interface, ...] = ()
     forbidden: tuple[Network, ...] = ()
+    relays: bool = False
 
 
 class Send(NamedTuple):
@@ -101,6 +105,8 @@ class _Peer:
     member: Member
     current: Endpoint | None = None
     since: float = -inf
+    # Since when it has answered at direct endpoints without failing.
+    direct_since: float = inf
     # Of `current`: pings since its last pong, and that pong's time and round trip.
     unanswered: int = 0
     answered_at: float = -inf
@@ -230,9 +236,11 @@ class Mesh:
         """A datagram that arrived at our address `local`."""
         ping = unpack(data, self._key, self._node, self._path)
         peer = self._by_hash.get(ping.sender) if ping is not None else None
-        if ping is None or peer is None or not self._may_use(peer, source, now):
+        if ping is None or peer is None:
             return
-        if ping.pong:
+        if not self._may_use(peer, source, now):
+            peer.check(now)
+        elif ping.pong:
             self._on_pong(peer, ping, source, now)
         else:
             self._on_ping(peer, ping, source, local, now)
@@ -268,6 +276,7 @@ class Mesh:
         if peer.unanswered <= _MISSES:
             peer.next_ping = now + min(max(_RETRY_S, 1.5 * peer.rtt), _BUSY_S)
         else:
+            peer.direct_since = inf
             peer.next_ping = now + (_OFF_S if peer.unanswered > _MISSES_OFF and not peer.busy else _BUSY_S)
 
     def _on_ping(self, peer: _Peer, ping: Ping, source: Endpoint, local: Address | None, now: float) -> None:
@@ -315,7 +324,7 @@ class Mesh:
         recovered = peer.failed
         peer.unanswered, peer.answered_at, peer.rtt, peer.next_ping = 0, now, rtt, now + peer.interval
         if not peer.relayed:
-            peer.last_direct = peer.current
+            peer.last_direct, peer.direct_since = peer.current, min(peer.direct_since, now)
         if recovered:
             peer.stalled_since = inf
             if peer.member.aliases is not None:
@@ -342,6 +351,8 @@ class Mesh:
         if not peer.relayed and now - peer.since >= _STABLE_S:
             peer.restart_rounds(now)
         peer.current, peer.since, peer.stalled_since = endpoint, now, inf
+        if peer.relayed or endpoint is None:
+            peer.direct_since = inf
 
     def _count(self, peer: _Peer, state: PeerState, now: float) -> None:
         if state.received != peer.received:
@@ -366,7 +377,9 @@ class Mesh:
             return
         peer.blocked_until.clear()
         # Without pongs, as from a peer whose agent is stopped or older, guesses take turns.
-        guesses = [*peer.member.configured, *sorted(self._relayed(peer))]
+        guesses = [*peer.member.configured]
+        if peer.member.aliases is None and not self._host.relays:
+            guesses += sorted(self._relayed(peer))
         if guesses and guesses != [peer.current]:
             turn = guesses.index(peer.current) + 1 if peer.current in guesses else 0
             self._move(peer, guesses[turn % len(guesses)], now)
@@ -453,8 +466,8 @@ class Mesh:
         return next((r for r in self._relays() if r.member.aliases and alias.address in r.member.aliases.network), None)
 
     def _nearest_relays(self, peer: _Peer) -> list[_Peer]:
-        """Only those that we reach directly: two relays reached through each other would wrap a packet for ever. With
-        the first by name, so that both ends have one in common and open their firewalls for it."""
+        """Of those that we reach directly. With the first by name, so that both ends have one in common and open their
+        firewalls for it."""
         usable = [each for each in self._relays() if each is not peer and each.current is not None and not each.relayed]
         usable.sort(key=lambda each: (each.failed, each.member.name))
         return usable[:1] + sorted(usable[1:], key=lambda each: (each.failed, each.rtt))[: _MAX_RELAYS - 1]
@@ -472,7 +485,9 @@ class Mesh:
         if not endpoints.is_alias(endpoint.address):
             return endpoints.is_usable(endpoint.address, self._host.forbidden)
         relay = self._relay_of(endpoint)
-        return relay is not None and relay is not peer and not relay.relayed
+        if relay is None or relay is peer or relay.relayed:
+            return False
+        return peer.member.aliases is None or (peer.direct_since == inf and now - relay.direct_since > _PONG_WITHIN_S)
 
     def _rank(self, endpoint: Endpoint) -> Rank:
         return endpoints.rank(endpoint.address, self._host.local)

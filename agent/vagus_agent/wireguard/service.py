@@ -249,13 +249,11 @@ class _Reconciler:
         self._mesh.observe(states, self.busy, monotonic())
         self._step()
         keepalive_s = self._path.tunnel.keepalive_s if self._path.tunnel is not None else KEEPALIVE_S
-        wanted = {}
-        for key, (member, allowed) in self._members.items():
-            if self._mesh.is_relayed(member.name):
-                # No router has to remember this pair, and nothing is relayed twice.
-                wanted[key] = Wanted(allowed, 0)
-            else:
-                wanted[key] = Wanted(allowed | {member.aliases.network} if member.aliases else allowed, keepalive_s)
+        # No router has to remember a relayed pair.
+        wanted = {
+            key: Wanted(allowed, 0 if self._mesh.is_relayed(member.name) else keepalive_s)
+            for key, (member, allowed) in self._members.items()
+        }
         return list(peers.changes(found.peers, wanted, self._files.owned.get(interface, ())))
 
     async def _write(self, changes: Sequence[Change]) -> None:
@@ -281,7 +279,7 @@ class _Reconciler:
         six = source_for(_ANY_IPV6, found.mark)
         local = endpoints.local(config, path, interfaces, 4)
         local += endpoints.local(config, path, (each for each in interfaces if each[1].ip == six), 6)
-        host = Host(found.port, tuple(local), endpoints.forbidden(config, path))
+        host = Host(found.port, tuple(local), endpoints.forbidden(config, path), peers.relays(path))
         self._overlaid = endpoints.overlaid(path, interfaces)
         self._members, self._unmanaged = {}, {}
         for peer in config.peers:
@@ -290,10 +288,8 @@ class _Reconciler:
                 inner = endpoints.first_ipv4(peer.via.get(path.name, ()))
                 aliases = endpoints.aliases(inner) if inner and tunnel.relay and tunnel.endpoint else None
                 configured = self._configured(peer, host, found.mark, tasks)
-                self._members[tunnel.key] = (
-                    Member(peer.name, inner, tunnel.port, configured, tunnel.lan, aliases),
-                    allowed,
-                )
+                member = Member(peer.name, inner, tunnel.port, configured, tunnel.lan, aliases)
+                self._members[tunnel.key] = member, allowed | {aliases.network} if aliases else allowed
             elif at := next((each.endpoint for each in found.peers.values() if each.allowed & allowed), None):
                 self._unmanaged[peer.name] = endpoints.rank(at.address, local).transport
         members = [member for member, _ in self._members.values()]
