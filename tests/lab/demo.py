@@ -22,15 +22,22 @@ from typing import Any
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from lab.harness import HostSpec, Lab, LabError
-from lab.harness.faults import fault_help
+from lab.harness.faults import FAULTS, ROUTER_FAULTS, fault_help
+from lab.harness.homes import HomesLab
 from lab.harness.measure import EtcdWatch, TcpStream, UdpStream
+from lab.harness.routers import CARRIER_GRADE, RouterSpec
 
 HOSTS = (
     HostSpec("frankfurt-vps", "frankfurt", frozenset({"broker", "controller"})),
     HostSpec("austin-pi", "austin", frozenset({"etcd"})),
+    HostSpec("austin-pi2", "austin"),
     HostSpec("berlin-pi", "berlin", frozenset({"etcd"})),
     HostSpec("tokyo-pi", "tokyo", frozenset({"etcd"})),
 )
+HOMES = {"austin": RouterSpec(), "berlin": RouterSpec(), "tokyo": CARRIER_GRADE}
+# The best that these routers allow: pairs by how their backup connects.
+TRANSPORTS = {"lan": 1, "direct": 6, "relayed": 3}
+PAIRS = sum(TRANSPORTS.values())
 STREAM = ("austin-pi", "tokyo-pi")
 # The demo's patience with the overlay is shorter than the default's 60 s, so that the story ends today.
 FAILBACK_HOLD_S = 6.0
@@ -40,16 +47,17 @@ SPIKE_PER_CORE = 4.0
 BUDGET_S = 0.6
 
 INTRODUCTION = f"""\
-Runs vagus' main job on real parts: three Pis in three cities and a VPS, each a network namespace of this machine, with
-a real WireGuard overlay and backup, mosquitto and a three-member etcd.
+Runs vagus' main job on real parts: a VPS and four Pis behind three home routers, each a network namespace of this
+machine, with a real WireGuard overlay and backup, mosquitto and a three-member etcd.
 
   scripts/demo              the story, then a prompt to break and mend things; the page's address is printed
   scripts/demo --once       the story only; fails if a claim did not hold; --json FILE writes every step's times
   scripts/demo --local      a smaller fleet by pip's packages alone: vagus-demo (also when not root)
 
-At the prompt (hosts: {", ".join(host.name for host in HOSTS)}):
-{fault_help()}
+At the prompt (hosts: {", ".join(host.name for host in HOSTS)}; homes: {", ".join(HOMES)}):
+{fault_help({**FAULTS, **ROUTER_FAULTS})}
   status                                                             what the controller says, in one sentence
+  links                                                              how each pair's backup connects
   quit                                                               clean up and leave
 """
 
@@ -93,17 +101,26 @@ class Story:
 
 def tell_story(lab: Lab, story: Story, port: int) -> None:
     """The whole story; raises Broken when it cannot go on."""
-    story.tell("building three Pis, a VPS, two WireGuard networks between them")
+    story.tell("a VPS, and four Pis behind three home routers; tokyo is behind carrier-grade NAT")
     lab.start_broker()
     lab.start_agents()
     url = lab.start_controller(port=port)
     story.tell(f"controller and agents run. The page: {url}  (user operator, password {lab.password})")
+    lab.wait_routed()
     took = lab.start_etcd()
     story.tell("etcd: three members on their service addresses, default timers", took)
     began = time.monotonic()
     # Load of this machine's own is told, and stops no story.
     _until(lambda: _protected(lab), 60, lambda: f"not every path is proven: {_fleet(lab)['summary']}")
     story.tell(f"every pair has two proven paths: {_fleet(lab)['summary']}", time.monotonic() - began)
+    _until(
+        lambda: {transport: len(names) for transport, names in _backups(lab).items()} == TRANSPORTS,
+        120,
+        lambda: f"not every backup has found its best path: {_backups(lab)}",
+    )
+    story.tell("the agents built the backup by themselves, without a forwarded port:")
+    for line in _backup_lines(lab):
+        story.tell(f"  {line}")
     with UdpStream(lab, *STREAM) as udp, TcpStream(lab, *STREAM, interval_s=0.02) as tcp, EtcdWatch(lab) as etcd:
         story.tell(f"a TCP and a UDP stream run from {STREAM[0]} to {STREAM[1]}, by their service addresses")
         time.sleep(3)
@@ -131,7 +148,7 @@ def _overlay_dies(lab: Lab, story: Story, udp: UdpStream, tcp: TcpStream, etcd: 
     )
     for entry in sorted(moves, key=lambda entry: entry["at"]):
         story.tell(f"  {entry['subject']}: {entry['reason']}; {entry['outcome']}", entry["at"] - wall)
-    story.claim("every pair moved to the backup, decided by the controller", len(moves) == 6, moves=len(moves))
+    story.claim("every pair moved to the backup, decided by the controller", len(moves) == PAIRS, moves=len(moves))
     story.claim(
         f"UDP between {STREAM[0]} and {STREAM[1]} was silent for {_ms(gap.seconds)}, within {_ms(BUDGET_S)}",
         gap.seconds <= BUDGET_S,
@@ -208,9 +225,25 @@ def _where(lab: Lab) -> dict[str, Any]:
     return {pair["name"]: (pair["observed"], pair["status"], pair["reason"]) for pair in _fleet(lab)["pairs"]}
 
 
+def _backups(lab: Lab) -> dict[str, list[str]]:
+    """Transport → the pairs whose backup uses it."""
+    found: dict[str, list[str]] = {}
+    for pair in _fleet(lab)["pairs"]:
+        found.setdefault(pair["paths"][-1]["transport"], []).append(" ↔ ".join(pair["nodes"]))
+    return found
+
+
+def _backup_lines(lab: Lab) -> list[str]:
+    labels = {"lan": "on the LAN", "direct": "direct", "relayed": "relayed by the VPS", "": "not connected"}
+    found = _backups(lab)
+    return [f"{label}: {', '.join(found[transport])}" for transport, label in labels.items() if transport in found]
+
+
 def _all_on(lab: Lab, path: str) -> bool:
     pairs = _fleet(lab)["pairs"]
-    return bool(pairs) and all(pair["observed"] == [path, path] and pair["status"] == "settled" for pair in pairs)
+    return len(pairs) == PAIRS and all(
+        pair["observed"] == [path, path] and pair["status"] == "settled" for pair in pairs
+    )
 
 
 def _protected(lab: Lab) -> bool:
@@ -264,6 +297,8 @@ def play(lab: Lab) -> None:
                 print(INTRODUCTION)
             elif words[0] == "status":
                 print(_fleet(lab)["summary"])
+            elif words[0] == "links":
+                print("\n".join(_backup_lines(lab)))
             else:
                 lab.fault(words[0], *words[1:])
                 print("done; watch the page")
@@ -302,7 +337,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     story = Story()
     try:
         settings = {"failover": {"failback_hold_s": FAILBACK_HOLD_S}, "load": {"enter_per_core": SPIKE_PER_CORE}}
-        with Lab(HOSTS, controller=settings) as lab:
+        with HomesLab(HOSTS, HOMES, controller=settings) as lab:
             try:
                 tell_story(lab, story, options.port)
             except (Broken, LabError) as error:

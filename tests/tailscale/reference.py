@@ -13,6 +13,7 @@ a1, b1 and c1 are etcd members with k3s' timers. There is no pod network, and th
 
 from __future__ import annotations
 
+import time
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
@@ -77,12 +78,14 @@ class ReferenceLab(HomesLab, TailscaleLab):
         self.static_routes("overlay")
         self.start_etcd(*_K3S_TIMERS)
 
-    def start(self) -> None:
-        """Starts the cluster and then vagus; does not wait for the agents."""
+    def start(self) -> float:
+        """Starts the cluster and then vagus; does not wait for the agents. Returns the time of their start."""
         self.start_cluster()
         self.start_broker()
         self.start_controller()
+        began = time.monotonic()
         self.start_agents()
+        return began
 
     def tailscale_dies(self) -> float:
         """Silently and everywhere: its servers and DERP, and its packets inside homes too. Returns the time."""

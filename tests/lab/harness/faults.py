@@ -81,18 +81,27 @@ FAULTS: Mapping[str, Fault] = {
         lambda lab, host, tasks="25", seconds="60": lab[host].hog(int(tasks), float(seconds)),
     ),
 }
+# Only in a lab with homes.
+ROUTER_FAULTS: Mapping[str, Fault] = {
+    "router-reboot": Fault("HOME", "its router forgets every connection", lambda lab, home: lab.router(home).reboot()),
+    "router-address": Fault("HOME", "and gets a new public address", lambda lab, home: lab.renumber(home)),
+    "direct-cut": Fault(
+        "HOME HOME", "no packet passes directly between them", lambda lab, a, b: lab.router(a).block(lab.router(b))
+    ),
+    "direct-mend": Fault("HOME HOME", "and they pass again", lambda lab, a, b: lab.router(a).unblock(lab.router(b))),
+}
 
 
-def do_fault(lab: Lab, name: str, *args: str) -> object:
+def do_fault(lab: Lab, name: str, *args: str, known: Mapping[str, Fault] = FAULTS) -> object:
     """Does fault `name`; a wrong name, host or number is a LabError that tells what would be right."""
-    fault = FAULTS.get(name)
+    fault = known.get(name)
     if fault is None:
-        raise LabError(f"no fault {name!r}; there are:\n{fault_help()}")
+        raise LabError(f"no fault {name!r}; there are:\n{fault_help(known)}")
     try:
         return fault.do(lab, *args)
     except (TypeError, ValueError) as error:
         raise LabError(f"usage: {name} {fault.usage} ({error})") from None
 
 
-def fault_help() -> str:
-    return "\n".join(f"  {f'{name} {fault.usage}':66} {fault.help}" for name, fault in FAULTS.items())
+def fault_help(known: Mapping[str, Fault] = FAULTS) -> str:
+    return "\n".join(f"  {f'{name} {fault.usage}':66} {fault.help}" for name, fault in known.items())

@@ -16,6 +16,7 @@ from ipaddress import ip_address, ip_network
 from typing import Any
 
 from lab.harness import hosts, services, tailscale_rules
+from lab.harness.faults import FAULTS, ROUTER_FAULTS, do_fault
 from lab.harness.hosts import HERE, INTERFACE, NETWORKS, PORT, Host, HostSpec, PathName
 from lab.harness.lab import Lab
 from lab.harness.namespaces import LabError, Process
@@ -58,6 +59,15 @@ class HomesLab(Lab):
         if site not in self.routers:
             raise LabError(f"no home {site!r}; there are {', '.join(self.routers)}")
         return self.routers[site]
+
+    def fault(self, name: str, *args: str) -> object:
+        return do_fault(self, name, *args, known={**FAULTS, **ROUTER_FAULTS})
+
+    def renumber(self, site: str) -> None:
+        """Gives the home a new public address, and passes it to the overlay's stand-in, which has no servers."""
+        self.router(site).reboot(new_address=True)
+        pairs = [pair for pair in self._pairs(None, None) if site in (self[name].site for name in pair)]
+        self._repoint(pairs, to_relay=False)
 
     # --- network -----------------------------------------------------------------------------------------------------
 
