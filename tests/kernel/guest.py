@@ -1,0 +1,13 @@
+"""Runs inside the machine: takes a shell script per line of JSON, and answers with its status and output."""
+
+import json
+import subprocess
+
+with open("/dev/virtio-ports/commands", "r+b", buffering=0) as port, open(port.fileno(), "w", closefd=False) as answers:
+    answers.write('[0, "booted"]\n')
+    answers.flush()
+    for line in port:
+        argv = ["sh", "-ec", json.loads(line)]
+        done = subprocess.run(argv, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, errors="replace", check=False)
+        answers.write(json.dumps([done.returncode, done.stdout]) + "\n")
+        answers.flush()

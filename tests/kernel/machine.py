@@ -1,0 +1,132 @@
+"""Debian with its own kernel and systemd under QEMU's emulation, with this tree's agent in /opt/vagus/current.
+
+The machine has no network card. Commands reach it over a virtio port (guest.py), and its disks forget every change.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import hashlib
+import importlib
+import json
+import os
+import platform
+import shutil
+import socket
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final, TextIO
+
+from base_root import _ALONE, make, own_suite
+from lab.harness.namespaces import LabError
+from lab.harness.services import need
+
+AGENT: Final = "/opt/vagus/current/bin/vagus-agent"
+# Emulation is some twenty times slower than this machine.
+PATIENCE_S: Final = 600.0
+
+_PACKAGES: Final = (
+    *("linux-image-cloud-amd64", "systemd-sysv", "udev", "python3"),
+    *("iproute2", "procps", "nftables", "conntrack", "wireguard-tools", "iputils-ping"),
+)
+_SET_UP: Final = """\
+useradd --system vagus-agent
+mkdir -p /opt/vagus/current /etc/vagus
+echo '/dev/vdb /opt/vagus/current ext4 defaults' >/etc/fstab
+printf '[Service]\\nExecStart=python3 /opt/vagus/current/guest.py\\nRestart=always' >/etc/systemd/system/guest.service
+"""
+_KERNEL: Final = "root=/dev/vda rw console=ttyS0 quiet panic=-1 mitigations=off systemd.unit=guest.service"
+_MODULES: Final = ("vagus_agent", "vagus_protocol", "vagus_runtime", "msgspec", "psutil", "paho", "pyroute2")
+
+
+class Machine:
+    def __init__(self, port: TextIO, console: Path) -> None:
+        self._port = port
+        self._console = console
+
+    def run(self, script: str, *, check: bool = True) -> str:
+        """Runs a shell script as root; returns all that it printed."""
+        self._port.write(json.dumps(script) + "\n")
+        self._port.flush()
+        status, output = self.answer()
+        if check and status:
+            raise LabError(f"{script}\nended with {status}:\n{output}")
+        return output
+
+    def write(self, file: str, text: str) -> None:
+        self.run(f"mkdir -p {Path(file).parent}; cat >{file} <<'END-OF-FILE'\n{text}\nEND-OF-FILE")
+
+    def answer(self) -> tuple[int, str]:
+        try:
+            status, output = json.loads(self._port.readline())
+        except (OSError, ValueError) as error:
+            raise LabError(f"the machine does not answer:\n{self._console.read_text(errors='replace')}") from error
+        return status, output
+
+
+@contextmanager
+def booted(folder: Path) -> Iterator[Machine]:
+    if platform.machine() != "x86_64":
+        raise LabError("this tier runs the libraries of .venv in an amd64 machine: run it on amd64")
+    system, console = _system(), folder / "console.log"
+    ours, theirs = socket.socketpair()
+    ours.settimeout(PATIENCE_S)
+    argv = ["setpriv", "--pdeathsig", "KILL", need("qemu-system-x86_64", "qemu-system-x86")]
+    argv += ["-accel", "tcg", "-smp", "2", "-m", "1024", "-nodefaults", "-display", "none", "-no-reboot"]
+    argv += ["-kernel", f"{system}/vmlinuz", "-initrd", f"{system}/initrd.img", "-serial", "stdio"]
+    argv += ["-append", f"{_KERNEL} systemd.default_timeout_start_sec={PATIENCE_S:.0f}", "-device", "virtio-rng"]
+    for disk in (system / "root.img", _agent_disk(folder)):
+        argv += ["-drive", f"file={disk},format=raw,if=virtio,snapshot=on"]
+    argv += ["-chardev", f"socket,id=port,fd={theirs.fileno()}", "-device", "virtio-serial"]
+    argv += ["-device", "virtserialport,chardev=port,name=commands"]
+    with theirs, console.open("w") as log:
+        qemu = subprocess.Popen(argv, stdin=subprocess.DEVNULL, stdout=log, stderr=log, pass_fds=[theirs.fileno()])
+    with qemu, ours, ours.makefile("rw") as port:
+        try:
+            machine = Machine(port, console)
+            machine.answer()
+            yield machine
+        finally:
+            qemu.kill()
+
+
+def _system() -> Path:
+    """The folder with kernel, initrd and root disk, built once on each machine."""
+    cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "vagus-tests"
+    cache.mkdir(parents=True, exist_ok=True)
+    target = cache / f"kernel-{own_suite()}-{hashlib.sha256(repr((_PACKAGES, _SET_UP)).encode()).hexdigest()[:12]}"
+    with target.with_suffix(".lock").open("w") as lock, tempfile.TemporaryDirectory(dir=cache) as name:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not target.exists():
+            root, made = Path(name, "root"), Path(name, "made")
+            options = ("--mode=root", "--variant=minbase", f"--include={','.join(_PACKAGES)}")
+            make([*_ALONE, need("mmdebstrap", "mmdebstrap"), *options, own_suite(), root], "mmdebstrap")
+            make(["chroot", root, "sh", "-ec", _SET_UP], "setting up the root")
+            made.mkdir()
+            for file in ("vmlinuz", "initrd.img"):
+                shutil.copy(root / file, made)
+            _pack(root, made / "root.img")
+            made.rename(target)
+    return target
+
+
+def _agent_disk(folder: Path) -> Path:
+    tree = folder / "current"
+    for name in _MODULES:
+        shutil.copytree(importlib.import_module(name).__path__[0], tree / "bin" / name)
+    program = tree / "bin/vagus-agent"
+    program.write_text("#!/usr/bin/python3\nfrom vagus_agent.__main__ import main\nraise SystemExit(main())\n")
+    program.chmod(0o755)
+    shutil.copy(Path(__file__).with_name("guest.py"), tree)
+    make([sys.executable, "-m", "compileall", "-q", tree], "compiling the agent")
+    make(["chmod", "-R", "a+rX", tree], "chmod")
+    return _pack(tree, folder / "agent.img")
+
+
+def _pack(tree: Path, disk: Path) -> Path:
+    make([need("mkfs.ext4", "e2fsprogs"), "-q", "-d", tree, disk, "1G"], f"making {disk.name}")
+    return disk
