@@ -29,7 +29,7 @@ export function transportLines(fleet) {
     const relays = fleet.nodes.flatMap(({ name, relaying }) =>
       relaying.filter((one) => one.path === path && one.pairs.length).map((one) => [' · ', h('a', { href: nodeUrl(name) }, name), ` relays ${load(one)}`]),
     );
-    return parts.length > 0 && h('p.muted.count', { 'data-key': path }, h('strong', {}, path), `: ${parts.join(', ')}`, relays);
+    return parts.length > 0 && h('p.muted.transports', { 'data-key': path }, h('strong', {}, path), `: ${parts.join(', ')}`, relays);
   });
 }
 
