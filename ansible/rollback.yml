@@ -35,6 +35,15 @@
   gather_facts: false
   become: true
   tasks:
+    # First, while the release that made the tunnel can still remove it.
+    - name: Releases before 0.3 get their wg-quick tunnel back
+      ansible.builtin.script:
+        cmd: roles/vagus_backup/files/restore-wg-quick {{ (_vagus_rollback_there.stdout | from_json).previous | quote }}
+        removes: /etc/systemd/system/vagus-tunnel.service
+      register: _vagus_rollback_tunnel
+      changed_when: _vagus_rollback_tunnel.stdout | default('') | trim != ''
+      when: (_vagus_rollback_there.stdout | from_json).previous is version('0.3', '<')
+
     - name: The earlier release is the active one
       ansible.builtin.command:
         argv: ["{{ vagus_python | default('/usr/bin/python3') }}", /opt/vagus/install-release, --rollback]
@@ -62,7 +71,7 @@
       vars:
         agents: "{{ ['vagus-agent'] if inventory_hostname in groups.vagus_nodes else [] }}"
         controllers: "{{ ['vagus-controller'] if inventory_hostname in groups.vagus_controllers else [] }}"
-      when: _vagus_rollback_done is changed # noqa: no-handler
+      when: _vagus_rollback_done is changed or _vagus_rollback_tunnel is changed # noqa: no-handler
 
 # Asked on its own host also where --limit leaves that out: a restart that failed shows here alone.
 - name: The controller finds the nodes

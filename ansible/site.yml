@@ -14,11 +14,11 @@
         name: vagus_common
         tasks_from: preflight
 
-- name: The backup network, which the control channel uses first
+- name: What the backup network needs
   hosts: vagus_nodes
   gather_facts: false
   tasks:
-    - name: The node has its backup network
+    - name: The node has WireGuard
       ansible.builtin.import_role:
         name: vagus_backup
         rolespec_validate: false
@@ -45,7 +45,7 @@
   hosts: vagus_nodes
   gather_facts: false
   tasks:
-    - name: The node has its agent
+    - name: The node has its backup network and its agent
       ansible.builtin.import_role:
         name: vagus_agent
         rolespec_validate: false

@@ -1,4 +1,4 @@
-"""The tunnel of the role vagus_backup under wg-quick: names that change or are unknown, and Tailscale's packets."""
+"""A wg-quick tunnel as release 0.2 installed it: names that change or are unknown, and Tailscale's packets."""
 
 from __future__ import annotations
 
@@ -17,7 +17,6 @@ from lab.harness.namespaces import Namespace
 from patience import until
 
 ROOT = Path(__file__).parents[2]
-ROLE = ROOT / "ansible/roles/vagus_backup"
 EXAMPLES = ROOT / "agent/vagus_agent/examples"
 KEYS = tunnel_keys(4)
 # What tailscaled does: its sockets have this mark.
@@ -74,7 +73,7 @@ class Node(Namespace):
             vars=SimpleNamespace(vagus_backup_port=51820, vagus_backup_mtu=1420, vagus_backup_keepalive=1),
         )
         template = jinja2.Environment(trim_blocks=True, undefined=jinja2.StrictUndefined).from_string(
-            (ROLE / "templates/wireguard.conf.j2").read_text()
+            Path(__file__).with_name("wg-quick-0.2.conf.j2").read_text()
         )
         file = self.directory / "wireguard/wg-vagus.conf"
         file.touch(0o600)

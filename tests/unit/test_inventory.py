@@ -133,9 +133,24 @@ def test_the_example_is_sound() -> None:
             id="neither true nor false",
         ),
         pytest.param(
-            {"austin": {"vagus_backup_endpoint": None}},
-            "tokyo, austin: vagus_backup_endpoint: neither has one, so neither can begin their tunnel",
-            id="two nodes behind NAT",
+            {"vps": {"vagus_backup_endpoint": None}},
+            "inventory: vagus_backup_endpoint: no node has one, so the nodes cannot find each other. Set it on",
+            id="no reachable node",
+        ),
+        pytest.param(
+            {"vps": {"vagus_backup_relay": False}},
+            "vps: vagus_backup_relay: is false on every node with an endpoint, but tokyo and austin have none",
+            id="no relay",
+        ),
+        pytest.param(
+            {"tokyo": {"vagus_backup_addresses": ["fd88::1"]}},
+            "tokyo: vagus_backup_addresses: has no IPv4 address, which relaying",
+            id="behind NAT without an IPv4 backup address",
+        ),
+        pytest.param(
+            {"tokyo": {"vagus_backup_lan_addresses": ["192.168.1.0/24"]}},
+            "tokyo: vagus_backup_lan_addresses: '192.168.1.0/24' is no IP address",
+            id="a network for a LAN address",
         ),
         pytest.param(
             {"austin": {"vagus_backup_endpoint": "austin.example.org:51820"}},
@@ -387,25 +402,6 @@ def test_agents_try_the_broker_over_the_backup_first_then_in_public_then_over_th
     ]
     assert {peer.name for peer in config.peers} == {"austin", "berlin", "vps"}
     assert all(broker.tls for broker in config.mqtt.brokers)
-
-
-def test_a_tunnel_carries_backup_and_service_addresses_and_prefixes() -> None:
-    fleet = sound()
-    tunnel = plan.host_plan(fleet, fleet.hosts["tokyo"], _secrets(fleet), "")["tunnel"]
-    peers = {peer["name"]: peer for peer in tunnel["peers"]}
-    assert peers["berlin"]["allowed"] == [
-        *("10.88.0.3/32", "fd88::3/128", "10.99.0.3/32", "fd99::3/128", "192.168.30.0/24"),
-    ]
-    assert peers["berlin"]["endpoint"] == "berlin.example.org:51820"
-    assert tunnel["addresses"] == ["10.88.0.1/24", "fd88::1/64"]
-    assert tunnel["mark"] == "0x80000"
-    back = plan.host_plan(fleet, fleet.hosts["berlin"], _secrets(fleet), "")["tunnel"]
-    assert next(peer for peer in back["peers"] if peer["name"] == "tokyo")["endpoint"] == ""
-
-
-def test_another_mark_of_the_agent_is_the_tunnels_too() -> None:
-    fleet = sound({"tokyo": {"vagus_agent_settings": {"steering": {"mark": 0x20000}}}})
-    assert plan.host_plan(fleet, fleet.hosts["tokyo"], _secrets(fleet), "")["tunnel"]["mark"] == "0x20000"
 
 
 def test_a_node_learns_no_secret_but_its_own() -> None:

@@ -124,7 +124,8 @@ class ActionModule(ActionBase):  # type: ignore[misc]
         given: dict[str, dict[str, Any]] = {}
         for name in dict.fromkeys(host for members in groups.values() for host in members):
             theirs = task_vars["hostvars"][name]
-            given[name] = {key: self._read(theirs, key) for key in map(native, theirs) if key.startswith("vagus_")}
+            keys = [key for key in map(native, theirs) if key.startswith("vagus_") or key == "ansible_host"]
+            given[name] = {key: self._read(theirs, key) for key in keys}
         fleet, problems = read(groups, given, variables.declared(), Written(self._sources()))
         problems += self._unread(task_vars)
         # The batches of a play are counted before any host's variables are known.

@@ -7,10 +7,8 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
-from itertools import combinations
 from typing import Any, Final, NamedTuple
 
-from vagus_agent.config import Steering
 from vagus_inventory import secrets, variables
 from vagus_inventory.variables import Variable
 from vagus_inventory.written import Written
@@ -24,6 +22,8 @@ GROUPS: Final = {"vagus_brokers": "vagus_broker", "vagus_controllers": "vagus_co
 _RESERVED: Final = (secrets.CONTROLLER, secrets.HOME_ASSISTANT)
 # Linux dev_valid_name().
 _LONGEST_INTERFACE: Final = 15
+# Automatic listen ports stay below 65536 in a backup network of any size.
+_PORTS: Final = 10000
 _BATCH: Final = re.compile(r"[1-9][0-9]*|([1-9][0-9]?|100)%")
 
 
@@ -38,12 +38,14 @@ class Problem(NamedTuple):
 @dataclass(frozen=True, slots=True)
 class Host:
     """A host of the inventory with all its values. `roles`: those of vagus that it gets; `broken`: the variables that
-    cannot be used as given, and have their defaults."""
+    cannot be used as given, and have their defaults; `explicit`: those that the inventory sets."""
 
     name: str
     roles: frozenset[str]
     values: Mapping[str, Any]
     broken: frozenset[str] = frozenset()
+    explicit: frozenset[str] = frozenset()
+    ssh_address: str = ""
 
     def __getitem__(self, variable: str) -> Any:
         return self.values[f"vagus_{variable}"]
@@ -59,10 +61,17 @@ class Node:
     overlay: tuple[Address, ...]
 
     @property
-    def mark(self) -> int:
-        """The mark by which the backup's own packets skip the agent's rule, and Tailscale's."""
-        steering = self.host["agent_settings"].get("steering", {})
-        return int(steering.get("mark", Steering().mark)) if isinstance(steering, Mapping) else Steering().mark
+    def port(self) -> int:
+        """WireGuard's listen port. Nodes behind one router need different ones, or they swap public ports when it
+        reboots. Derived from the node's own address, so that no other change of the inventory moves it."""
+        port: int = self.host["backup_port"]
+        if self.host["backup_endpoint"] or "vagus_backup_port" in self.host.explicit:
+            return port
+        for address in sorted(self.backup, key=lambda each: each.version):
+            for network in map(ip_network, self.host["backup_networks"]):
+                if _inside(address, network):
+                    return port + (int(address) - int(network.network_address)) % _PORTS
+        return port
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,7 +126,14 @@ def read(
         for variable, what in list(_unparsed(values)):
             wrong.append((variable, what))
             values[variable] = []
-        hosts[name] = Host(name, frozenset(roles), values, frozenset(variable for variable, _ in wrong))
+        hosts[name] = Host(
+            name,
+            frozenset(roles),
+            values,
+            broken=frozenset(variable for variable, _ in wrong),
+            explicit=frozenset(variable for variable, value in given[name].items() if value is not None),
+            ssh_address=str(given[name].get("ansible_host", name)),
+        )
         problems += [Problem(name, variable, what) for variable, what in wrong]
     if not hosts:
         return None, _lines(problems)
@@ -131,7 +147,7 @@ def read(
 
 
 def _unparsed(values: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
-    for variable in ("vagus_service_addresses", "vagus_backup_addresses", "vagus_overlay_addresses"):
+    for variable in (f"vagus_{kind}_addresses" for kind in ("service", "backup", "backup_lan", "overlay")):
         for text in values[variable]:
             try:
                 ip_address(text)
@@ -333,20 +349,36 @@ def _owners(nodes: Iterable[Node]) -> Iterator[Problem]:
 
 def _tunnels(nodes: Sequence[Node]) -> Iterator[Problem]:
     managed = [node for node in nodes if node.host["backup_manage"]]
-    hidden = [node.host for node in managed if not node.host["backup_endpoint"]]
-    for a, b in combinations([host for host in hidden if "vagus_backup_endpoint" not in host.broken], 2):
-        yield Problem(
-            f"{a.name}, {b.name}",
-            "vagus_backup_endpoint",
-            "neither has one, so neither can begin their tunnel: one of two needs an address at which the other "
-            "reaches it",
-        )
+    yield from _reachability(managed)
     for node in managed:
         if len(managed) < len(nodes):
             other = next(node for node in nodes if not node.host["backup_manage"])
             what = f"is true, and false on {other.host.name}: be it all or none"
             yield Problem(node.host.name, "vagus_backup_manage", what)
             return
+
+
+def _reachability(nodes: Sequence[Node]) -> Iterator[Problem]:
+    """Two nodes without an endpoint need a relay to find each other."""
+    behind_nat = [node for node in nodes if not node.host["backup_endpoint"]]
+    if len(behind_nat) < 2 or any("vagus_backup_endpoint" in node.host.broken for node in nodes):
+        return
+    reachable = [node for node in nodes if node.host["backup_endpoint"]]
+    relays = [node for node in reachable if node.host["backup_relay"]]
+    pair = " and ".join(node.host.name for node in behind_nat[:2])
+    if not reachable:
+        what = (
+            "no node has one, so the nodes cannot find each other. Set it on at least one host of vagus_nodes that the "
+            "others can reach, such as a VPS or a node with a forwarded UDP port"
+        )
+        yield Problem("inventory", "vagus_backup_endpoint", what)
+    elif not relays:
+        what = f"is false on every node with an endpoint, but {pair} have none and need a relay. Set it to true on one"
+        yield Problem(reachable[0].host.name, "vagus_backup_relay", what)
+    for node in (*behind_nat, *relays):
+        if node.backup and all(address.version == 6 for address in node.backup):
+            what = "has no IPv4 address, which relaying between nodes without an endpoint needs. Add one"
+            yield Problem(node.host.name, "vagus_backup_addresses", what)
 
 
 def _brokers(fleet: Fleet) -> Iterator[Problem]:

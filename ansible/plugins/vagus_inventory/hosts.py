@@ -26,7 +26,8 @@ _LOOK: Final = (
     " echo apt=$(command -v apt-get);"
     ' echo active=$(basename "$(readlink /opt/vagus/current)" 2>/dev/null);'
     " echo wireguard=$( (modprobe -n -q wireguard || test -e /sys/module/wireguard) 2>/dev/null && echo yes);"
-    " echo by_line=$(test -e /etc/systemd/system/vagus-tunnel.service && echo yes);"
+    " echo by_line=$(test -e /etc/systemd/system/vagus-address@.service -a -e /etc/vagus/agent/wireguard.key"
+    " && echo yes);"
     " printf 'joined=%%s\\n' \"$(cat /var/lib/vagus-controller/nodes.json 2>/dev/null | tr -d '\\n')\";"
 )
 

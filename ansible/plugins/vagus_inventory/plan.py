@@ -10,7 +10,7 @@ import msgspec
 from vagus_controller import mosquitto
 from vagus_controller.config import Http, Join
 from vagus_controller.joining.registry import Entry
-from vagus_inventory import certificates, secrets, settings
+from vagus_inventory import certificates, secrets, settings, tunnel
 from vagus_inventory.fleet import Fleet, Host
 
 _WRITTEN: Final = "# Written by Ansible (role vagus_broker).\n"
@@ -40,13 +40,17 @@ def host_plan(
             "name": node.name,
             "addresses": [f"{address}/{address.max_prefixlen}" for address in node.addresses],
             "prefixes": [str(prefix) for prefix in node.prefixes],
-            "toml": settings.toml(settings.agent(fleet, node)),
+            "toml": settings.toml(settings.agent(fleet, node, kept["wireguard"])),
             "keys": settings.toml(secrets.node_keys(kept, node.name)),
             "password": kept["passwords"][node.name],
             "takes_others": fleet.join is not None,
         }
-        if host["backup_manage"]:
-            plan["tunnel"] = settings.tunnel(fleet, node, kept)
+        if (path := settings.backup_path(node)) is not None:
+            plan["tunnel"] = {
+                "private_key": kept["wireguard"][node.name],
+                "addresses": tunnel.interface_addresses(path),
+                "mtu": path["tunnel"]["mtu"],
+            }
     if host.name in fleet.controllers:
         told = settings.controller(fleet, host)
         listens = msgspec.convert({k: v for k, v in told["http"].items() if k in ("host", "port", "token_file")}, Http)

@@ -1,10 +1,11 @@
-"""What each host gets: agent.toml and controller.toml, judged by agent and controller themselves; the tunnel."""
+"""What each host gets: agent.toml and controller.toml, judged by agent and controller themselves."""
 
 from __future__ import annotations
 
+import base64
+import hashlib
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
-from ipaddress import ip_network
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, Final
@@ -13,7 +14,7 @@ import tomli_w
 
 import vagus_agent.config_file
 import vagus_controller.config_file
-from vagus_inventory import secrets
+from vagus_inventory import secrets, tunnel
 from vagus_inventory.fleet import Address, Fleet, Host, Node
 from vagus_runtime.settings import ConfigError
 
@@ -22,8 +23,8 @@ OVERLAY: Final = "overlay"
 BACKUP: Final = "backup"
 
 
-def agent(fleet: Fleet, node: Node) -> dict[str, Any]:
-    """agent.toml of `node`, as tables."""
+def agent(fleet: Fleet, node: Node, private_keys: Mapping[str, str] | None = None) -> dict[str, Any]:
+    """agent.toml of `node`, as tables. `private_keys`: WireGuard's, by node; None before the secrets exist."""
     host = node.host
     settings: dict[str, Any] = {
         "fleet": fleet.name,
@@ -31,10 +32,7 @@ def agent(fleet: Fleet, node: Node) -> dict[str, Any]:
         "site": host["site"],
         "addresses": _texts(node.addresses),
         "keys_file": f"{ETC}/agent/keys.toml",
-        "paths": [
-            {"name": OVERLAY, "interface": host["overlay_interface"], "networks": host["overlay_networks"]},
-            {"name": BACKUP, "interface": host["backup_interface"], "networks": host["backup_networks"]},
-        ],
+        "paths": _paths(node),
         "peers": [_peer(node, peer) for peer in fleet.nodes if peer is not node],
         "mqtt": {
             "username": node.name,
@@ -47,9 +45,55 @@ def agent(fleet: Fleet, node: Node) -> dict[str, Any]:
         settings["tailscale"] = {"path": OVERLAY}
     if fleet.join is not None:
         settings["roster"] = {"networks": fleet.join.get("service_networks", [])}
-        if endpoint := _endpoint(host):
-            settings["paths"][1]["endpoint"] = endpoint
-    return merged(settings, host["agent_settings"])
+    # Lists in vagus_agent_settings replace ours. The tunnel is added afterwards, so that it survives that.
+    settings = merged(settings, {key: value for key, value in host["agent_settings"].items() if key != "paths"})
+    path = backup_path(node)
+    if path is not None and isinstance(settings["peers"], list):
+        name = str(path.get("name"))
+        settings["peers"] = [_with_tunnel(peer, name, fleet, private_keys) for peer in settings["peers"]]
+    return settings
+
+
+def _paths(node: Node) -> Any:
+    """The user's own `paths` may be anything: the agent's check reports that."""
+    host = node.host
+    default = [
+        {"name": OVERLAY, "interface": host["overlay_interface"], "networks": host["overlay_networks"]},
+        {"name": BACKUP, "interface": host["backup_interface"]},
+    ]
+    paths = host["agent_settings"].get("paths", default)
+    if not isinstance(paths, list):
+        return paths
+    ours = {"networks": host["backup_networks"], **(tunnel.path_settings(node) if host["backup_manage"] else {})}
+    return [{**path, **merged(ours, path)} if _is_backup(path, host) else path for path in paths]
+
+
+def _is_backup(path: object, host: Host) -> bool:
+    return isinstance(path, Mapping) and path.get("interface") == host["backup_interface"]
+
+
+def backup_path(node: Node) -> Mapping[str, Any] | None:
+    """The path with the tunnel that the playbooks manage, if any."""
+    paths = _paths(node)
+    if not node.host["backup_manage"] or not isinstance(paths, list):
+        return None
+    return next((path for path in paths if _is_backup(path, node.host) and isinstance(path["tunnel"], Mapping)), None)
+
+
+def _with_tunnel(peer: Any, path: str, fleet: Fleet, private_keys: Mapping[str, str] | None) -> Any:
+    """An entry of `peers` with its WireGuard peer, if it is a node of the inventory that uses `path`."""
+    if not isinstance(peer, Mapping):
+        return peer
+    node = next((node for node in fleet.nodes if node.name == peer.get("name")), None)
+    paths = peer.get("paths") or [path]
+    if node is None or (theirs := backup_path(node)) is None or not isinstance(paths, list) or path not in paths:
+        return peer
+    if private_keys is None:
+        key = base64.b64encode(hashlib.sha256(node.name.encode()).digest()).decode()
+    else:
+        key = secrets.public_key(private_keys[node.name])
+    ours = {"via": {path: _via(node)}, "tunnels": {path: tunnel.peer_settings(node, theirs, key)}}
+    return {**peer, **merged(ours, peer)}
 
 
 def controller(fleet: Fleet, host: Host) -> dict[str, Any]:
@@ -78,13 +122,17 @@ def controller(fleet: Fleet, host: Host) -> dict[str, Any]:
 
 
 def _peer(node: Node, peer: Node) -> dict[str, Any]:
-    families = {address.version for address in (*peer.addresses, *peer.prefixes)}
     table: dict[str, Any] = {"name": peer.name, "addresses": _texts(peer.addresses)}
     own = {address.version for address in node.addresses}
     if prefixes := [str(prefix) for prefix in peer.prefixes if prefix.version in own]:
         table["prefixes"] = prefixes
-    table["via"] = {BACKUP: [str(address) for address in peer.backup if address.version in families]}
+    table["via"] = {BACKUP: _via(peer)}
     return table
+
+
+def _via(peer: Node) -> list[str]:
+    families = {address.version for address in (*peer.addresses, *peer.prefixes)}
+    return [str(address) for address in peer.backup if address.version in families]
 
 
 def _brokers(fleet: Fleet, host: Host, *, agent: bool) -> Iterator[dict[str, Any]]:
@@ -122,41 +170,6 @@ def broker_hosts(fleet: Fleet, host: Host) -> list[str] | None:
     node = fleet.node_on(host.name)
     own = _texts((*node.backup, *node.overlay, *node.addresses)) if node is not None else []
     return ["127.0.0.1", "::1", "localhost", *host["broker_addresses"], *own]
-
-
-def tunnel(fleet: Fleet, node: Node, kept: Mapping[str, Any]) -> dict[str, Any]:
-    """The backup's interface on `node`, and its peers."""
-    peers = []
-    for peer in fleet.nodes:
-        if peer is node:
-            continue
-        allowed = [*peer.backup, *peer.addresses]
-        peers.append(
-            {
-                "name": peer.name,
-                "public_key": secrets.public_key(kept["wireguard"][peer.name]),
-                "allowed": [f"{a}/{a.max_prefixlen}" for a in allowed] + [str(prefix) for prefix in peer.prefixes],
-                "endpoint": _endpoint(peer.host),
-            }
-        )
-    lengths = {address: _length(address, node) for address in node.backup}
-    return {
-        "private_key": kept["wireguard"][node.name],
-        "addresses": [f"{address}/{length}" for address, length in lengths.items()],
-        "mark": f"{node.mark:#x}",
-        "peers": peers,
-    }
-
-
-def _endpoint(host: Host) -> str:
-    """host:port of its WireGuard; "" behind NAT, or where the tunnel is not ours."""
-    name = host["backup_endpoint"] if host["backup_manage"] else ""
-    return f"{f'[{name}]' if ':' in name else name}:{host['backup_port']}" if name else ""
-
-
-def _length(address: Address, node: Node) -> int:
-    networks = [ip_network(text) for text in node.host["backup_networks"]]
-    return next(n.prefixlen for n in networks if n.version == address.version and address in n)
 
 
 def users(fleet: Fleet) -> list[str]:

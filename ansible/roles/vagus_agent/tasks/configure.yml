@@ -42,6 +42,12 @@
     group: root
     mode: "0644"
 
+- name: A node that joined by a line is taken over
+  ansible.builtin.include_tasks: joined.yml
+  when:
+    - _vagus_common_seen | vagus_joined_by_line
+    - _vagus_common_plan.vars.vagus_service_addresses_manage
+
 - name: The service addresses have a unit
   ansible.builtin.template:
     src: vagus-addresses.service.j2
@@ -70,11 +76,46 @@
   vars:
     vagus_common_unit: vagus-agent
 
-# It listens to root alone, and the agent keeps the peers of nodes that join by a line.
+- name: The settings that the agent has
+  ansible.builtin.slurp:
+    src: /etc/vagus/agent.toml
+  register: _vagus_agent_before
+  failed_when: false
+
+- name: The tunnel is ready for the new settings
+  ansible.builtin.include_role:
+    name: vagus_backup
+    tasks_from: configure
+  vars: &tunnel
+    _vagus_backup_change: "{{ _vagus_agent_before | vagus_tunnel_change(_vagus_common_plan.node.toml) }}"
+
+- name: The agent has its settings
+  ansible.builtin.copy:
+    content: "{{ _vagus_common_plan.node.toml }}"
+    dest: /etc/vagus/agent.toml
+    owner: root
+    group: "{{ _vagus_common_service }}"
+    mode: "0640"
+    validate: /opt/vagus/current/bin/vagus-agent check-config --no-files --config %s
+  notify: "{{ 'Restart' if _vagus_agent_before | vagus_needs_restart(_vagus_common_plan.node.toml, 'agent') else 'Reload' }} vagus-agent"
+
+- name: The tunnel runs with these settings
+  ansible.builtin.include_role:
+    name: vagus_backup
+    tasks_from: run
+  vars: *tunnel
+  when: _vagus_common_plan.tunnel is defined
+
+- name: Whether wireguard-go runs the backup
+  ansible.builtin.stat:
+    path: /run/wireguard/{{ _vagus_common_plan.vars.vagus_backup_interface }}.sock
+  register: _vagus_agent_wireguard_go
+
+# The agent manages peers through a socket that only root may open.
 - name: The agent reaches wireguard-go
   when:
-    - _vagus_common_plan.node.takes_others
-    - not _vagus_common_seen | vagus_has_wireguard
+    - _vagus_common_plan.tunnel is defined or _vagus_common_plan.node.takes_others
+    - _vagus_agent_wireguard_go.stat.exists
   block:
     - name: Its unit has a place for what is this host's
       ansible.builtin.file:
@@ -95,19 +136,3 @@
         group: root
         mode: "0644"
       notify: Restart vagus-agent
-
-- name: The settings that the agent has
-  ansible.builtin.slurp:
-    src: /etc/vagus/agent.toml
-  register: _vagus_agent_before
-  failed_when: false
-
-- name: The agent has its settings
-  ansible.builtin.copy:
-    content: "{{ _vagus_common_plan.node.toml }}"
-    dest: /etc/vagus/agent.toml
-    owner: root
-    group: "{{ _vagus_common_service }}"
-    mode: "0640"
-    validate: /opt/vagus/current/bin/vagus-agent check-config --no-files --config %s
-  notify: "{{ 'Restart' if _vagus_agent_before | vagus_needs_restart(_vagus_common_plan.node.toml, 'agent') else 'Reload' }} vagus-agent"

@@ -2,7 +2,7 @@
 argument_specs:
   main:
     short_description: The backup network, a WireGuard mesh that carries the service addresses too
-    description: Every node with every other; an interface of its own, by `wg-quick`, without a route of its own making.
+    description: Prepares a node for the agent's WireGuard tunnel, which the role vagus_agent then starts.
     options:
       vagus_backup_manage:
         type: bool
@@ -25,11 +25,22 @@ argument_specs:
       vagus_backup_endpoint:
         type: str
         default: ""
-        description: Address or name at which other nodes reach its WireGuard. Left out behind NAT; of each two nodes one needs it.
+        description: Address or name at which other nodes reach its WireGuard. Left out behind NAT; at least one node needs it.
       vagus_backup_port:
         type: int
         default: 51820
-        description: UDP.
+        description: >-
+          UDP listen port. Left out on a node without an endpoint, the host number of its backup address is added: 51825 for 10.88.0.5.
+      vagus_backup_relay:
+        type: bool
+        default: true
+        description: Whether a node with an endpoint relays for pairs that cannot reach each other.
+      vagus_backup_lan_addresses:
+        type: list
+        elements: str
+        default: []
+        description: >-
+          The node's LAN addresses, for peers on that LAN that cannot reach any relay. Left out, its ssh address if that is a private IPv4 address.
       vagus_backup_keepalive:
         type: int
         default: 25

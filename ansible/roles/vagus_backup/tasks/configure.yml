@@ -1,31 +1,26 @@
 ---
-- name: There is a place for the tunnel's settings
-  ansible.builtin.file:
-    path: /etc/wireguard
-    state: directory
-    owner: root
-    group: root
-    mode: "0700"
+# Runs before agent.toml is replaced. Variable _vagus_backup_change: see vagus_inventory.tunnel.change.
+- name: The tunnel of the old settings is removed
+  ansible.builtin.include_tasks: remove.yml
+  when: _vagus_backup_change in ['recreate', 'remove']
 
-- name: The tunnel has its keys and its peers
-  ansible.builtin.template:
-    src: wireguard.conf.j2
-    dest: /etc/wireguard/{{ _vagus_common_plan.vars.vagus_backup_interface }}.conf
+- name: The tunnel has its key
+  ansible.builtin.copy:
+    content: "{{ _vagus_common_plan.tunnel.private_key }}\n"
+    dest: /etc/vagus/agent/wireguard.key
     owner: root
     group: root
     mode: "0600"
-  # It holds the private key, and a diff would show it.
   no_log: true
-  notify: Reload the backup
+  register: _vagus_backup_key
+  when: _vagus_common_plan.tunnel is defined
+  notify: Restart vagus-agent
 
-- name: The program that looks up endpoints again is there
+- name: The tunnel has its unit
   ansible.builtin.copy:
-    src: "{{ role_path }}/../../../agent/vagus_agent/examples/{{ item.file }}"
-    dest: "{{ item.folder }}/{{ item.file }}"
+    src: "{{ _vagus_common_plan.release_dir }}/systemd/vagus-tunnel.service"
+    dest: /etc/systemd/system/vagus-tunnel.service
     owner: root
     group: root
     mode: "0644"
-  loop:
-    - { file: wg-endpoints, folder: /usr/local/sbin }
-    - { file: wg-endpoints@.service, folder: /etc/systemd/system }
-  notify: Restart the look-up of endpoints
+  when: _vagus_common_plan.tunnel is defined

@@ -1,4 +1,13 @@
 ---
+- name: The release manages WireGuard peers
+  ansible.builtin.assert:
+    that: _vagus_common_plan.version is version('0.3', '>=')
+    fail_msg: >-
+      vagus_release_dir is release {{ _vagus_common_plan.version }}, and this site.yml needs 0.3 or newer. Upgrade with
+      rollout.yml first, or run site.yml from the source tree of {{ _vagus_common_plan.version }}. No host was changed.
+    quiet: true
+  run_once: true
+
 - name: The kernel has WireGuard, or may be helped
   ansible.builtin.assert:
     that: _vagus_common_seen | vagus_has_wireguard or _vagus_common_plan.vars.vagus_backup_userspace
@@ -6,10 +15,10 @@
       The kernel has no WireGuard, and vagus_backup_userspace is false: load the module, or let wireguard-go do it
     quiet: true
 
-- name: WireGuard is installed, with wireguard-go where the kernel has none
+- name: A kernel without WireGuard has wireguard-go
   ansible.builtin.include_role:
     name: vagus_common
     tasks_from: packages
   vars:
-    vagus_common_packages: >-
-      {{ ['wireguard-tools'] + ([] if _vagus_common_seen | vagus_has_wireguard else ['wireguard-go']) }}
+    vagus_common_packages: [wireguard-go]
+  when: not _vagus_common_seen | vagus_has_wireguard

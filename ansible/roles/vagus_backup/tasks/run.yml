@@ -1,52 +1,33 @@
 ---
+# Runs after agent.toml is replaced. An interface that wg-quick made is adopted with its peers and sessions.
+- name: The tunnel runs, and will after a boot
+  ansible.builtin.systemd_service:
+    name: vagus-tunnel.service
+    state: "{{ 'reloaded' if _vagus_backup_key is changed or _vagus_backup_change == 'reload' else 'started' }}"
+    enabled: true
+    daemon_reload: true
+  when: not ansible_check_mode
+
+- name: The wg-quick unit of an earlier release is retired
+  ansible.builtin.script:
+    cmd: retire-wg-quick {{ _vagus_common_plan.vars.vagus_backup_interface | quote }}
+    removes: /etc/systemd/system/multi-user.target.wants/wg-quick@{{ _vagus_common_plan.vars.vagus_backup_interface }}.service
+
 - name: The interface as it is
   ansible.builtin.command:
     argv: [ip, -json, address, show, dev, "{{ _vagus_common_plan.vars.vagus_backup_interface }}"]
   register: _vagus_backup_interface
   changed_when: false
   failed_when: false
-  check_mode: false
+  when: not ansible_check_mode
 
-- name: An interface with other addresses begins anew
-  ansible.builtin.debug:
-    msg: Its addresses or its MTU are not those of the inventory.
-  changed_when: true
-  when:
-    - _vagus_backup_interface.rc == 0
-    - not _vagus_backup_interface | vagus_has_addresses(_vagus_common_plan.tunnel.addresses, _vagus_common_plan.vars.vagus_backup_mtu)
-  notify: Restart the backup
-
-# The tunnel's own PostUp adds them when it starts; this is for one that runs since before it had them.
-- name: Tailscale stays out of the tunnel
-  ansible.builtin.command:
-    argv:
-      - ip
-      - "{{ '-6' if ':' in item else '-4' }}"
-      - rule
-      - add
-      - priority
-      - "5190"
-      - fwmark
-      - 0x80000/0xff0000
-      - to
-      - "{{ item }}"
-      - prohibit
-  loop: "{{ _vagus_common_plan.tunnel.addresses }}"
-  register: _vagus_backup_rule
-  changed_when: _vagus_backup_rule.rc == 0
-  failed_when: _vagus_backup_rule.rc != 0 and 'File exists' not in _vagus_backup_rule.stderr
+- name: An interface that is missing or differs from the inventory is recreated
+  ansible.builtin.systemd_service:
+    name: vagus-tunnel.service
+    state: restarted
   when:
     - not ansible_check_mode
-    - _vagus_backup_interface.rc == 0
-
-- name: What has changed is taken up now
-  ansible.builtin.meta: flush_handlers
-
-- name: The tunnel is there, and will be after a boot
-  ansible.builtin.systemd_service:
-    name: "{{ item }}@{{ _vagus_common_plan.vars.vagus_backup_interface }}.service"
-    state: started
-    enabled: true
-    daemon_reload: true
-  loop: [wg-quick, wg-endpoints]
-  when: not ansible_check_mode
+    - >-
+      _vagus_backup_interface.rc != 0
+      or not _vagus_backup_interface | vagus_has_addresses(_vagus_common_plan.tunnel.addresses, _vagus_common_plan.tunnel.mtu)
+  notify: Restart vagus-agent

@@ -1,25 +1,18 @@
 ---
-- name: The tunnel is ours to take away
+# It cannot run without the agent, whoever installed it.
+- name: No vagus-tunnel
+  ansible.builtin.import_tasks: remove.yml
+
+- name: No wg-quick tunnel of release 0.1 or 0.2
   when: _vagus_common_plan.vars.vagus_backup_manage
   block:
-    - name: The tunnel's settings are there, or not
-      ansible.builtin.stat:
-        path: /etc/wireguard/{{ _vagus_common_plan.vars.vagus_backup_interface }}.conf
-      register: _vagus_backup_conf
-
-    # An earlier release has none.
-    - name: The look-up of its endpoints is there, or not
-      ansible.builtin.stat:
-        path: /etc/systemd/system/wg-endpoints@.service
-      register: _vagus_backup_endpoints
-
-    - name: The tunnel is gone
-      ansible.builtin.systemd_service:
-        name: "{{ item }}@{{ _vagus_common_plan.vars.vagus_backup_interface }}.service"
-        state: stopped
-        enabled: false
-      loop: "{{ (['wg-endpoints'] if _vagus_backup_endpoints.stat.exists else []) + ['wg-quick'] }}"
-      when: _vagus_backup_conf.stat.exists
+    - name: Its units are stopped and disabled
+      ansible.builtin.command: # noqa: command-instead-of-module
+        argv: [systemctl, disable, --now, "{{ item.unit }}@{{ _vagus_common_plan.vars.vagus_backup_interface }}.service"]
+        removes: "{{ item.file }}"
+      loop:
+        - { unit: wg-endpoints, file: /etc/systemd/system/wg-endpoints@.service }
+        - { unit: wg-quick, file: "/etc/wireguard/{{ _vagus_common_plan.vars.vagus_backup_interface }}.conf" }
 
     - name: Its settings, its key and its program are gone
       ansible.builtin.file:

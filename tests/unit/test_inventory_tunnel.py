@@ -1,0 +1,126 @@
+"""The backup tunnel that an inventory gives each agent."""
+
+from __future__ import annotations
+
+import base64
+import os
+import tomllib
+from collections.abc import Mapping
+from typing import Any
+
+import pytest
+
+from unit.inventory_samples import read, sound
+from vagus_inventory import plan, secrets, settings, tunnel
+
+NODES = ("vps", "tokyo", "austin", "berlin")
+KEPT, _ = secrets.completed({}, users=["controller", *NODES], tunnels=NODES, hosts=None, random=os.urandom)
+OVERLAY = {"name": "overlay", "interface": "tailscale0"}
+UNMANAGED = {name: {"vagus_backup_manage": False} for name in NODES}
+
+Changes = Mapping[str, Mapping[str, Any]]
+
+
+def planned(name: str, changes: Changes = {}, **groups: list[str]) -> dict[str, Any]:
+    fleet = sound(changes, **groups)
+    assert settings.mistakes(fleet) == []
+    return plan.host_plan(fleet, fleet.hosts[name], KEPT, "")
+
+
+def path(name: str, changes: Changes = {}, **groups: list[str]) -> Any:
+    return tomllib.loads(planned(name, changes, **groups)["node"]["toml"])["paths"][1]
+
+
+def peers(name: str, changes: Changes = {}) -> dict[str, Any]:
+    tables = tomllib.loads(planned(name, changes)["node"]["toml"])["peers"]
+    return {peer["name"]: peer.get("tunnels", {}).get("backup") for peer in tables}
+
+
+def test_homes_know_each_other_and_the_relay() -> None:
+    key = {name: secrets.public_key(private) for name, private in KEPT["wireguard"].items()}
+    assert peers("tokyo") == {
+        "vps": {"key": key["vps"], "port": 51820, "endpoint": "203.0.113.7:51820", "relay": True},
+        "austin": {"key": key["austin"], "port": 51822},
+        "berlin": {"key": key["berlin"], "port": 51823},
+    }
+    assert path("vps")["endpoint"] == "203.0.113.7:51820"
+    assert "endpoint" not in path("tokyo")
+    assert planned("tokyo")["tunnel"]["addresses"] == ["10.88.0.1/24", "fd88::1/64"]
+
+
+def test_a_listen_port_does_not_depend_on_other_nodes() -> None:
+    assert path("berlin")["tunnel"]["port"] == path("berlin", vagus_nodes=["berlin", "vps"])["tunnel"]["port"] == 51823
+
+
+@pytest.mark.parametrize("port", [51820, 4500])
+def test_variables_reach_the_tunnel(port: int) -> None:
+    changes = {"tokyo": {"vagus_backup_port": port, "vagus_backup_mtu": 1320, "vagus_backup_keepalive": 0}}
+    assert path("tokyo", changes)["tunnel"].items() >= {"port": port, "mtu": 1320, "keepalive_s": 0}.items()
+    assert peers("vps", changes)["tokyo"]["port"] == port
+
+
+@pytest.mark.parametrize(
+    ("variables", "lan"),
+    [
+        ({"ansible_host": "192.168.1.10"}, ["192.168.1.10"]),
+        ({"ansible_host": "192.168.1.10", "vagus_backup_lan_addresses": ["10.0.0.5"]}, ["10.0.0.5"]),
+        *(({"ansible_host": other}, None) for other in ("pi.local", "100.64.0.1", "10.99.0.1", "10.88.0.1", "::1")),
+    ],
+)
+def test_lan_addresses(variables: dict[str, Any], lan: list[str] | None) -> None:
+    assert peers("austin", {"tokyo": variables})["tokyo"].get("lan") == lan
+
+
+def test_the_tunnel_survives_the_users_own_paths_and_peers() -> None:
+    own = {
+        "paths": [OVERLAY, {"name": "backup", "interface": "wg-vagus", "metered": True}],
+        "peers": [
+            {"name": "vps", "addresses": ["10.99.0.4", "fd99::4"]},
+            {"name": "austin", "addresses": ["10.99.0.2"], "paths": ["overlay"]},
+            {"name": "nas", "addresses": ["10.99.0.9"]},
+        ],
+    }
+    changes = {"tokyo": {"vagus_agent_settings": own, "vagus_backup_endpoint": "2001:db8::1"}}
+    assert path("tokyo", changes)["tunnel"]["addresses"] == ["10.88.0.1", "fd88::1"]
+    assert [name for name, end in peers("tokyo", changes).items() if end] == ["vps"]
+    assert peers("vps", changes)["tokyo"].items() >= {"endpoint": "[2001:db8::1]:51820", "relay": False}.items()
+
+
+@pytest.mark.parametrize(
+    "own",
+    [
+        *({key: value} for key in ("paths", "peers") for value in (5, [5], {"name": "vps"})),
+        {"paths": [OVERLAY, {"interface": "wg-vagus", "tunnel": 5}]},
+        {"peers": [{"name": "vps", "paths": 5, "tunnels": 5}]},
+    ],
+    ids=str,
+)
+def test_malformed_paths_and_peers_are_reported(own: dict[str, Any]) -> None:
+    fleet, problems = read({"tokyo": {"vagus_agent_settings": own}})
+    assert fleet is not None
+    assert {line.split(":")[0] for line in problems + settings.mistakes(fleet)} == {"tokyo"}
+
+
+def test_a_users_own_backup_gets_no_tunnel() -> None:
+    assert "tunnel" not in planned("vps", UNMANAGED)
+    assert path("vps", UNMANAGED).keys() == {"name", "interface", "networks"}
+    assert not any(peers("vps", UNMANAGED).values())
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "change"),
+    [
+        ({}, {"austin": {"vagus_backup_port": 4500}, "tokyo": {"vagus_site": "Osaka"}}, "none"),
+        (UNMANAGED, UNMANAGED, "none"),
+        (UNMANAGED, {}, "reload"),
+        ({}, {"tokyo": {"vagus_backup_mtu": 1320}}, "reload"),
+        ({}, {"tokyo": {"vagus_agent_settings": {"steering": {"mark": 0x20000}}}}, "reload"),
+        ({}, {"tokyo": {"vagus_backup_addresses": ["10.88.0.9", "fd88::1"]}}, "recreate"),
+        ({}, {"tokyo": {"vagus_backup_networks": ["10.88.0.0/16", "fd88::/64"]}}, "recreate"),
+        ({}, {"tokyo": {"vagus_backup_interface": "wg1"}}, "recreate"),
+        ({}, UNMANAGED, "remove"),
+    ],
+)
+def test_the_interface_is_recreated_only_when_it_must_be(before: Changes, after: Changes, change: str) -> None:
+    slurped = {"content": base64.b64encode(planned("tokyo", before)["node"]["toml"].encode())}
+    assert tunnel.change(slurped, planned("tokyo", after)["node"]["toml"]) == change
