@@ -19,7 +19,7 @@ from lab.conftest import pytest_runtest_makereport
 def booted() -> Iterator[Callable[..., Hosts]]:
     """`booted("vps", "tokyo")`: hosts that have booted, until the module's last test is over."""
     with ExitStack() as stack:
-        yield lambda *names, suite="": stack.enter_context(booted_hosts.booted(*names, suite=suite))
+        yield lambda *names, **options: stack.enter_context(booted_hosts.booted(*names, **options))
 
 
 __all__ = ["booted", "pytest_runtest_makereport"]

@@ -8,6 +8,8 @@ The network is the lab's: every host has `wan0` on the internet's bridge, where 
 as an operator would; no host reaches the real internet. Tailscale's place is taken by the lab's stand-in: a unit
 tailscaled.service with tailscale0 (wireguard-go), its rules, table 52, source filter and LocalAPI. The service
 addresses 10.118.0.N and fd76::N are in its peers' AllowedIPs; to have them on `lo` is up to who installs vagus.
+`real_tailscale=True` installs Tailscale itself instead. A host whose `Place` names a home is behind that home's router,
+which forwards ssh and the stand-in's port, and nothing of vagus.
 
 A host is a lab's namespace in which systemd-nspawn boots: its network, mounts and processes belong to a PID namespace
 whose PID 1 ends when our end of a pipe closes. So however the maker dies, nothing runs on; `sweep` takes away what a
@@ -37,12 +39,14 @@ from types import FrameType
 
 import yaml
 
+import tailscale_real
 import tailscale_standin
 from base_root import base_root
 from lab.harness import hosts as lab_hosts
-from lab.harness.hosts import INTERNET, INTERNET6, Host, HostSpec, PathName
-from lab.harness.internet import Flow, Internet
+from lab.harness.hosts import INTERNET, INTERNET6, PORT, Host, HostSpec, PathName
+from lab.harness.internet import Internet
 from lab.harness.namespaces import LabError, Process, start_time, weigh
+from lab.harness.routers import Router, RouterSpec
 from lab.harness.services import need
 from patience import PATIENCE_S
 from snapshot import ASK, Snapshot, told
@@ -74,27 +78,11 @@ class Place:
     service: str
     service6: str
     prefixes: Sequence[str] = ()
-    behind_nat: bool = False
+    # A key of `homes`; "": it has a public address.
+    home: str = ""
 
 
-# What a router at home does, here in the host itself: it lets nobody in who was not asked for, but ssh, which its owner
-# forwards; and whoever is asked sees another port than the one that the packet left from.
-_BEHIND_NAT = """
-table inet home-router {
-  chain in {
-    type filter hook input priority -200; policy accept;
-    iifname != "wan0" accept
-    ct state established,related accept
-    meta l4proto { icmp, ipv6-icmp } accept
-    tcp dport 22 accept
-    drop
-  }
-  chain out {
-    type nat hook postrouting priority 100; policy accept;
-    oifname "wan0" meta l4proto udp masquerade to :20000-29999
-  }
-}
-"""
+_CUT = "table inet cut {{ chain in {{ type filter hook input priority -20; {packets} drop; }}; }}"
 
 _NETWORK = """
 sysctl -qw net.ipv6.conf.all.accept_dad=0 net.ipv6.conf.default.accept_dad=0 net.ipv6.conf.default.accept_ra=0
@@ -116,7 +104,7 @@ ip link set lan{number} up
 
 class BootedHost(Host):
     """A host that boots from its own copy of the base. Of `Host`: addresses, and `run` from outside, in its network
-    namespace but with this machine's files. `address`: where ssh answers."""
+    namespace but with this machine's files. `address`: its own or its router's, where ssh answers."""
 
     init = _INIT
 
@@ -125,10 +113,16 @@ class BootedHost(Host):
         self._fleet = fleet
         self._cgroups = [root / fleet.dir.name / name for root in cgroup_roots()]
         self.address = self.underlay
-        self.behind_nat = False
+        self.ssh_port = 22
+        self.router: Router | None = None
         if (place := fleet.places.get(name)) is not None:
             self.service, self.service6 = place.service, place.service6
-            self.prefixes, self.behind_nat = place.prefixes, place.behind_nat
+            self.prefixes = place.prefixes
+            if place.home:
+                self.router = fleet.routers[place.home]
+                self.router.lease(self)
+                self.address = self.router.public
+                self.ssh_port += sum(host.router is self.router for host in fleet.values())
         for part in ("up", "work", "root"):
             (self.directory / part).mkdir(mode=0o755)
         (self.directory / "base").symlink_to(fleet.base)
@@ -145,12 +139,11 @@ class BootedHost(Host):
             raise LabError(f"{self.name} is running")
         self.start()
         self.ready()
-        # The end of an earlier life's link may outlive it for a moment.
-        self._fleet.internet.run(["ip", "link", "del", f"h{self.number}"], check=False)
-        self._fleet.internet.wire([self])
-        self.run(["sh", "-ec", _NETWORK.format(host=self, INTERNET=INTERNET, INTERNET6=INTERNET6)])
-        if self.behind_nat:
-            self.run(["nft", "-f", "-"], input=_BEHIND_NAT)
+        if self.router is not None:
+            self.router.plug_in(self)
+        else:
+            self._fleet.internet.wire([self])
+            self.run(["sh", "-ec", _NETWORK.format(host=self, INTERNET=INTERNET, INTERNET6=INTERNET6)])
         for number, prefix in enumerate(self.prefixes):
             self.run(["sh", "-ec", _LAN.format(number=number, address=_first(prefix))])
         for cgroup in self._cgroups:
@@ -204,7 +197,7 @@ class BootedHost(Host):
         line = command if isinstance(command, str) else shlex.join(command)
         # One connection for each life of the host: to log in costs more than most commands.
         kept = ("-S", f"{self._fleet.dir}/ssh-{self.pid}", "-o", "ControlMaster=auto", "-o", "ControlPersist=yes")
-        argv = ["ssh", *self._fleet.ssh_options, *kept, f"root@{self.address}", line]
+        argv = ["ssh", *self._fleet.ssh_options, *kept, f"-p{self.ssh_port}", f"root@{self.address}", line]
         return self._fleet.internet.run(argv, check=check, input=input, timeout_s=timeout_s)
 
     def write(self, path: str, text: str, mode: str = "0644", owner: str = "root:root") -> None:
@@ -214,7 +207,7 @@ class BootedHost(Host):
 
     def copy(self, source: Path, target: str) -> None:
         """A file of this machine to the host."""
-        argv = ["scp", "-q", *self._fleet.ssh_options, str(source), f"root@{self.address}:{target}"]
+        argv = ["scp", f"-qP{self.ssh_port}", *self._fleet.ssh_options, str(source), f"root@{self.address}:{target}"]
         self._fleet.internet.run(argv, timeout_s=PATIENCE_S)
 
     def snapshot(self) -> Snapshot:
@@ -241,8 +234,22 @@ class BootedHost(Host):
         self._put("etc/machine-id", "")
         self._put("root/.ssh/authorized_keys", (self._fleet.dir / "id.pub").read_text())
         (self.directory / "up/root").chmod(0o700)
+        # The base has this machine's name servers.
+        self._put("etc/resolv.conf", "")
+        if self.router is not None:
+            self.router.forward(self.ssh_port, self, 22, "tcp")
+        if self._fleet.real_tailscale:
+            tailscale_real.install(self.directory / "up")
+        else:
+            self._prepare_standin()
+
+    def _prepare_standin(self) -> None:
+        if self.router is not None:
+            if self.ssh_port != 22:
+                raise LabError("the stand-in for Tailscale supports one host in a home: use real_tailscale=True")
+            self.router.forward(PORT["overlay"], self, PORT["overlay"])
         peers = [host for host in self._fleet.values() if host is not self]
-        for name, text in tailscale_standin.files(self, peers).items():
+        for name, text in tailscale_standin.files(self, peers, {peer.name: peer.address for peer in peers}).items():
             self._put(name, text)
         (self.directory / "up" / tailscale_standin.COMMAND).chmod(0o755)
         for name, target in tailscale_standin.LINKS.items():
@@ -259,20 +266,29 @@ class BootedHost(Host):
 class Hosts(dict[str, BootedHost]):
     """The hosts of one run, by name, and the internet between them. Made by `booted`."""
 
-    def __init__(self, names: Sequence[str], suite: str, places: Mapping[str, Place]) -> None:
+    def __init__(
+        self,
+        names: Sequence[str],
+        suite: str,
+        places: Mapping[str, Place],
+        homes: Mapping[str, RouterSpec],
+        *,
+        real_tailscale: bool,
+    ) -> None:
         super().__init__()
         self.places = places
+        self.real_tailscale = real_tailscale
         self.base = base_root(suite)
         self.dir = Path(tempfile.gettempdir()) / f"{_PREFIX}{secrets.token_hex(6)}"
         self.dir.mkdir(mode=0o755)
         (self.dir / "owner").write_text(json.dumps({"pid": os.getpid(), "start": start_time(os.getpid())}))
         self.internet = Internet(self.dir / "internet")
+        self.routers = {name: Router(name, n, spec, self.internet) for n, (name, spec) in enumerate(homes.items(), 1)}
         self.ssh_options = ["-F", "none", "-i", str(self.dir / "id")]
         for option in ("BatchMode=yes", "ConnectTimeout=5", "LogLevel=ERROR", "StrictHostKeyChecking=no"):
             self.ssh_options += ["-o", option]
         self.ssh_options += ["-o", "UserKnownHostsFile=/dev/null"]
         self._names = names
-        self._cut: set[Flow] = set()
 
     def build(self) -> None:
         keygen = ["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-C", "vagus tests", "-f", str(self.dir / "id")]
@@ -283,11 +299,17 @@ class Hosts(dict[str, BootedHost]):
         self.internet.start()
         self.internet.ready()
         self.internet.set_up()
+        for router in self.routers.values():
+            router.power_on()
+        if self.real_tailscale:
+            tailscale_real.serve(self.internet)
         for host in self.values():
             host.prepare()
             host.power_on()
         for host in self.values():
             host.await_boot()
+            if self.real_tailscale:
+                host.ssh(tailscale_real.LOGIN)
 
     def run(
         self,
@@ -303,13 +325,19 @@ class Hosts(dict[str, BootedHost]):
         return self.internet.run(argv, check=check, env=own | dict(env or {}), timeout_s=timeout_s)
 
     def cut(self, path: PathName, a: str, b: str) -> None:
-        """Drops the packets of the tunnel `path` between two hosts, silently; `mend` ends it."""
-        self._cut |= {Flow(path, self[a], self[b]), Flow(path, self[b], self[a])}
-        self.internet.filter(self._cut, {}, {})
+        """Drops the packets of the tunnel `path` between two hosts, silently; `mend` or their reboot ends it."""
+        for here, there in ((self[a], self[b]), (self[b], self[a])):
+            here.run(["nft", _CUT.format(packets=f"ip saddr {there.address} udp dport {PORT[path]}")])
+
+    def kill_overlay(self) -> None:
+        """Silently and everywhere, with Tailscale's servers."""
+        for packets in (f"ip saddr {INTERNET} tcp sport {{ 443, 8080 }}", f"udp dport {PORT['overlay']}"):
+            for host in self.values():
+                host.run(["nft", _CUT.format(packets=packets)])
 
     def mend(self) -> None:
-        self._cut.clear()
-        self.internet.filter((), {}, {})
+        for host in self.values():
+            host.run(["nft", "add table inet cut; delete table inet cut"])
 
     def logs(self) -> str:
         return "\n".join(host.logs() for host in self.values())
@@ -319,19 +347,27 @@ class Hosts(dict[str, BootedHost]):
         try:
             for host in self.values():
                 host.power_cut()
+            for router in self.routers.values():
+                router.close()
             self.internet.close()
         finally:
             _remove(self.dir)
 
 
 @contextmanager
-def booted(*names: str, suite: str = "", places: Mapping[str, Place] | None = None) -> Iterator[Hosts]:
+def booted(
+    *names: str,
+    suite: str = "",
+    places: Mapping[str, Place] | None = None,
+    homes: Mapping[str, RouterSpec] | None = None,
+    real_tailscale: bool = False,
+) -> Iterator[Hosts]:
     """Hosts that have booted; everything is gone at the end, however that comes about."""
     if os.geteuid() != 0:
         raise LabError("hosts are booted in namespaces: run it as root")
     need("systemd-nspawn", "systemd-container")
     sweep()
-    hosts = Hosts(names, suite, places or {})
+    hosts = Hosts(names, suite, places or {}, homes or {}, real_tailscale=real_tailscale)
     atexit.register(hosts.close)
     ours = threading.current_thread() is threading.main_thread() and signal.getsignal(signal.SIGTERM) is signal.SIG_DFL
     if ours:
@@ -357,6 +393,7 @@ def inventory(
     each = {
         name: {
             "ansible_host": host.address,
+            "ansible_port": host.ssh_port,
             "ansible_user": "root",
             "ansible_ssh_common_args": common,
             "ansible_python_interpreter": "/usr/bin/python3",

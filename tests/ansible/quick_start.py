@@ -60,17 +60,18 @@ def blocks() -> dict[str, list[str]]:
 
 
 def edited(inventory: str) -> str:
-    """The shipped one as the page has it edited by somebody who has nothing in Tokyo, and a router in Austin."""
-    without_tokyo = re.sub(r"^    tokyo:\n(?: {6}.*\n)+", "", inventory, flags=re.MULTILINE)
-    return without_tokyo.replace("      vagus_backup_endpoint: austin.example.org\n", "")
+    """The shipped one as the page has it edited by somebody who has nothing in Tokyo."""
+    return re.sub(r"^    tokyo:\n(?: {6}.*\n)+", "", inventory, flags=re.MULTILINE)
 
 
 def places() -> dict[str, Place]:
-    """The hosts of the inventory: those without an endpoint are behind NAT."""
+    """The hosts of the inventory: those without an endpoint are in a home of their name."""
     nodes = yaml.safe_load(edited(EXAMPLE.read_text()))["vagus_nodes"]["hosts"]
     return {
         name: Place(
-            *node["vagus_service_addresses"], node.get("vagus_prefixes", ()), "vagus_backup_endpoint" not in node
+            *node["vagus_service_addresses"],
+            node.get("vagus_prefixes", ()),
+            "" if "vagus_backup_endpoint" in node else name,
         )
         for name, node in nodes.items()
     }

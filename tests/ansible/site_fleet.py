@@ -17,7 +17,6 @@ from base_root import make
 from hosts import BootedHost, Hosts, LabError, inventory
 
 REPOSITORY: Final = Path(__file__).parents[2]
-PLAYBOOKS: Final = REPOSITORY / "ansible"
 FLEET: Final = "proving"
 _RECAP: Final = re.compile(r"^(\S+) +: ok=(\d+) +changed=(\d+) +unreachable=(\d+) +failed=(\d+)", re.MULTILINE)
 
@@ -96,7 +95,7 @@ class Fleet:
                 "vagus_site": host.name.capitalize(),
                 "vagus_service_addresses": [host.service, host.service6],
                 "vagus_backup_addresses": [host.backup, host.backup6],
-                "vagus_backup_endpoint": host.underlay,
+                "vagus_backup_endpoint": "" if host.router else host.underlay,
             }
             for host in self.nodes
         }
@@ -118,13 +117,20 @@ class Fleet:
         }
         self.inventory = inventory(self.hosts, groups, shared | dict(variables or {}), each)
 
-    def play(self, playbook: str, *options: str, check: bool = True) -> subprocess.CompletedProcess[str]:
-        """Runs a playbook of the repository, as an operator would."""
+    def play(
+        self, playbook: str, *options: str, check: bool = True, source: Path = REPOSITORY
+    ) -> subprocess.CompletedProcess[str]:
+        """Runs a playbook of the tree `source`, as an operator would."""
         argv = [str(Path(sys.executable).with_name("ansible-playbook")), "-i", str(self.inventory), *options]
         done = self.hosts.run(
-            [*argv, str(PLAYBOOKS / playbook)],
+            [*argv, str(source / "ansible" / playbook)],
             check=False,
-            env={"ANSIBLE_CONFIG": str(PLAYBOOKS / "ansible.cfg"), "ANSIBLE_NOCOLOR": "1", "NO_COLOR": "1"},
+            env={
+                "ANSIBLE_CONFIG": str(source / "ansible/ansible.cfg"),
+                "PYTHONPATH": ":".join(str(source / part) for part in ("agent", "controller", "protocol", "runtime")),
+                "ANSIBLE_NOCOLOR": "1",
+                "NO_COLOR": "1",
+            },
             timeout_s=900,
         )
         self.said.append(done.stdout + done.stderr)
@@ -155,7 +161,8 @@ class Fleet:
             if answer is not None and wanted(answer):
                 return answer
             if time.monotonic() > deadline:
-                raise LabError(f"{path} did not become what is wanted in {timeout_s:g} s: {json.dumps(answer)[:3000]}")
+                shown = self.vps.ssh("vagusctl status; vagusctl links", check=False).stdout + json.dumps(answer)[:3000]
+                raise LabError(f"{path} did not become what is wanted in {timeout_s:g} s:\n{shown}")
             time.sleep(0.5)
 
 
@@ -168,6 +175,11 @@ def changed(done: subprocess.CompletedProcess[str] | str) -> dict[str, int]:
     """Host → how much a playbook changed; the machine that runs it is none."""
     shown = done if isinstance(done, str) else done.stdout
     return {host: int(count) for host, _, count, _, _ in _RECAP.findall(shown) if host != "localhost"}
+
+
+def transports(pairs: Sequence[Mapping[str, Any]]) -> dict[str, str]:
+    """Pair → how its backup connects it."""
+    return {pair["name"]: path["transport"] for pair in pairs for path in pair["paths"] if path["path"] == "backup"}
 
 
 def proven(pairs: Sequence[Mapping[str, Any]]) -> bool:

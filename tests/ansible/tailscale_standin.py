@@ -86,11 +86,11 @@ LINKS: Mapping[str, str] = {
 }
 
 
-def files(host: Host, peers: Sequence[Host]) -> dict[str, str]:
-    """What makes it, by name from the root, beside `LINKS`."""
+def files(host: Host, peers: Sequence[Host], public: Mapping[str, str]) -> dict[str, str]:
+    """What makes it, by name from the root, beside `LINKS`. `public`: each peer's public address."""
 
     def endpoint(host: Host, peer: Host, path: PathName) -> str:
-        return f"{peer.underlay}:{PORT[path]}"
+        return f"{public[peer.name]}:{PORT[path]}"
 
     up = [
         tunnel_script(host, peers, "overlay", True, endpoint),
@@ -108,7 +108,7 @@ def files(host: Host, peers: Sequence[Host]) -> dict[str, str]:
                 "routes": [f"{peer.service}/32", f"{peer.service6}/128", *peer.prefixes],
                 "key": peer.key["overlay"].public_hex,
                 "path": "direct",
-                "endpoint": f"{peer.underlay}:{PORT['overlay']}",
+                "endpoint": f"{public[peer.name]}:{PORT['overlay']}",
                 "since": 0.0,
             }
             for peer in peers

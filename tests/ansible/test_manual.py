@@ -17,7 +17,8 @@ from typing import Any
 import pytest
 
 import manual
-from hosts import BootedHost, Hosts
+from hosts import BootedHost, Hosts, Place
+from lab.harness.routers import CARRIER_GRADE, RouterSpec
 from patience import PATIENCE_S
 from site_fleet import REPOSITORY
 from snapshot import differences
@@ -42,25 +43,23 @@ NOT_RUN = {
 SECTIONS_NOT_RUN = {
     ("release.md", "ARM, tested"): "it is a test itself",
 }
-# What a user changes in an editor: the examples are tokyo's, and `as_on` makes them another node's.
+# What a user changes in an editor.
 EDITS: Mapping[str, tuple[tuple[str, str], ...]] = {
     "/etc/vagus/controller.toml": (('\nmode = "auto"', '\nmode = "recommend"'),),
-    "/etc/vagus/agent.toml": (
-        # All hosts are one busy machine, and no tunnel is dead because it stands still for a moment.
-        ("confirm_floor_s = 0.08", "confirm_floor_s = 0.5"),
-    ),
 }
-AUSTINS_BROKER = ('host = "10.88.0.2"', 'host = "127.0.0.1"'), ('peer = "austin"\npath = "backup"\n', "")
+# What the page says is different in austin's agent.toml.
+ON_AUSTIN = {"# endpoint =": "endpoint =", "port = 51822": "port = 51820"}
 
 
 def as_on(name: str, text: str) -> str:
-    """What runs on every node is shown for tokyo; on another one the two change places."""
+    """What runs on every node is shown for tokyo."""
     if name == "tokyo":
         return text
     other = str(NODES.index(name) + 1)
     pairs = [("tokyo", name), ("Tokyo", name.capitalize())]
     pairs += [(f"{network}1", f"{network}{other}") for network in ("10.99.0.", "10.88.0.", "fd99::", "fd88::")]
-    return manual.replaced(text, {a: b for one, two in pairs for a, b in ((one, two), (two, one))})
+    pairs.append(("51821", f"5182{other}"))
+    return manual.replaced(manual.replaced(text, dict(pairs)), ON_AUSTIN if name == "austin" else {})
 
 
 class Reader:
@@ -69,7 +68,6 @@ class Reader:
     def __init__(self, hosts: Hosts, out: Path) -> None:
         self.hosts = hosts
         self.out = out
-        self.public_keys: dict[str, str] = {}
         self.before = hosts["tokyo"].snapshot()
 
     def logs(self) -> str:
@@ -94,13 +92,11 @@ class Reader:
                 self.edit(name, part.split()[1])
             elif part:
                 said += self.shell(host, part)
-        if "wg pubkey" in commands:
-            self.public_keys[f"PUBLIC-KEY-OF-{name}"] = said.split()[-1]
         return said
 
     def shell(self, host: BootedHost, commands: str) -> str:
         lines = [line for line in commands.splitlines() if not line.startswith(tuple(NOT_RUN))]
-        text = manual.replaced("\n".join(lines), REPLACED | self.public_keys)
+        text = manual.replaced("\n".join(lines), REPLACED)
         host.write("/run/step", f"set -e\n{text}\n")
         done = host.ssh("bash -l /run/step </dev/null", check=False, timeout_s=300)
         assert done.returncode == 0, f"on {host.name}:\n{text}\n--- said\n{done.stdout}{done.stderr}"
@@ -109,10 +105,9 @@ class Reader:
     def edit(self, name: str, file: str) -> None:
         host = self.hosts[name]
         text = host.ssh(["cat", file]).stdout
-        for old, new in EDITS[file] + (AUSTINS_BROKER if name == "austin" and "agent" in file else ()):
+        for old, new in EDITS[file]:
             assert text.count(old) == 1, f"{file}: {old}"
             text = text.replace(old, new)
-        text = as_on(name, text) if "agent" in file else text
         host.ssh(["tee", file], input=manual.replaced(text, REPLACED))
 
     def at_home(self, commands: str) -> str:
@@ -177,7 +172,9 @@ mosquitto_pub -u zigbee -P secret -r -t zigbee2mqtt/lamp -m on
 
 @pytest.fixture(scope="module")
 def reader(booted: Callable[..., Hosts], tmp_path_factory: pytest.TempPathFactory) -> Reader:
-    hosts = booted(*NODES)
+    homes = {"tokyo": RouterSpec(), "berlin": CARRIER_GRADE}
+    places = {name: Place(f"10.118.0.{n}", f"fd76::{n}", home=name) for n, name in enumerate(NODES, 1) if name in homes}
+    hosts = booted(*NODES, places=places, homes=homes)
     names = "".join(f"{host.address} {name} {name}.example.org\n" for name, host in hosts.items())
     for host in hosts.values():
         host.ssh("cat >> /etc/hosts", input=names)
@@ -202,7 +199,7 @@ def test_the_fleet_comes_up_by_hand(reader: Reader) -> None:
     assert "operator" in said
     reader.follow("by-hand.md", "5. Start the agents")
     reader.until(reader.all_proven)
-    units = "vagus-agent wg-quick@wg0 wg-endpoints@wg0"
+    units = "vagus-agent vagus-tunnel"
     for name, host in reader.hosts.items():
         more = " vagus-broker vagus-controller" if name == "austin" else ""
         assert set(host.ssh(f"systemctl is-active {units}{more}").stdout.split()) == {"active"}
@@ -213,10 +210,10 @@ def test_traffic_moves_and_comes_back(reader: Reader) -> None:
     seen = []
     for step in manual.steps("by-hand.md", "6. Rehearse a failover", tuple(PLACES)):
         reader.do(step)
-        ways = "tailscale0" if "failback" in step.commands else "wg0"
+        ways = "tailscale0" if "failback" in step.commands else "wg-vagus"
         reader.until(lambda ways=ways: {reader.way("austin", "tokyo"), reader.way("tokyo", "austin")} == {ways})
         seen.append(ways)
-    assert seen == ["wg0", "tailscale0"]
+    assert seen == ["wg-vagus", "tailscale0"]
 
 
 def test_a_backup_brings_the_history_back(reader: Reader) -> None:
@@ -262,7 +259,7 @@ def test_a_node_is_removed_and_nothing_of_vagus_is_left(reader: Reader) -> None:
     *_, left = reader.follow("uninstall.md", "2. Stop the agent and clear its routes")
     assert left == ""
     reader.follow("uninstall.md", "3. Delete its files")
-    # Its release directory and the backup network are the user's own.
+    # Its release directory is the user's own.
     found = differences(reader.before, tokyo.snapshot())
     assert [line for line in found if "vagus" in line and "/root/vagus-" not in line] == []
     assert [line for line in found if line.startswith(("users", "groups"))] == []

@@ -16,7 +16,8 @@ import pytest
 import yaml
 
 import wording
-from hosts import Hosts
+from hosts import Hosts, Place
+from lab.harness.routers import CARRIER_GRADE, RouterSpec
 from site_fleet import PATIENT, Fleet, build_release, changed, proven, words
 from snapshot import Snapshot, differences, left_behind
 
@@ -28,8 +29,10 @@ def release(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module")
 def fleet(booted: Callable[..., Hosts], release: Path) -> Fleet:
-    """As in the example: broker and controller are on a node."""
-    hosts = booted("vps", "tokyo", "austin", "osaka")
+    """As in the example: broker and controller are on a VPS, and the other nodes behind routers."""
+    homes = {"tokyo": RouterSpec(), "austin": CARRIER_GRADE, "osaka": RouterSpec()}
+    places = {name: Place(f"10.118.0.{n}", f"fd76::{n}", home=name) for n, name in enumerate(homes, 2)}
+    hosts = booted("vps", *homes, places=places, homes=homes)
     hosts["osaka"].ssh("DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends curl")
     return Fleet(hosts, release, whole=True, strangers={"osaka"})
 
@@ -76,8 +79,8 @@ def test_site_brings_up_everything_from_nothing(fleet: Fleet, before: dict[str, 
     fleet.play("site.yml")
     assert fleet.secrets_file.stat().st_mode & 0o777 == 0o600
     for host in fleet.nodes:
-        units = "vagus-agent vagus-addresses wg-quick@wg-vagus wg-endpoints@wg-vagus"
-        assert host.ssh(f"systemctl is-active {units}").stdout.split() == ["active"] * 4
+        units = "vagus-agent vagus-addresses vagus-tunnel"
+        assert host.ssh(f"systemctl is-active {units}").stdout.split() == ["active"] * 3
         assert host.ssh("stat -c %U /proc/$(systemctl show -P MainPID vagus-agent)").stdout.strip() == "vagus-agent"
     assert fleet.vps.ssh("systemctl is-active vagus-broker vagus-controller").stdout.split() == ["active"] * 2
     nodes = fleet.until("/nodes", lambda nodes: len(nodes) == 3 and all(node["online"] for node in nodes))
@@ -144,6 +147,31 @@ def test_a_threshold_is_taken_up_without_a_restart(fleet: Fleet) -> None:
     fleet.write()
     fleet.play("site.yml")
     assert lives() == born
+
+
+def test_the_tunnel_follows_the_inventory(fleet: Fleet) -> None:
+    tokyo, austin = fleet.hosts["tokyo"], fleet.hosts["austin"]
+    index = austin.ssh("cat /sys/class/net/wg-vagus/ifindex").stdout
+    secrets = fleet.secrets()
+    del secrets["wireguard"]["austin"]
+    fleet.secrets_file.write_text(yaml.safe_dump(secrets))
+    fleet.vps.ssh("ip link del wg-vagus")
+    fleet.write(
+        host_variables={
+            "tokyo": {"vagus_backup_interface": "wg1"},
+            "austin": {"vagus_backup_mtu": 1320, "vagus_backup_port": 4500, "vagus_backup_keepalive": 10},
+        }
+    )
+    fleet.play("site.yml")
+    fleet.until("/links", lambda pairs: proven(pairs) and tokyo.ping(austin.backup, timeout_s=1).answered)
+    assert tokyo.ssh("wg show interfaces").stdout.count("wg") == 1
+    shown = austin.ssh("cd /sys/class/net/wg-vagus; cat ifindex mtu; wg show wg-vagus listen-port").stdout
+    assert shown == f"{index}1320\n4500\n"
+    assert austin.ssh("wg show wg-vagus persistent-keepalive").stdout.split()[1::2] == ["10", "10"]
+    assert len(tokyo.ssh("wg show wg1 peers").stdout.split()) == 2, "austin's old key is still accepted"
+    fleet.write()
+    fleet.play("site.yml")
+    fleet.until("/links", proven)
 
 
 class Reports:

@@ -18,18 +18,26 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import Page, expect
 
+import etcd_cluster
 import manual
 from browser.chromium import chromium
 from hosts import Hosts, Place, booted
 from lab.harness.hosts import INTERNET
+from lab.harness.routers import CARRIER_GRADE, RouterSpec
 from patience import PATIENCE_S
+from site_fleet import transports
 
 REPOSITORY = Path(__file__).parents[2]
 PAGE = "add-nodes.md"
 NODES = ("austin", "tokyo", "berlin")
 SITES = {"austin": "Austin", "tokyo": "Tokyo", "berlin": "Berlin"}
+# austin is the VPS. The backup between the two homes has to be relayed.
+HOMES = {"tokyo": RouterSpec(), "berlin": CARRIER_GRADE}
 # Who is added in which order gets which address.
-PLACES = {name: Place(f"10.99.0.{number}", f"fd99::{number}") for number, name in enumerate(NODES, 1)}
+PLACES = {
+    name: Place(f"10.99.0.{number}", f"fd99::{number}", home=name if name in HOMES else "")
+    for number, name in enumerate(NODES, 1)
+}
 
 
 # A web hook at the person's computer: each notification is a line of a file.
@@ -121,7 +129,7 @@ def person(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Person]:
     subprocess.run([REPOSITORY / "scripts/build-release", "--platform", "x86_64", "--out", out], check=True)
     [release] = out.glob("vagus-*")
     subprocess.run(["tar", "-C", out, "-cf", out / "release.tar", release.name], check=True)
-    with booted(*NODES, places=PLACES) as hosts:
+    with booted(*NODES, places=PLACES, homes=HOMES) as hosts:
         names = "".join(f"{host.address} {name}.example.org\n" for name, host in hosts.items())
         for name, host in hosts.items():
             host.ssh("cat >> /etc/hosts", input=names)
@@ -177,6 +185,8 @@ def test_three_machines_become_nodes(person: Person, page: Page) -> None:
         if number:
             assert f"Proven: {2 * number} of {2 * number} paths" in shown
     assert person.pairs() == dict.fromkeys(("austin--berlin", "austin--tokyo", "berlin--tokyo"), True)
+    pairs = json.loads(person.hosts["austin"].ssh("vagusctl links --json").stdout)
+    assert transports(pairs)["berlin--tokyo"] == "relayed"
 
 
 def test_traffic_leaves_a_dead_overlay_by_itself_and_the_person_is_notified(person: Person, page: Page) -> None:
@@ -192,8 +202,11 @@ def test_traffic_leaves_a_dead_overlay_by_itself_and_the_person_is_notified(pers
     # A new node may begin with an incident, which could take in the cut. Load and disk are those of this machine.
     person.until(lambda: set(person.incidents()) <= {"load", "machine"})
     person.until(lambda: person.way("tokyo", "berlin") == "tailscale0")
-    person.hosts.cut("overlay", "tokyo", "berlin")
-    person.until(lambda: {person.way("tokyo", "berlin"), person.way("berlin", "tokyo")} == {"wg-vagus"})
+    members = [person.hosts[name] for name in HOMES]
+    with etcd_cluster.running(*members):
+        person.hosts.cut("overlay", "tokyo", "berlin")
+        person.until(lambda: {person.way("tokyo", "berlin"), person.way("berlin", "tokyo")} == {"wg-vagus"})
+        etcd_cluster.await_quorum(*members)
     assert (
         person.hosts["tokyo"].ping(person.hosts["berlin"].service, source=person.hosts["tokyo"].service).answered == 3
     )

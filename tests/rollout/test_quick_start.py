@@ -1,5 +1,6 @@
 """docs/quick-start.md, as a person follows it: the shipped inventory, three of its hosts, the page's own commands.
 
+A VPS and two homes behind routers; berlin is behind carrier-grade NAT, so the backup between the homes is relayed.
 The tests are one story, in the order of the page; the last one sees that no command was left out.
 """
 
@@ -11,10 +12,12 @@ from pathlib import Path
 
 import pytest
 
+import etcd_cluster
 import patience
 from hosts import Hosts, booted
+from lab.harness.routers import CARRIER_GRADE, RouterSpec
 from quick_start import Computer, places
-from site_fleet import changed, proven
+from site_fleet import changed, proven, transports
 from snapshot import Snapshot, left_behind
 
 
@@ -38,7 +41,7 @@ class Reader:
 @pytest.fixture(scope="module")
 def reader() -> Iterator[Reader]:
     fleet = places()
-    with booted(*fleet, places=fleet) as hosts:
+    with booted(*fleet, places=fleet, homes={"austin": RouterSpec(), "berlin": CARRIER_GRADE}) as hosts:
         yield Reader(hosts)
 
 
@@ -78,7 +81,8 @@ def test_a_failover_is_rehearsed(reader: Reader) -> None:
     def as_the_page_says() -> bool:
         """Both paths of every pair are proven, and the first one carries the traffic."""
         pairs = json.loads(reader.hosts["vps"].ssh("/opt/vagus/current/bin/vagusctl links --json").stdout)
-        return proven(pairs) and all(pair["observed"] == ["overlay", "overlay"] for pair in pairs)
+        relayed = transports(pairs).get("austin--berlin") == "relayed"
+        return proven(pairs) and relayed and all(pair["observed"] == ["overlay", "overlay"] for pair in pairs)
 
     until(reader, as_the_page_says)
     shown = reader.computer.follow("5. Rehearse a failover")
@@ -97,8 +101,11 @@ def test_traffic_leaves_a_dead_overlay_by_itself(reader: Reader) -> None:
         return austin.run(["sh", "-c", ways]).stdout.count(f"dev {device} ") == 2
 
     until(reader, lambda: goes_by("tailscale0"))
-    reader.hosts.cut("overlay", "austin", "berlin")
-    until(reader, lambda: goes_by("wg-vagus"))
+    # With two members, the quorum needs the pair of homes.
+    with etcd_cluster.running(austin, berlin):
+        reader.hosts.kill_overlay()
+        until(reader, lambda: goes_by("wg-vagus"))
+        etcd_cluster.await_quorum(austin, berlin)
     assert austin.ping(berlin.service, source=austin.service).answered == 3
     reader.hosts.mend()
 

@@ -1,0 +1,42 @@
+"""Tailscale itself on booted hosts. Its coordination, DERP and STUN servers run in the lab's internet."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+from typing import Final
+
+from lab.harness.hosts import INTERNET
+from lab.harness.internet import Internet
+from tailscale.fleet import programs
+
+LOGIN: Final = f"tailscale up --login-server=http://{INTERNET}:8080 --accept-dns=false"
+_UNIT: Final = """\
+[Unit]
+Description=Tailscale node agent
+After=network-pre.target
+
+[Service]
+Type=notify
+Environment=TS_NO_LOGS_NO_SUPPORT=true TS_DISABLE_PORTMAPPER=1 TS_PANIC_IF_HIT_MAIN_CONTROL=1
+Environment=TS_DEBUG_FIREWALL_MODE=nftables
+ExecStart=/usr/bin/tailscaled --statedir=/var/lib/tailscale --port=41641 --no-logs-no-support
+Restart=on-failure
+RuntimeDirectory=tailscale
+StateDirectory=tailscale
+"""
+
+
+def serve(internet: Internet) -> None:
+    internet.spawn([str(programs() / "control"), INTERNET, str(internet.directory)], name="control")
+
+
+def install(root: Path) -> None:
+    """Onto a host's disk, before its first boot."""
+    wants = root / "etc/systemd/system/multi-user.target.wants"
+    for folder in (wants, root / "usr/bin"):
+        folder.mkdir(parents=True, exist_ok=True)
+    for name in ("tailscale", "tailscaled"):
+        shutil.copy(programs() / name, root / "usr/bin")
+    (wants.parent / "tailscaled.service").write_text(_UNIT)
+    (wants / "tailscaled.service").symlink_to("../tailscaled.service")

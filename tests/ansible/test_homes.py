@@ -1,0 +1,107 @@
+"""The reference fleet's five nodes on booted hosts, with Tailscale itself and shipped settings, by both installers.
+
+A VPS, two nodes in home a, one in home b, and one behind carrier-grade NAT in home c.
+"""
+
+from __future__ import annotations
+
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import etcd_cluster
+import manual
+from hosts import Place, booted
+from lab.harness.routers import CARRIER_GRADE, RouterSpec
+from patience import PATIENCE_S
+from site_fleet import Fleet, build_release, proven, transports
+
+HOMES = {"a": RouterSpec(delay_s=0.02), "b": RouterSpec(delay_s=0.02), "c": CARRIER_GRADE}
+PLACES = {
+    name: Place(f"10.99.0.{number}", f"fd99::{number}", home="" if name == "vps" else name[0])
+    for number, name in enumerate(("vps", "a1", "a2", "b1", "c1"), 1)
+}
+BEST = {
+    "a1--a2": "lan",
+    **dict.fromkeys(("a1--b1", "a2--b1", "a1--vps", "a2--vps", "b1--vps", "c1--vps"), "direct"),
+    **dict.fromkeys(("a1--c1", "a2--c1", "b1--c1"), "relayed"),
+}
+# Denies by default. Open: ssh, Tailscale, etcd, and the ports that the manual names.
+FIREWALL = """
+table inet firewall {
+  chain forward { type filter hook forward priority 0; policy drop; }
+  chain input {
+    type filter hook input priority 0; policy drop;
+    iifname lo accept
+    ct state established,related accept
+    meta l4proto { icmp, icmpv6 } accept
+    tcp dport { 22, 2380, 8119, 8883 } accept
+    udp dport { 41641, 51820 } accept
+    iifname != wan0 udp dport 5180 accept
+  }
+}
+"""
+
+
+def by_line(fleet: Fleet) -> None:
+    archive = fleet.dir / "release.tar"
+    subprocess.run(["tar", "-C", fleet.release.parent, "-cf", archive, fleet.release.name], check=True)
+    fleet.vps.copy(archive, "/root/release.tar")
+    [step] = manual.steps("add-nodes.md", "Set up the controller", ("austin",))
+    commands = manual.replaced(step.commands, {"apt-get update\n": "", "austin.example.org": fleet.vps.address})
+    fleet.vps.ssh(f"set -e\nexport DEBIAN_FRONTEND=noninteractive\ntar -xf release.tar\n{commands}", timeout_s=600)
+    for host in fleet.nodes:
+        host.ssh("DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends curl")
+        host.ssh(fleet.vps.ssh(["vagusctl", "nodes", "add", host.name]).stdout, timeout_s=600)
+
+
+def by_playbook(fleet: Fleet) -> None:
+    fleet.write({"vagus_tailscale_manage": True, "vagus_agent_settings": {}, "vagus_controller_settings": {}})
+    fleet.play("site.yml")
+
+
+@pytest.fixture(scope="module")
+def release(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return build_release(tmp_path_factory.mktemp("dist"))
+
+
+@pytest.fixture(scope="module", params=[by_line, by_playbook])
+def fleet(request: pytest.FixtureRequest, release: Path) -> Iterator[Fleet]:
+    with booted(*PLACES, places=PLACES, homes=HOMES, real_tailscale=True) as hosts:
+        for host in hosts.values():
+            host.write("/etc/nftables.conf", FIREWALL)
+            host.ssh("systemctl enable -q nftables && nft -f /etc/nftables.conf")
+        made = Fleet(hosts, release, whole=True)
+        request.param(made)
+        yield made
+
+
+def all_on_backup(pairs: list[Any]) -> bool:
+    return [pair["observed"] for pair in pairs] == [["backup", "backup"]] * len(BEST)
+
+
+def test_all_ten_pairs_have_a_proven_backup_by_the_best_transport(fleet: Fleet) -> None:
+    fleet.until("/links", lambda pairs: proven(pairs) and transports(pairs) == BEST, PATIENCE_S)
+
+
+def test_etcd_keeps_its_quorum_when_tailscale_dies(fleet: Fleet) -> None:
+    members = [fleet.hosts[name] for name in ("a1", "b1", "c1")]
+    with etcd_cluster.running(*members):
+        fleet.hosts.kill_overlay()
+        etcd_cluster.await_quorum(*members)
+    fleet.until("/links", all_on_backup, PATIENCE_S)
+
+
+@pytest.mark.parametrize("name", ["c1", "vps"])
+def test_the_backup_returns_after_a_boot_without_tailscale(fleet: Fleet, name: str) -> None:
+    fleet.hosts[name].ssh("systemctl disable -q tailscaled")
+    fleet.hosts[name].reboot()
+    a1, c1 = fleet.hosts["a1"], fleet.hosts["c1"]
+    fleet.until(
+        "/links",
+        lambda pairs: transports(pairs) == BEST and a1.ping(c1.service, source=a1.service, timeout_s=1).answered == 3,
+        PATIENCE_S,
+    )

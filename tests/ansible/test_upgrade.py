@@ -1,0 +1,117 @@
+"""docs/upgrading.md for a fleet that the playbooks of release 0.2 installed with wg-quick. The tests are one story."""
+
+from __future__ import annotations
+
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from hosts import Place, booted
+from lab.harness.routers import RouterSpec
+from patience import PATIENCE_S, until
+from site_fleet import REPOSITORY, Fleet, build_release, changed, proven, words
+from snapshot import Snapshot, left_behind
+
+RELEASE_0_2 = "2f273b39f651"
+UNITS = ("wg-quick@wg-vagus", "wg-endpoints@wg-vagus", "vagus-tunnel")
+
+
+@pytest.fixture(scope="module")
+def old_source(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Needs a clone with its history."""
+    tree = tmp_path_factory.mktemp("source")
+    archive = subprocess.run(["git", "-C", REPOSITORY, "archive", RELEASE_0_2], check=True, stdout=subprocess.PIPE)
+    subprocess.run(["tar", "-x", "-C", tree], input=archive.stdout, check=True)
+    return tree
+
+
+@pytest.fixture(scope="module")
+def fleet(old_source: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Fleet]:
+    """Release 0.2 allowed one node behind a router."""
+    release = build_release(tmp_path_factory.mktemp("old"), old_source)
+    places = {"tokyo": Place("10.118.0.2", "fd76::2", home="tokyo")}
+    with booted("vps", "tokyo", "austin", places=places, homes={"tokyo": RouterSpec()}) as hosts:
+        yield Fleet(hosts, release, whole=True)
+
+
+@pytest.fixture(scope="module", autouse=True)
+def before(fleet: Fleet) -> dict[str, Snapshot]:
+    return {name: host.snapshot() for name, host in fleet.hosts.items()}
+
+
+def backup_works(fleet: Fleet) -> None:
+    pairs = [(a, b) for a in fleet.nodes for b in fleet.nodes if a is not b]
+    until(lambda: all(a.ping(b.backup, count=1, timeout_s=1).answered for a, b in pairs), "pings over the backup")
+    fleet.until("/links", proven, PATIENCE_S)
+
+
+def assert_tunnel_units(fleet: Fleet, *wanted: str) -> None:
+    for host in fleet.nodes:
+        for verb in ("is-active", "is-enabled"):
+            found = tuple(unit for unit in UNITS if not host.ssh(["systemctl", verb, unit], check=False).returncode)
+            assert found == wanted, (host.name, verb)
+
+
+def interfaces(fleet: Fleet) -> list[str]:
+    return [host.ssh("cat /sys/class/net/wg-vagus/ifindex").stdout for host in fleet.nodes]
+
+
+def test_site_refuses_the_old_release_and_changes_nothing(fleet: Fleet, old_source: Path) -> None:
+    fleet.play("site.yml", source=old_source)
+    backup_works(fleet)
+    done = fleet.play("site.yml", check=False)
+    assert done.returncode != 0
+    assert "Upgrade with rollout.yml first" in words(done)
+    assert set(changed(done).values()) == {0}
+
+
+def test_the_new_agent_runs_on_wg_quick(fleet: Fleet, tmp_path_factory: pytest.TempPathFactory) -> None:
+    fleet.release = build_release(tmp_path_factory.mktemp("new"))
+    fleet.write({"vagus_rollout_steady_s": 4})
+    fleet.until("/fleet", lambda view: not view["incidents"], PATIENCE_S)
+    fleet.play("rollout.yml")
+    fleet.play("site.yml", "--check")
+    assert_tunnel_units(fleet, *UNITS[:2])
+    backup_works(fleet)
+
+
+def test_site_adopts_the_interface_node_by_node(fleet: Fleet) -> None:
+    old = interfaces(fleet)
+    for limit in ("vps", "all"):
+        fleet.play("site.yml", "--limit", limit)
+        backup_works(fleet)
+    assert interfaces(fleet) == old
+    assert_tunnel_units(fleet, "vagus-tunnel")
+    for host in fleet.nodes:
+        assert host.ssh("ip rule show priority 5190; ip -6 rule show priority 5190").stdout.count("prohibit") == 2
+    assert set(changed(fleet.play("site.yml")).values()) == {0}
+    fleet.hosts["austin"].reboot()
+    backup_works(fleet)
+
+
+def test_a_rollback_restores_wg_quick(fleet: Fleet) -> None:
+    for limit in ("tokyo", "all"):
+        fleet.play("rollback.yml", "--limit", limit)
+        backup_works(fleet)
+    fleet.hosts["austin"].reboot()
+    assert_tunnel_units(fleet, *UNITS[:2])
+    backup_works(fleet)
+
+
+def test_an_upgrade_at_once_may_drop_a_node(fleet: Fleet) -> None:
+    fleet.strangers = {"austin"}
+    fleet.write()
+    fleet.play("site.yml", "-e", "vagus_activate=true")
+    assert_tunnel_units(fleet, "vagus-tunnel")
+    assert len(fleet.vps.ssh("wg show wg-vagus peers").stdout.split()) == 1
+    backup_works(fleet)
+
+
+def test_uninstall_removes_both_kinds_of_tunnel(fleet: Fleet, before: dict[str, Snapshot]) -> None:
+    fleet.strangers = ()
+    fleet.write()
+    fleet.play("uninstall.yml", "-e", "vagus_uninstall=proving")
+    for name, host in fleet.hosts.items():
+        assert left_behind(before[name], host.snapshot()) == [], name
