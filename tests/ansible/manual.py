@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 
 DOCS: Final = Path(__file__).parents[2] / "docs"
 # A block of commands has no language; settings and output name theirs.
-_BLOCK: Final = re.compile(r"^```\n(.*?)^```$", re.MULTILINE | re.DOTALL)
+_BLOCK: Final = re.compile(r"(?<=\n\n)```\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 
 
 class Step(NamedTuple):

@@ -48,7 +48,7 @@ EDITS: Mapping[str, tuple[tuple[str, str], ...]] = {
     "/etc/vagus/controller.toml": (('\nmode = "auto"', '\nmode = "recommend"'),),
 }
 # What the page says is different in austin's agent.toml.
-ON_AUSTIN = {"# endpoint =": "endpoint =", "port = 51822": "port = 51820"}
+ON_AUSTIN = {"# endpoint =": "endpoint =", "port = 52002": "port = 51820"}
 
 
 def as_on(name: str, text: str) -> str:
@@ -58,7 +58,7 @@ def as_on(name: str, text: str) -> str:
     other = str(NODES.index(name) + 1)
     pairs = [("tokyo", name), ("Tokyo", name.capitalize())]
     pairs += [(f"{network}1", f"{network}{other}") for network in ("10.99.0.", "10.88.0.", "fd99::", "fd88::")]
-    pairs.append(("51821", f"5182{other}"))
+    pairs.append(("52001", f"5200{other}"))
     return manual.replaced(manual.replaced(text, dict(pairs)), ON_AUSTIN if name == "austin" else {})
 
 
@@ -199,6 +199,8 @@ def test_the_fleet_comes_up_by_hand(reader: Reader) -> None:
     assert "operator" in said
     reader.follow("by-hand.md", "5. Start the agents")
     reader.until(reader.all_proven)
+    for host in reader.hosts.values():
+        reader.until(lambda host=host: host.ssh("vagus-agent doctor", check=False).returncode == 0)
     units = "vagus-agent vagus-tunnel"
     for name, host in reader.hosts.items():
         more = " vagus-broker vagus-controller" if name == "austin" else ""

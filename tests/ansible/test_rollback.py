@@ -14,7 +14,7 @@ from other_version import source
 from site_fleet import build_release
 from vagus_protocol import __version__
 
-OLD, NEW = __version__, "0.3.0"
+OLD, NEW = __version__, "9.3.0"
 SETTINGS = "/etc/vagus/agent.toml"
 
 

@@ -20,7 +20,7 @@ from other_version import source
 from site_fleet import Fleet, build_release, changed, proven, words
 from vagus_protocol import __version__
 
-OLD, NEW = __version__, "0.3.0"
+OLD, NEW = __version__, "9.3.0"
 # A batch must be well for 4 s, within a minute: an incident that a crash opened is over 30 s after all is well again.
 PATIENCE = {"vagus_rollout_steady_s": 4, "vagus_rollout_timeout_s": 60}
 DAEMON, PROBE = "agent/vagus_agent/daemon.py", "protocol/vagus_protocol/probe.py"
@@ -84,14 +84,14 @@ def moves(fleet: Fleet) -> list[dict[str, Any]]:
 def test_an_agent_that_crashes_at_its_start_stops_at_the_canary_and_goes_back(
     fleet: Fleet, releases: Callable[..., Path]
 ) -> None:
-    broken = crashing(releases, "0.2.1")
+    broken = crashing(releases, "9.2.1")
     born = lives(fleet)
     done = roll_out(fleet, broken)
     assert done.returncode != 0
-    assert "0.2.1 was not healthy on austin: austin is " in words(done)
+    assert "9.2.1 was not healthy on austin: austin is " in words(done)
     assert "Gone back, and all is as it was before." in words(done)
     # The controller went first, was found healthy, and stays: it works with agents of the version before.
-    assert versions(fleet) == {"tokyo": OLD, "austin": OLD, "controller": "0.2.1"}
+    assert versions(fleet) == {"tokyo": OLD, "austin": OLD, "controller": "9.2.1"}
     assert lives(fleet)["tokyo"] == born["tokyo"], "no other node was touched"
     assert fleet.hosts["austin"].ssh("readlink /opt/vagus/current").stdout.strip() == f"releases/{OLD}"
     calm(fleet)
@@ -101,14 +101,14 @@ def test_an_agent_that_crashes_at_its_start_stops_at_the_canary_and_goes_back(
 def test_an_agent_that_runs_and_whose_links_are_down_stops_at_the_canary_and_goes_back(
     fleet: Fleet, releases: Callable[..., Path]
 ) -> None:
-    deaf = releases("0.2.2", (PROBE, 'MAGIC: Final = b"vgs1"', 'MAGIC: Final = b"vgs0"'))
+    deaf = releases("9.2.2", (PROBE, 'MAGIC: Final = b"vgs1"', 'MAGIC: Final = b"vgs0"'))
     born = lives(fleet)
     done = roll_out(fleet, deaf)
     assert done.returncode != 0
-    assert "0.2.2 was not healthy on austin: " in words(done)
+    assert "9.2.2 was not healthy on austin: " in words(done)
     assert f"austin--tokyo {wording.STANDBY_LOST}: backup is " in words(done)
     assert "Gone back, and all is as it was before." in words(done)
-    assert versions(fleet) == {"tokyo": OLD, "austin": OLD, "controller": "0.2.2"}
+    assert versions(fleet) == {"tokyo": OLD, "austin": OLD, "controller": "9.2.2"}
     assert lives(fleet)["tokyo"] == born["tokyo"]
     calm(fleet)
     assert moves(fleet) == []
@@ -175,33 +175,33 @@ def test_it_refuses_while_a_node_is_away_and_changes_nothing(fleet: Fleet, relea
     tokyo = fleet.hosts["tokyo"]
     tokyo.ssh("systemctl stop vagus-agent")
     fleet.until("/fleet", lambda view: view["incidents"], 60)
-    done = roll_out(fleet, releases("0.4.0"))
+    done = roll_out(fleet, releases("9.4.0"))
     assert done.returncode != 0
     assert f"{wording.NO_ROLLOUT}: incident" in words(done)
     assert f"tokyo is offline: {wording.AGENT_STOPPED}" in words(done)
     assert set(changed(done).values()) == {0}
-    assert "0.4.0" not in fleet.hosts["austin"].ssh("ls /opt/vagus/releases").stdout
+    assert "9.4.0" not in fleet.hosts["austin"].ssh("ls /opt/vagus/releases").stdout
     done = fleet.play("rollout.yml", "-e", "vagus_rollout_force=true", check=False)
     assert wording.FORCE_NEEDS_REASON in words(done)
     tokyo.ssh("systemctl start vagus-agent")
 
 
 def test_a_host_with_controller_and_agent_goes_last_and_as_a_whole(fleet: Fleet, releases: Callable[..., Path]) -> None:
-    fleet.whole, fleet.release = True, releases("0.4.0")
+    fleet.whole, fleet.release = True, releases("9.4.0")
     fleet.write(PATIENCE)
     fleet.play("site.yml", "-e", "vagus_activate=true")
     fleet.until("/nodes", lambda nodes: len(nodes) == 3 and all(node["online"] for node in nodes))
-    before = dict.fromkeys(("vps", "tokyo", "austin", "controller"), "0.4.0")
+    before = dict.fromkeys(("vps", "tokyo", "austin", "controller"), "9.4.0")
     assert versions(fleet) == before
     calm(fleet)
-    done = roll_out(fleet, crashing(releases, "0.4.1"), canary="vps")
+    done = roll_out(fleet, crashing(releases, "9.4.1"), canary="vps")
     assert done.returncode != 0
-    assert "0.4.1 was not healthy on vps: " in words(done)
+    assert "9.4.1 was not healthy on vps: " in words(done)
     assert "Gone back, and all is as it was before." in words(done)
     assert versions(fleet) == before
-    assert fleet.vps.ssh("readlink /opt/vagus/current").stdout.strip() == "releases/0.4.0"
+    assert fleet.vps.ssh("readlink /opt/vagus/current").stdout.strip() == "releases/9.4.0"
     calm(fleet)
-    done = roll_out(fleet, releases("0.5.0"), canary="")
+    done = roll_out(fleet, releases("9.5.0"), canary="")
     assert done.returncode == 0, done.stdout[-4000:]
-    assert versions(fleet) == dict.fromkeys(before, "0.5.0")
+    assert versions(fleet) == dict.fromkeys(before, "9.5.0")
     assert moves(fleet) == []

@@ -21,17 +21,17 @@ UNMANAGED = {name: {"vagus_backup_manage": False} for name in NODES}
 Changes = Mapping[str, Mapping[str, Any]]
 
 
-def planned(name: str, changes: Changes = {}, **groups: list[str]) -> dict[str, Any]:
+def planned(name: str, changes: Mapping[str, Any] = {}, **groups: list[str]) -> dict[str, Any]:
     fleet = sound(changes, **groups)
     assert settings.mistakes(fleet) == []
     return plan.host_plan(fleet, fleet.hosts[name], KEPT, "")
 
 
-def path(name: str, changes: Changes = {}, **groups: list[str]) -> Any:
+def path(name: str, changes: Mapping[str, Any] = {}, **groups: list[str]) -> Any:
     return tomllib.loads(planned(name, changes, **groups)["node"]["toml"])["paths"][1]
 
 
-def peers(name: str, changes: Changes = {}) -> dict[str, Any]:
+def peers(name: str, changes: Mapping[str, Any] = {}) -> dict[str, Any]:
     tables = tomllib.loads(planned(name, changes)["node"]["toml"])["peers"]
     return {peer["name"]: peer.get("tunnels", {}).get("backup") for peer in tables}
 
@@ -40,8 +40,8 @@ def test_homes_know_each_other_and_the_relay() -> None:
     key = {name: secrets.public_key(private) for name, private in KEPT["wireguard"].items()}
     assert peers("tokyo") == {
         "vps": {"key": key["vps"], "port": 51820, "endpoint": "203.0.113.7:51820", "relay": True},
-        "austin": {"key": key["austin"], "port": 51822},
-        "berlin": {"key": key["berlin"], "port": 51823},
+        "austin": {"key": key["austin"], "port": 52002},
+        "berlin": {"key": key["berlin"], "port": 52003},
     }
     assert path("vps")["endpoint"] == "203.0.113.7:51820"
     assert "endpoint" not in path("tokyo")
@@ -49,7 +49,7 @@ def test_homes_know_each_other_and_the_relay() -> None:
 
 
 def test_a_listen_port_does_not_depend_on_other_nodes() -> None:
-    assert path("berlin")["tunnel"]["port"] == path("berlin", vagus_nodes=["berlin", "vps"])["tunnel"]["port"] == 51823
+    assert path("berlin")["tunnel"]["port"] == path("berlin", vagus_nodes=["berlin", "vps"])["tunnel"]["port"] == 52003
 
 
 @pytest.mark.parametrize("port", [51820, 4500])

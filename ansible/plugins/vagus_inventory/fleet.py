@@ -9,6 +9,7 @@ from functools import partial
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
 from typing import Any, Final, NamedTuple
 
+from vagus_controller.joining.settings import own_port
 from vagus_inventory import secrets, variables
 from vagus_inventory.variables import Variable
 from vagus_inventory.written import Written
@@ -22,8 +23,6 @@ GROUPS: Final = {"vagus_brokers": "vagus_broker", "vagus_controllers": "vagus_co
 _RESERVED: Final = (secrets.CONTROLLER, secrets.HOME_ASSISTANT)
 # Linux dev_valid_name().
 _LONGEST_INTERFACE: Final = 15
-# Automatic listen ports stay below 65536 in a backup network of any size.
-_PORTS: Final = 10000
 _BATCH: Final = re.compile(r"[1-9][0-9]*|([1-9][0-9]?|100)%")
 
 
@@ -62,16 +61,10 @@ class Node:
 
     @property
     def port(self) -> int:
-        """WireGuard's listen port. Nodes behind one router need different ones, or they swap public ports when it
-        reboots. Derived from the node's own address, so that no other change of the inventory moves it."""
-        port: int = self.host["backup_port"]
-        if self.host["backup_endpoint"] or "vagus_backup_port" in self.host.explicit:
-            return port
-        for address in sorted(self.backup, key=lambda each: each.version):
-            for network in map(ip_network, self.host["backup_networks"]):
-                if _inside(address, network):
-                    return port + (int(address) - int(network.network_address)) % _PORTS
-        return port
+        """WireGuard's listen port. Behind NAT it follows from the node's own address, as with the join line."""
+        if self.host["backup_endpoint"] or "vagus_backup_port" in self.host.explicit or not self.backup:
+            return int(self.host["backup_port"])
+        return own_port(str(self.backup[0]))
 
 
 @dataclass(frozen=True, slots=True)

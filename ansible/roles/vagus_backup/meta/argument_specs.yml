@@ -30,7 +30,7 @@ argument_specs:
         type: int
         default: 51820
         description: >-
-          UDP listen port. Left out on a node without an endpoint, the host number of its backup address is added: 51825 for 10.88.0.5.
+          UDP listen port. Left out on a node without an endpoint, it follows from the first backup address: 52005 for 10.88.0.5.
       vagus_backup_relay:
         type: bool
         default: true
