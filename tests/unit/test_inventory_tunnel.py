@@ -48,6 +48,12 @@ def test_homes_know_each_other_and_the_relay() -> None:
     assert planned("tokyo")["tunnel"]["addresses"] == ["10.88.0.1/24", "fd88::1/64"]
 
 
+def test_the_tunnel_carries_backup_addresses_of_a_family_without_service_addresses() -> None:
+    changes = {name: {"vagus_service_addresses": [f"fd99::{n}"]} for n, name in enumerate(NODES, 1)}
+    vps = tomllib.loads(planned("tokyo", changes)["node"]["toml"])["peers"][0]
+    assert vps["via"] == {"backup": ["10.88.0.4", "fd88::4"]}
+
+
 def test_a_listen_port_does_not_depend_on_other_nodes() -> None:
     assert path("berlin")["tunnel"]["port"] == path("berlin", vagus_nodes=["berlin", "vps"])["tunnel"]["port"] == 52003
 

@@ -92,7 +92,7 @@ def _with_tunnel(peer: Any, path: str, fleet: Fleet, private_keys: Mapping[str, 
         key = base64.b64encode(hashlib.sha256(node.name.encode()).digest()).decode()
     else:
         key = secrets.public_key(private_keys[node.name])
-    ours = {"via": {path: _via(node)}, "tunnels": {path: tunnel.peer_settings(node, theirs, key)}}
+    ours = {"via": {path: _texts(node.backup)}, "tunnels": {path: tunnel.peer_settings(node, theirs, key)}}
     return {**peer, **merged(ours, peer)}
 
 
@@ -126,13 +126,10 @@ def _peer(node: Node, peer: Node) -> dict[str, Any]:
     own = {address.version for address in node.addresses}
     if prefixes := [str(prefix) for prefix in peer.prefixes if prefix.version in own]:
         table["prefixes"] = prefixes
-    table["via"] = {BACKUP: _via(peer)}
+    if backup_path(node) is None or backup_path(peer) is None:
+        families = {address.version for address in (*peer.addresses, *peer.prefixes)}
+        table["via"] = {BACKUP: [str(address) for address in peer.backup if address.version in families]}
     return table
-
-
-def _via(peer: Node) -> list[str]:
-    families = {address.version for address in (*peer.addresses, *peer.prefixes)}
-    return [str(address) for address in peer.backup if address.version in families]
 
 
 def _brokers(fleet: Fleet, host: Host, *, agent: bool) -> Iterator[dict[str, Any]]:
