@@ -310,7 +310,7 @@ def test_a_hundred_nodes_of_no_site_are_read_by_node_at_once(page: Page, site: S
     nodes = matrix(page, "Nodes by nodes")
     expect(nodes.locator("a.cell")).to_have_count(4950)
     one = nodes.locator('a[href="/pairs/austin-00--austin-99"]')
-    expect(one).to_have_attribute("aria-label", "austin-00 ↔ austin-99: overlay down; backup up, traffic")
+    expect(one).to_have_attribute("aria-label", "austin-00 ↔ austin-99: overlay down; backup up, direct, traffic")
     expect(matrix(page, "Sites by sites")).to_have_count(0)
     expect(page.locator("#links")).to_contain_text("69 more pairs not shown: filter by node or site.")
     # A figure that changes draws none of it anew.
@@ -349,7 +349,7 @@ def test_a_hundred_nodes_are_read_by_site_and_then_by_node(page: Page, site: Sit
     page.get_by_role("button", name=re.compile("^austin and berlin: critical, 17 of 289 pairs")).click()
     inner = matrix(page, "Nodes by nodes")
     expect(inner.get_by_role("link")).to_have_count(289)
-    one = inner.get_by_role("link", name="austin-00 ↔ berlin-16: overlay down; backup up, traffic")
+    one = inner.get_by_role("link", name="austin-00 ↔ berlin-16: overlay down; backup up, direct, traffic")
     expect(one).to_have_attribute("href", "/pairs/austin-00--berlin-16")
     page.get_by_role("button", name="Show all sites").click()
     expect(inner).to_have_count(0)
