@@ -24,7 +24,7 @@ os.environ.setdefault("VAGUS_LAB_WEIGHT", "12")
 # Several files run at a time, in this order: nobody is left with a long one alone at the end.
 LONGEST = (
     # Where Tailscale has to be built first.
-    "against_tailscale",
+    "homes",
     "restart",
     "bad_input",
     "incidents",

@@ -1,0 +1,85 @@
+"""The five-node reference fleet, from its first start to the loss of Tailscale, controller, broker and VPS.
+
+One story, since each step takes away something more. bench/homes measures the times.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import Iterable
+
+from lab.fleet_helpers import Since, fleet, holds, pairs, state, until, until_settled, until_well
+from lab.harness import EtcdWatch, TcpStream
+from tailscale.reference import ReferenceLab
+from vagus_controller.core.incidents.lifecycle import SETTLE_S
+
+LAN, DIRECT, RELAYED = ("a1", "a2"), ("a1", "b1"), ("b1", "c1")
+
+
+def test_every_pair_has_a_backup_and_keeps_it() -> None:
+    with ReferenceLab() as lab, contextlib.ExitStack() as stack:
+        lab.start()
+        starts_without_an_incident(lab)
+        streams = [stack.enter_context(TcpStream(lab, *pair, interval_s=0.25)) for pair in (LAN, DIRECT, RELAYED)]
+        etcd = stack.enter_context(EtcdWatch(lab, interval_s=1.0, timeout_s=10.0))
+
+        lab.tailscale_dies()
+        until_settled(lab, "backup")
+        traffic_flows(streams, etcd)
+
+        lab.kill_controller()
+        lab.kill_broker()
+        lab.router("c").reboot(down_s=1.0)
+        lab.router("a").reboot(new_address=True)
+        traffic_flows(streams, etcd)
+        until_best_transports(lab)
+
+        lab.router("a").block(lab.router("b"))
+        traffic_flows(streams, etcd)
+        until(lambda: lab.transports()[DIRECT] == "relayed", lab.transports)
+        lab.router("a").unblock(lab.router("b"))
+        until_best_transports(lab)
+
+        lab.kill_host("vps")
+        traffic_flows(streams[:2], etcd, ("a1", "b1"))
+        # By then the agents have given up on the relay.
+        holds(lambda: lab.transports()[DIRECT] == "direct", 3.0, "a direct pair stays direct without the VPS")
+        traffic_flows(streams[:2], etcd, ("a1", "b1"))
+        assert lab["a2"].ping(lab["b1"].service).answered
+
+
+def starts_without_an_incident(lab: ReferenceLab) -> None:
+    since = Since(lab)
+    until_well(lab)
+    until_best_transports(lab)
+    best = {pair: lab.best_transport(*pair) for pair in pairs(lab)}
+    assert sorted(best.values()) == ["direct"] * 6 + ["lan"] + ["relayed"] * 3
+    expected = {pair: (transport, "vps" if transport == "relayed" else "") for pair, transport in best.items()}
+
+    def shown() -> dict[tuple[str, str], tuple[str, str]]:
+        backups = {tuple(pair["nodes"]): pair["paths"][1] for pair in fleet(lab)["pairs"]}
+        return {pair: (path["transport"], path["relayed_by"]) for pair, path in backups.items()}
+
+    until(lambda: shown() == expected, shown)
+    time.sleep(SETTLE_S + 1)
+    # Disk and temperature are those of the machine that runs the test.
+    incidents = [one for one in lab.api("/api/v1/incidents") if one["cause"]["kind"] != "machine"]
+    assert not incidents, f"{[(one['title'], one['timeline']) for one in incidents]}\n{state(lab)}"
+    assert not since.moves()
+
+
+def until_best_transports(lab: ReferenceLab) -> None:
+    until(lambda: not lab.detours(), lambda: f"every pair on its best transport: {lab.detours()}", every_s=0.5)
+
+
+def traffic_flows(streams: Iterable[TcpStream], etcd: EtcdWatch, members: Iterable[str] = ("a1", "b1", "c1")) -> None:
+    """From now on, each stream's one connection delivers data, and the members serve linearizable reads."""
+    now = time.monotonic()
+    for stream in streams:
+        until(lambda one=stream: one.receipts()[-1].sent > now or not one.alive, f"TCP {stream.four_tuple} goes on")
+        assert stream.alive, stream.ended()
+    until(
+        lambda: {one.member for one in etcd.readings(now) if one.read_s is not None} >= set(members),
+        lambda: f"etcd serves reads: {etcd.readings(now)[-3:]}",
+    )
