@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import logging
 import subprocess
 import sys
@@ -183,6 +184,19 @@ def test_a_route_reads_back_as_it_was_set_and_goes_when_removed(host: Host) -> N
             await kernel.remove(route)
             await kernel.remove(route)
         assert (await kernel.routes()).ours == frozenset()
+
+    run(host, work)
+
+
+@pytest.mark.parametrize("host", ["real"], indirect=True)
+def test_a_route_carries_its_segment_size(host: RealHost) -> None:
+    async def work() -> None:
+        for route in (VIA, VIA6):
+            await host.kernel.replace(route)
+            await host.kernel.replace(dataclasses.replace(route, mss=1300))
+            assert "advmss 1300" in host._netns.ip(f"-{route.family} route show table {SETTINGS.table}")
+            await host.kernel.remove(route)
+        assert not (await host.kernel.routes()).ours
 
     run(host, work)
 

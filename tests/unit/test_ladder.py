@@ -6,9 +6,10 @@ from ipaddress import ip_address, ip_network
 
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 import wording
-from vagus_agent.config import Config, Mqtt, Path, Peer
+from vagus_agent.config import Config, Mqtt, Path, Peer, PeerTunnel, Tunnel
 from vagus_agent.core.ladder import Route, Rule, diff, path_of, wanted, wanted_rules
 
 UP = {"overlay": 3, "backup": 5, "lte": 7}
@@ -40,6 +41,14 @@ def config(*peers: Peer, addresses: tuple[str, ...] = ("10.99.0.1", "fd99::1")) 
 
 def lines(routes: frozenset[Route]) -> list[str]:
     return [str(route) for route in sorted(routes, key=lambda r: (r.family, r.destination, r.metric))]
+
+
+def test_segments_between_two_nodes_behind_nat_fit_through_a_relay() -> None:
+    backup = Path(name="backup", interface="wg0", tunnel=Tunnel(addresses=(), key_file="/k"))
+    for endpoint, sizes in (("", {(4, 1320), (6, 1300)}), ("berlin.example.org:51820", {(4, 0), (6, 0)})):
+        peer = replace(BERLIN, tunnels={"backup": PeerTunnel(key="", endpoint=endpoint)})
+        routes = wanted(replace(config(peer), paths=(backup,)), UP, {}).routes
+        assert {(route.family, route.mss) for route in routes if route.device} == sizes
 
 
 def test_a_peer_has_a_rung_for_every_path_in_order_and_then_unreachable() -> None:

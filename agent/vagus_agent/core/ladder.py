@@ -13,7 +13,7 @@ A peer's prefixes ride the same ladder. Invariant of `diff`: nothing is removed 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from ipaddress import ip_network
 from typing import Final, Literal
 
@@ -54,6 +54,8 @@ class Route:
     device: str | None = None
     gateway: str | None = None
     source: str | None = None
+    # The TCP segment size to advertise, 0 for the usual. A hint: a route without it is no drift.
+    mss: int = field(default=0, compare=False)
 
     @property
     def key(self) -> tuple[str, int]:
@@ -192,10 +194,20 @@ def wanted(config: Config, interfaces: Mapping[str, int | None], overrides: Mapp
                             device=path.interface,
                             gateway=gateway(peer, path, destination.version),
                             source=str(source),
+                            mss=_relayed_mss(peer, path, destination.version),
                         )
                     )
             routes.add(Route(destination.version, str(destination), UNREACHABLE_METRIC, "unreachable"))
     return Wanted(frozenset(routes), tuple(missing))
+
+
+def _relayed_mss(peer: Peer, path: Path, family: int) -> int:
+    """Two nodes behind NAT may be relayed at any time, and so wrapped twice: full segments would be fragmented."""
+    theirs = peer.tunnels.get(path.name)
+    if path.tunnel is None or theirs is None or path.endpoint or theirs.endpoint:
+        return 0
+    # IPv4, UDP and WireGuard headers; WireGuard pads to 16 bytes; then the segment's own IP and TCP headers.
+    return (path.tunnel.mtu - 60) // 16 * 16 - (40 if family == 4 else 60)
 
 
 def wanted_rules(config: Config, families: Iterable[int]) -> frozenset[Rule]:

@@ -256,6 +256,8 @@ class Netlink:
             request["type"] = "unreachable"
         elif route.gateway is None:
             request["scope"] = _RT_SCOPE_LINK
+        if route.mss:
+            request["metrics"] = {"advmss": route.mss}
         await self._ask(f"set route {route}", lambda ipr: ipr.route("replace", **request))
 
     async def remove(self, route: Route) -> None:
