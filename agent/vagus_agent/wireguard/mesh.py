@@ -54,8 +54,9 @@ _STABLE_S: Final = 60.0
 # WireGuard acknowledges within 10 s, starts a new handshake after 15 s, and repeats that after 5 s.
 _STALLED_S, _STALLS = 25.0, 3
 _KEEPALIVE_BYTES: Final = 32
-# For an endpoint that passes pings and no WireGuard, as behind a filter that knows the protocol.
-_BLOCKED_S: Final = 3600.0
+# For an endpoint that passes pings and no WireGuard, as behind a filter that knows the protocol. So many
+# stalls in a row are not packet loss.
+_BLOCKED_S, _BLOCKING_STALLS = 3600.0, 10
 _MAX_RELAYS: Final = 3
 # Another relay is nearer if it saves this share of the round trip, and this time.
 _NEARER, _NEARER_S = 0.2, 0.005
@@ -370,7 +371,7 @@ class Mesh:
     def _unstall(self, peer: _Peer, now: float) -> None:
         """WireGuard itself gets nothing through, so there is no traffic to lose."""
         if peer.current is not None and peer.member.port and not peer.failed:
-            if not peer.relayed and self._relayed(peer):
+            if peer.stalls >= _BLOCKING_STALLS and not peer.relayed and self._relayed(peer):
                 peer.blocked_until = {each: until for each, until in peer.blocked_until.items() if until > now}
                 peer.blocked_until[peer.current], peer.stalled_since = now + _BLOCKED_S, inf
                 peer.check(now)
