@@ -188,7 +188,7 @@ def test_a_route_reads_back_as_it_was_set_and_goes_when_removed(host: Host) -> N
     run(host, work)
 
 
-@pytest.mark.parametrize("host", ["real"], indirect=True)
+@pytest.mark.parametrize("host", [RealHost], indirect=True)
 def test_a_route_carries_its_segment_size(host: RealHost) -> None:
     async def work() -> None:
         for route in (VIA, VIA6):
