@@ -118,7 +118,7 @@ class Membership:
     async def _look(self) -> bool:
         """Whether we are reached otherwise than before."""
         before = self._member
-        self._member = await threads.run("interfaces", self._own)
+        self._member = roster.with_known_tunnels(await threads.run("interfaces", self._own), before)
         return self._member != before
 
     def _own(self) -> Member:

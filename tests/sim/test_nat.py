@@ -129,6 +129,10 @@ def test_an_endpoint_that_passes_pings_and_no_wireguard_is_left():
     homes.filtered, cut = {("a", "b"), ("b", "a")}, homes.now
     homes.run(200)
     assert not homes.lost(cut + 35)
+    homes.filtered, died = set(), homes.now
+    homes.nodes["v1"].power_off()
+    homes.run(30)
+    assert not homes.lost(died + 15), "it is tried again when nothing else works"
 
 
 def test_direct_pairs_outlive_the_vps_and_their_own_reboots():

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from unit.brain_world import KEY, Floor, Outbox
 from unit.fleet_builders import presence
 from vagus_agent.config import Config, Mqtt, Path, Peer, PeerTunnel, Roster, Tailscale
+from vagus_agent.config import Tunnel as OwnTunnel
 from vagus_agent.core import roster
 from vagus_agent.wireguard import peers
 from vagus_agent.wireguard.peers import Change, PeerState, Wanted
@@ -178,6 +179,19 @@ def test_a_member_that_moves_into_the_file_keeps_its_wireguard_peer() -> None:
 
 def test_a_peer_whose_key_the_file_names_is_adopted() -> None:
     assert changes({KEY_1: PeerState()}, in_file=["berlin"]) == [Change(KEY_1, *B)]
+
+
+def test_our_peers_on_our_interface_are_recognised_without_the_record() -> None:
+    path = replace(TOKYO.paths[1], tunnel=OwnTunnel(addresses=(), key_file="/k"))
+    known = roster.join(TOKYO, said(WITH_KEY)).config.peers
+    for more, owned in (("248.3.0.0/16", {KEY_1}), ("192.168.7.0/24", set())):
+        assert peers.owned((), known, (), path, {KEY_1: PeerState(B.allowed | networks(more))}) == owned
+
+
+def test_a_tunnel_that_restarts_stays_on_the_card() -> None:
+    assert roster.with_known_tunnels(replace(BERLIN, paths={"overlay": (), "backup": ()}), WITH_KEY) == WITH_KEY
+    rekeyed = replace(BERLIN, tunnels={"backup": Tunnel(key=KEY_2)})
+    assert roster.with_known_tunnels(rekeyed, WITH_KEY) == rekeyed
 
 
 def test_a_peer_that_somebody_else_made_keeps_all_that_it_has() -> None:

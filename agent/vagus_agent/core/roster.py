@@ -91,6 +91,15 @@ def own(
     )
 
 
+def with_known_tunnels(member: Member, before: Member | None) -> Member:
+    """An interface that is away stays on the card: all others would drop their peer, and need a controller to get it
+    back."""
+    if before is None:
+        return member
+    away = {path: before.paths[path] for path in before.tunnels if not member.paths[path]}
+    return replace(member, paths=member.paths | away, tunnels=before.tunnels | member.tunnels)
+
+
 def _peer(config: Config, member: Member, others: Sequence[Peer]) -> Peer | str:
     """The member as a peer, or why it is none."""
     assert config.roster is not None

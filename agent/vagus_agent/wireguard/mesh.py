@@ -273,6 +273,8 @@ class Mesh:
             # Our own public address may have changed, and the next round needs the new one.
             for relay in self._nearest_relays(peer):
                 relay.check(now)
+        elif peer.unanswered == _MISSES_WITHOUT_RELAY:
+            peer.blocked_until.clear()
         peer.unanswered += 1
         if peer.unanswered <= _MISSES:
             peer.next_ping = now + min(max(_RETRY_S, 1.5 * peer.rtt), _BUSY_S)
@@ -371,12 +373,14 @@ class Mesh:
     def _unstall(self, peer: _Peer, now: float) -> None:
         """WireGuard itself gets nothing through, so there is no traffic to lose."""
         if peer.current is not None and peer.member.port and not peer.failed:
-            if peer.stalls >= _BLOCKING_STALLS and not peer.relayed and self._relayed(peer):
+            if peer.relayed:
+                # The direct endpoint was not the cause.
+                peer.blocked_until.clear()
+            elif peer.stalls >= _BLOCKING_STALLS and self._relayed(peer):
                 peer.blocked_until = {each: until for each, until in peer.blocked_until.items() if until > now}
                 peer.blocked_until[peer.current], peer.stalled_since = now + _BLOCKED_S, inf
                 peer.check(now)
             return
-        peer.blocked_until.clear()
         # Without pongs, as from a peer whose agent is stopped or older, guesses take turns.
         guesses = [*peer.member.configured]
         if peer.member.aliases is None and not self._host.relays:

@@ -12,6 +12,7 @@ from ipaddress import ip_network
 from typing import Final, NamedTuple
 
 from vagus_agent.config import Config, Network, Path, Peer
+from vagus_agent.wireguard.endpoints import is_alias
 from vagus_protocol.discovery import Endpoint
 
 # 32 bytes in base64, in the one spelling that WireGuard prints.
@@ -79,7 +80,14 @@ def owned(
                 manual.update(map(ip_network, peer.addresses))
         elif peer.name in in_file or tunnel.key not in there:
             named.add(tunnel.key)
+        elif path.tunnel is not None and _without_aliases(there[tunnel.key].allowed) == allowed(peer, path):
+            # On our interface and just as we make it: the record was lost, as on a disk that takes no writes.
+            named.add(tunnel.key)
     return named | {key for key in before if key in there and manual.isdisjoint(there[key].allowed)}
+
+
+def _without_aliases(networks: Iterable[Network]) -> set[Network]:
+    return {network for network in networks if not is_alias(network.network_address)}
 
 
 def changes(there: Mapping[str, PeerState], wanted: Mapping[str, Wanted], owned: Collection[str]) -> Iterator[Change]:

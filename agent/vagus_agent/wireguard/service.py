@@ -36,8 +36,8 @@ _SURVEY_EVERY_S: Final = 5.0
 _RESOLVE_EVERY_S, _RESOLVE_TIMEOUT_S = 30.0, 20.0
 # Cached endpoints are not worth more writes to an SD card.
 _SAVE_EVERY_S: Final = 30.0
-# A disk that hangs delays a new peer no longer.
-_DISK_S: Final = 2.0
+# A disk that hangs delays the start and a new peer by this much at most.
+_LOAD_S, _SAVE_S = 10.0, 2.0
 # Never contacted: the route there shows our preferred IPv6 address.
 _ANY_IPV6: Final = ip_address("2000::1")
 
@@ -96,13 +96,15 @@ class _Files:
         self._due, self._saved = asyncio.Event(), asyncio.Event()
 
     async def load(self) -> None:
-        self.owned = await threads.run("wireguard", self._owned.load)
-        self.endpoints = await threads.run("wireguard", self._endpoints.load)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_LOAD_S):
+                self.owned = await threads.run("wireguard", self._owned.load)
+                self.endpoints = await threads.run("wireguard", self._endpoints.load)
 
     async def save(self) -> None:
         self._saved.clear()
         self._due.set()
-        await _wait(self._saved, _DISK_S)
+        await _wait(self._saved, _SAVE_S)
 
     async def run(self) -> None:
         while True:
