@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import subprocess
-from collections.abc import Iterator
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -77,11 +79,25 @@ def test_the_new_agent_runs_on_wg_quick(fleet: Fleet, tmp_path_factory: pytest.T
     backup_works(fleet)
 
 
-def test_site_adopts_the_interface_node_by_node(fleet: Fleet) -> None:
+def test_site_adopts_the_interface_node_by_node(fleet: Fleet, record_property: Callable[[str, object], None]) -> None:
     old = interfaces(fleet)
-    for limit in ("vps", "all"):
-        fleet.play("site.yml", "--limit", limit)
-        backup_works(fleet)
+    migrated = threading.Event()
+
+    def lost_pings(name: str) -> int:
+        lost = 0
+        while not migrated.is_set():
+            lost += 100 - fleet.vps.ping(fleet.hosts[name].backup, count=100, interval_s=0.1).answered
+        return lost
+
+    with ThreadPoolExecutor() as pool:
+        losses = {name: pool.submit(lost_pings, name) for name in ("austin", "tokyo")}
+        try:
+            for limit in ("vps", "all"):
+                fleet.play("site.yml", "--limit", limit)
+                backup_works(fleet)
+        finally:
+            migrated.set()
+    record_property("lost_pings_at_10_a_second", {name: lost.result() for name, lost in losses.items()})
     assert interfaces(fleet) == old
     assert_tunnel_units(fleet, "vagus-tunnel")
     for host in fleet.nodes:
