@@ -639,7 +639,8 @@ class Agent:
     def _transport(self, link: Link) -> tuple[str, str]:
         if (overlay := self._relays.get((link.peer, link.path))) is not None:
             return overlay.transport or "", overlay.relayed_by
-        return self._wireguard.transport(link.peer, link.path)
+        transport, relay = self._wireguard.transport(link.peer, link.path)
+        return transport or "", relay
 
     def _describe(self, link: Link, now: float) -> messages.Link:
         found = self._obstacles.of(link)

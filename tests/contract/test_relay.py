@@ -152,6 +152,18 @@ def test_the_relay_carries_all_sizes_outlives_the_agents_and_is_restored(nodes):
     until(lambda: a.reaches(b), "it works without agents")
 
 
+def test_a_peer_that_answers_pings_and_gets_no_session_is_made_anew(nodes):
+    vps, a, b = nodes
+    for node in (a, b):
+        node.stop()
+    b.netns.run("wg", "set", b.interface, "peer", a.key, "remove")
+    for words in (["remove"], ["preshared-key", str(a.directory / "key")]):
+        a.netns.run("wg", "set", a.interface, "peer", b.key, *words)
+    a.start(vps.peer(), b.peer())
+    b.start(vps.peer(), a.peer())
+    until(lambda: a.reaches(b))
+
+
 def test_the_relay_serves_members_only(nodes):
     vps, a, b = nodes
     alias = {node: str(ALIASES.of(ip_address(node.inner))) for node in nodes}

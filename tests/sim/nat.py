@@ -152,6 +152,8 @@ class Node:
             self.timer = inf
         mesh = self.mesh
         mesh.poll(self.world.now)
+        while mesh.resets:
+            self.peers[mesh.resets.pop()] = PeerState()
         for name, endpoint in mesh.moves.items():
             self.peers[name] = self.peers[name]._replace(endpoint=endpoint)
         for send in mesh.sends if self.can_ping else ():
@@ -198,7 +200,9 @@ class Node:
                 self._step()
         elif payload.receiver == self.name:
             state = self.peers[payload.sender]
-            self.peers[payload.sender] = state._replace(endpoint=packet.source, received=state.received + 1)
+            self.peers[payload.sender] = state._replace(
+                endpoint=packet.source, received=state.received + 1, handshake=int(now) + 1
+            )
             self._unsealed(payload.sender, payload.inner)
 
     def _unsealed(self, sender, inner):

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from ipaddress import ip_address
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from vagus_agent.wireguard import endpoints
 from vagus_agent.wireguard.mesh import Host, Member, Mesh
+from vagus_agent.wireguard.peers import PeerState
 from vagus_protocol import discovery
 from vagus_protocol.discovery import MAGIC, MAX_CANDIDATES, MAX_PACKET, Endpoint, Ping, pack, unpack
 from vagus_protocol.probe import name_hash
@@ -43,6 +45,30 @@ def test_the_formats_stay():
     ping = Ping(1, 2, pong=True, observed=Endpoint(ip_address("192.0.2.1"), 51820), candidates=())
     assert pack(ping, *TO).hex() == "766764310d0000000000000001000000000000000204c0000201ca6c346ebbe9ce7ab691d7b342a1"
     assert str(endpoints.aliases(ip_address("10.88.0.1")).of(ip_address("10.88.3.5"))) == "248.1.3.5"
+
+
+@pytest.mark.parametrize(
+    ("peer", "handshake", "answers", "times"),
+    [
+        ("vps", lambda now: 0, True, [2, 4, 8, 16, 32, 64, 128]),
+        ("vps", lambda now: 1 + now // 120, True, []),
+        ("vps", lambda now: 1 + (now > 180), True, [180]),
+        ("vps", lambda now: 0, False, []),
+        ("oslo", lambda now: 0, True, []),
+    ],
+)
+def test_one_end_resets_a_reachable_peer_that_has_no_session(peer, handshake, answers, times):
+    there, mesh, resets = Endpoint(ip_address("192.0.2.1"), 51820), Mesh("tokyo", "backup", KEY, 0, {}), []
+    mesh.configure(Host(51820), [Member(peer, None, 51820, (there,))], 0.0)
+    for now in range(250):
+        mesh.observe({peer: PeerState(endpoint=there, handshake=handshake(now))}, (), now)
+        mesh.poll(now)
+        while answers and mesh.sends:
+            nonce = unpack(mesh.sends.pop().data, KEY, peer, "backup").nonce
+            mesh.receive(pack(Ping(name_hash(peer), nonce, pong=True), *TO), there, None, now)
+        resets += [now] * len(mesh.resets)
+        mesh.resets.clear()
+    assert resets == times
 
 
 def test_only_two_fresh_pongs_from_the_pinged_endpoint_move_a_peer():

@@ -14,7 +14,7 @@ Invariants:
         ▼
     exchange candidates ─► open our own router (short TTL) ─► ping theirs ─a better one answers─► answering
 
-Call `configure`, `observe`, `receive`, and `poll` after each and at `deadline`; then take `sends` and `moves`.
+Call `configure`, `observe`, `receive`, and `poll` after each and at `deadline`; then take `sends`, `moves`, `resets`.
 """
 
 from __future__ import annotations
@@ -57,6 +57,8 @@ _KEEPALIVE_BYTES: Final = 32
 # For an endpoint that passes pings and no WireGuard, as behind a filter that knows the protocol. So many
 # stalls in a row are not packet loss.
 _BLOCKED_S, _BLOCKING_STALLS = 3600.0, 10
+# WireGuard's keys expire this long after a handshake. The pause between resets doubles, from and to:
+_SESSION_S, _RESET_S, _RESET_MAX_S = 180.0, 2.0, 300.0
 _MAX_RELAYS: Final = 3
 # Another relay is nearer if it saves this share of the round trip, and this time.
 _NEARER, _NEARER_S = 0.2, 0.005
@@ -133,6 +135,10 @@ class _Peer:
     stalled_since: float = inf
     stalls: int = 0
     busy: bool = False
+    # The device's stamp of its last handshake, and when a reset is due unless there is another.
+    handshake: int | None = None
+    reset_at: float = inf
+    reset_pause: float = _RESET_S
 
     @property
     def failed(self) -> bool:
@@ -169,6 +175,8 @@ class Mesh:
         self.sends: list[Send] = []
         # peer → the endpoint to give it
         self.moves: dict[str, Endpoint] = {}
+        # Peers of `moves` to remove and add again, which starts a handshake at once.
+        self.resets: set[str] = set()
         self._node, self._path, self._key, self._nonce, self._cached = node, path, key, nonce, cached
         self._host = Host(0)
         self._peers: dict[str, _Peer] = {}
@@ -232,6 +240,7 @@ class Mesh:
             self._count(peer, state, now)
             if peer.current is None or (peer.stalls >= _STALLS and now - peer.stalled_since >= _STALLED_S):
                 self._unstall(peer, now)
+            self._ensure_session(peer, state.handshake, now)
 
     def receive(self, data: bytes, source: Endpoint, local: Address | None, now: float) -> None:
         """A datagram that arrived at our address `local`."""
@@ -369,6 +378,19 @@ class Mesh:
             if peer.stalls > 1 and not peer.unanswered:
                 peer.check(now)
         peer.sent, peer.received = state.sent, state.received
+
+    def _ensure_session(self, peer: _Peer, handshake: int, now: float) -> None:
+        """Two handshakes that cross both fail. Under traffic both ends retry after exactly 5 s, and cross again,
+        for minutes. So when pings pass and there is no session, one end breaks the rhythm."""
+        if handshake != peer.handshake:
+            peer.handshake, peer.reset_pause = handshake, _RESET_S
+            peer.reset_at = now + (_SESSION_S if handshake else _RESET_S)
+        name, answers = peer.member.name, peer.unanswered <= 1 and peer.answered_at >= peer.since
+        if now >= peer.reset_at and answers and peer.current is not None and self._node < name:
+            self.moves[name] = peer.current
+            self.resets.add(name)
+            peer.reset_at, peer.reset_pause = now + peer.reset_pause, min(2 * peer.reset_pause, _RESET_MAX_S)
+            peer.handshake = peer.sent = peer.received = 0
 
     def _unstall(self, peer: _Peer, now: float) -> None:
         """WireGuard itself gets nothing through, so there is no traffic to lose."""

@@ -260,12 +260,22 @@ class _Reconciler:
 
     async def _write(self, changes: Sequence[Change]) -> None:
         moves, self._mesh.moves = self._mesh.moves, {}
-        by_key = {change.key: change for change in changes}
+        resets, self._mesh.resets = self._mesh.resets, set()
+        if self._device is None:
+            return
+        by_key, removals = {change.key: change for change in changes}, []
         for key, (member, _) in self._members.items():
+            # On somebody else's interface a peer may have more than we could restore, such as a preshared key.
+            if member.name in resets and self._path.tunnel is not None and key in self._device.peers:
+                removals.append(Change(key, remove=True))
+                by_key[key] = Change(key, self._device.peers[key].allowed, KEEPALIVE_S)
             if member.name in moves:
                 by_key[key] = by_key.get(key, Change(key))._replace(endpoint=moves[member.name])
-        if by_key and self._device is not None:
-            await threads.run("wireguard", partial(_apply, self._path.interface, list(by_key.values())))
+        if by_key:
+            await threads.run("wireguard", partial(_apply, self._path.interface, [*removals, *by_key.values()]))
+        for change in changes:
+            if change.remove:
+                log.info("%s: removed WireGuard peer %s", self._path.interface, change.key)
 
     async def _survey(self, found: Device, tasks: asyncio.TaskGroup) -> None:
         """Everything that changes seldom: who the peers are, this machine's addresses, routes and the relay."""
@@ -401,9 +411,6 @@ def _apply(interface: str, changes: Sequence[Change]) -> None:
             raise
         except OSError as error:
             failed = error
-        else:
-            if change.remove:
-                log.info("%s: removed WireGuard peer %s", interface, change.key)
     if failed is not None:
         raise failed
 
