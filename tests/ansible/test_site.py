@@ -167,7 +167,8 @@ def test_the_tunnel_follows_the_inventory(fleet: Fleet) -> None:
     assert tokyo.ssh("wg show interfaces").stdout.count("wg") == 1
     shown = austin.ssh("cd /sys/class/net/wg-vagus; cat ifindex mtu; wg show wg-vagus listen-port").stdout
     assert shown == f"{index}1320\n4500\n"
-    assert austin.ssh("wg show wg-vagus persistent-keepalive").stdout.split()[1::2] == ["10", "10"]
+    # A relayed peer needs no keepalive.
+    assert sorted(austin.ssh("wg show wg-vagus persistent-keepalive").stdout.split()[1::2]) == ["10", "off"]
     assert len(tokyo.ssh("wg show wg1 peers").stdout.split()) == 2, "austin's old key is still accepted"
     fleet.write()
     fleet.play("site.yml")
