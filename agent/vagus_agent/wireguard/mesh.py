@@ -371,6 +371,9 @@ class Mesh:
             peer.active_at, peer.stalled_since = now, inf
             if peer.blocked_until and state.endpoint is not None:
                 peer.blocked_until.pop(state.endpoint, None)
+            if peer.relayed and peer.next_ping > now + _BUSY_S and not peer.unanswered and len(self._relays()) == 1:
+                # An idle pair with no other relay to choose: the link's own probes keep it open, and pings add nothing.
+                peer.next_ping = now + _IDLE_S
         elif state.sent > peer.sent + _KEEPALIVE_BYTES:
             peer.stalls = 1 if peer.stalled_since == inf else peer.stalls + 1
             peer.stalled_since = min(peer.stalled_since, now)
