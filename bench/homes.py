@@ -1,0 +1,410 @@
+"""The backup network of the reference fleet: a VPS and Pis behind home routers, with Tailscale and shipped settings.
+
+  start     5 nodes: time until every pair has a proven backup; direct pairs beside Tailscale's
+  idle      a router reboots or gets a new address while the backup is idle
+  busy      the same while the backup carries traffic
+  upgrade   packets lost and reordered while a relayed pair tries a dead direct path, and while it becomes direct
+  relay     throughput of the relay beside Nebula's, and the relay's own probes under that load
+  large     as start, with 18 nodes
+  upkeep    bytes a day that keep the paths of one of 18 nodes open
+
+All of them take about 12 minutes.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import itertools
+import json
+import os
+import statistics
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+sys.path.insert(0, str(Path(__file__).parents[1] / "tests"))
+
+import table
+
+from lab.fleet_helpers import Since, Wire, pairs, until, until_settled
+from lab.harness import Host, LabError, TcpStream, UdpStream
+from lab.harness.services import FLEET
+from tailscale.reference import HOMES, ReferenceLab
+from vagus_protocol import topics
+from vagus_protocol.codec import decode
+from vagus_protocol.messages import Report
+
+ROWS = ("start", "idle", "busy", "upgrade", "relay", "large", "upkeep")
+# name → the home, and whether it gets a new address
+REBOOTS = {"reboot": ("a", False), "new address": ("a", True), "new address, carrier-grade NAT": ("c", True)}
+IDLE_TARGET_S = 30.0
+# A longer silence of a stream counts as an interruption.
+SILENCE_S = 0.3
+# Discovery pings begin with these bytes.
+PING = f"@th,64,32 0x{b'vgd1'.hex()}"
+# Around a relayed packet: IPv4, UDP and WireGuard headers, and the mean padding.
+WRAPPING_BYTES = 68
+NEBULA_PORT = 4242
+
+
+class Results:
+    """Prints each figure when it is measured, and keeps it for the table and the JSON file."""
+
+    def __init__(self) -> None:
+        self.rows: list[tuple[str, str, str]] = []
+        self.figures: dict[str, Any] = {}
+
+    def add(self, name: str, template: str, target: str = "", **figures: Any) -> None:
+        text = template.format(**figures)
+        self.rows.append((name, text, target))
+        self.figures[name] = figures | {"load": round(os.getloadavg()[0], 1)}
+        print(f"{name}: {text}", file=sys.stderr, flush=True)
+
+
+def wait(ready: Callable[[], object], timeout_s: float) -> None:
+    """A timeout is no error: the caller reports how far the fleet came."""
+    with contextlib.suppress(AssertionError):
+        until(ready, timeout_s=timeout_s, every_s=1.0)
+
+
+def count_packets(host: Host, matches: Mapping[str, Sequence[str]]) -> None:
+    """Starts a counter for each name. It sees incoming and outgoing packets that match one of its nft expressions."""
+    lines = [f"counter {name} {{ }}" for name in matches]
+    for hook in ("prerouting", "postrouting"):
+        rules = [f"{match} counter name {name}" for name, each in matches.items() for match in each]
+        lines += [f"chain {hook} {{", f"type filter hook {hook} priority -250;", *rules, "}"]
+    host.run(["nft", "-f", "-"], input="\n".join(("table inet bench {", *lines, "}\n")))
+
+
+def counters(host: Host) -> dict[str, Any]:
+    listed = json.loads(host.run(["nft", "-j", "list", "counters", "table", "inet", "bench"]).stdout)["nftables"]
+    return {one["counter"]["name"]: one["counter"] for one in listed if "counter" in one}
+
+
+# --- start ---------------------------------------------------------------------------------------------------------
+
+
+def start(lab: ReferenceLab, results: Results) -> None:
+    size, everyone = len(lab.hosts), pairs(lab)
+    began = lab.start()
+    proven: set[tuple[str, str]] = set()
+
+    def all_proven() -> bool:
+        proven.update(lab.proven("backup"))
+        return len(proven) == len(everyone)
+
+    wait(all_proven, 180)
+    results.add(
+        f"{size} nodes: pairs with a proven backup",
+        "{proven} of {pairs} after {seconds:.0f} s",
+        f"all within {30 if size < 18 else 60} s",
+        proven=len(proven),
+        pairs=len(everyone),
+        seconds=time.monotonic() - began,
+    )
+    wait(lambda: not lab.detours(), 60)
+    # For Tailscale's own search, and for an incident to show.
+    time.sleep(10)
+    ways, transports = lab.ways(), lab.transports()
+    theirs = {(a, b) for a, b in everyone if ways.get((a, b)) or ways.get((b, a))}
+    ours = {(a, b) for a, b in everyone if {transports[a, b], transports[b, a]} <= {"lan", "direct"}}
+    results.add(
+        f"{size} nodes: Tailscale's direct pairs, direct on the backup",
+        "{both} of {tailscale}, and {more} more",
+        "all",
+        both=len(ours & theirs),
+        tailscale=len(theirs),
+        more=len(ours - theirs),
+        missing=sorted(theirs - ours),
+    )
+    titles = [one["title"] for one in lab.api("/api/v1/incidents") if one["cause"]["kind"] != "machine"]
+    results.add(f"{size} nodes: incidents at the start", "{count}", "0", count=len(titles), titles=titles)
+
+
+# --- routers -------------------------------------------------------------------------------------------------------
+
+
+def idle(lab: ReferenceLab, results: Results, down_s: float) -> None:
+    """Test traffic would speed up the recovery. So there is only one ping each way, when the time is up."""
+    for name, (site, new_address) in REBOOTS.items():
+        affected = [(lab[a], lab[b]) for a, b in pairs(lab) if (lab[a].site == site) != (lab[b].site == site)]
+        lab.router(site).reboot(new_address=new_address, down_s=down_s)
+        time.sleep(IDLE_TARGET_S)
+
+        def answers(ends: tuple[Host, Host], site: str = site) -> bool:
+            # Inwards first: a packet from the home would open its router.
+            outside, inside = sorted(ends, key=lambda host: host.site == site)
+            both = ((outside, inside), (inside, outside))
+            return all(a.ping(b.backup, count=1, timeout_s=1.0).answered for a, b in both)
+
+        with ThreadPoolExecutor(len(affected)) as pool:
+            back = sum(pool.map(answers, affected))
+        results.add(
+            f"idle backup, {name}", "{back} of {pairs} pairs back in 30 s", "all", back=back, pairs=len(affected)
+        )
+
+
+@contextlib.contextmanager
+def traffic(lab: ReferenceLab, which: Sequence[tuple[str, str]], interval_s: float) -> Iterator[list[UdpStream]]:
+    """A TCP connection for each pair, and numbered datagrams both ways."""
+    with contextlib.ExitStack() as stack:
+        for pair in which:
+            stack.enter_context(TcpStream(lab, *pair))
+        both_ways = [ends for pair in which for ends in (pair, pair[::-1])]
+        streams = [stack.enter_context(UdpStream(lab, *ends, interval_s=interval_s)) for ends in both_ways]
+        time.sleep(3)
+        yield streams
+
+
+def until_steady(streams: Sequence[UdpStream]) -> None:
+    time.sleep(3)
+    wait(lambda: all(one.gap(time.monotonic() - 3).seconds < SILENCE_S for one in streams), 60)
+
+
+def resumed_at(stream: UdpStream) -> float:
+    """When its last interruption ended; now, if it is still silent."""
+    now = time.monotonic()
+    arrivals = stream.arrivals()
+    if now - arrivals[-1].arrived > SILENCE_S:
+        return now
+    steps = itertools.pairwise(arrivals)
+    return max((b.arrived for a, b in steps if b.arrived - a.arrived > SILENCE_S and b.seq > a.seq + 1), default=0.0)
+
+
+def busy(lab: ReferenceLab, results: Results, down_s: float) -> None:
+    with traffic(lab, [("a1", "b1"), ("a1", "c1"), ("a2", "vps")], 0.02) as streams:
+        for name, (site, new_address) in REBOOTS.items():
+            wait(lambda: not lab.detours(), 60)
+            back = lab.router(site).reboot(new_address=new_address, down_s=down_s)
+            until_steady(streams)
+            each = [round(max(resumed_at(one) - back, 0.0), 2) for one in streams]
+            results.add(f"busy backup, {name}", "back after {seconds:.1f} s", "5 s", seconds=max(each), streams=each)
+
+
+def damage(streams: Sequence[UdpStream], since: float) -> dict[str, int]:
+    """Of the datagrams sent from `since` until now."""
+    end = time.monotonic()
+    time.sleep(1)
+    sent = lost = reordered = 0
+    for stream in streams:
+        arrivals = stream.arrivals()
+        first = max(one.seq for one in arrivals if one.sent < since)
+        last = min(
+            (one.seq for one in arrivals if one.sent > end), default=first + int((end - since) / stream.interval_s)
+        )
+        numbers = [one.seq for one in arrivals if first < one.seq <= last]
+        sent += last - first
+        lost += last - first - len(set(numbers))
+        reordered += sum(seq < top for seq, top in zip(numbers, itertools.accumulate(numbers, max), strict=True))
+    return {"sent": sent, "lost": lost, "reordered": reordered}
+
+
+def upgrade(lab: ReferenceLab, results: Results) -> None:
+    a, b = lab.router("a"), lab.router("b")
+    words = "{lost} lost, {reordered} reordered of {sent}"
+
+    def until_transport(transport: str) -> None:
+        until(lambda: lab.transports()["a1", "b1"] == transport, f"a1 ↔ b1 is {transport}", 400, every_s=1.0)
+
+    until_transport("direct")
+    with traffic(lab, [("a1", "b1")], 0.005) as streams:
+        blocked = a.block(b)
+        until_transport("relayed")
+        until_steady(streams)
+        seconds = max(map(resumed_at, streams)) - blocked
+        results.add("direct path blocked", "relayed after {seconds:.1f} s", seconds=seconds)
+
+        began = time.monotonic()
+        count_packets(lab["a1"], {"attempts": [f"ip daddr {b.public} meta l4proto udp {PING}"]})
+        until(lambda: counters(lab["a1"])["attempts"]["packets"], "an attempt at the direct path", 400, every_s=1.0)
+        time.sleep(3)
+        results.add("trying a dead direct path", words, "none lost", **damage(streams, began))
+
+        began = a.unblock(b)
+        until_transport("direct")
+        seconds = time.monotonic() - began
+        time.sleep(2)
+        results.add("from relayed to direct", words, "none lost", **damage(streams, began), seconds=seconds)
+
+
+# --- relay ---------------------------------------------------------------------------------------------------------
+
+
+def start_nebula(lab: ReferenceLab) -> str:
+    """The VPS is lighthouse and relay for b1 and c1. Returns c1's address."""
+    addresses = {name: f"10.61.0.{lab[name].number}" for name in ("vps", "b1", "c1")}
+    subprocess.run(["nebula-cert", "ca", "-name", "lab"], cwd=lab.dir, check=True)
+    lab["vps"].run(["nft", f"add rule inet firewall input udp dport {NEBULA_PORT} accept"])
+    for name, address in addresses.items():
+        subprocess.run(["nebula-cert", "sign", "-name", name, "-ip", f"{address}/24"], cwd=lab.dir, check=True)
+        hubs = [] if name == "vps" else [addresses["vps"]]
+        # Or Nebula would find a "direct" path inside one of the other tunnels.
+        underlay_only = {"local_allow_list": {"interfaces": {"wan0": True}}}
+        settings = {
+            "pki": {"ca": f"{lab.dir}/ca.crt", "cert": f"{lab.dir}/{name}.crt", "key": f"{lab.dir}/{name}.key"},
+            "static_host_map": {hub: [f"{lab['vps'].underlay}:{NEBULA_PORT}"] for hub in hubs},
+            "lighthouse": {"am_lighthouse": not hubs, "hosts": hubs, **underlay_only},
+            "listen": {"host": "0.0.0.0", "port": NEBULA_PORT},
+            "punchy": {"punch": True},
+            "relay": {"am_relay": not hubs, "relays": hubs},
+            "tun": {"dev": "nebula0"},
+            "firewall": {way: [{"port": "any", "proto": "any", "host": "any"}] for way in ("inbound", "outbound")},
+        }
+        file = lab[name].directory / "nebula.yml"
+        file.write_text(json.dumps(settings))
+        lab[name].run(["nft", "add rule inet firewall input iifname nebula0 accept"])
+        # One thread, as for wireguard-go.
+        lab[name].spawn(["nebula", "-config", str(file)], name="nebula", env={"GOMAXPROCS": "1"})
+    until(lambda: lab["b1"].ping(addresses["c1"], timeout_s=1.0).answered, lab.process("b1", "nebula").tail)
+    return addresses["c1"]
+
+
+def throughput(lab: ReferenceLab, address: str) -> float:
+    """Mbit/s of one TCP connection from b1 to c1."""
+    server = lab["c1"].spawn(["iperf3", "--server", "--bind", address], name="iperf")
+    until(lambda: lab["c1"].listens(5201), server.tail)
+    report = json.loads(lab["b1"].run(["iperf3", "--json", "--time", "5", "--client", address]).stdout)
+    server.kill()
+    return float(report["end"]["sum_received"]["bits_per_second"]) / 1e6
+
+
+def relay(lab: ReferenceLab, results: Results) -> None:
+    lab.router("b").block(lab.router("c"))
+    lab.start()
+    until(lambda: len(lab.proven("backup") & lab.proven("overlay")) == len(pairs(lab)), "all paths are proven")
+    lab.tailscale_dies()
+    nebula = start_nebula(lab)
+    until_settled(lab, "backup")
+    speeds: dict[str, list[float]] = {"vagus": [], "Nebula": []}
+    # With a connection, the relay probes b1 at full rate, through the loaded tunnel.
+    with TcpStream(lab, "b1", "vps"), Wire(lab, "controller", topics.node(FLEET, "vps", "report")) as wire:
+        time.sleep(6)
+        heard = {"idle": wire.heard[-2:], "loaded": []}
+        since = Since(lab)
+        for _ in range(3):
+            wire.heard.clear()
+            speeds["vagus"].append(throughput(lab, lab["c1"].service))
+            heard["loaded"] += wire.heard
+            speeds["Nebula"].append(throughput(lab, nebula))
+    for name, each in speeds.items():
+        target = "ahead of Nebula" if name == "vagus" else ""
+        results.add(
+            f"through the relay, {name}", "{median:.0f} Mbit/s ({min:.0f} to {max:.0f})", target, **table.spread(each)
+        )
+    for name, messages in heard.items():
+        reports = [report for one in messages if isinstance(report := decode(one.payload, Report), Report)]
+        links = [link for one in reports for link in one.links if (link.peer, link.path) == ("b1", "backup")]
+        results.add(
+            f"the relay's own probes, {name}",
+            "at most {late_ms:.0f} ms late, round trip {rtt_ms:.1f} ms, {loss:.0%} lost",
+            "on time",
+            # The agent does not report less than 10 ms.
+            late_ms=max(10.0, *(1000 * one.lag_s for one in reports)),
+            rtt_ms=1000 * statistics.median(link.rtt_s or 0.0 for link in links),
+            loss=max(link.loss_10s or 0.0 for link in links),
+        )
+    downs = [one["text"] for one in since.downs() if one["subject"].endswith("/backup")]
+    results.add("backup links called down under that load", "{count}", "0", count=len(downs), events=downs)
+
+
+# --- upkeep --------------------------------------------------------------------------------------------------------
+
+
+def upkeep(lab: ReferenceLab, results: Results, seconds: float) -> None:
+    """IP bytes in both directions, LAN included. Relayed packets are counted inside the tunnel, with their wrapping."""
+    nodes = {"a2": "ordinary router", "c2": "carrier-grade NAT", "vps": "the relay"}
+    tunnel = lab.interfaces["backup"]
+    # By WireGuard's message type: 1 and 2 are the handshake, 4 without a payload is a keepalive.
+    kinds = {"pings": [PING], "wireguard": ["@th,64,8 1-2", "@th,64,8 4 udp length 40"], "everything": [""]}
+    time.sleep(seconds)
+    for name in nodes:
+        port = lab[name].run(["wg", "show", tunnel, "listen-port"]).stdout.strip()
+        matches = {}
+        for where, device in (("outer", "wan0"), ("inner", tunnel)):
+            ways = (f"iifname {device} udp dport {port}", f"oifname {device} udp sport {port}")
+            matches |= {
+                f"{kind}_{where}": [f"{way} {one}" for way in ways for one in each] for kind, each in kinds.items()
+            }
+        count_packets(lab[name], matches)
+    time.sleep(seconds)
+    scale = 86400 / seconds / 1e6
+    for name, kind in nodes.items():
+        counted = counters(lab[name])
+        size = {
+            key: one["bytes"] + key.endswith("inner") * WRAPPING_BYTES * one["packets"] for key, one in counted.items()
+        }
+        pings, wireguard = (scale * (size[f"{key}_outer"] + size[f"{key}_inner"]) for key in ("pings", "wireguard"))
+        results.add(
+            f"upkeep, {kind}",
+            "{upkeep_mb:.1f} MB a day (pings {pings_mb:.1f}); whole tunnel {tunnel_mb:.0f}",
+            "30 MB",
+            upkeep_mb=pings + wireguard,
+            pings_mb=pings,
+            tunnel_mb=scale * size["everything_outer"],
+        )
+
+
+def measure(options: argparse.Namespace, results: Results) -> None:
+    rows = set(options.rows or ROWS)
+    homes = {site: replace(spec, tracks_unsolicited=options.tracking) for site, spec in HOMES.items()}
+    fleet = {"etcd": False, "homes": homes, "second_vps": options.second_vps}
+    if rows & {"start", "idle", "busy", "upgrade"}:
+        with ReferenceLab(5, **fleet) as lab:
+            start(lab, results)
+            if "idle" in rows:
+                idle(lab, results, options.down)
+            if rows & {"busy", "upgrade"}:
+                lab.tailscale_dies()
+                until_settled(lab, "backup")
+            if "upgrade" in rows:
+                upgrade(lab, results)
+            if "busy" in rows:
+                busy(lab, results, options.down)
+    if "relay" in rows:
+        # The program that delays packets would be the bottleneck.
+        with ReferenceLab(5, etcd=False, distances=False) as lab:
+            relay(lab, results)
+    if rows & {"large", "upkeep"}:
+        with ReferenceLab(18, **fleet) as lab:
+            start(lab, results)
+            if "upkeep" in rows:
+                upkeep(lab, results, options.seconds)
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser("bench/homes", description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
+    parser.add_argument("rows", nargs="*", metavar="ROW", help="what to measure (default: everything)")
+    parser.add_argument("--down", type=int, default=2, metavar="SECONDS", help="a router's downtime (default: 2)")
+    parser.add_argument(
+        "--seconds", type=int, default=140, help="upkeep: wait, then count, so long each (default: 140)"
+    )
+    parser.add_argument("--tracking", action="store_true", help="routers that track unsolicited packets")
+    parser.add_argument("--second-vps", action="store_true", help="add a second reachable node")
+    parser.add_argument("--json", type=Path, metavar="FILE", help="save the figures")
+    options = parser.parse_args()
+    if unknown := [row for row in options.rows if row not in ROWS]:
+        parser.error(f"no row {unknown[0]!r}; there are {', '.join(ROWS)}")
+    if options.down < 0 or options.seconds < 1:
+        parser.error("--down must be at least 0, and --seconds at least 1")
+    if options.json is not None and not options.json.parent.is_dir():
+        parser.error(f"--json {options.json}: there is no directory {options.json.parent}")
+    results = Results()
+    try:
+        measure(options, results)
+    except (LabError, AssertionError) as error:
+        print(f"bench/homes: stopped early: {error}", file=sys.stderr)
+        return 1
+    finally:
+        table.show("The backup behind home routers", ("", "measured", "target"), results.rows)
+        table.write(options.json, results.figures)
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
