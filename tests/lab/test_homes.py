@@ -19,7 +19,6 @@ LAN, DIRECT, RELAYED = ("a1", "a2"), ("a1", "b1"), ("b1", "c1")
 
 def test_every_pair_has_a_backup_and_keeps_it() -> None:
     with ReferenceLab() as lab, contextlib.ExitStack() as stack:
-        lab.start()
         starts_without_an_incident(lab)
         streams = [stack.enter_context(TcpStream(lab, *pair, interval_s=0.25)) for pair in (LAN, DIRECT, RELAYED)]
         etcd = stack.enter_context(EtcdWatch(lab, interval_s=1.0, timeout_s=10.0))
@@ -50,7 +49,11 @@ def test_every_pair_has_a_backup_and_keeps_it() -> None:
 
 
 def starts_without_an_incident(lab: ReferenceLab) -> None:
+    """Four nodes start at once, and the fifth joins the running fleet."""
+    lab.start("vps", "a1", "b1", "c1")
     since = Since(lab)
+    until(lambda: len(lab.proven("backup")) == 6, lambda: state(lab))
+    lab.start_agents("a2")
     until_well(lab)
     until_best_transports(lab)
     best = {pair: lab.best_transport(*pair) for pair in pairs(lab)}

@@ -78,13 +78,13 @@ class ReferenceLab(HomesLab, TailscaleLab):
         self.static_routes("overlay")
         self.start_etcd(*_K3S_TIMERS)
 
-    def start(self) -> float:
-        """Starts the cluster and then vagus; does not wait for the agents. Returns the time of their start."""
+    def start(self, *names: str) -> float:
+        """Starts the cluster and then vagus, on `names` (default: all). Returns the time when the agents were started."""
         self.start_cluster()
         self.start_broker()
         self.start_controller()
         began = time.monotonic()
-        self.start_agents()
+        self.start_agents(*names)
         return began
 
     def tailscale_dies(self) -> float:

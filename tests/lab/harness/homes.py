@@ -195,6 +195,10 @@ END"""
             settings["etcd"] = {"endpoint": "127.0.0.1:2379"}
         return services.merge(services.merge(settings, self._agent_settings), over or {})
 
+    def controller_settings(self, over: services.Settings | None = None) -> dict[str, Any]:
+        """Without a list of nodes: they become known when they join."""
+        return super().controller_settings({"nodes": None, **(over or {})})
+
     @staticmethod
     def _run_agent(host: Host) -> Process:
         """The units vagus-tunnel and vagus-agent, in that order."""
