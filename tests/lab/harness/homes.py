@@ -19,7 +19,7 @@ from lab.harness import hosts, services, tailscale_rules
 from lab.harness.faults import FAULTS, ROUTER_FAULTS, do_fault
 from lab.harness.hosts import HERE, INTERFACE, NETWORKS, PORT, Host, HostSpec, PathName
 from lab.harness.lab import Lab
-from lab.harness.namespaces import LabError, Process
+from lab.harness.namespaces import LabError, Process, weigh
 from lab.harness.routers import Router, RouterSpec, uplink_script
 from patience import PATIENCE_S
 from vagus_controller.config import Join
@@ -72,6 +72,10 @@ class HomesLab(Lab):
     # --- network -----------------------------------------------------------------------------------------------------
 
     def _set_up(self, fresh: Sequence[Host]) -> None:
+        if self._cgroup is not None:
+            # These work for the whole fleet: with one Pi's share of the CPU they would hold up everybody's packets.
+            for name in ("internet", *(host.name for host in fresh if host.site not in self._homes)):
+                weigh(self._cgroup / name, len(self.hosts))
         for index, (site, spec) in enumerate(self._homes.items(), 1):
             if site not in self.routers:
                 self.routers[site] = Router(site, index, spec, self.internet)

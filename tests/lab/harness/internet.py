@@ -65,8 +65,8 @@ class Subscriber(Protocol):
 
 
 class Internet(Namespace):
-    def __init__(self, directory: Path) -> None:
-        super().__init__("internet", directory)
+    def __init__(self, directory: Path, cgroup: Path | None = None) -> None:
+        super().__init__("internet", directory, cgroup)
         self._relay: subprocess.Popen[str] | None = None
 
     def set_up(self) -> None:

@@ -111,7 +111,7 @@ class Lab:
         sweep()
         self.dir.mkdir(mode=0o755)
         (self.dir / "owner").write_text(json.dumps({"pid": os.getpid(), "start": start_time(os.getpid())}))
-        self.internet = Internet(self.dir / "internet")
+        self.internet = Internet(self.dir / "internet", self._cgroup and self._cgroup / "internet")
         atexit.register(self.close)
         if threading.current_thread() is threading.main_thread() and signal.getsignal(signal.SIGTERM) is signal.SIG_DFL:
             self._old_sigterm = signal.signal(signal.SIGTERM, _exit_on_sigterm)
