@@ -76,7 +76,8 @@ def booted(folder: Path) -> Iterator[Machine]:
     ours, theirs = socket.socketpair()
     ours.settimeout(PATIENCE_S)
     argv = ["setpriv", "--pdeathsig", "KILL", need("qemu-system-x86_64", "qemu-system-x86")]
-    argv += ["-accel", "tcg", "-smp", "2", "-m", "1024", "-nodefaults", "-display", "none", "-no-reboot"]
+    # One CPU: a second may run a stale translation of code that the kernel has just patched ("Oops: int3").
+    argv += ["-accel", "tcg", "-smp", "1", "-m", "1024", "-nodefaults", "-display", "none", "-no-reboot"]
     argv += ["-kernel", f"{system}/vmlinuz", "-initrd", f"{system}/initrd.img", "-serial", "stdio"]
     argv += ["-append", f"{_KERNEL} systemd.default_timeout_start_sec={PATIENCE_S:.0f}", "-device", "virtio-rng"]
     for disk in (system / "root.img", _agent_disk(folder)):

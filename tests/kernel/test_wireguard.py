@@ -146,8 +146,10 @@ def test_the_relay_returns_after_its_interface_was_made_anew(homes: Homes) -> No
 
 def test_a_missing_kernel_module_is_named_and_the_remedy_works(homes: Homes) -> None:
     homes.machine.write("/etc/modprobe.d/test.conf", "blacklist nft_fwd_netdev")
-    unload = "nft delete table netdev vagus-relay-wg-vagus; sleep 1; rmmod nft_fwd_netdev"
-    until(homes, lambda: not homes.run("vps", unload, check=False))
+    homes.systemctl("stop", "vagus-agent", "vps")
+    homes.run("vps", "nft delete table netdev vagus-relay-wg-vagus")
+    until(homes, lambda: not homes.machine.run("rmmod nft_fwd_netdev", check=False))
+    homes.systemctl("start", "vagus-agent", "vps")
     until(homes, lambda: "relay-refused" in findings(homes, "vps"))
     until(homes, lambda: {"relayed-peer-silent", "standby-unproven"} <= findings(homes, "b").keys())
     homes.machine.run("modprobe nft_fwd_netdev")
