@@ -39,6 +39,8 @@ class ObstacleWatch:
         self._rounds = obstacles.Rounds()
         self._ends = _ends(config)
         self._found: dict[tuple[str, str], list[Obstacle]] = {}
+        # Links last examined before their first reply, when their WireGuard peer may not have existed yet.
+        self._premature: set[tuple[str, str]] = set()
         self._hearing = obstacles.Hearing()
 
     def reconfigure(self, config: Config) -> None:
@@ -52,6 +54,8 @@ class ObstacleWatch:
 
     def of(self, link: Link) -> Sequence[Obstacle]:
         """What is known to keep the link from carrying traffic, the most likely first."""
+        if link.last_reply is not None and (link.peer, link.path) in self._premature:
+            return ()
         return obstacles.current(self._found.get((link.peer, link.path), ()), link.state)
 
     def status(self) -> Status:
@@ -76,6 +80,7 @@ class ObstacleWatch:
     async def _examine(self, keys: Sequence[tuple[str, str]]) -> None:
         # Opened for the moment: it is needed every few minutes, and the steering's own has traffic to move.
         config, ends = self._config, [self._ends[key] for key in keys]
+        unanswered = {(link.peer, link.path) for link in self._links if link.last_reply is None}
         kernel = Netlink(config.steering)
         try:
             await kernel.open()
@@ -87,6 +92,7 @@ class ObstacleWatch:
         dead = [self._ends.get((link.peer, link.path)) for link in self._links if link.state is LinkState.DOWN]
         found = self._hearing.judge(found, filter(None, dead), monotonic())
         self._silent = frozenset(end.key for tunnel in found.tunnels.values() for end in tunnel.peers if end.silent)
+        self._premature = self._premature.difference(keys) | unanswered
         for key, end in zip(keys, ends, strict=True):
             if key not in self._ends:
                 continue  # it went meanwhile

@@ -79,7 +79,7 @@ class ReferenceLab(HomesLab, TailscaleLab):
         self.start_etcd(*_K3S_TIMERS)
 
     def start(self, *names: str) -> float:
-        """Starts the cluster and then vagus, on `names` (default: all). Returns the time when the agents were started."""
+        """Starts the cluster and then vagus, on `names` (default: all). Returns the agents' start time."""
         self.start_cluster()
         self.start_broker()
         self.start_controller()

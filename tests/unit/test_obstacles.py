@@ -560,6 +560,13 @@ def test_a_link_that_was_proven_since_is_asked_again_soon() -> None:
     assert asked(rounds, each, 10, 700) == [33, 633]
 
 
+def test_the_obstacle_of_a_link_that_comes_up_is_checked_again_at_once() -> None:
+    rounds, each = Rounds(), links(LinkState.UNKNOWN)
+    assert asked(rounds, each, 0, 10) == [3]
+    each[0].state = LinkState.UP
+    assert asked(rounds, each, 10, 50, frozenset({("n0", "backup")})) == [10, 40]
+
+
 def test_a_link_that_dies_is_asked_soon_but_not_twice_in_half_a_minute() -> None:
     rounds, each = Rounds(), links(LinkState.UP)
     assert asked(rounds, each, 0, 10) == [0]

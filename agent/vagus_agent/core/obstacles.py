@@ -746,7 +746,9 @@ class Rounds:
             if before is not None:
                 at, was_proven = before
                 quiet = proven and was_proven and key not in hindered
-                if now - at < (AT_LEAST_EVERY_S if quiet else AT_MOST_EVERY_S):
+                # The obstacle of a link that has come up since is probably gone, and would raise an incident.
+                outdated = proven and not was_proven and key in hindered
+                if not outdated and now - at < (AT_LEAST_EVERY_S if quiet else AT_MOST_EVERY_S):
                     continue
             self._examined[key] = (now, proven)
             found.append(key)
