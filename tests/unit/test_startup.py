@@ -110,3 +110,15 @@ def test_a_trouble_soon_after_the_start_is_not_blamed_on_the_wait_for_a_first_re
     world.dead = {(("berlin-1", "tokyo-1"), "backup")}
     world.run(10)
     assert world.found == ["link berlin-1--tokyo-1/backup down"]
+
+
+@pytest.mark.parametrize(("install_s", "incidents"), [(300, 0), (1000, 1)])
+def test_a_node_of_the_inventory_has_time_for_its_installation(install_s, incidents):
+    world = IncidentWorld({"home": ("a", "b")})
+    world.fleet.expect("c")
+    world.run(install_s)
+    world.world.seq["c"] = 0
+    world.names, world.peers["c"], world.site_of["c"] = ("a", "b", "c"), [], "home"
+    world.fleet.on_presence(world.presence("c"), world.now)
+    world.run(60)
+    assert world.ids == incidents

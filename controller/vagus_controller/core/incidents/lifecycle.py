@@ -33,6 +33,8 @@ from vagus_controller.views import IncidentBrief, IncidentView, LedgerEntry, Ref
 SETTLE_S: Final = 5.0
 # Nobody waits for a word longer than this: a metered node may report every 5 minutes.
 SETTLE_MOST_S: Final = 30.0
+# A new controller runs minutes before its nodes have an agent.
+_INSTALL_S: Final = 900.0
 # For so long a lost quorum waits for the verdict on members that are late; a dead node is called so within 10 s or so.
 _JUDGED_S: Final = 15.0
 HOLD_S: Final = 30.0
@@ -282,12 +284,20 @@ class Incidents:
             # What vagus has done something about is told, however short it was.
             return incident.acted
         if incident.severity not in _LOUD:
-            return incident.severity is Severity.UNKNOWN and lasted >= SETTLE_MOST_S
+            wait = _INSTALL_S if self._awaits_installation(incident, now) else SETTLE_MOST_S
+            return incident.severity is Severity.UNKNOWN and lasted >= wait
         if incident.cause.kind == "controller":
             # Of one that starts, or whose broker does, it is soon over; each time anew.
             return now - max(trouble.seen for trouble in incident.bad()) >= SETTLE_MOST_S
         most = SETTLE_MOST_S if incident.lost_quorum() is None else _JUDGED_S
         return lasted >= most or not self._waits(incident)
+
+    def _awaits_installation(self, incident: Incident, now: float) -> bool:
+        """Whether it is only about nodes of which the broker had no trace until a moment ago."""
+        nodes = (self._fleet.nodes.get(subject) if kind == "liveness" else None for kind, subject in incident.troubles)
+        return all(
+            node is not None and (node.first_seen is None or now - node.first_seen < SETTLE_MOST_S) for node in nodes
+        )
 
     def _waits(self, incident: Incident) -> bool:
         """Whether a node in it has not been heard since it began, and is not judged yet."""
