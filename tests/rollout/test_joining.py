@@ -199,8 +199,8 @@ def test_traffic_leaves_a_dead_overlay_by_itself_and_the_person_is_notified(pers
     form.get_by_role("button", name="Save and send a test").click()
     expect(page.get_by_text("phone: test sent.")).to_be_visible()
     page.get_by_role("link", name="Fleet").click()
-    # A new node may begin with an incident, which could take in the cut. Load and disk are those of this machine.
-    person.until(lambda: set(person.incidents()) <= {"load", "machine"})
+    # A fresh fleet has no incident. Load and disk are those of this machine.
+    assert set(person.incidents()) <= {"load", "machine"}, person.hosts["austin"].ssh("vagusctl incidents").stdout
     person.until(lambda: person.way("tokyo", "berlin") == "tailscale0")
     members = [person.hosts[name] for name in HOMES]
     with etcd_cluster.running(*members):
