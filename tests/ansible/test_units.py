@@ -100,12 +100,12 @@ def onlooker(host: BootedHost) -> Iterator[Callable[[], str]]:
             child.wait(10)
 
 
-def test_the_agent_has_one_capability_and_no_way_to_more(fleet: Hosts) -> None:
+def test_the_agent_has_two_capabilities_and_no_way_to_more(fleet: Hosts) -> None:
     pid = shown(fleet["tokyo"], "MainPID")
     text = fleet["tokyo"].ssh(f"cat /proc/{pid}/status").stdout
     found = dict(line.split(":\t", 1) for line in text.splitlines() if ":\t" in line)
     for each in ("CapInh", "CapPrm", "CapEff", "CapBnd", "CapAmb"):
-        assert int(found[each], 16) == 1 << 12, each
+        assert int(found[each], 16) == 1 << 12 | 1 << 13, each  # CAP_NET_ADMIN, CAP_NET_RAW
     assert (found["NoNewPrivs"], found["Seccomp"]) == ("1", "2")
     assert found["Uid"].split()[0] != "0"
     pid = shown(fleet["vps"], "MainPID", "vagus-controller")
