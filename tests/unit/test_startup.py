@@ -115,6 +115,7 @@ def test_a_trouble_soon_after_the_start_is_not_blamed_on_the_wait_for_a_first_re
 @pytest.mark.parametrize(("install_s", "incidents"), [(300, 0), (1000, 1)])
 def test_a_node_of_the_inventory_has_time_for_its_installation(install_s, incidents):
     world = IncidentWorld({"home": ("a", "b")})
+    world.fleet._expected = frozenset(world.names)
     world.fleet.expect("c")
     world.run(install_s)
     world.world.seq["c"] = 0
