@@ -88,7 +88,8 @@ _NETWORK = """
 sysctl -qw net.ipv6.conf.all.accept_dad=0 net.ipv6.conf.default.accept_dad=0 net.ipv6.conf.default.accept_ra=0
 ip addr add {host.underlay}/16 dev wan0
 ip addr add {host.underlay6}/64 dev wan0 nodad
-ip link set wan0 up
+# The same MAC address at every boot, or neighbours would not reach it until their ARP entries expire.
+ip link set wan0 address 02:00:00:00:01:{host.number:02x} up
 ip route add default via {INTERNET} dev wan0
 ip -6 route add default via {INTERNET6} dev wan0
 """
