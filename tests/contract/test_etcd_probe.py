@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import os
 import signal
-import socket
 import subprocess
 import time
 from collections.abc import Callable, Iterator
@@ -20,6 +19,7 @@ import pytest
 
 from contract.tls_server import openssl
 from patience import PATIENCE_S, until
+from ports import free_port
 from unit.agent_world import A
 from vagus_agent import config, doctor
 from vagus_agent.probes import etcd as etcd_probe
@@ -30,11 +30,7 @@ TIMEOUT_S = 0.5
 
 
 def free_ports(count: int) -> list[int]:
-    with contextlib.ExitStack() as stack:
-        sockets = [stack.enter_context(socket.socket()) for _ in range(count)]
-        for sock in sockets:
-            sock.bind(("127.0.0.1", 0))
-        return [int(sock.getsockname()[1]) for sock in sockets]
+    return [free_port() for _ in range(count)]
 
 
 @dataclass
