@@ -152,6 +152,11 @@ class Link(Message, frozen=True, kw_only=True):
     transport: Text = ""
     # Who relays: a node's name, or one of Tailscale's relays.
     relayed_by: Text = ""
+    # TCP ports of the peer that the pair uses, and that new connections do not reach over this path.
+    blocked_ports: Annotated[tuple[Annotated[int, Meta(ge=1, le=65535)], ...], Meta(max_length=64)] = ()
+    # Of the current path: its probes pass, but the kernel sends the pair's traffic elsewhere, where it is lost. The
+    # interface that takes it, or "unreachable".
+    diverted_to: Text = ""
 
 
 class Relayed(Message, frozen=True, kw_only=True):
