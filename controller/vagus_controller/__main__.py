@@ -21,7 +21,7 @@ try:
     from vagus_controller.config import Config
     from vagus_controller.config_file import ConfigError, check_contents, load, load_fleet_key, read_fleet_key
     from vagus_controller.provision import keys_file, provision
-    from vagus_controller.views import Refused
+    from vagus_controller.records import Refused
 except ModuleNotFoundError as error:
     extras.missing("vagus-controller", "controller", error)
 

@@ -43,28 +43,22 @@ from vagus_controller.history.event_log import EventLog
 from vagus_controller.history.incident_service import IncidentService
 from vagus_controller.history.store import Store
 from vagus_controller.joining.joiner import Joiner, Progress, Surroundings
-from vagus_controller.schedule import Schedule
-from vagus_controller.settings import reload
-from vagus_controller.settings.keeper import SettingsKeeper
-from vagus_controller.timekeeper import Timekeeper, words
-from vagus_controller.views import (
-    AgentView,
-    ChannelView,
-    CheckView,
+from vagus_controller.records import (
     DrillAsk,
     DrillView,
-    FleetView,
     IncidentView,
-    JoiningView,
     LedgerEntry,
-    LineView,
-    NotificationTest,
     PauseView,
     PlanAsk,
     PlanView,
     Refused,
     Severity,
 )
+from vagus_controller.schedule import Schedule
+from vagus_controller.settings import reload
+from vagus_controller.settings.keeper import SettingsKeeper
+from vagus_controller.timekeeper import Timekeeper, words
+from vagus_controller.views import AgentView, ChannelView, CheckView, FleetView, JoiningView, LineView, NotificationTest
 from vagus_controller.views.explain import explain_pair
 from vagus_controller.views.snapshot import Snapshot, agent_view, summary
 from vagus_protocol import topics

@@ -17,9 +17,10 @@ from time import monotonic
 from typing import Any, Final, Literal
 
 from vagus_controller.config import Channel
-from vagus_controller.core.detect.verdict import seconds
 from vagus_controller.core.incidents.notices import Notice
-from vagus_controller.views import ChannelView, NotificationTest, Severity
+from vagus_controller.durations import seconds
+from vagus_controller.records import Severity
+from vagus_controller.views import ChannelView, NotificationTest
 from vagus_runtime.settings import ConfigError, read_line
 
 log = logging.getLogger("vagus.notify")

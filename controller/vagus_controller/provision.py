@@ -30,7 +30,7 @@ from vagus_controller import mosquitto
 from vagus_controller.config import Config
 from vagus_controller.config_file import read_fleet_key
 from vagus_controller.joining import book
-from vagus_controller.views import Refused
+from vagus_controller.records import Refused
 from vagus_protocol.signing import KEY_BYTES, broker_password, node_key, probe_key
 
 HOME_ASSISTANT: Final = "homeassistant"

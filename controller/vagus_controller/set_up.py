@@ -11,7 +11,7 @@ from typing import Final
 
 from vagus_controller.config_file import load
 from vagus_controller.provision import BROKER, CONTROLLER, provision
-from vagus_controller.views import Refused
+from vagus_controller.records import Refused
 
 _EXAMPLES: Final = Path(__file__).with_name("examples")
 _UNITS: Final = Path("/etc/systemd/system")

@@ -22,24 +22,26 @@ from vagus_controller.api.app import create_app, serve
 from vagus_controller.api.stream import ChangeFeed
 from vagus_controller.config import Config
 from vagus_controller.notify import Messenger
+from vagus_controller.records import (
+    DrillAsk,
+    DrillView,
+    IncidentView,
+    LedgerEntry,
+    NoteView,
+    PauseView,
+    PlanAsk,
+    PlanView,
+    Refused,
+)
 from vagus_controller.views import (
     AgentView,
     Change,
     ChannelView,
     CheckView,
-    DrillAsk,
-    DrillView,
     EventEntry,
     FleetView,
     Gate,
-    IncidentView,
-    LedgerEntry,
-    NoteView,
     NotificationTest,
-    PauseView,
-    PlanAsk,
-    PlanView,
-    Refused,
     Snapshot,
     Wanted,
 )

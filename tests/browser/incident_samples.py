@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 from browser.samples import AT, BERLIN, LISBON, OSAKA, VPS
-from vagus_controller.views import (
+from vagus_controller.records import (
     CauseView,
-    ChannelView,
     IncidentBrief,
     IncidentStep,
     IncidentView,
@@ -13,6 +12,7 @@ from vagus_controller.views import (
     Severity,
     TroubleView,
 )
+from vagus_controller.views import ChannelView
 
 
 def overlay_of_osaka(incident_id: int = 12) -> IncidentView:

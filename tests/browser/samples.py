@@ -7,29 +7,31 @@ from itertools import combinations
 
 from msgspec.structs import replace
 
+from vagus_controller.records import (
+    DrillPairView,
+    DrillView,
+    LastDrill,
+    LedgerEntry,
+    PauseView,
+    PlanView,
+    Severity,
+    StageView,
+    StepView,
+)
 from vagus_controller.views import (
     AgentView,
     CheckView,
-    DrillPairView,
-    DrillView,
     EventEntry,
     FleetView,
-    LastDrill,
-    LedgerEntry,
     LinkEnd,
     MemberView,
     NodeView,
     PairView,
     PathSetting,
     PathView,
-    PauseView,
     PeerSetting,
-    PlanView,
     QuorumView,
-    Severity,
-    StageView,
     Steering,
-    StepView,
     VerdictView,
 )
 from vagus_protocol.messages import (

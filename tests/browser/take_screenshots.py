@@ -24,7 +24,8 @@ from browser.chromium import chromium
 from browser.incident_samples import brief, overlay_of, overlay_of_osaka, spike_of_last_week
 from browser.samples import BERLIN, LISBON, OSAKA, VPS
 from vagus_controller.config import PublicStatus, StatusGroup
-from vagus_controller.views import FleetView, IncidentView, Severity
+from vagus_controller.records import IncidentView, Severity
+from vagus_controller.views import FleetView
 
 IMAGES = Path(__file__).resolve().parents[2] / "docs" / "images"
 LARGEST = 150_000

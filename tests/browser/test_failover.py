@@ -9,7 +9,7 @@ from browser import samples
 from browser.board import Board, Site
 from browser.samples import BERLIN, LISBON, OSAKA, VPS
 from door import VIEWER, VIEWER_PASSWORD
-from vagus_controller.views import PlanAsk
+from vagus_controller.records import PlanAsk
 
 
 def test_what_waits_for_a_person_is_first_and_is_approved(page: Page, site: Site, board: Board) -> None:

@@ -6,16 +6,8 @@ from contract.fleet_samples import MemoryOperator
 from unit.brain_world import Floor
 from vagus_controller.core.brain import Brain
 from vagus_controller.core.commands import Commands
-from vagus_controller.views import (
-    CheckView,
-    DrillAsk,
-    DrillView,
-    FleetView,
-    LedgerEntry,
-    PauseView,
-    PlanAsk,
-    PlanView,
-)
+from vagus_controller.records import DrillAsk, DrillView, LedgerEntry, PauseView, PlanAsk, PlanView
+from vagus_controller.views import CheckView, FleetView
 from vagus_controller.views.explain import explain_pair
 from vagus_controller.views.snapshot import Snapshot
 

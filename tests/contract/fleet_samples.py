@@ -20,24 +20,26 @@ from vagus_controller.api.stream import ChangeFeed
 from vagus_controller.config import History
 from vagus_controller.history.archive import Archive
 from vagus_controller.history.store import Store
-from vagus_controller.views import (
-    AgentView,
-    Change,
-    ChannelView,
-    CheckView,
+from vagus_controller.records import (
     DrillAsk,
     DrillView,
-    EventEntry,
-    FleetView,
     IncidentView,
     LedgerEntry,
-    NotificationTest,
-    Operator,
     PauseView,
     PlanAsk,
     PlanView,
     Refused,
     Severity,
+)
+from vagus_controller.views import (
+    AgentView,
+    Change,
+    ChannelView,
+    CheckView,
+    EventEntry,
+    FleetView,
+    NotificationTest,
+    Operator,
     Snapshot,
 )
 from whole import Whole
@@ -204,7 +206,8 @@ class Running:
         self._thread = threading.Thread(target=lambda: asyncio.run(self._serve()), daemon=True)
         self._thread.start()
         assert self._ready.wait(PATIENCE_S), "the server did not start"
-        until(lambda: answers(self.port), "the server answers")
+        until(lambda: self._serving.done() or answers(self.port), "the server answers")
+        assert not self._serving.done(), f"the server ended: {self._serving.exception()!r}"
 
     def stop(self) -> None:
         if self._thread.is_alive():

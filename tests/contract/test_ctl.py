@@ -22,7 +22,8 @@ from contract.clients import Command, environment, failed
 from contract.fleet_samples import PAIR, TOKEN, Running
 from contract.vagusctl import PROGRAM
 from unit.relay_world import Homes
-from vagus_controller.views import DrillAsk, FleetView, PlanAsk, Severity, WindowView
+from vagus_controller.records import DrillAsk, PlanAsk, Severity
+from vagus_controller.views import FleetView, WindowView
 
 # --- showing --------------------------------------------------------------------------------------------------------
 

@@ -26,7 +26,7 @@ from vagus_controller.api.join_site import serve_joining
 from vagus_controller.config import Config, Http, Join, Mqtt
 from vagus_controller.joining.joiner import Joiner, Progress, Surroundings
 from vagus_controller.joining.registry import VALID_S
-from vagus_controller.views import Refused
+from vagus_controller.records import Refused
 
 MACHINE, OTHER = ("1" * 64, "2" * 64)
 

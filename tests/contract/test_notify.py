@@ -16,7 +16,8 @@ from vagus_controller import notify as notify_module
 from vagus_controller.config import Channel
 from vagus_controller.core.incidents.notices import Notice
 from vagus_controller.notify import Messenger, scrubbed, service_of
-from vagus_controller.views import ChannelView, Severity
+from vagus_controller.records import Severity
+from vagus_controller.views import ChannelView
 from vagus_runtime.settings import ConfigError
 
 

@@ -20,7 +20,8 @@ from vagus_agent.saver import Saver
 from vagus_agent.state import State, StateFile
 from vagus_controller.history import database
 from vagus_controller.history.store import Store
-from vagus_controller.views import Severity, Wanted
+from vagus_controller.records import Severity
+from vagus_controller.views import Wanted
 
 STATE = State(epoch=3, generation=7)
 

@@ -20,7 +20,7 @@ from build_release import build
 from share import share
 from unit.fleet_builders import World
 from vagus_controller.core.detect.quorum import Quorum
-from vagus_controller.views import Severity
+from vagus_controller.records import Severity
 from vagus_protocol.messages import Etcd
 from wheelhouse import Target, Wheelhouse, default_cache, sha256_of
 

@@ -18,8 +18,8 @@ from vagus_controller.core.commands import Commands
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.fleet.fleet import Notice
 from vagus_controller.core.incidents import notices
+from vagus_controller.records import DrillAsk, IncidentView, LedgerEntry, PlanAsk, Refused, Severity
 from vagus_controller.schedule import Schedule
-from vagus_controller.views import DrillAsk, IncidentView, LedgerEntry, PlanAsk, Refused, Severity
 from vagus_protocol import topics
 
 Trace = Callable[[str, str], None]

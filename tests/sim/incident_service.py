@@ -13,7 +13,7 @@ from vagus_controller.config import Config
 from vagus_controller.core.brain import Brain
 from vagus_controller.core.incidents.lifecycle import Incidents
 from vagus_controller.core.incidents.notices import Notice, Notices, Saved
-from vagus_controller.views import IncidentView
+from vagus_controller.records import IncidentView
 
 
 class Reader(Protocol):

@@ -19,7 +19,7 @@ from vagus_controller.core.failover.policy import Failover
 from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.core.incidents.lifecycle import Incidents
 from vagus_controller.core.incidents.scopes import judge
-from vagus_controller.views import IncidentView, LedgerEntry, Severity
+from vagus_controller.records import IncidentView, LedgerEntry, Severity
 from vagus_protocol.messages import Link, PeerOffer, Stalls, Throttling, Unwritten
 
 TICK_S = 0.5

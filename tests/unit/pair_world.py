@@ -8,7 +8,7 @@ from vagus_controller import config
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.failover.policy import Decision, Failover, Situation
 from vagus_controller.core.fleet.fleet import Fleet
-from vagus_controller.views import Severity
+from vagus_controller.records import Severity
 from vagus_protocol.messages import Link, LinkState, PathOffer, PeerOffer, Presence, Report
 
 PAIR = ("a", "b")

@@ -13,7 +13,8 @@ import pytest
 
 from vagus_controller.history import store as store_module
 from vagus_controller.history.store import Store
-from vagus_controller.views import EventEntry, Severity
+from vagus_controller.records import Severity
+from vagus_controller.views import EventEntry
 
 
 class Place:

@@ -242,21 +242,25 @@ _DECIDING = (
     "vagus_protocol",
     "vagus_controller.core",
     "vagus_controller.config",
-    "vagus_controller.views",
+    "vagus_controller.records",
+    "vagus_controller.text",
     "vagus_controller.durations",
 )
+_SHOWING = (*_DECIDING, "vagus_controller.views")
 _WIREGUARD = tuple(f"vagus_agent.wireguard.{name}" for name in ("endpoints", "peers", "mesh"))
 PURE_PACKAGES = {
     "vagus_protocol": ("vagus_protocol",),
     "vagus_agent.core": ("vagus_protocol", "vagus_agent.core", "vagus_agent.config", *_WIREGUARD),
     **dict.fromkeys(_WIREGUARD, ("vagus_protocol", "vagus_agent.config", *_WIREGUARD)),
-    "vagus_controller.accounts.book": ("vagus_controller.views",),
+    "vagus_controller.accounts.book": ("vagus_controller.records", "vagus_controller.views"),
     "vagus_controller.accounts.throttle": (),
     "vagus_controller.accounts.sessions": ("vagus_controller.accounts.book",),
     "vagus_controller.core": _DECIDING,
-    "vagus_controller.views": _DECIDING,
-    "vagus_controller.settings.additions": _DECIDING,
-    "vagus_controller.settings.filed": (*_DECIDING, "vagus_controller.settings.additions"),
+    "vagus_controller.records": (),
+    "vagus_controller.text": _DECIDING,
+    "vagus_controller.views": _SHOWING,
+    "vagus_controller.settings.additions": _SHOWING,
+    "vagus_controller.settings.filed": (*_SHOWING, "vagus_controller.settings.additions"),
     "vagus_controller.settings.reload": _DECIDING,
     "vagus_controller.history.figures": ("vagus_protocol",),
     "vagus_controller.history.rollup": (),
@@ -397,7 +401,7 @@ def test_no_module_reads_a_sentence() -> None:
     """Who rewords one must not decide who is woken up: decide by state and facts, and write text last."""
     found, needed = [], set()
     for module, tree in trees().items():
-        if not (is_in(module, "vagus_controller.core") or is_in(module, "vagus_controller.views")):
+        if not any(is_in(module, f"vagus_controller.{name}") for name in ("core", "text", "views")):
             continue
         for function, line, code in readings(tree):
             if f"{module}:{function}" in READS_FOR:

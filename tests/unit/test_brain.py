@@ -14,7 +14,7 @@ from unit.brain_world import HOLD_S, KEY, NODES, Floor, Outbox
 from vagus_controller.core.brain import TICK_S, Brain
 from vagus_controller.core.leader.leadership import TAKEOVER_S
 from vagus_controller.core.moves.transaction import PATIENCE_S
-from vagus_controller.views import IncidentBrief, Refused, Severity
+from vagus_controller.records import IncidentBrief, Refused, Severity
 from vagus_controller.views.snapshot import Snapshot, summary
 from vagus_protocol import topics
 from vagus_protocol.codec import encode

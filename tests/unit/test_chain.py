@@ -14,7 +14,7 @@ from vagus_controller.core.detect.quorum import Quorum
 from vagus_controller.core.detect.verdict import Facts, Kind, LinkFacts, LoadFacts, QuorumFacts, Verdict
 from vagus_controller.core.incidents.scopes import Cause, Trouble
 from vagus_controller.core.incidents.text import doubts, time_of_day, why
-from vagus_controller.views import Severity
+from vagus_controller.records import Severity
 from vagus_protocol.messages import Etcd, Process, Relay
 
 THREE = {"austin": ("austin",), "tokyo": ("tokyo",), "berlin": ("berlin",)}

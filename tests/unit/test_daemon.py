@@ -14,7 +14,8 @@ from patience import until
 from unit.fleet_builders import config, report, system
 from vagus_controller.config import Store
 from vagus_controller.daemon import Controller
-from vagus_controller.views import Severity, Wanted
+from vagus_controller.records import Severity
+from vagus_controller.views import Wanted
 
 
 def test_a_store_that_does_not_work_is_an_event_once_when_it_begins(tmp_path: Path) -> None:

@@ -16,7 +16,7 @@ from vagus_controller import config
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.failover.damping import DEATH_PENALTY, MOVE_PENALTY, Damping, ceiling
 from vagus_controller.core.failover.policy import Decision, Failover, Memory
-from vagus_controller.views import Severity
+from vagus_controller.records import Severity
 from vagus_protocol.messages import LinkState
 
 SETTINGS = config.Damping()

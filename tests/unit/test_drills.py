@@ -13,8 +13,8 @@ from unit.brain_world import NODES, Floor
 from vagus_controller.core.brain import TICK_S
 from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.core.moves.transaction import HOLD_S, LONGEST_DRILL_S
+from vagus_controller.records import DrillAsk, DrillView, Refused
 from vagus_controller.schedule import Schedule
-from vagus_controller.views import DrillAsk, DrillView, Refused
 from vagus_controller.views.snapshot import Snapshot
 from vagus_protocol.messages import Observed
 

@@ -11,7 +11,8 @@ from vagus_controller.api.stream import ChangeFeed
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.history.event_log import EventLog
 from vagus_controller.history.store import Store
-from vagus_controller.views import EventEntry, Severity, Wanted
+from vagus_controller.records import Severity
+from vagus_controller.views import EventEntry, Wanted
 
 
 @pytest.fixture

@@ -18,7 +18,7 @@ from vagus_controller.core.failover import guards
 from vagus_controller.core.failover.policy import Decision, Intent
 from vagus_controller.core.leader.leadership import TAKEOVER_S, Leadership
 from vagus_controller.durations import seconds
-from vagus_controller.views import Severity
+from vagus_controller.records import Severity
 from vagus_protocol.messages import ControllerPresence, LinkState, Observed, ObservedState
 
 

@@ -18,7 +18,7 @@ from vagus_controller.core.leader.leadership import TAKEOVER_S
 from vagus_controller.core.leader.orders import REFRESH_S, Book, Standing
 from vagus_controller.core.moves.plans import OPEN
 from vagus_controller.core.moves.transaction import TAKE_UP_S
-from vagus_controller.views import DrillAsk, LedgerEntry, PauseView, Refused, Severity
+from vagus_controller.records import DrillAsk, LedgerEntry, PauseView, Refused, Severity
 from vagus_controller.views.explain import explain_pair
 from vagus_controller.views.snapshot import Snapshot
 from vagus_protocol import topics

@@ -18,7 +18,8 @@ from vagus_controller.ctl.nodes import as_inventory
 from vagus_controller.joining import book, endpoints, registry
 from vagus_controller.joining.registry import VALID_S, Entry, Line, Registry
 from vagus_controller.joining.settings import agent_toml
-from vagus_controller.views import AddedView, Refused
+from vagus_controller.records import Refused
+from vagus_controller.views import AddedView
 from vagus_runtime.settings import ConfigError
 
 NETWORKS = (("10.99.0.0/24", "fd99::/64"), ("10.88.0.0/24",))

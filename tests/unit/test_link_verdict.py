@@ -13,7 +13,7 @@ from unit.fleet_builders import World, event, goodbye, link, presence
 from vagus_controller.core.detect.ends import proven
 from vagus_controller.core.detect.link import Links
 from vagus_controller.core.detect.verdict import Verdict
-from vagus_controller.views import Severity
+from vagus_controller.records import Severity
 from vagus_protocol.messages import Link, LinkState, PathOffer, Relay
 
 A, B = "austin-1", "tokyo-1"

@@ -8,9 +8,11 @@ from hypothesis import strategies as st
 
 from unit.fleet_builders import World, event, goodbye, last_will, link, links, presence, report
 from vagus_controller.core.detect.liveness import Liveness
-from vagus_controller.core.detect.verdict import Hysteresis, Verdict, follow, seconds, some
+from vagus_controller.core.detect.verdict import Hysteresis, Verdict, follow
 from vagus_controller.core.fleet.local_health import LocalHealth
-from vagus_controller.views import Severity
+from vagus_controller.durations import seconds
+from vagus_controller.records import Severity
+from vagus_controller.text.phrases import some
 from vagus_protocol.messages import PathOffer
 
 NODES = ("a", "b", "c", "d", "e")

@@ -13,7 +13,7 @@ from unit.incident_world import CITIES, IncidentWorld
 from unit.notice_world import NOON, Desk, channel, whats
 from vagus_controller.config import Window
 from vagus_controller.core.failover.windows import Windows
-from vagus_controller.views import Severity
+from vagus_controller.records import Severity
 
 HOUR = 3600.0
 

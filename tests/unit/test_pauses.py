@@ -8,7 +8,7 @@ import pytest
 
 from unit.pair_world import World
 from vagus_controller.core.failover.pauses import Pauses, as_orders
-from vagus_controller.views import Refused
+from vagus_controller.records import Refused
 
 
 def test_pauses_cover_end_and_survive_a_restart() -> None:

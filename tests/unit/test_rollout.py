@@ -14,7 +14,7 @@ import pytest
 import wording
 from unit import fleet_builders as build
 from unit.brain_world import NODES, Floor
-from vagus_controller.views import CauseView, IncidentBrief, PlanView, Severity
+from vagus_controller.records import CauseView, IncidentBrief, PlanView, Severity
 from vagus_controller.views.snapshot import Snapshot
 
 PLUGINS = Path(__file__).parents[2] / "ansible/plugins"

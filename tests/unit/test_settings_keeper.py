@@ -15,8 +15,8 @@ import wording
 from settings_under_test import FILED, keeper
 from vagus_controller.config import Channel, Config, Failover, Notify, Window
 from vagus_controller.kept_files import Unsaved
+from vagus_controller.records import Refused
 from vagus_controller.settings.keeper import FILE, URLS, SettingsKeeper
-from vagus_controller.views import Refused
 from vagus_protocol.messages import WindowOrder
 
 SUNDAY = Window(at="sun 02:00-04:00", reason="router firmware")

@@ -20,7 +20,8 @@ from patience import until
 from unit.store_world import Opener, Place, event, fill, opened, saved
 from vagus_controller.history import journals
 from vagus_controller.history.store import SCHEMA_VERSION, Store
-from vagus_controller.views import LedgerEntry, Wanted, concerns
+from vagus_controller.records import LedgerEntry
+from vagus_controller.views import Wanted, concerns
 
 __all__ = ["opened"]
 

@@ -13,7 +13,7 @@ from unit.pair_world import PAIR, UP, World
 from vagus_controller.config import Threshold
 from vagus_controller.core.detect.thresholds import Limits, Thresholds
 from vagus_controller.core.detect.verdict import Verdict
-from vagus_controller.views import Severity
+from vagus_controller.records import Severity
 from vagus_controller.views.snapshot import Snapshot
 from vagus_protocol.messages import Disk
 

@@ -14,7 +14,7 @@ import wording
 from unit.fleet_builders import World, link, report, system
 from vagus_controller.core.detect.link import Links
 from vagus_controller.core.detect.verdict import Verdict
-from vagus_controller.views import Severity
+from vagus_controller.records import Severity
 from vagus_protocol.messages import Link, LinkState, Relay
 
 A, B = "austin", "tokyo"

@@ -16,7 +16,8 @@ from share import examples
 from vagus_controller.ctl.picture import Picture, heard, with_entries
 from vagus_controller.ctl.screen import draw, share
 from vagus_controller.ctl.signs import PLAIN, SIGNS, Signs
-from vagus_controller.views import FleetView, IncidentBrief, Severity
+from vagus_controller.records import IncidentBrief, Severity
+from vagus_controller.views import FleetView
 
 AT = samples.AT
 

@@ -10,7 +10,7 @@ from typing import Final, Literal
 from msgspec import Struct
 from msgspec.structs import replace
 
-from vagus_controller.views import Refused
+from vagus_controller.records import Refused
 
 Role = Literal["viewer", "operator"]
 Origin = Literal["password", "oidc", "file"]

@@ -17,7 +17,7 @@ from vagus_controller.accounts.book import Book, User
 from vagus_controller.accounts.files import AccountsFile
 from vagus_controller.accounts.passwords import hash_password
 from vagus_controller.config import Http
-from vagus_controller.views import Refused
+from vagus_controller.records import Refused
 from vagus_runtime import text
 
 

@@ -15,7 +15,7 @@ from vagus_controller.accounts.access import Access
 from vagus_controller.accounts.book import Origin, Role, Token, User
 from vagus_controller.api.auth import Asked, address, identity, manager
 from vagus_controller.api.routes import Ask
-from vagus_controller.views import View
+from vagus_controller.records import View
 
 _MAX_TOKEN_S: Final = 10 * 365 * 86400
 

@@ -16,8 +16,9 @@ from vagus_controller.api.routes import Ask, unknown, who_asks
 from vagus_controller.config import Channel
 from vagus_controller.config_file import mistakes_in
 from vagus_controller.notify import reads_files
+from vagus_controller.records import Refused
 from vagus_controller.settings.keeper import SettingsKeeper
-from vagus_controller.views import ChannelView, NotificationTest, Operator, Refused
+from vagus_controller.views import ChannelView, NotificationTest, Operator
 from vagus_protocol.messages import Name
 
 Url = Annotated[str, Meta(min_length=1, max_length=4000)]

@@ -19,7 +19,7 @@ import msgspec
 from vagus_controller.api.serving import listen, serve_until_cancelled
 from vagus_controller.config import Join
 from vagus_controller.joining.joiner import Claim, Joiner
-from vagus_controller.views import Refused
+from vagus_controller.records import Refused
 
 log = logging.getLogger("vagus.joining")
 

@@ -16,7 +16,8 @@ from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 
 from vagus_controller.history.figures import figures, value_of
-from vagus_controller.views import ChannelView, FleetView, NodeView, PathView, Severity
+from vagus_controller.records import Severity
+from vagus_controller.views import ChannelView, FleetView, NodeView, PathView
 
 MAX_PAIRS: Final = 2000
 CONTENT_TYPE: Final = "text/plain; version=0.0.4"

@@ -18,7 +18,7 @@ from vagus_controller.accounts.passwords import Busy
 from vagus_controller.api.mistakes import mistakes
 from vagus_controller.api.page import shell
 from vagus_controller.kept_files import Unsaved
-from vagus_controller.views import Refused, View
+from vagus_controller.records import Refused, View
 
 log = logging.getLogger("vagus.api")
 

@@ -28,31 +28,33 @@ from vagus_controller.api.stream import (
     parse_marks,
 )
 from vagus_controller.names import pair_of, subject_of
-from vagus_controller.views import (
-    ABOUT_PERSONS,
+from vagus_controller.records import (
     LONGEST_PAUSE_S,
     LONGEST_REASON,
-    AgentView,
-    CheckView,
     DrillAsk,
     DrillView,
+    IncidentView,
+    LedgerEntry,
+    PauseView,
+    PlanAsk,
+    PlanView,
+    Refused,
+    View,
+)
+from vagus_controller.views import (
+    ABOUT_PERSONS,
+    AgentView,
+    CheckView,
     EventEntry,
     FleetView,
     History,
-    IncidentView,
-    LedgerEntry,
     NodeView,
     Operator,
     Pair,
     PairView,
-    PauseView,
-    PlanAsk,
-    PlanView,
     QuorumView,
-    Refused,
     Snapshot,
     VerdictView,
-    View,
     Wanted,
     WhyView,
     is_about,
@@ -97,7 +99,7 @@ class ApproveAsk(Ask, frozen=True, kw_only=True):
 
 
 class PlansAsk(Ask, frozen=True, kw_only=True):
-    """See views.PlanAsk."""
+    """See records.PlanAsk."""
 
     # Empty: each pair to its first path.
     path: Annotated[str, Meta(max_length=63)]
@@ -110,7 +112,7 @@ class PlansAsk(Ask, frozen=True, kw_only=True):
 
 
 class DrillsAsk(Ask, frozen=True, kw_only=True):
-    """See views.DrillAsk."""
+    """See records.DrillAsk."""
 
     scope: Literal["pair", "site", "fleet"]
     target: Annotated[str, Meta(max_length=200)] = ""

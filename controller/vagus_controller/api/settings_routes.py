@@ -15,8 +15,9 @@ from vagus_controller.api.auth import Asked
 from vagus_controller.api.routes import Ask, targets_of, unknown, who_asks
 from vagus_controller.config import Section, Threshold, Window
 from vagus_controller.config_file import mistakes_in
+from vagus_controller.records import LONGEST_REASON, Refused, View
 from vagus_controller.settings.keeper import SettingsKeeper
-from vagus_controller.views import LONGEST_REASON, Operator, Refused, View, WindowView
+from vagus_controller.views import Operator, WindowView
 
 Target = Annotated[str, Meta(max_length=200)]
 

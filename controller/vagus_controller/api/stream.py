@@ -24,17 +24,8 @@ from litestar.response.base import ASGIResponse
 from litestar.types import Receive, Scope, Send
 
 from vagus_controller.api.snapshot_cache import SnapshotCache
-from vagus_controller.views import (
-    Change,
-    EventEntry,
-    FleetChange,
-    FleetView,
-    History,
-    IncidentView,
-    LedgerEntry,
-    Snapshot,
-    Wanted,
-)
+from vagus_controller.records import IncidentView, LedgerEntry
+from vagus_controller.views import Change, EventEntry, FleetChange, FleetView, History, Snapshot, Wanted
 from vagus_controller.views.delta import Deltas
 
 LOOK_EVERY_S: Final = 0.25

@@ -47,7 +47,7 @@ from vagus_controller.core.moves.plans import Plans
 from vagus_controller.core.moves.transaction import Plan
 from vagus_controller.core.moves.unfinished import open_trials
 from vagus_controller.core.outbox import Outbox
-from vagus_controller.views import LastDrill, Severity
+from vagus_controller.records import LastDrill, Severity
 from vagus_protocol import topics
 from vagus_protocol.codec import Rejected, decode, encode
 from vagus_protocol.messages import (

@@ -9,12 +9,13 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from vagus_controller.core.brain import Brain
-from vagus_controller.core.detect.verdict import seconds, some
 from vagus_controller.core.failover.policy import Decision, Pair
 from vagus_controller.core.fleet.pair import pair_named
 from vagus_controller.core.moves.plans import in_stages, view_of
 from vagus_controller.core.moves.transaction import PATIENCE_S, Plan, Run
-from vagus_controller.views import DrillAsk, DrillView, LedgerEntry, PauseView, PlanAsk, PlanView, Refused
+from vagus_controller.durations import seconds
+from vagus_controller.records import DrillAsk, DrillView, LedgerEntry, PauseView, PlanAsk, PlanView, Refused
+from vagus_controller.text.phrases import some
 
 _NEEDS_REASON: Final = "a forced switchover needs a reason: it is kept in the ledger"
 

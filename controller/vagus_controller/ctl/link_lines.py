@@ -9,7 +9,8 @@ from rich.text import Text
 
 from vagus_controller.ctl.signs import GAP, Signs, counted, head, plural, rank, rest, row, worst
 from vagus_controller.ctl.tables import duration, percent, slower, text, transport
-from vagus_controller.views import FleetView, PairView, PathView, Severity
+from vagus_controller.records import Severity
+from vagus_controller.views import FleetView, PairView, PathView
 
 _NAME_AT_MOST: Final = 40
 _CELL_AT_LEAST, _CELL_AT_MOST = 13, 28

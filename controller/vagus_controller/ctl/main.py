@@ -34,21 +34,23 @@ from vagus_controller.ctl.settings import (
     windows,
 )
 from vagus_controller.names import pair_of
-from vagus_controller.views import (
+from vagus_controller.records import (
     LONGEST_PAUSE_S,
     LONGEST_REASON,
     SHORTEST_PAUSE_S,
-    ChannelView,
     DrillView,
-    EventEntry,
-    FleetView,
     IncidentView,
     LedgerEntry,
+    PauseView,
+    PlanView,
+)
+from vagus_controller.views import (
+    ChannelView,
+    EventEntry,
+    FleetView,
     NodeView,
     NotificationTest,
     PairView,
-    PauseView,
-    PlanView,
     QuorumView,
     WhyView,
 )

@@ -9,7 +9,8 @@ from rich.text import Text
 
 from vagus_controller.ctl.signs import GAP, Signs, counted, head, rank, rest, row, worst
 from vagus_controller.ctl.tables import ABSENT, duration, percent, relaying, text
-from vagus_controller.views import FleetView, NodeView, Severity
+from vagus_controller.records import Severity
+from vagus_controller.views import FleetView, NodeView
 from vagus_protocol.messages import Pressure, System, Unread
 
 # Where a Raspberry Pi 4 begins to slow itself down.

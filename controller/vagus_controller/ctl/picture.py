@@ -9,7 +9,8 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from vagus_controller.views import ABOUT_PERSONS, EventEntry, FleetChange, FleetView, LedgerEntry
+from vagus_controller.records import LedgerEntry
+from vagus_controller.views import ABOUT_PERSONS, EventEntry, FleetChange, FleetView
 
 Entry = EventEntry | LedgerEntry
 

@@ -18,7 +18,8 @@ from vagus_controller.ctl.node_lines import nodes
 from vagus_controller.ctl.picture import Entry, Picture
 from vagus_controller.ctl.signs import GAP, Signs, head, plural, rank
 from vagus_controller.ctl.tables import duration, moment, text
-from vagus_controller.views import EventEntry, FleetView, QuorumView, Severity
+from vagus_controller.records import Severity
+from vagus_controller.views import EventEntry, FleetView, QuorumView
 
 # The controller speaks at least every three seconds.
 STALE_AFTER_S: Final = 6.0

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 from rich.text import Text
 
 from vagus_controller.ctl.tables import text
-from vagus_controller.views import Severity
+from vagus_controller.records import Severity
 
 
 class Signs(NamedTuple):

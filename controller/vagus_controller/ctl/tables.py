@@ -12,21 +12,15 @@ from rich.text import Text
 from vagus_controller import durations
 from vagus_controller.ctl import grid
 from vagus_controller.ctl.grid import Column
+from vagus_controller.records import DrillView, IncidentView, LastDrill, LedgerEntry, PauseView, PlanView, Severity
 from vagus_controller.views import (
     CheckView,
-    DrillView,
     EventEntry,
     FleetView,
-    IncidentView,
-    LastDrill,
-    LedgerEntry,
     NodeView,
     PairView,
     PathView,
-    PauseView,
-    PlanView,
     QuorumView,
-    Severity,
     VerdictView,
     WhyView,
     WindowView,

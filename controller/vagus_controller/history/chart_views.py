@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Protocol
 
-from vagus_controller.views import View
+from vagus_controller.records import View
 
 
 class Band(View, frozen=True, kw_only=True):

@@ -17,7 +17,8 @@ from vagus_controller.core.incidents.notices import Notice, Notices, Saved
 from vagus_controller.history.event_log import EventLog
 from vagus_controller.history.store import Store
 from vagus_controller.notify import Messenger
-from vagus_controller.views import ChannelView, IncidentView, NotificationTest
+from vagus_controller.records import IncidentView
+from vagus_controller.views import ChannelView, NotificationTest
 
 log = logging.getLogger("vagus")
 

@@ -9,7 +9,8 @@ import msgspec
 import sqlalchemy as sa
 
 from vagus_controller.core.clock import SET_SINCE
-from vagus_controller.views import EventEntry, IncidentView, LedgerEntry, Wanted
+from vagus_controller.records import IncidentView, LedgerEntry
+from vagus_controller.views import EventEntry, Wanted
 
 # Rows of a table that wait in memory for a disk that does not work; beyond it the oldest go. About 5 MB.
 WAITING: Final = 10_000
@@ -48,7 +49,7 @@ ledger = sa.Table(
     sa.Column("outcome", sa.String, nullable=False),
 )
 
-# One row an incident, which is written anew when the incident has changed; columns as views.IncidentView has fields.
+# One row an incident, which is written anew when the incident has changed; columns as records.IncidentView has fields.
 incidents = sa.Table(
     "incidents",
     metadata,

@@ -20,7 +20,8 @@ from vagus_controller.joining import book, endpoints, registry
 from vagus_controller.joining.registry import VALID_S, Entry, Line
 from vagus_controller.joining.settings import agent_toml
 from vagus_controller.provision import archive, keys_file
-from vagus_controller.views import AddedView, JoiningView, LineView, Refused
+from vagus_controller.records import Refused
+from vagus_controller.views import AddedView, JoiningView, LineView
 from vagus_protocol.signing import broker_password
 
 _PIN: Final = re.compile(r"sha256//[A-Za-z0-9+/]{43}=")

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from vagus_controller.config import Channel, Config, Notify, Threshold, Window
 from vagus_controller.core.failover.windows import covered, parse
-from vagus_controller.views import Refused
+from vagus_controller.records import Refused
 from vagus_protocol.messages import WindowOrder
 
 _MOST_VERSIONS: Final = 50

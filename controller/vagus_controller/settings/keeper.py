@@ -20,6 +20,7 @@ from vagus_controller.config import Channel, Config, Threshold, Window
 from vagus_controller.core.detect.thresholds import Limits
 from vagus_controller.core.failover.windows import Windows, covered, parse
 from vagus_controller.kept_files import Unsaved, own, read, write
+from vagus_controller.records import Refused
 from vagus_controller.settings.additions import (
     Change,
     Version,
@@ -37,7 +38,7 @@ from vagus_controller.settings.additions import (
     set_threshold,
 )
 from vagus_controller.settings.filed import as_toml
-from vagus_controller.views import Refused, WindowView
+from vagus_controller.views import WindowView
 from vagus_protocol.messages import WindowOrder
 from vagus_runtime.settings import ConfigError
 

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from vagus_controller.core.brain import Brain
-from vagus_controller.core.detect.verdict import seconds
 from vagus_controller.core.failover.decision import Situation
 from vagus_controller.core.failover.guards import busy, guards, recommended
 from vagus_controller.core.failover.policy import Failover, Intent
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.fleet.node import LinkSeen
 from vagus_controller.core.fleet.pair import pair_named
+from vagus_controller.durations import seconds
 from vagus_controller.views import CheckView
 
 

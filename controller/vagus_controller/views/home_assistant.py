@@ -12,7 +12,8 @@ from typing import Any, Final
 
 import msgspec
 
-from vagus_controller.views import FleetView, NodeView, PairView, Severity
+from vagus_controller.records import Severity
+from vagus_controller.views import FleetView, NodeView, PairView
 from vagus_protocol import topics
 
 # A home has no more; beyond it, pairs are left out.

@@ -9,14 +9,15 @@ from msgspec.structs import replace
 from vagus_controller.core.brain import Brain
 from vagus_controller.core.detect.ends import proven_by
 from vagus_controller.core.detect.quorum import Quorum
-from vagus_controller.core.detect.verdict import RANK, Verdict, count, some_of
+from vagus_controller.core.detect.verdict import RANK, Verdict
 from vagus_controller.core.failover.policy import Pair
 from vagus_controller.core.fleet.connection import connection
 from vagus_controller.core.fleet.fleet import Fleet
+from vagus_controller.records import IncidentBrief, Severity
+from vagus_controller.text.phrases import count, some_of
 from vagus_controller.views import (
     AgentView,
     FleetView,
-    IncidentBrief,
     LinkEnd,
     MemberView,
     NodeView,
@@ -26,7 +27,6 @@ from vagus_controller.views import (
     PeerSetting,
     QuorumView,
     RelayView,
-    Severity,
     Steering,
     VerdictView,
     WindowView,

@@ -48,7 +48,7 @@ export const failback = (pair, reason) => call('POST', '/failback', { pair, reas
 export const approve = (pair, reason) => call('POST', `/pairs/${encodeURIComponent(pair)}/approve`, { reason });
 export const why = (subject) => call('GET', `/why/${encodeURIComponent(subject)}`);
 export const plans = () => call('GET', '/plans');
-// `ask`: see views.PlanAsk.
+// `ask`: see records.PlanAsk.
 export const plan = (ask) => call('POST', '/plans', ask);
 export const drills = () => call('GET', '/drills');
 export const drill = (scope, target, reason) => call('POST', '/drills', { scope, target, reason });

@@ -14,9 +14,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from vagus_controller.core.detect.verdict import seconds
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.fleet.node import LinkSeen
+from vagus_controller.durations import seconds
 from vagus_protocol.messages import LinkState, Relay
 
 ALIVE: Final = (LinkState.UP, LinkState.DEGRADED)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final, Literal, NamedTuple
 
-from vagus_controller.core.detect.verdict import seconds
+from vagus_controller.durations import seconds
 from vagus_protocol.messages import DiskIo, LinkState, Process, Relay, Report, System
 
 Kind = Literal["undervoltage", "throttled", "memory", "io", "blocked", "steal", "retransmits", "process", "cpu"]

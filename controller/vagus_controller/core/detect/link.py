@@ -34,12 +34,13 @@ from vagus_controller.config import Config
 from vagus_controller.core.detect.ends import ALIVE, Ends, down, obstacles
 from vagus_controller.core.detect.thresholds import NO_THRESHOLDS, Thresholds
 from vagus_controller.core.detect.traits import Traits
-from vagus_controller.core.detect.verdict import LinkFacts, Verdict, follow, seconds
+from vagus_controller.core.detect.verdict import LinkFacts, Verdict, follow
 from vagus_controller.core.fleet.connection import UNKNOWN, Connection, claimed, connection
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.fleet.node import LinkSeen, NodeState
 from vagus_controller.core.fleet.trip import Trip
-from vagus_controller.views import Severity
+from vagus_controller.durations import seconds
+from vagus_controller.records import Severity
 from vagus_protocol.messages import Link, LinkState, Relay
 
 # Every state, from good to bad.

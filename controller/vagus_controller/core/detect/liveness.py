@@ -24,10 +24,12 @@ import math
 from typing import Final
 
 from vagus_controller.config import Config
-from vagus_controller.core.detect.verdict import ControllerFacts, Verdict, follow, seconds, some
+from vagus_controller.core.detect.verdict import ControllerFacts, Verdict, follow
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.node import DEFAULT_INTERVAL_S, LinkSeen, NodeState
-from vagus_controller.views import Severity
+from vagus_controller.durations import seconds
+from vagus_controller.records import Severity
+from vagus_controller.text.phrases import some
 from vagus_protocol.messages import LinkState
 
 # A silent node counts as alive when a peer had its reply within this, and two idle probes of a slow (metered) path.

@@ -24,9 +24,11 @@ from vagus_controller.core.detect.kinds import Context, Finding
 from vagus_controller.core.detect.load1 import Load1
 from vagus_controller.core.detect.surge import Surge
 from vagus_controller.core.detect.thresholds import NO_THRESHOLDS, Thresholds
-from vagus_controller.core.detect.verdict import LoadFacts, Verdict, follow, seconds, some
+from vagus_controller.core.detect.verdict import LoadFacts, Verdict, follow
 from vagus_controller.core.fleet.node import NodeState
-from vagus_controller.views import Severity
+from vagus_controller.durations import seconds
+from vagus_controller.records import Severity
+from vagus_controller.text.phrases import some
 from vagus_protocol.messages import Report, System
 
 # Signals beyond this add nothing; it keeps arithmetic on absurd reports finite.

@@ -12,9 +12,11 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from vagus_controller.core.detect.thresholds import NO_THRESHOLDS, Thresholds
-from vagus_controller.core.detect.verdict import RANK, Verdict, follow, seconds, some
+from vagus_controller.core.detect.verdict import RANK, Verdict, follow
 from vagus_controller.core.fleet.node import NodeState
-from vagus_controller.views import Severity
+from vagus_controller.durations import seconds
+from vagus_controller.records import Severity
+from vagus_controller.text.phrases import some
 from vagus_protocol.messages import Report, Stalls, System, Unwritten
 
 # Voltage and heat come and go within seconds. Raising it joins more of these moments into one finding, which then ends

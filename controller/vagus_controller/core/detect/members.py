@@ -17,10 +17,11 @@ from typing import Final, Literal, NamedTuple
 from vagus_controller.config import Quality
 from vagus_controller.core.detect.ends import RELAYED
 from vagus_controller.core.detect.liveness import answered
-from vagus_controller.core.detect.verdict import ms, seconds, some
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.node import LinkSeen
-from vagus_controller.views import Severity
+from vagus_controller.durations import seconds
+from vagus_controller.records import Severity
+from vagus_controller.text.phrases import ms, some
 from vagus_protocol.messages import Certificate, Etcd, EtcdMember, LinkState
 
 _ROUND_TRIPS_IN_ELECTION: Final = 10.0

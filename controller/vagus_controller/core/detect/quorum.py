@@ -33,10 +33,12 @@ from vagus_controller.config import Config
 from vagus_controller.core.detect import members
 from vagus_controller.core.detect.liveness import witnesses
 from vagus_controller.core.detect.members import Attention, Blamed, Timers
-from vagus_controller.core.detect.verdict import RANK, QuorumFacts, Verdict, follow, seconds, some
+from vagus_controller.core.detect.verdict import RANK, QuorumFacts, Verdict, follow
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.node import NodeState
-from vagus_controller.views import Severity
+from vagus_controller.durations import seconds
+from vagus_controller.records import Severity
+from vagus_controller.text.phrases import some
 from vagus_protocol.messages import Etcd, EtcdMember
 
 # etcd's default election timeout is 1 s, drawn from 1 to 2 s, and a split vote draws again; and what is heard of it is

@@ -23,10 +23,12 @@ from typing import Final
 from vagus_controller import config
 from vagus_controller.core.detect.ends import Ends
 from vagus_controller.core.detect.thresholds import NO_LIMITS, Limits
-from vagus_controller.core.detect.verdict import Hysteresis, ms, seconds
+from vagus_controller.core.detect.verdict import Hysteresis
 from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.core.fleet.node import LinkSeen
 from vagus_controller.core.fleet.trip import Trip
+from vagus_controller.durations import seconds
+from vagus_controller.text.phrases import ms
 from vagus_protocol.messages import LinkState
 
 # Rates are means of about this long; they are trusted after it.

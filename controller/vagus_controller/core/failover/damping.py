@@ -18,8 +18,8 @@ from typing import Final
 from msgspec import Struct
 
 from vagus_controller import config
-from vagus_controller.core.detect.verdict import seconds
 from vagus_controller.core.fleet.fleet import Pair
+from vagus_controller.durations import seconds
 
 # The scale of routers (RFC 7196): a withdrawal costs 1000, a lesser change 500.
 MOVE_PENALTY: Final = 1000.0

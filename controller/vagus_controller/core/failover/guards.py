@@ -11,11 +11,11 @@ from typing import Final, NamedTuple
 from msgspec import Struct
 
 from vagus_controller import config
-from vagus_controller.core.detect.verdict import seconds
 from vagus_controller.core.failover.damping import Damping
 from vagus_controller.core.failover.decision import Decision, Situation
 from vagus_controller.core.failover.windows import Windows
 from vagus_controller.core.fleet.fleet import Fleet, Pair
+from vagus_controller.durations import seconds
 
 _MOVES_A_PAIR: Final = 4
 

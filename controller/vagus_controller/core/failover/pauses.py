@@ -7,9 +7,9 @@ from typing import Final, Literal, get_args
 
 import msgspec
 
-from vagus_controller.core.detect.verdict import seconds
 from vagus_controller.core.fleet.fleet import Fleet
-from vagus_controller.views import LONGEST_PAUSE_S, SHORTEST_PAUSE_S, PauseView, Refused
+from vagus_controller.durations import seconds
+from vagus_controller.records import LONGEST_PAUSE_S, SHORTEST_PAUSE_S, PauseView, Refused
 from vagus_protocol.messages import PauseOrder
 
 Scope = Literal["fleet", "site", "node"]

@@ -34,7 +34,7 @@ from vagus_controller.core.failover.trials import Trials
 from vagus_controller.core.failover.windows import Windows
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.durations import seconds
-from vagus_controller.views import Severity
+from vagus_controller.records import Severity
 from vagus_protocol.messages import Origin
 
 __all__ = ["Decision", "Failover", "Intent", "Kind", "Memory", "Pair", "Situation"]

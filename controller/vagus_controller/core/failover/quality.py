@@ -22,10 +22,11 @@ from typing import Final, NamedTuple
 from vagus_controller import config
 from vagus_controller.core.detect.ends import RELAYED
 from vagus_controller.core.detect.members import timers
-from vagus_controller.core.detect.verdict import Hysteresis, ms
+from vagus_controller.core.detect.verdict import Hysteresis
 from vagus_controller.core.fleet.connection import connection
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.fleet.trip import LEAST_EXCESS_S
+from vagus_controller.text.phrases import ms
 from vagus_protocol.messages import Link, LinkState
 
 # Linux sends again after the round trip and four deviations (RFC 6298), and after 0.2 s at the least.

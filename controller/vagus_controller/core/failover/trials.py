@@ -7,8 +7,8 @@ from typing import Final
 
 from msgspec import Struct
 
-from vagus_controller.core.detect.verdict import seconds
 from vagus_controller.core.fleet.fleet import Pair
+from vagus_controller.durations import seconds
 
 _RETRY_S: Final = 10.0
 _MOST_RETRY_S: Final = 600.0

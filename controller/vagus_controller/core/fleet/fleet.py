@@ -22,7 +22,7 @@ from vagus_controller.config import Config
 from vagus_controller.core.fleet.duplicate_sessions import DuplicateSessions
 from vagus_controller.core.fleet.node import DEFAULT_INTERVAL_S, NO_SEQ, LinkSeen, NodeState
 from vagus_controller.core.fleet.trip import Trip
-from vagus_controller.views import Severity
+from vagus_controller.records import Severity
 from vagus_protocol.messages import Event, EventKind, Observed, Presence, Report
 
 NoticeKind = Literal["joined", "offline", "restart", "reboot", "gap", "dropped", "duplicate", "refused", "session"]

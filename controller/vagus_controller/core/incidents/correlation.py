@@ -32,7 +32,7 @@ from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.incidents import partitions
 from vagus_controller.core.incidents.incident import Incident
 from vagus_controller.core.incidents.scopes import Because, Cause, Key, Scopes, Trouble, link_of, own_cause
-from vagus_controller.views import Severity
+from vagus_controller.records import Severity
 
 # For so long what is news may yet be why quorum is as it is.
 _QUORUM_SETTLE_S: Final = 30.0

@@ -9,11 +9,12 @@ from typing import Any, Final, Literal, TypeVar
 import msgspec
 
 from vagus_controller.core.detect.link import badness
-from vagus_controller.core.detect.verdict import RANK, some_of
+from vagus_controller.core.detect.verdict import RANK
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.incidents import text
 from vagus_controller.core.incidents.scopes import Cause, Key, Trouble, link_of, own_cause
-from vagus_controller.views import IncidentBrief, IncidentStep, IncidentView, NoteView, Severity, TroubleView
+from vagus_controller.records import IncidentBrief, IncidentStep, IncidentView, NoteView, Severity, TroubleView
+from vagus_controller.text.phrases import some_of
 
 # A timeline keeps its beginning and its newest lines.
 _MOST_STEPS: Final = 200

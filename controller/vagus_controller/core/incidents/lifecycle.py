@@ -21,13 +21,15 @@ from typing import Final
 
 import msgspec
 
-from vagus_controller.core.detect.verdict import RANK, Facts, Verdict, count, seconds
+from vagus_controller.core.detect.verdict import RANK, Facts, Verdict
 from vagus_controller.core.failover.policy import Failover
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.incidents.correlation import Correlation
 from vagus_controller.core.incidents.incident import Incident, Lasting, State
 from vagus_controller.core.incidents.scopes import Key, Trouble, judge, link_of
-from vagus_controller.views import IncidentBrief, IncidentView, LedgerEntry, Refused, Severity
+from vagus_controller.durations import seconds
+from vagus_controller.records import IncidentBrief, IncidentView, LedgerEntry, Refused, Severity
+from vagus_controller.text.phrases import count
 
 # Raising it finds more consequences before anybody is woken; lowering it tells sooner.
 SETTLE_S: Final = 5.0

@@ -24,11 +24,12 @@ import msgspec
 from msgspec import Struct
 
 from vagus_controller import config
-from vagus_controller.core.detect.verdict import RANK, seconds
+from vagus_controller.core.detect.verdict import RANK
 from vagus_controller.core.failover.windows import Windows
 from vagus_controller.core.incidents import remedies
 from vagus_controller.core.incidents.scopes import link_of
-from vagus_controller.views import IncidentView, Severity
+from vagus_controller.durations import seconds
+from vagus_controller.records import IncidentView, Severity
 
 What = Literal["began", "worse", "back", "lasts", "over"]
 

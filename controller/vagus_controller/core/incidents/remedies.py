@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from vagus_controller.core.detect.verdict import some_of
 from vagus_controller.core.incidents.scopes import link_of
-from vagus_controller.views import IncidentView, Severity, TroubleView
+from vagus_controller.records import IncidentView, Severity, TroubleView
+from vagus_controller.text.phrases import some_of
 
 # Paths to which no traffic can fail over.
 _USELESS: Final = ("down", "one-way", "direct-but-dead", "black-hole", "unproven", "riding-backup")

@@ -20,9 +20,10 @@ import math
 from collections import Counter, deque
 from typing import Final, Literal, NamedTuple
 
-from vagus_controller.core.detect.verdict import Facts, LinkFacts, Verdict, some_of
+from vagus_controller.core.detect.verdict import Facts, LinkFacts, Verdict
 from vagus_controller.core.fleet.fleet import Fleet, Pair
-from vagus_controller.views import CauseView, Severity
+from vagus_controller.records import CauseView, Severity
+from vagus_controller.text.phrases import some_of
 
 # A tunnel's peers lose it one after the other, each when its session's keys expire (WireGuard: 3 minutes).
 AT_ONCE_S: Final = 300.0
@@ -39,7 +40,7 @@ Because = Literal["", "silent node", "busy node", "bad path", "etcd member", "ex
 
 
 class Cause(NamedTuple):
-    """See views.CauseView."""
+    """See records.CauseView."""
 
     kind: CauseKind
     scope: CauseScope

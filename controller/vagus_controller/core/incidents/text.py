@@ -14,18 +14,10 @@ from collections.abc import Callable
 from typing import Final
 
 from vagus_controller.core.detect.link import DEAD
-from vagus_controller.core.detect.verdict import (
-    RANK,
-    ControllerFacts,
-    LinkFacts,
-    LoadFacts,
-    QuorumFacts,
-    count,
-    ms,
-    some_of,
-)
+from vagus_controller.core.detect.verdict import RANK, ControllerFacts, LinkFacts, LoadFacts, QuorumFacts
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.incidents.scopes import SHARE, Cause, Key, Trouble, between, link_of, own_cause
+from vagus_controller.text.phrases import count, ms, some_of
 from vagus_protocol.messages import Relay
 
 _ARROW: Final = " → "

@@ -12,7 +12,6 @@ from collections.abc import Callable, Collection
 
 from msgspec import Struct
 
-from vagus_controller.core.detect.verdict import seconds
 from vagus_controller.core.failover.pauses import Pauses
 from vagus_controller.core.failover.policy import Failover, Pair
 from vagus_controller.core.fleet.fleet import Fleet
@@ -24,7 +23,8 @@ from vagus_controller.core.moves.drills import Drills
 from vagus_controller.core.moves.plans import Plans
 from vagus_controller.core.moves.unfinished import unfinished
 from vagus_controller.core.outbox import Outbox
-from vagus_controller.views import Severity
+from vagus_controller.durations import seconds
+from vagus_controller.records import Severity
 from vagus_protocol import topics
 from vagus_protocol.codec import Rejected
 from vagus_protocol.messages import DrillOrder, Orders, PlanOrder, WindowOrder

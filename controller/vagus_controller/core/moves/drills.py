@@ -19,7 +19,7 @@ from typing import Final, Literal
 from msgspec.structs import replace
 
 from vagus_controller.core.detect import ends
-from vagus_controller.core.detect.verdict import Verdict, some
+from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.failover.decision import Decision, Situation
 from vagus_controller.core.failover.pauses import Pauses
 from vagus_controller.core.failover.policy import Failover, Pair
@@ -27,7 +27,8 @@ from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.moves.plans import UNDER_WAY, Plans
 from vagus_controller.core.moves.transaction import HOLD_S, Action, Confirm, Finished, Plan, Refuse, RollBack, SendBack
 from vagus_controller.core.outbox import Outbox
-from vagus_controller.views import DrillPairView, DrillView, LastDrill, LedgerEntry, Refused, Severity
+from vagus_controller.records import DrillPairView, DrillView, LastDrill, LedgerEntry, Refused, Severity
+from vagus_controller.text.phrases import some
 from vagus_protocol.messages import DrillOrder, Origin
 
 _KEPT: Final = 20

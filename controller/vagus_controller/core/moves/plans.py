@@ -12,7 +12,6 @@ from collections import deque
 from collections.abc import Callable, Collection, Iterable
 from typing import Final, Literal
 
-from vagus_controller.core.detect.verdict import seconds, some
 from vagus_controller.core.failover.policy import Decision, Failover, Pair
 from vagus_controller.core.failover.trials import retry_s
 from vagus_controller.core.fleet.fleet import Fleet
@@ -32,7 +31,9 @@ from vagus_controller.core.moves.transaction import (
 )
 from vagus_controller.core.moves.unfinished import Unfinished, order_of
 from vagus_controller.core.outbox import Outbox
-from vagus_controller.views import LedgerEntry, PlanView, Severity, StageView, StepView
+from vagus_controller.durations import seconds
+from vagus_controller.records import LedgerEntry, PlanView, Severity, StageView, StepView
+from vagus_controller.text.phrases import some
 from vagus_protocol.messages import Observed, PlanOrder
 
 _ON_TRIAL: Final = "on trial at both ends"
