@@ -21,7 +21,7 @@ from settings_under_test import keeper
 from vagus_controller.api.app import create_app, serve
 from vagus_controller.api.stream import ChangeFeed
 from vagus_controller.config import Config
-from vagus_controller.notify import Messenger
+from vagus_controller.delivery import Messenger
 from vagus_controller.records import (
     DrillAsk,
     DrillView,

@@ -12,10 +12,11 @@ import pytest
 import wording
 from contract.hook import SECRET, Hook
 from patience import until
-from vagus_controller import notify as notify_module
+from vagus_controller import delivery
 from vagus_controller.config import Channel
 from vagus_controller.core.incidents.notices import Notice
-from vagus_controller.notify import Messenger, scrubbed, service_of
+from vagus_controller.delivery import Messenger
+from vagus_controller.notify import scrubbed, service_of
 from vagus_controller.records import Severity
 from vagus_controller.views import ChannelView
 from vagus_runtime.settings import ConfigError
@@ -38,8 +39,8 @@ class Desk:
 
 @pytest.fixture
 def desk_of(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[..., Desk]]:
-    monkeypatch.setattr(notify_module, "_RETRY_S", 0.05)
-    monkeypatch.setattr(notify_module, "_RETRY_MOST_S", 0.2)
+    monkeypatch.setattr(delivery, "_RETRY_S", 0.05)
+    monkeypatch.setattr(delivery, "_RETRY_MOST_S", 0.2)
     desks: list[Desk] = []
 
     def make(*channels: Channel) -> Desk:

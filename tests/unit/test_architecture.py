@@ -337,7 +337,7 @@ WALL_CLOCK_FOR = {
     "vagus_controller.timekeeper": "it judges the wall clock, and gives all others the time",
     "vagus_controller.history.event_log": "`at` of what is stored",
     "vagus_controller.history.incident_service": "`at` of what is stored, and quiet hours",
-    "vagus_controller.notify": "display",
+    "vagus_controller.delivery": "display",
     "vagus_controller.history.store": "retention by age, which must outlive restarts",
     "vagus_controller.history.journals": "numbers that only ever grow",
     "vagus_controller.api": "display",
