@@ -163,7 +163,7 @@ class IncidentWorld:
                 system=_system(
                     runnable=40 if busy else 1,
                     blocked=0,
-                    temperature_c=86.4,
+                    temperature_c=86.4 if name in self.throttling else 55.0,
                     throttling=self.throttling.get(name),
                     wifi="wlan0" if name in self.wifi else "",
                 ),

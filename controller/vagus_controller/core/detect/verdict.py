@@ -10,16 +10,20 @@ from vagus_controller.records import Severity
 from vagus_protocol.messages import Relay
 
 # `stuck`: a pair that must move and cannot, or could not in its last drill; found by the failover policy, no detector
-Kind = Literal["liveness", "controller", "link", "quorum", "load", "machine", "store", "stuck"]
+Kind = Literal["liveness", "controller", "link", "quorum", "load", "machine", "store", "stuck", "certificate"]
 # From good to bad.
 RANK: Final = (Severity.OK, Severity.INFO, Severity.UNKNOWN, Severity.WARNING, Severity.CRITICAL)
+# A state that stays unknown for this long becomes a warning: by default no channel receives "unknown".
+UNKNOWN_S: Final = 60.0
 
 
 class Facts(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     """What a verdict rests on, for whoever decides by it or writes another text: nobody reads its reason. `brief`: the
-    reason in a few words, without figures that change all the time."""
+    reason in a few words, without figures that change all the time. `remedy`: what to do, where the detector knows the
+    cause; `brief` then names that cause."""
 
     brief: str = ""
+    remedy: str = ""
 
 
 class ControllerFacts(Facts, frozen=True, gc=False, kw_only=True):
