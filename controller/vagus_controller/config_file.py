@@ -33,7 +33,7 @@ from vagus_controller.config import (
     Window,
 )
 from vagus_controller.core.failover.damping import ceiling as damping_ceiling
-from vagus_controller.core.failover.windows import parse as parse_window
+from vagus_controller.hours import parse as parse_hours
 from vagus_controller.notify import service_of, url_of
 from vagus_controller.schedule import Schedule
 from vagus_protocol.codec import Rejected
@@ -323,10 +323,16 @@ def _check_quality(quality: Quality, say: Say) -> None:
         say("etcd_election_s", f"must be at least {_LEAST_HEARTBEATS} times etcd_heartbeat_s: etcd refuses less")
 
 
+def _check_hours(at: str, key: str, say: Say, *, needs_days: bool = False) -> None:
+    try:
+        parse_hours(at, needs_days=needs_days)
+    except ValueError as error:
+        say(key, f"{show(at)}: {error}")
+
+
 def _check_window(window: Window, say: Say) -> None:
-    spans = parse_window(window.at)
-    if isinstance(spans, str):
-        say("at", f"{show(window.at)}: {spans}")
+    # Hours alone could mean tonight, or every night.
+    _check_hours(window.at, "at", say, needs_days=True)
     if not window.reason.strip():
         say("reason", "must not be empty: it is what people read while nothing moves")
     _check_scope(window, "a window", say)
@@ -347,9 +353,7 @@ def _check_channel(channel: Channel, say: Say) -> None:
     if not channel.severities:
         say("severities", "must not be empty: nothing would ever be told there")
     for index, at in enumerate(channel.quiet):
-        spans = parse_window(at)
-        if isinstance(spans, str):
-            say(element("quiet", index), f"{show(at)}: {spans}")
+        _check_hours(at, element("quiet", index), say)
     if channel.repeat_s and not 60 <= channel.repeat_s <= 604_800:
         say("repeat_s", f"must be 0 (never), or between 60 and 604800, not {show(channel.repeat_s)}")
 

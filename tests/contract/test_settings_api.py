@@ -59,7 +59,7 @@ def test_a_window_is_added_and_removed(running: Running, api: httpx.Client) -> N
 @pytest.mark.parametrize(
     ("change", "status", "words"),
     [
-        ({"at": "sunday 02:00-04:00"}, 409, "at: \"sunday 02:00-04:00\": 'sunday' names no days"),
+        ({"at": "sun 9-11pm"}, 409, 'at: "sun 9-11pm": 9-11pm is ambiguous'),
         ({"reason": " "}, 409, "reason: must not be empty: it is what people read while nothing moves"),
         ({"scope": "fleet"}, 409, 'target: "osaka" with scope fleet: a window of the fleet has no target'),
         ({"target": ""}, 409, "target: is missing: the site that the window covers"),

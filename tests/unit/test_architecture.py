@@ -236,6 +236,7 @@ _PURE = frozenset(
         ),
         *("heapq", "hmac", "ipaddress", "itertools", "math", "msgspec", "operator", "re", "statistics", "struct"),
         "typing",
+        "unicodedata",
     }
 )
 _DECIDING = (
@@ -245,6 +246,8 @@ _DECIDING = (
     "vagus_controller.records",
     "vagus_controller.text",
     "vagus_controller.durations",
+    "vagus_controller.hours",
+    "vagus_controller.names",
 )
 _SHOWING = (*_DECIDING, "vagus_controller.views")
 _WIREGUARD = tuple(f"vagus_agent.wireguard.{name}" for name in ("endpoints", "peers", "mesh"))
@@ -268,6 +271,8 @@ PURE_PACKAGES = {
         f"vagus_controller.history.{name}" for name in ("chart_views", "figures", "rollup")
     ),
     "vagus_controller.durations": (),
+    "vagus_controller.hours": ("vagus_controller.names",),
+    "vagus_controller.names": (),
 }
 
 

@@ -177,8 +177,8 @@ MISTAKES: list[tuple[str, Any, str]] = [
     ("notify.channel", [CHANNEL | {"severities": ["bad"]}], 'notify.channel[1] "ops".severities[1]: must be'),
     (
         "notify.channel",
-        [CHANNEL | {"quiet": ["* 22-6"]}],
-        'notify.channel[1] "ops".quiet[1]: "* 22-6": must be days and',
+        [CHANNEL | {"quiet": ["at night"]}],
+        'notify.channel[1] "ops".quiet[1]: "at night": must be days and',
     ),
     (
         "notify.channel",

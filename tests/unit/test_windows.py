@@ -11,14 +11,15 @@ from msgspec.structs import replace
 
 from unit.pair_world import BLIND, DEGRADED, DOWN, PAIR, SUSPECT, UP, World
 from vagus_controller.config import Quality, Window
-from vagus_controller.core.failover.windows import Windows, parse
+from vagus_controller.core.failover.windows import Windows
+from vagus_controller.hours import parse
 from vagus_protocol.messages import LinkState, Observed, ObservedState
 
 DAYS = ("mon", "tue", "wed", "thu", "fri", "sat", "sun")
 SUNDAY = datetime(2026, 11, 22, tzinfo=UTC)
 
 
-def over(at: str, moment: datetime) -> str:
+def over(at: str, moment: datetime) -> Window | None:
     return Windows((Window(at=at, reason="works"),)).over("a", "tokyo", moment.timestamp())
 
 
@@ -67,9 +68,19 @@ def test_a_window_is_open_from_its_beginning_for_its_length(days: set[str], firs
     ("at", "told"),
     [
         ("", "days and hours such as"),
-        ("sunday 02:00-04:00", "'sunday' names no days"),
+        ("sunny 02:00-04:00", "'sunny' names no days"),
+        ("s 02:00-04:00", "names no days"),
+        ("02:00-04:00", "names no days"),
+        ("01/02/2027 02:00-04:00", "names no days"),
+        ("sat 01:00-02:00, sun 03:00-04:00", "names no days"),
+        ("every other sunday 02:00-04:00", "names no days"),
         ("mon-xyz 02:00-04:00", "names no days"),
-        ("sun 2:00-4:00", "days and hours such as"),
+        *(
+            (f"sun {hours}", "ambiguous")
+            for hours in ("2-4", "9-11pm", "10pm-6", "10:00-11:00pm", "9:00-5:00", "09:00-5:00")
+        ),
+        *((f"sun 02:00-04:00 {zone}", "in UTC") for zone in ("JST", "UTC+9", "UTC-5", "on your clock")),
+        ("sun 13pm-2am", "1 to 12"),
         ("sun 02:00-25:00", "00:00 to 24:00"),
         ("sun 02:60-04:00", "00:00 to 24:00"),
         ("sun 24:00-04:00", "00:00 to 24:00"),
@@ -81,22 +92,39 @@ def test_a_window_is_open_from_its_beginning_for_its_length(days: set[str], firs
     ],
 )
 def test_what_is_no_window_is_told(at: str, told: str) -> None:
-    mistake = parse(at)
-    assert isinstance(mistake, str)
-    assert told in mistake
+    with pytest.raises(ValueError, match=told):
+        parse(at, needs_days=True)
 
 
-def test_a_window_covers_its_node_or_site_and_says_which_and_why() -> None:
-    windows = Windows(
-        (
-            Window(at="* 00:00-24:00", scope="site", target="tokyo", reason="new router"),
-            Window(at="* 00:00-24:00", scope="node", target="b", reason="new disk"),
-        )
-    )
-    wall = SUNDAY.timestamp()
-    assert windows.over("a", "tokyo", wall) == "maintenance of site tokyo, * 00:00-24:00 UTC: new router"
-    assert windows.over("b", "austin", wall) == "maintenance of node b, * 00:00-24:00 UTC: new disk"
-    assert windows.over("c", "austin", wall) == ""
+@pytest.mark.parametrize(
+    ("typed", "canonical"),
+    [
+        ("Daily 22:00–06:00", "* 22:00-06:00"),
+        ("Mon–Fri 22:00 — 24:00 UTC.", "mon-fri 22:00-24:00"),
+        ("Sunday 2:00-4:00", "sun 02:00-04:00"),
+        ("Sundays, 2.30-4.00", "sun 02:30-04:00"),
+        ("every day from 10pm to 6am", "* 22:00-06:00"),
+        ("10pm-06:00", "* 22:00-06:00"),
+        ("Sat, Sun 10:30\u202fPM - 6 a.m.", "sat,sun 22:30-06:00"),
+        ("Tues and Thurs 12am-12pm", "tue,thu 00:00-12:00"),
+        ("Monday to Friday noon-midnight", "mon-fri 12:00-00:00"),
+        ("weekdays 22-6", "mon-fri 22:00-06:00"),
+        ("weekends all day", "sat-sun 00:00-24:00"),
+        ("\u200b2026\u201112\u20114\u00a022:00:00-2:00:00", "2026-12-04 22:00-02:00"),
+    ],
+)
+def test_hours_are_read_as_people_type_them(typed: str, canonical: str) -> None:
+    assert parse(typed).canonical == canonical
+    assert parse(typed) == parse(canonical)
+
+
+def test_a_window_covers_its_node_or_site_in_any_spelling() -> None:
+    site = Window(at="* 00:00-24:00", scope="site", target="são  paulo ", reason="new router")
+    node = Window(at="* 00:00-24:00", scope="node", target="B", reason="new disk")
+    windows, wall = Windows((site, node)), SUNDAY.timestamp()
+    assert windows.over("a", "Sa\u0303o Paulo", wall) == site
+    assert windows.over("b", "austin", wall) == node
+    assert windows.over("c", "austin", wall) is None
 
 
 def test_a_window_with_a_date_is_open_once() -> None:
@@ -109,9 +137,9 @@ def test_a_window_with_a_date_is_open_once() -> None:
 def test_a_clock_that_was_never_set_opens_no_window() -> None:
     always = Windows((Window(at="* 00:00-24:00", reason="works"),))
     assert always.over("a", "", SUNDAY.timestamp())
-    assert always.over("a", "", None) == ""
-    assert always.over("a", "", 0.0) == ""
-    assert always.over("a", "", 1000.0) == ""
+    assert always.over("a", "", None) is None
+    assert always.over("a", "", 0.0) is None
+    assert always.over("a", "", 1000.0) is None
 
 
 def test_nothing_moves_in_a_window_and_it_moves_when_it_is_over() -> None:

@@ -14,6 +14,7 @@ from vagus_controller.core.fleet.pair import pair_named
 from vagus_controller.core.moves.plans import in_stages, view_of
 from vagus_controller.core.moves.transaction import PATIENCE_S, Plan, Run
 from vagus_controller.durations import seconds
+from vagus_controller.names import same_name
 from vagus_controller.records import DrillAsk, DrillView, LedgerEntry, PauseView, PlanAsk, PlanView, Refused
 from vagus_controller.text.phrases import some
 
@@ -160,7 +161,7 @@ class Commands:
         if scope == "node":
             nodes = {target} & fleet.nodes.keys()
         else:
-            nodes = {name for name, state in fleet.nodes.items() if state.site == target and target}
+            nodes = {name for name, state in fleet.nodes.items() if same_name(state.site, target) and target}
         if not nodes:
             raise KeyError(target)
         return [pair for pair in fleet.pairs() if not nodes.isdisjoint(pair)]

@@ -7,14 +7,16 @@ Each change makes a version of all of them. Going back to an earlier one makes a
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from vagus_controller.config import Channel, Config, Notify, Threshold, Window
-from vagus_controller.core.failover.windows import covered, parse
+from vagus_controller.hours import parse
 from vagus_controller.records import Refused
+from vagus_controller.text.windows import covered
 from vagus_protocol.messages import WindowOrder
 
 _MOST_VERSIONS: Final = 50
@@ -119,8 +121,11 @@ def as_orders(windows: dict[int, Window]) -> tuple[WindowOrder, ...]:
 
 def of_another(orders: tuple[WindowOrder, ...]) -> Change:
     """The windows of another leader in the place of ours, without those of a newer release that mean nothing here."""
-    known = (each for each in orders if not isinstance(parse(each.at), str))
-    windows = {each.id: Window(at=each.at, reason=each.reason, scope=each.scope, target=each.target) for each in known}
+    windows = {}
+    for each in orders:
+        with suppress(ValueError):
+            parse(each.at)
+            windows[each.id] = Window(at=each.at, reason=each.reason, scope=each.scope, target=each.target)
     return lambda before, _number: replace(before, windows=windows)
 
 

@@ -18,7 +18,8 @@ from msgspec.structs import replace
 
 from vagus_controller.config import Channel, Config, Threshold, Window
 from vagus_controller.core.detect.thresholds import Limits
-from vagus_controller.core.failover.windows import Windows, covered, parse
+from vagus_controller.core.failover.windows import Windows
+from vagus_controller.hours import parse
 from vagus_controller.kept_files import Unsaved, own, read, write
 from vagus_controller.records import Refused
 from vagus_controller.settings.additions import (
@@ -38,6 +39,7 @@ from vagus_controller.settings.additions import (
     set_threshold,
 )
 from vagus_controller.settings.filed import as_toml
+from vagus_controller.text.windows import covered
 from vagus_controller.views import WindowView
 from vagus_protocol.messages import WindowOrder
 from vagus_runtime.settings import ConfigError
@@ -281,7 +283,6 @@ class SettingsKeeper:
 
 def _shown(window: Window, window_id: int | None, wall: float) -> WindowView:
     times = parse(window.at)
-    assert not isinstance(times, str), "it was checked"
     return WindowView(
         scope=window.scope,
         target=window.target,

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from vagus_controller.config import Threshold
+from vagus_controller.names import name_key
 
 
 class Limits(NamedTuple):
@@ -33,7 +34,7 @@ class Thresholds:
         self.reconfigure(settings)
 
     def reconfigure(self, settings: tuple[Threshold, ...]) -> None:
-        self._set: dict[tuple[str, str], Threshold] = {(each.scope, each.target): each for each in settings}
+        self._set: dict[tuple[str, str], Threshold] = {(each.scope, name_key(each.target)): each for each in settings}
         self._known: dict[tuple[str, str], Limits] = {}
 
     def of(self, node: str) -> Limits:
@@ -53,7 +54,7 @@ class Thresholds:
         return Limits(*(min((each for each in pair if each is not None), default=None) for pair in ends))
 
     def _find(self, node: str, site: str) -> Limits:
-        order = (("node", node), ("site", site), ("fleet", ""))
+        order = (("node", node), ("site", name_key(site)), ("fleet", ""))
         tables = [table for key in order if (table := self._set.get(key)) is not None]
         values = ([getattr(table, name) for table in tables] for name in Limits._fields)
         return Limits(*(next((each for each in value if each is not None), None) for value in values))

@@ -16,6 +16,7 @@ from vagus_controller.core.failover.decision import Decision, Situation
 from vagus_controller.core.failover.windows import Windows
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.durations import seconds
+from vagus_controller.text.windows import maintenance
 
 _MOVES_A_PAIR: Final = 4
 
@@ -114,7 +115,7 @@ def _window(context: Context, pair: Pair) -> Guard:
         state = context.fleet.nodes.get(node)
         window = context.windows.over(node, state.site if state is not None else "", context.situation.wall)
         if window:
-            return Guard("maintenance window", window, window)
+            return Guard("maintenance window", maintenance(window), maintenance(window))
     if context.windows and not context.windows.knows(context.situation.wall):
         return Guard("maintenance window", passed="the clock is not set, so no window is honoured")
     return Guard("maintenance window", passed="none covers either node now")

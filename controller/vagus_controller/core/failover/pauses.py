@@ -9,6 +9,7 @@ import msgspec
 
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.durations import seconds
+from vagus_controller.names import same_name
 from vagus_controller.records import LONGEST_PAUSE_S, SHORTEST_PAUSE_S, PauseView, Refused
 from vagus_protocol.messages import PauseOrder
 
@@ -37,7 +38,7 @@ class Pause(msgspec.Struct, frozen=True):
         """Whether it covers the node."""
         if self.scope == "site":
             state = fleet.nodes.get(node)
-            return state is not None and state.site == self.target
+            return state is not None and same_name(state.site, self.target)
         return self.scope == "fleet" or self.target == node
 
     def is_in(self, order: PauseOrder) -> bool:

@@ -29,7 +29,9 @@ from vagus_controller.core.failover.windows import Windows
 from vagus_controller.core.incidents import remedies
 from vagus_controller.core.incidents.scopes import link_of
 from vagus_controller.durations import seconds
+from vagus_controller.names import same_name
 from vagus_controller.records import IncidentView, Severity
+from vagus_controller.text.windows import quiet_hours
 
 What = Literal["began", "worse", "back", "lasts", "over"]
 
@@ -136,7 +138,7 @@ class Notices:
 
     def silence(self, channel: str, wall: float | None) -> str:
         """The quiet hours that the channel is in, in words; "" when it is in none."""
-        return self._quiet[channel].over("", "", wall)
+        return quiet_hours(self._quiet[channel].over("", "", wall))
 
     def _follow_losses(self, now: float) -> None:
         lost = {loss for view in self._known.values() for loss in _losses(view)}
@@ -207,7 +209,7 @@ class Notices:
             # It is the whole fleet's, whatever node it comes of.
             return True
         sites = self._sites(view)
-        return not channel.sites or not sites or not sites.isdisjoint(channel.sites)
+        return not channel.sites or not sites or any(same_name(a, b) for a in sites for b in channel.sites)
 
     def _sites(self, view: IncidentView) -> set[str]:
         """The sites that it is about; none: the whole fleet."""

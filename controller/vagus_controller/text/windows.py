@@ -1,0 +1,17 @@
+"""Maintenance windows and quiet hours."""
+
+from __future__ import annotations
+
+from vagus_controller.config import Threshold, Window
+
+
+def covered(setting: Window | Threshold) -> str:
+    return "the fleet" if setting.scope == "fleet" else f"{setting.scope} {setting.target}"
+
+
+def maintenance(window: Window) -> str:
+    return f"maintenance of {covered(window)}, {window.at} UTC: {window.reason}"
+
+
+def quiet_hours(window: Window | None) -> str:
+    return "" if window is None else f"quiet hours, {window.at} UTC"
