@@ -42,6 +42,7 @@ from vagus_agent.net.netlink import Netlink, SteeringError
 from vagus_agent.net.steering import Interfaces, Outcome, Steering
 from vagus_agent.net.udp import ProbeSockets
 from vagus_agent.obstacle_watch import ObstacleWatch
+from vagus_agent.ports.service import Ports
 from vagus_agent.probes.clock import moment
 from vagus_agent.probes.etcd import EtcdProbe
 from vagus_agent.probes.services import ServiceChecks
@@ -136,6 +137,7 @@ class Agent:
         self._sort_links()
         self._obstacles = ObstacleWatch(self.config, self._prober.links, self._describe, lambda: self._wireguard.faults)
         self._conduct = Conduct(self.config, self._links, self.session, now)
+        self._ports = Ports(self.config, self._links, lambda: self._carriers, self._sockets)
         self._saver = Saver(StateFile(self.config.state_dir), lambda: self._conduct.state)
         self._flush = ConntrackFlush(
             self.config,
@@ -230,7 +232,8 @@ class Agent:
             self._reload_loop(),
             self._checks.run(),
             self._obstacles.run(),
-            status.serve(self.config, self._obstacles.status),
+            self._ports.run(lambda: etcd.latest(monotonic()) if etcd is not None else None),
+            status.serve(self.config, lambda: self._ports.add_to(self._obstacles.status())),
             self._watch_loop(),
             self._wireguard.run(),
         ]
@@ -373,6 +376,7 @@ class Agent:
             self._sockets.measure(peer, path)
         for peer, path in self._conduct.take_verify():
             self._sockets.verify(peer, path)
+            self._ports.reprove(peer, path)
             self._checks.verify(peer, partial(self._on_checks, peer, path))
         for note in self._conduct.take_notes():
             self._tell(note.kind, note.text, _LEVELS[note.level], note.peer)
@@ -604,6 +608,7 @@ class Agent:
         self._checks.reconfigure(config.checks)
         self._obstacles.reconfigure(config)
         self._traffic.reconfigure(config)
+        self._ports.reconfigure(config)
         self._keep_tunnels()
         self._flush.reconfigure(config)
         self._introduce()
@@ -643,8 +648,10 @@ class Agent:
         return transport or "", relay
 
     def _describe(self, link: Link, now: float) -> messages.Link:
-        found = self._obstacles.of(link)
+        found = [*self._ports.obstacles(link), *self._obstacles.of(link)]
         described = report.describe(link, now, self._conduct.paths.get(link.peer, ""), self._relays, found)
+        if blocked := self._ports.blocked(link):
+            described = msgspec.structs.replace(described, blocked_ports=blocked)
         transport, relay = self._wireguard.transport(link.peer, link.path)
         return msgspec.structs.replace(described, transport=transport, relayed_by=relay) if transport else described
 

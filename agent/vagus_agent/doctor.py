@@ -110,6 +110,8 @@ def standbys(config: Config, agent: Status | None) -> Iterator[Finding]:
         yield Finding("problem", f"peer {name}", "is known to the running agent, but not in this node's files", remedy)
     if not peers:
         yield Finding("note", "standby", "this node has no peers yet")
+    yield from _problems(each for _, _, each in agent.blocked)
+    yield from (Finding("note", each.subject, each.text, each.remedy, each.code) for each in agent.port_notes)
     for peer in peers.values():
         yield _standby(config, peer, agent)
 
@@ -117,8 +119,9 @@ def standbys(config: Config, agent: Status | None) -> Iterator[Finding]:
 def _standby(config: Config, peer: Peer, agent: Status) -> Finding:
     links = [agent.link(peer, path) for path in config.paths_to(peer)]
     answering = [link for link in links if link.state in obstacles.ANSWERS]
-    shown = "; ".join(map(_link, links))
-    if sum(link.large_lost_s is None for link in answering) > 1:
+    blocked = {path for name, path, _ in agent.blocked if name == peer.name}
+    shown = "; ".join(_link(link, link.path in blocked) for link in links)
+    if sum(link.large_lost_s is None and link.path not in blocked for link in answering) > 1:
         return Finding("ok", f"peer {peer.name}", f"standby proven: {shown}")
     if len(links) < 2:
         remedy = "add a second network to [[paths]] on both nodes"
@@ -126,23 +129,26 @@ def _standby(config: Config, peer: Peer, agent: Status) -> Finding:
         remedy = "the agent runs with older settings: systemctl restart vagus-agent"
     elif not answering:
         remedy = f"check that {peer.name} is up and its agent runs"
+    elif blocked:
+        remedy = "open the firewall as shown above"
     elif len(answering) > 1:
         remedy = "lower the MTU of that path's interface on both nodes"
     else:
         remedy = (
-            f"fix any problem above, then run vagus-agent doctor on {peer.name}; both firewalls must allow UDP port"
-            f" {config.probe.port} on every path"
+            f"fix any problem above, then run vagus-agent doctor on {peer.name}; both firewalls must admit every path's"
+            f" interface (probes use UDP port {config.probe.port})"
         )
     return Finding("problem", f"peer {peer.name}", f"no proven standby: {shown}", remedy, "standby-unproven")
 
 
-def _link(link: Link) -> str:
+def _link(link: Link, blocked: bool) -> str:
     if link.state not in obstacles.ANSWERS:
         return f"{link.path} {'never answered' if link.proven_s is None else link.state}"
     transport = "LAN" if link.transport == Transport.LAN else link.transport
     details = [
         f"{transport} by {link.relayed_by}" if link.relayed_by else transport,
         "" if link.large_lost_s is None else "loses large packets",
+        "TCP ports blocked" if blocked else "",
         f"reply {link.proven_s or 0:.0f} s ago",
     ]
     return f"{link.path} {link.state} ({', '.join(filter(None, details))})"

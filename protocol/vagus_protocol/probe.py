@@ -11,6 +11,7 @@ have the same shape and views are cut to the probe's, so a reply is never larger
 
 A wide probe is one that is padded before its tag, and answered by an ordinary echo: whether packets as large as
 traffic's pass, one way. Who answers them says so by `ANSWERS_WIDE` in its own probes' `hold_us`.
+One without views may enclose a message in place of its padding (`ports.py`).
 """
 
 from __future__ import annotations
@@ -83,6 +84,17 @@ def pack(packet: Packet, key: bytes, size: int = 0) -> bytes:
     if size:
         body = body.ljust(size - TAG, b"\0")
     return body + _tag(body, key)
+
+
+def enclose(sender: int, receiver: int, message: bytes, key: bytes) -> bytes:
+    """A wide probe that carries `message`. Its echo matches no probe."""
+    body = _HEAD.pack(MAGIC, Kind.WIDE, sender, receiver, 0, 0, 0, 0, 0, 0, 0) + message
+    return body + _tag(body, key)
+
+
+def enclosed(data: bytes) -> bytes:
+    """The message in a packet that `unpack` has accepted; empty if it has none."""
+    return data[_HEAD.size : -TAG].rstrip(b"\0") if data[4] == 3 and not data[_HEAD.size - 1] else b""
 
 
 def unpack(data: bytes, key: bytes) -> Packet | Rejected:

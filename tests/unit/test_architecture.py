@@ -252,6 +252,9 @@ _DECIDING = (
 _SHOWING = (*_DECIDING, "vagus_controller.views")
 _WIREGUARD = tuple(f"vagus_agent.wireguard.{name}" for name in ("endpoints", "peers", "mesh"))
 PURE_PACKAGES = {
+    "vagus_agent.ports.proof": ("vagus_protocol",),
+    "vagus_agent.ports.firewall": ("vagus_protocol",),
+    "vagus_agent.ports.findings": ("vagus_protocol", "vagus_agent.core"),
     "vagus_protocol": ("vagus_protocol",),
     "vagus_agent.core": ("vagus_protocol", "vagus_agent.core", "vagus_agent.config", *_WIREGUARD),
     **dict.fromkeys(_WIREGUARD, ("vagus_protocol", "vagus_agent.config", *_WIREGUARD)),

@@ -95,6 +95,9 @@ class Status:
     faults: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
     # keys of the WireGuard peers that `Hearing` found silent
     silent: frozenset[str] = frozenset()
+    # (peer, path, finding) for TCP ports that are blocked, in either direction
+    blocked: tuple[tuple[str, str, Obstacle], ...] = ()
+    port_notes: tuple[Obstacle, ...] = ()
 
     @property
     def answering(self) -> frozenset[str]:

@@ -25,7 +25,7 @@ from vagus_agent.core import pace
 from vagus_agent.core.link import DEGRADED, DOWN, FIRST_WITHIN_S, SUSPECT, UNKNOWN, UP, Change, Link
 from vagus_protocol.codec import Rejected
 from vagus_protocol.messages import Stalls, System
-from vagus_protocol.probe import ANSWERS_WIDE, Kind, Packet, Views, name_hash, pack, path_hash, unpack
+from vagus_protocol.probe import ANSWERS_WIDE, Kind, Packet, Views, enclose, name_hash, pack, path_hash, unpack
 
 # Lateness of our own event loop below this is ordinary scheduling.
 _ORDINARY_LAG_S: Final = 0.01
@@ -534,6 +534,17 @@ class Prober:
         settled = self._outstanding and peer.links[path].state in _CARRIES and not (self.changes or self.proofs)
         self.stale |= not settled
         return []
+
+    def enclose(self, peer: str, path: str, message: bytes) -> list[Send]:
+        """A message for the peer's agent; nothing for one of release 0.1, which would reject it."""
+        if peer not in self._peers or not self._peers[peer].answers_wide:
+            return []
+        return [Send(peer, path, enclose(self._self, name_hash(peer), message, self._key))]
+
+    def ask(self, peer: str, path: str, now: float) -> None:
+        """Probe this link ahead of its schedule."""
+        self._peers[peer].links[path].ask(now)
+        self.stale = True
 
     def refused(self, peer: str, path: str, why: str, now: float, *, unconfigured: bool = False) -> list[Send]:
         """The kernel did not take a probe, as in `Link.refused`. Returns what to tell the peer over other paths."""

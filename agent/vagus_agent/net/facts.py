@@ -132,7 +132,7 @@ async def _tailscale_exits(config: Config, kernel: Kernel, peers: Iterable[Peer]
     """Of tunnels alone: on a LAN, Tailscale's own way through it is the best that it has."""
     if config.tailscale is None:
         return {}
-    tunnels = [path.name for path in config.paths if path.name != config.tailscale.path and _tunnels(path.interface)]
+    tunnels = [path.name for path in config.paths if path.name != config.tailscale.path and is_tunnel(path.interface)]
     return {
         str(address): (await kernel.lookup(str(address), mark=config.steering.mark)).device or ""
         for peer in peers
@@ -220,7 +220,7 @@ def _mtu(interface: str) -> int | None:
     return None if answer is None else int(struct.unpack_from("i", answer, 16)[0])
 
 
-def _tunnels(interface: str) -> bool:
+def is_tunnel(interface: str) -> bool:
     """Whether it is a tunnel's: WireGuard's, Nebula's."""
     answer = _ask(interface, _SIOCGIFFLAGS)
     return answer is not None and bool(struct.unpack_from("H", answer, 16)[0] & _IFF_POINTOPOINT)
@@ -261,11 +261,11 @@ def _silent(endpoint: str, answered: int) -> bool:
 def _firewall() -> tuple[str, ...] | None:
     """The rules that drop CGNAT, in whichever framework; None where no tool could tell."""
     commands = (("iptables-save", "-t", "filter"), ("nft", "-st", "list", "ruleset"))
-    found = [lines for command in commands if (lines := _lines(*command, keep=obstacles.bears_on_cgnat)) is not None]
+    found = [lines for command in commands if (lines := output(*command, keep=obstacles.bears_on_cgnat)) is not None]
     return tuple(line for lines in found for line in obstacles.standing_drops(lines)) if found else None
 
 
-def _lines(*command: str, keep: Callable[[str], bool] = bool) -> list[str] | None:
+def output(*command: str, keep: Callable[[str], bool] = bool) -> list[str] | None:
     """The lines to `keep` of a program's output; None when it is not there, fails, or is not done in time. Line by
     line: a k3s node's rules are megabytes."""
     try:

@@ -24,7 +24,7 @@ from vagus_agent.config import Address, Config
 from vagus_agent.core.link import Change
 from vagus_agent.core.prober import Gap, Prober, Proof, Send
 from vagus_agent.net.netlink import has_ipv6
-from vagus_protocol.probe import MAX_WIDE
+from vagus_protocol.probe import MAX_WIDE, enclosed
 
 log = logging.getLogger("vagus")
 
@@ -80,6 +80,8 @@ class ProbeSockets:
         self._on_gap = on_gap
         self._on_wake = on_wake
         self._now = now
+        # Called with peer, path and an authenticated message from the peer's `enclose`.
+        self.on_enclosed: Callable[[str, str, bytes], None] | None = None
         self._sockets: dict[int, socket.socket] = {}
         # path → an IPv6 socket that only sends, tied to the path's interface
         self._tied: dict[str, socket.socket] = {}
@@ -182,6 +184,16 @@ class ProbeSockets:
         self._prober.measure(peer, path, self._now())
         self._poll()
 
+    def ask(self, peer: str, path: str) -> None:
+        """As `Prober.ask`, at once."""
+        self._prober.ask(peer, path, self._now())
+        self._drain_all()
+        self._poll()
+
+    def enclose(self, peer: str, path: str, message: bytes) -> None:
+        for send in self._prober.enclose(peer, path, message):
+            self._transmit(send)
+
     def _readable(self, version: int, sock: socket.socket) -> None:
         if self._now() < self._due:
             self._drain(version, sock)
@@ -251,6 +263,8 @@ class ProbeSockets:
             peer = self._peer_of.get(source[0])
             for reply in self._prober.received(data, peer, path, now - hold, now, hold):
                 self._transmit(reply)
+                if self.on_enclosed is not None and (message := enclosed(data)):
+                    self.on_enclosed(reply.peer, path, message)
 
     def _send(self, sends: Sequence[Send]) -> None:
         for send in sends:

@@ -19,11 +19,12 @@ _HEADER: Final = struct.Struct("=IHHII")
 # family, protocol, extensions, states, and a socket's id, which a dump leaves empty
 _REQUEST: Final = struct.Struct("=BBBxI48x")
 # Of a UDP socket, "established" is one that was connected.
-_ESTABLISHED, _SYN_SENT, _SYN_RECEIVED = 1 << 1, 1 << 2, 1 << 3
-_TALKING: Final = _ESTABLISHED | _SYN_SENT | _SYN_RECEIVED
-# The far address in a socket's message, behind the header, four bytes and two ports and our own address.
-_FAR: Final = _HEADER.size + 24
-_FAMILIES: Final = {socket.AF_INET: 4, socket.AF_INET6: 16}
+_ESTABLISHED, _SYN_SENT = 1 << 1, 1 << 2
+# Not half-open ones: a peer's probe of a port is no traffic.
+_TALKING: Final = _ESTABLISHED | _SYN_SENT
+# The far address in a socket's message, behind four bytes and two ports and our own address.
+_FAR: Final = 24
+_FAMILIES: Final[dict[int, int]] = {socket.AF_INET: 4, socket.AF_INET6: 16}
 _MAPPED: Final = bytes(10) + b"\xff\xff"
 
 
@@ -38,17 +39,23 @@ def flows() -> dict[str, int]:
 
 def connected() -> frozenset[bytes]:
     """The packed addresses of all far ends. Raises OSError where the kernel cannot tell."""
-    found: set[bytes] = set()
-    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, _NETLINK_SOCK_DIAG) as kernel:
-        kernel.settimeout(1.0)
-        for family, length in _FAMILIES.items():
-            for protocol in (socket.IPPROTO_TCP, socket.IPPROTO_UDP):
-                request = _REQUEST.pack(family, protocol, 0, _TALKING)
-                head = _HEADER.pack(_HEADER.size + len(request), _SOCK_DIAG_BY_FAMILY, _REQUEST_DUMP, 1, 0)
-                kernel.send(head + request)
-                found.update(message[_FAR : _FAR + length] for message in _answers(kernel))
+    found = {
+        message[_FAR : _FAR + _FAMILIES[message[0]]]
+        for protocol in (socket.IPPROTO_TCP, socket.IPPROTO_UDP)
+        for message in sockets(protocol, _TALKING)
+    }
     # A server that listens on IPv6 for both has its IPv4 connections there.
     return frozenset(each[12:] if each[:12] == _MAPPED else each for each in found)
+
+
+def sockets(protocol: int, states: int) -> Iterator[bytes]:
+    """An inet_diag_msg for each socket whose state's bit is in `states`. Raises OSError."""
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, _NETLINK_SOCK_DIAG) as kernel:
+        kernel.settimeout(1.0)
+        for family in _FAMILIES:
+            request = _REQUEST.pack(family, protocol, 0, states)
+            kernel.send(_HEADER.pack(_HEADER.size + len(request), _SOCK_DIAG_BY_FAMILY, _REQUEST_DUMP, 1, 0) + request)
+            yield from _answers(kernel)
 
 
 def _answers(kernel: socket.socket) -> Iterator[bytes]:
@@ -61,5 +68,5 @@ def _answers(kernel: socket.socket) -> Iterator[bytes]:
             if kind == _NLMSG_ERROR:
                 code = -struct.unpack_from("=i", data, _HEADER.size)[0]
                 raise OSError(code, "the kernel lists no sockets")
-            yield data[:length]
+            yield data[_HEADER.size : length]
             data = data[(length + 3) & ~3 :]

@@ -1,0 +1,78 @@
+"""Blocked ports as text, with the command that opens the firewall."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from vagus_agent.core.obstacles import Obstacle
+from vagus_protocol.ports import Firewall
+
+_KNOWN: Final = ("ufw", "firewalld", "nftables", "iptables")
+
+
+class Block(NamedTuple):
+    client: str
+    server: str
+    path: str
+    ports: Sequence[int]
+    # What the firewall has to admit: the other node's addresses.
+    addresses: Sequence[str]
+    firewall: Firewall
+    # The firewall is the client's own.
+    outgoing: bool = False
+
+
+def blocked(block: Block) -> Obstacle:
+    node, kind = block.client if block.outgoing else block.server, block.firewall.kind
+    what = f"new connections from {block.client} to {_ports(block.ports)} of {block.server} over {block.path}"
+    if kind in _KNOWN:
+        text, remedy = f"the firewall of {node} ({kind}) blocks {what}", f"on {node}: {command(block)}"
+        if kind == "nftables":
+            remedy += " (and in /etc/nftables.conf)"
+        elif kind == "iptables":
+            remedy += " (and in /etc/iptables)"
+    else:
+        text = f"a firewall blocks {what}"
+        remedy = (
+            f"allow them on {block.firewall.interface} in the firewall of {node} (with ufw: {command(block)}), and in"
+            " that network's own access rules"
+        )
+    return Obstacle("ports-blocked", "firewall", text, remedy)
+
+
+def unreachable(peer: str, ports: Sequence[int]) -> Obstacle:
+    text = f"no path takes new connections to {_ports(ports)} of {peer}"
+    return Obstacle("ports-unreachable", f"peer {peer}", text, f"check the service and the firewall on {peer}")
+
+
+def unprivileged() -> Obstacle:
+    text = "the agent cannot test TCP ports without CAP_NET_RAW"
+    return Obstacle("ports-untested", "firewall", text, "use the unit from: vagus-agent example vagus-agent.service")
+
+
+def command(block: Block) -> str:
+    return " && ".join(dict.fromkeys(_command(block.firewall, each, block.outgoing) for each in block.addresses))
+
+
+def _command(firewall: Firewall, address: str, outgoing: bool) -> str:
+    """Opens all of a tunnel, which also admits UDP and future ports; any other interface only for the peer."""
+    interface, six = firewall.interface, "6" if ":" in address else ""
+    way, end = ("out", "d") if outgoing else ("in", "s")
+    match firewall.kind:
+        case "firewalld":
+            what = f"--change-interface={interface}" if firewall.tunnel else f"--add-source={address}"
+            return f"firewall-cmd --permanent --zone=trusted {what} && firewall-cmd --reload"
+        case "nftables":
+            only = "" if firewall.tunnel else f" ip{six} {end}addr {address}"
+            return f"nft insert rule {firewall.chain} {way[0]}ifname {interface}{only} accept"
+        case "iptables":
+            only = "" if firewall.tunnel else f" -{end} {address}"
+            return f"ip{six}tables -I {way.upper()}PUT -{way[0]} {interface}{only} -j ACCEPT"
+        case _:
+            only = "" if firewall.tunnel else f" {'to' if outgoing else 'from'} {address}"
+            return f"ufw {'prepend ' if firewall.explicit else ''}allow {way} on {interface}{only}"
+
+
+def _ports(ports: Sequence[int]) -> str:
+    return f"TCP port{'s' if len(ports) > 1 else ''} {', '.join(map(str, ports))}"

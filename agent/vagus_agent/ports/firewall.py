@@ -1,0 +1,121 @@
+"""Which of a node's firewalls blocks an interface, from the output of `nft list ruleset` and `iptables-save`.
+
+Packets have already shown that something does. This only picks the likeliest: a rule that names the interface or the
+port, else a firewall that denies by default and does not admit the interface.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterable, Iterator
+from dataclasses import dataclass, field
+from typing import Final
+
+from vagus_protocol.ports import Firewall
+
+_RELEVANT: Final = re.compile(r"^\s*(table |chain |type filter |:)|\b(accept|drop|reject|jump|goto)\b| -[jg] ", re.I)
+# Kubernetes has thousands of rules. Tailscale's drop has a finding of its own.
+_FOREIGN: Final = re.compile(r"KUBE-|cali-|\bts-")
+_NOISE: Final = re.compile(
+    r'(-m comment --)?comment ("[^"]*"|\S+)|\bcounter\b|(--reject-)?\bwith\b.*|\blog( prefix "[^"]*")?'
+    r"|ct state new\b|-m \w+ --(ct)?state NEW\b|-[pm] tcp\b|(meta l4proto|ip protocol) tcp\b"
+)
+_INTERFACE: Final = re.compile(r"(! )?(?:(?<!\S)-[io]|\b[io]if(?:name)?) (!= )?(\{[^}]*\}|\S+)")
+_PORTS: Final = re.compile(r"(?:(?:-m multiport )?--dports?|(?:tcp|th) dport) (\{[^}]*\}|[\d,:-]+)")
+_VERDICT: Final = re.compile(r"(?:-[jg]|jump|goto) (\S+)|\b(accept|drop|reject)\b")
+_MOST_DEPTH: Final = 8
+
+
+@dataclass(slots=True)
+class _Chain:
+    hook: str = ""
+    drops: bool = False
+    rules: list[str] = field(default_factory=list)
+
+
+_Table = dict[str, _Chain]
+
+
+def is_relevant(line: str) -> bool:
+    return bool(_RELEVANT.search(line)) and (not _FOREIGN.search(line) or line.lstrip().startswith("chain "))
+
+
+def identify(
+    nft: Iterable[str], iptables: Iterable[str], interface: str, ports: Collection[int], hook: str, *, ipv6: bool
+) -> Firewall:
+    """`hook`: "input" or "output"."""
+    found = []
+    for name, table in (("", _iptables(iptables)), *_nftables(nft).items()):
+        if name.startswith("ip " if ipv6 else "ip6 "):
+            continue
+        for chain in (chain for chain in table if table[chain].hook == hook):
+            start, drops = chain, table[chain].drops
+            if ufw := next((one for one in (f"ufw-user-{hook}", f"ufw6-user-{hook}") if one in table), ""):
+                kind, start = "ufw", ufw
+            elif name == "inet firewalld" or "INPUT_ZONES" in table:
+                kind, start, drops = "firewalld", "", hook == "input"
+            else:
+                kind = "nftables" if name else "iptables"
+            blocks, explicit = next(_verdicts(table, start, interface, ports), (drops, False))
+            if blocks:
+                where = f"{name} {chain}" if kind == "nftables" else ""
+                found.append(Firewall(kind=kind, interface=interface, chain=where, explicit=explicit))
+    return max(found, key=lambda one: one.explicit, default=Firewall(interface=interface))
+
+
+def _verdicts(
+    table: _Table, chain: str, interface: str, ports: Collection[int], depth: int = 0
+) -> Iterator[tuple[bool, bool]]:
+    """For each rule that matches: whether it blocks, and whether it names the interface or a port."""
+    for line in table.get(chain, _Chain()).rules:
+        rule = _NOISE.sub("", line)
+        on, to, verdict = _INTERFACE.search(rule), _PORTS.search(rule), _VERDICT.search(rule)
+        hit = _among(ports, to[1]) if to else ports
+        if not verdict or not hit or (on and _names(on[3], interface) == bool(on[1] or on[2])) or "udp" in rule:
+            continue
+        conditional = bool(_VERDICT.sub("", _PORTS.sub("", _INTERFACE.sub("", rule))).strip())
+        action = verdict[1] or verdict[2]
+        if action.lower() == "accept":
+            if not conditional and len(hit) == len(ports):
+                yield False, False
+        elif on or to or not conditional:
+            if action.lower() in ("drop", "reject"):
+                yield True, bool(on or to)
+            elif depth < _MOST_DEPTH:
+                yield from _verdicts(table, action, interface, ports, depth + 1)
+
+
+def _names(patterns: str, interface: str) -> bool:
+    names = re.findall(r'[^\s{},"]+', patterns)
+    return any(interface.startswith(name[:-1]) if name[-1] in "*+" else name == interface for name in names)
+
+
+def _among(ports: Collection[int], ranges: str) -> list[int]:
+    bounds = re.findall(r"(\d+)(?:[-:](\d+))?", ranges)
+    return [port for port in ports if any(int(low) <= port <= int(high or low) for low, high in bounds)]
+
+
+def _iptables(lines: Iterable[str]) -> _Table:
+    table: _Table = {}
+    for line in lines:
+        if declared := re.match(r":(\S+) (\S+)", line):
+            table[declared[1]] = _Chain(declared[1].lower(), declared[2] == "DROP")
+        elif rule := re.match(r"-A (\S+) (.*)", line):
+            table.setdefault(rule[1], _Chain()).rules.append(rule[2])
+    return table
+
+
+def _nftables(lines: Iterable[str]) -> dict[str, _Table]:
+    tables: dict[str, _Table] = {}
+    table: _Table = {}
+    chain = _Chain()
+    for line in map(str.strip, lines):
+        if found := re.match(r"table (\S+ \S+)", line):
+            table, chain = tables.setdefault(found[1], {}), _Chain()
+        elif found := re.match(r"chain (\S+)", line):
+            chain = table[found[1]] = _Chain()
+        elif found := re.match(r"type filter hook (\w+)", line):
+            chain.hook, chain.drops = found[1], "policy drop" in line
+        else:
+            chain.rules.append(line)
+    return tables

@@ -1,0 +1,90 @@
+"""Which TCP ports this node uses on other machines, and on which it listens itself."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import struct
+from collections.abc import Iterator
+from ipaddress import ip_address
+from pathlib import Path
+from typing import Final, NamedTuple
+from urllib.parse import urlsplit
+
+from vagus_agent.config import Config
+from vagus_agent.core.ladder import own_address
+from vagus_agent.ports.proof import Target
+from vagus_agent.probes import traffic
+from vagus_protocol.messages import Etcd
+from vagus_runtime import names
+
+# linux/tcp_states.h. TIME_WAIT shows short connections for a minute.
+_ESTABLISHED, _SYN_SENT, _TIME_WAIT, _CLOSE_WAIT, _LISTEN = 1, 2, 6, 8, 10
+# linux/inet_diag.h: family, state, ports, addresses, a listener's queue and its limit. Attributes follow.
+_MESSAGE: Final = struct.Struct("=BB2x2s2s16s16s16xII8x")
+_V6ONLY: Final = struct.pack("=HHB", 5, 11, 1)
+_LOOK_UP_S: Final = 1.0
+
+
+class Socket(NamedTuple):
+    state: int
+    address: str
+    port: int
+    remote: str
+    remote_port: int
+    overloaded: bool
+    v6only: bool
+
+
+async def configured(config: Config, etcd: Etcd | None) -> list[Target]:
+    """etcd's peer URLs and the service checks."""
+    urls = [url for member in (etcd.members if etcd else ()) for url in member.peer_urls]
+    urls += [check.http or f"tcp://{check.tcp}" for check in config.checks]
+    return [target for target in await asyncio.gather(*(_target(config, url) for url in urls)) if target]
+
+
+async def _target(config: Config, url: str) -> Target | None:
+    try:
+        parts = urlsplit(url)
+        for address in map(ip_address, await names.look_up(parts.hostname or "", _LOOK_UP_S)):
+            if (source := own_address(config, address.version)) is not None:
+                return Target(str(source), str(address), parts.port or (443 if parts.scheme == "https" else 80))
+    except (OSError, ValueError):
+        pass  # The check itself, or etcd, reports it.
+    return None
+
+
+def connections() -> tuple[set[Target], set[Target]]:
+    """Where this node has connected to, and where it is still trying. Blocks. Raises OSError."""
+    low, high = map(int, Path("/proc/sys/net/ipv4/ip_local_port_range").read_text().split())
+    listening = {one.port for one in _sockets(_LISTEN)}
+    made: set[Target] = set()
+    tried: set[Target] = set()
+    for one in _sockets(_ESTABLISHED, _SYN_SENT, _TIME_WAIT, _CLOSE_WAIT):
+        # An accepted connection can outlive its listener.
+        accepted = one.port in listening or (low <= one.remote_port <= high and not low <= one.port <= high)
+        if not accepted:
+            (tried if one.state == _SYN_SENT else made).add(Target(one.address, one.remote, one.remote_port))
+    return made, tried
+
+
+def listeners(address: str, port: int) -> list[Socket]:
+    """The sockets that would accept a connection. Blocks. Raises OSError."""
+    six = ":" in address
+    return [
+        one
+        for one in _sockets(_LISTEN)
+        if one.port == port
+        and (one.address in (address, "::" if six else "0.0.0.0") or (one.address == "::" and not one.v6only))
+    ]
+
+
+def _sockets(*states: int) -> Iterator[Socket]:
+    for message in traffic.sockets(socket.IPPROTO_TCP, sum(1 << state for state in states)):
+        family, state, port, remote_port, address, remote, queued, limit = _MESSAGE.unpack_from(message)
+        ends = _text(family, address), int.from_bytes(port), _text(family, remote), int.from_bytes(remote_port)
+        yield Socket(state, *ends, queued > limit, _V6ONLY in message[_MESSAGE.size :])
+
+
+def _text(family: int, address: bytes) -> str:
+    return socket.inet_ntop(family, address[:4] if family == socket.AF_INET else address).removeprefix("::ffff:")
