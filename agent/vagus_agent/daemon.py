@@ -650,8 +650,6 @@ class Agent:
     def _describe(self, link: Link, now: float) -> messages.Link:
         found = [*self._ports.obstacles(link), *self._obstacles.of(link)]
         described = report.describe(link, now, self._conduct.paths.get(link.peer, ""), self._relays, found)
-        if blocked := self._ports.blocked(link):
-            described = msgspec.structs.replace(described, blocked_ports=blocked)
         transport, relay = self._wireguard.transport(link.peer, link.path)
         return msgspec.structs.replace(described, transport=transport, relayed_by=relay) if transport else described
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import sys
 from collections.abc import AsyncIterator, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
@@ -12,7 +13,7 @@ from typing import Final, Literal
 
 import msgspec
 
-from vagus_agent import config_file, status
+from vagus_agent import broker_check, config_file, status
 from vagus_agent.config import Config, Etcd, Peer
 from vagus_agent.core import ladder, obstacles, pace, volume
 from vagus_agent.core.obstacles import Facts, Obstacle, Status
@@ -62,6 +63,7 @@ async def examine(config: Config) -> list[Finding]:
     agent = await _ask_agent(config)
     places = await threads.run("facts", partial(read_facts.places, config))
     findings = [*_keys(config), *_addresses(config, places), *_privilege(), *_pressure(), *_networkd(), _volume(config)]
+    findings += await brokers(config)
     if config.etcd is not None:
         findings += await threads.run("etcd", partial(etcd, config, config.etcd))
     if config.steering.flush_conntrack:
@@ -96,6 +98,23 @@ async def _ask_agent(config: Config) -> Status | None:
             break
         await asyncio.sleep(1)
     return agent
+
+
+async def brokers(config: Config) -> list[Finding]:
+    """An address that is down is only a note while another works that does not depend on the primary path."""
+    mqtt = config.mqtt
+    files = (mqtt.password_file, mqtt.ca_file, mqtt.cert_file, mqtt.key_file)
+    if any(file.startswith("/run/credentials/") and not os.access(file, os.R_OK) for file in files):
+        text = "not tried: only the service can read its systemd credentials"
+        return [Finding("note", "broker", text, "systemctl status vagus-agent shows its broker")]
+    results = await broker_check.check(config)
+    spare = any(failure is None and broker.path != config.paths[0].name for broker, failure in results.items())
+    return [
+        Finding("ok", "broker", f"{broker.host}:{broker.port} accepts this node{' over TLS' if broker.tls else ''}")
+        if bad is None
+        else Finding("note" if spare and not bad.lasting else "problem", "broker", bad.cause, bad.remedy, bad.code)
+        for broker, bad in results.items()
+    ]
 
 
 def standbys(config: Config, agent: Status | None) -> Iterator[Finding]:

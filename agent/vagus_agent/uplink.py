@@ -310,48 +310,12 @@ class Uplink:
         """A client whose CONNECT was accepted; raises Unreachable. Blocks for CONNECT_S, and as long again for TLS, for
         a name, and for each more address of the broker."""
         broker, settings = self._settings.brokers[index], self._settings
-        place = f"broker {broker.host}:{broker.port}"
         client = _Client(settings.protocol, self._client_id)
         client.will_set(self._topics["presence"], self._will, qos=1, retain=True)
         client.on_message = self._message
         client.on_publish = self._published
         client.on_subscribe = self._subscribed
-        if settings.username:
-            client.username_pw_set(settings.username, _password(settings.password_file) or None)
-        if broker.tls:
-            client.tls_set_context(_tls(settings))
-        wake = os.eventfd(0, os.EFD_CLOEXEC)
-        try:
-            client.connect(broker.host, broker.port, keepalive=KEEPALIVE_S)
-            deadline = monotonic() + CONNECT_S
-            while client.connack is None and client.socket() is not None and monotonic() < deadline:
-                client.pump(deadline - monotonic(), wake)
-        except ssl.SSLError as error:
-            why = tls.clock_trouble(error) or f"{tls.reason(error)}; check mqtt.ca_file and the host name"
-            raise Unreachable(f"{place}: TLS failed: {why}") from None
-        except OSError as error:
-            raise Unreachable(f"{place}: {error.strerror or error or type(error).__name__}") from None
-        finally:
-            os.close(wake)
-        if client.connack is None:
-            gone = client.socket() is None
-            client.close()
-            if gone:
-                other = "3.1.1" if settings.protocol == "5" else "5"
-                raise Unreachable(f'{place} hung up on CONNECT; does it need mqtt.protocol = "{other}", or TLS?')
-            raise Unreachable(f"{place} does not answer CONNECT: frozen, or without MQTT {settings.protocol}")
-        if client.connack.is_failure:
-            client.close()
-            word = client.connack.getName()
-            if word not in NOT_AUTHORIZED:
-                raise Unreachable(f"{place} refuses the session: {word}")
-            named = settings.password_file
-            file = f" ({named}{doubt_of(Path(named))})" if named else ""
-            raise Unreachable(
-                f"{place} refuses user {settings.username!r} ({word}); "
-                f"check mqtt.username and mqtt.password_file{file}",
-                refused=True,
-            )
+        _log_in(client, settings, broker)
         return client
 
     def _serve(self, index: int, client: _Client) -> tuple[int, _Client | None]:
@@ -534,6 +498,57 @@ class Uplink:
         """A log line, once a minute while it stays the same; `detail` may differ."""
         if self._said.due(monotonic(), key, text):
             log.log(level, "%s%s", text, detail)
+
+
+def try_login(settings: config.Mqtt, broker: config.Broker, client_id: str, timeout_s: float) -> None:
+    """Log in and out, without a last will or any message. Blocks. Raises Unreachable."""
+    client = _Client(settings.protocol, client_id)
+    client.connect_timeout = timeout_s
+    try:
+        _log_in(client, settings, broker)
+        client.disconnect()
+    finally:
+        client.close()
+
+
+def _log_in(client: _Client, settings: config.Mqtt, broker: config.Broker) -> None:
+    """Raises Unreachable, caused by an OSError if DNS, TCP or TLS failed."""
+    place = f"broker {broker.host}:{broker.port}"
+    if settings.username:
+        client.username_pw_set(settings.username, _password(settings.password_file) or None)
+    if broker.tls:
+        client.tls_set_context(_tls(settings))
+    wake = os.eventfd(0, os.EFD_CLOEXEC)
+    try:
+        client.connect(broker.host, broker.port, keepalive=KEEPALIVE_S)
+        deadline = monotonic() + client.connect_timeout
+        while client.connack is None and client.socket() is not None and monotonic() < deadline:
+            client.pump(deadline - monotonic(), wake)
+    except ssl.SSLError as error:
+        why = tls.clock_trouble(error) or f"{tls.reason(error)}; check mqtt.ca_file and the host name"
+        raise Unreachable(f"{place}: TLS failed: {why}") from error
+    except OSError as error:
+        raise Unreachable(f"{place}: {error.strerror or error or type(error).__name__}") from error
+    finally:
+        os.close(wake)
+    if client.connack is None:
+        gone = client.socket() is None
+        client.close()
+        if gone:
+            other = "3.1.1" if settings.protocol == "5" else "5"
+            raise Unreachable(f'{place} hung up on CONNECT; does it need mqtt.protocol = "{other}", or TLS?')
+        raise Unreachable(f"{place} does not answer CONNECT: frozen, or without MQTT {settings.protocol}")
+    if client.connack.is_failure:
+        client.close()
+        word = client.connack.getName()
+        if word not in NOT_AUTHORIZED:
+            raise Unreachable(f"{place} refuses the session: {word}")
+        named = settings.password_file
+        file = f" ({named}{doubt_of(Path(named))})" if named else ""
+        raise Unreachable(
+            f"{place} refuses user {settings.username!r} ({word}); check mqtt.username and mqtt.password_file{file}",
+            refused=True,
+        )
 
 
 def _host(name: str) -> str | bytes:

@@ -29,7 +29,7 @@ BEST = {
     **dict.fromkeys(("a1--b1", "a2--b1", "a1--vps", "a2--vps", "b1--vps", "c1--vps"), "direct"),
     **dict.fromkeys(("a1--c1", "a2--c1", "b1--c1"), "relayed"),
 }
-# Denies by default. Open: ssh, Tailscale, etcd, and the ports that the manual names.
+# Denies by default. Open: ssh, Tailscale, and what docs/firewalls.md lists.
 FIREWALL = """
 table inet firewall {
   chain forward { type filter hook forward priority 0; policy drop; }
@@ -38,9 +38,9 @@ table inet firewall {
     iifname lo accept
     ct state established,related accept
     meta l4proto { icmp, icmpv6 } accept
-    tcp dport { 22, 2380, 8119, 8883 } accept
+    tcp dport { 22, 8119, 8883 } accept
     udp dport { 41641, 51820 } accept
-    iifname != wan0 udp dport 5180 accept
+    iifname { tailscale0, wg-vagus } accept
   }
 }
 """

@@ -107,7 +107,7 @@ BANS: list[tuple[str, tuple[str, ...], str, tuple[str, ...]]] = [
         "vagus_agent",
         ("vagus_agent.uplink",),
         "steering and probing must work without any broker",
-        ("vagus_agent.daemon",),
+        ("vagus_agent.daemon", "vagus_agent.broker_check"),
     ),
     ("vagus_agent.probes", ("vagus_agent.net",), "probes observe; only steering writes", ()),
     (

@@ -130,6 +130,7 @@ class Link:
         "_streak",
         "_transport",
         "_up_since",
+        "blocked_ports",
         "carries",
         "changes",
         "heard",
@@ -177,6 +178,7 @@ class Link:
         self.changes = changes
         # the peer's traffic is routed over it
         self.carries = False
+        self.blocked_ports: tuple[int, ...] = ()
         # when the first probe was sent that the peer answered on another path
         self._peer_seen: float | None = None
         # how many failed handshakes a failover waits for

@@ -105,6 +105,7 @@ def describe(
         reordered=link.reordered,
         large_lost_s=_short(link.large_lost_s(now)),
         every_s=link.idle_interval,
+        blocked_ports=link.blocked_ports,
     )
 
 

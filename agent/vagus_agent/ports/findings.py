@@ -35,7 +35,7 @@ def blocked(block: Block) -> Obstacle:
     else:
         text = f"a firewall blocks {what}"
         remedy = (
-            f"allow them on {block.firewall.interface} in the firewall of {node} (with ufw: {command(block)}), and in"
+            f"allow them on {block.firewall.interface} on both nodes (with ufw on {node}: {command(block)}), and in"
             " that network's own access rules"
         )
     return Obstacle("ports-blocked", "firewall", text, remedy)
@@ -43,7 +43,7 @@ def blocked(block: Block) -> Obstacle:
 
 def unreachable(peer: str, ports: Sequence[int]) -> Obstacle:
     text = f"no path takes new connections to {_ports(ports)} of {peer}"
-    return Obstacle("ports-unreachable", f"peer {peer}", text, f"check the service and the firewall on {peer}")
+    return Obstacle("ports-unreachable", f"peer {peer}", text, "check both nodes' firewalls, and the service")
 
 
 def unprivileged() -> Obstacle:
@@ -70,7 +70,8 @@ def _command(firewall: Firewall, address: str, outgoing: bool) -> str:
             only = "" if firewall.tunnel else f" -{end} {address}"
             return f"ip{six}tables -I {way.upper()}PUT -{way[0]} {interface}{only} -j ACCEPT"
         case _:
-            only = "" if firewall.tunnel else f" {'to' if outgoing else 'from'} {address}"
+            # ufw does not prepend a rule that it has already, as it may for the whole interface.
+            only = "" if firewall.tunnel and not firewall.explicit else f" {'to' if outgoing else 'from'} {address}"
             return f"ufw {'prepend ' if firewall.explicit else ''}allow {way} on {interface}{only}"
 
 

@@ -104,6 +104,9 @@ class _Port:
     blocked: dict[str, Outcome] = field(default_factory=dict)
     probed: dict[str, float] = field(default_factory=dict)
     closed_since: float = inf
+    # Unreachable beyond doubt, although the service listens.
+    filtered: bool = False
+    active: bool = False
 
 
 @dataclass(slots=True)
@@ -135,11 +138,17 @@ class PortProof:
     def blocked(self, path: str) -> dict[Target, Outcome]:
         return {target: port.blocked[path] for target, port in self._ports.items() if path in port.blocked}
 
+    def filtered(self) -> list[Target]:
+        """In use now, and no path takes new connections."""
+        return [target for target, port in self._ports.items() if port.filtered and port.active]
+
     def use(self, targets: Iterable[Target], current: str, now: float) -> None:
         """`targets`: in use now, the most important first."""
         in_use = {target: self._ports.get(target) or _Port(now) for target in targets}
+        for port in self._ports.values():
+            port.active = False
         for port in in_use.values():
-            port.used = now
+            port.used, port.active = now, True
         earlier = [
             (target, port)
             for target, port in self._ports.items()
@@ -190,7 +199,10 @@ class PortProof:
         excused = answer is not None and (answer.overloaded or not paths.alive(answer.route))
         if outcome is None or excused or not paths.testable(syn.path):
             return
-        if outcome is Outcome.RESET and answer is not None and not answer.listening:
+        stopped = answer is not None and not answer.listening
+        if stopped or outcome is Outcome.OPEN:
+            port.filtered = False
+        if stopped and outcome is Outcome.RESET:
             port.blocked.pop(syn.path, None)
             port.closed_since = min(port.closed_since, now)
             return
@@ -203,8 +215,8 @@ class PortProof:
             self._compare(inquiry, port, paths, now)
         elif outcome not in (Outcome.OPEN, port.blocked.get(syn.path)):
             self._count(inquiry, port, outcome, paths, now)
-        if self._inquiry is not None and Outcome.RESET not in inquiry.failures:
-            # What is dropped counts towards no rate limit.
+        if self._inquiry is not None and Outcome.RESET not in inquiry.failures and not port.unreachable:
+            # What one path drops counts towards no rate limit. What fails everywhere may have hit one.
             self._not_before = now
 
     def _compare(self, inquiry: _Inquiry, port: _Port, paths: Paths, now: float) -> None:
@@ -219,6 +231,8 @@ class PortProof:
             self._inquiry = inquiry
         else:
             port.unreachable = True
+            if inquiry.listening and not port.filtered:
+                self._inquiry = inquiry
 
     def _count(self, inquiry: _Inquiry, port: _Port, outcome: Outcome, paths: Paths, now: float) -> None:
         path = inquiry.syn.path
@@ -241,4 +255,4 @@ class PortProof:
         elif not inquiry.others or Outcome.OPEN in inquiry.others.values():
             port.blocked[path] = outcome
         else:
-            port.blocked, port.unreachable = {}, True
+            port.blocked, port.unreachable, port.filtered = {}, True, inquiry.listening

@@ -86,20 +86,24 @@ class Ports:
             if peer is None or peer.settings.addresses != settings.addresses:
                 peer = _Peer(settings, PortProof((), monotonic()))
             self._peers[settings.name] = peer
+            self._mark_links(settings.name)
+
+    def _mark_links(self, name: str) -> None:
+        for link in self._links.get(name, ()):
+            link.blocked_ports = _numbers(self._peers[name].proof.blocked(link.path))
 
     def reprove(self, peer: str, path: str) -> None:
         if peer in self._peers:
             self._peers[peer].proof.reprove(path)
 
-    def blocked(self, link: Link) -> tuple[int, ...]:
-        return tuple(sorted({port for block in self._blocks(link) for port in block.ports}))
-
     def obstacles(self, link: Link) -> list[Obstacle]:
-        return [findings.blocked(block) for block in self._blocks(link)]
-
-    def _blocks(self, link: Link) -> Sequence[Block]:
         peer = self._peers.get(link.peer)
-        return peer.blocks.get(link.path, ()) if peer is not None and _alive(link) else ()
+        if peer is None or not _alive(link):
+            return []
+        found = [findings.blocked(block) for block in peer.blocks.get(link.path, ())]
+        if filtered := peer.proof.filtered():
+            found.append(findings.unreachable(link.peer, _numbers(filtered)))
+        return found
 
     def add_to(self, status: Status) -> Status:
         """For the doctor: both directions."""
@@ -110,8 +114,6 @@ class Ports:
                 blocked += [(name, link.path, each) for each in self.obstacles(link)]
                 if (inbound := peer.inbound.get(link.path)) and monotonic() < inbound[1]:
                     blocked.append((name, link.path, findings.blocked(inbound[0])))
-            if ports := _numbers(one.target for one in peer.proof.remembered() if one.unreachable):
-                notes.append(findings.unreachable(name, ports))
         return replace(status, blocked=tuple(blocked), port_notes=tuple(notes))
 
     # --- loops -------------------------------------------------------------------------------------------------------
@@ -124,6 +126,7 @@ class Ports:
         for name, peer in self._peers.items():
             kept = [one for one in stored.get(name, ()) if self._steered(peer, [one.target])]
             peer.proof = PortProof(kept, monotonic())
+            self._mark_links(name)
         async with asyncio.TaskGroup() as self._group:
             self._sockets.on_enclosed = self._received
             try:
@@ -226,6 +229,7 @@ class Ports:
             if each not in before:
                 log.warning("%s", findings.blocked(each))
         peer.blocks[path], peer.reported[path] = blocks, (blocked, monotonic())
+        self._mark_links(name)
         if not blocked:
             del peer.reported[path]
             log.info("%s to %s: no port is blocked any more", path, name)
@@ -234,7 +238,7 @@ class Ports:
 
     async def _query(self, peer: str, about: Syn, blocked: tuple[int, ...] | None, timeout_s: float) -> Answer | None:
         query = Query(id=secrets.randbits(48), address=about.target.address, port=about.target.port, blocked=blocked)
-        answer = self._queries[peer, query.id] = asyncio.get_running_loop().create_future()
+        answer = self._queries[peer, query.id] = asyncio.Future[Answer]()
         try:
             self._sockets.enclose(peer, about.path, msgspec.json.encode(query))
             async with asyncio.timeout(timeout_s):

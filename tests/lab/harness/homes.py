@@ -96,7 +96,7 @@ class HomesLab(Lab):
         self._shell([(host, uplink_script(host.underlay, host.underlay6))])
 
     def _network(self, host: Host) -> str:
-        """The firewall admits Tailscale, the cluster's own traffic, and the ports that docs/add-nodes.md lists."""
+        """The firewall admits Tailscale, and what docs/firewalls.md lists."""
         backup = self.interfaces["backup"]
         return f"""sysctl -qw net.ipv4.ip_forward=0 net.ipv4.conf.all.rp_filter=2
 ip addr add {host.service}/32 dev lo
@@ -112,10 +112,8 @@ table inet firewall {{
     type filter hook input priority 0; policy drop;
     ct state established,related accept
     meta l4proto {{ icmp, icmpv6 }} accept
-    iifname {{ lo, tailscale0 }} accept
+    iifname {{ lo, tailscale0, {backup} }} accept
     udp dport {PORT["overlay"]} accept
-    iifname {backup} ip saddr {_SERVICE_NETWORKS[0]} accept
-    iifname {backup} ip6 saddr {_SERVICE_NETWORKS[1]} accept
     {f"tcp dport {services.MQTT_TLS_PORT} accept" if "broker" in host.roles else ""}
     {"" if host.site in self.routers else f"udp dport {joining.TUNNEL_PORT} accept"}
   }}

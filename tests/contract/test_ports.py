@@ -1,0 +1,142 @@
+"""Probes of TCP ports and the printed remedies, against real firewalls between two network namespaces."""
+
+from __future__ import annotations
+
+import asyncio
+import select
+import shutil
+import socket
+from collections.abc import Iterator
+from contextlib import closing
+from ipaddress import ip_address
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+from contract.netns import Netns
+from patience import PATIENCE_S
+from vagus_agent.config import Check, Config, Mqtt
+from vagus_agent.ports import findings, syn, usage
+from vagus_agent.ports.proof import Outcome, Target
+from vagus_agent.ports.service import read_firewall
+from vagus_protocol.messages import Etcd, EtcdMember
+
+FOUR, SIX = Target("10.99.0.1", "10.99.0.2", 2380), Target("fd76::1", "fd76::2", 2380)
+Hosts = tuple[Netns, Netns, socket.socket]
+families = pytest.mark.parametrize("target", [FOUR, SIX], ids=["IPv4", "IPv6"])
+
+
+@pytest.fixture
+def hosts() -> Iterator[Hosts]:
+    """Client, server and its listener. Both route over ts0."""
+    with closing(Netns()) as client, closing(Netns()) as server:
+        for device in ("ts0", "wg0"):
+            ends = f"{device} address 02:00:00:00:00:01 type veth peer name {device} address 02:00:00:00:00:02"
+            client.ip(f"link add {ends} netns {server.path}")
+        for host, own, other in ((client, 1, 2), (server, 2, 1)):
+            host.sysctl("net.ipv4.conf.all.rp_filter", 2)
+            host.ip(f"addr add 10.99.0.{own} dev lo", f"addr add fd76::{own} dev lo nodad")
+            for metric, device in enumerate(("ts0", "wg0"), 1):
+                host.ip(f"link set {device} up", f"addr add 10.{metric}.0.{own}/24 dev {device}")
+                for net in ("10.99.0.", "fd76::"):
+                    host.ip(
+                        f"route add {net}{other} dev {device} metric {metric}",
+                        f"neigh add {net}{other} dev {device} lladdr 02:00:00:00:00:0{other}",
+                    )
+        with server.inside():
+            listener = socket.create_server(("::", 2380), family=socket.AF_INET6, dualstack_ipv6=True, backlog=1)
+        with listener:
+            yield client, server, listener
+
+
+def expect(client: Netns, target: Target, interface: str, outcome: Outcome) -> None:
+    with client.inside():
+        assert (
+            asyncio.run(syn.probe(target, interface, 0.1 if outcome is Outcome.UNANSWERED else PATIENCE_S)) is outcome
+        )
+
+
+@families
+def test_the_service_never_sees_a_probe(hosts: Hosts, target: Target) -> None:
+    client, _, listener = hosts
+    expect(client, target, "wg0", Outcome.OPEN)
+    expect(client, target._replace(port=2381), "wg0", Outcome.RESET)
+    assert not select.select([listener], [], [], 0.05)[0]
+
+
+def nft(rules: str, hook: str = "input", table: str = "mine") -> str:
+    return f"nft 'table inet {table} {{ chain c {{ type filter hook {hook} priority 0; {rules}; }}; }}'"
+
+
+def iptables(*rules: str) -> str:
+    return "; ".join(f"{tool} {rule}" for tool in ("iptables", "ip6tables") for rule in rules)
+
+
+UFW = "ufw logging off; ufw allow in on ts0; ufw --force enable"
+DROP, RESET = Outcome.UNANSWERED, Outcome.RESET
+FIREWALLS = [
+    ("nftables", DROP, nft("policy drop; ct state established accept; iifname { lo, ts0 } accept")),
+    ("nftables", DROP, nft("iifname != ts0 tcp dport 2379-2380 counter reject")),
+    ("nftables", RESET, nft("iifname ts0 accept; meta l4proto tcp reject with tcp reset")),
+    ("nftables", Outcome.DENIED, nft("oifname wg0 tcp flags syn drop", "output")),
+    ("nftables", DROP, iptables("-P INPUT DROP", "-A INPUT -p tcp -j ACCEPT") + ";" + nft("iifname wg0 drop")),
+    ("iptables", DROP, iptables("-A INPUT -i ts+ -j ACCEPT", "-P INPUT DROP")),
+    ("iptables", RESET, iptables("-N x", "-A INPUT -j x", "-A x -i wg0 -p tcp -j REJECT --reject-with tcp-reset")),
+    ("ufw", DROP, UFW),
+    ("ufw", RESET, f"ufw reject in on wg0 to any port 2380; ufw allow in on wg0; {UFW}"),
+]
+
+
+@pytest.mark.parametrize(("kind", "outcome", "setup"), FIREWALLS, ids=range(len(FIREWALLS)))
+@pytest.mark.parametrize(("target", "tunnel"), [(FOUR, True), (SIX, False)], ids=["IPv4 tunnel", "IPv6 LAN"])
+def test_the_firewall_is_named_and_the_command_opens_it(
+    hosts: Hosts, tmp_path: Path, target: Target, tunnel: bool, kind: str, outcome: Outcome, setup: str
+) -> None:
+    client, server, _ = hosts
+    outgoing = outcome is Outcome.DENIED
+    host, other = (client, target.address) if outgoing else (server, target.source)
+    own = shutil.copytree("/etc/ufw", tmp_path / "ufw")
+
+    def shell(script: str) -> None:
+        host.run("unshare", "--mount", "sh", "-ec", f"mount --bind {own} /etc/ufw; {script}")
+
+    shell(setup)
+    expect(client, target, "ts0", Outcome.OPEN)
+    expect(client, target, "wg0", outcome)
+    with host.inside():
+        found = read_firewall("wg0", target is SIX, [2380], "output" if outgoing else "input")
+    assert (found.kind, found.tunnel) == (kind, False)
+    block = findings.Block("a", "b", "backup", [2380], [other], replace(found, tunnel=tunnel), outgoing)
+    assert findings.blocked(block).remedy.startswith(f"on {'a' if outgoing else 'b'}: {findings.command(block)}")
+    shell(findings.command(block))
+    expect(client, target, "wg0", Outcome.OPEN)
+
+
+@pytest.mark.parametrize(("table", "kind"), [("firewalld", "firewalld"), ("mine", "")])
+def test_firewalld_is_known_by_its_table_and_harmless_rules_are_not_blamed(table: str, kind: str) -> None:
+    with closing(Netns()) as host, host.inside():
+        host.run("sh", "-c", nft("ct state invalid drop; tcp dport 22 drop; iifname eth0 drop", table=table))
+        assert read_firewall("wg0", False, [2380], "input").kind == kind
+
+
+@families
+def test_only_the_client_learns_a_port(hosts: Hosts, target: Target) -> None:
+    client, server, listener = hosts
+    with client.inside(), socket.create_connection(target[1:], PATIENCE_S, (target.source, 0)), listener.accept()[0]:
+        assert usage.connections() == ({target}, set())
+        with server.inside():
+            assert [one.overloaded for one in usage.listeners(*target[1:])] == [False]
+            listener.close()
+            assert usage.connections() == (set(), set())
+            with socket.create_server(("::", 2381), family=socket.AF_INET6):
+                assert bool(usage.listeners(target.address, 2381)) == (target is SIX)
+
+
+def test_etcd_and_checks_name_their_ports() -> None:
+    checks = (Check(name="db", tcp="[fd76::2]:2380"), Check(name="web", http="https://10.99.0.2/"))
+    own = (ip_address(FOUR.source), ip_address(SIX.source))
+    config = Config(fleet="f", node="a", addresses=own, paths=(), mqtt=Mqtt(brokers=()), keys_file="", checks=checks)
+    member = EtcdMember(id="1", name="b", peer_urls=("https://10.99.0.2:2380", "http://[broken"))
+    found = asyncio.run(usage.configured(config, Etcd(answering=True, members=(member,))))
+    assert found == [FOUR, SIX, FOUR._replace(port=443)]

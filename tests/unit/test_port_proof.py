@@ -1,0 +1,213 @@
+"""When a TCP port counts as blocked on a path, in virtual time."""
+
+from __future__ import annotations
+
+import random
+
+import msgspec
+import pytest
+
+from vagus_agent.ports import proof
+from vagus_agent.ports.proof import Health, Outcome, Paths, PortProof, Remembered, Syn, Target
+from vagus_protocol import probe
+from vagus_protocol.ports import Answer, Firewall
+
+ETCD = Target("10.118.0.1", "10.118.0.2", 2380)
+PATHS = ("overlay", "backup")
+FILTERS = [Outcome.UNANSWERED, Outcome.RESET, Outcome.DENIED]
+
+
+class Pair:
+    """`silent`: paths that carry nothing; `down`: those of which the prober knows it."""
+
+    def __init__(self, *, old_peer: bool = False) -> None:
+        self.now = 0.0
+        self.proof = PortProof((), self.now)
+        self.used = [ETCD]
+        self.filters: dict[str, Outcome] = {}
+        self.silent: set[str] = set()
+        self.down: set[str] = set()
+        self.current = self.route = "overlay"
+        self.listening, self.overloaded, self.metered, self.loss = True, False, False, 0.0
+        self.sent: list[tuple[float, Syn]] = []
+        self.ever: set[str] = set()
+        self._old_peer = old_peer
+        self._replies = dict.fromkeys(PATHS, 0.0)
+        self._random = random.Random(1)
+
+    def overlay_dies(self) -> None:
+        self.silent = self.down = {"overlay"}
+        self.current = self.route = "backup"
+
+    def restart(self) -> None:
+        stored = msgspec.json.encode(self.proof.remembered())
+        self.proof = PortProof(msgspec.json.decode(stored, type=list[Remembered]), self.now)
+
+    def run(self, seconds: int) -> set[str]:
+        """The paths that are blocked afterwards."""
+        for _ in range(seconds):
+            self.now += 1
+            self._replies |= {path: self.now for path in PATHS if path not in self.silent}
+            health = {
+                path: Health(path not in self.down, at, self.loss > 0.15, self.metered and path == "backup")
+                for path, at in self._replies.items()
+            }
+            paths = Paths(health, self.current)
+            self.proof.use(self.used, self.current, self.now)
+            if syn := self.proof.next(paths, self.now):
+                self.sent.append((self.now, syn))
+                self.proof.record(syn, *self._result(syn), paths, self.now)
+            blocked = set(filter(self.proof.blocked, PATHS))
+            self.ever |= blocked
+        return blocked
+
+    def _result(self, syn: Syn) -> tuple[Outcome, Answer | None]:
+        outcome = self.filters.get(syn.path, Outcome.OPEN if self.listening else Outcome.RESET)
+        if self.silent & {syn.path, self.route} or self.overloaded or self._random.random() < self.loss:
+            outcome = Outcome.UNANSWERED
+        if outcome is Outcome.OPEN or self._old_peer or syn.path in self.silent:
+            return outcome, None
+        return outcome, Answer(listening=self.listening, overloaded=self.overloaded, route=self.route)
+
+
+@pytest.fixture(params=[False, True], ids=["current peer", "peer of 0.2"])
+def pair(request: pytest.FixtureRequest) -> Pair:
+    made = Pair(old_peer=request.param)
+    assert not made.run(70)
+    return made
+
+
+@pytest.mark.parametrize("how", FILTERS)
+@pytest.mark.parametrize("path", PATHS)
+def test_a_new_firewall_is_found_and_its_fix_too(pair: Pair, path: str, how: Outcome) -> None:
+    pair.filters = {path: how}
+    assert pair.run(110) == {path}
+    pair.filters = {}
+    assert not pair.run(30)
+    assert pair.ever == {path}
+
+
+@pytest.mark.parametrize("how", FILTERS)
+def test_a_port_filtered_everywhere_counts_against_no_path(pair: Pair, how: Outcome) -> None:
+    pair.filters = dict.fromkeys(PATHS, how)
+    pair.run(300)
+    pair.overlay_dies()
+    pair.run(300)
+    assert not pair.ever
+
+
+@pytest.mark.parametrize("how", FILTERS)
+def test_closing_a_blocked_port_everywhere_withdraws_the_finding(pair: Pair, how: Outcome) -> None:
+    pair.filters = {"backup": how}
+    assert pair.run(110)
+    pair.filters["overlay"] = how
+    assert not pair.run(120)
+
+
+@pytest.mark.parametrize("how", FILTERS)
+def test_a_listening_port_that_no_path_reaches_is_reported_while_in_use(how: Outcome) -> None:
+    pair = Pair()
+    pair.filters = dict.fromkeys(PATHS, how)
+    for used in ([ETCD], [], [ETCD]):
+        pair.used = used
+        pair.run(120)
+        assert pair.proof.filtered() == used
+    pair.filters = {}
+    pair.run(60)
+    assert not pair.proof.filtered()
+
+
+def test_a_stopped_service_is_no_firewall(pair: Pair) -> None:
+    for seconds in range(1, 150):
+        pair.listening = not pair.listening
+        pair.run(seconds)
+    pair.overlay_dies()
+    pair.run(300)
+    assert not pair.ever
+
+
+@pytest.mark.parametrize("loss", [0.1, 0.4])
+def test_loss_is_no_firewall_and_hides_none(pair: Pair, loss: float) -> None:
+    pair.loss = loss
+    pair.run(20_000)
+    assert not pair.ever
+    pair.filters = {"backup": Outcome.UNANSWERED}
+    assert pair.run(900) == {"backup"}
+
+
+@pytest.mark.parametrize("path", PATHS)
+def test_an_unnoticed_outage_is_no_firewall(pair: Pair, path: str) -> None:
+    for seconds in range(1, 100):
+        pair.silent ^= {path}
+        pair.run(seconds)
+    assert not pair.ever
+
+
+@pytest.mark.parametrize("how", FILTERS)
+def test_a_firewall_is_found_when_the_overlay_is_dead_from_the_start(how: Outcome) -> None:
+    pair = Pair()
+    pair.overlay_dies()
+    pair.filters = {"backup": how}
+    assert pair.run(30) == {"backup"}
+
+
+@pytest.mark.parametrize(("cause", "value"), [("overloaded", True), ("route", "overlay")])
+def test_the_peer_can_explain_its_silence(cause: str, value: object) -> None:
+    pair = Pair()
+    pair.overlay_dies()
+    setattr(pair, cause, value)
+    assert not pair.run(300)
+
+
+def test_a_finding_outlasts_restarts_and_the_connections_that_the_firewall_broke(pair: Pair) -> None:
+    pair.filters = {"backup": Outcome.UNANSWERED}
+    assert pair.run(80)
+    pair.listening = False
+    assert pair.run(120)
+    pair.listening = True
+    pair.run(70)
+    pair.overlay_dies()
+    pair.used = []
+    pair.now += 2 * proof.REMEMBER_S
+    assert pair.run(1)
+    pair.restart()
+    assert pair.run(1) == pair.run(300) == {"backup"}
+
+
+def test_unused_ports_are_forgotten(pair: Pair) -> None:
+    pair.used = []
+    pair.now += 86_400
+    pair.run(1)
+    assert pair.proof.in_use
+    pair.run(3600)
+    assert not pair.proof.in_use
+
+
+@pytest.mark.parametrize("listening", [True, False])
+def test_many_ports_are_all_probed_within_ufws_limit(pair: Pair, listening: bool) -> None:
+    pair.used, pair.listening = [ETCD._replace(port=2380 + n) for n in range(100)], listening
+    pair.run(900)
+    assert len({syn for _, syn in pair.sent}) == 2 * proof.MOST_PORTS
+    assert all(later - at >= 30 for (at, _), (later, _) in zip(pair.sent, pair.sent[3:], strict=False))
+
+
+def test_a_metered_path_is_probed_rarely_and_at_a_move(pair: Pair) -> None:
+    pair.metered, pair.sent = True, []
+    pair.run(3000)
+    pair.proof.reprove("backup")
+    pair.run(10)
+    assert sum(syn.path == "backup" for _, syn in pair.sent) == 11
+
+
+def test_an_enclosed_message_is_an_ordinary_wide_probe() -> None:
+    key = b"k" * 32
+    data = probe.enclose(1, 2, b"{}", key)
+    packet = probe.unpack(data, key)
+    assert isinstance(packet, probe.Packet)
+    assert (packet.kind, probe.enclosed(data)) == (probe.Kind.WIDE, b"{}")
+    assert not probe.enclosed(probe.pack(packet, key, 1200))
+
+
+def test_a_peer_cannot_put_shell_syntax_into_a_remedy() -> None:
+    with pytest.raises(msgspec.ValidationError):
+        msgspec.convert({"interface": "wg0; true"}, Firewall)
