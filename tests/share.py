@@ -1,4 +1,4 @@
-"""Random searches and large tables of cases run in parts: another commit, another part, and a few hold everything.
+"""The commit chooses which random seeds a run tries. Tables of cases always run whole.
 
 VAGUS_PART=1, 2 or 3 chooses one; VAGUS_PART=all searches everything. A run shows in its first lines which it has.
 """
@@ -8,13 +8,10 @@ from __future__ import annotations
 import math
 import os
 import subprocess
-from collections.abc import Iterable, Sequence
-from itertools import product
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Final
 
 PARTS: Final = 3
-T = TypeVar("T")
 
 
 def _commit() -> int:
@@ -44,29 +41,13 @@ def _chosen() -> int | None:
 PART: Final = _chosen()
 
 
-def share(items: Sequence[T]) -> Sequence[T]:
-    return items if PART is None else items[PART - 1 :: PARTS]
+def share(seeds: range) -> range:
+    return seeds if PART is None else seeds[PART - 1 :: PARTS]
 
 
-def either(first: T, second: T) -> list[T]:
-    """Of two costly variants of a test, the one of this part."""
-    return [first, second] if PART is None else [(second, first)[PART % 2]]
-
-
-def sixth(items: Sequence[T]) -> Sequence[T]:
+def sixth(seeds: range) -> range:
     """Of the costliest searches: the half of its third that the commit chooses."""
-    return items if PART is None else share(items)[SEED // PARTS % 2 :: 2]
-
-
-def matrix(*axes: Iterable[Any], part: int | None = PART) -> list[tuple[Any, ...]]:
-    """The combinations of the axes' values that this run does. With three values or more, each axis has all or nearly
-    all of them in every part: neighbours are in different ones."""
-    cases = product(*(enumerate(axis) for axis in axes))
-    return [
-        tuple(value for _, value in case)
-        for case in cases
-        if part is None or sum(index for index, _ in case) % PARTS == part - 1
-    ]
+    return seeds if PART is None else share(seeds)[SEED // PARTS % 2 :: 2]
 
 
 def examples(everything: int) -> int:

@@ -15,7 +15,6 @@ import pytest
 import wording
 from arm64.userlands import PYTHONPATH, built, installed
 from lab.fleet_helpers import (
-    AGENT,
     CONTROLLER,
     VPS,
     Since,
@@ -89,7 +88,7 @@ def runs(lab: Lab) -> int:
 @pytest.fixture(scope="module")
 def shared(root: Path) -> Iterator[Lab]:
     """A VPS with broker and controller, a Pi on this machine's own processor, and the one that is emulated."""
-    with Lab((VPS, PI, HostSpec("pi2", "austin")), agent=AGENT, controller=CONTROLLER) as lab:
+    with Lab((VPS, PI, HostSpec("pi2", "austin")), controller=CONTROLLER) as lab:
         enter(lab[PI.name], root, lab)
         lab.start_broker()
         lab.start_agents(VPS.name, "pi2")

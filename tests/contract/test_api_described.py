@@ -65,8 +65,7 @@ def test_every_answer_is_one_that_the_document_promises(
     found = []
     operations = [result.ok() for result in described.get_all_operations()]
     assert len(operations) > 36
-    # The brain answers all of them in every run.
-    for operation in operations if isinstance(operator, BrainOperator) else share.share(operations):
+    for operation in operations:
         if operation.path in LEFT_OUT:
             continue
         names = known | ({"name": VIEWER} if "/users" in operation.path else {})

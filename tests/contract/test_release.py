@@ -17,7 +17,6 @@ import pytest
 
 import install_release
 from build_release import build
-from share import share
 from unit.fleet_builders import World
 from vagus_controller.core.detect.quorum import Quorum
 from vagus_controller.records import Severity
@@ -270,7 +269,7 @@ def test_killed_in_the_middle_it_is_half_made_and_run_again_it_is_finished(
 ) -> None:
     """Again and again: each run finds what one left that was killed a stage before."""
     arguments = ["--root", str(root), "--release", str(releases["2.0"]), *AGENT, "--activate"]
-    for stage in share(list(STAGES.values())):
+    for stage in STAGES.values():
         program = f"""
 import os, signal, sys
 sys.path.insert(0, {str(REPOSITORY / "packaging/release")!r})

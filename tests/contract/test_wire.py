@@ -17,7 +17,6 @@ import pytest
 from contract.recordings import differences
 from contract.wire.reader import Reader
 from contract.wire.record import PROTOCOL, WIRE, ask, frames, member, record, written
-from share import share
 from unit.agent_world import World as AgentWorld
 from unit.brain_world import KEY, Floor, Outbox
 from vagus_controller.views.snapshot import Snapshot
@@ -120,25 +119,23 @@ def test_what_may_be_absent_can_be_added(tmp_path: Path, release: Path, was: str
 
 @pytest.mark.parametrize(
     ("was", "becomes", "file"),
-    share(
-        [
-            ("    interval_s: Seconds\n", "    interval_s: Seconds\n    fans: Count\n", "messages.py"),
-            ("proven_s: Seconds | None = None", "age_s: Seconds | None = None", "messages.py"),
-            ('    IDLE = "idle"\n', '    IDLE = "idle"\n    SLOW = "slow"\n', "messages.py"),
-            ('"orphaned", "always", "off"', '"orphaned", "always", "off", "ask"', "messages.py"),
-            ("online: bool\n    leader: bool = False", "online: str\n    leader: bool = False", "messages.py"),
-            ("    metered: bool = False", "    metered: bool = True", "messages.py"),
-            ("    confirm_within_s: Seconds = 10.0", "    confirm_within_s: Seconds = 20.0", "messages.py"),
-            ("max_length=1024", "max_length=512", "messages.py"),
-            ("max_length=1024", "max_length=4096", "messages.py"),
-            ("    v: Literal[1]\n\n\n#", "    v: Literal[2]\n\n\n#", "messages.py"),
-            ('b"vagus/1/desired\\0"', 'b"vagus/2/desired\\0"', "signing.py"),
-            ('b"vagus/1/orders-key"', 'b"vagus/2/orders-key"', "signing.py"),
-            ("purpose, body), msgspec.Raw", "purpose, body).upper(), msgspec.Raw", "signing.py"),
-            ('"!4sBQQQIQIHHB"', '"!4sBQQQIQIIHB"', "probe.py"),
-            ('ROOT = "vagus/1"', 'ROOT = "vagus/2"', "topics.py"),
-        ]
-    ),
+    [
+        ("    interval_s: Seconds\n", "    interval_s: Seconds\n    fans: Count\n", "messages.py"),
+        ("proven_s: Seconds | None = None", "age_s: Seconds | None = None", "messages.py"),
+        ('    IDLE = "idle"\n', '    IDLE = "idle"\n    SLOW = "slow"\n', "messages.py"),
+        ('"orphaned", "always", "off"', '"orphaned", "always", "off", "ask"', "messages.py"),
+        ("online: bool\n    leader: bool = False", "online: str\n    leader: bool = False", "messages.py"),
+        ("    metered: bool = False", "    metered: bool = True", "messages.py"),
+        ("    confirm_within_s: Seconds = 10.0", "    confirm_within_s: Seconds = 20.0", "messages.py"),
+        ("max_length=1024", "max_length=512", "messages.py"),
+        ("max_length=1024", "max_length=4096", "messages.py"),
+        ("    v: Literal[1]\n\n\n#", "    v: Literal[2]\n\n\n#", "messages.py"),
+        ('b"vagus/1/desired\\0"', 'b"vagus/2/desired\\0"', "signing.py"),
+        ('b"vagus/1/orders-key"', 'b"vagus/2/orders-key"', "signing.py"),
+        ("purpose, body), msgspec.Raw", "purpose, body).upper(), msgspec.Raw", "signing.py"),
+        ('"!4sBQQQIQIHHB"', '"!4sBQQQIQIIHB"', "probe.py"),
+        ('ROOT = "vagus/1"', 'ROOT = "vagus/2"', "topics.py"),
+    ],
 )
 def test_what_an_earlier_release_cannot_read_is_found(
     tmp_path: Path, release: Path, was: str, becomes: str, file: str

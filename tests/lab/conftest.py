@@ -13,7 +13,6 @@ from typing import Protocol, runtime_checkable
 
 import pytest
 
-import share
 from lab.fleet_helpers import THREE, healed, running
 from lab.harness import Lab
 
@@ -92,9 +91,7 @@ def pytest_runtest_makereport(
 ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
     report = yield
     if report.failed:
-        again = (
-            f"VAGUS_PART={share.PART or 'all'} scripts/test {item.nodeid.split('/')[1]} -- {shlex.quote(item.nodeid)}"
-        )
+        again = f"scripts/test {item.nodeid.split('/')[1]} -- {shlex.quote(item.nodeid)}"
         report.sections.append(("to run this one again", again))
         for fixture in getattr(item, "funcargs", {}).values():
             if isinstance(fixture, Logged) and fixture.dir.exists():

@@ -31,27 +31,20 @@ THREE = (VPS, HostSpec("pi1", "tokyo"), HostSpec("pi2", "austin"))
 FOUR = (*THREE, HostSpec("pi3", "berlin"))
 FOUR_WITH_ETCD = (VPS, *(HostSpec(spec.name, spec.site, {"etcd"}) for spec in FOUR[1:]))
 
-# Shorter than the defaults, so that a test does not wait for silence, orphanhood or a quiet link's next probe.
-# Everything else is as shipped; test_defaults.py and tests/rollout run agents with all defaults.
-REPORT_S = 1.0
-ORPHANED_AFTER_S = 2.0
+# Agents run with the shipped settings, of which tests need to know these.
+REPORT_S = 2.0
+ORPHANED_AFTER_S = 5.0
+# All hosts share one kernel, and each takes the whole machine's load for its own.
+SHARED_KERNEL: Settings = {"load": {"enter_per_core": 1000.0}}
+# A fleet that takes one fault after another is flapping: the shipped damping would keep it on its backup for an hour.
+# test_defaults.py fails over and back with the shipped hold and damping.
 FAILBACK_HOLD_S = 1.0
-AGENT: Settings = {
-    "report": {"interval_s": REPORT_S},
-    "orphaned_after_s": ORPHANED_AFTER_S,
-    "probe": {"quiet_interval_s": 1.0},
-    "tailscale": {"interval_s": 1.0},
-}
-# Tests share a lab: what one of them did to a pair must not hold it in the next. And what a busy machine does to round
-# trips must neither move nor recommend anything in a test that is about something else; nor may its load, which every
-# host takes for its own, be an incident.
 CONTROLLER: Settings = {
+    **SHARED_KERNEL,
     "failover": {
         "failback_hold_s": FAILBACK_HOLD_S,
         "damping": {"half_life_s": 1.0, "longest_hold_s": FAILBACK_HOLD_S},
-        "quality": {"mode": "off", "members": "off"},
     },
-    "load": {"enter_per_core": 1000.0},
 }
 
 
@@ -104,8 +97,7 @@ def running(
     cgnat: bool = False,
 ) -> Iterator[Lab]:
     """A lab with broker, agents and controller, all well. `cgnat`: on 100.x addresses, Tailscale's drop lifted."""
-    settings = merge(AGENT, agent or {}), merge(CONTROLLER, controller or {})
-    with Lab(specs, cgnat=cgnat, agent=settings[0], controller=settings[1]) as lab:
+    with Lab(specs, cgnat=cgnat, agent=agent, controller=merge(CONTROLLER, controller or {})) as lab:
         if cgnat:
             lab.cgnat_drop(False)
         lab.start_broker()

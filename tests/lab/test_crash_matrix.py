@@ -1,7 +1,5 @@
 """SIGKILL of every part at every step of a move: whatever dies and when, the pair ends on the path that lives, both
 ends agree, connections go on, and once all is mended the kernels hold what they held before.
-
-A run does a third of the matrix: tests/share.py.
 """
 
 from __future__ import annotations
@@ -9,6 +7,7 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable, Iterator
+from itertools import product
 
 import pytest
 
@@ -30,7 +29,6 @@ from lab.fleet_helpers import (
 )
 from lab.harness import Lab, TcpStream
 from lab.harness.services import FLEET
-from share import matrix
 from vagus_protocol import topics
 from vagus_protocol.codec import decode
 from vagus_protocol.messages import Observed
@@ -104,7 +102,7 @@ def _start_again(lab: Lab, victim: str) -> None:
         lab.start_agents(A if victim == "agent of a" else B)
 
 
-@pytest.mark.parametrize(("step", "victim"), matrix(STEPS, VICTIMS))
+@pytest.mark.parametrize(("step", "victim"), list(product(STEPS, VICTIMS)))
 def test_killed_in_mid_failover(lab: Lab, step: str, victim: str) -> None:
     until_well(lab)
     before = (table(lab, A), table(lab, B))

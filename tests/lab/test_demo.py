@@ -17,7 +17,6 @@ import pytest
 
 from lab.demo import BUDGET_S
 from ports import free_port
-from share import share
 
 ROOT = Path(__file__).parents[2]
 
@@ -52,7 +51,7 @@ def test_the_demo_tells_its_story_and_what_it_claims_holds(tmp_path: Path) -> No
 
 def test_what_the_demo_started_ends_with_it_however_it_is_ended(tmp_path: Path) -> None:
     """Also where SIGINT comes ignored, as to what a script starts in the background."""
-    signals = share((signal.SIGINT, signal.SIGTERM, signal.SIGHUP))
+    signals = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
     background = ["sh", "-c", 'trap "" INT; exec "$0" "$@"', ROOT / ".venv/bin/python", ROOT / "tests/lab/demo.py"]
     with contextlib.ExitStack() as stack:
         demos = []

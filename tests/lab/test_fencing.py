@@ -34,7 +34,6 @@ from lab.harness import Lab
 from lab.harness.hosts import INTERFACE
 from lab.harness.services import CONTROLLER
 from lab.second_controller import asking, second, told
-from share import either
 
 PAIR = ("pi1", "pi2")
 # On a machine that is busy with anything. How short a moment has to be, tests/sim says, in virtual time.
@@ -153,7 +152,7 @@ def test_a_leader_that_wakes_after_another_took_over_changes_nothing(lab: Lab) -
 # --- messages ------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("while_nobody_leads", either(False, True))
+@pytest.mark.parametrize("while_nobody_leads", [False, True])
 def test_old_desireds_published_again_for_both_ends_change_nothing(lab: Lab, while_nobody_leads: bool) -> None:
     move(lab, "backup")
     old = retained(lab, "desired")
@@ -194,7 +193,7 @@ def _power_off(lab: Lab, name: str) -> None:
 # --- agents --------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("alone", either(True, False))
+@pytest.mark.parametrize("alone", [True, False])
 def test_an_agent_from_an_old_disk_image_is_told_the_newest_and_named(lab: Lab, alone: bool) -> None:
     file = lab["pi1"].directory / "agent-state" / "state.json"
     move(lab, "backup")

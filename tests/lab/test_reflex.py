@@ -95,6 +95,17 @@ def test_with_the_broker_dead_too_the_agents_save_their_links(lab: Lab) -> None:
     until_settled(lab, "overlay")
 
 
+def test_a_lone_reflex_lets_go_when_its_path_dies_and_the_assigned_one_lives(lab: Lab) -> None:
+    lab.kill_controller()
+    lab.cut("overlay", *PAIR)
+    until(lambda: ends_go(lab, "backup", [PAIR]), "the reflex moves the pair")
+    lab.mend("overlay", *PAIR)
+    lab.cut("backup", *PAIR)
+    until(lambda: ends_go(lab, "overlay", [PAIR]), "it goes back to the path that lives")
+    lab.mend("backup", *PAIR)
+    lab.start_controller()
+
+
 def test_reflex_always_acts_under_a_pause_and_waits_for_the_end_of_it_to_be_adopted(lab: Lab) -> None:
     restart_agents(lab, settings={"reflex": "always"})
     try:

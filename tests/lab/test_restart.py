@@ -38,7 +38,6 @@ from lab.fleet_helpers import (
 )
 from lab.harness import Lab, TcpStream, UdpStream
 from lab.harness.services import FLEET, command, to_toml, write_private
-from share import either
 from vagus_protocol import topics
 from vagus_protocol.codec import decode
 from vagus_protocol.messages import ControllerPresence
@@ -70,7 +69,7 @@ def test_a_controller_killed_in_mid_failover_resumes_under_a_higher_epoch_withou
     # With the reflex off, only the restarted controller can bring it to an end.
     restart_agents(lab, settings={"reflex": "off"})
     try:
-        for keeps_its_database in either(False, True):
+        for keeps_its_database in [False, True]:
             until_well(lab)
             before = max(epochs(lab))
             _killed_at_its_first_word(lab)
@@ -103,7 +102,7 @@ def _killed_at_its_first_word(lab: Lab) -> None:
         assert fired.wait(PATIENCE_S), "the controller decided nothing"
 
 
-@pytest.mark.parametrize("keeps_its_database", either(True, False))
+@pytest.mark.parametrize("keeps_its_database", [True, False])
 def test_a_controller_restarted_after_a_failover_moves_nothing(lab: Lab, keeps_its_database: bool) -> None:
     lab.cut("overlay", *PAIR)
     until_settled(lab, "backup", [PAIR])
@@ -198,7 +197,7 @@ def settled(lab: Lab, path: str, which: tuple[str, str]) -> bool:
 # --- agents --------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("keeps_its_state", either(False, True))
+@pytest.mark.parametrize("keeps_its_state", [False, True])
 def test_an_agent_killed_while_failed_over_adopts_what_stands_in_the_kernel(lab: Lab, keeps_its_state: bool) -> None:
     lab.cut("overlay", *PAIR)
     until_settled(lab, "backup", [PAIR])

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from lab.fleet_helpers import AGENT, CONTROLLER, FOUR, Since, ends_go, fleet, holds, merge, until
+from lab.fleet_helpers import CONTROLLER, FOUR, Since, ends_go, fleet, holds, merge, until
 from lab.harness import Lab
 from lab.harness.hosts import PORT
 from lab.harness.services import Settings, command
@@ -28,7 +28,7 @@ def start(lab: Lab, *names: str) -> None:
 
 @pytest.fixture(scope="module")
 def lab() -> Iterator[Lab]:
-    with Lab(FOUR, agent=merge(AGENT, OPEN), controller=merge(CONTROLLER, {"nodes": []})) as lab:
+    with Lab(FOUR, agent=OPEN, controller=merge(CONTROLLER, {"nodes": []})) as lab:
         lab.start_broker()
         lab.start_controller()
         start(lab, "vps", "pi1", "pi2")

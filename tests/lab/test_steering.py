@@ -17,7 +17,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Awaitable, Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Any
@@ -535,3 +535,22 @@ def test_the_doctor_names_each_sickness_and_its_remedy(
 
     one.netns.ip("link set overlay0 down")
     assert problems(one)["path overlay"] == ("interface overlay0 is down", "ip link set overlay0 up")
+
+
+def test_the_doctor_finds_tailscales_cgnat_drop_when_service_addresses_are_inside(hosts: tuple[Host, Host]) -> None:
+    one, _ = hosts
+    one.netns.ip("addr add 100.64.0.1/32 dev lo")
+    peer = msgspec.structs.replace(one.config.peers[0], addresses=(ip_address("100.64.0.2"),), via={})
+    config = msgspec.structs.replace(one.config, addresses=(ip_address("100.64.0.1"),), peers=(peer,))
+    one = replace(one, config=config)
+    build((one,))
+    assert problems(one) == {}
+    for command in (
+        "add table ip filter",
+        "add chain ip filter ts-input",
+        "add rule ip filter ts-input ip saddr 100.64.0.0/10 iifname != tailscale0 counter drop",
+        "add chain ip filter INPUT",
+        "add rule ip filter INPUT jump ts-input",
+    ):
+        one.netns.run("nft", *command.split())
+    assert "disable-linux-cgnat-drop-rule" in problems(one)["cgnat"][1]

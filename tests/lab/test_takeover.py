@@ -1,5 +1,5 @@
 """A controller that dies in the middle of what a person asked for, and one that takes over: a plan is brought to its
-end, a pause holds, a drill is over, and a person can read all of it. A run does a third of it: matrix.py.
+end, a pause holds, a drill is over, and a person can read all of it.
 """
 
 from __future__ import annotations
@@ -8,6 +8,7 @@ import contextlib
 import threading
 import time
 from collections.abc import Callable, Iterator
+from itertools import product
 from typing import Any
 
 import pytest
@@ -37,7 +38,6 @@ from lab.fleet_helpers import (
 from lab.harness import Lab
 from lab.harness.services import FLEET
 from lab.second_controller import asking, second, told
-from share import either, matrix
 from vagus_protocol import topics
 
 PAIR = ("pi1", "pi2")
@@ -117,7 +117,7 @@ def standing_by(lab: Lab, how: str) -> Iterator[None]:
     until(lambda: fleet(lab)["epoch"] > epoch, "the first one leads again")
 
 
-@pytest.mark.parametrize(("when", "how"), matrix(("canary", "rest"), HOW))
+@pytest.mark.parametrize(("when", "how"), list(product(("canary", "rest"), HOW)))
 def test_a_switchover_of_the_fleet_is_brought_to_its_end_by_whoever_leads_next(
     fleet_of_four: Lab, when: str, how: str
 ) -> None:
@@ -141,7 +141,7 @@ def test_a_switchover_of_the_fleet_is_brought_to_its_end_by_whoever_leads_next(
     until_well(lab)
 
 
-@pytest.mark.parametrize("how", [how for [how] in matrix(HOW)])
+@pytest.mark.parametrize("how", HOW)
 def test_nothing_moves_under_a_pause_after_a_takeover(fleet_of_four: Lab, how: str) -> None:
     lab = fleet_of_four
     until_well(lab)
@@ -168,7 +168,7 @@ def test_nothing_moves_under_a_pause_after_a_takeover(fleet_of_four: Lab, how: s
     until_well(lab)
 
 
-@pytest.mark.parametrize("how", either("again", "without its database"))
+@pytest.mark.parametrize("how", ["again", "without its database"])
 def test_a_drill_whose_controller_dies_leaves_nothing_and_is_told_as_aborted(fleet_of_four: Lab, how: str) -> None:
     lab = fleet_of_four
     until_well(lab)

@@ -7,10 +7,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from lab.fleet_helpers import AGENT, FLEET, THREE, Wire, desired_topic, ends_go, holds, kernel_goes, retained, until
+from lab.fleet_helpers import FLEET, THREE, Wire, desired_topic, ends_go, holds, kernel_goes, retained, until
 from lab.harness import Lab, TcpStream, UdpStream
 from lab.harness.hosts import INTERFACE, PathName
-from lab.harness.services import merge
 from vagus_protocol import topics
 from vagus_protocol.codec import decode
 from vagus_protocol.messages import Assignment, Desired, Observed, Verification
@@ -32,7 +31,7 @@ add rule ip web in iifname {INTERFACE["backup"]} tcp dport {PORT} drop
 @pytest.fixture(scope="module")
 def shared() -> Iterator[Lab]:
     # Nobody leads these agents: their reflex must not do what the test wants to see of the trials.
-    with Lab(THREE, agent=merge(AGENT, {"reflex": "off"})) as lab:
+    with Lab(THREE, agent={"reflex": "off"}) as lab:
         lab.start_broker()
         lab.start_agents()
         yield lab

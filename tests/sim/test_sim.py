@@ -8,7 +8,6 @@ import secrets
 import subprocess
 import sys
 import time
-from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
@@ -37,7 +36,7 @@ def test_no_schedule_breaks_an_invariant(request: pytest.FixtureRequest, capsys:
             print(f"\n{text}")
         assert violation is None, violation
         return
-    seeds: Sequence[int] = range(first, first + (count or _SCHEDULES))
+    seeds = range(first, first + (count or _SCHEDULES))
     if seed is None and count is None:
         seeds = sixth(seeds)
     failures: list[run.Failure] = []

@@ -9,7 +9,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 import wording
-from lab.fleet_helpers import AGENT, CONTROLLER, THREE, Since, pairs, until, verdict
+from lab.fleet_helpers import CONTROLLER, THREE, Since, pairs, until, verdict
 from lab.harness.services import command, to_toml
 from tailscale.fleet import TailscaleLab, proven
 
@@ -22,7 +22,7 @@ NAMED_WITHIN_S = 45.0
 
 @pytest.fixture(scope="module")
 def lab() -> Iterator[TailscaleLab]:
-    with TailscaleLab(THREE, agent=AGENT, controller=CONTROLLER) as lab:
+    with TailscaleLab(THREE, controller=CONTROLLER) as lab:
         lab.start_broker()
         lab.start_agents()
         lab.start_controller()

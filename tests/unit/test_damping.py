@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from itertools import product
 
 import msgspec
 import pytest
@@ -10,7 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 import wording
-from share import examples, matrix
+from share import examples
 from unit.pair_world import DEGRADED, DOWN, PAIR, SUSPECT, UP, World
 from vagus_controller import config
 from vagus_controller.core.detect.verdict import Verdict
@@ -26,7 +27,7 @@ def moves(decided: list[Decision]) -> list[Decision]:
     return [decision for decision in decided if decision.moves]
 
 
-@pytest.mark.parametrize(("failback_hold_s", "half_cycle_s"), matrix((60.0, 5.0, 0.0), (20, 40)))
+@pytest.mark.parametrize(("failback_hold_s", "half_cycle_s"), list(product((60.0, 5.0, 0.0), (20, 40))))
 def test_a_link_that_flaps_for_an_hour_settles_on_the_backup(half_cycle_s: int, failback_hold_s: float) -> None:
     world = World(failback_hold_s=failback_hold_s)
     world.pass_time(60)

@@ -9,7 +9,6 @@ import msgspec
 import pytest
 
 import wording
-from share import share
 from unit import fleet_builders as build
 from unit.brain_world import KEY, NODES, Floor, Outbox
 from vagus_controller.core.brain import TICK_S
@@ -157,7 +156,7 @@ def deaths(until: str = "") -> Iterator[Ground]:
 # --- plans -----------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("how", share(["disk", "bare", "standby"]))
+@pytest.mark.parametrize("how", ["disk", "bare", "standby"])
 def test_a_plan_whose_controller_dies_at_any_word_is_brought_to_its_end(how: str) -> None:
     taken_up = 0
     for floor in deaths():
@@ -179,7 +178,7 @@ def test_a_plan_whose_controller_dies_at_any_word_is_brought_to_its_end(how: str
     assert taken_up > 3
 
 
-@pytest.mark.parametrize("how", share(["standby", "disk", "bare"]))
+@pytest.mark.parametrize("how", ["standby", "disk", "bare"])
 def test_a_plan_that_fails_leaves_nothing_on_trial_wherever_its_controller_dies(how: str) -> None:
     for floor in deaths(until="b"):
         named = floor.orders().plan is not None

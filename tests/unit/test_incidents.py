@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from itertools import product
+
 import pytest
 from msgspec.structs import replace
 
-from share import matrix
 from unit.incident_world import CITIES, IncidentWorld, coded
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.records import Refused, Severity
@@ -37,7 +38,11 @@ def test_a_verdict_on_what_is_configured_no_more_opens_none(subject: str) -> Non
 
 @pytest.mark.parametrize(
     ("members", "victim"),
-    matrix([(), ("austin-1", "berlin-1", "tokyo-1"), ("austin-1", "austin-2", "berlin-1")], ["austin-1", "tokyo-2"]),
+    list(
+        product(
+            [(), ("austin-1", "berlin-1", "tokyo-1"), ("austin-1", "austin-2", "berlin-1")], ["austin-1", "tokyo-2"]
+        )
+    ),
 )
 def test_a_dead_node_is_one_incident_with_its_links_and_quorum_inside(victim: str, members: tuple[str, ...]) -> None:
     world = IncidentWorld(CITIES, members=members)

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from itertools import product
 from typing import Any
 
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from share import examples, matrix, share
+from share import examples
 from unit.incident_world import CITIES, IncidentWorld
 from unit.notice_world import NOON, Desk, channel, whats
 from vagus_controller.config import Window
@@ -295,7 +296,7 @@ STORIES: dict[str, list[tuple[int, str, list[str]]]] = {
 }
 
 
-@pytest.mark.parametrize("story", share(list(STORIES)))
+@pytest.mark.parametrize("story", STORIES)
 def test_each_fault_is_told_once_by_its_cause_also_when_it_comes_again(story: str) -> None:
     members = ("austin-1", "berlin-1", "tokyo-1") if "member" in story else ()
     desk = Desk(world=IncidentWorld(CITIES, members=members))
@@ -328,7 +329,7 @@ def lose(world: IncidentWorld, *dead: str) -> None:
     world.etcd = {name: "stuck" for name in world.members if name not in dead}
 
 
-@pytest.mark.parametrize(("sites", "busy"), matrix((THREE, FIVE), ("", "abc", "c")))
+@pytest.mark.parametrize(("sites", "busy"), list(product((THREE, FIVE), ("", "abc", "c"))))
 def test_each_loss_of_quorum_is_told_with_the_dead_members_and_never_blamed_on_load(
     sites: dict[str, tuple[str, ...]], busy: str
 ) -> None:
