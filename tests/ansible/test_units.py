@@ -134,6 +134,30 @@ def test_the_agent_sees_the_machine_and_its_networks(fleet: Hosts) -> None:
     assert {link.path: link.state for link in found.links} == {"overlay": "up", "backup": "up"}
 
 
+def test_full_disks_show_through_the_sandbox(fleet: Hosts) -> None:
+    tokyo, mounts = fleet["tokyo"], ["/home", "/home/ssd", "/var/tmp", "/mnt/late"]
+
+    def mount_full(place: str) -> None:
+        tokyo.ssh(f"mkdir -p {place} && mount -t tmpfs -o size=4k tmpfs {place} && echo >{place}/full")
+
+    def used() -> dict[str, float]:
+        system = report(fleet, "tokyo").system
+        return {disk.mount: disk.used for disk in system.disks} if system else {}
+
+    for place in mounts[:-1]:
+        mount_full(place)
+    try:
+        configure(fleet, "tokyo", report={"mounts": mounts})
+        tokyo.ssh("systemctl restart vagus-agent")
+        mount_full(mounts[-1])
+        patience.until(lambda: used() == dict.fromkeys(mounts, 1.0), used)
+    finally:
+        configure(fleet, "tokyo")
+        tokyo.ssh(f"umount --lazy {' '.join(reversed(mounts))}; systemctl restart vagus-agent")
+    for host in fleet.values():
+        until_well(host)
+
+
 def test_a_dead_path_is_left_and_translated_connections_can_be_forgotten(fleet: Hosts) -> None:
     tokyo, vps = fleet["tokyo"], fleet["vps"]
     fleet.cut("overlay", "tokyo", "vps")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from threading import Thread
@@ -232,3 +233,13 @@ def test_a_disk_that_hangs_holds_a_few_of_those_who_read(
         reader.join(PATIENCE_S)
     assert len(card.inside(lambda: store.events(Wanted(10)))) == 1
     store.stop()
+
+
+def test_a_disk_is_found_behind_the_mounts_of_many_pods(memory: Memory, folder: Path) -> None:
+    pods = 'for pod in $(seq 150); do mkdir "$0/$pod"; mount -t tmpfs -o size=4k tmpfs "$0/$pod"; done'
+    memory.run("sh", "-ec", f'{pods}; echo >"$0/150/full"', str(folder))
+    probe = (
+        "from vagus_agent.config import Report; from vagus_agent.probes.system import SystemProbe;"
+        f"print([disk.used for disk in SystemProbe(Report(mounts=('{folder}/150',))).read(0.0).disks])"
+    )
+    assert memory.run(sys.executable, "-c", probe) == "[1.0]"

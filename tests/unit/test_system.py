@@ -382,6 +382,13 @@ def test_a_mount_where_nothing_is_mounted_has_no_figures_of_another_disk(host: H
     assert ([disk.mount for disk in system.disks], system.unread) == (["/", f"{tmp_path}/my usb"], ())
 
 
+def test_a_directory_that_the_unit_hides_is_not_an_empty_disk(host: Host, tmp_path: Path) -> None:
+    disk = f"98 23 8:1 / {tmp_path} rw - ext4 /dev/sda1 rw\n"
+    host.put("proc/self/mountinfo", f"{disk}99 98 0:22 /systemd/inaccessible/dir {tmp_path} ro - tmpfs tmpfs rw\n")
+    system = SystemProbe(Report(mounts=(str(tmp_path),)), str(host.proc), str(host.sys)).read(0.0)
+    assert (system.disks, [one.cause for one in system.unread]) == ((), ["EACCES"])
+
+
 def test_a_container_has_its_own_load_and_not_its_hosts(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
     """lxcfs shows the container's CPU time beside the running tasks of the whole host."""
     monkeypatch.setattr("vagus_agent.probes.system._same_device", lambda _file, _directory: False)

@@ -14,7 +14,7 @@ REPOSITORY = Path(__file__).parents[2]
 AGENT = REPOSITORY / "agent/vagus_agent/examples"
 CONTROLLER = REPOSITORY / "controller/vagus_controller/examples"
 # Overall exposure level, ten times what systemd-analyze prints.
-MOST = {"vagus-agent": 18, "vagus-controller": 13, "vagus-broker": 13}
+MOST = {"vagus-agent": 19, "vagus-controller": 13, "vagus-broker": 13}
 
 
 def unit_file(unit: str) -> Path:

@@ -57,6 +57,6 @@ def _entries(directory: str) -> list[str]:
 def _works(stat: str) -> bool:
     try:
         with open(stat, "rb", buffering=0) as file:
-            return file.read(512).rpartition(b")")[2].lstrip()[:1] in (b"R", b"D")
+            return file.read().rpartition(b")")[2].lstrip()[:1] in (b"R", b"D")
     except OSError:
         return False

@@ -139,7 +139,7 @@ class SystemProbe:
         """Count the tasks of this moment. Never raises."""
         if not self._own_tasks:
             return
-        stat = _read(f"{self._proc}/stat", 1 << 16) or ""
+        stat = _read(f"{self._proc}/stat") or ""
         tail = stat[stat.rfind("procs_running") :].split(maxsplit=4) if "procs_running" in stat else []
         if len(tail) >= 4 and tail[2] == "procs_blocked":
             self._count(integer(tail[1]), integer(tail[3]), max(1, self._cores), now)
@@ -180,8 +180,7 @@ class SystemProbe:
         elapsed = now - self._read_at if self._read_at is not None else 0.0
         self._read_at = now
 
-        # Its line of interrupts is long where there are many; what is wanted stands behind it.
-        stat = _Stat.parse(self._text(f"{self._proc}/stat", 1 << 16) or "")
+        stat = _Stat.parse(self._text(f"{self._proc}/stat") or "")
         cpu = _shares(self._cpu, stat.cpu)
         self._cpu = stat.cpu
         self._cores = stat.cores or os.cpu_count() or 1
@@ -237,8 +236,8 @@ class SystemProbe:
             unread=unread + self._hanging(),
         )
 
-    def _text(self, path: str, size: int = 4096) -> str | None:
-        return self._asker.ask(path, partial(_read, path, size))
+    def _text(self, path: str) -> str | None:
+        return self._asker.ask(path, partial(_read, path))
 
     def _hanging(self) -> tuple[Unread, ...]:
         now = monotonic()
@@ -281,7 +280,7 @@ class SystemProbe:
         """How full each mount is; and those of which that is not known. A directory where nothing is mounted has the
         figures of another disk."""
         disks, unread = [], []
-        mounted = _mount_points(_read(f"{self._proc}/self/mountinfo", 1 << 20))
+        mounted = _mount_points(_read(f"{self._proc}/self/mountinfo"))
         for mount in self._report.mounts:
             found = self._asker.ask(mount, partial(_usage, mount, mounted))
             if isinstance(found, Disk):
@@ -492,31 +491,37 @@ def _same_device(file: str, directory: str) -> bool | None:
         return None
 
 
-def _mount_points(mountinfo: str | None) -> frozenset[str]:
-    """proc(5): the fifth field, with white space and backslashes in octal."""
-    lines = (line.split(" ", 5) for line in (mountinfo or "").splitlines())
-    return frozenset(_OCTAL.sub(lambda found: chr(int(found[1], 8)), line[4]) for line in lines if len(line) > 4)
+def _mount_points(mountinfo: str | None) -> dict[str, str]:
+    """Mount point → the directory of its file system that is mounted there last. proc(5): the fifth and the fourth
+    field, with white space and backslashes in octal."""
+    lines = (line.split(" ", 5) for line in (mountinfo or "").split("\n"))
+    return {_OCTAL.sub(lambda found: chr(int(found[1], 8)), line[4]): line[3] for line in lines if len(line) > 4}
 
 
-def _usage(mount: str, mounted: frozenset[str]) -> Disk | str:
+def _usage(mount: str, mounted: dict[str, str]) -> Disk | str:
     """How full it is, or why that is not known. It may never return."""
     try:
-        if mounted and os.path.realpath(mount) not in mounted:
-            return "not-mounted" if os.path.exists(mount) else "ENOENT"
+        source = mounted.get(os.path.realpath(mount, strict=True), "")
+        if mounted and not source:
+            return "not-mounted"
+        # systemd hides a directory behind an empty one of /run, whose figures these would be.
+        if source.endswith("/inaccessible/dir"):
+            return "EACCES"
         usage = psutil.disk_usage(mount)
     except OSError as error:
         return errno.errorcode.get(error.errno or 0, "error")
     return Disk(mount=mount, used=min(1.0, usage.percent / 100), free_bytes=usage.free)
 
 
-def _read(path: str, size: int = 4096) -> str | None:
-    """A file of /proc or /sys, at most `size` bytes, in one read; None when there is none or the kernel refuses."""
+def _read(path: str) -> str | None:
+    """A whole file of /proc or /sys; None when there is none or the kernel refuses."""
     try:
         fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     except OSError:
         return None
     try:
-        return os.read(fd, size).decode("utf-8", "replace")
+        # A short read is not the end: the kernel returns a page at a time.
+        return b"".join(iter(partial(os.read, fd, _PAGE), b"")).decode("utf-8", "replace")
     except OSError:
         return None
     finally:
