@@ -17,6 +17,7 @@ from vagus_runtime.service_user import acting_as
 from vagus_runtime.settings import read_toml
 
 try:
+    from vagus_controller import kept_files
     from vagus_controller.accounts import console
     from vagus_controller.config import Config
     from vagus_controller.config_file import ConfigError, check_contents, load, load_fleet_key, read_fleet_key
@@ -144,12 +145,9 @@ def _check_config(path: Path, *, files: bool) -> int:
 
 
 def _new_key(file: Path) -> int:
-    try:
-        descriptor = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-    except FileExistsError:
+    if os.path.lexists(file):
         return _fail(f"{file}: exists already; a new fleet key would lock every node out of it", FAILED)
-    with os.fdopen(descriptor, "w") as stream:
-        stream.write(secrets.token_hex(KEY_BYTES) + "\n")
+    kept_files.write(file, secrets.token_hex(KEY_BYTES).encode() + b"\n", owner=(0, 0))
     _say(f"{file}: new fleet key, mode 0600. Keep a copy where the controller's disk cannot take it along.")
     return 0
 
@@ -166,7 +164,7 @@ def _node_keys(options: argparse.Namespace) -> int:
         if options.out is None:
             _say(text)
         else:
-            _write_secret(options.out / f"{node}.toml", text)
+            kept_files.write(options.out / f"{node}.toml", text.encode(), owner=(0, 0))
             _say(f"{options.out / node}.toml")
     return 0
 
@@ -187,13 +185,6 @@ def _set_up(options: argparse.Namespace) -> int:
     except Refused as error:
         return _fail(str(error), FAILED)
     return 0
-
-
-def _write_secret(file: Path, text: str) -> None:
-    partial = file.with_name(f".{file.name}.{os.getpid()}")
-    with os.fdopen(os.open(partial, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as stream:
-        stream.write(text)
-    partial.replace(file)
 
 
 def _say(text: str) -> None:

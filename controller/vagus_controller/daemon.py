@@ -395,7 +395,7 @@ class Controller:
         self._feed.show(self.snapshot)
 
     def _disk_problems(self) -> list[str]:
-        return [problem for problem in (self._store.problem, self._archive.problem) if problem]
+        return [problem for problem in (self._store.problem, self._archive.problem, self._joiner.problem) if problem]
 
     def _notes(self) -> list[str]:
         """What keeps it from nothing, and somebody should know."""

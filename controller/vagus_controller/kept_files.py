@@ -57,29 +57,40 @@ def read(path: Path, kind: type[T], version: int) -> T:
     return found
 
 
-def write(path: Path, data: bytes) -> None:
-    """All or nothing, mode 0600, on disk when this returns. Raises OSError."""
+def is_blank(path: Path) -> bool:
+    """Missing, or as a power cut leaves a file: empty, or full of zeros."""
+    try:
+        return not os.path.lexists(path) or (path.is_file() and not read_secret(path, _MAX_BYTES).strip(b"\0"))
+    except (ConfigError, OSError):
+        return False
+
+
+def write(path: Path, data: bytes, mode: int = 0o600, owner: tuple[int, int] | None = None) -> None:
+    """All or nothing, on disk when this returns. `owner`: user and group, when root writes. Raises OSError."""
     partial = path.with_name(f".{path.name}.{os.getpid()}")
     try:
-        with os.fdopen(os.open(partial, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as stream:
-            _give_to_owner(stream.fileno(), path)
+        partial.unlink(missing_ok=True)
+        with os.fdopen(os.open(partial, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as stream:
+            if os.geteuid() == 0:
+                os.fchown(stream.fileno(), *(owner or _owner(path)))
+            os.fchmod(stream.fileno(), mode)
             stream.write(data)
             stream.flush()
             os.fsync(stream.fileno())
         partial.replace(path)
         with directory_of(path) as directory:
             os.fsync(directory)
-    except OSError:
+    except OSError as error:
+        error.filename = str(path)
         with contextlib.suppress(OSError):
             partial.unlink()
         raise
 
 
-def _give_to_owner(descriptor: int, path: Path) -> None:
+def _owner(path: Path) -> tuple[int, int]:
     """What root writes must stay readable to the daemon, which runs as the owner of the file or its directory."""
-    if os.geteuid() == 0:
-        owner = os.stat(path if path.exists() else path.parent)
-        os.fchown(descriptor, owner.st_uid, owner.st_gid)
+    found = os.stat(path if path.exists() else path.parent)
+    return found.st_uid, found.st_gid
 
 
 @contextlib.contextmanager

@@ -26,7 +26,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
-from vagus_controller import mosquitto
+from vagus_controller import kept_files, mosquitto
 from vagus_controller.config import Config
 from vagus_controller.config_file import read_fleet_key
 from vagus_controller.joining import book
@@ -214,13 +214,8 @@ def _folder(folder: Path, owner: tuple[int, int], mode: int = 0o750) -> None:
 def _write(file: Path, content: str | bytes, owner: tuple[int, int], mode: int = 0o640, *, own: bool = False) -> None:
     """Root's and the service's group's; with `own` the service's."""
     _folder(file.parent, owner)
-    partial = file.with_name(f".{file.name}.{os.getpid()}")
-    with os.fdopen(os.open(partial, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as stream:
-        stream.write(content.encode() if isinstance(content, str) else content)
-        if os.geteuid() == 0:
-            os.fchown(stream.fileno(), owner[0] if own else 0, owner[1])
-        os.fchmod(stream.fileno(), mode)
-    partial.replace(file)
+    data = content.encode() if isinstance(content, str) else content
+    kept_files.write(file, data, mode, (owner[0] if own else 0, owner[1]))
 
 
 def archive(own: Mapping[str, str], authority: str, made: int, settings: str = "") -> bytes:

@@ -9,6 +9,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final
 
+from vagus_controller import kept_files
 from vagus_controller.config_file import load
 from vagus_controller.provision import BROKER, CONTROLLER, provision
 from vagus_controller.records import Refused
@@ -51,7 +52,7 @@ def set_up(fleet: str, address: str, release: Path, settings: Path, say: Callabl
             _run(["useradd", "--system", "--no-create-home", "--shell", "/usr/sbin/nologin", user])
     if not settings.exists():
         settings.parent.mkdir(mode=0o755, exist_ok=True)
-        settings.write_text(_SETTINGS.format(fleet=fleet, address=address))
+        kept_files.write(settings, _SETTINGS.format(fleet=fleet, address=address).encode(), 0o644)
         say(f"{settings}: fleet {fleet}, at {address}")
     config = load(settings)
     if config.join is None or (config.fleet, config.join.address) != (fleet, address):
@@ -63,6 +64,8 @@ def set_up(fleet: str, address: str, release: Path, settings: Path, say: Callabl
         shutil.copyfile(_EXAMPLES / unit, _UNITS / unit)
     _run(["systemctl", "daemon-reload"])
     _run(["systemctl", "enable", "--quiet", "--now", *(unit for unit in _OURS if unit != "vagus-provision.service")])
+    # Units and the release must survive a power cut.
+    os.sync()
     say("broker and controller run")
 
 

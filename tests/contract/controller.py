@@ -12,10 +12,22 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+import httpx
+
 from contract.mosquitto import Mosquitto
-from ports import free_port
+from patience import PATIENCE_S
+from ports import answers, free_port
 
 TOKEN = "a-token-of-some-length"
+JOIN = """
+[join]
+address = "127.0.0.1"
+host = "127.0.0.1"
+port = {port}
+certificate_file = "{folder}/join.pem"
+service_networks = ["10.99.0.0/24"]
+backup_networks = ["10.88.0.0/24"]
+"""
 
 
 class Controller:
@@ -53,6 +65,13 @@ class Controller:
         else:
             self.process.terminate()
         self.process.wait(30)
+
+    def health(self) -> str:
+        """What /healthz answers; "" until it listens."""
+        assert self.process.poll() is None, self.log
+        if not answers(self.port):
+            return ""
+        return httpx.get(f"http://127.0.0.1:{self.port}/healthz", timeout=PATIENCE_S).text
 
     @property
     def log(self) -> str:

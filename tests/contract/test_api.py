@@ -451,7 +451,10 @@ def test_the_token_file_is_made_kept_and_judged(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="chmod 0640"):
         load_token(str(file))
     file.chmod(0o600)
-    for bad in ("", "short", "two words in a token file", "ümläut-ümläut-ümläut"):
+    for after_a_power_cut in (b"", bytes(44)):
+        file.write_bytes(after_a_power_cut)
+        assert load_token(str(file)) == file.read_text().strip() != token
+    for bad in ("short", "two words in a token file", "ümläut-ümläut-ümläut"):
         file.write_text(bad)
         with pytest.raises(ConfigError, match="one word of 16 or more ASCII characters"):
             load_token(str(file))

@@ -220,6 +220,15 @@ def test_after_a_boot_a_node_is_there_by_itself(person: Person) -> None:
     person.until(lambda: all(person.pairs().values()))
 
 
+def test_the_broker_starts_on_a_database_of_zeros(person: Person) -> None:
+    austin, database = person.hosts["austin"], "/var/lib/vagus-broker/mosquitto.db"
+    austin.ssh(f"systemctl restart vagus-broker && test -s {database} && test ! -e {database}.damaged")
+    austin.ssh(f"systemctl stop vagus-broker && head -c 8192 /dev/zero >{database}")
+    austin.ssh(f"systemctl start vagus-broker && test -s {database}.damaged")
+    person.until(lambda: austin.ssh(f"grep -qa nodes/tokyo/roster {database}", check=False).returncode == 0)
+    person.until(lambda: all(person.pairs().values()))
+
+
 def test_a_line_is_for_one_machine_and_one_name(person: Person) -> None:
     line = person.follow("Add a node", austin="tokyo", Austin="Tokyo --again").strip()
     code, shown = person.paste("berlin", line)

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import logging
-import subprocess
 from pathlib import Path
 
 import pytest
 
 import wording
-from unit.archive_world import START, Charts, Make, Site, _breathless, place, site
-from unit.store_world import Place, fill
+from unit.archive_world import START, Make, Site, _breathless, place, site
+from unit.store_world import Place
 from vagus_controller.history import archive as archive_module
 from vagus_controller.history.archive import SCHEMA_VERSION, beside
 
@@ -187,30 +186,6 @@ def test_the_finest_step_that_is_kept(site: Make) -> None:
 
 
 # --- a disk that does not work ----------------------------------------------------------------------------------------
-
-
-def test_a_full_disk_is_told_survived_and_made_good(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    disk = tmp_path / "disk"
-    disk.mkdir()
-    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=1m", "vagus-test", disk], check=True, timeout=10)
-    try:
-        here = Site(Charts(disk / "vagus.db"))
-        here.run(130)
-        assert here.archive.problem == ""
-        fill(disk / "ballast")
-        with caplog.at_level(logging.ERROR, "vagus.history"):
-            here.run(300)
-        assert wording.MAKE_ROOM in here.archive.problem
-        assert len(caplog.records) == 1, "told once"
-        assert here.loads(START + 60, START + 420, 60) == [1.0] * 6
-        (disk / "ballast").unlink()
-        here.run(61)
-        assert here.archive.problem == ""
-        here.restart(crash=True)
-        assert here.loads(START + 60, START + 420, 60) == [1.0] * 6
-        here.archive.stop()
-    finally:
-        subprocess.run(["umount", "--lazy", disk], check=True, timeout=10)
 
 
 def test_a_disk_that_never_works_takes_bounded_memory(site: Make, tmp_path: Path) -> None:

@@ -1,13 +1,10 @@
-"""The store on real SQLite files: on a disk that works, that is full, that is read-only, and under a damaged file."""
+"""The store on real SQLite files: on a disk that works, and under a damaged file."""
 
 from __future__ import annotations
 
-import logging
 import os
-import subprocess
 import threading
 import time
-from collections.abc import Iterator
 from pathlib import Path
 
 import msgspec
@@ -17,8 +14,7 @@ from msgspec.structs import replace
 import wording
 from browser import incident_samples
 from patience import until
-from unit.store_world import Opener, Place, event, fill, opened, saved
-from vagus_controller.history import journals
+from unit.store_world import Opener, Place, event, opened, saved
 from vagus_controller.history.store import SCHEMA_VERSION, Store
 from vagus_controller.records import LedgerEntry
 from vagus_controller.views import Wanted, concerns
@@ -41,16 +37,6 @@ def decision(store: Store, subject: str = "a--b", outcome: str = "started") -> L
 @pytest.fixture
 def place(tmp_path: Path) -> Place:
     return Place(tmp_path / "vagus.db")
-
-
-@pytest.fixture
-def small_disk(tmp_path: Path) -> Iterator[Path]:
-    """A disk of 1 MiB of its own."""
-    disk = tmp_path / "disk"
-    disk.mkdir()
-    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=1m", "vagus-test", disk], check=True, timeout=10)
-    yield disk
-    subprocess.run(["umount", "--lazy", disk], check=True, timeout=10)
 
 
 # --- a disk that works --------------------------------------------------------------------------------------------
@@ -275,69 +261,6 @@ def test_a_busy_store_stays_small(opened: Opener, place: Place) -> None:
 
 
 # --- a disk that does not work --------------------------------------------------------------------------------------
-
-
-def test_a_full_disk_is_told_outlived_and_recovered_from(
-    opened: Opener, small_disk: Path, caplog: pytest.LogCaptureFixture
-) -> None:
-    store = opened(Place(small_disk / "vagus.db"))
-    assert saved(store, b"before")
-    ballast = small_disk / "ballast"
-    fill(ballast)
-    with caplog.at_level(logging.WARNING, "vagus.store"):
-        ids = [event(store, text="x" * 500).id for _ in range(3000)]
-        until(lambda: store.problem != "", "the problem is told")
-        assert "full" in store.problem
-        assert wording.MAKE_ROOM in store.problem
-        started = time.monotonic()
-        assert not saved(store, b"while full")
-        assert time.monotonic() - started < 0.5
-        assert store.load_state("controller") == b"while full"
-        assert [entry.id for entry in store.events(Wanted(5))] == ids[:-6:-1]
-        tries = [saved(store, b"still full") for _ in range(50)]
-        assert not any(tries)
-        assert len([line for line in caplog.messages if "memory only" in line]) <= 2
-        ballast.unlink()
-        subprocess.run(["mount", "-o", "remount,size=16m", small_disk], check=True, timeout=10)
-        until(lambda: store.problem == "", "the store recovers")
-        assert "works again" in caplog.text
-    store.stop()
-    again = opened(Place(small_disk / "vagus.db"))
-    assert again.load_state("controller") == b"still full"
-    assert [entry.id for entry in again.events(Wanted(1000))] == ids[:-1001:-1]
-
-
-def test_memory_is_bounded_while_the_disk_is_away(
-    opened: Opener, small_disk: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(journals, "WAITING", 100)
-    subprocess.run(["mount", "-o", "remount,ro", small_disk], check=True, timeout=10)
-    store = opened(Place(small_disk / "vagus.db"))
-    assert store.problem
-    entries = [event(store) for _ in range(250)]
-    assert store.events(Wanted(1000)) == entries[:-101:-1]
-    subprocess.run(["mount", "-o", "remount,rw", small_disk], check=True, timeout=10)
-    until(lambda: store.problem == "" and not store._events.waiting, "the store recovers")
-    assert store.events(Wanted(1000)) == entries[:-101:-1]
-    assert event(store).id > entries[-1].id
-
-
-def test_a_disk_that_turns_read_only(opened: Opener, small_disk: Path) -> None:
-    store = opened(Place(small_disk / "vagus.db"))
-    first = event(store)
-    assert saved(store, b"1")
-    store.stop()
-    subprocess.run(["mount", "-o", "remount,ro", small_disk], check=True, timeout=10)
-    again = opened(Place(small_disk / "vagus.db"))
-    second = event(again)
-    until(lambda: again.problem != "", "the problem is told")
-    assert "let this user write there" in again.problem
-    assert second in again.events(Wanted(10))
-    assert not saved(again, b"2")
-    subprocess.run(["mount", "-o", "remount,rw", small_disk], check=True, timeout=10)
-    until(lambda: again.problem == "", "the store recovers")
-    assert again.events(Wanted(10)) == [second, first]
-    assert again.load_state("controller") == b"2"
 
 
 @pytest.mark.parametrize(

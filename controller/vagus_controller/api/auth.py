@@ -6,7 +6,8 @@ operators', unless its route says `opt={"viewer": True}`.
 
 from __future__ import annotations
 
-import os
+import errno
+import logging
 import secrets
 from collections.abc import Callable
 from http.cookies import CookieError, SimpleCookie
@@ -20,6 +21,7 @@ from litestar.enums import ScopeType
 from litestar.exceptions import HTTPException
 from litestar.types import ASGIApp, Receive, Scope, Send
 
+from vagus_controller import kept_files
 from vagus_controller.accounts.access import Access, Identity
 from vagus_runtime import settings
 from vagus_runtime.settings import ConfigError
@@ -40,17 +42,18 @@ _SAFE: Final = ("GET", "HEAD", "OPTIONS")
 
 
 def load_token(file: str) -> str:
-    """The token in `file`; a missing file is made, mode 0600, with a random one. Raises ConfigError."""
+    """The token in `file`; a missing or blank file is made, mode 0600, with a random one. Raises ConfigError."""
     path = Path(file)
-    try:
-        descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-    except FileExistsError:
-        pass
-    except OSError as error:
-        raise ConfigError([f"{path}: http.token_file cannot be made: {error.strerror}"]) from None
-    else:
-        with os.fdopen(descriptor, "w") as stream:
-            stream.write(secrets.token_urlsafe(32) + "\n")
+    if kept_files.is_blank(path):
+        token = secrets.token_urlsafe(32)
+        try:
+            kept_files.write(path, f"{token}\n".encode())
+        except OSError as error:
+            problem = f"{path}: http.token_file cannot be made: {error.strerror}"
+            if error.errno not in (errno.ENOSPC, errno.EDQUOT):
+                raise ConfigError([problem]) from None
+            logging.getLogger("vagus").error("%s; vagusctl needs it: free some space, then restart", problem)
+        return token
     token = settings.read_line(path, secret=True)
     if len(token) < MIN_TOKEN or not token.isascii() or not token.isprintable() or " " in token:
         raise ConfigError(

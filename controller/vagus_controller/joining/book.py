@@ -16,6 +16,10 @@ from vagus_runtime.settings import ConfigError
 NAME = "nodes.json"
 
 
+class Damaged(ConfigError):
+    """The file is there, and cannot be read."""
+
+
 def read(directory: Path) -> Registry:
     """Raises ConfigError. An older release refuses a newer file: without it, nodes would be locked out."""
     path = directory / NAME
@@ -24,7 +28,7 @@ def read(directory: Path) -> Registry:
     except text.Missing:
         return Registry()
     except (text.Unusable, msgspec.MsgspecError) as error:
-        raise ConfigError([f"{path}: damaged ({error}): bring it back from a copy"]) from None
+        raise Damaged([f"{path}: damaged ({error}): bring it back from a copy"]) from None
     if found.v > VERSION:
         raise ConfigError([f"{path}: written by a newer vagus-controller: run that one"])
     if strange := [entry.name for entry in found.nodes if not is_name(entry.name)]:

@@ -7,7 +7,6 @@ import json
 import re
 import secrets
 from collections.abc import Callable, Collection
-from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -85,7 +84,12 @@ class Joiner:
         self._clock = clock
         self._tell = tell
         self._directory = config.http.accounts
-        found = book.read_in_time(self._directory, START_S) if config.join is not None else registry.Registry()
+        # Why the list of nodes is not on disk, with the remedy.
+        self.problem = ""
+        try:
+            found = book.read_in_time(self._directory, START_S) if config.join is not None else registry.Registry()
+        except book.Damaged as error:
+            found, self.problem = None, f"{error}, then restart. Until then no node can be added or removed"
         # What cannot be read must not be written either.
         self.is_known = found is not None
         self._registry = found or registry.Registry()
@@ -153,13 +157,17 @@ class Joiner:
     def tick(self, now: float) -> None:
         """Lines end, and with them the users that were made for them. `now`: monotonic seconds."""
         if (left := registry.expire(self._registry, self._clock())) is not self._registry:
-            self._save(left)
-        if self._changed:
+            self._registry, self._repeat_at = left, [now + wait for wait in (0.0, *_REPEAT_S)]
+        elif self._changed:
             self._changed, self._repeat_at = False, [now + wait for wait in _REPEAT_S]
         if self._repeat_at and now >= self._repeat_at[0]:
             self._repeat_at.pop(0)
-            with suppress(OSError):
+            try:
                 book.save(self._directory, self._registry)
+            except OSError as error:
+                self.problem, self._repeat_at = _unwritten(error), [now + wait for wait in _REPEAT_S]
+            else:
+                self.problem = ""
 
     # --- what a machine asks that joins -------------------------------------------------------------------------------
 
@@ -227,14 +235,14 @@ class Joiner:
         if self._config.join is None:
             raise Refused("this controller has no table [join] in its settings: docs/add-nodes.md")
         if not self.is_known:
-            raise Refused(f"{self._directory / book.NAME} could not be read: its disk does not answer")
+            raise Refused(self.problem or f"{self._directory / book.NAME} could not be read: its disk does not answer")
         return self._config.join
 
     def _save(self, changed: registry.Registry) -> None:
         try:
             book.save(self._directory, changed)
         except OSError as error:
-            raise Refused(f"{self._directory / book.NAME} cannot be written: {error.strerror}") from None
+            raise Refused(_unwritten(error)) from None
         self._registry, self._changed = changed, True
 
     def _pin(self, file: str) -> str:
@@ -256,3 +264,7 @@ class Joiner:
 
 def _is_open(entry: Entry) -> bool:
     return entry.line is not None and not entry.line.claimant
+
+
+def _unwritten(error: OSError) -> str:
+    return f"{error.filename} cannot be written: {error.strerror}. Free some space, or check the disk"

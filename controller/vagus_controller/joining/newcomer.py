@@ -61,11 +61,16 @@ def main() -> int:
         claim(make_key())
         say("4/5  Starting the backup network and the agent")
         addresses = start()
+        # Keys, settings and units must survive a power cut.
+        os.sync()
         notes = lead_tailscale(addresses)
         say("5/5  Waiting until the controller hears this node")
         state = wait()
     except Trouble as trouble:
         sys.stderr.write(f"vagus: {trouble}\n")
+        return 1
+    except OSError as error:
+        sys.stderr.write(f"vagus: {error}\nvagus: fix that, then run the same line again\n")
         return 1
     say("")
     say(f"This machine is node {node} of fleet {fleet}, with the service address {' and '.join(addresses)}.")
@@ -162,11 +167,14 @@ def make_key() -> str:
         run(["useradd", "--system", *nobody, USER])
     os.makedirs(os.path.dirname(KEY), mode=0o750, exist_ok=True)
     os.chown(os.path.dirname(KEY), 0, grp.getgrnam(USER).gr_gid)
-    try:
-        with os.fdopen(os.open(KEY, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as file:
-            file.write(b64encode(secrets.token_bytes(32)).decode() + "\n")
-    except FileExistsError:
-        pass
+    with os.fdopen(os.open(KEY, os.O_RDWR | os.O_CREAT, 0o600), "r+b") as stream:
+        # A power cut or a full disk may have left it empty, or full of zeros.
+        if not stream.read().strip(b"\0"):
+            stream.seek(0)
+            stream.write(b64encode(secrets.token_bytes(32)) + b"\n")
+            stream.truncate()
+            stream.flush()
+            os.fsync(stream.fileno())
     with open(KEY, encoding="ascii") as file:
         return hashlib.sha256(file.read().encode()).hexdigest()
 

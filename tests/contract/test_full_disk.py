@@ -1,0 +1,140 @@
+"""The controller on a real disk that is full or read-only."""
+
+from __future__ import annotations
+
+import logging
+import subprocess
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+import wording
+from contract.controller import JOIN, Controller
+from contract.mosquitto import Mosquitto
+from patience import until
+from ports import free_port
+from unit.archive_world import START, Charts, Site, _breathless
+from unit.store_world import Opener, Place, event, fill, opened, saved
+from vagus_controller.api.auth import load_token
+from vagus_controller.history import journals
+from vagus_controller.joining import book
+from vagus_controller.joining.registry import Entry, Line, Registry
+from vagus_controller.views import Wanted
+
+__all__ = ["_breathless", "opened"]
+
+
+@pytest.fixture
+def small_disk(tmp_path: Path) -> Iterator[Path]:
+    """A disk of 1 MiB of its own."""
+    disk = tmp_path / "disk"
+    disk.mkdir()
+    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=1m", "vagus-test", disk], check=True, timeout=10)
+    yield disk
+    subprocess.run(["umount", "--lazy", disk], check=True, timeout=10)
+
+
+def test_a_full_disk_is_told_outlived_and_recovered_from(
+    opened: Opener, small_disk: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    store = opened(Place(small_disk / "vagus.db"))
+    assert saved(store, b"before")
+    ballast = small_disk / "ballast"
+    fill(ballast)
+    with caplog.at_level(logging.WARNING, "vagus.store"):
+        ids = [event(store, text="x" * 500).id for _ in range(3000)]
+        until(lambda: store.problem != "", "the problem is told")
+        assert "full" in store.problem
+        assert wording.MAKE_ROOM in store.problem
+        started = time.monotonic()
+        assert not saved(store, b"while full")
+        assert time.monotonic() - started < 0.5
+        assert store.load_state("controller") == b"while full"
+        assert [entry.id for entry in store.events(Wanted(5))] == ids[:-6:-1]
+        tries = [saved(store, b"still full") for _ in range(50)]
+        assert not any(tries)
+        assert len([line for line in caplog.messages if "memory only" in line]) <= 2
+        ballast.unlink()
+        subprocess.run(["mount", "-o", "remount,size=16m", small_disk], check=True, timeout=10)
+        until(lambda: store.problem == "", "the store recovers")
+        assert "works again" in caplog.text
+    store.stop()
+    again = opened(Place(small_disk / "vagus.db"))
+    assert again.load_state("controller") == b"still full"
+    assert [entry.id for entry in again.events(Wanted(1000))] == ids[:-1001:-1]
+
+
+def test_memory_is_bounded_while_the_disk_is_away(
+    opened: Opener, small_disk: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(journals, "WAITING", 100)
+    subprocess.run(["mount", "-o", "remount,ro", small_disk], check=True, timeout=10)
+    store = opened(Place(small_disk / "vagus.db"))
+    assert store.problem
+    entries = [event(store) for _ in range(250)]
+    assert store.events(Wanted(1000)) == entries[:-101:-1]
+    subprocess.run(["mount", "-o", "remount,rw", small_disk], check=True, timeout=10)
+    until(lambda: store.problem == "" and not store._events.waiting, "the store recovers")
+    assert store.events(Wanted(1000)) == entries[:-101:-1]
+    assert event(store).id > entries[-1].id
+
+
+def test_a_disk_that_turns_read_only(opened: Opener, small_disk: Path) -> None:
+    store = opened(Place(small_disk / "vagus.db"))
+    first = event(store)
+    assert saved(store, b"1")
+    store.stop()
+    subprocess.run(["mount", "-o", "remount,ro", small_disk], check=True, timeout=10)
+    again = opened(Place(small_disk / "vagus.db"))
+    second = event(again)
+    until(lambda: again.problem != "", "the problem is told")
+    assert "let this user write there" in again.problem
+    assert second in again.events(Wanted(10))
+    assert not saved(again, b"2")
+    subprocess.run(["mount", "-o", "remount,rw", small_disk], check=True, timeout=10)
+    until(lambda: again.problem == "", "the store recovers")
+    assert again.events(Wanted(10)) == [second, first]
+    assert again.load_state("controller") == b"2"
+
+
+def test_charts_survive_a_full_disk(small_disk: Path, caplog: pytest.LogCaptureFixture) -> None:
+    here = Site(Charts(small_disk / "vagus.db"))
+    here.run(130)
+    assert here.archive.problem == ""
+    fill(small_disk / "ballast")
+    with caplog.at_level(logging.ERROR, "vagus.history"):
+        here.run(300)
+    assert wording.MAKE_ROOM in here.archive.problem
+    assert len(caplog.records) == 1, "told once"
+    assert here.loads(START + 60, START + 420, 60) == [1.0] * 6
+    (small_disk / "ballast").unlink()
+    here.run(61)
+    assert here.archive.problem == ""
+    here.restart(crash=True)
+    assert here.loads(START + 60, START + 420, 60) == [1.0] * 6
+    here.archive.stop()
+
+
+def test_a_join_line_expires_on_a_full_disk(small_disk: Path, tmp_path: Path) -> None:
+    book.save(small_disk, Registry(nodes=(Entry(name="tokyo", line=Line(secret="0" * 64, ends_at=1.0)),)))
+    load_token(str(small_disk / "token"))
+    fill(small_disk / "ballast")
+    with Mosquitto() as broker:
+        controller = Controller(broker, tmp_path, small_disk)
+        controller.write(JOIN.format(folder=tmp_path, port=free_port()))
+        controller.start()
+        try:
+            until(lambda: book.NAME in controller.health(), lambda: controller.log, every_s=0.1)
+            (small_disk / "ballast").unlink()
+            until(lambda: book.NAME not in controller.health(), lambda: controller.log, every_s=0.1)
+        finally:
+            controller.stop()
+    assert book.read(small_disk).nodes == ()
+
+
+def test_a_first_start_on_a_full_disk_leaves_no_empty_token(small_disk: Path) -> None:
+    fill(small_disk / "ballast")
+    assert load_token(str(small_disk / "token"))
+    assert [file.name for file in small_disk.iterdir()] == ["ballast"]

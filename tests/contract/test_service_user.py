@@ -1,0 +1,69 @@
+"""Files are judged with the rights of the service, also when root asks: `check-config` by hand."""
+
+from __future__ import annotations
+
+import os
+import re
+import tempfile
+import tomllib
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from toml_text import change, to_toml
+from vagus_agent import __main__ as agent
+from vagus_runtime.service_user import acting_as
+from vagus_runtime.settings import ConfigError, read_toml
+
+EXAMPLE = Path(__file__).parents[2] / "agent/vagus_agent/examples/agent.toml"
+# Everywhere there, without a shell, and owner of nothing, as the service's user is.
+SERVICE = "nobody"
+
+
+@pytest.fixture
+def folder() -> Iterator[Path]:
+    """A folder that anybody may enter, as /etc/vagus is, and as pytest's are not."""
+    with tempfile.TemporaryDirectory() as name:
+        Path(name).chmod(0o755)
+        yield Path(name)
+
+
+def test_root_sees_what_the_service_may_not_read(folder: Path) -> None:
+    file = folder / "agent.toml"
+    file.write_text("")
+    file.chmod(0o600)
+    before = (os.geteuid(), os.getegid(), os.getgroups())
+    remedy = rf"user nobody: chgrp \S+ {file} && chmod 0640 {file}$"
+    with acting_as(SERVICE), pytest.raises(ConfigError, match=remedy):
+        read_toml(file)
+    assert (os.geteuid(), os.getegid(), os.getgroups()) == before
+    read_toml(file)
+
+
+def test_check_config_names_each_file_that_is_closed_to_the_service(
+    folder: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(agent, "SERVICE_USER", SERVICE)
+    (folder / "closed").mkdir(mode=0o700)
+    raw = tomllib.loads(EXAMPLE.read_text())
+    for where, name in (
+        ("keys_file", "closed/keys"),
+        ("mqtt.password_file", "password"),
+        ("mqtt.ca_file", "ca"),
+    ):
+        (folder / name).write_text("")
+        (folder / name).chmod(0o644 if name == "ca" else 0o600)
+        change(raw, where, str(folder / name))
+    settings = folder / "agent.toml"
+    settings.write_text(to_toml(raw))
+    # A draft that only root may read is judged all the same.
+    settings.chmod(0o600)
+    code = agent.main(["check-config", "--config", str(settings)])
+    told = re.sub(r"chgrp \S+ ", "chgrp GROUP ", capsys.readouterr().err).splitlines()
+    assert code == 2
+    closed, password = folder / "closed", folder / "password"
+    assert [line.partition("nobody: ")[2] for line in told] == [
+        f"chgrp GROUP {password} && chmod 0640 {password}",
+        f"chmod o+x {closed}",
+    ]
