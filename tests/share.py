@@ -17,7 +17,8 @@ PARTS: Final = 3
 def _commit() -> int:
     git = ("git", "-C", str(Path(__file__).parent), "rev-parse", "HEAD")
     try:
-        commit = subprocess.run(git, capture_output=True, text=True, check=True).stdout
+        # scripts/unprivileged names the commit: its copy has no history.
+        commit = os.environ.get("VAGUS_COMMIT") or subprocess.check_output(git, stderr=subprocess.DEVNULL, text=True)
     except (OSError, subprocess.CalledProcessError):
         # An unpacked archive.
         return 0

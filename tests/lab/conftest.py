@@ -24,6 +24,9 @@ os.environ.setdefault("VAGUS_LAB_WEIGHT", "12")
 LONGEST = (
     # Where Tailscale has to be built first.
     "homes",
+    "crash_matrix",
+    "takeover",
+    "defaults",
     "restart",
     "bad_input",
     "incidents",
@@ -31,9 +34,8 @@ LONGEST = (
     "quorum",
     "fencing",
     "demo",
-    "takeover",
     "page",
-    "crash_matrix",
+    "guards",
     "roster",
     "failover",
     "reflex",

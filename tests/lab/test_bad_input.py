@@ -8,6 +8,7 @@ import json
 import random
 import sys
 import time
+from collections.abc import Callable
 from typing import Any
 from urllib.error import HTTPError
 from urllib.request import urlopen
@@ -472,3 +473,44 @@ def test_a_network_disk_that_hangs_costs_its_figure_and_no_failover(lab: Lab) ->
             lab.process(name, "nas").kill()
             lab[name].run(["umount", "--lazy", NAS])
         restart_agents(lab, *PAIR)
+
+
+def _later(log: Callable[[], str], words: str) -> None:
+    until(lambda: words in log(), lambda: f"{words!r} in the log:\n{log()[-2000:]}")
+
+
+def test_a_broker_that_refuses_the_password_is_named_and_retried(lab: Lab) -> None:
+    agent_password, password = lab["pi1"].directory / "password", lab["vps"].directory / "controller" / "password"
+    lab.process("pi1", "agent").kill()
+    lab.kill_controller()
+    good = {file: file.read_text() for file in (agent_password, password)}
+    controller, name = lab["vps"], "controller"
+    # `start_agents` and `start_controller` would write the right passwords again.
+    for file in good:
+        file.write_text("wrong\n")
+    agent = lab["pi1"].spawn(lab["pi1"].processes["agent"].argv, name="agent")
+    brain = controller.spawn(controller.processes[name].argv, name=name)
+    sizes = {process.log: process.log.stat().st_size for process in (agent, brain)}
+
+    def fresh(process: Any) -> str:
+        return str(process.log.read_text()[sizes[process.log] :])
+
+    for process, user, file in ((agent, "pi1", agent_password), (brain, "controller", password)):
+        _later(lambda process=process: fresh(process), f"refuses user '{user}'")  # type: ignore[misc]
+        assert str(file) in fresh(process)
+        assert process.alive
+    assert kernel_goes(lab, "pi1", "pi2", "overlay")
+    for file, text in good.items():
+        file.write_text(text)
+    until_well(lab)
+    for source, user in (("pi1", "pi1"), ("controller", "controller")):
+        until(
+            lambda source=source, user=user: [  # type: ignore[misc]
+                one for one in _events(lab) if one["source"] == source and f"refuses user '{user}'" in one["text"]
+            ],
+            f"the refusal of {user} is an event",
+        )
+    for process in (agent, brain):
+        assert process.alive
+        assert "Traceback" not in fresh(process)
+        assert fresh(process).count("refuses user") <= 6, "the refusal is told too often"

@@ -60,8 +60,6 @@ def obstacles(lab: Lab) -> dict[str, list[str]]:
 
 def until_not_proven(lab: Lab, code: str, remedy: str) -> str:
     """Until pi1 alone has this obstacle, and the controller gives its remedy (a pattern); returns that."""
-    # An agent examines a path soon after its start; one that it has examined, half a minute later.
-    restart_agents(lab, *PAIR)
     until(lambda: obstacles(lab) == {"pi1": [code]}, lambda: obstacles(lab))
     return until(lambda: re.search(remedy, unproven(lab, *PAIR)), lambda: unproven(lab, *PAIR)).group()
 

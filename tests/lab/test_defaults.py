@@ -1,4 +1,4 @@
-"""A fleet of ten, with the agent's default settings: it comes up, is quiet, and a node that is cut off moves.
+"""A fleet of ten, with shipped settings: it comes up, is quiet, and a node that is cut off fails over and back.
 
 What eighteen nodes cost and may do is tested in virtual time, by tests/unit/test_pace.py and test_failover.py.
 """
@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from lab.fleet_helpers import CONTROLLER, fleet, pairs, settled_on, state, until, until_well
+from lab.fleet_helpers import SHARED_KERNEL, fleet, pairs, settled_on, state, until, until_well
 from lab.harness import HostSpec, Lab
 from lab.harness.measure import TcpStream
 
@@ -22,7 +22,7 @@ SPECS = [
 
 @pytest.fixture(scope="module")
 def ten() -> Iterator[Lab]:
-    with Lab(SPECS, controller=CONTROLLER) as lab:
+    with Lab(SPECS, controller=SHARED_KERNEL) as lab:
         lab.start_broker()
         lab.start_controller()
         lab.start_agents()
@@ -43,5 +43,7 @@ def test_only_the_pair_with_traffic_is_watched_and_watches_for_its_nodes(ten: La
         mine = [pair for pair in pairs(ten) if "pi01" in pair]
         assert len(mine) == 9
         until(lambda: settled_on(ten, "backup", mine), lambda: f"all on the backup: {state(ten)}")
+        ten.mend("overlay")
+        until(lambda: settled_on(ten, "overlay", mine), lambda: f"all fail back: {state(ten)}", 300, every_s=2)
         assert stream.alive
         assert stream.connections() == 1

@@ -11,26 +11,15 @@ import signal
 import subprocess
 import tempfile
 from pathlib import Path
-from typing import Any
 
 import pytest
 
-from lab.demo import BUDGET_S
 from ports import free_port
 
 ROOT = Path(__file__).parents[2]
 
 
-def unexcused(steps: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Claims that did not hold, but for those of time: on a machine that is busy with other tests a silence may be too
-    long, and then etcd's timers, which bear no longer one, cost its leader and reads."""
-    broken = [step for step in steps if step["held"] is False]
-    late = any("gap_s" in step["figures"] for step in broken)
-    late = late or any((step["figures"].get("last_s") or 0.0) > BUDGET_S for step in steps)
-    timed = {"gap_s", "leaders", "failed"} if late else {"gap_s"}
-    return [step for step in broken if not timed & step["figures"].keys()]
-
-
+@pytest.mark.alone
 def test_the_demo_tells_its_story_and_what_it_claims_holds(tmp_path: Path) -> None:
     figures, port = tmp_path / "story.json", free_port()
     done = subprocess.run(
@@ -44,8 +33,8 @@ def test_the_demo_tells_its_story_and_what_it_claims_holds(tmp_path: Path) -> No
     story = json.loads(figures.read_text()) if figures.exists() else {"held": None, "steps": []}
     claims = [step for step in story["steps"] if step["held"] is not None]
     assert claims, done.stdout + done.stderr
-    assert not unexcused(story["steps"]), done.stdout + done.stderr
-    assert done.returncode == (0 if story["held"] else 1)
+    assert [step["claim"] for step in claims if not step["held"]] == [], done.stdout + done.stderr
+    assert done.returncode == 0, done.stdout + done.stderr
     assert f"The page: http://127.0.0.1:{port} " in done.stdout
 
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import time
 
+import pytest
+
 from lab.fleet_helpers import Since, settled_on, until
 from lab.harness import Lab
 from lab.harness.measure import TcpStream
@@ -11,6 +13,7 @@ from lab.harness.measure import TcpStream
 HELD_S = (0.15, 0.4, 0.6, 0.25, 2.0, 0.5, 0.3, 0.6)
 
 
+@pytest.mark.alone
 def test_a_radio_that_holds_packets_moves_nothing_and_a_cut_after_it_does(lab: Lab) -> None:
     # A pair without traffic is seldom looked at.
     with TcpStream(lab, "pi1", "pi2"):

@@ -68,6 +68,10 @@ def test_the_fleet_comes_up_from_nothing(reader: Reader) -> None:
         assert host.ssh("systemctl is-active vagus-agent").stdout.strip() == "active"
 
 
+def test_a_second_run_changes_nothing(reader: Reader) -> None:
+    assert changed(reader.computer.type("ansible-playbook site.yml")) == dict.fromkeys(reader.hosts, 0)
+
+
 def test_the_fleet_can_be_looked_at(reader: Reader) -> None:
     shown = reader.computer.follow("4. Look at the fleet")
     assert "operator_password: " in shown
