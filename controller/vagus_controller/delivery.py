@@ -1,8 +1,8 @@
 """Sends notices by Apprise: a thread for each channel, so that one that hangs delays no other, and nothing else at all.
 
 What a channel does not take is tried again, more and more seldom. Of one incident only the newest notice waits: an
-incident that ended while its channel was out is told once, as over. Before each attempt what is about to be sent is on
-disk as being sent, so that a controller that is killed in the middle tells nothing twice.
+incident that ended while its channel was out is told once, as over. A notice stays in the saved state until its
+channel has taken it: a controller that is killed in the middle of sending may repeat one, and loses none.
 """
 
 from __future__ import annotations
@@ -77,17 +77,16 @@ class Messenger:
             if line.thread.is_alive():
                 line.thread.join(max(0.0, until - monotonic()))
 
-    def send(self, notices: Iterable[Notice]) -> None:
-        for notice in notices:
-            if notice.channel in self._lines:
-                self._lines[notice.channel].add(notice)
+    def send(self, notices: Iterable[Notice]) -> list[Notice]:
+        """Returns the older ones that a full queue dropped for them."""
+        return [old for each in notices if each.channel in self._lines for old in self._lines[each.channel].add(each)]
 
     def test(self, channel: str) -> Future[NotificationTest]:
         """Raises KeyError for an unknown channel."""
         return self._lines[channel].test()
 
     def unsent(self) -> list[Notice]:
-        """What waits, without what is being sent now."""
+        """What waits, or is being sent now."""
         return [notice for line in self._lines.values() for notice in line.unsent()]
 
     def views(self, quiet: Callable[[str], str]) -> tuple[ChannelView, ...]:
@@ -117,9 +116,8 @@ class _Line:
         self._clock = clock
         self._lock = threading.Lock()
         self._wake = threading.Condition(self._lock)
-        # incident → its newest notice, and since when it waits
-        self._waiting: dict[int, tuple[Notice, float]] = {}
-        self._sending: int | None = None
+        # incident → its newest notice
+        self._waiting: dict[int, Notice] = {}
         self._tests: list[Future[NotificationTest]] = []
         self._stopping = False
         self._try_at = 0.0
@@ -130,16 +128,14 @@ class _Line:
 
     # --- from any thread -----------------------------------------------------------------------------------------
 
-    def add(self, notice: Notice) -> None:
+    def add(self, notice: Notice) -> list[Notice]:
         with self._lock:
-            _, since = self._waiting.pop(notice.incident, (notice, monotonic()))
-            if self._sending == notice.incident:
-                since = monotonic()
-            self._waiting[notice.incident] = (notice, since)
-            while len(self._waiting) > _MOST_WAITING:
-                del self._waiting[next(iter(self._waiting))]
-                self._dropped += 1
+            self._waiting.pop(notice.incident, None)
+            self._waiting[notice.incident] = notice
+            dropped = [self._waiting.pop(incident) for incident in list(self._waiting)[:-_MOST_WAITING]]
+            self._dropped += len(dropped)
             self._wake.notify()
+        return dropped
 
     def test(self) -> Future[NotificationTest]:
         future: Future[NotificationTest] = Future()
@@ -157,7 +153,7 @@ class _Line:
 
     def unsent(self) -> list[Notice]:
         with self._lock:
-            return [notice for incident, (notice, _) in self._waiting.items() if incident != self._sending]
+            return list(self._waiting.values())
 
     def stop(self) -> None:
         with self._lock:
@@ -202,11 +198,10 @@ class _Line:
                     return
                 tests, self._tests = self._tests, []
                 found = next(iter(self._waiting.values())) if not tests and self._is_due() else None
-                self._sending = found[0].incident if found is not None else None
             for test in tests:
                 test.set_result(self._try_test())
             if found is not None:
-                self._try(*found)
+                self._try(found)
 
     def _is_due(self) -> bool:
         return bool(self._waiting) and monotonic() >= self._try_at
@@ -230,19 +225,20 @@ class _Line:
         detail = failure or f"taken after {seconds(monotonic() - began)}"
         return NotificationTest(channel=self.channel.name, delivered=not failure, detail=detail)
 
-    def _try(self, notice: Notice, since: float) -> None:
-        self._persist()
-        waited = monotonic() - since
+    def _try(self, notice: Notice) -> None:
+        if not self._failures:
+            # Whoever hears of a fault must hear of its end, also from the next life.
+            self._persist()
+        waited = 0.0 if notice.at is None else self._clock() - notice.at
         late = f"\n(This could not be sent for {seconds(waited)}.)" if waited >= _LATE_S else ""
         failure = self._sender.send(self.channel, notice, late)
         with self._lock:
-            self._sending = None
-            if not failure and self._waiting.get(notice.incident, (None,))[0] is notice:
+            if not failure and self._waiting.get(notice.incident) is notice:
                 del self._waiting[notice.incident]
         self._note(failure)
         if not failure:
             self._told(notice)
-        self._persist()
+            self._persist()
 
     def _note(self, failure: str) -> None:
         with self._lock:

@@ -139,7 +139,9 @@ class DrillView(View, frozen=True, kw_only=True):
 class CauseView(View, frozen=True, kw_only=True):
     """What an incident comes of. `kind`: controller, liveness, link, load, quorum, stuck (a pair that must move and
     cannot, or could not in its last drill), machine (a node's disk, voltage or heat; with scope "fleet" the
-    controller's own disk). `scope` and `target`: a pair, a node, a site by name, or the fleet, whose target is "";
+    controller's own disk, or with target "certificates" those of broker and controller).
+
+    `scope` and `target`: a pair, a node, a site by name, or the fleet, whose target is "";
     "sites": two sites, "x--y", and what lies between them; "apart": groups of nodes, "a--b,c", that do not reach one
     another. `path`: of a link, and "" there is every path. `state`: of the verdicts that it is called by."""
 

@@ -144,12 +144,12 @@ def test_the_queue_is_bounded_and_the_oldest_goes(hook: Hook, desk_of: Callable[
     assert unsent == list(range(51, 151))
 
 
-def test_what_is_being_sent_is_not_what_a_next_life_sends(hook: Hook, desk_of: Callable[..., Desk]) -> None:
+def test_what_is_being_sent_is_kept_for_a_next_life(hook: Hook, desk_of: Callable[..., Desk]) -> None:
     hook.manner = "hangs"
     desk = desk_of(Channel(name="ops", url=hook.url))
     desk.messenger.send([notice(1), notice(2)])
     until(lambda: hook.asked == 1, "the first is being sent")
-    assert [each.incident for each in desk.messenger.unsent()] == [2]
+    assert [each.incident for each in desk.messenger.unsent()] == [1, 2]
 
 
 def test_the_test_button(hook: Hook, desk_of: Callable[..., Desk]) -> None:

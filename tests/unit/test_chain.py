@@ -13,8 +13,8 @@ from unit.incident_world import IncidentWorld
 from vagus_controller.core.detect.quorum import Quorum
 from vagus_controller.core.detect.verdict import Facts, Kind, LinkFacts, LoadFacts, QuorumFacts, Verdict
 from vagus_controller.core.incidents.scopes import Cause, Trouble
-from vagus_controller.core.incidents.text import doubts, time_of_day, why
 from vagus_controller.records import Severity
+from vagus_controller.text.incidents import doubts, time_of_day, why
 from vagus_protocol.messages import Etcd, Process, Relay
 
 THREE = {"austin": ("austin",), "tokyo": ("tokyo",), "berlin": ("berlin",)}
@@ -134,7 +134,8 @@ def test_other_words_change_no_incident() -> None:
         world.run(60.0)
         world.etcd = dict.fromkeys(world.names, "fails")
         world.run(60.0)
-        return [(each.id, each.state, each.severity, each.cause, each.quorum_lost) for each in world.told]
+        # Other words are shown, so an incident may come again with the same facts.
+        return list(dict.fromkeys((each.id, each.state, each.severity, each.cause, each.quorum_lost) for each in world.told))
 
     assert play(Reworded()) == play(Story())
 

@@ -175,7 +175,9 @@ def test_the_one_that_was_there_first_may_be_the_one_that_goes(seed: int) -> Non
     assert "rebooted" not in found
     assert found[-1] == "fresh"
     assert whats(told.told)[0] == "began"
-    assert [notice.title for notice in told.told if "two agents" not in notice.title] == []
+    told.run(30.0)
+    others = [each for each in told.found if "duplicate" not in each]
+    assert [each.split()[:3] for each in others] == [["began:", "link", NAME]], "nobody answers the clone that is left"
 
 
 @pytest.mark.parametrize("seed", share(range(4)))

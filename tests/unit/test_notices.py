@@ -290,7 +290,7 @@ STORIES: dict[str, list[tuple[int, str, list[str]]]] = {
         (
             60,
             "austin-1 tokyo-1 +austin-2",
-            ["back: liveness tokyo-1 node down + quorum lost", "back: load austin-2 spike"],
+            ["back: liveness tokyo-1 node down + quorum lost"],
         ),
     ],
 }
@@ -471,15 +471,14 @@ def test_what_waits_for_the_morning_is_told_after_a_restart_too() -> None:
     assert whats(desk.run(240)) == ["began"]
 
 
-def test_an_incident_that_becomes_part_of_another_is_not_told_again() -> None:
+def test_an_incident_that_spreads_link_by_link_sends_one_update() -> None:
     desk = Desk(world=IncidentWorld(CITIES))
     for peer in ("austin-1", "austin-2", "berlin-1", "berlin-2", "tokyo-1"):
         desk.world.dead.add(((min(peer, "tokyo-2"), "tokyo-2"), "overlay"))
         desk.run(20)
     first = desk.told[0].incident
     desk.run(60)
-    told = [notice.incident for notice in desk.told]
-    assert len(told) == len(set(told)), "each of them once"
+    assert desk.found == ["began: link austin-1--tokyo-2/overlay down", "update: link tokyo-2/overlay down"]
     assert desk.world.the_one().id == first
     desk.world.heal()
     assert [(notice.what, notice.incident) for notice in desk.run(60)] == [("over", first)]

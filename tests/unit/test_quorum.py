@@ -17,9 +17,9 @@ from vagus_controller.core.detect import members
 from vagus_controller.core.detect.quorum import Quorum
 from vagus_controller.core.detect.verdict import QuorumFacts, Verdict
 from vagus_controller.core.incidents.scopes import Trouble, own_cause
-from vagus_controller.core.incidents.text import name as named
-from vagus_controller.core.incidents.text import why
 from vagus_controller.records import Severity
+from vagus_controller.text.incidents import name as named
+from vagus_controller.text.incidents import why
 from vagus_controller.views import QuorumView
 from vagus_controller.views.snapshot import quorum_view
 from vagus_protocol.messages import Certificate, Disk, DiskIo, Etcd, EtcdMember, PathOffer, Relay

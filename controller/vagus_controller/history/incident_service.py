@@ -54,6 +54,8 @@ class IncidentService:
         # id → what of it was news when it was last told
         self._told: dict[int, tuple[object, ...]] = {}
         self._due = 0.0
+        # what has to be saved when it changes, although no incident does
+        self._pending: tuple[object, ...] = ()
 
     def restore(self) -> None:
         """What an earlier life knew, told and had still to tell."""
@@ -92,11 +94,14 @@ class IncidentService:
         for view in changed:
             # The newest last.
             self._changed.pop(view.id, None)
-            self._changed[view.id] = view
-        notices = self._notices.tick(changed, now, at, leads=self._brain.leadership.leads)
-        self._messenger.send(notices)
+            self._changed[view.id] = view.view()
+        leadership = self._brain.leadership
+        notices = self._notices.tick(changed, now, at, leads=leadership.leads, epoch=leadership.epoch)
+        for dropped in self._messenger.send(notices):
+            self._notices.dropped(dropped, now)
+        before, self._pending = self._pending, (self._notices.epoch, self.incidents.unannounced())
         news = notices or any(_news(each) != self._told.get(each.id) for each in self._changed.values())
-        if news or (self._changed and now >= self._due):
+        if news or before != self._pending or (self._changed and now >= self._due):
             self._due = now + _EVERY_S
             self.save(now)
 

@@ -15,7 +15,7 @@
 What comes of nothing shares its cause with others of a scope (`scopes.py`) or a partition (`partitions.py`), or is its
 own. It is asked when a trouble begins. A wider cause takes in what it explains, and what heals, in any order, stays one
 incident, but for two: what is left of a node or pair that is well again goes to the wider cause that explains it, and
-quorum goes to what broke it anew.
+quorum goes to what broke it anew. What outlasts its cause is released, and asked about anew.
 """
 
 from __future__ import annotations
@@ -25,14 +25,23 @@ import re
 from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Final
 
-from vagus_controller.core.detect.link import DEAD
 from vagus_controller.core.detect.verdict import LoadFacts, QuorumFacts
 from vagus_controller.core.failover.policy import Failover
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.incidents import partitions
 from vagus_controller.core.incidents.incident import Incident
-from vagus_controller.core.incidents.scopes import Because, Cause, Key, Scopes, Trouble, link_of, own_cause
-from vagus_controller.records import Severity
+from vagus_controller.core.incidents.report import Event
+from vagus_controller.core.incidents.scopes import (
+    Because,
+    Cause,
+    Key,
+    Scopes,
+    Trouble,
+    breaks_traffic,
+    link_of,
+    own_cause,
+)
+from vagus_controller.text.phrases import some_of
 
 # For so long what is news may yet be why quorum is as it is.
 _QUORUM_SETTLE_S: Final = 30.0
@@ -40,8 +49,7 @@ _QUORUM_SETTLE_S: Final = 30.0
 _BEFORE_LAST_WORD_S: Final = 60.0
 # What went wrong up to so long before quorum did may be why.
 _QUORUM_AFTER_S: Final = 300.0
-_ORDER: Final = ("controller", "store", "liveness", "machine", "link", "load", "stuck", "quorum")
-_DEAD: Final = (*DEAD, "black-hole")
+_ORDER: Final = ("controller", "store", "certificate", "liveness", "machine", "link", "load", "stuck", "quorum")
 # Links of several pairs that fail within this of each other may be one partition; many more have a scope of their own,
 # or soon will.
 _APART_S: Final = 60.0
@@ -113,13 +121,16 @@ class Correlation:
         if incident.cause.scope == "apart":
             self._apart[incident.cause] = incident
         for key, trouble in incident.troubles.items():
-            self._home[key] = incident
-            if trouble.over is None:
-                self.scopes.add(trouble, now, explained=True)
+            # One that is over here may have begun again in another incident.
+            if self.lasting(key) is None:
+                self._home[key] = incident
+            self.scopes.add(trouble, now, explained=True)
+            if trouble.over is not None:
+                self.scopes.remove(trouble)
 
     # --- asking --------------------------------------------------------------------------------------------------
 
-    def place(self, began: list[Trouble], now: float, at: float) -> None:
+    def place(self, began: list[Trouble], now: float, at: float, *, released: bool = False) -> None:
         began.sort(key=lambda trouble: _ORDER.index(trouble.key[0]))
         unplaced = {trouble.key: trouble for trouble in began}
         for trouble in began:
@@ -132,7 +143,8 @@ class Correlation:
             self.scopes.add(trouble, now, explained=first is not None and first[1] in ("silent node", "busy node"))
         for trouble in began:
             if trouble.key in unplaced:
-                home = self._find(trouble, unplaced, now, at)
+                back = None if released else self._coming_back(trouble, now)
+                home = self._find(trouble, unplaced, back, now, at)
                 if trouble.key in unplaced:
                     self._move(unplaced.pop(trouble.key), home, at)
             home = self._home[trouble.key]
@@ -144,6 +156,19 @@ class Correlation:
         quorum = self.lasting(("quorum", self._fleet.config.fleet))
         if quorum is not None and now - quorum.seen <= _QUORUM_SETTLE_S:
             self._reconsider(quorum, now, at)
+
+    def release(self, source: Incident, troubles: list[Trouble], now: float, at: float) -> None:
+        """They have outlasted the cause of their incident, so they have another: place them as if they were new."""
+        for trouble in troubles:
+            self.scopes.remove(trouble)
+            source.give(trouble.key, was=True)
+            del self._home[trouble.key]
+            trouble.because, trouble.seen = "", now
+        self.place(troubles, now, at, released=True)
+        if not source.kept.id and source.acted:
+            source.acted, self._home[troubles[0].key].acted = False, True
+        if gone := [each.key[1] for each in troubles if self._home[each.key] is not source]:
+            source.event(Event.RELEASED, at, detail=some_of(gone))
 
     def is_another(self, trouble: Trouble) -> bool:
         """Of one that was over and begins again: whether it comes of something else now."""
@@ -165,6 +190,9 @@ class Correlation:
             self._reconsider(trouble, now, at)
         elif trouble.key[0] == "liveness" and self._home[trouble.key].is_cause(trouble):
             self._take_consequences(trouble, self._home[trouble.key], at)
+        elif trouble.key[0] == "liveness" and trouble.state != "cut off":
+            # Bad links explain no more than that.
+            self.release(self._home[trouble.key], [trouble], now, at)
         elif trouble.state == "overloaded":
             busy = next((key for key, because in self._depends_on(trouble) if because == "busy node"), None)
             if busy is not None and self._home[busy] is not self._home[trouble.key]:
@@ -193,13 +221,15 @@ class Correlation:
             if wider is not None and wider.kept.state == "open":
                 self._move(each, wider, at)
 
-    def _find(self, trouble: Trouble, unplaced: dict[Key, Trouble], now: float, at: float) -> Incident:
+    def _find(
+        self, trouble: Trouble, unplaced: dict[Key, Trouble], back: Incident | None, now: float, at: float
+    ) -> Incident:
         for key, because in self._depends_on(trouble, unplaced):
             home = self._home.get(key)
             if home is not None:
                 trouble.because = because
                 return home
-        cause, back = self.scopes.cause(trouble), self._coming_back(trouble, now)
+        cause = self.scopes.cause(trouble)
         if cause is not None and (back is None or cause.scope not in ("pair", "node")):
             return self._gather(cause, self.scopes.fresh(cause), unplaced, now, at)
         return self._wider(trouble) or back or self._incident(own_cause(trouble.key), now, at)
@@ -316,7 +346,7 @@ class Correlation:
 
     def _bears(self, trouble: Trouble, now: float) -> bool:
         """Whether it can be a cause: a link only if it is dead, or bad while traffic goes by it, or did lately."""
-        if trouble.key[0] != "link" or trouble.state in _DEAD:
+        if trouble.key[0] != "link" or breaks_traffic(trouble.state):
             return True
         pair, path = link_of(trouble.key[1])
         intent = self._failover.intent(self._fleet, pair)
@@ -362,7 +392,7 @@ class Correlation:
         """Whether its ends reach each other, over the path or over any."""
         paths = self._fleet.paths_of(pair)
         known = [self.lasting(("link", f"{'--'.join(pair)}/{each}")) for each in paths if path in ("", each)]
-        return any(trouble is None or trouble.state not in _DEAD for trouble in known)
+        return any(trouble is None or not breaks_traffic(trouble.state) for trouble in known)
 
     def _gather(
         self, cause: Cause, keys: Iterable[Key], unplaced: dict[Key, Trouble], now: float, at: float
@@ -483,9 +513,7 @@ class Correlation:
             # People know it by that number.
             home.former = source.cause
             home.become(source)
-            text = f"what is behind it is known now; it was: {source.kept.title}"
-            home.step("incident", "cause", home.cause.subject, text, Severity.INFO, at)
+            home.event(Event.EXPLAINED, at, detail=source.kept.title)
         else:
-            text = f"incident {source.kept.id} is part of it: {source.kept.title}"
-            home.step("incident", "merged", source.cause.subject, text, source.kept.worst, at)
+            home.event(Event.MERGED, at, source.kept.worst, who=str(source.kept.id), detail=source.kept.title)
             self.merged.append((source, home))

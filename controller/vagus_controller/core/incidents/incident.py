@@ -11,10 +11,12 @@ import msgspec
 from vagus_controller.core.detect.link import badness
 from vagus_controller.core.detect.verdict import RANK
 from vagus_controller.core.fleet.fleet import Fleet
-from vagus_controller.core.incidents import text
-from vagus_controller.core.incidents.scopes import Cause, Key, Trouble, link_of, own_cause
+from vagus_controller.core.incidents import spikes
+from vagus_controller.core.incidents.report import Event, Fault, IncidentReport
+from vagus_controller.core.incidents.scopes import Cause, Key, Trouble, grade, link_of, own_cause
 from vagus_controller.records import IncidentBrief, IncidentStep, IncidentView, NoteView, Severity, TroubleView
-from vagus_controller.text.phrases import some_of
+from vagus_controller.text import incidents as text
+from vagus_controller.text import timeline
 
 # A timeline keeps its beginning and its newest lines.
 _MOST_STEPS: Final = 200
@@ -22,6 +24,9 @@ _FIRST_STEPS: Final = 20
 _MOST_NOTES: Final = 100
 _MOST_TROUBLES: Final = 50
 _NAMED: Final = 3
+_MOST_SPIKE_CAUSES: Final = 20
+# An impaired link wavers between states; its incident keeps a name for this long after that state was last found.
+_RENAME_S: Final = 60.0
 
 StepKind = Literal["verdict", "action", "person", "incident"]
 State = Literal["open", "over", "resolved", "merged"]
@@ -46,6 +51,7 @@ class Lasting(msgspec.Struct, kw_only=True):
     # how bad it was at its worst, its cause, and how much of it; and how it read then
     peak: tuple[int, int, int] = (0, 0, 0)
     peak_title: str = ""
+    peak_called: str = ""
     peak_why: str = ""
     peak_doubts: tuple[str, ...] = ()
     # what came of what, and what the evidence does not decide
@@ -60,6 +66,8 @@ class Lasting(msgspec.Struct, kw_only=True):
     # how bad it was when a person resolved it
     resolved_as: Severity = Severity.OK
     merged_into: int | None = None
+    # of a load spike that did no harm: what it came of, to recognise it when it recurs
+    spike_causes: tuple[str, ...] = ()
     timeline: list[IncidentStep] = []
     notes: list[NoteView] = []
 
@@ -95,6 +103,10 @@ class Incident:
         self.severity = Severity.OK
         # of what is bad, how much is the cause
         self.causes = 0
+        # its bad links that traffic is routed over
+        self.in_use: set[Key] = set()
+        # when the state that it is called by was last found in it
+        self.called_at = now
         # whether vagus moved something for it, and whether it is more than it was when a person resolved it
         self.acted = False
         self.joined = False
@@ -135,8 +147,27 @@ class Incident:
         """Whether the node that it came of is back: if it begins again, it comes of something else."""
         return self.cause.kind == "liveness" and not (self.is_cause(trouble) or any(map(self.is_cause, self.bad())))
 
+    def orphans(self) -> list[Trouble]:
+        """The consequences that last although their cause is over."""
+        bad = self.bad()
+        if not any(map(self.is_cause, bad)):
+            return bad
+        if self.cause.kind != "liveness":
+            return []
+        silent = {each.key[1] for each in bad if each.key[0] == "liveness"}
+        return [each for each in bad if each.nodes and silent.isdisjoint(each.nodes)]
+
+    def recovered_at(self) -> float:
+        """When a part of its cause last ended."""
+        ends = (each.over for each in self.troubles.values() if each.over is not None and self.is_cause(each))
+        return max(ends, default=self.since)
+
+    @property
+    def is_harmless(self) -> bool:
+        return self.cause.kind == "load" and all(kind in ("load", "machine") for kind, _ in self.troubles)
+
     def take(self, trouble: Trouble) -> None:
-        self.joined = self.joined or trouble.key not in self.troubles
+        self.joined = self.joined or self.troubles.get(trouble.key) is not trouble
         self.troubles[trouble.key] = trouble
         if trouble.key[0] in ("link", "stuck"):
             self.pairs.add(link_of(trouble.key[1])[0])
@@ -155,23 +186,31 @@ class Incident:
     def weigh(self, fleet: Fleet, carries: Callable[[tuple[str, str], str], bool]) -> None:
         """Bring severity, title and explanation up to date. `carries`: whether a pair's traffic goes by the path."""
         bad = self.bad()
+        self.in_use = self._in_use(carries)
+        found = (cause for each in bad for cause in spikes.causes(each.facts, every=True))
+        causes_so_far = tuple(dict.fromkeys((*self.kept.spike_causes, *found)))[:_MOST_SPIKE_CAUSES]
+        self.kept.spike_causes = causes_so_far if self.is_harmless else ()
         if not bad:
             every = list(self.troubles.values())
             if self.kept.id and every and not (self.kept.title and self.kept.peak_title):
                 self._call(every)
-                self.kept.title = self._title(every, whole=True)
+                self.kept.title = self.kept.peak_title = self._title(every, whole=True)
                 self.kept.why = text.why(self.cause, every, self.is_cause, self._clock)
             if self.kept.id:
                 self.kept.worst = max(self.kept.worst, self.severity, key=RANK.index)
+            if self.is_open:
+                self.kept.peak_title = self.kept.peak_title or self.kept.title
+                self.kept.title, self.kept.doubts = text.recovered(self.cause, self.kept.called), ()
             return
         self._call(bad)
         stopped = self.cause.kind == "liveness" and any(each.state == "offline" for each in bad)
-        self.severity = max((_severity(trouble, carries, stopped=stopped) for trouble in bad), key=RANK.index)
+        self.severity = max((_severity(trouble, self.in_use, stopped=stopped) for trouble in bad), key=RANK.index)
         self.causes = sum(map(self.is_cause, bad))
         if self.kept.id:
             kept = self.kept
             kept.worst = max(kept.worst, self.severity, key=RANK.index)
-            kept.title = self._title(bad)
+            if not kept.title or any(trouble.verdict is not None for trouble in self.troubles.values()):
+                kept.title = self._title(bad)
             if not kept.why or all(trouble.verdict is not None for trouble in bad):
                 # Else it was told before a restart, and what was said then stands.
                 kept.why = text.why(self.cause, bad, self.is_cause, self._clock)
@@ -180,19 +219,33 @@ class Incident:
             lost = self.lost_quorum() is not None
             height = (RANK.index(self.severity) + lost, max(causes, default=0), len(bad))
             # What is left when its cause is over may be worse, and is not what it is remembered by.
-            if (bool(causes), *height) > (kept.peak[1] > 0, *kept.peak):
+            renamed = height == kept.peak and kept.called != kept.peak_called and self.cause.kind != "link"
+            if renamed or (bool(causes), *height) > (kept.peak[1] > 0, *kept.peak):
                 kept.peak, kept.peak_title = height, self._title(bad, whole=bool(causes))
-                kept.peak_why, kept.peak_doubts = kept.why, kept.doubts
+                kept.peak_why, kept.peak_doubts, kept.peak_called = kept.why, kept.doubts, kept.called
+
+    def _in_use(self, carries: Callable[[tuple[str, str], str], bool]) -> set[Key]:
+        return {each.key for each in self.bad() if each.key[0] == "link" and carries(*link_of(each.key[1]))}
+
+    def review(self, carries: Callable[[tuple[str, str], str], bool], now: float) -> None:
+        """Notice what no verdict announces: traffic that moved, and a name that is out of date."""
+        states = {each.state for each in self.bad() if self.is_cause(each)}
+        if not states or self.kept.called in states:
+            self.called_at = now
+        elif now - self.called_at >= _RENAME_S:
+            self.kept.called, self.changed = "", True
+        self.changed = self.changed or self.in_use != self._in_use(carries)
 
     def _call(self, bad: list[Trouble]) -> None:
-        """An incident that is known is called what it was at first, until its cause is worse: of a path that is lost,
-        also when it turns out to be so both ways."""
+        """An incident that is known keeps its name until its cause is worse (of a path that is lost, also when it turns
+        out to be so both ways), or the name is no longer true."""
         kept, causes = self.kept, [trouble for trouble in bad if self.is_cause(trouble)]
         if causes:
             worst = max(causes, key=lambda each: (RANK.index(each.severity), badness(each.state)))
             graver = RANK.index(worst.severity) - RANK.index(kept.called_as)
             lost = worst.severity is Severity.CRITICAL and badness(worst.state) > badness(kept.called)
-            if not (kept.id and kept.called) or graver > 0 or (graver == 0 and lost):
+            untrue = all(each.grade != grade(each.key[0], kept.called) for each in causes)
+            if not (kept.id and kept.called) or untrue or graver > 0 or (graver == 0 and lost):
                 kept.called, kept.called_as = worst.state, worst.severity
             kept.most = max(kept.most, len(causes))
 
@@ -200,7 +253,7 @@ class Incident:
         """It is over, and is called what it was."""
         kept = self.kept
         kept.title, kept.why = kept.peak_title or kept.title, kept.peak_why or kept.why
-        kept.doubts = kept.peak_doubts
+        kept.doubts, kept.called = kept.peak_doubts, kept.peak_called or kept.called
         self.changed = True
 
     def become(self, other: Incident) -> None:
@@ -214,6 +267,12 @@ class Incident:
         self.opened = min(self.opened, other.opened)
         self.moved |= other.moved
         self.changed = True
+
+    def recur(self, past: Incident) -> None:
+        """Go on under the number of an earlier spike with the same cause, with its notes and timeline."""
+        kept, before = self.kept, past.kept
+        kept.id, kept.reopened, kept.spike_causes = before.id, before.reopened + 1, before.spike_causes
+        kept.timeline, kept.notes = before.timeline, before.notes
 
     def narrow(self, cause: Cause) -> None:
         """It is no more than that, and never was."""
@@ -233,7 +292,7 @@ class Incident:
         kept = self.kept
         kept.state, kept.resolved_by, kept.resolution, kept.resolved_as = "resolved", who, note, self._found()
         kept.ended_at, self.ended, self.joined = at, now, False
-        self.step("person", "resolved", self.cause.subject, f"resolved by {who}: {note}", Severity.INFO, at)
+        self.event(Event.RESOLVED, at, who=who, detail=note)
 
     def reopen(self) -> None:
         kept = self.kept
@@ -255,6 +314,21 @@ class Incident:
         self._steps.setdefault((kind, what), []).append(step)
         self.changed = True
 
+    def event(
+        self,
+        event: Event,
+        at: float,
+        severity: Severity = Severity.INFO,
+        *,
+        who: str = "",
+        detail: str = "",
+        duration_s: float = 0.0,
+    ) -> None:
+        kind: StepKind = "person" if event in (Event.ACKNOWLEDGED, Event.RESOLVED) else "incident"
+        self.step(
+            kind, event.name.lower(), self.cause.subject, timeline.event(event, who, detail, duration_s), severity, at
+        )
+
     def told(self, trouble: Trouble, at: float) -> None:
         """A trouble is new, or another than it was."""
         kind, subject = trouble.key
@@ -266,8 +340,7 @@ class Incident:
         for (_, what), steps in self._steps.items():
             first = steps[0]
             if len(steps) > _NAMED:
-                subjects = list(dict.fromkeys(step.subject for step in steps))
-                text = f"{what}: {some_of(subjects)}; the first: {first.text}"
+                text = timeline.grouped(what, steps)
                 worst = max((step.severity for step in steps), key=RANK.index)
                 steps = [msgspec.structs.replace(first, subject=self.cause.subject, text=text, severity=worst)]
             self.kept.timeline += steps
@@ -314,6 +387,26 @@ class Incident:
             notes=tuple(kept.notes),
         )
 
+    def report(self, now: float) -> IncidentReport:
+        bad = self.bad()
+        # A node that is only cut off from the controller still answers probes.
+        silent = {each.key[1] for each in bad if each.key[0] == "liveness" and each.state != "cut off"}
+        faults = {
+            ":".join(each.key): Fault(
+                *each.key,
+                state=each.state,
+                grade=each.grade,
+                lingers=each.lingers,
+                is_cause=self.is_cause(each),
+                in_use=each.key in self.in_use,
+                implied=not silent.isdisjoint(each.nodes),
+                began=each.began,
+                facts=each.facts,
+            )
+            for each in bad
+        }
+        return IncidentReport(**msgspec.structs.asdict(self.view(now)), faults=faults, harmless=self.is_harmless)
+
     def brief(self, now: float) -> IncidentBrief:
         kept = self.kept
         return IncidentBrief(
@@ -338,7 +431,7 @@ class Incident:
             subject=trouble.key[1],
             state=trouble.state,
             severity=trouble.severity,
-            reason=trouble.verdict.reason if trouble.verdict is not None else "not reported again since the restart",
+            reason=trouble.verdict.reason if trouble.verdict is not None else timeline.NOT_REPORTED,
             since_s=max(now - trouble.began, 0.0),
             over=trouble.over is not None,
             is_cause=self.is_cause(trouble),
@@ -350,11 +443,11 @@ class Incident:
         return text.title(self.cause, self.kept.called, self.kept.most, bad, causes, whole=whole)
 
 
-def _severity(trouble: Trouble, carries: Callable[[tuple[str, str], str], bool], *, stopped: bool) -> Severity:
+def _severity(trouble: Trouble, in_use: set[Key], *, stopped: bool) -> Severity:
     """Critical is what is lost now: a dead path that no traffic goes by is to be fixed, but wakes nobody. `stopped`: an
     agent was; its paths answer no probes, and carry traffic as before."""
-    kind, subject = trouble.key
+    kind = trouble.key[0]
     if trouble.severity is not Severity.CRITICAL or kind not in ("link", "stuck"):
         return trouble.severity
-    lost = not stopped and (kind == "stuck" or carries(*link_of(subject)))
+    lost = not stopped and (kind == "stuck" or trouble.key in in_use)
     return Severity.CRITICAL if lost else Severity.WARNING

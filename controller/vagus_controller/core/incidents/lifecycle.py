@@ -7,7 +7,9 @@ are dead for 9 of them. So an incident is no news (has no id) before it has last
 in it has not been heard since nor been judged. While the controller doubts itself nothing but that is an incident.
 
 It is over when all of it has been for `HOLD_S`. The same cause again within `REOPEN_S` is the same incident, and is
-then held for twice as long.
+then held for twice as long. A harmless load spike is the same incident for as long as it recurs.
+
+A consequence that outlasts its cause, such as a link that is dead although its node is back, gets its own incident.
 
 A lost quorum is the exception to all patience: members that are heard say so themselves. It is told while the
 controller doubts itself, and waits only for the verdict on members that are late.
@@ -24,12 +26,13 @@ import msgspec
 from vagus_controller.core.detect.verdict import RANK, Facts, Verdict
 from vagus_controller.core.failover.policy import Failover
 from vagus_controller.core.fleet.fleet import Fleet, Pair
+from vagus_controller.core.incidents import spikes
 from vagus_controller.core.incidents.correlation import Correlation
 from vagus_controller.core.incidents.incident import Incident, Lasting, State
-from vagus_controller.core.incidents.scopes import Key, Trouble, judge, link_of
-from vagus_controller.durations import seconds
+from vagus_controller.core.incidents.report import Ending, Event, IncidentReport, Response
+from vagus_controller.core.incidents.scopes import Cause, Key, Trouble, judge, link_of
 from vagus_controller.records import IncidentBrief, IncidentView, LedgerEntry, Refused, Severity
-from vagus_controller.text.phrases import count
+from vagus_controller.text import timeline
 
 # Raising it finds more consequences before anybody is woken; lowering it tells sooner.
 SETTLE_S: Final = 5.0
@@ -45,6 +48,12 @@ REOPEN_S: Final = 900.0
 # Leader changes are counted over five minutes, and heat counts after four: that all is well is known no sooner after a
 # restart.
 _CHURN_S: Final = 300.0
+# How long a consequence may outlast its cause: tunnels return one by one. Loss and load are measured over a minute.
+_OUTLASTS_S: Final = 30.0
+_LINGERS_S: Final = 120.0
+# One that began only after its cause was over may be a path that wavers for this long.
+_WAVERS_S: Final = 15.0
+_REVIEW_S: Final = 2.0
 # A trouble that was over for longer is another one when it begins again.
 _SAME_S: Final = 30.0
 # How long one that has ended can still be noted upon, and takes in what vagus does late (going home).
@@ -77,6 +86,8 @@ class _SavedIncident(msgspec.Struct):
     troubles: list[_SavedTrouble]
     moved: list[Pair]
     lasted_s: float | None = None
+    acted: bool = False
+    severity: Severity = Severity.OK
 
 
 class Incidents:
@@ -113,6 +124,7 @@ class Incidents:
         self._stuck: dict[str, str] = {}
         self._in_doubt = True
         self._topology = 0
+        self._review_at = -math.inf
         self._changed: dict[int, Incident] = {}
 
     # --- what comes in -------------------------------------------------------------------------------------------
@@ -126,7 +138,7 @@ class Incidents:
         if entry.action in _ACTIONS and "--" in entry.subject and len(self._actions) < _MOST_ACTIONS:
             self._actions.append((now, entry))
 
-    def tick(self, now: float, at: float) -> list[IncidentView]:
+    def tick(self, now: float, at: float) -> list[IncidentReport]:
         """Those that are news, or that changed. `at`: wall-clock epoch seconds, only for display."""
         began: list[Trouble] = []
         if self._early and now - self._restored_at >= _CHURN_S:
@@ -149,13 +161,15 @@ class Incidents:
                 self._forget_gone(now, at)
         # What was said of a link may be older than that it is configured no more.
         self._correlation.place([trouble for trouble in began if not self._is_gone(trouble.key)], now, at)
+        if not (self._in_doubt or self._pending):
+            self._review(now, at)
         self._close_merged(now, at)
         self._take_actions(now, at)
         for incident in list(self._correlation.live.values()):
             self._follow(incident, now, at)
         self._forget_old(now)
         changed, self._changed = self._changed, {}
-        return [incident.view(now) for incident in changed.values()]
+        return [incident.report(now) for incident in changed.values()]
 
     def _hear(self, verdict: Verdict, began: list[Trouble], now: float, at: float) -> None:
         key, how = (verdict.kind, verdict.subject), judge(verdict)
@@ -173,7 +187,7 @@ class Incidents:
             self._early[key] = verdict
             return
         if how == "good":
-            self._end(key, f"{verdict.state}: {verdict.reason}", now, at)
+            self._end(key, verdict, now, at)
         elif home is None or trouble is None:
             began.append(Trouble(verdict, now))
         elif trouble.over is not None and (now - trouble.over > _SAME_S or self._correlation.is_another(trouble)):
@@ -183,6 +197,8 @@ class Incidents:
             if trouble.over is not None and verdict.kind == "controller":
                 trouble.seen = now
             same = trouble.over is None and (trouble.state, trouble.severity) == (verdict.state, verdict.severity)
+            home.changed = home.changed or trouble.verdict is None or _gist(trouble.verdict) != _gist(verdict)
+            home.joined = home.joined or (key[0] == "machine" and trouble.state != verdict.state)
             trouble.verdict = verdict
             if not same:
                 trouble.state, trouble.severity = verdict.state, verdict.severity
@@ -191,20 +207,20 @@ class Incidents:
                 home.told(trouble, at)
                 self._correlation.changed(trouble, now, at)
 
-    def _end(self, key: Key, words: str, now: float, at: float) -> None:
+    def _end(self, key: Key, how: Verdict | Ending, now: float, at: float) -> None:
         trouble, home = self._correlation.lasting(key), self._correlation.of(key)
         if trouble is not None and home is not None:
             trouble.over = now
             self._correlation.ended(trouble, at)
-            home.step("verdict", f"{key[0]} well again", key[1], words, Severity.OK, at)
+            heading, line = timeline.recovery(key[0], how)
+            home.step("verdict", heading, key[1], line, Severity.OK, at)
 
     def _hear_stuck(self, began: list[Trouble], now: float, at: float) -> None:
         """A pair that must move and cannot, or could not in its last drill, is no verdict, and is treated as one."""
         stuck = {"--".join(pair): pair for pair in self._failover.stuck()}
         unfit = {"--".join(pair): why for pair, why in self._unfit().items()}
         for name in sorted(self._stuck.keys() - stuck.keys() - unfit.keys()):
-            words = "it passed its drill" if self._stuck[name] == "unfit" else "it can fail over, or need not any more"
-            self._end(("stuck", name), words, now, at)
+            self._end(("stuck", name), Ending.DRILL_PASSED if self._stuck[name] == "unfit" else Ending.UNSTUCK, now, at)
             del self._stuck[name]
         for name in sorted(stuck.keys() | unfit.keys()):
             state = "stuck" if name in stuck else "unfit"
@@ -212,7 +228,7 @@ class Incidents:
                 continue
             self._stuck[name] = state
             severity, brief = Severity.WARNING, unfit.get(name, "")
-            reason = f"it failed its last drill: {brief}"
+            reason = timeline.failed_drill(brief)
             evidence: tuple[str, ...] = ()
             if name in stuck:
                 waiting = self._failover.waiting(stuck[name])
@@ -227,7 +243,7 @@ class Incidents:
         """Links that are not configured any more."""
         for key in self._correlation.links():
             if self._is_gone(key):
-                self._end(key, "not configured any more", now, at)
+                self._end(key, Ending.UNCONFIGURED, now, at)
 
     def _is_gone(self, key: Key) -> bool:
         if key[0] not in ("link", "stuck"):
@@ -236,6 +252,37 @@ class Incidents:
         return not self._fleet.has(pair) or (path != "" and path not in self._fleet.paths_of(pair))
 
     # --- what becomes of them ------------------------------------------------------------------------------------
+
+    def _review(self, now: float, at: float) -> None:
+        """Keep incidents from outliving their causes. One that is about to become news does not wait for its turn."""
+        due = now >= self._review_at
+        if due:
+            self._review_at = now + _REVIEW_S
+        for incident in list(self._correlation.live.values()):
+            if id(incident) not in self._correlation.live or (incident.kept.id and not due):
+                continue
+            if incident.kept.id:
+                incident.review(self._carries, now)
+                self._end_removed(incident, now, at)
+            elif now - incident.opened < SETTLE_S:
+                continue
+            orphans = [each for each in incident.orphans() if each.verdict is not None]
+            if orphans and incident.kept.id:
+                since = incident.recovered_at()
+                orphans = [each for each in orphans if now - since >= _grace(each) and now - each.seen >= _WAVERS_S]
+            if orphans:
+                self._correlation.release(incident, orphans, now, at)
+                if not incident.bad():
+                    incident.quiet_since = incident.recovered_at()
+
+    def _end_removed(self, incident: Incident, now: float, at: float) -> None:
+        """No verdict will ever end the restored troubles of a node that has left the fleet."""
+        if now - self._restored_at < SETTLE_MOST_S:
+            return
+        for trouble in incident.bad():
+            kind, node = trouble.key
+            if trouble.verdict is None and kind in ("liveness", "load", "machine") and node not in self._fleet.nodes:
+                self._end(trouble.key, Ending.UNCONFIGURED, now, at)
 
     def _follow(self, incident: Incident, now: float, at: float) -> None:
         if self._in_doubt and incident.cause.kind != "controller" and incident.lost_quorum() is None:
@@ -254,18 +301,18 @@ class Incidents:
         if kept.id == 0:
             if self._is_news(incident, now):
                 self._announce(incident, now, at)
+                kept = incident.kept
             elif quiet_s is not None and (quiet_s >= HOLD_S or _only_awaited(incident)):
                 self._correlation.drop(incident)
                 return
         elif kept.state == "resolved" and incident.worse_than_resolved():
             incident.reopen()
             incident.since = now
-            incident.step("incident", "again", kept.cause.subject, "there is more to it", incident.severity, at)
-        if kept.id and quiet_s is not None and quiet_s >= min(HOLD_S * 2**kept.reopened, HOLD_MOST_S):
+            incident.event(Event.GREW, at, incident.severity)
+        if kept.id and quiet_s is not None and quiet_s >= _hold(incident):
             self._correlation.drop(incident)
             if kept.state == "open":
-                text = f"over: all is as it should be for {seconds(quiet_s)}"
-                incident.step("incident", "over", kept.cause.subject, text, Severity.OK, at)
+                incident.event(Event.OVER, at, Severity.OK, duration_s=quiet_s)
                 self._close(incident, "over", now - quiet_s, at - quiet_s)
             else:
                 self._ended[kept.id] = incident
@@ -328,13 +375,19 @@ class Incidents:
         kept = incident.kept
         for past in reversed(self._ended.values()):
             since = now - (past.ended or now)
-            if past.cause == incident.cause and past.kept.state in ("over", "resolved") and since <= REOPEN_S:
+            if past.cause != incident.cause or past.kept.state not in ("over", "resolved"):
+                continue
+            if _recurs(incident, past):
+                del self._ended[past.kept.id]
+                incident.recur(past)
+            elif since <= REOPEN_S and not past.kept.spike_causes:
                 del self._ended[past.kept.id]
                 incident.become(past)
                 incident.reopen()
-                text = f"again, {seconds(since)} after it was over"
-                incident.step("incident", "again", past.cause.subject, text, incident.severity, at)
-                break
+            else:
+                continue
+            incident.event(Event.RETURNED, at, incident.severity, duration_s=since)
+            break
         else:
             kept.id = self._newest = self._new_id(self._newest)
         incident.changed = True
@@ -359,11 +412,11 @@ class Incidents:
                 self._ended[source.kept.id] = source
 
     def _forget_old(self, now: float) -> None:
-        while self._ended:
-            oldest = next(iter(self._ended.values()))
-            if len(self._ended) <= _MOST_KEPT and now - (oldest.ended or now) <= _KEPT_S:
-                return
-            del self._ended[oldest.kept.id]
+        for number, past in list(self._ended.items()):
+            if now - (past.ended or now) > (spikes.RECURS_S if past.kept.spike_causes else _KEPT_S):
+                del self._ended[number]
+        while len(self._ended) > _MOST_KEPT:
+            del self._ended[next(iter(self._ended))]
 
     # --- what vagus does -----------------------------------------------------------------------------------------
 
@@ -376,9 +429,8 @@ class Incidents:
                     self._actions.append((heard, entry))
                 continue
             incident.acted = incident.acted or (entry.action in _MOVES and entry.who == "vagus")
-            text = f"{entry.outcome or entry.reason}" if entry.outcome not in ("", "done") else entry.reason
             severity = Severity.WARNING if entry.action in ("hold", "refuse") else Severity.INFO
-            incident.step("action", entry.action, entry.subject, f"{entry.action}: {text}", severity, at)
+            incident.step("action", entry.action, entry.subject, timeline.action(entry), severity, at)
             if id(incident) not in self._correlation.live:
                 incident.kept.did = self._did(incident)
                 incident.tell()
@@ -400,13 +452,15 @@ class Incidents:
         by: dict[str, int] = {}
         trial = back = asks = 0
         stuck = {link_of(each.key[1])[0] for each in incident.bad() if each.state == "stuck"}
+        # A link that was released from another incident is older than this one.
+        began = min([incident.opened, *(each.began for key, each in incident.troubles.items() if key[0] == "link")])
         for pair in incident.pairs:
             paths, intent = self._fleet.paths_of(pair), self._failover.intents.get(pair)
             waiting = self._failover.waiting(pair)
             if waiting is not None:
                 asks += waiting.kind == "recommend"
             if intent is not None and paths and intent.path != paths[0] and intent.origin != "operator":
-                if intent.since >= incident.opened - SETTLE_S:
+                if intent.since >= began - SETTLE_S:
                     incident.moved.add(pair)
                     if intent.trial_from:
                         trial += 1
@@ -414,20 +468,16 @@ class Incidents:
                         by[intent.path] = by.get(intent.path, 0) + 1
             elif pair in incident.moved:
                 back += 1
-        parts = [f"moved {count(number, 'pair')} to {path}" for path, number in sorted(by.items())]
-        parts += [f"{count(trial, 'pair')} on trial"] * bool(trial)
-        parts += [f"{count(back, 'pair')} back on primary"] * bool(back)
-        if stuck and incident.cause.kind != "liveness":
-            parts.append(f"{count(len(stuck), 'pair')} cannot fail over")
-        parts += [f"{count(asks, 'move')} waiting for approval"] * bool(asks)
-        return "; ".join(parts)
+        return timeline.response(
+            Response(by, trial, back, len(stuck) if incident.cause.kind != "liveness" else 0, asks)
+        )
 
     # --- what persons do -----------------------------------------------------------------------------------------
 
     def acknowledge(self, incident_id: int, who: str, now: float, at: float) -> IncidentView:
         incident = self._open_one(incident_id)
         incident.kept.acknowledged_by, incident.kept.acknowledged_at = who, at
-        incident.step("person", "acknowledged", incident.cause.subject, f"acknowledged by {who}", Severity.INFO, at)
+        incident.event(Event.ACKNOWLEDGED, at, who=who)
         return self._done(incident, now)
 
     def note(self, incident_id: int, text: str, who: str, now: float, at: float) -> IncidentView:
@@ -460,9 +510,7 @@ class Incidents:
     def _open_one(self, incident_id: int) -> Incident:
         incident = self._known(incident_id)
         if not incident.is_open:
-            kept = incident.kept
-            into = f" into incident {kept.merged_into}" if kept.merged_into is not None else ""
-            raise Refused(f"incident {incident_id} is {kept.state}{into}: nothing is left to do about it")
+            raise Refused(timeline.not_open(incident_id, incident.kept.state, incident.kept.merged_into))
         return incident
 
     def _known(self, incident_id: int) -> Incident:
@@ -488,10 +536,10 @@ class Incidents:
         """Raises KeyError for one that ended long ago, or never was."""
         return self._known(incident_id).view(now)
 
-    def every(self, now: float) -> list[IncidentView]:
+    def every(self, now: float) -> list[IncidentReport]:
         """Those that are open, and those that have ended lately."""
         news = [incident for incident in self._correlation.live.values() if incident.kept.id]
-        return [incident.view(now) for incident in (*news, *self._ended.values())]
+        return [incident.report(now) for incident in (*news, *self._ended.values())]
 
     def open(self, now: float) -> tuple[IncidentView, ...]:
         """The worst first, then the newest."""
@@ -505,6 +553,10 @@ class Incidents:
         return sorted(shown, key=lambda each: (-RANK.index(each.severity), -each.kept.id))
 
     # --- what survives -------------------------------------------------------------------------------------------
+
+    def unannounced(self) -> frozenset[Cause]:
+        """What vagus has acted on, and is no news yet. It is notified however short it was, so it has to be saved."""
+        return frozenset(each.cause for each in self._correlation.live.values() if each.acted and not each.kept.id)
 
     def saved(self, now: float) -> bytes:
         every = [*self._correlation.live.values(), *self._ended.values()]
@@ -522,7 +574,7 @@ class Incidents:
         for each in before:
             incident = Incident(each.kept.cause, now - each.age_s, each.kept.at)
             incident.kept = each.kept
-            incident.moved = set(each.moved)
+            incident.moved, incident.acted, incident.severity = set(each.moved), each.acted, each.severity
             incident.since = now - (each.age_s if each.lasted_s is None else each.lasted_s)
             incident.quiet_since = None if each.quiet_s is None else now - each.quiet_s
             incident.ended = None if each.ended_s is None else now - each.ended_s
@@ -537,17 +589,38 @@ class Incidents:
                     and trouble.over is None
                 ):
                     self._churned.add(trouble.key)
-            incident.weigh(self._fleet, self._carries)
-            incident.changed = incident.joined = False
-            if each.kept.id and incident.ended is not None and each.kept.state != "resolved":
+            if each.kept.id and incident.ended is not None and not (each.kept.state == "resolved" and incident.bad()):
                 self._ended[each.kept.id] = incident
-                continue
-            self._correlation.restore(incident, now)
+            else:
+                self._correlation.restore(incident, now)
+                incident.weigh(self._fleet, self._carries)
+            incident.changed = incident.joined = False
         for key in self._correlation.links():
             lasting = self._correlation.lasting(key)
             if key[0] == "stuck" and lasting is not None:
                 self._stuck[key[1]] = lasting.state
         return ""
+
+
+def _gist(verdict: Verdict) -> tuple[str, ...]:
+    """What its incident shows of it beside the state, without figures."""
+    return spikes.causes(verdict.facts, every=True) or (verdict.facts.brief, verdict.facts.remedy)
+
+
+def _grace(trouble: Trouble) -> float:
+    if trouble.state == "churning":
+        return _CHURN_S + _OUTLASTS_S
+    return _LINGERS_S if trouble.lingers else _OUTLASTS_S
+
+
+def _hold(incident: Incident) -> float:
+    """Holding longer spares notifications, and a harmless spike that returns sends none."""
+    return HOLD_S if incident.is_harmless else min(HOLD_S * 2.0 ** min(incident.kept.reopened, 10), HOLD_MOST_S)
+
+
+def _recurs(incident: Incident, past: Incident) -> bool:
+    causes = {cause for each in incident.bad() for cause in spikes.causes(each.facts)}
+    return incident.is_harmless and bool(causes) and causes.issubset(past.kept.spike_causes)
 
 
 def _only_awaited(incident: Incident) -> bool:
@@ -574,4 +647,6 @@ def _save(incident: Incident, now: float) -> _SavedIncident:
         ],
         moved=sorted(incident.moved),
         lasted_s=now - incident.since,
+        acted=incident.acted,
+        severity=incident.severity,
     )

@@ -20,10 +20,10 @@ import math
 from collections import Counter, deque
 from typing import Final, Literal, NamedTuple
 
+from vagus_controller.core.detect.link import DEAD
 from vagus_controller.core.detect.verdict import Facts, LinkFacts, Verdict
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.records import CauseView, Severity
-from vagus_controller.text.phrases import some_of
 
 # A tunnel's peers lose it one after the other, each when its session's keys expire (WireGuard: 3 minutes).
 AT_ONCE_S: Final = 300.0
@@ -67,15 +67,7 @@ class Cause(NamedTuple):
         return len(ends) == 2 and self.path in ("", path)
 
 
-def between(cause: Cause) -> str:
-    """Of scope "sites" or "apart": between what, in words."""
-    parts = cause.target.split("--")
-    if cause.scope == "sites":
-        return f"between sites {' and '.join(parts)}"
-    groups = [part.split(",") for part in parts]
-    if len(groups) == 2:
-        return f"between {some_of(groups[0])} and {some_of(groups[1])}"
-    return f"among {some_of([node for group in groups for node in group])}"
+CERTIFICATES: Final = Cause("machine", "fleet", "certificates")
 
 
 class Trouble:
@@ -112,8 +104,37 @@ class Trouble:
         return facts.relays if isinstance(facts, LinkFacts) else ()
 
     @property
+    def grade(self) -> str:
+        return grade(self.key[0], self.state)
+
+    @property
+    def lingers(self) -> bool:
+        """Whether it is measured over minutes, and so outlasts its cause for a while."""
+        return self.key[0] in ("load", "machine") or self.grade in ("impaired", "churning")
+
+    @property
+    def nodes(self) -> tuple[str, ...]:
+        """Those whose silence would explain it."""
+        kind, subject = self.key
+        if kind in ("link", "stuck"):
+            return (*link_of(subject)[0], *self.relays)
+        return (subject,) if kind in ("load", "machine") else ()
+
+    @property
     def brief(self) -> str:
         return self.facts.brief or (self.verdict.reason if self.verdict is not None else "")
+
+
+def grade(kind: str, state: str) -> str:
+    """The state, with those of a link merged that mean the same to an operator: "down" and "impaired"."""
+    if kind != "link" or state in ("black-hole", "blocked", "diverted", "unproven", "riding-backup"):
+        return state
+    return "down" if state in DEAD else "impaired"
+
+
+def breaks_traffic(state: str) -> bool:
+    """Of a link."""
+    return state in (*DEAD, "black-hole", "blocked", "diverted")
 
 
 def judge(verdict: Verdict) -> Literal["bad", "good", "unsure"]:
@@ -153,6 +174,8 @@ def own_cause(key: Key) -> Cause:
         return Cause("load", "node", subject)
     if kind == "machine":
         return Cause("machine", "node", subject)
+    if kind == "certificate":
+        return CERTIFICATES
     if kind == "store":
         return Cause("machine", "fleet")
     return Cause("quorum" if kind == "quorum" else "controller", "fleet")

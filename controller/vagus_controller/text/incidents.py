@@ -13,15 +13,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from vagus_controller.core.detect.link import DEAD
 from vagus_controller.core.detect.verdict import RANK, ControllerFacts, LinkFacts, LoadFacts, QuorumFacts
 from vagus_controller.core.fleet.fleet import Fleet
-from vagus_controller.core.incidents.scopes import SHARE, Cause, Key, Trouble, between, link_of, own_cause
+from vagus_controller.core.incidents.scopes import CERTIFICATES, SHARE, Cause, Key, Trouble, grade, link_of, own_cause
 from vagus_controller.text.phrases import count, ms, some_of
 from vagus_protocol.messages import Relay
 
 _ARROW: Final = " → "
-_ORDER: Final = ("controller", "store", "liveness", "machine", "link", "quorum", "load", "stuck")
+_ORDER: Final = ("controller", "store", "certificate", "liveness", "machine", "link", "quorum", "load", "stuck")
 _RELAYS: Final = {Relay.DERP: "DERP relay", Relay.PEER_RELAY: "peer relay"}
 _NAMED: Final = 3
 _JUMP: Final = 1.5
@@ -42,6 +41,8 @@ _LINK_WORDS: Final = {
     "slow": "is slower than usual",
     "one-way-loss": "loses packets one way",
     "black-hole": "drops large packets",
+    "blocked": "is blocked by a firewall",
+    "diverted": "is bypassed by another route",
     "unproven": "is not proven",
     "up": "has a problem",
     "over-threshold": "is over its threshold",
@@ -67,13 +68,12 @@ def title(cause: Cause, called: str, most: int, bad: list[Trouble], causes: list
     """What is lost first. `called`, `most`: the state that it is called by, and of how many troubles; `causes`: those
     of all its troubles that are the cause; `whole`: as if nothing of the cause were over."""
     lasting = [trouble for trouble in causes if trouble in bad]
-    text = name(cause, called, most, next(iter(lasting or causes), None))
-    if not whole and not lasting:
-        text += " (over)"
-    elif not whole and len(lasting) < SHARE * len(causes):
-        # Of one pair, its paths.
-        left = list(dict.fromkeys(_subject(trouble.key, cause) for trouble in lasting))
-        text += f" (now {f'only {some_of(left)}' if len(left) <= _NAMED else f'{len(lasting)} of {len(causes)}'})"
+    if whole:
+        text = name(cause, called, most, next(iter(lasting or causes), None))
+    elif lasting:
+        text = _present(cause, called, most, lasting, len(causes))
+    else:
+        text = recovered(cause, called)
     quorum = next((trouble for trouble in bad if trouble.key[0] == "quorum"), None)
     if quorum is not None and cause.kind != "quorum":
         words = name(own_cause(quorum.key), quorum.state, 1, quorum)
@@ -92,22 +92,78 @@ def title(cause: Cause, called: str, most: int, bad: list[Trouble], causes: list
     return text
 
 
+def _present(cause: Cause, called: str, most: int, lasting: list[Trouble], total: int) -> str:
+    """The cause as far as it is still true. `total`: of how many troubles it ever was."""
+    same = [each for each in lasting if each.grade == grade(each.key[0], called)] or lasting
+    others = [each for each in lasting if each.grade != same[0].grade]
+    if cause.kind == "link" and not cause.path:
+        paths = {link_of(each.key[1])[1] for each in same}
+        if len(paths) == 1 and len(same) < total:
+            cause, total = cause._replace(path=paths.pop()), len(same) if cause.scope == "pair" else total // 2
+    text = name(cause, called, most, same[0])
+    if len(same) < SHARE * total:
+        left = [_subject(each.key, cause) for each in same]
+        text += f" (now {f'only {some_of(left)}' if len(left) <= _NAMED else f'{len(same)} of {total}'})"
+    if others and cause.scope == "pair":
+        text += "".join(
+            f", and {_subject(each.key, cause)} {_LINK_WORDS.get(each.state, 'has a problem')}" for each in others
+        )
+    return text
+
+
+def recovered(cause: Cause, called: str) -> str:
+    """The title while the cause is over and the incident is not closed yet."""
+    place = {"node": cause.target, "site": f"site {cause.target}"}.get(cause.scope, "the fleet")
+    match cause.kind:
+        case "link":
+            return f"{_where(cause)} has recovered" + (f" (was {called.replace('-', ' ')})" if called else "")
+        case "liveness":
+            return f"{place} is back"
+        case "load":
+            return f"load spike on {place} has ended"
+        case "machine" if cause.scope == "node":
+            return f"{place} has recovered (was: {called.replace('-', ' ')})"
+        case "machine":
+            return "certificates are valid" if cause == CERTIFICATES else "controller saves its history again"
+        case "stuck":
+            return f"traffic between {' and '.join(cause.target.split('--'))} has a working path again"
+        case "controller":
+            return "controller has contact again"
+        case "quorum":
+            return "etcd has recovered"
+
+
+def _where(cause: Cause) -> str:
+    path = cause.path or "every path"
+    if cause.scope == "pair":
+        return f"{path} between {' and '.join(cause.target.split('--'))}"
+    if cause.scope in ("sites", "apart"):
+        return f"{path} {between(cause)}"
+    return path if cause.scope == "fleet" else f"{path} of {'site ' if cause.scope == 'site' else ''}{cause.target}"
+
+
+def between(cause: Cause) -> str:
+    """Of scope "sites" or "apart": between what, in words."""
+    parts = cause.target.split("--")
+    if cause.scope == "sites":
+        return f"between sites {' and '.join(parts)}"
+    groups = [part.split(",") for part in parts]
+    if len(groups) == 2:
+        return f"between {some_of(groups[0])} and {some_of(groups[1])}"
+    return f"among {some_of([node for group in groups for node in group])}"
+
+
 def name(cause: Cause, state: str, many: int, first: Trouble | None) -> str:
     """The cause in a few words. `many`: of how many troubles; `first`: one of them, if any is known."""
     if cause.kind == "link":
-        how = _LINK_WORDS.get(state, "had a problem")
-        path = cause.path or "every path"
-        if cause.scope == "pair":
-            return f"{path} between {' and '.join(cause.target.split('--'))} {how}"
-        if cause.scope == "fleet":
-            return f"{path} {how} everywhere"
-        if cause.scope in ("sites", "apart"):
-            return f"{path} {between(cause)} {how}"
-        return f"{path} of {'site ' if cause.scope == 'site' else ''}{cause.target} {how}"
+        return f"{_where(cause)} {_LINK_WORDS.get(state, 'had a problem')}{' everywhere' * (cause.scope == 'fleet')}"
+    if cause == CERTIFICATES:
+        return (first.facts.brief if first is not None else "") or f"a certificate is {state}"
     if cause.kind == "liveness":
         if cause.scope == "node":
             return f"{cause.target} {_NODE_WORDS.get(state, 'is away')}"
-        return f"site {cause.target} is down" + (f": {count(many, 'node')}" if many else "")
+        how = "is offline" if state == "offline" else _NODE_WORDS.get(state, "is down")
+        return f"site {cause.target} {how}" + (f": {count(many, 'node')}" if many else "")
     if cause.kind == "load":
         if cause.scope == "node":
             return f"load spike on {cause.target}"
@@ -134,7 +190,7 @@ def _subject(key: Key, within: Cause) -> str:
     if key[0] not in ("link", "stuck"):
         return key[1]
     pair, path = link_of(key[1])
-    return path if within.scope == "pair" else " ↔ ".join(pair)
+    return path if within.scope == "pair" else " ↔ ".join(pair) if within.path else _link(key[1])
 
 
 # --- why -------------------------------------------------------------------------------------------------------------
@@ -186,12 +242,14 @@ def _root(cause: Cause, roots: list[Trouble], clock: Callable[[float], str]) -> 
         step = next((f"round trip {ms(jump[0])} → {ms(jump[1])}" for each in links_of if (jump := _jump(each))), "")
         how = " or ".join(state.replace("-", " ") for state in states)
         by = next((f" through a {_RELAYS[each.relay]}" for each in links_of[:1] if each.relay in _RELAYS), "")
-        detail = step or ("" if by else _short(text))
+        named = next((each.brief for each in roots if each.state in ("blocked", "diverted")), "")
+        detail = named or step or ("" if by else _short(text))
         return f"{where} {how}{by}{links} {since}" + (f", {detail}" if detail else "")
     if cause.kind == "liveness":
         names = [each.key[1] for each in roots]
         who = f"site {cause.target}" if cause.scope == "site" else cause.target
-        return f"{who} {first.state.removeprefix('node ')} {since}" + (f" ({some_of(names)})" if len(names) > 1 else "")
+        several = f" ({some_of(names)})" if len(names) > 1 else ""
+        return f"{who} {first.state.removeprefix('node ')} {since}{several}" + f": {text}" * bool(first.facts.remedy)
     if cause.kind == "load":
         return f"{_load(roots)} {since}"
     if cause.kind == "machine":
@@ -202,7 +260,7 @@ def _root(cause: Cause, roots: list[Trouble], clock: Callable[[float], str]) -> 
         return f"the standby of {' and '.join(cause.target.split('--'))} failed its drill {since}: {_short(text)}"
     if cause.kind == "stuck":
         return f"traffic between {' and '.join(cause.target.split('--'))} cannot fail over {since}: {_short(text)}"
-    return f"no contact with the fleet {since}: {_short(text)}"
+    return f"controller {first.key[1]} has no contact with the fleet {since}: {_short(text)}"
 
 
 def _consequence(kind: str, state: str, group: list[Trouble]) -> str:
@@ -282,7 +340,11 @@ def doubts(fleet: Fleet, cause: Cause, troubles: list[Trouble], is_cause: Callab
         return ()
     found = []
     first = min(roots, key=lambda each: each.began)
-    if cause.kind == "link" and cause.scope == "pair" and first.state in (*DEAD, "degraded", "slow"):
+    if (
+        cause.kind == "link"
+        and cause.scope == "pair"
+        and (first.grade == "down" or first.state in ("degraded", "slow"))
+    ):
         found.append(_which_end(fleet, cause))
     elif cause.kind == "link" and cause.scope in ("sites", "apart"):
         found.append("what fails between them: no node lost all of its links. Capture the tunnels' packets there")
