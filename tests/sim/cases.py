@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
+from sim.inbox import Inbox
 from vagus_controller.core.detect.verdict import RANK
 from vagus_controller.core.incidents.incident import Incident
 from vagus_controller.core.incidents.lifecycle import HOLD_MOST_S, SETTLE_MOST_S
@@ -23,6 +24,8 @@ Pair = tuple[str, str]
 _LATELY_S: Final = SETTLE_MOST_S + 15.0
 # What was lost of the last minute's probes makes a link degraded, and what came late in it reordering.
 _MINUTE_S: Final = 65.0
+# When incidents and notifications go on, in seconds after the fleet is frozen.
+_CALM: Final = (*range(5, 50, 5), *range(50, round(HOLD_MOST_S) + 200, 25))
 _OF_AGENTS: Final = ("agent_freezes", "agent_thaws")
 _OF_ETCD: Final = ("etcd_stops", "etcd_starts")
 _OF_NODES_BROKER: Final = ("cut_broker", "mend_broker", "slow_broker", "isolate", "rejoin")
@@ -45,6 +48,8 @@ class Cases:
         # the same → its critical troubles, and how often one was added to them that no notice has told yet
         self._critical: dict[tuple[str, int, int], set[tuple[str, str]]] = {}
         self._untold: Counter[tuple[str, int, int]] = Counter()
+        self._inbox = Inbox(world, self._wrong)
+        self._last: dict[tuple[str, int, int], Notice] = {}
         world.network.watchers.append(lambda a, b, path: self._note("wire", *sorted((a, b)), path))
 
     # --- what happens ------------------------------------------------------------------------------------------------
@@ -98,7 +103,11 @@ class Cases:
                 self._fail("alarm-with-cause", f"{chief.name} opens incident {view.id}: {view.title}")
 
     def notice(self, chief: Chief, notice: Notice) -> None:
+        self._inbox.read(chief, notice)
+        if notice.what == "summary":
+            return
         key = (chief.name, chief.disks, notice.incident)
+        last, self._last[key] = self._last.get(key, notice), notice
         before = self._told.get(key)
         over = notice.what == "over"
         if key not in self._known:
@@ -112,13 +121,15 @@ class Cases:
             again = {
                 "began": True,
                 "worse": was_over or not worse,
+                "update": was_over
+                or (not notice.recovered and (last.faults, last.severity) == (notice.faults, notice.severity)),
                 "lasts": was_over,
                 "back": not was_over,
                 "over": was_over,
             }[notice.what]
             if again:
                 self._fail("told-once", f"{chief.name}: {notice.what}: {notice.title}")
-            if notice.what == "back":
+            if notice.what in ("back", "update"):
                 worst = notice.severity
             elif not over:
                 worst = max(worst, notice.severity, key=RANK.index)
@@ -144,6 +155,10 @@ class Cases:
                 self._fail("one-incident", f"{chief.name} has two open for {incident.cause}")
 
     def lingering(self) -> str:
+        """What a controller is still wrong about; "" for nothing."""
+        return self._stale() or self._inbox.undetected()
+
+    def _stale(self) -> str:
         """What a controller still takes for bad, and is not; "" for nothing."""
         for chief in self._world.chiefs.values():
             if chief.incident_service is None or not chief.hears:
@@ -155,17 +170,27 @@ class Cases:
         return ""
 
     def at_the_end(self) -> None:
-        lingering = self.lingering()
+        lingering = self._stale()
         if lingering:
             self._fail("incident-ends", lingering)
-        for chief in self._world.chiefs.values():
-            if chief.incident_service is None or not chief.hears:
-                continue
-            chief.incident_service.pass_time(*chief.clocks, HOLD_MOST_S + SETTLE_MOST_S)
-            for incident in chief.incident_service.incidents._correlation.live.values():
+        chiefs = self._world.chiefs.values()
+        running = [(chief, chief.incident_service) for chief in chiefs if chief.incident_service and chief.hears]
+        for later in _CALM:
+            for chief, service in running:
+                service.tick(*(clock + later for clock in chief.clocks))
+                service.flush()
+        for chief, service in running:
+            for incident in service.incidents._correlation.live.values():
                 if not incident.bad():
                     self._fail("incident-ends", f"{chief.name} keeps incident {incident.kept.id} ({incident.cause})")
             self.look(chief)
+        for untruth in self._inbox.untruths():
+            self._fail("last-notice-true", untruth)
+        for chief, service in running:
+            for incident in service.incidents._correlation.live.values():
+                states = {each.state for each in incident.bad() if incident.is_cause(each)}
+                if incident.is_open and incident.kept.called not in states:
+                    self._fail("incident-ends", f"{chief.name} keeps a cause that is over: {incident.kept.title}")
 
     # --- what is so --------------------------------------------------------------------------------------------------
 

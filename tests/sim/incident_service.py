@@ -67,30 +67,26 @@ class IncidentService:
         changed = self.incidents.tick(now, wall)
         for view in changed:
             self._reader.incident(view)
-        notices = self._notices.tick(changed, now, wall, leads=self._brain.leadership.leads)
+        leadership, epoch = self._brain.leadership, self._notices.epoch
+        notices = self._notices.tick(changed, now, wall, leads=leadership.leads, epoch=leadership.epoch)
         self._unsent += notices
-        if changed or notices:
+        if changed or notices or epoch != self._notices.epoch:
             self._save(now)
         self._send(notices)
 
-    def pass_time(self, now: float, wall: float, seconds: float) -> None:
-        """Nothing happens for so long: every verdict stays as it is."""
-        for step in range(1, round(seconds / 5.0) + 1):
-            if not any(incident.quiet_since is not None for incident in self.incidents._correlation.live.values()):
-                break
-            self.tick(now + 5.0 * step, wall + 5.0 * step)
+    def flush(self) -> None:
         while self._unsent:
-            self._sent(self._unsent[0])
+            self._sent()
 
     def _send(self, notices: list[Notice]) -> None:
         """Once it is on disk, and the network has its time; a death between the two lets the next life do it."""
-        for notice in notices:
-            self._process.after(self._rng.uniform(0.01, 0.5), self._sent, notice)
+        for _ in notices:
+            self._process.after(self._rng.uniform(0.01, 0.5), self._sent)
 
-    def _sent(self, notice: Notice) -> None:
-        if any(each is notice for each in self._unsent):
-            self._unsent = [each for each in self._unsent if each is not notice]
-            self._reader.notice(notice)
+    def _sent(self) -> None:
+        """A channel sends in order."""
+        if self._unsent:
+            self._reader.notice(self._unsent.pop(0))
             self._save(self._process.now)
 
     def _save(self, now: float) -> None:

@@ -55,6 +55,8 @@ SENTENCES: Final = {
     "incident-ends": "A bounded time after what was wrong has gone, its incident is over.",
     "one-incident": "A cause has one open incident, and what is bad is in one.",
     "told-once": "A controller tells nobody of one event twice, whatever becomes of it meanwhile.",
+    "last-notice-true": "Once the fleet is calm, the last notification about each subject is true, and every fault "
+    "that lasts has been notified.",
     "alarm-with-cause": "No incident opens, and nobody is told, where nothing was wrong.",
     "no-exception": "Nothing in the product raises.",
 }

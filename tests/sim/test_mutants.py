@@ -258,6 +258,19 @@ def _forgets_what_it_told(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(notices.Notices, "restore", lambda self, _, known, now: restore(self, notices.Saved(), known, now))
 
 
+def _hides_a_fault_in_an_old_incident(patch: pytest.MonkeyPatch) -> None:
+    """A link that dies soon after its node returned stays part of "node down", and nobody hears of it."""
+    patch.setattr(incident.Incident, "orphans", lambda _: [])
+
+
+def _sends_no_update(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(notices.Notices, "_is_outdated", lambda *_, wanted: False)
+
+
+def _leaves_a_predecessors_alarm_standing(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(notices.Notices, "_summarise", lambda *_: [])
+
+
 def _blames_the_other_path(patch: pytest.MonkeyPatch) -> None:
     own_cause = scopes.own_cause
 
@@ -297,6 +310,9 @@ MUTANTS: tuple[tuple[str, Patch, int], ...] = (
     ("incident-ends", _never_sees_that_all_is_well, 1),
     ("one-incident", _leaves_a_consequence_where_it_was, 0),
     ("told-once", _forgets_what_it_told, 9),
+    ("last-notice-true", _hides_a_fault_in_an_old_incident, 0),
+    ("last-notice-true", _sends_no_update, 0),
+    ("last-notice-true", _leaves_a_predecessors_alarm_standing, 0),
     ("alarm-with-cause", _blames_the_other_path, 3),
     ("no-exception", _cannot_bear_a_repetition, 0),
 )

@@ -135,7 +135,9 @@ def test_other_words_change_no_incident() -> None:
         world.etcd = dict.fromkeys(world.names, "fails")
         world.run(60.0)
         # Other words are shown, so an incident may come again with the same facts.
-        return list(dict.fromkeys((each.id, each.state, each.severity, each.cause, each.quorum_lost) for each in world.told))
+        return list(
+            dict.fromkeys((each.id, each.state, each.severity, each.cause, each.quorum_lost) for each in world.told)
+        )
 
     assert play(Reworded()) == play(Story())
 

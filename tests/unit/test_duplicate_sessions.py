@@ -187,9 +187,11 @@ def test_agents_that_find_a_broker_each_and_meet_once_a_minute_are_told_as_long_
     place.clone()
     told.run(150.0)
     assert place.liveness.verdicts[NAME].state == "duplicate"
+    found = list(told.found)
+    assert found[-1].endswith(f"liveness {NAME} duplicate")
     assert states(place, told, 600.0) == ["duplicate"]
     assert place.found == [f"liveness {NAME} duplicate"]
-    assert len(told.told) <= 2
+    assert told.found == found
 
 
 def test_agents_of_one_name_that_are_started_again_and_again_are_no_reboots() -> None:

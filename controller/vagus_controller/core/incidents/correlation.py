@@ -192,7 +192,10 @@ class Correlation:
             self._take_consequences(trouble, self._home[trouble.key], at)
         elif trouble.key[0] == "liveness" and trouble.state != "cut off":
             # Bad links explain no more than that.
-            self.release(self._home[trouble.key], [trouble], now, at)
+            source = self._home[trouble.key]
+            self.release(source, [trouble], now, at)
+            if id(source) in self.live and source.cause[:3] == ("link", "node", trouble.key[1]):
+                self._fold(source, self._home[trouble.key], at, whole=True)
         elif trouble.state == "overloaded":
             busy = next((key for key, because in self._depends_on(trouble) if because == "busy node"), None)
             if busy is not None and self._home[busy] is not self._home[trouble.key]:

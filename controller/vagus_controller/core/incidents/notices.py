@@ -35,15 +35,14 @@ from msgspec import Struct
 from vagus_controller import config
 from vagus_controller.core.detect.verdict import RANK
 from vagus_controller.core.failover.windows import Windows
-from vagus_controller.names import same_name
-from vagus_controller.text.windows import quiet_hours
 from vagus_controller.core.incidents.lifecycle import HOLD_MOST_S
 from vagus_controller.core.incidents.report import Fault, IncidentReport, What
 from vagus_controller.core.incidents.scopes import AT_ONCE_S, grade, link_of
 from vagus_controller.core.incidents.spikes import Known, Spikes
+from vagus_controller.names import same_name
 from vagus_controller.records import CauseView, Severity
 from vagus_controller.text import notifications as text
-
+from vagus_controller.text.windows import quiet_hours
 
 # A leader that dies within this of an incident may not have told it: rather twice than never.
 _FORMER_S: Final = 30.0
@@ -295,8 +294,8 @@ class Notices:
         before = self._differs.pop((channel, view.id), {})
         if told.faults is None:
             told.faults = _reported(view)
-        if not view.faults:
-            # It is about to close.
+        if not any(fault.is_cause for fault in view.faults.values()):
+            # It is about to close, and to release what is left.
             return False
         slow = min(_BETTER_S * 2.0 ** min(told.updates, 10), HOLD_MOST_S)
         waits = dict.fromkeys(told.faults.keys() - self._lasting.keys(), slow)
