@@ -43,6 +43,7 @@ from vagus_agent.net.steering import Interfaces, Outcome, Steering
 from vagus_agent.net.udp import ProbeSockets
 from vagus_agent.obstacle_watch import ObstacleWatch
 from vagus_agent.ports.service import Ports
+from vagus_agent.probes.certificates import reported
 from vagus_agent.probes.clock import moment
 from vagus_agent.probes.etcd import EtcdProbe
 from vagus_agent.probes.services import ServiceChecks
@@ -68,7 +69,7 @@ from vagus_protocol.messages import (
     Unwritten,
 )
 from vagus_protocol.signing import open_sealed
-from vagus_runtime import logs, memory, threads
+from vagus_runtime import certificates, logs, memory, threads
 from vagus_runtime.sdnotify import Notifier
 
 log = logging.getLogger("vagus")
@@ -150,6 +151,8 @@ class Agent:
         self._watch, self._traffic = Watch(), TrafficWatch(self.config, self._links)
         # before its time: its tunnel carries something new
         self._ask_tailscale = asyncio.Event()
+        brokers = [(each.host, each.port) for each in self.config.mqtt.brokers if each.tls]
+        self._certificates = certificates.Watch(brokers, self.config.mqtt, recheck_s=300.0)
         self._uplink = Uplink(
             self.config.mqtt,
             fleet=self.config.fleet,
@@ -231,6 +234,7 @@ class Agent:
             self._watchdog_loop(),
             self._reload_loop(),
             self._checks.run(),
+            self._certificates.run(),
             self._obstacles.run(),
             self._ports.run(lambda: etcd.latest(monotonic()) if etcd is not None else None),
             status.serve(self.config, lambda: self._ports.add_to(self._obstacles.status())),
@@ -340,6 +344,7 @@ class Agent:
         elif self._session is None or session.broker != self._session.broker:
             self._tell(EventKind.UPLINK, f"connected to broker {session.name}")
         self._session = session
+        self._certificates.check_soon()
         self._conduct.on_session(session is not None, monotonic())
         self._follow()
 
@@ -490,6 +495,7 @@ class Agent:
             unwritten=self._unwritten,
             stalls=self._prober.stalls(now),
             relayed=self._wireguard.relayed,
+            certificates=tuple(map(reported, self._certificates.expiring())),
         )
 
     def _tell_unread(self, system: System) -> None:

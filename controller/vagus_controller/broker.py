@@ -164,7 +164,7 @@ class BrokerSession:
     subscriptions: (filter, QoS). will: (topic, payload), retained, QoS 1; the topic must be among the subscriptions at
     QoS 1, since `barrier` waits for its echo. on_message(topic, payload, retained): its exceptions are logged and end
     nothing. on_session(connected, reason). on_refused(text): a broker does not let us in, at each attempt; only a
-    person can mend it.
+    person can mend it. on_failed(text): an attempt failed, for whatever reason.
     """
 
     def __init__(
@@ -177,6 +177,7 @@ class BrokerSession:
         on_message: Callable[[str, bytes, bool], None],
         on_session: Callable[[bool, str], None],
         on_refused: Callable[[str], object],
+        on_failed: Callable[[str], None] = lambda _text: None,
     ) -> None:
         self._settings = settings
         self._client_id = client_id
@@ -186,6 +187,7 @@ class BrokerSession:
         self._on_message = on_message
         self._on_session = on_session
         self._on_refused = on_refused
+        self._on_failed = on_failed
         self._rotation = Rotation(len(settings.brokers))
         self._said = Said()
         self._client: _Client | None = None
@@ -264,6 +266,7 @@ class BrokerSession:
             if not isinstance(error, Unreachable):
                 error = Unreachable(f"broker {self._settings.brokers[index].host}: {type(error).__name__}: {error}")
             self._rotation.failed(monotonic(), index, random.random(), refused=error.refused)
+            self._on_failed(str(error))
             if error.refused:
                 self._on_refused(f"mqtt: {error}")
                 return None

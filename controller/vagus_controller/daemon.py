@@ -62,7 +62,8 @@ from vagus_controller.views import AgentView, ChannelView, CheckView, FleetView,
 from vagus_controller.views.explain import explain_pair
 from vagus_controller.views.snapshot import Snapshot, agent_view, summary
 from vagus_protocol import topics
-from vagus_runtime import logs, memory, threads
+from vagus_protocol.messages import Certificate
+from vagus_runtime import certificates, logs, memory, threads
 from vagus_runtime.sdnotify import Notifier
 
 log = logging.getLogger("vagus")
@@ -163,7 +164,10 @@ class Controller:
             on_message=self._on_message,
             on_session=self._on_session,
             on_refused=lambda text: self._outbox.complain(config.name, text, "session"),
+            on_failed=self._on_failed_attempt,
         )
+        brokers = [(each.host, each.port) for each in config.mqtt.brokers if each.tls]
+        self._certificates = certificates.Watch(brokers, config.mqtt, recheck_s=60.0)
         # Once its files are read.
         self._access: Access | None = None
         self._notifier = Notifier(os.environ)
@@ -184,6 +188,16 @@ class Controller:
     def _on_session(self, connected: bool, reason: str) -> None:
         self._assistant.new_session()
         self._brain.on_session(connected, reason, monotonic())
+        self._certificates.check_soon()
+
+    def _on_failed_attempt(self, reason: str) -> None:
+        self._brain.fleet.on_failed_attempt(reason)
+        self._certificates.check_soon()
+
+    def _look_at_certificates(self, now: float) -> None:
+        found = self._certificates.expiring()
+        own = [Certificate(role=each.role, where=each.where, expires_s=each.left_s) for each in found]
+        self._brain.certificates.observe(None, own, now)
 
     def _retain(self, topic: str, payload: bytes) -> bool:
         return self.broker.publish(topic, payload, qos=1, retain=True)
@@ -217,6 +231,7 @@ class Controller:
             asyncio.ensure_future(self._settle_loop()),
             asyncio.ensure_future(self._assistant_loop()),
             asyncio.ensure_future(self._reload_loop()),
+            asyncio.ensure_future(self._certificates.run()),
         ]
         if self.config.join is not None:
             tasks.append(asyncio.ensure_future(serve_joining(self._joiner, self.config.join)))
@@ -319,6 +334,7 @@ class Controller:
         while True:
             started = monotonic()
             self._look_at_clock()
+            self._look_at_certificates(started)
             self._brain.tick(started, self.clock())
             self._archive.take(self._brain.fleet.nodes, started, self.clock())
             self.incident_service.tick(monotonic())

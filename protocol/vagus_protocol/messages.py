@@ -280,6 +280,8 @@ class System(Message, frozen=True, kw_only=True):
     tcp_retransmits: Count | None = None
     tcp_segments: Count | None = None
     temperature_c: Number | None = None
+    # Of a CPU that is built to run hotter than a Raspberry Pi's.
+    temperature_limit_c: Number | None = None
     throttling: Throttling | None = None
     processes: tuple[Process, ...] = ()
     busiest: tuple[Process, ...] = ()
@@ -300,12 +302,13 @@ class EtcdMember(Message, frozen=True, kw_only=True):
 
 
 class Certificate(Message, frozen=True, kw_only=True):
-    """What the member shows at `where` (host:port). `expires_s` by the node's own clock, below 0 when it is over; None:
-    not known. `missing`: the service address that it should name and does not."""
+    """`role`: "server", shown at `where` (host:port); "ca" or "client": `where` may be a file. `expires_s`: by the
+    node's own clock, below 0 once expired; None: not known. `missing`: the service address that it fails to name."""
 
     where: Text
     expires_s: Number | None = None
     missing: Text = ""
+    role: Text = "server"
 
 
 class Etcd(Message, frozen=True, kw_only=True):
@@ -384,6 +387,8 @@ class Report(Payload, frozen=True, kw_only=True):
     unwritten: Unwritten | None = None
     stalls: tuple[Stalls, ...] = ()
     relayed: tuple[Relayed, ...] = ()
+    # Those of its MQTT connections that expire soon, or have expired.
+    certificates: tuple[Certificate, ...] = ()
 
 
 # --- event ---------------------------------------------------------------------------------------------------------

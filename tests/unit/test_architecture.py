@@ -339,7 +339,7 @@ _WALL_CLOCK = {"time.time", "time.time_ns", "time.CLOCK_REALTIME", "datetime.now
 WALL_CLOCK_FOR = {
     "vagus_agent.net.udp": "the age of a kernel receive timestamp, which has no monotonic form",
     "vagus_agent.net.facts": "WireGuard tells its last handshake as a date; it only explains a link that is dead",
-    "vagus_agent.probes.certificates": "a certificate ends at a date; only the seconds left travel, for display",
+    "vagus_runtime.certificates": "a certificate ends at a date; only the seconds left travel, for display",
     "vagus_agent.probes.clock": "that it jumped is told, for display",
     "vagus_agent.probes.tailscale": "Tailscale tells key expiry as a date; only the seconds left travel, for display",
     "vagus_controller.timekeeper": "it judges the wall clock, and gives all others the time",

@@ -20,6 +20,7 @@ from vagus_controller.core.incidents.scopes import Trouble, own_cause
 from vagus_controller.records import Severity
 from vagus_controller.text.incidents import name as named
 from vagus_controller.text.incidents import why
+from vagus_controller.text.quorum import describe
 from vagus_controller.views import QuorumView
 from vagus_controller.views.snapshot import quorum_view
 from vagus_protocol.messages import Certificate, Disk, DiskIo, Etcd, EtcdMember, PathOffer, Relay
@@ -643,7 +644,8 @@ def test_a_dead_link_between_members_is_not_called_relayed() -> None:
     world = cluster(2)
     for state, how in (("up", "relayed (derp)"), ("down", "down")):
         world.etcd("db-1", links=(link("db-2", state=state, relay=Relay.DERP),))
-        assert members.impaired(world.fleet, ["db-1", "db-2"], world.now) == [f"db-1--db-2/overlay: db-1 sees it {how}"]
+        [found] = members.impaired(world.fleet, ["db-1", "db-2"], world.now)
+        assert describe(found) == f"db-1--db-2/overlay: db-1 sees it {how}"
 
 
 @pytest.mark.parametrize("size", [3, 5, 7])
@@ -1002,7 +1004,7 @@ def test_members_that_one_path_alone_carries_are_named_by_whoever_sees_it() -> N
         ({"alarms": ("NOSPACE on db-1",)}, "etcd needs attention: alarm NOSPACE on db-1"),
         (
             {"certificates": (Certificate(where="10.1.0.1:2380", expires_s=5 * DAY),)},
-            "etcd needs attention: the certificate of db-1 at 10.1.0.1:2380 expires in 5 days",
+            "etcd needs attention: the certificate of db-1 at 10.1.0.1:2380 expires within 5 days",
         ),
     ],
 )

@@ -28,8 +28,9 @@ import msgspec
 
 from vagus_agent import config
 from vagus_agent.probes import etcd_timers
+from vagus_agent.probes.certificates import reported
 from vagus_protocol.messages import Certificate, Etcd, EtcdMember
-from vagus_runtime import extras, memory, settings, tls
+from vagus_runtime import certificates, extras, memory, settings, tls
 from vagus_runtime.text import Unusable
 
 if TYPE_CHECKING:
@@ -55,18 +56,17 @@ _CHANNEL: Final = (
     ("grpc.use_local_subchannel_pool", 1),
     # grpc's own backoff grows to 2 minutes; a member that is back must be seen at the next probe.
     ("grpc.initial_reconnect_backoff_ms", 100),
-    ("grpc.min_reconnect_backoff_ms", 100),
     ("grpc.max_reconnect_backoff_ms", 500),
+    # Despite its name, the time allowed for connecting. Our own deadline must come first: a member that started without
+    # a quorum accepts connections and says nothing, and that is "no answer", not a fault of the probe.
+    ("grpc.min_reconnect_backoff_ms", 600_000),
 )
 _REASON_LENGTH: Final = 300
 # Members are asked for with each so many probes, and at once when the status gives a reason to: an RPC wakes grpc's
 # threads some ten times, and they change by hand.
 _THOROUGH_EVERY: Final = 5
-# A certificate changes once a year, and two handshakes take a Pi some 20 ms. Where something is wrong with one, or one
-# could not be read, a person may be at it.
-_CERTIFICATES_EVERY_S: Final = 3600.0
+# While something is wrong with a certificate, or one could not be read, a person may be working on it.
 _CERTIFICATES_AGAIN_S: Final = 60.0
-_EXPIRES_SOON_S: Final = 15 * 86_400.0
 
 
 class _Unusable(Exception):
@@ -109,8 +109,8 @@ class EtcdProbe:
         self._on_change = on_change
         self._addresses = addresses
         self._only_path = only_path
-        # host:port → when it was read, and what it said
-        self._certificates: dict[str, tuple[float, Certificate]] = {}
+        # host:port, or "" for our own → when they were read, and the certificates
+        self._certificates: dict[str, tuple[float, list[Certificate]]] = {}
         self._certificates_due = 0.0
         # where its peers dial it, as the member told last; None: it has not yet
         self._peers: tuple[str, ...] | None = None
@@ -179,15 +179,17 @@ class EtcdProbe:
             self._close()
             self._timers = None
             fault = None if isinstance(error, _Unusable) else _fault(error)
-            if fault is _Fault.CERTIFICATE:
-                # One that is over is why nobody gets an answer any more.
-                self._look_at_certificates()
             absence = "unasked"
             if fault in (_Fault.LATE, _Fault.REFUSED):
                 absence = "gone" if self._answered else "never"
             if not self._stop.is_set():
                 how = {_Fault.LATE: "late", _Fault.REFUSED: "refused"}.get(fault, "") if fault is not None else ""
-                self._publish(Etcd(answering=False, reason=self._words(error), absence=absence, fault=how))
+                silent = Etcd(answering=False, reason=self._words(error), absence=absence, fault=how)
+                self._publish(silent)
+                if fault is not _Fault.REFUSED:
+                    # An expired certificate may be why.
+                    self._look_at_certificates()
+                    self._publish(silent)
             return
         self._answered = True
         if self._timers is None:
@@ -232,29 +234,30 @@ class EtcdProbe:
             )
 
     def _look_at_certificates(self) -> None:
-        """Once an hour: what the member shows its clients, and its peers."""
+        """Once an hour: what the member shows its clients and its peers, and what we show it."""
         now, settings = time.monotonic(), self._config
         if now < self._certificates_due or not (settings.ca_file or self._peers):
             return
-        from vagus_agent.probes import certificates
-
-        own = (settings.cert_file, settings.key_file) if settings.cert_file and settings.key_file else None
-        known, self._certificates, well = self._certificates, {}, True
-        peers = self._peers or ()
+        known, peers, complete = self._certificates, self._peers or (), self._peers is not None
+        self._certificates = {"": (now, [reported(each) for each in certificates.of_client(settings)])}
         for where in dict.fromkeys((*[settings.endpoint] * bool(settings.ca_file), *peers)):
             host, _, port = where.partition("/")[0].rpartition(":")
             host = host.strip("[]")
             wanted = self._named_by(host) if where in peers else ()
-            found = certificates.read(host, int(port), wanted, own, settings.timeout_s) if port.isdecimal() else None
-            if found is not None:
-                self._certificates[where] = time.monotonic(), found
-                well = well and not found.missing and (found.expires_s or 0.0) > _EXPIRES_SOON_S
-            else:
-                well = False
-                if where in known:
-                    self._certificates[where] = known[where]
-        rests = well and self._peers is not None
-        self._certificates_due = now + (_CERTIFICATES_EVERY_S if rests else _CERTIFICATES_AGAIN_S)
+            found = certificates.of_server(host, int(port), settings, settings.timeout_s) if port.isdecimal() else []
+            complete = complete and bool(found)
+            if found:
+                self._certificates[where] = time.monotonic(), [reported(each, host, wanted) for each in found]
+            elif where in known:
+                self._certificates[where] = known[where]
+        well = complete and not any(map(_needs_attention, self._known_certificates(now)))
+        self._certificates_due = now + (certificates.CHECK_EVERY_S if well else _CERTIFICATES_AGAIN_S)
+
+    def _known_certificates(self, now: float) -> tuple[Certificate, ...]:
+        """The member's own; its CA and ours only when they need attention, which keeps reports short."""
+        aged = (_aged(each, now - at) for at, found in self._certificates.values() for each in found)
+        kept = {(each.role, each.where): each for each in aged if each.role == "server" or _needs_attention(each)}
+        return tuple(kept.values())
 
     def _named_by(self, host: str) -> Sequence[str]:
         """What a certificate must name for peers that dial `host`: it, when it is one of our service addresses."""
@@ -269,12 +272,15 @@ class EtcdProbe:
         now, last = time.monotonic(), self._latest[1] if self._latest is not None else None
         etcd = msgspec.structs.replace(
             etcd,
-            certificates=tuple(_aged(each, now - at) for at, each in self._certificates.values()),
+            certificates=self._known_certificates(now),
             patience_s=self._config.interval_s + 3 * self._config.timeout_s,
             heartbeat_s=self._timers[0] if self._timers is not None else None,
             election_s=self._timers[1] if self._timers is not None else None,
         )
         self._latest = now, etcd
+        if last is not None and last.answering != etcd.answering:
+            # A restart brings other certificates.
+            self._certificates_due = 0.0
         if last is None or (last.answering, last.leader_id, last.term) != (etcd.answering, etcd.leader_id, etcd.term):
             self._on_change(etcd)
 
@@ -488,6 +494,10 @@ def _named(alarms: Sequence[str], members: Sequence[EtcdMember]) -> tuple[str, .
     names = {member.id: member.name for member in members}
     told = (alarm.rpartition(" ") for alarm in alarms)
     return tuple(sorted(f"{kind} {names.get(member) or member}" for kind, _, member in told))
+
+
+def _needs_attention(certificate: Certificate) -> bool:
+    return bool(certificate.missing) or (certificate.expires_s or 0.0) < certificates.SOON_S
 
 
 def _aged(certificate: Certificate, seconds: float) -> Certificate:

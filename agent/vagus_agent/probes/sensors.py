@@ -9,7 +9,10 @@ from typing import Final
 from vagus_protocol.messages import Throttling
 
 # Thermal zones and hwmon chips that stand for the CPU; others (disks, batteries, Wi-Fi) say nothing about load.
-_CPU_SENSORS: Final = ("cpu", "soc", "x86_pkg", "coretemp", "k10temp", "zenpower")
+_X86_SENSORS: Final = ("x86_pkg", "coretemp", "k10temp", "zenpower")
+_CPU_SENSORS: Final = ("cpu", "soc", *_X86_SENSORS)
+# x86 CPUs boost until they reach about 95 °C, by design.
+_X86_LIMIT_C: Final = 100.0
 
 
 class Sensors:
@@ -25,6 +28,7 @@ class Sensors:
         self._text = text
         self._temperatures: tuple[str, ...] = ()
         self._coolers: tuple[str, ...] = ()
+        self.limit_c: float | None = None
         self._flags = ""
         self._undervoltage = ""
         # The voltage monitor's driver clears the firmware's bits "since boot" whenever it looks: we remember.
@@ -32,19 +36,19 @@ class Sensors:
 
     def find(self) -> None:
         """Search for the devices: some appear later."""
-        zones = [
-            f"{zone}/temp"
-            for zone in glob.glob(f"{self._sys}/class/thermal/thermal_zone*")
-            if (self._text(f"{zone}/type") or "").startswith(_CPU_SENSORS)
-        ]
+        names = {
+            zone: self._text(f"{zone}/type") or "" for zone in glob.glob(f"{self._sys}/class/thermal/thermal_zone*")
+        }
+        zones = [f"{zone}/temp" for zone, name in names.items() if name.startswith(_CPU_SENSORS)]
         self._undervoltage = ""
         for chip in glob.glob(f"{self._sys}/class/hwmon/hwmon*"):
-            name = (self._text(f"{chip}/name") or "").strip()
+            name = names[chip] = (self._text(f"{chip}/name") or "").strip()
             if name.startswith(_CPU_SENSORS):
                 zones += glob.glob(f"{chip}/temp*_input")
             elif name == "rpi_volt":
                 self._undervoltage = f"{chip}/in0_lcrit_alarm"
         self._temperatures = tuple(zones)
+        self.limit_c = _X86_LIMIT_C if any(name.startswith(_X86_SENSORS) for name in names.values()) else None
         self._coolers = tuple(
             f"{device}/cur_state"
             for device in glob.glob(f"{self._sys}/class/thermal/cooling_device*")

@@ -229,6 +229,7 @@ class SystemProbe:
             tcp_retransmits=segments.get("RetransSegs"),
             tcp_segments=segments.get("OutSegs"),
             temperature_c=self._sensors.temperature(),
+            temperature_limit_c=self._sensors.limit_c,
             throttling=self._sensors.throttling(),
             processes=self._processes(elapsed),
             busiest=self._busiest.found,

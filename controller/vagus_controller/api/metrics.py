@@ -53,6 +53,9 @@ class _Collector(Collector):
         state = _gauge("vagus_controller_state", "1 for the state of the controller itself", "state")
         state.add_metric([fleet.observer.state], 1)
         yield state
+        certificates = _gauge("vagus_certificates_state", "1 for the state of the MQTT certificates", "state")
+        certificates.add_metric([fleet.certificates.state if fleet.certificates is not None else "valid"], 1)
+        yield certificates
         incidents = _gauge("vagus_incidents", "Open incidents by severity", "severity")
         counts = Counter(incident.severity for incident in fleet.incidents)
         for severity in (Severity.UNKNOWN, Severity.WARNING, Severity.CRITICAL):

@@ -25,6 +25,7 @@ from msgspec.structs import replace
 
 from vagus_controller.config import Config
 from vagus_controller.core.detect import ends
+from vagus_controller.core.detect.certificates import Certificates
 from vagus_controller.core.detect.link import Links
 from vagus_controller.core.detect.liveness import Liveness
 from vagus_controller.core.detect.load import LoadDetector
@@ -116,6 +117,7 @@ class Brain:
         self.quorum = Quorum(config)
         self.load = LoadDetector(config, self._thresholds)
         self.machines = Machines(self._thresholds)
+        self.certificates = Certificates(config.fleet, now)
         self.plans = Plans(self.failover, self, self._publish_desired, self._say_orders, outbox)
         alive = self.liveness.verdicts
         self.drills = Drills(self.fleet, self.failover, self.plans, self.pauses, outbox, self.situation, alive)
@@ -260,6 +262,7 @@ class Brain:
         if node in self.fleet.nodes:
             self.load.on_report(node, report, now)
             self.machines.on_report(node, report, now)
+            self.certificates.observe(node, report.certificates, now)
 
     def _on_event(self, node: str, payload: bytes, now: float) -> None:
         event = decode(payload, Event)
@@ -488,8 +491,10 @@ class Brain:
             self.outbox.decision("vagus", "resume", pause.covers, "the pause is over")
         if over:
             self.outbox.save()
+        self.certificates.evaluate(now)
+        self.liveness.expired = self.certificates.expired
         self.observer = self.liveness.controller(self.fleet, now)
-        self.liveness.evaluate(self.fleet, now)
+        self.liveness.evaluate(self.fleet, now, lambda node: self._in_maintenance(node, wall))
         self.links.evaluate(self.fleet, now)
         self.quorum_verdict = self.quorum.evaluate(self.fleet, now)
         if self._settled and self._misquoted and now >= self._set_right_from:
@@ -523,10 +528,15 @@ class Brain:
         self.outbox.verdicts(
             (
                 *(self.observer, self.quorum_verdict, *self.liveness.news, *self.links.news),
-                *(*self.load.take_news(), *self.machines.take_news()),
+                *(*self.load.take_news(), *self.machines.take_news(), self.certificates.verdict),
             )
         )
         self.outbox.changed()
+
+    def _in_maintenance(self, node: str, wall: float | None) -> bool:
+        return bool(
+            self.pauses.on(self.fleet, node) or self.failover.windows.over(node, self.fleet.site_of(node), wall)
+        )
 
     def _decide(self, now: float, pairs: Iterable[Pair]) -> None:
         if not (self._settled and self.leadership.leads):

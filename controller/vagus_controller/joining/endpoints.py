@@ -9,7 +9,11 @@ from typing import Final
 
 from vagus_controller.config import Join
 from vagus_controller.core.fleet import cards
+from vagus_controller.core.fleet.facts import (
+    Invalid,
+)
 from vagus_controller.joining.settings import TAILSCALE, TUNNEL_PORT
+from vagus_controller.text.fleet import invalid
 
 # The defaults of k3s (pods, services) and of flannel.
 _CLUSTER: Final = ("10.42.0.0/16", "10.43.0.0/16", "10.244.0.0/16")
@@ -20,8 +24,8 @@ def fault(endpoint: str, join: Join) -> str:
     """Why the backup cannot use `endpoint`; "" if it can."""
     try:
         host = cards.endpoint_host(endpoint)
-    except ValueError as error:
-        return str(error)
+    except Invalid as error:
+        return invalid(error)
     if isinstance(host, str):
         return "it is a Tailscale name, so the backup would fail with Tailscale" if host.endswith(".ts.net") else ""
     if host.is_link_local or host.is_reserved:

@@ -262,6 +262,8 @@ class FleetView(View, frozen=True, kw_only=True):
     standing: str = ""
     # maintenance windows that are open now: nothing moves by itself where they are
     windows: tuple[WindowView, ...] = ()
+    # of the MQTT connections: valid, expiring or expired
+    certificates: VerdictView | None = None
 
 
 class FleetChange(View, frozen=True, kw_only=True):

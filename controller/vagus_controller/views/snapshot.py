@@ -61,6 +61,7 @@ class Snapshot:
             summary=text,
             severity=severity,
             observer=shown(brain.observer, now),
+            certificates=shown(brain.certificates.verdict, now),
             broker=self._broker,
             uptime_s=now - brain.started,
             at=self._at,
@@ -145,10 +146,13 @@ def summary(
         text = "etcd needs attention" if well else f"etcd quorum is {quorum.state.replace('-', ' ')}"
         parts.append((quorum.severity, text))
     # A node that nobody can tell of is not well: "all is well" is a claim.
-    away = [name for name, verdict in nodes.items() if verdict.severity not in (Severity.OK, Severity.INFO)]
-    if away:
-        worst = max((nodes[name].severity for name in away), key=RANK.index)
-        parts.append((worst, f"{some_of(away)}: {nodes[away[0]].state.replace('-', ' ')}"))
+    away = [verdict for verdict in nodes.values() if verdict.state not in ("fresh", "late")]
+    for state in dict.fromkeys(verdict.state for verdict in away):
+        same = [verdict for verdict in away if verdict.state == state]
+        worst = max((verdict.severity for verdict in same), key=RANK.index)
+        parts.append((worst, f"{some_of(verdict.subject for verdict in same)}: {state}"))
+    if (certificates := brain.certificates.verdict).severity is not Severity.OK:
+        parts.append((certificates.severity, certificates.facts.brief))
     impaired = brain.links.dead()
     moved = sorted(pair for pair, intent in brain.failover.intents.items() if intent.origin != "default")
     stuck = brain.failover.stuck()

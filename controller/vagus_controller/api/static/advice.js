@@ -15,9 +15,10 @@ const worstPath = (pair) => worstFirst(pair.paths, (path) => path.verdict)[0];
 export function advice(fleet, joins = false) {
   const found = [];
   const say = (severity, words, href) => found.push({ severity, words, href });
-  const { observer, quorum, pairs, nodes } = fleet;
+  const { observer, quorum, pairs, nodes, certificates } = fleet;
+  if (certificates && bad(certificates)) say(known(certificates.severity), closed(sentence(certificates.reason)));
   if (observer.state === 'blind') {
-    say('critical', 'Check this controller’s own uplink and its MQTT broker first: automatic failover is off until it hears the fleet again.');
+    if (certificates?.state !== 'expired') say('critical', 'Check this controller’s own uplink and its MQTT broker first: automatic failover is off until it hears the fleet again.');
     return found;
   }
   if (!nodes.length) {

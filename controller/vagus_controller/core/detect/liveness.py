@@ -11,6 +11,8 @@
 | duplicate | of two agents of this name, by turns; or each silent for a while | not asked |
 | cloned | in time, of two machines with one machine id | not asked |
 
+A node that stays offline or unknown becomes a warning, unless a pause or a maintenance window covers it.
+
 LocalHealth follows evidence, as in Lifeguard (memberlist): the more sites from which no path reaches a silent node, the
 sooner it is down; and a controller that is late with its own work waits longer for others (`Fleet.patience`).
 
@@ -21,15 +23,29 @@ likelier cause is its own uplink, and no node is declared down.
 from __future__ import annotations
 
 import math
+from collections.abc import Callable, Mapping
 from typing import Final
 
 from vagus_controller.config import Config
-from vagus_controller.core.detect.verdict import ControllerFacts, Verdict, follow
+from vagus_controller.core.detect.facts.certificates import Expiring
+from vagus_controller.core.detect.facts.liveness import (
+    Cloned,
+    Contact,
+    Detail,
+    Duplicate,
+    Observer,
+    Overdue,
+    Rebooted,
+    Sighting,
+    State,
+    Witness,
+)
+from vagus_controller.core.detect.verdict import UNKNOWN_S, ControllerFacts, Facts, Verdict, follow
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.node import DEFAULT_INTERVAL_S, LinkSeen, NodeState
-from vagus_controller.durations import seconds
 from vagus_controller.records import Severity
-from vagus_controller.text.phrases import some
+from vagus_controller.text import certificates
+from vagus_controller.text import liveness as text
 from vagus_protocol.messages import LinkState
 
 # A silent node counts as alive when a peer had its reply within this, and two idle probes of a slow (metered) path.
@@ -42,54 +58,47 @@ _MOST_WITNESSES: Final = 3
 # one name are told from a reboot by their turns.
 _REBOOT_INTERVALS: Final = 3.5
 _REBOOTED_S: Final = 20.0
+# An upgrade or a reboot brings a stopped agent back within this.
+_OFFLINE_S: Final = 120.0
+# A new controller runs for minutes before its nodes have an agent.
+_INSTALL_S: Final = 900.0
 
 _SEVERITY: Final = {
-    "fresh": Severity.OK,
-    "late": Severity.INFO,
-    "offline": Severity.INFO,
-    "cut off": Severity.WARNING,
-    "node down": Severity.CRITICAL,
-    "unknown": Severity.UNKNOWN,
-    "rebooted": Severity.WARNING,
-    "cloned": Severity.WARNING,
-    "duplicate": Severity.CRITICAL,
+    State.FRESH: Severity.OK,
+    State.LATE: Severity.INFO,
+    State.OFFLINE: Severity.INFO,
+    State.CUT_OFF: Severity.WARNING,
+    State.DOWN: Severity.CRITICAL,
+    State.UNKNOWN: Severity.UNKNOWN,
+    State.REBOOTED: Severity.WARNING,
+    State.CLONED: Severity.WARNING,
+    State.DUPLICATE: Severity.CRITICAL,
 }
+_IN_CONTACT: Final = {Contact.CONNECTED: ("connected", Severity.OK), Contact.SETTLING: ("settling", Severity.INFO)}
 _IN_DOUBT: Final = ("blind", "settling")
+# Whether the peer answers probes. That shows that its machine lives, also where the path is unfit for traffic.
+ANSWERING: Final = (LinkState.UP, LinkState.DEGRADED)
+UNANSWERED: Final = (LinkState.DOWN, LinkState.SUSPECT)
 
 
-def witnesses(fleet: Fleet, node: str, now: float) -> tuple[bool | None, list[str]]:
-    """Whether `node`'s fresh peers reach it (None: they cannot tell), and what each says."""
-    reached = False
-    unreached = False
-    contradicted = False
+def witnesses(fleet: Fleet, node: str, now: float) -> tuple[bool | None, tuple[Witness, ...]]:
+    """Whether `node`'s fresh peers reach it (None: they cannot tell), and what each sees."""
     missed_at = _missed_at(fleet.nodes[node])
-    said: list[str] = []
-    for witness in fleet.fresh_watchers(node, now):
-        words = []
-        alive = dead = False
-        for seen in witness.links_to(node):
-            link = seen.link
-            words.append(f"{link.path} {link.state.value}")
-            if _is_old(witness, seen, missed_at, now):
-                words[-1] += ", not asked since"
-            elif link.state in (LinkState.UP, LinkState.DEGRADED):
-                alive = True
-                age = answered(witness, seen, now)
-                if age is not None:
-                    reached = True
-                    words[-1] += f", answered {seconds(age)} ago"
-            elif link.state in (LinkState.DOWN, LinkState.SUSPECT):
-                dead = True
-        if not words:
-            continue
-        said.append(f"{witness.name}: {'; '.join(words)}")
-        contradicted = contradicted or alive
-        unreached = unreached or (dead and not alive)
-    if reached:
-        return True, said
-    if contradicted or not unreached:
-        return None, said
-    return False, said
+    found = tuple(
+        Witness(peer.name, tuple(_sighting(peer, seen, missed_at, now) for seen in links))
+        for peer in fleet.fresh_watchers(node, now)
+        if (links := peer.links_to(node))
+    )
+    current = [each for witness in found for each in witness.paths if not each.stale]
+    if any(each.answered_s is not None for each in current):
+        return True, found
+    states = {each.state for each in current}
+    return False if states.isdisjoint(ANSWERING) and not states.isdisjoint(UNANSWERED) else None, found
+
+
+def _sighting(peer: NodeState, seen: LinkSeen, missed_at: float | None, now: float) -> Sighting:
+    answered_s = answered(peer, seen, now) if seen.link.state in ANSWERING else None
+    return Sighting(seen.link.path, seen.link.state, _is_old(peer, seen, missed_at, now), answered_s)
 
 
 def _missed_at(state: NodeState) -> float | None:
@@ -101,7 +110,7 @@ def _is_old(witness: NodeState, seen: LinkSeen, missed_at: float | None, now: fl
     """Whether a link that is seldom probed had its last reply before the node's first report was missing: it tells
     nothing of a node that fell silent since."""
     every_s = witness.every_s(seen.link.path, seen.link) or 0.0
-    if every_s <= _REACHED_WITHIN_S or seen.link.state not in (LinkState.UP, LinkState.DEGRADED):
+    if every_s <= _REACHED_WITHIN_S or seen.link.state not in ANSWERING:
         return False
     return missed_at is not None and (seen.link.proven_s is None or seen.at - seen.link.proven_s < missed_at)
 
@@ -129,9 +138,9 @@ def _patience(fleet: Fleet, state: NodeState, now: float) -> float:
             for seen in witness.links_to(state.name)
             if not _is_old(witness, seen, _missed_at(state), now)
         ]
-        if any(link in (LinkState.UP, LinkState.DEGRADED) for link in links):
+        if any(link in ANSWERING for link in links):
             return most
-        if links and all(link in (LinkState.DOWN, LinkState.SUSPECT) for link in links):
+        if links and all(link in UNANSWERED for link in links):
             # Of one site they share what may be wrong.
             sites.add(witness.site or witness.name)
     share = math.log(len(sites) + 1) / math.log(_MOST_WITNESSES + 1)
@@ -139,14 +148,17 @@ def _patience(fleet: Fleet, state: NodeState, now: float) -> float:
 
 
 class Liveness:
-    """`verdicts`: of every node, as of the last `evaluate`; `news`: those that it changed."""
+    """`verdicts`: of every node, as of the last `evaluate`; `news`: those that it changed. `expired`: see
+    `Certificates`."""
 
     def __init__(self, config: Config) -> None:
         self._controller_name = config.name
         self._blind_share = config.liveness.blind_share
         self.verdicts: dict[str, Verdict] = {}
         self.news: list[Verdict] = []
-        self._not_fresh: set[str] = set()
+        self.expired: Mapping[str | None, Expiring] = {}
+        # node → since when it is not fresh
+        self._not_fresh: dict[str, float] = {}
         # those whose machine rebooted a moment ago
         self._booted: set[str] = set()
         self._stirs = 0
@@ -158,8 +170,11 @@ class Liveness:
 
     # --- nodes ---------------------------------------------------------------------------------------------------
 
-    def evaluate(self, fleet: Fleet, now: float) -> dict[str, Verdict]:
-        """`verdicts`, brought up to date. Work is done only for nodes that are, or may be, not fresh."""
+    def evaluate(
+        self, fleet: Fleet, now: float, excused: Callable[[str], bool] = lambda _node: False
+    ) -> dict[str, Verdict]:
+        """`verdicts`, brought up to date. Work is done only for nodes that are, or may be, not fresh. `excused`:
+        whether a pause or a maintenance window covers a node."""
         doubt = self.controller(fleet, now)
         names, self._stirs = fleet.stirred(self._stirs)
         overdue = [state.name for state in fleet.overdue(now)]
@@ -167,15 +182,15 @@ class Liveness:
         # A reboot is judged some seconds after it was seen.
         for name in dict.fromkeys((*overdue, *self._not_fresh, *names, *self._booted)):
             before = self.verdicts.get(name)
-            verdict = self._judge(fleet, fleet.nodes[name], before, doubt, now)
+            verdict = self._judge(fleet, fleet.nodes[name], before, doubt, excused, now)
             if verdict is not before:
                 self.verdicts[name] = verdict
                 self.news.append(verdict)
             self._wait_for(fleet.nodes[name], now)
             if verdict.state == "fresh":
-                self._not_fresh.discard(name)
+                self._not_fresh.pop(name, None)
             else:
-                self._not_fresh.add(name)
+                self._not_fresh.setdefault(name, now)
         return self.verdicts
 
     def _wait_for(self, state: NodeState, now: float) -> None:
@@ -185,60 +200,82 @@ class Liveness:
         else:
             self._booted.discard(state.name)
 
-    def _judge(self, fleet: Fleet, state: NodeState, previous: Verdict | None, doubt: Verdict, now: float) -> Verdict:
-        name = state.name
-        found, reason, evidence = "fresh", "reports in time", some([])
+    def _judge(
+        self,
+        fleet: Fleet,
+        state: NodeState,
+        previous: Verdict | None,
+        doubt: Verdict,
+        excused: Callable[[str], bool],
+        now: float,
+    ) -> Verdict:
+        name, facts = state.name, Facts()
+        detail: Detail
         if state.duplicates is not None and state.duplicates.last(state.interval_s, now):
             # Each is heard seldom, and what the last one says of itself is not what the other's peers see.
-            found = "duplicate"
-            reason = f"two agents report as {name}, {state.duplicates.words}: give one of them another name"
+            found, detail = State.DUPLICATE, Duplicate(name, state.duplicates.two_machines)
         elif fleet.is_fresh(state, now):
-            odd = _odd(fleet, state, now)
-            if odd is not None:
-                found, reason = odd
-            elif previous is not None and previous.state == "fresh":
+            found, detail = _reporting(fleet, state, now)
+            if found is State.FRESH and previous is not None and previous.state == found:
                 return previous
+        elif state.said_goodbye:
+            found, detail = State.OFFLINE, None
         else:
-            found, reason, evidence = _overdue(fleet, state, doubt, now)
-        return follow(previous, "liveness", name, found, _SEVERITY[found], reason, evidence, now)
+            found, detail = _overdue(fleet, state, doubt, now)
+        reason, evidence = text.describe(found, detail, doubt)
+        # An agent that restarts with an expired certificate cannot take back its goodbye.
+        expired = self.expired.get(name)
+        if expired is not None and found in (State.CUT_OFF, State.UNKNOWN, State.OFFLINE):
+            reason += f"; {certificates.with_remedy(expired)}"
+            facts = Facts(brief=certificates.brief(expired), remedy=certificates.remedy(expired))
+        severity = Severity.WARNING if self._lasts(state, found, doubt, now) and not excused(name) else _SEVERITY[found]
+        return follow(previous, "liveness", name, found.value, severity, reason, evidence, now, facts)
+
+    def _lasts(self, state: NodeState, found: State, doubt: Verdict, now: float) -> bool:
+        """Whether it has been offline or unknown for too long. Starts that bring no report do not count as a return."""
+        since = max(self._not_fresh.get(state.name, now), state.report_at or 0.0, state.first_seen or 0.0)
+        if found is State.OFFLINE:
+            return now - since >= _OFFLINE_S
+        if found is not State.UNKNOWN or doubt.state in _IN_DOUBT:
+            return False
+        limit_s = _INSTALL_S if state.first_seen is None else max(UNKNOWN_S, _AT_ONCE_INTERVALS * state.interval_s)
+        return now - max(since, doubt.since) >= limit_s
 
     # --- the observer --------------------------------------------------------------------------------------------
 
     def controller(self, fleet: Fleet, now: float) -> Verdict:
         """connected, settling (just connected: too early to miss anyone) or blind."""
         if self._controller is None or self._controller_at != now:
-            state, severity, reason, evidence = self._observe(fleet, now)
-            away = fleet.session_at is not None and not fleet.connected
-            brief = f"no broker session: {fleet.session_reason}" if away else ""
-            facts = ControllerFacts(brief=brief, has_session=not away)
+            found = self._observe(fleet, now)
+            state, severity = _IN_CONTACT.get(found.contact, ("blind", Severity.CRITICAL))
+            reason, evidence = text.describe_observer(found)
+            facts = ControllerFacts(
+                brief=text.observer_brief(found),
+                remedy=certificates.remedy(found.expired) if found.expired is not None else "",
+                has_session=found.contact is not Contact.DISCONNECTED,
+            )
             self._controller = follow(
                 self._controller, "controller", self._controller_name, state, severity, reason, evidence, now, facts
             )
             self._controller_at = now
         return self._controller
 
-    def _observe(self, fleet: Fleet, now: float) -> tuple[str, Severity, str, tuple[str, ...]]:
+    def _observe(self, fleet: Fleet, now: float) -> Observer:
         if fleet.session_at is None:
-            return "blind", Severity.CRITICAL, "not connected to a broker yet", ()
+            return Observer(Contact.NEVER_CONNECTED, session=fleet.session_reason, expired=self.expired.get(None))
         lasted = now - fleet.session_at
         if not fleet.connected:
-            reason = f"no broker session for {seconds(lasted)}: {fleet.session_reason}"
-            return "blind", Severity.CRITICAL, reason, ()
+            return Observer(Contact.DISCONNECTED, lasted, fleet.session_reason, expired=self.expired.get(None))
         if lasted < fleet.most_interval_s and lasted < max(
             (state.interval_s for state in fleet.nodes.values() if _is_online(state)), default=DEFAULT_INTERVAL_S
         ):
-            return (
-                "settling",
-                Severity.INFO,
-                f"listens for {seconds(lasted)} ({fleet.session_reason}); the nodes' reports are on their way",
-                (),
-            )
+            return Observer(Contact.SETTLING, lasted, fleet.session_reason)
         hushed = self._silent_at_once(fleet, now)
         if hushed:
-            names, of = hushed
-            reason = f"{len(names)} of {of} nodes fell silent at once: more likely our own uplink than all of them"
-            return "blind", Severity.CRITICAL, reason, some([f"silent: {name}" for name in names])
-        return "connected", Severity.OK, "connected to the broker, and nodes report", ()
+            names, total = hushed
+            expired = self.expired[names[0]] if all(name in self.expired for name in names) else None
+            return Observer(Contact.MASS_SILENCE, silent=tuple(names), total=total, expired=expired)
+        return Observer(Contact.CONNECTED)
 
     def _silent_at_once(self, fleet: Fleet, now: float) -> tuple[list[str], int] | None:
         """The largest group of nodes whose silence began within one window, and of how many, when it is too large.
@@ -300,52 +337,30 @@ def _heard(state: NodeState) -> float:
     return (state.report_at if state.report_at is not None else state.presence_at) or 0.0
 
 
-def _odd(fleet: Fleet, state: NodeState, now: float) -> tuple[str, str] | None:
-    """(state, reason) of a node that reports in time, and yet is not as it should be."""
+def _reporting(fleet: Fleet, state: NodeState, now: float) -> tuple[State, Detail]:
+    """Of a node that reports in time."""
     if state.rebooted_at is not None:
         told_at = state.rebooted_at + _REBOOT_INTERVALS * state.interval_s
         heard = state.rebooted_at if state.duplicates is None else max(state.rebooted_at, state.duplicates.heard_at)
         if heard + _REBOOT_INTERVALS * state.interval_s <= now <= told_at + _REBOOTED_S:
-            return "rebooted", (
-                f"its machine rebooted unexpectedly, and was away for {seconds(state.away_s)}: power, watchdog, "
-                "or a kernel that stopped"
-            )
+            return State.REBOOTED, Rebooted(state.away_s)
     clones = fleet.clones.get(state.name)
-    if clones:
-        return "cloned", (
-            f"{', '.join(clones)} on another machine has the same /etc/machine-id: a cloned SD card; give one of them "
-            "a new one (systemd-machine-id-setup, after removing the file) and new SSH host keys"
-        )
-    return None
+    return (State.CLONED, Cloned(clones)) if clones else (State.FRESH, None)
 
 
-def _overdue(fleet: Fleet, state: NodeState, doubt: Verdict, now: float) -> tuple[str, str, tuple[str, ...]]:
-    """(state, reason, evidence) of a node that is not fresh."""
-    if state.said_goodbye:
-        return "offline", "its agent was stopped", ()
-    every = f"expected every {seconds(state.interval_s)}"
-    if state.report_at is None:
-        last = "has not reported"
-    else:
-        last = f"last report {seconds(now - state.report_at)} ago, {every}"
-    patience = _patience(fleet, state, now)
+def _overdue(fleet: Fleet, state: NodeState, doubt: Verdict, now: float) -> tuple[State, Overdue]:
+    """Of a node that is not fresh, and has not said goodbye."""
+    silent_s = None if state.report_at is None else now - state.report_at
+    found, patience = Overdue(silent_s, state.interval_s), _patience(fleet, state, now)
     if state.started_at is not None and now - state.started_at <= patience:
-        return "late", "its agent has just started", ()
-    waited = now - _waited_since(fleet, state)
-    if doubt.state not in _IN_DOUBT and waited <= patience:
-        if state.report_at is not None and waited == now - state.report_at:
-            return "late", last, ()
-        return "unknown", f"{last}; none since the controller connected", ()
+        return State.LATE, found._replace(waiting="agent")
     if doubt.state in _IN_DOUBT:
-        if state.report_at is not None and now - state.report_at <= patience:
-            return "late", last, ()
-        return "unknown", f"{last}; but the controller is {doubt.state}: {doubt.reason}", ()
-    if state.lost_connection:
-        last += "; the broker lost its connection"
-    reached, said = witnesses(fleet, state.name, now)
-    if reached:
-        return "cut off", f"silent, but its peers still reach it: {last}", some(said)
-    if reached is None:
-        who = "its peers' words do not agree" if said else "no fresh peer probes it"
-        return "unknown", f"silent, and {who}: {last}", some(said)
-    return "node down", f"silent, and no peer reaches it on any path: {last}", some(said)
+        if silent_s is not None and silent_s <= patience:
+            return State.LATE, found
+        return State.UNKNOWN, found._replace(waiting="controller")
+    waited = now - _waited_since(fleet, state)
+    if waited <= patience:
+        return (State.LATE, found) if waited == silent_s else (State.UNKNOWN, found._replace(waiting="session"))
+    reached, seen = witnesses(fleet, state.name, now)
+    judged = State.UNKNOWN if reached is None else State.CUT_OFF if reached else State.DOWN
+    return judged, found._replace(lost_connection=state.lost_connection, witnesses=seen)

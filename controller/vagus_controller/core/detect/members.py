@@ -12,62 +12,47 @@ import re
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from ipaddress import ip_address, ip_network
-from typing import Final, Literal, NamedTuple
+from typing import Final
 
 from vagus_controller.config import Quality
+from vagus_controller.core.detect.certificates import expiring
 from vagus_controller.core.detect.ends import RELAYED
-from vagus_controller.core.detect.liveness import answered
+from vagus_controller.core.detect.etcd_phrases import Phrase
+from vagus_controller.core.detect.facts.certificates import Expiring, Stage
+from vagus_controller.core.detect.facts.quorum import (
+    LOSS,
+    Absence,
+    Alarm,
+    Attention,
+    Blamed,
+    Causes,
+    Impaired,
+    MemberChange,
+    Missing,
+    PastChange,
+    Split,
+    Starved,
+    Stranger,
+    Timers,
+    Unmoved,
+    Unnamed,
+    Voter,
+)
+from vagus_controller.core.detect.liveness import ANSWERING, UNANSWERED, answered
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.node import LinkSeen
-from vagus_controller.durations import seconds
 from vagus_controller.records import Severity
-from vagus_controller.text.phrases import ms, some
-from vagus_protocol.messages import Certificate, Etcd, EtcdMember, LinkState
+from vagus_protocol.messages import Certificate, Etcd, EtcdMember, LinkState, System
 
-_ROUND_TRIPS_IN_ELECTION: Final = 10.0
-_HEARTBEATS: Final = 2.0
-# Three of a row of messages are lost every few minutes at this share.
-_LOSS: Final = 0.05
 # A write waits for the disk: so long for one is beyond a heartbeat, as etcd's own warnings have it.
 _DISK_S: Final = 0.1
 _TASKS_PER_CORE: Final = 4.0
 _PSI: Final = 0.6
 # etcd ends when it cannot write its log.
 _FULL: Final = 0.99
-_EXPIRES_S: Final = 14 * 86_400.0
 _URGENT_S: Final = 2 * 86_400.0
 _REMEMBER_S: Final = 3600.0
 _MOST_CHANGES: Final = 20
-
-
-class Attention(NamedTuple):
-    """`text`: for the reason; `remedy`: for the evidence, "" for none; `brief`: the text in fewer words. `alone`: no
-    node, link or load explains it; `unmoved`: it is of addresses that cannot fail over."""
-
-    severity: Severity
-    text: str
-    remedy: str = ""
-    brief: str = ""
-    alone: bool = False
-    unmoved: bool = False
-
-
-class Timers(NamedTuple):
-    """etcd's --heartbeat-interval and --election-timeout."""
-
-    heartbeat_s: float
-    election_s: float
-
-    @property
-    def round_trip_s(self) -> float:
-        return min(_HEARTBEATS * self.heartbeat_s, self.election_s / _ROUND_TRIPS_IN_ELECTION)
-
-    def words(self) -> str:
-        return (
-            f"etcd's heartbeat of {ms(self.heartbeat_s)} and election timeout of {ms(self.election_s)} bear "
-            f"{ms(self.round_trip_s)} and {_LOSS:.0%}"
-        )
-
 
 _ETCDS: Final = Timers(0.1, 1.0)
 # k3s and RKE2 set longer ones, and name a member after its host and eight digits.
@@ -97,11 +82,15 @@ def timers_told(members: Iterable[Etcd]) -> Timers | None:
 # --- what explains it ------------------------------------------------------------------------------------------------
 
 
-class Blamed(NamedTuple):
-    """A link, "a--b/path", and what of it etcd's timers do not bear."""
-
-    subject: str
-    text: str
+def causes(fleet: Fleet, voters: Sequence[Voter], timers: Timers, now: float) -> Causes:
+    nodes = sorted({each.node for each in voters if each.node is not None})
+    absent = [each for each in voters if each.standing in ("failing", "unheard")]
+    return Causes(
+        blamed=tuple(unbearable(fleet, nodes, timers, now)),
+        starved=tuple(starved(fleet, nodes, now)),
+        missing=tuple(_missing(fleet, each, each.node, now) for each in absent if each.node is not None),
+        impaired=tuple(impaired(fleet, nodes, now)),
+    )
 
 
 def unbearable(fleet: Fleet, nodes: list[str], timers: Timers, now: float) -> list[Blamed]:
@@ -113,17 +102,17 @@ def unbearable(fleet: Fleet, nodes: list[str], timers: Timers, now: float) -> li
             continue
         trip = max((end.link.rtt_s or 0.0 for end in ends), default=0.0)
         loss = max((end.link.loss_60s or 0.0 for end in ends if end.link.loss_10s), default=0.0)
-        words = [f"RTT {ms(trip)}"] * (trip > timers.round_trip_s) + [f"{loss:.0%} lost"] * (loss >= _LOSS)
-        if words:
+        slow, lossy = trip > timers.round_trip_s, loss >= LOSS
+        if slow or lossy:
             relayed = any(end.link.relay in RELAYED for end in ends)
-            text = f"{a}--{b}/{path}: {', '.join(words)}" + (", relayed" if relayed else "")
-            found.append((trip / timers.round_trip_s + loss / _LOSS, Blamed(f"{a}--{b}/{path}", text)))
-    return [blamed for _, blamed in sorted(found, key=lambda each: (-each[0], each[1]))]
+            blamed = Blamed(f"{a}--{b}/{path}", trip if slow else None, loss if lossy else None, relayed)
+            found.append((trip / timers.round_trip_s + loss / LOSS, blamed))
+    return [blamed for _, blamed in sorted(found, key=lambda each: (-each[0], each[1].subject))]
 
 
-def impaired(fleet: Fleet, nodes: list[str], now: float) -> list[str]:
-    """Links between members that an end does not call plainly up, one line a pair and path."""
-    lines = []
+def impaired(fleet: Fleet, nodes: list[str], now: float) -> list[Impaired]:
+    """Links between members that an end does not call plainly up, one for each pair and path."""
+    found = []
     for a, b, path in _paths(fleet, nodes):
         for node, peer in ((a, b), (b, a)):
             seen = fleet.believed(node, peer, path, now)
@@ -132,32 +121,29 @@ def impaired(fleet: Fleet, nodes: list[str], now: float) -> list[str]:
             link = seen.link
             relayed = link.relay in RELAYED and link.state is not LinkState.DOWN
             if relayed or link.state not in (LinkState.UP, LinkState.UNKNOWN):
-                how = f"relayed ({link.relay.value})" if relayed and link.relay else link.state.value
-                because = f": {link.reason}" if link.reason else ""
-                lines.append(f"{a}--{b}/{path}: {node} sees it {how}{because}")
+                found.append(Impaired(f"{a}--{b}/{path}", node, link, relayed))
                 break
-    return lines
+    return found
 
 
-def starved(fleet: Fleet, nodes: list[str], now: float) -> list[str]:
+def starved(fleet: Fleet, nodes: list[str], now: float) -> list[Starved]:
     """Members whose machine keeps etcd waiting: for its disk, or for the CPU."""
-    lines = []
+    found = []
     for name in nodes:
-        state = fleet.nodes.get(name)
-        system = state.report.system if state is not None and fleet.is_fresh(state, now) and state.report else None
+        system = _system(fleet, name, now)
         if system is None:
             continue
         slow = max(
             (disk for disk in system.disk_io if disk.await_s), key=lambda disk: disk.await_s or 0.0, default=None
         )
         if slow is not None and (slow.await_s or 0.0) >= _DISK_S:
-            lines.append(f"{name}: its disk {slow.device} takes {ms(slow.await_s or 0.0)} for a request")
+            found.append(Starved(name, "disk", slow.await_s or 0.0, slow.device))
         elif system.psi_io is not None and (system.psi_io.full or 0.0) >= _PSI:
-            lines.append(f"{name}: everything on it waits for its disk, {system.psi_io.full:.0%} of the time")
+            found.append(Starved(name, "pressure", system.psi_io.full or 0.0))
         tasks = ((system.runnable or 0) + (system.blocked or 0)) / system.cores
         if tasks >= _TASKS_PER_CORE:
-            lines.append(f"{name}: {tasks:.0f} tasks wait for each core")
-    return lines
+            found.append(Starved(name, "cpu", tasks))
+    return found
 
 
 def _paths(fleet: Fleet, nodes: list[str]) -> Iterable[tuple[str, str, str]]:
@@ -178,33 +164,24 @@ def _carries(fleet: Fleet, pair: tuple[str, str], path: str, ends: list[LinkSeen
 # --- who is missing --------------------------------------------------------------------------------------------------
 
 
-def reach(fleet: Fleet, node: str, now: float) -> str:
-    """By which paths the node's peers reach it, in words; "" when none of them can tell."""
+def _missing(fleet: Fleet, voter: Voter, node: str, now: float) -> Missing:
     alive: dict[str, None] = {}
     dead: dict[str, None] = {}
     for witness in fleet.fresh_watchers(node, now):
         for seen in witness.links_to(node):
             link = seen.link
-            if link.state in (LinkState.UP, LinkState.DEGRADED) and answered(witness, seen, now) is not None:
+            if link.state in ANSWERING and answered(witness, seen, now) is not None:
                 alive[link.path] = None
-            elif link.state in (LinkState.DOWN, LinkState.SUSPECT):
+            elif link.state in UNANSWERED:
                 dead[link.path] = None
-    lost = [path for path in dead if path not in alive]
-    if alive:
-        return f"peers reach its node by {' and '.join(alive)}" + (f", not by {' nor by '.join(lost)}" if lost else "")
-    return f"no peer reaches its node by {' or by '.join(lost)}" if lost else ""
+    system = _system(fleet, node, now)
+    full = next((disk.mount for disk in system.disks if disk.used >= _FULL), None) if system is not None else None
+    return Missing(voter, tuple(alive), tuple(path for path in dead if path not in alive), full)
 
 
-def full_disk(fleet: Fleet, node: str, now: float) -> str:
-    """That a file system of the node's is full, in words; "" when none is, or it does not tell."""
+def _system(fleet: Fleet, node: str, now: float) -> System | None:
     state = fleet.nodes.get(node)
-    system = state.report.system if state is not None and fleet.is_fresh(state, now) and state.report else None
-    full = [disk.mount for disk in system.disks if disk.used >= _FULL] if system is not None else []
-    return f"its file system {full[0]} is full" if full else ""
-
-
-Absence = Literal["", "stopped", "stuck"]
-ABSENCES: Final[dict[Absence, str]] = {"": "", "stopped": "not running", "stuck": "frozen, or starved"}
+    return state.report.system if state is not None and fleet.is_fresh(state, now) and state.report else None
 
 
 def absence(etcd: Etcd) -> Absence:
@@ -216,40 +193,24 @@ def absence(etcd: Etcd) -> Absence:
 
 def _absence_in_words(reason: str) -> Absence:
     """Agents of release 0.1 send no code."""
-    if "no answer" in reason or "frozen" in reason:
+    if Phrase.NO_ANSWER in reason or "frozen" in reason:
         return "stuck"
-    return "stopped" if "refused the connection" in reason or "connection refused" in reason else ""
+    return "stopped" if Phrase.REFUSED in reason or Phrase.CONNECTION_REFUSED in reason else ""
 
 
 # --- what is trouble whatever the state ------------------------------------------------------------------------------
 
 
-def alarms(raised: Iterable[str]) -> list[Attention]:
-    return [
-        Attention(
-            Severity.CRITICAL,
-            f"alarm {alarm}{_MEANS.get(alarm.partition(' ')[0], '')}",
-            _remedy(alarm),
-            f"alarm {alarm}",
-            alone=True,
-        )
-        for alarm in sorted(set(raised))
-    ]
+def severity(found: Attention) -> Severity:
+    if isinstance(found, Expiring):
+        urgent = found.stage is not Stage.WRONG_CLOCK and found.left_s < _URGENT_S
+    else:
+        urgent = isinstance(found, Alarm | Stranger)
+    return Severity.CRITICAL if urgent else Severity.WARNING
 
 
-# Nobody runs on a certificate that ended so long ago; a Raspberry Pi's clock may be decades ahead.
-_CLOCK_WRONG_S: Final = 5 * 365 * 86_400.0
 # Tailscale gives each node one of these addresses itself; they stay on it whatever moves.
 _TAILSCALES: Final = (ip_network("100.64.0.0/10"), ip_network("fd7a:115c:a1e0::/48"))
-_MEANS: Final = {"NOSPACE": " (its disk quota is full: writes are refused)", "CORRUPT": " (its data differ)"}
-
-
-def _remedy(alarm: str) -> str:
-    if "NOSPACE" in alarm:
-        return "writes are refused; compact, defragment, then `etcdctl alarm disarm`"
-    if "CORRUPT" in alarm:
-        return "members' data differ; replace the member named"
-    return "see `etcdctl alarm list`"
 
 
 def unmoved(fleet: Fleet, listed: Sequence[EtcdMember], paths: Mapping[str, str]) -> list[Attention]:
@@ -261,11 +222,7 @@ def unmoved(fleet: Fleet, listed: Sequence[EtcdMember], paths: Mapping[str, str]
     if not used or len(listed) < 2:
         return []
     names = sorted({paths[member.id] for member in listed if member.id in paths})
-    whose = "Tailscale addresses" if used == tailscales else f"addresses that only {' or '.join(names)} carries"
-    brief = f"its members use {whose}, which cannot fail over"
-    text = f"{brief} ({', '.join(some(sorted(used), 3))})"
-    remedy = "make these the service addresses, or let one member after the other join again with its service address"
-    return [Attention(Severity.WARNING, text, remedy, brief, alone=True, unmoved=True)]
+    return [Unmoved(tuple(sorted(used)), () if used == tailscales else tuple(names))]
 
 
 def _hosts(member: EtcdMember) -> list[str]:
@@ -280,36 +237,31 @@ def _is_tailscales(host: str) -> bool:
         return False
 
 
-def certificates(name: str, told: Iterable[Certificate]) -> list[Attention]:
-    """What is wrong with a member's certificates, or will be within 14 days."""
-    found: list[tuple[Severity, str, str]] = []
-    for each in told:
-        whose = f"the certificate of {name} at {each.where}"
-        renew = f"{name}: renew the certificate at {each.where}, and restart etcd if it does not read it anew"
-        if each.expires_s is not None and each.expires_s < -_CLOCK_WRONG_S:
-            text = (
-                f"{whose} has expired by that node's clock, {_days(-each.expires_s)} ago: the clock is probably wrong"
-            )
-            found.append((Severity.WARNING, text, f"{name}: set its clock (timedatectl set-ntp true)"))
-        elif each.expires_s is not None and each.expires_s <= 0:
-            found.append((Severity.CRITICAL, f"{whose} has expired, {_days(-each.expires_s)} ago", renew))
-        elif each.expires_s is not None and each.expires_s < _EXPIRES_S:
-            severity = Severity.CRITICAL if each.expires_s < _URGENT_S else Severity.WARNING
-            found.append((severity, f"{whose} expires in {_days(each.expires_s)}", renew))
-        if each.missing:
-            remedy = f"{name}: issue it with {each.missing} among its subject alternative names"
-            found.append((Severity.WARNING, f"{whose} does not name the service address {each.missing}", remedy))
-    return [Attention(severity, text, remedy, text, alone=True) for severity, text, remedy in found]
+class MemberCertificates:
+    """What each member's agent last read. An agent that starts beside a silent member does not know its peer port, and
+    cannot read the certificate that may be the cause: so what is known stays until the member answers again."""
+
+    def __init__(self) -> None:
+        # node → (role, where) → when it was reported, and the certificate
+        self._known: dict[str, dict[tuple[str, str], tuple[float, Certificate]]] = {}
+
+    def check(self, node: str, etcd: Etcd, now: float) -> list[Attention]:
+        before = {} if etcd.answering else self._known.get(node, {})
+        known = self._known[node] = {key: each for key, each in before.items() if key[0] == "server"}
+        known |= {(each.role, each.where): (now, each) for each in etcd.certificates}
+        found: list[Attention] = []
+        for at, each in known.values():
+            found += expiring("etcd", node, [each], now - at)
+            if each.missing:
+                found.append(Unnamed(node, each.where, each.missing))
+        return found
 
 
-def splits(follows: dict[tuple[int, str], list[str]], name_of: Callable[[str], str]) -> list[str]:
+def splits(follows: dict[tuple[int, str], list[str]], name_of: Callable[[str], str]) -> list[Split]:
     """Members that follow different leaders; `follows`: (term, leader) → who does."""
     if len({leader for _, leader in follows}) < 2:
         return []
-    return [
-        f"split view: {', '.join(names)} {'follows' if len(names) == 1 else 'follow'} {name_of(leader)} at term {term}"
-        for (term, leader), names in sorted(follows.items())
-    ]
+    return [Split(term, name_of(leader), tuple(names)) for (term, leader), names in sorted(follows.items())]
 
 
 # --- who joined and left ---------------------------------------------------------------------------------------------
@@ -319,9 +271,9 @@ class Changes:
     """What became of the member list, for an hour. `news`: what nobody was told of yet."""
 
     def __init__(self) -> None:
-        self.news: list[str] = []
+        self.news: list[MemberChange] = []
         self._known: dict[str, EtcdMember] | None = None
-        self._told: deque[tuple[float, str]] = deque(maxlen=_MOST_CHANGES)
+        self._told: deque[tuple[float, MemberChange]] = deque(maxlen=_MOST_CHANGES)
 
     def observe(self, members: Iterable[EtcdMember], name_of: Callable[[str], str], now: float) -> None:
         """`members`: as one that is part of a quorum has them; `name_of`: an id's node, still known when it is gone."""
@@ -336,22 +288,18 @@ class Changes:
             again = again or next((old for old in gone if set(old.peer_urls) & set(member.peer_urls)), None)
             if again is not None:
                 gone.remove(again)
-                self._tell(f"{name} was replaced: member {again.id} became {member.id}", now)
+                self._tell(MemberChange("replaced", name, member.id, again.id), now)
             else:
-                self._tell(f"{name} joined as a {'learner' if member.learner else 'member'} ({member.id})", now)
+                self._tell(MemberChange("learner" if member.learner else "member", name, member.id), now)
         for member in gone:
-            self._tell(f"{name_of(member.id)} was removed from the cluster (member {member.id})", now)
+            self._tell(MemberChange("removed", name_of(member.id), member.id), now)
         for member in self._known.values():
             if member.id in before and before[member.id].learner and not member.learner:
-                self._tell(f"{name_of(member.id)} votes: it was a learner", now)
+                self._tell(MemberChange("promoted", name_of(member.id), member.id), now)
 
-    def words(self, now: float) -> list[str]:
-        return [f"{text}, {seconds(now - at)} ago" for at, text in self._told if now - at < _REMEMBER_S]
+    def recent(self, now: float) -> list[PastChange]:
+        return [PastChange(change, now - at) for at, change in self._told if now - at < _REMEMBER_S]
 
-    def _tell(self, text: str, now: float) -> None:
-        self._told.append((now, text))
-        self.news.append(text)
-
-
-def _days(value: float) -> str:
-    return f"{value / 86_400:.0f} days" if value >= 2 * 86_400 else seconds(value)
+    def _tell(self, change: MemberChange, now: float) -> None:
+        self._told.append((now, change))
+        self.news.append(change)

@@ -14,6 +14,8 @@ of another cluster, certificates that expire soon or do not name the service add
 addresses are told, and are trouble.
 `members.py` says what is behind it.
 
+"Unknown" is a warning after a minute, and critical if by then no member reads and one is known to fail or hang.
+
 The election that ends a loss of quorum is the end of that, and no churn.
 
 A linearizable read succeeds only with a quorum behind it, so one is proof that there is one; its absence proves loss
@@ -25,20 +27,37 @@ from __future__ import annotations
 
 import re
 from collections import Counter, deque
-from typing import Final, Literal, NamedTuple
+from typing import Final
 
 import msgspec
 
 from vagus_controller.config import Config
 from vagus_controller.core.detect import members
+from vagus_controller.core.detect.etcd_phrases import Phrase
+from vagus_controller.core.detect.facts.certificates import Expiring, Stage
+from vagus_controller.core.detect.facts.quorum import (
+    Alarm,
+    Attention,
+    Causes,
+    Impaired,
+    Learner,
+    Note,
+    Outcome,
+    Split,
+    Status,
+    Stranger,
+    Tally,
+    Timers,
+    Unmoved,
+    Unnamed,
+    Voter,
+)
 from vagus_controller.core.detect.liveness import witnesses
-from vagus_controller.core.detect.members import Attention, Blamed, Timers
-from vagus_controller.core.detect.verdict import RANK, QuorumFacts, Verdict, follow
+from vagus_controller.core.detect.verdict import RANK, UNKNOWN_S, QuorumFacts, Verdict, follow
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.node import NodeState
-from vagus_controller.durations import seconds
 from vagus_controller.records import Severity
-from vagus_controller.text.phrases import some
+from vagus_controller.text import quorum as text
 from vagus_protocol.messages import Etcd, EtcdMember
 
 # etcd's default election timeout is 1 s, drawn from 1 to 2 s, and a split vote draws again; and what is heard of it is
@@ -53,10 +72,6 @@ _MAX_CHANGES: Final = 1000
 _FORGET_TERM_S: Final = 60.0
 # Members that follow different leaders for so long do not just learn of an election one after the other.
 _SPLIT_S: Final = 8.0
-# What an agent says before its first read: neither success nor failure.
-_UNTRIED: Final = ("", "not tried yet")
-# etcd's word to reads that wait while a leader is elected; the next one works.
-_ELECTED: Final = "leader changed"
 # k3s calls the member of node pi1 "pi1-3f2a91bc".
 _K3S_SUFFIX: Final = re.compile(r"-[0-9a-f]{8}$")
 
@@ -68,40 +83,31 @@ _SEVERITY: Final = {
     "lost": Severity.CRITICAL,
     "unknown": Severity.UNKNOWN,
 }
-
-# reads: part of a quorum; electing: answers, knows no leader or just learnt of one; failing: cannot read or does not
-# answer, or its host is dead as its peers see it; unheard: we cannot tell.
-Standing = Literal["reads", "electing", "failing", "unheard"]
-
-
-class _Voter(NamedTuple):
-    name: str
-    node: str | None
-    standing: Standing
-    words: str
-    # None unless the member's own endpoint answers now
-    etcd: Etcd | None
-    # why it does not take part, in a word or two; "" when that is not known
-    brief: str = ""
-    # why it may be well all the same: our own absence or its agent's, not its; "" when it may not
-    excuse: str = ""
-    # nothing answers where it should be, and never did
-    vacant: bool = False
-    # nothing does any more
-    gone: bool = False
-    absence: members.Absence = ""
+_STATE: Final = {
+    Outcome.NO_ETCD: "none",
+    Outcome.HEALTHY: "healthy",
+    Outcome.SINGLE: "healthy",
+    Outcome.NO_MARGIN: "at-risk",
+    Outcome.LEADERLESS: "at-risk",
+    Outcome.CHURNING: "churning",
+    Outcome.LOST: "lost",
+    Outcome.NONE_HEARD: "unknown",
+    Outcome.FEW_HEARD: "unknown",
+    Outcome.FEW_READ: "unknown",
+    Outcome.MARGIN_UNKNOWN: "unknown",
+}
 
 
 class Findings(msgspec.Struct, frozen=True):
-    """What the verdict rests on. `impaired`: links between members that are not up, in words."""
+    """What the verdict rests on. `impaired`: links between members that are not up."""
 
-    voters: tuple[_Voter, ...] = ()
+    voters: tuple[Voter, ...] = ()
     leader: str = ""
     term: int | None = None
     margin: int | None = None
     # node (or, without an agent, the member's own name) of every member, learners too
     members: tuple[str, ...] = ()
-    impaired: tuple[str, ...] = ()
+    impaired: tuple[Impaired, ...] = ()
     # the links, "a--b/path", that carry members' traffic in a way that etcd's timers do not bear
     blamed: tuple[str, ...] = ()
 
@@ -119,6 +125,7 @@ class Quorum:
         self._cluster = ""
         self._node_of: dict[str, str] = {}
         self._joined = members.Changes()
+        self._certificates = members.MemberCertificates()
         # node → the agent's session in which its member answered: agents of release 0.1 do not remember it themselves
         self._answered: dict[str, str] = {}
         self._member_nodes: frozenset[str] = frozenset()
@@ -145,7 +152,7 @@ class Quorum:
     def missing(self) -> frozenset[str]:
         """Those of them that are no part of a quorum, as far as we know."""
         voters = self.findings.voters
-        return frozenset(each.node for each in voters if each.node and each.standing != "reads" and not each.excuse)
+        return frozenset(each.node for each in voters if each.node and each.standing != "reads" and not each.excused)
 
     def evaluate(self, fleet: Fleet, now: float) -> Verdict:
         hosts = [state for state in fleet.nodes.values() if state.runs_etcd]
@@ -158,66 +165,56 @@ class Quorum:
         voters = self._listen(fleet, hosts, now)
         self._member_nodes = frozenset(voter.node for voter in voters if voter.node is not None)
         self._follow_leadership(voters, now)
-        state, reason, margin = self._judge(voters, now)
-        brief = reason
-        severity, evidence = _SEVERITY[state], [f"{voter.name}: {voter.words}" for voter in voters]
-        if state == "healthy" and any(voter.standing != "reads" for voter in voters):
-            severity = Severity.WARNING
-        if state == "unknown" and any(each.vacant for each in voters) and all(each.etcd is None for each in voters):
-            # etcd is down, or the endpoints are wrong: either is for a person.
-            severity = Severity.WARNING
-        if self._is_election(voters, now) and state in ("healthy", "at-risk"):
-            severity = Severity.INFO
-        nodes = sorted(self._member_nodes)
+        tally = self._judge(voters, now)
+        state = _STATE[tally.outcome]
+        severity = self._severity(fleet, state, voters, now)
         well = state in ("none", "healthy") and severity in (Severity.OK, Severity.INFO)
-        impaired = [] if well else members.impaired(fleet, nodes, now)
-        blamed = [] if well else members.unbearable(fleet, nodes, self.timers, now)
-        behind: list[str] = []
-        if not well:
-            reason, behind = self._explain(fleet, state, reason, voters, blamed, now)
-            evidence += behind
-        strangers = self._strangers(heard)
-        evidence += list(strangers.values()) + impaired + self._learners(heard) + self._joined.words(now)
-        split = self._split(voters, now)
-        evidence += split
-        apart = [text for node, text in strangers.items() if self._is_apart(heard[node])]
-        attentions = self._attention(fleet, voters, split, apart, now)
-        for attention in attentions:
-            severity = max(severity, attention.severity, key=RANK.index)
-            reason += f"; {attention.text}"
-            evidence += [f"{attention.text}: {attention.remedy}"] * bool(attention.remedy)
+        causes = Causes() if well else members.causes(fleet, voters, self.timers, now)
+        strangers, split = self._strangers(heard), self._split(voters, now)
+        attentions = self._attention(fleet, voters, split, strangers, now)
+        severity = max((severity, *map(members.severity, attentions)), key=RANK.index)
         leader, term = self._leadership if self._leadership is not None else ("", None)
         self.findings = Findings(
             voters=tuple(voters),
             leader=self._name(leader) if any(voter.standing == "reads" for voter in voters) else "",
             term=term,
-            margin=margin,
+            margin=tally.margin,
             members=self._all_members(voters),
-            impaired=tuple(impaired),
-            blamed=tuple(each.subject for each in blamed),
+            impaired=causes.impaired,
+            blamed=tuple(each.subject for each in causes.blamed),
         )
-        trouble = _trouble(voters)
-        if state == "healthy":
-            brief = trouble or next((each.brief or each.text for each in attentions), "")
-        facts = QuorumFacts(
-            brief=brief,
-            leader_changes=len(self._recent_churn(now)) if state == "churning" else 0,
-            unexplained=state == "churning" and not behind,
-            stopped=tuple(each.name for each in voters if each.absence == "stopped"),
-            stuck=tuple(each.name for each in voters if each.absence == "stuck"),
-            unheard=tuple(each.name for each in voters if _is_unheard(each)),
-            unmoved=next((each.brief for each in attentions if each.unmoved), ""),
-            alone=state == "healthy" and not trouble and any(each.alone for each in attentions[:1]),
-        )
-        self._verdict = follow(
-            self._verdict, "quorum", self._subject, state, severity, reason, some(evidence, 24), now, facts
-        )
+        notes: list[Note] = [*strangers, *causes.impaired, *self._learners(heard), *self._joined.recent(now), *split]
+        reason = text.reason(tally, voters, causes, attentions)
+        evidence = text.evidence(voters, causes, self.timers, notes, attentions)
+        facts = _facts(tally, voters, causes, attentions)
+        self._verdict = follow(self._verdict, "quorum", self._subject, state, severity, reason, evidence, now, facts)
         return self._verdict
+
+    def _severity(self, fleet: Fleet, state: str, voters: list[Voter], now: float) -> Severity:
+        standings = {each.standing for each in voters}
+        if self._is_election(voters, now) and state in ("healthy", "at-risk"):
+            return Severity.INFO
+        if state == "healthy" and standings != {"reads"}:
+            return Severity.WARNING
+        if state == "unknown" and self._unknown_s(fleet, now) >= UNKNOWN_S:
+            broken = "failing" in standings or any(each.absence == "stuck" for each in voters)
+            return Severity.CRITICAL if broken and "reads" not in standings else Severity.WARNING
+        vacant = any(each.status is Status.VACANT for each in voters)
+        if state == "unknown" and vacant and all(each.etcd is None for each in voters):
+            # etcd is down, or the endpoints are wrong: either is for a person.
+            return Severity.WARNING
+        return _SEVERITY[state]
+
+    def _unknown_s(self, fleet: Fleet, now: float) -> float:
+        """For how long the state has been unknown although the controller has its broker."""
+        if self._verdict is None or self._verdict.state != "unknown" or not fleet.connected:
+            return 0.0
+        return now - max(self._verdict.since, fleet.session_at or 0.0)
 
     def take_news(self) -> list[str]:
         """Who joined the cluster or left it since it was called last."""
         news, self._joined.news = self._joined.news, []
-        return news
+        return [text.member_change(each) for each in news]
 
     def changes_1h(self, now: float) -> int:
         """Leader changes in the last hour."""
@@ -267,7 +264,7 @@ class Quorum:
                 if node:
                     self._node_of[member.id] = node
 
-    def _listen(self, fleet: Fleet, hosts: list[NodeState], now: float) -> list[_Voter]:
+    def _listen(self, fleet: Fleet, hosts: list[NodeState], now: float) -> list[Voter]:
         """Every voter and how it stands; while no member list is known, every node that runs etcd counts as one."""
         voters = []
         if not self._membership:
@@ -284,24 +281,20 @@ class Quorum:
                 etcd = voter.etcd
                 if etcd is not None and (self._is_apart(etcd) or etcd.member_id not in ("", member.id)):
                     # It answers and may read; but what it reads is none of this member's.
-                    voter = _Voter(
-                        voter.name, node, "failing", "its node runs another member", None, "runs another member"
-                    )
+                    voter = Voter(voter.name, node, Status.OTHER_MEMBER)
                 voters.append(voter)
         return sorted(voters, key=lambda voter: voter.name)
 
-    def _strangers(self, heard: dict[str, Etcd]) -> dict[str, str]:
+    def _strangers(self, heard: dict[str, Etcd]) -> list[Stranger]:
         """Nodes whose etcd is not, or no longer, a member of the cluster."""
         listed = {member.id for member in self._membership}
-        return {
-            node: f"{node}: its etcd is of another cluster ({etcd.cluster_id}), with data of its own"
-            if self._is_apart(etcd)
-            else f"{node}: its etcd is not a member of this cluster, and does not count"
+        return [
+            Stranger(node, etcd.cluster_id if self._is_apart(etcd) else None)
             for node, etcd in heard.items()
             if listed and etcd.member_id and (self._is_apart(etcd) or etcd.member_id not in listed)
-        }
+        ]
 
-    def _all_members(self, voters: list[_Voter]) -> tuple[str, ...]:
+    def _all_members(self, voters: list[Voter]) -> tuple[str, ...]:
         if not self._membership:
             return tuple(voter.name for voter in voters)
         return tuple(sorted(self._name(member.id) for member in self._membership))
@@ -314,77 +307,50 @@ class Quorum:
         names = (member.name for member in self._membership if member.id == member_id)
         return next(names, "") or member_id
 
-    def _learners(self, heard: dict[str, Etcd]) -> list[str]:
+    def _learners(self, heard: dict[str, Etcd]) -> list[Learner]:
         most = max((etcd.applied_index or 0 for etcd in heard.values()), default=0)
-        lines = []
+        found = []
         for member in self._membership:
             if member.learner:
                 name = self._name(member.id)
                 etcd = heard.get(self._node_of.get(member.id, ""))
                 behind = most - (etcd.applied_index or 0) if etcd is not None and etcd.answering else None
-                how = "does not answer" if behind is None else f"{behind} entries behind"
-                lines.append(f"{name} is a learner, {how}: it does not vote")
-        return lines
+                found.append(Learner(name, behind))
+        return found
 
     # --- what is behind it ---------------------------------------------------------------------------------------
 
-    def _explain(
-        self, fleet: Fleet, state: str, reason: str, voters: list[_Voter], blamed: list[Blamed], now: float
-    ) -> tuple[str, list[str]]:
-        """The reason with what is behind it, and the evidence for that."""
-        nodes = sorted(self._member_nodes)
-        behind = [f"{each.text}; {self.timers.words()}" for each in blamed]
-        behind += members.starved(fleet, nodes, now)
-        missing = []
-        for voter in voters:
-            if voter.standing in ("failing", "unheard") and voter.node is not None:
-                reached = members.reach(fleet, voter.node, now)
-                behind += [f"{voter.name}: {reached}"] * bool(reached)
-                full = members.full_disk(fleet, voter.node, now)
-                words = ", ".join(part for part in (voter.brief, full, reached) if part)
-                missing += [f"{voter.name}: {words}"] * bool(words)
-        if missing and state in ("lost", "at-risk", "healthy"):
-            reason += f" ({'; '.join(some(missing, 4))})"
-        if state == "churning" or (state in ("at-risk", "lost") and blamed and not missing):
-            if blamed:
-                reason += f"; {'; '.join(each.text for each in blamed[:2])}: more than etcd's timers bear"
-            elif behind:
-                reason += f"; {behind[0]}"
-            elif state == "churning":
-                reason += "; no link, disk or load between its members explains it: etcd's own log would"
-        return reason, behind
-
-    def _split(self, voters: list[_Voter], now: float) -> list[str]:
+    def _split(self, voters: list[Voter], now: float) -> list[Split]:
         follows: dict[tuple[int, str], list[str]] = {}
         for voter in voters:
             if voter.etcd is not None and voter.etcd.leader_id:
                 follows.setdefault((voter.etcd.term or 0, voter.etcd.leader_id), []).append(voter.name)
-        lines = members.splits(follows, self._name)
-        self._split_since = (now if self._split_since is None else self._split_since) if lines else None
-        return lines
+        found = members.splits(follows, self._name)
+        self._split_since = (now if self._split_since is None else self._split_since) if found else None
+        return found
 
     def _attention(
-        self, fleet: Fleet, voters: list[_Voter], split: list[str], apart: list[str], now: float
+        self, fleet: Fleet, voters: list[Voter], split: list[Split], strangers: list[Stranger], now: float
     ) -> list[Attention]:
         """What is trouble whatever the state."""
-        found = members.alarms(alarm for voter in voters if voter.etcd is not None for alarm in voter.etcd.alarms)
-        remedy = "remove the data of the wrong one, and let it join the other"
-        found += [Attention(Severity.CRITICAL, text, remedy) for text in apart]
+        alarms = {alarm for voter in voters if voter.etcd is not None for alarm in voter.etcd.alarms}
+        found: list[Attention] = [Alarm(each) for each in sorted(alarms)]
+        found += [each for each in strangers if each.cluster is not None]
         # The views of one moment are not of one moment: reports are two seconds apart.
         if self._split_since is not None and now - self._split_since >= _SPLIT_S:
-            found.append(Attention(Severity.WARNING, split[-1]))
+            found.append(split[-1])
         found += members.unmoved(fleet, self._membership, self._path_of)
         # Also of learners, and of members that do not answer: that may be why.
         for name in self._all_members(voters):
             state = fleet.nodes.get(name)
             etcd = _heard(fleet, state, now) if state is not None else None
             if etcd is not None:
-                found += members.certificates(name, etcd.certificates)
+                found += self._certificates.check(name, etcd, now)
         return found
 
     # --- the leader ----------------------------------------------------------------------------------------------
 
-    def _follow_leadership(self, voters: list[_Voter], now: float) -> None:
+    def _follow_leadership(self, voters: list[Voter], now: float) -> None:
         """Count changes of (leader, term) as the most advanced member sees them."""
         views = [
             (voter.etcd.term, voter.etcd.leader_id)
@@ -407,7 +373,7 @@ class Quorum:
         elif term < known[1] and now - self._leadership_at > _FORGET_TERM_S:
             self._leadership, self._leadership_at = (leader, term), now
 
-    def _is_election(self, voters: list[_Voter], now: float) -> bool:
+    def _is_election(self, voters: list[Voter], now: float) -> bool:
         """Whether what is missing is but an election, and not for long."""
         missing = {voter.standing for voter in voters} - {"reads"}
         if "electing" not in missing:
@@ -419,56 +385,62 @@ class Quorum:
 
     # --- the finding ---------------------------------------------------------------------------------------------
 
-    def _judge(self, voters: list[_Voter], now: float) -> tuple[str, str, int | None]:
-        """(state, reason, margin)"""
-        count = len(voters)
-        if not count:
-            return "none", "no node runs etcd", None
+    def _judge(self, voters: list[Voter], now: float) -> Tally:
+        if not voters:
+            return Tally(Outcome.NO_ETCD)
+        count, by = len(voters), Counter(each.standing for each in voters)
         majority = count // 2 + 1
-        by = _by_standing(voters)
-        reads = len(by["reads"])
-        excuses, trouble = _excuses(voters), _trouble(voters)
-        if not reads:
-            if not any(voter.etcd is not None or voter.gone for voter in voters):
+        leaderless_since, self._leaderless_since = self._leaderless_since, None
+        if not by["reads"]:
+            if not any(each.etcd is not None or each.status is Status.GONE for each in voters):
                 # Whatever else speaks for it: that hosts are dead, say, as one sees it that may be cut off itself.
-                self._leaderless_since = None
-                return "unknown", f"no member of {count} is heard: {trouble}", None
-            return self._without_reads(by, count, majority, trouble, now)
-        self._leaderless_since = None
-        tail = f"; {trouble}" if trouble else ""
-        if reads + len(by["failing"]) + len(by["electing"]) < majority:
-            return "unknown", f"a read works through {', '.join(by['reads'])}, but most members are unheard{tail}", None
-        margin = max(reads - majority, 0)
-        leader = self._name(self._leadership[0]) if self._leadership is not None else "unknown"
-        churn = self._recent_churn(now)
+                return Tally(Outcome.NONE_HEARD)
+            # A member that accepts connections and says nothing has started without a quorum.
+            hanging = sum(each.status is Status.VACANT and each.absence == "stuck" for each in voters)
+            if by["unheard"] - hanging >= majority:
+                return Tally(Outcome.FEW_HEARD)
+            self._leaderless_since = now if leaderless_since is None else leaderless_since
+            lasted = now - self._leaderless_since
+            was_lost = self._verdict is not None and self._verdict.state == "lost"
+            lost = count - by["failing"] < majority or lasted >= _ELECTION_S or was_lost
+            return Tally(Outcome.LOST if lost else Outcome.LEADERLESS, 0, leaderless_s=lasted)
+        if count - by["unheard"] < majority:
+            return Tally(Outcome.FEW_READ)
+        margin = max(by["reads"] - majority, 0)
+        leader = self._name(self._leadership[0]) if self._leadership is not None else None
+        churn = tuple(at for at in self._churn if at > now - _CHURN_WINDOW_S)
         if len(churn) >= _CHURN_CHANGES:
-            rate = f"one every {seconds((churn[-1] - churn[0]) / (len(churn) - 1))}"
-            return "churning", f"{len(churn)} leader changes in 5 min ({rate}), now {leader}{tail}", margin
-        if not margin and count > 1 and excuses:
-            return "unknown", f"{reads} of {count} members read; {excuses}", None
-        if count == 1:
-            return "healthy", f"the only member reads, and one member tolerates no failure{tail}", 0
-        if margin:
-            return "healthy", f"{reads} of {count} members read, {margin} more may fail, leader {leader}{tail}", margin
-        return "at-risk", f"{reads} of {count} members read: one more failure loses quorum{tail}", 0
+            return Tally(Outcome.CHURNING, margin, leader, churn)
+        if margin or count == 1:
+            return Tally(Outcome.HEALTHY if margin else Outcome.SINGLE, margin, leader)
+        return Tally(Outcome.MARGIN_UNKNOWN) if any(each.excused for each in voters) else Tally(Outcome.NO_MARGIN, 0)
 
-    def _recent_churn(self, now: float) -> list[float]:
-        return [at for at in self._churn if at > now - _CHURN_WINDOW_S]
 
-    def _without_reads(
-        self, by: dict[Standing, list[str]], count: int, majority: int, trouble: str, now: float
-    ) -> tuple[str, str, int | None]:
-        failing, electing = len(by["failing"]), len(by["electing"])
-        if count - failing - electing >= majority:
-            self._leaderless_since = None
-            return "unknown", f"only {failing + electing} of {count} members are heard: {trouble}", None
-        if self._leaderless_since is None:
-            self._leaderless_since = now
-        lasted = now - self._leaderless_since
-        was_lost = self._verdict is not None and self._verdict.state == "lost"
-        if count - failing < majority or lasted >= _ELECTION_S or was_lost:
-            return "lost", f"no member of {count} can read, {majority} must agree: {trouble}", 0
-        return "at-risk", f"no leader for {seconds(lasted)}: an election, or quorum is going: {trouble}", 0
+def _facts(tally: Tally, voters: list[Voter], causes: Causes, attentions: list[Attention]) -> QuorumFacts:
+    whole = _STATE[tally.outcome] == "healthy" and all(each.standing == "reads" for each in voters)
+    expiring = sorted((each for each in attentions if isinstance(each, Expiring)), key=lambda each: each.left_s > 0)
+    cause: Attention | None = None
+    if whole:
+        # Of equally grave ones alarms come first, then certificates: they get worse by themselves.
+        candidates: list[Attention] = [
+            *(each for each in attentions if isinstance(each, Alarm)),
+            *expiring,
+            *attentions,
+        ]
+        cause = max(candidates, key=lambda each: RANK.index(members.severity(each)), default=None)
+    elif not any(each.status is Status.NODE_DOWN for each in voters):
+        cause = next((each for each in expiring if each.stage is Stage.EXPIRED), None)
+    return QuorumFacts(
+        brief=text.brief(tally, voters, cause),
+        remedy=text.remedy(cause) if isinstance(cause, Expiring) else "",
+        leader_changes=len(tally.churn),
+        unexplained=bool(tally.churn) and not causes.found,
+        stopped=tuple(each.name for each in voters if each.absence == "stopped"),
+        stuck=tuple(each.name for each in voters if each.absence == "stuck"),
+        unheard=tuple(each.name for each in voters if each.unreported),
+        unmoved=next((text.attention_brief(each) for each in attentions if isinstance(each, Unmoved)), ""),
+        alone=whole and isinstance(cause, Alarm | Unmoved | Unnamed | Expiring),
+    )
 
 
 def _told(state: NodeState) -> Etcd | None:
@@ -480,100 +452,44 @@ def _heard(fleet: Fleet, state: NodeState, now: float) -> Etcd | None:
     return _told(state) if fleet.is_fresh(state, now) else None
 
 
-def _stand(fleet: Fleet, name: str, state: NodeState | None, answered: dict[str, str], now: float) -> _Voter:
+def _stand(fleet: Fleet, name: str, state: NodeState | None, answered: dict[str, str], now: float) -> Voter:
     """`answered`: node → the agent's session in which its member did."""
     if state is None:
-        return _Voter(name, None, "unheard", "no agent of this fleet reports it", None)
-    node = state.name
-    etcd = _heard(fleet, state, now)
+        return Voter(name, None, Status.NO_AGENT)
+    node, etcd = state.name, _heard(fleet, state, now)
     if etcd is None:
-        if state.said_goodbye:
-            return _Voter(name, node, "unheard", "its agent was stopped", None)
-        if fleet.is_fresh(state, now):
-            return _Voter(name, node, "unheard", "its agent does not report etcd yet", None)
-        since = fleet.session_at
-        if since is not None and (state.report_at or 0.0) < since and now - since <= fleet.silent_after(state):
-            words = "no report since the controller connected"
-            return _Voter(name, node, "unheard", words, None, excuse=words)
-        reached, _ = witnesses(fleet, node, now)
-        if reached is False:
-            return _Voter(name, node, "failing", "its agent is silent and no peer reaches the node", None, "missing")
-        return _Voter(name, node, "unheard", "its agent is silent", None)
-    if not etcd.answering:
-        reason = etcd.reason or "no reason given"
-        if etcd.absence == "unasked":
-            return _Voter(
-                name, node, "unheard", f"cannot be asked: {reason}", None, excuse=f"cannot be asked: {reason}"
-            )
-        standing: Standing = (
-            "failing"
-            if etcd.absence == "gone" or (not etcd.absence and answered.get(node) == state.session)
-            else "unheard"
-        )
-        words = f"does not answer: {reason}"
-        return _Voter(
-            name,
-            node,
-            standing,
-            words,
-            None,
-            members.ABSENCES[members.absence(etcd)],
-            vacant=standing == "unheard",
-            gone=standing == "failing",
-            absence=members.absence(etcd),
-        )
+        return Voter(name, node, _unreported(fleet, state, now))
+    if etcd.answering:
+        return Voter(name, node, _answering(etcd), etcd)
+    if etcd.absence == "unasked":
+        return Voter(name, node, Status.UNASKED, etcd)
+    gone = etcd.absence == "gone" or (not etcd.absence and answered.get(node) == state.session)
+    return Voter(name, node, Status.GONE if gone else Status.VACANT, etcd, members.absence(etcd))
+
+
+def _unreported(fleet: Fleet, state: NodeState, now: float) -> Status:
+    if state.said_goodbye:
+        return Status.AGENT_STOPPED
+    if fleet.is_fresh(state, now):
+        return Status.AGENT_STARTING
+    since = fleet.session_at
+    if since is not None and (state.report_at or 0.0) < since and now - since <= fleet.silent_after(state):
+        return Status.AWAITED
+    return Status.NODE_DOWN if witnesses(fleet, state.name, now)[0] is False else Status.AGENT_SILENT
+
+
+def _answering(etcd: Etcd) -> Status:
     if etcd.age_s > etcd.patience_s:
         # The agent gives up a frozen member sooner: it is itself that gets no further.
-        return _Voter(
-            name, node, "unheard", f"its last answer is {seconds(etcd.age_s)} old", None, "frozen, or its agent is"
-        )
-    if etcd.term is None and etcd.read_s is not None:
-        return _Voter(name, node, "reads", f"reads in {etcd.read_s * 1000:.0f} ms; {etcd.reason}", etcd)
-    untried = etcd.read_s is None and etcd.read_error in _UNTRIED
-    if etcd.read_s is None and etcd.read_error.endswith(_ELECTED):
-        return _Voter(name, node, "electing", "answers, and its leader has just changed", etcd)
+        return Status.STALE
+    fails = etcd.read_s is None and etcd.read_error not in ("", Phrase.UNTRIED)
+    if fails and etcd.read_error.endswith(Phrase.ELECTED):
+        return Status.NEW_LEADER
     if not etcd.leader_id and etcd.term is not None:
-        if etcd.read_s is None and not untried:
-            return _Voter(name, node, "failing", f"no leader, and reads fail: {etcd.read_error}", etcd)
-        return _Voter(name, node, "electing", "answers, but knows no leader", etcd)
-    if untried:
-        return _Voter(name, node, "unheard", "answers, but no read was tried yet", etcd)
+        return Status.NO_LEADER_NO_READS if fails else Status.NO_LEADER
     if etcd.read_s is None:
-        return _Voter(name, node, "failing", f"reads fail: {etcd.read_error}", etcd)
-    return _Voter(name, node, "reads", f"reads in {etcd.read_s * 1000:.0f} ms, term {etcd.term}", etcd)
-
-
-def _by_standing(voters: list[_Voter]) -> dict[Standing, list[str]]:
-    by: dict[Standing, list[str]] = {"reads": [], "electing": [], "failing": [], "unheard": []}
-    for voter in voters:
-        by[voter.standing].append(voter.name)
-    return by
-
-
-def _is_unheard(voter: _Voter) -> bool:
-    return voter.standing == "unheard" and not (voter.vacant or voter.excuse)
-
-
-def _trouble(voters: list[_Voter]) -> str:
-    """Who is no part of a quorum, and how; "" when all are."""
-    by, vacant = _by_standing(voters), [voter.name for voter in voters if voter.vacant]
-    reads, excuses = bool(by["reads"]), _excuses(voters)
-    wrong = (
-        (by["failing"] + vacant * reads, "failing"),
-        (by["electing"], "without a leader"),
-        (vacant * (not reads), "never answered: etcd is down there, or etcd.endpoint is wrong"),
-        ([each.name for each in voters if _is_unheard(each)], "unheard"),
-    )
-    return "; ".join([f"{', '.join(names)} {words}" for names, words in wrong if names] + [excuses] * bool(excuses))
-
-
-def _excuses(voters: list[_Voter]) -> str:
-    """Each once, with those whose it is."""
-    whose: dict[str, list[str]] = {}
-    for voter in voters:
-        if voter.excuse:
-            whose.setdefault(voter.excuse, []).append(voter.name)
-    return "; ".join(some([f"{', '.join(names)} {excuse}" for excuse, names in whose.items()], 2))
+        return Status.READS_FAIL if fails else Status.UNTRIED
+    return Status.READS
 
 
 def _match(member: EtcdMember, nodes: list[NodeState]) -> str:

@@ -13,6 +13,12 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
+from vagus_controller.core.fleet.facts import (
+    CardFault,
+    Flaw,
+    Ignored,
+    Invalid,
+)
 from vagus_protocol.codec import encode
 from vagus_protocol.messages import Card, Member, Tunnel
 
@@ -31,46 +37,46 @@ class Checked(NamedTuple):
     """`member`: what is usable of a card, or None. `faults`: what was left out, and why."""
 
     member: Member | None
-    faults: tuple[str, ...]
+    faults: tuple[CardFault, ...]
 
 
 def check(member: Member) -> Checked:
     """A bad address or key refuses the card. A bad endpoint or LAN address is left out: the node works without it."""
-    faults: list[str] = []
+    faults: list[CardFault] = []
     try:
         if len(encode(Card(v=1, fleet="", member=member))) > _MAX_BYTES:
-            raise ValueError(f"it is larger than {_MAX_BYTES} bytes")
+            raise Invalid(Flaw.TOO_LARGE, _MAX_BYTES)
         usable = replace(
             member,
             addresses=_addresses(member.addresses),
             paths={path: _addresses(addresses) for path, addresses in member.paths.items()},
             tunnels={path: _tunnel(path, tunnel, faults) for path, tunnel in member.tunnels.items()},
         )
-    except ValueError as error:
-        return Checked(None, (f"card refused: {error}; correct its agent.toml",))
+    except Invalid as error:
+        return Checked(None, (error,))
     return Checked(usable, tuple(faults))
 
 
 def address(text: str) -> Address:
-    """An address that another machine can send to. Raises ValueError."""
+    """An address that another machine can send to. Raises Invalid."""
     try:
         found = ip_address(text)
     except ValueError:
-        raise ValueError(f"{text[:64]!r} is not an IP address") from None
+        raise Invalid(Flaw.NO_ADDRESS, text) from None
     if isinstance(found, IPv6Address):
         if found.scope_id is not None:
-            raise ValueError(f"{text[:64]!r} names an interface, which means nothing on another node")
+            raise Invalid(Flaw.SCOPED, text)
         found = found.ipv4_mapped or found
     if found.is_unspecified or found.is_loopback or found.is_multicast or str(found) == "255.255.255.255":
-        raise ValueError(f"other nodes cannot reach {found}")
+        raise Invalid(Flaw.UNREACHABLE, found)
     return found
 
 
 def endpoint_host(endpoint: str) -> Address | str:
-    """The address or the lower-case name in HOST:PORT. Raises ValueError."""
+    """The address or the lower-case name in HOST:PORT. Raises Invalid."""
     parts = _ENDPOINT.fullmatch(endpoint)
     if parts is None or not 0 < int(parts["port"]) < 65536:
-        raise ValueError("expected HOST:PORT with a port from 1 to 65535, and an IPv6 address in [ ]")
+        raise Invalid(Flaw.NO_ENDPOINT)
     host = parts["ipv6"] or parts["host"]
     if parts["ipv6"]:
         return address(host)
@@ -79,10 +85,10 @@ def endpoint_host(endpoint: str) -> Address | str:
     except UnicodeError:
         name = ""
     if not _HOST_NAME.fullmatch(name):
-        raise ValueError(f"{host[:64]!r} is not a host name")
+        raise Invalid(Flaw.NO_HOST_NAME, host)
     last = name.rpartition(".")[2]
     if last == "localhost":
-        raise ValueError(f"other nodes cannot reach {name}")
+        raise Invalid(Flaw.UNREACHABLE, name)
     return address(host) if _NUMBER.fullmatch(last) else name
 
 
@@ -90,21 +96,21 @@ def _addresses(texts: Iterable[str]) -> tuple[str, ...]:
     return tuple(dict.fromkeys(str(address(text)) for text in texts))
 
 
-def _tunnel(path: str, tunnel: Tunnel, faults: list[str]) -> Tunnel:
+def _tunnel(path: str, tunnel: Tunnel, faults: list[CardFault]) -> Tunnel:
     if not _KEY.fullmatch(tunnel.key):
-        raise ValueError(f"its WireGuard key on path {path} is not 32 bytes in base64")
+        raise Invalid(Flaw.BAD_KEY, path)
     endpoint, lan = tunnel.endpoint, []
     if endpoint:
         try:
             endpoint_host(endpoint)
-        except ValueError as error:
-            faults.append(f"endpoint {endpoint[:80]!r} of path {path} ignored: {error}; correct its agent.toml")
+        except Invalid as error:
+            faults.append(Ignored(path, error, endpoint))
             endpoint = ""
     for text in tunnel.lan:
         try:
             lan.append(str(address(text)))
-        except ValueError as error:
-            faults.append(f"LAN address of path {path} ignored: {error}")
+        except Invalid as error:
+            faults.append(Ignored(path, error))
     # The last character has two spare bits: four texts are the same key.
     key = b64encode(b64decode(tunnel.key)).decode()
     return replace(tunnel, key=key, endpoint=endpoint, relay=tunnel.relay and bool(endpoint), lan=tuple(lan))

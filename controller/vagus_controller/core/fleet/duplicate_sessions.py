@@ -24,14 +24,14 @@ _INTERVALS: Final = 4.0
 
 class DuplicateSessions:
     """Of one node. `heard_at`: when the agent that is not believed had something new to say; `spoke`: whether that was
-    the last word; `words`: who they are."""
+    the last word; `two_machines`: whether they run on different ones."""
 
-    __slots__ = ("_lasts_s", "_sure", "_turns", "heard_at", "spoke", "words")
+    __slots__ = ("_lasts_s", "_sure", "_turns", "heard_at", "spoke", "two_machines")
 
     def __init__(self) -> None:
         self.heard_at = -math.inf
         self.spoke = False
-        self.words = ""
+        self.two_machines = False
         self._turns = 0
         self._sure = False
         self._lasts_s = _LEAST_S
@@ -45,8 +45,7 @@ class DuplicateSessions:
         self._turns += not self.spoke
         self._sure = self._sure or self._turns >= _ENOUGH
         self.spoke, self.heard_at = True, now
-        machines = "two machines: a cloned SD card, or a copied configuration"
-        self.words = machines if other_boot else "two agents on one machine"
+        self.two_machines = other_boot
         return self._sure
 
     def believed(self) -> None:

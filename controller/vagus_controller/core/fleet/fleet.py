@@ -20,9 +20,20 @@ from msgspec.structs import replace
 
 from vagus_controller.config import Config
 from vagus_controller.core.fleet.duplicate_sessions import DuplicateSessions
+from vagus_controller.core.fleet.facts import (
+    Arrival,
+    Dropped,
+    Gap,
+    News,
+    Offline,
+    Reboot,
+    Session,
+    TwoAgents,
+)
 from vagus_controller.core.fleet.node import DEFAULT_INTERVAL_S, NO_SEQ, LinkSeen, NodeState
 from vagus_controller.core.fleet.trip import Trip
 from vagus_controller.records import Severity
+from vagus_controller.text import fleet as text
 from vagus_protocol.messages import Event, EventKind, Observed, Presence, Report
 
 NoticeKind = Literal["joined", "offline", "restart", "reboot", "gap", "dropped", "duplicate", "refused", "session"]
@@ -41,8 +52,12 @@ class Notice(NamedTuple):
 
     kind: NoticeKind
     subject: str
-    text: str
+    news: News
     severity: Severity
+
+    @property
+    def text(self) -> str:
+        return text.describe(self.subject, self.news)
 
 
 class Fleet:
@@ -89,10 +104,13 @@ class Fleet:
         if connected == self.connected and self.session_at is not None:
             return ()
         self.connected, self.session_at, self.session_reason = connected, now, reason
-        if connected:
-            return (Notice("session", self.config.name, f"connected to the broker: {reason}", Severity.INFO),)
-        text = f"the controller's broker session is gone: {reason}"
-        return (Notice("session", self.config.name, text, Severity.CRITICAL),)
+        severity = Severity.INFO if connected else Severity.CRITICAL
+        return (Notice("session", self.config.name, Session(connected, reason), severity),)
+
+    def on_failed_attempt(self, reason: str) -> None:
+        """Why we cannot connect says more than how the last session ended."""
+        if not self.connected:
+            self.session_reason = reason
 
     def expect(self, name: str) -> None:
         """A node that was added while we run."""
@@ -108,7 +126,7 @@ class Fleet:
     def on_sleep(self, slept_s: float, now: float) -> None:
         """We did nothing for so long: as good as a new session, since what is heard next was said in the meantime."""
         if self.connected:
-            self.session_at, self.session_reason = now, f"after standing still for {slept_s:.0f} s"
+            self.session_at, self.session_reason = now, text.woke(slept_s)
 
     def on_report(self, report: Report, now: float, payload: bytes = b"") -> tuple[Notice, ...]:
         """`payload`: what the report was decoded from, where it is at hand."""
@@ -139,11 +157,11 @@ class Fleet:
         if state.seq >= 0 and lost > 0 and not self._deaf_since(state.report_at):
             state.lost_reports += lost
             if self._is_due("gap", state.name, now):
-                text = f"{lost} report{'s' * (lost > 1)} lost on the way (sequence {state.seq} to {report.seq})"
-                notices.append(Notice("gap", state.name, text, Severity.INFO))
+                notices.append(Notice("gap", state.name, Gap(state.seq, report.seq), Severity.INFO))
         if report.dropped_events > state.dropped_events and self._is_due("dropped", state.name, now):
-            text = f"the agent dropped {report.dropped_events - state.dropped_events} events from its full backlog"
-            notices.append(Notice("dropped", state.name, text, Severity.WARNING))
+            notices.append(
+                Notice("dropped", state.name, Dropped(report.dropped_events - state.dropped_events), Severity.WARNING)
+            )
         state.dropped_events = report.dropped_events
         state.take(report, payload, now)
         state.note(report)
@@ -186,8 +204,7 @@ class Fleet:
         self._stir(state.name)
         if not presence.online and before is not None and before.online:
             severity = Severity.WARNING if presence.is_last_will else Severity.INFO
-            text = f"offline: {presence.reason or 'said goodbye'}"
-            notices.append(Notice("offline", state.name, text, severity))
+            notices.append(Notice("offline", state.name, Offline(presence.reason), severity))
         return tuple(notices)
 
     def on_event(self, event: Event, now: float) -> tuple[Notice, ...]:
@@ -354,8 +371,7 @@ class Fleet:
         if state is None:
             if self._expected:
                 if self._is_due("refused", name, now):
-                    text = f"refused: {name} is not in this controller's `nodes`; add it there, or stop its agent"
-                    notices.append(Notice("refused", name, text, Severity.WARNING))
+                    notices.append(Notice("refused", name, Arrival.REFUSED, Severity.WARNING))
                 return None
             state = self._nodes[name] = NodeState(name)
             self._sorted = False
@@ -364,7 +380,7 @@ class Fleet:
             self._place(state)
             self._stir(name)
             if self.connected and self.session_at is not None and now - self.session_at > _RETAINED_S:
-                notices.append(Notice("joined", name, f"{name} reports for the first time", Severity.INFO))
+                notices.append(Notice("joined", name, Arrival.JOINED, Severity.INFO))
         return state
 
     def _takes_session(
@@ -397,7 +413,7 @@ class Fleet:
                 state.presence, state.presence_at, state._duplicate_presence = state._duplicate_presence, now, None
             self._place(state)
             if known and not back and (not boot_id or boot_id == state.boot_id):
-                notices.append(Notice("restart", state.name, "the agent restarted", Severity.INFO))
+                notices.append(Notice("restart", state.name, Arrival.RESTARTED, Severity.INFO))
         if boot_id and boot_id != state.boot_id:
             state.rebooted_at = None
             if boot_id in state._old_boots:
@@ -406,8 +422,9 @@ class Fleet:
                     self._hear_duplicate(state, session, boot_id, now, notices)
             elif state.boot_id:
                 clean, away_s = state.said_goodbye, now - max(state.report_at or 0.0, state.presence_at or 0.0)
-                text = f"the machine rebooted{'' if clean else ' unexpectedly'}"
-                notices.append(Notice("reboot", state.name, text, Severity.INFO if clean else Severity.WARNING))
+                notices.append(
+                    Notice("reboot", state.name, Reboot(clean), Severity.INFO if clean else Severity.WARNING)
+                )
                 if not clean and away_s <= self.silent_after(state):
                     # Else it was known to be away.
                     state.rebooted_at, state.away_s = now, away_s
@@ -423,11 +440,8 @@ class Fleet:
         if state.duplicates.heard(state.session_at, other_boot, now):
             self._stir(state.name)
             if self._is_due("duplicate", state.name, now):
-                text = (
-                    f"two agents report as {state.name} (sessions {state.session} and {session}; "
-                    f"{state.duplicates.words}): give one of them another name"
-                )
-                notices.append(Notice("duplicate", state.name, text, Severity.CRITICAL))
+                news = TwoAgents((state.session, session), state.duplicates.two_machines)
+                notices.append(Notice("duplicate", state.name, news, Severity.CRITICAL))
 
     def _silent(self, state: NodeState, now: float) -> bool:
         heard = max(state.report_at or 0.0, state.presence_at or 0.0)

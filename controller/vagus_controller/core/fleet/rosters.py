@@ -10,6 +10,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 
 from vagus_controller.core.fleet import cards
+from vagus_controller.core.fleet.facts import (
+    CardFault,
+    Taken,
+)
+from vagus_controller.text.fleet import card_fault
 from vagus_protocol.codec import Rejected
 from vagus_protocol.messages import Card, Member, Roster
 from vagus_protocol.signing import open_card, seal_roster
@@ -26,7 +31,7 @@ class Rosters:
         # node → the newest that it said of itself, until that is looked at
         self._cards: dict[str, Member] = {}
         # node and reason, until they are reported
-        self._faults: list[tuple[str, str]] = []
+        self._faults: list[tuple[str, CardFault]] = []
         # those that take a roster
         self._takers: set[str] = set()
         self._epoch = self._generation = 0
@@ -80,7 +85,7 @@ class Rosters:
         if self.members is not before:
             self.told.clear()
         faults, self._faults = self._faults, []
-        yield from faults
+        yield from ((name, card_fault(fault)) for name, fault in faults)
 
     def _admit(self, name: str, checked: cards.Checked) -> None:
         member = checked.member
@@ -90,8 +95,7 @@ class Rosters:
         others, claims = [each for each in self.members if each.name != name], _claims(member)
         for other in others:
             if taken := claims & _claims(other):
-                remedy = "give each node its own addresses and WireGuard key"
-                self._faults.append((name, f"card refused: {other.name} already has {min(taken)}; {remedy}"))
+                self._faults.append((name, Taken(other.name, min(taken))))
                 return
         self.members = tuple(sorted((*others, member), key=lambda each: each.name))
 

@@ -1,0 +1,37 @@
+"""What is wrong with a machine."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from vagus_protocol.messages import Unread, Unwritten
+
+
+class Undervoltage(NamedTuple):
+    pass
+
+
+class Throttled(NamedTuple):
+    celsius: float | None
+
+
+class Hot(NamedTuple):
+    celsius: float
+    threshold: float
+
+
+class FullDisk(NamedTuple):
+    mount: str
+    used: float
+    threshold: float
+
+
+class Stalled(NamedTuple):
+    """`wifi`: the node's Wi-Fi interface, if it uses one."""
+
+    peers: tuple[str, ...]
+    longest_s: float
+    wifi: str
+
+
+Problem = Unwritten | Unread | Undervoltage | Throttled | Hot | FullDisk | Stalled

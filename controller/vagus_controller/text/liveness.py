@@ -1,0 +1,93 @@
+"""Reasons of the nodes' and the controller's own verdicts."""
+
+from __future__ import annotations
+
+from vagus_controller.core.detect.facts.liveness import (
+    Cloned,
+    Contact,
+    Detail,
+    Duplicate,
+    Observer,
+    Overdue,
+    Rebooted,
+    Sighting,
+    State,
+)
+from vagus_controller.core.detect.verdict import Verdict
+from vagus_controller.durations import seconds
+from vagus_controller.text import certificates
+from vagus_controller.text.phrases import some
+
+
+def describe(state: State, detail: Detail, observer: Verdict) -> tuple[str, tuple[str, ...]]:
+    """A node's reason and evidence."""
+    match detail:
+        case Duplicate(node, two_machines):
+            return f"two agents report as {node}, {duplicates(two_machines)}: give one of them another name", ()
+        case Rebooted(away_s):
+            causes = "power, watchdog, or a kernel that stopped"
+            return f"its machine rebooted unexpectedly, and was away for {seconds(away_s)}: {causes}", ()
+        case Cloned(others):
+            return (
+                f"{', '.join(others)} on another machine has the same /etc/machine-id: a cloned SD card; give one of "
+                "them a new one (systemd-machine-id-setup, after removing the file) and new SSH host keys"
+            ), ()
+        case Overdue():
+            views = [f"{each.name}: {'; '.join(map(_sighting, each.paths))}" for each in detail.witnesses]
+            return _overdue(state, detail, observer), some(views)
+    return "its agent was stopped" if state is State.OFFLINE else "reports in time", ()
+
+
+def duplicates(two_machines: bool) -> str:
+    return "two machines: a cloned SD card, or a copied configuration" if two_machines else "two agents on one machine"
+
+
+def _overdue(state: State, found: Overdue, observer: Verdict) -> str:
+    last = "has not reported"
+    if found.silent_s is not None:
+        last = f"last report {seconds(found.silent_s)} ago, expected every {seconds(found.interval_s)}"
+    if found.lost_connection:
+        last += "; the broker lost its connection"
+    match state, found.waiting:
+        case _, "agent":
+            return "its agent has just started"
+        case _, "session":
+            return f"{last}; none since the controller connected"
+        case _, "controller":
+            return f"{last}; but the controller is {observer.state}: {observer.reason}"
+        case State.CUT_OFF, _:
+            return f"silent, but its peers still reach it: {last}"
+        case State.DOWN, _:
+            return f"silent, and no peer reaches it on any path: {last}"
+        case State.UNKNOWN, _:
+            return f"silent, and {'its peers do not agree' if found.witnesses else 'no fresh peer probes it'}: {last}"
+    return last
+
+
+def _sighting(seen: Sighting) -> str:
+    answered = "" if seen.answered_s is None else f", answered {seconds(seen.answered_s)} ago"
+    return f"{seen.path} {seen.state.value}{', not asked since' if seen.stale else answered}"
+
+
+def describe_observer(found: Observer) -> tuple[str, tuple[str, ...]]:
+    """The controller's reason and evidence."""
+    cause = certificates.with_remedy(found.expired) if found.expired is not None else found.session
+    match found.contact:
+        case Contact.NEVER_CONNECTED:
+            reason = "not connected to a broker yet" + (f": {cause}" if cause else "")
+        case Contact.DISCONNECTED:
+            reason = f"no broker session for {seconds(found.lasted_s)}: {cause}"
+        case Contact.SETTLING:
+            reason = f"listens for {seconds(found.lasted_s)} ({cause}); the nodes' reports are on their way"
+        case Contact.MASS_SILENCE:
+            cause = cause or "more likely our own uplink than all of them"
+            reason = f"{len(found.silent)} of {found.total} nodes fell silent at once: {cause}"
+        case Contact.CONNECTED:
+            reason = "connected to the broker, and nodes report"
+    return reason, some([f"silent: {name}" for name in found.silent])
+
+
+def observer_brief(found: Observer) -> str:
+    if found.expired is not None:
+        return certificates.brief(found.expired)
+    return f"no broker session: {found.session}" if found.contact is Contact.DISCONNECTED else ""

@@ -1,0 +1,53 @@
+"""A machine's problems, each with its remedy."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from vagus_controller.core.detect.facts.machine import FullDisk, Hot, Problem, Stalled, Throttled, Undervoltage
+from vagus_controller.durations import seconds
+from vagus_controller.text.phrases import some
+from vagus_protocol.messages import Unread, Unwritten
+
+SAVED: Final = "history is on disk"
+# cause → in words, and what to do
+_DISK: Final = {
+    "EROFS": (
+        "its file system is read-only",
+        "check dmesg there: a failing SD card turns read-only and must be replaced",
+    ),
+    "ENOSPC": ("its disk is full", "free some space there"),
+    "EDQUOT": ("its quota is used up", "free some space there"),
+    "EIO": ("its disk reports errors", "check dmesg there, and replace the disk"),
+    "EACCES": ("the agent has no permission", "make the agent's user the owner of the directory"),
+    "hangs": ("its disk does not answer", "check dmesg there, and the disk's cable or server"),
+}
+
+
+def describe(problems: Iterable[Problem]) -> str:
+    return "; ".join(map(_problem, problems)) or "no problem reported"
+
+
+def _problem(problem: Problem) -> str:
+    match problem:
+        case Unwritten():
+            cause, remedy = _DISK.get(problem.cause, (problem.cause, "see the agent's log"))
+            return f"{problem.what} cannot be written: {cause}; {remedy}"
+        case Unread():
+            return f"{problem.what} does not answer: check dmesg there, and the device's cable or server"
+        case Undervoltage():
+            return "too little voltage: replace the power supply or its cable"
+        case Throttled(celsius):
+            heat = f" ({celsius:.0f} °C)" if celsius else ""
+            return f"heat slows down its CPU{heat}: improve its cooling"
+        case Hot(celsius, threshold):
+            return f"{celsius:.0f} °C (threshold {threshold:.0f} °C): improve its cooling"
+        case FullDisk(mount, used, threshold):
+            return f"{mount} is {used:.0%} full (threshold {threshold:.0%}): free some space there"
+        case Stalled(peers, longest_s, wifi):
+            names = ", ".join(some(list(peers), 3))
+            held = f"packets to {names} are held for up to {seconds(longest_s)} on all paths, and not lost"
+            if wifi:
+                return f"{held}: its Wi-Fi; use a cable, or try iw dev {wifi} set power_save off"
+            return f"{held}: look for Wi-Fi, or an upload that fills the line, at either end"

@@ -1,0 +1,278 @@
+"""Reason and evidence of the quorum's verdict."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+from vagus_controller.core.detect.facts.certificates import Expiring
+from vagus_controller.core.detect.facts.quorum import (
+    LOSS,
+    Absence,
+    Alarm,
+    Attention,
+    Blamed,
+    Causes,
+    Impaired,
+    Learner,
+    MemberChange,
+    Missing,
+    Note,
+    Outcome,
+    PastChange,
+    Split,
+    Standing,
+    Starved,
+    Status,
+    Stranger,
+    Tally,
+    Timers,
+    Unmoved,
+    Unnamed,
+    Voter,
+)
+from vagus_controller.durations import seconds
+from vagus_controller.text import certificates
+from vagus_controller.text.phrases import ms, some
+
+_STATUS: Final = {
+    Status.NEW_LEADER: "answers, and its leader has just changed",
+    Status.NO_LEADER: "answers, but knows no leader",
+    Status.NO_LEADER_NO_READS: "no leader, and reads fail: {error}",
+    Status.READS_FAIL: "reads fail: {error}",
+    Status.UNTRIED: "answers, but no read was tried yet",
+    Status.GONE: "does not answer: {reason}",
+    Status.VACANT: "does not answer: {reason}",
+    Status.UNASKED: "cannot be asked: {reason}",
+    Status.STALE: "its last answer is {age} old",
+    Status.OTHER_MEMBER: "its node runs another member",
+    Status.NODE_DOWN: "its agent is silent and no peer reaches the node",
+    Status.NO_AGENT: "no agent of this fleet reports it",
+    Status.AGENT_STOPPED: "its agent was stopped",
+    Status.AGENT_STARTING: "its agent does not report etcd yet",
+    Status.AGENT_SILENT: "its agent is silent",
+    Status.AWAITED: "no report since the controller connected",
+}
+_WHY_MISSING: Final[dict[Status | Absence, str]] = {
+    "stopped": "not running",
+    "stuck": "frozen, or starved",
+    Status.STALE: "frozen, or its agent is",
+    Status.OTHER_MEMBER: "runs another member",
+    Status.NODE_DOWN: "missing",
+}
+# alarm → meaning and remedy
+_ALARMS: Final = {
+    "NOSPACE": (
+        " (its disk quota is full: writes are refused)",
+        "writes are refused; compact, defragment, then `etcdctl alarm disarm`",
+    ),
+    "CORRUPT": (" (its data differ)", "members' data differ; replace the member named"),
+}
+_CHANGES: Final = {
+    "member": "{name} joined as a member ({member_id})",
+    "learner": "{name} joined as a learner ({member_id})",
+    "replaced": "{name} was replaced: member {former_id} became {member_id}",
+    "removed": "{name} was removed from the cluster (member {member_id})",
+    "promoted": "{name} votes: it was a learner",
+}
+_HEALTHY: Final = (Outcome.HEALTHY, Outcome.SINGLE)
+_FAILING: Final = (Outcome.NO_MARGIN, Outcome.LEADERLESS, Outcome.LOST)
+
+
+def reason(tally: Tally, voters: Sequence[Voter], causes: Causes, attentions: Iterable[Attention]) -> str:
+    parts = [_headline(tally, voters)]
+    missing = [f"{each.voter.name}: {why}" for each in causes.missing if (why := _why_missing(each))]
+    churning = tally.outcome is Outcome.CHURNING
+    if missing and tally.outcome in (*_HEALTHY, *_FAILING):
+        parts[0] += f" ({'; '.join(some(missing, 4))})"
+    elif causes.blamed and (churning or tally.outcome in _FAILING):
+        parts.append(f"{'; '.join(map(_blamed, causes.blamed[:2]))}: more than etcd's timers bear")
+    elif churning:
+        nothing = "no link, disk or load between its members explains it: etcd's own log would"
+        parts.append(next(iter(_machines(causes)), nothing))
+    return "; ".join((*parts, *map(describe, attentions)))
+
+
+def evidence(
+    voters: Sequence[Voter], causes: Causes, timers: Timers, notes: Iterable[Note], attentions: Iterable[Attention]
+) -> tuple[str, ...]:
+    limits = (
+        f"etcd's heartbeat of {ms(timers.heartbeat_s)} and election timeout of {ms(timers.election_s)} bear "
+        f"{ms(timers.round_trip_s)} and {LOSS:.0%}"
+    )
+    lines = [f"{voter.name}: {_status(voter)}" for voter in voters]
+    lines += [f"{_blamed(each)}; {limits}" for each in causes.blamed]
+    lines += [*_machines(causes), *map(describe, notes)]
+    lines += [f"{describe(each)}: {fix}" for each in attentions if (fix := remedy(each))]
+    return some(lines, 24)
+
+
+def brief(tally: Tally, voters: Sequence[Voter], cause: Attention | None) -> str:
+    """`cause`: what comes before the count of members."""
+    if cause is not None:
+        return attention_brief(cause)
+    return _trouble(voters) if tally.outcome in _HEALTHY else _headline(tally, voters)
+
+
+def attention_brief(found: Attention) -> str:
+    match found:
+        case Alarm(name):
+            return f"alarm {name}"
+        case Unmoved(_, paths):
+            whose = f"addresses that only {' or '.join(paths)} carries" if paths else "Tailscale addresses"
+            return f"its members use {whose}, which cannot fail over"
+        case Expiring():
+            return certificates.brief(found)
+    return describe(found)
+
+
+def describe(note: Note) -> str:
+    match note:
+        case Alarm(name):
+            return f"alarm {name}{_alarm(name)[0]}"
+        case Stranger(node, cluster):
+            if cluster is None:
+                return f"{node}: its etcd is not a member of this cluster, and does not count"
+            return f"{node}: its etcd is of another cluster ({cluster}), with data of its own"
+        case Split(term, leader, names):
+            return (
+                f"split view: {', '.join(names)} {'follows' if len(names) == 1 else 'follow'} {leader} at term {term}"
+            )
+        case Unmoved(addresses, _):
+            return f"{attention_brief(note)} ({', '.join(some(list(addresses), 3))})"
+        case Unnamed(node, where, address):
+            return f"the certificate of {node} at {where} does not name the service address {address}"
+        case Expiring():
+            return certificates.describe(note)
+        case Impaired(subject, node, link, relayed):
+            how = f"relayed ({link.relay.value})" if relayed and link.relay else link.state.value
+            return f"{subject}: {node} sees it {how}" + (f": {link.reason}" if link.reason else "")
+        case Learner(name, behind):
+            how = "does not answer" if behind is None else f"{behind} entries behind"
+            return f"{name} is a learner, {how}: it does not vote"
+        case PastChange(change, age_s):
+            return f"{member_change(change)}, {seconds(age_s)} ago"
+
+
+def remedy(found: Attention | None) -> str:
+    match found:
+        case Alarm(name):
+            return _alarm(name)[1]
+        case Stranger():
+            return "remove the data of the wrong one, and let it join the other"
+        case Unmoved():
+            return (
+                "make these the service addresses, or let one member after the other join again with its "
+                "service address"
+            )
+        case Unnamed(node, _, address):
+            return f"{node}: issue it with {address} among its subject alternative names"
+        case Expiring():
+            return certificates.remedy(found)
+    return ""
+
+
+def member_change(change: MemberChange) -> str:
+    return _CHANGES[change.what].format_map(change._asdict())
+
+
+def _alarm(name: str) -> tuple[str, str]:
+    return _ALARMS.get(name.partition(" ")[0], ("", "see `etcdctl alarm list`"))
+
+
+def _headline(tally: Tally, voters: Sequence[Voter]) -> str:
+    total, readers, trouble = len(voters), _names(voters, "reads"), _trouble(voters)
+    read, tail = f"{len(readers)} of {total} members read", f"; {trouble}" if trouble else ""
+    leader, churn = tally.leader or "unknown", tally.churn
+    match tally.outcome:
+        case Outcome.NO_ETCD:
+            return "no node runs etcd"
+        case Outcome.HEALTHY:
+            return f"{read}, {tally.margin} more may fail, leader {leader}{tail}"
+        case Outcome.SINGLE:
+            return f"the only member reads, and one member tolerates no failure{tail}"
+        case Outcome.NO_MARGIN:
+            return f"{read}: one more failure loses quorum{tail}"
+        case Outcome.LEADERLESS:
+            return f"no leader for {seconds(tally.leaderless_s)}: an election, or quorum is going: {trouble}"
+        case Outcome.CHURNING:
+            every = seconds((churn[-1] - churn[0]) / (len(churn) - 1))
+            return f"{len(churn)} leader changes in 5 min (one every {every}), now {leader}{tail}"
+        case Outcome.LOST:
+            return f"no member of {total} can read, {total // 2 + 1} must agree: {trouble}"
+        case Outcome.NONE_HEARD:
+            return f"no member of {total} is heard: {trouble}"
+        case Outcome.FEW_HEARD:
+            return f"only {total - len(_names(voters, 'unheard'))} of {total} members are heard: {trouble}"
+        case Outcome.FEW_READ:
+            return f"a read works through {', '.join(readers)}, but most members are unheard{tail}"
+        case Outcome.MARGIN_UNKNOWN:
+            return f"{read}; {'; '.join(_excuses(voters))}"
+
+
+def _names(voters: Sequence[Voter], standing: Standing) -> list[str]:
+    return [each.name for each in voters if each.standing == standing]
+
+
+def _trouble(voters: Sequence[Voter]) -> str:
+    """Who is no part of a quorum, and how."""
+    reads, vacant = bool(_names(voters, "reads")), [each.name for each in voters if each.status is Status.VACANT]
+    wrong = (
+        (_names(voters, "failing") + vacant * reads, "failing"),
+        (_names(voters, "electing"), "without a leader"),
+        (vacant * (not reads), "never answered: etcd is down there, or etcd.endpoint is wrong"),
+        ([each.name for each in voters if each.unreported], "unheard"),
+    )
+    return "; ".join((*(f"{', '.join(names)} {how}" for names, how in wrong if names), *_excuses(voters)))
+
+
+def _excuses(voters: Sequence[Voter]) -> tuple[str, ...]:
+    whose: dict[str, list[str]] = {}
+    for voter in voters:
+        if voter.excused:
+            whose.setdefault(_status(voter), []).append(voter.name)
+    return some([f"{', '.join(names)} {excuse}" for excuse, names in whose.items()], 2)
+
+
+def _status(voter: Voter) -> str:
+    etcd = voter.report
+    if etcd is None:
+        return _STATUS[voter.status]
+    if voter.status is Status.READS:
+        detail = f"; {etcd.reason}" if etcd.term is None else f", term {etcd.term}"
+        return f"reads in {(etcd.read_s or 0.0) * 1000:.0f} ms{detail}"
+    given = etcd.reason or "no reason given"
+    return _STATUS[voter.status].format(error=etcd.read_error, reason=given, age=seconds(etcd.age_s))
+
+
+def _blamed(link: Blamed) -> str:
+    figures = [] if link.rtt_s is None else [f"RTT {ms(link.rtt_s)}"]
+    figures += [] if link.loss is None else [f"{link.loss:.0%} lost"]
+    return f"{link.subject}: {', '.join(figures + ['relayed'] * link.relayed)}"
+
+
+def _machines(causes: Causes) -> list[str]:
+    reached = [f"{each.voter.name}: {paths}" for each in causes.missing if (paths := _reach(each))]
+    return [*map(_starved, causes.starved), *reached]
+
+
+def _starved(found: Starved) -> str:
+    match found.by:
+        case "disk":
+            return f"{found.node}: its disk {found.device} takes {ms(found.value)} for a request"
+        case "pressure":
+            return f"{found.node}: everything on it waits for its disk, {found.value:.0%} of the time"
+        case "cpu":
+            return f"{found.node}: {found.value:.0f} tasks wait for each core"
+
+
+def _why_missing(found: Missing) -> str:
+    full = f"its file system {found.full_mount} is full" if found.full_mount else ""
+    return ", ".join(filter(None, (_WHY_MISSING.get(found.voter.absence or found.voter.status), full, _reach(found))))
+
+
+def _reach(found: Missing) -> str:
+    if found.reached:
+        lost = f", not by {' nor by '.join(found.unreached)}" if found.unreached else ""
+        return f"peers reach its node by {' and '.join(found.reached)}{lost}"
+    return f"no peer reaches its node by {' or by '.join(found.unreached)}" if found.unreached else ""

@@ -1,0 +1,197 @@
+"""When the certificates of a TLS connection expire: the server's, its CA's, and the client's.
+
+Nothing is verified here, and nothing is sent after the handshake: an expired certificate must be readable too. Python
+decodes only certificates that it trusts, so the few fields are read from the DER encoding (RFC 5280, section 4.1).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import calendar
+import re
+import ssl
+import time
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final, Literal, NamedTuple, Protocol
+
+from vagus_runtime import names, threads, tls
+from vagus_runtime.text import Unusable
+
+# A day more than the controller's warning period, so that no warning is late.
+SOON_S: Final = 15 * 86_400.0
+CHECK_EVERY_S: Final = 3600.0
+# Between two checks, however often sessions come and go.
+_PAUSE_S: Final = 10.0
+_TIMEOUT_S: Final = 5.0
+_PEM: Final = re.compile("-----BEGIN CERTIFICATE-----.*?-----END CERTIFICATE-----", re.DOTALL)
+_VERSION_TAG: Final = 0xA0
+_UTC_TIME_TAG: Final = 0x17
+
+
+class Files(Protocol):
+    """A client's TLS settings; "" where there is no such file."""
+
+    @property
+    def ca_file(self) -> str: ...
+    @property
+    def cert_file(self) -> str: ...
+    @property
+    def key_file(self) -> str: ...
+
+
+class Expiry(NamedTuple):
+    """`where`: HOST:PORT, or a file. `at`: epoch seconds. `names`: a server's subject alternative names."""
+
+    role: Literal["server", "ca", "client"]
+    where: str
+    at: float
+    names: tuple[tuple[str, str], ...] = ()
+
+    @property
+    def left_s(self) -> float:
+        return self.at - time.time()
+
+
+class _Fields(NamedTuple):
+    subject: bytes
+    issuer: bytes
+    not_after: float
+
+
+def of_server(host: str, port: int, files: Files, timeout_s: float) -> list[Expiry]:
+    """The server's certificate, then the CA of its chain that expires first; empty if it shows none. Blocks."""
+    where = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+    try:
+        chain = _chain(host, port, files, timeout_s)
+    except (OSError, ValueError):
+        return []
+    served = _decode("".join(each.public_bytes() for each in chain))
+    if not served:
+        return []
+    found = [Expiry("server", where, served[0].not_after, chain[0].get_info().get("subjectAltName", ()))]
+    trusted = _read(files.ca_file)
+    ca = min(_issuers(served, trusted), key=lambda each: each.not_after, default=None)
+    if ca is not None:
+        found.append(Expiry("ca", files.ca_file if ca in trusted else where, ca.not_after))
+    return found
+
+
+def of_client(files: Files) -> list[Expiry]:
+    return [Expiry("client", files.cert_file, each.not_after) for each in _read(files.cert_file)[:1]]
+
+
+class Watch:
+    """Checks a client's and its servers' certificates every hour, and every `recheck_s` while one expires soon.
+
+    It makes connections of its own: a session can outlive both the expiry and the renewal of its certificate.
+    """
+
+    def __init__(self, servers: Iterable[tuple[str, int]], files: Files, recheck_s: float) -> None:
+        self._servers = tuple(servers)
+        self._files = files
+        self._recheck_s = recheck_s
+        self._served: list[Expiry] = []
+        self._found: Sequence[Expiry] = ()
+        self._due = asyncio.Event()
+
+    def expiring(self) -> list[Expiry]:
+        """Those that expire soon, or have expired."""
+        return [each for each in self._found if each.left_s < SOON_S]
+
+    def check_soon(self) -> None:
+        """A session began or ended: the server may have another certificate."""
+        self._due.set()
+
+    async def run(self) -> None:
+        while True:
+            self._due.clear()
+            if self._servers:
+                self._found = await threads.run("certificates", self._check)
+            await asyncio.sleep(_PAUSE_S)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self._recheck_s if self.expiring() else CHECK_EVERY_S):
+                    await self._due.wait()
+
+    def _check(self) -> list[Expiry]:
+        served = [each for host, port in self._servers for each in of_server(host, port, self._files, _TIMEOUT_S)]
+        # Several addresses may be one server: what a dead address showed counts only while none answers.
+        self._served = served or self._served
+        return list(dict.fromkeys((*self._served, *of_client(self._files))))
+
+
+def _chain(host: str, port: int, files: Files, timeout_s: float) -> list[Any]:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
+    if files.cert_file:
+        # It only keeps a refusal out of the server's log.
+        with (
+            suppress(OSError, Unusable),
+            tls.pem(files.cert_file) as certificate,
+            tls.pem(files.key_file or files.cert_file) as key,
+        ):
+            context.load_cert_chain(certificate, key, password="")
+    with (
+        names.connect(host, port, timeout_s) as plain,
+        context.wrap_socket(plain, server_hostname=host, do_handshake_on_connect=False) as connection,
+    ):
+        # A server that refuses our certificate has shown its own by then.
+        with suppress(OSError):
+            connection.do_handshake()
+        # Public from Python 3.13 on.
+        return list(connection._sslobj.get_unverified_chain() or ())  # type: ignore[attr-defined]
+
+
+def _issuers(served: list[_Fields], trusted: list[_Fields]) -> list[_Fields]:
+    """The CAs above the server's certificate. A bundle's other CAs do not count, nor does one that was renewed."""
+    chain = served[:1]
+    while chain[-1].issuer != chain[-1].subject:
+        name = chain[-1].issuer
+        candidates = [each for each in trusted if each.subject == name]
+        candidates = candidates or [each for each in served if each.subject == name]
+        issuer = max(candidates, key=lambda each: each.not_after, default=None)
+        if issuer is None or issuer in chain:
+            break
+        chain.append(issuer)
+    return chain[1:]
+
+
+def _read(file: str) -> list[_Fields]:
+    """Empty for an unusable file: whoever connects with it reports that."""
+    if file:
+        with suppress(OSError, Unusable), tls.pem(file) as clean:
+            return _decode(Path(clean).read_text(errors="replace"))
+    return []
+
+
+def _decode(pem: str) -> list[_Fields]:
+    found = []
+    for block in _PEM.findall(pem):
+        with suppress(ValueError, IndexError):
+            certificate = _elements(ssl.PEM_cert_to_DER_cert(block))[0][1]
+            fields = [value for tag, value in _elements(_elements(certificate)[0][1]) if tag != _VERSION_TAG]
+            _serial, _algorithm, issuer, validity, subject = fields[:5]
+            found.append(_Fields(subject, issuer, _time(*_elements(validity)[1])))
+    return found
+
+
+def _elements(der: bytes) -> list[tuple[int, bytes]]:
+    """Tag and value of each element at the top level."""
+    found, at = [], 0
+    while at < len(der):
+        tag, length = der[at], der[at + 1]
+        at += 2
+        if length & 0x80:
+            size = length & 0x7F
+            length, at = int.from_bytes(der[at : at + size]), at + size
+        found.append((tag, der[at : at + length]))
+        at += length
+    return found
+
+
+def _time(tag: int, digits: bytes) -> float:
+    if tag == _UTC_TIME_TAG:
+        digits = (b"20" if digits < b"50" else b"19") + digits
+    return calendar.timegm((int(digits[:4]), *(int(digits[at : at + 2]) for at in range(4, 14, 2))))
