@@ -35,7 +35,7 @@ class Controller:
 
     process: subprocess.Popen[bytes]
 
-    def __init__(self, broker: Mosquitto, folder: Path, data: Path | None = None) -> None:
+    def __init__(self, broker: Mosquitto, folder: Path, data: Path | None = None, *, tls: bool = False) -> None:
         """`data`: where it keeps its own files, if not there too."""
         self.folder, self.port = folder, free_port()
         data = data or folder
@@ -43,7 +43,7 @@ class Controller:
             f'fleet = "lab"\nname = "brain"\nfleet_key_file = "{folder}/fleet.key"\n'
             f'http = {{ port = {self.port}, token_file = "{data}/token", url = "https://vagus.example" }}\n'
             f'store.url = "sqlite:///{data}/vagus.db"\n'
-            f'mqtt.brokers = [{{ host = "127.0.0.1", port = {broker.port} }}]\n'
+            f'mqtt.brokers = [{{ host = "127.0.0.1", port = {broker.port}, tls = {str(tls).lower()} }}]\n'
         )
         for name, words in (("fleet.key", "ab" * 32), ("token", TOKEN)):
             (folder / name).touch(mode=0o600)

@@ -7,16 +7,28 @@ from pathlib import Path
 
 import pytest
 
-from contract.tls_server import server
-from vagus_agent.probes.certificates import missing, read
+from contract.controller import Controller
+from contract.hook import Hook
+from contract.mosquitto import Certificates, Mosquitto
+from contract.tls_server import issue, server
+from patience import PATIENCE_S, until
+from vagus_agent.config import Mqtt
+from vagus_agent.probes.certificates import missing, reported
+from vagus_protocol.messages import Certificate
+from vagus_runtime import certificates
 
 DAY = 86_400.0
 
 
-@pytest.mark.parametrize("days", [13, 400, -1])
+def read(port: int, wanted: list[str], timeout_s: float = PATIENCE_S) -> Certificate | None:
+    found = certificates.of_server("127.0.0.1", port, Mqtt(brokers=()), timeout_s)
+    return reported(found[0], "127.0.0.1", wanted) if found else None
+
+
+@pytest.mark.parametrize("days", [13, 400, 20_000, -1])
 def test_its_end_is_told_also_when_it_is_past(tmp_path: Path, days: int) -> None:
     with server(tmp_path, days, "IP:127.0.0.1") as port:
-        found = read("127.0.0.1", port, ["127.0.0.1"], None, 2.0)
+        found = read(port, ["127.0.0.1"])
     assert found is not None
     assert found.where == f"127.0.0.1:{port}"
     assert found.expires_s is not None
@@ -26,22 +38,21 @@ def test_its_end_is_told_also_when_it_is_past(tmp_path: Path, days: int) -> None
 
 def test_a_service_address_that_it_does_not_name(tmp_path: Path) -> None:
     with server(tmp_path, 90, "IP:127.0.0.1,DNS:pi-1") as port:
-        found = read("127.0.0.1", port, ["10.118.0.1", "fd76::1"], None, 2.0)
+        found = read(port, ["10.118.0.1", "fd76::1"])
     assert found is not None
     assert found.missing == "10.118.0.1"
 
 
 def test_a_server_that_asks_for_ours(tmp_path: Path) -> None:
     with server(tmp_path, 90, "IP:127.0.0.1", client=True) as port:
-        own = (str(tmp_path / "c.pem"), str(tmp_path / "k.pem"))
-        assert read("127.0.0.1", port, ["127.0.0.1"], own, 2.0) is not None
+        assert read(port, ["127.0.0.1"]) is not None
 
 
 def test_nobody_there_or_no_tls_is_nothing_to_tell() -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent:
-        assert read("127.0.0.1", silent.getsockname()[1], [], None, 0.2) is None
+        assert read(silent.getsockname()[1], [], 0.2) is None
         port = silent.getsockname()[1]
-    assert read("127.0.0.1", port, [], None, 0.2) is None
+    assert read(port, [], 0.2) is None
 
 
 @pytest.mark.parametrize(
@@ -57,3 +68,59 @@ def test_nobody_there_or_no_tls_is_nothing_to_tell() -> None:
 )
 def test_what_counts_as_named(names: list[tuple[str, str]], host: str, wanted: list[str], found: str) -> None:
     assert missing(names, host, wanted) == found
+
+
+def broker_files(root: Path) -> Certificates:
+    return Certificates(root / "ca.crt", root / "broker.crt", root / "broker.key")
+
+
+def test_only_the_cas_of_the_servers_chain_count(tmp_path: Path) -> None:
+    def pem(name: str, days: int, by: str = "") -> str:
+        return Path(issue(tmp_path, name, days, by, ca=name != "broker")).read_text()
+
+    unrelated, old, renewed = pem("other", -1), pem("ca", 3), pem("ca", 900)
+    intermediate = pem("intermediate", 40, "ca")
+    (tmp_path / "broker.crt").write_text(pem("broker", 90, "intermediate") + intermediate)
+    bundle, damaged = tmp_path / "bundle", "-----BEGIN CERTIFICATE-----\nMAE=\n-----END CERTIFICATE-----\n"
+    with Mosquitto(tls=broker_files(tmp_path)) as broker:
+        for trusted, where, days in (
+            (unrelated + damaged + old, str(bundle), 3),
+            (unrelated + old + renewed, f"127.0.0.1:{broker.port}", 40),
+        ):
+            bundle.write_text(trusted)
+            own, ca = certificates.of_server(
+                "127.0.0.1", broker.port, Mqtt(brokers=(), ca_file=str(bundle)), PATIENCE_S
+            )
+            assert round(own.left_s / DAY) == 90
+            assert (ca.role, ca.where, round(ca.left_s / DAY)) == ("ca", where, days)
+
+
+def test_the_brokers_certificate_is_announced_named_as_the_cause_and_renewed(tmp_path: Path) -> None:
+    ca, hook = issue(tmp_path, "ca", 900, ca=True), Hook()
+    issue(tmp_path, "broker", 3, "ca")
+
+    def notified(*words: str) -> None:
+        def arrived() -> bool:
+            return any(all(word in each["title"] + each["message"] for word in words) for each in hook.taken)
+
+        until(arrived, f"a notification with {words}", 60 + PATIENCE_S)
+
+    def restart_with(days: int) -> None:
+        issue(tmp_path, "broker", days, "ca")
+        broker.kill()
+        broker.start()
+
+    with Mosquitto(tls=broker_files(tmp_path)) as broker:
+        controller = Controller(broker, tmp_path, tls=True)
+        controller.write(f'mqtt.ca_file = "{ca}"\n[[notify.channel]]\nname = "ops"\nurl = "{hook.url}"\n')
+        controller.start()
+        name, remedy = f"certificate of the MQTT broker at 127.0.0.1:{broker.port}", "To do: renew the broker's"
+        try:
+            notified("warning", f"{name} expires within 3 days", remedy)
+            restart_with(-1)
+            notified("critical", "lost its MQTT broker", f"{name} has expired", remedy)
+            restart_with(90)
+            notified("over after", "certificate")
+        finally:
+            controller.stop()
+            hook.stop()

@@ -17,10 +17,11 @@ import msgspec
 import psutil
 import pytest
 
-from contract.tls_server import openssl
+from contract.tls_server import issue
 from patience import PATIENCE_S, until
 from ports import free_port
 from unit.agent_world import A
+from unit.pager_world import Pager
 from vagus_agent import config, doctor
 from vagus_agent.probes import etcd as etcd_probe
 from vagus_agent.probes.etcd import EtcdProbe
@@ -41,13 +42,14 @@ class Cluster:
     size: int
     flags: tuple[str, ...] = ()
     scheme: str = "http"
+    peer_scheme: str = "http"
     etcdctl_flags: tuple[str, ...] = ()
     processes: list[subprocess.Popen[bytes]] = field(default_factory=list)
 
     def __post_init__(self) -> None:
         ports = free_ports(2 * self.size)
         self.clients = [f"127.0.0.1:{port}" for port in ports[: self.size]]
-        self.peers = [f"http://127.0.0.1:{port}" for port in ports[self.size :]]
+        self.peers = [f"{self.peer_scheme}://127.0.0.1:{port}" for port in ports[self.size :]]
 
     def start(self) -> None:
         for index in range(self.size):
@@ -389,29 +391,9 @@ def test_a_user_where_auth_is_off(single: Cluster, watch: Watch, tmp_path: Path)
 def certificates(root: Path, member_days: int = 2) -> None:
     """Two authorities, and certificates for 127.0.0.1: member and client by ca, stranger by other."""
     for authority in ("ca", "other"):
-        openssl(
-            *("req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-days", "2"),
-            *(
-                "-subj",
-                f"/CN={authority}",
-                "-keyout",
-                str(root / f"{authority}.key"),
-                "-out",
-                str(root / f"{authority}.crt"),
-            ),
-        )
-    (root / "san").write_text("subjectAltName=IP:127.0.0.1\nextendedKeyUsage=serverAuth,clientAuth\n")
+        issue(root, authority, 900, ca=True)
     for name, authority in (("member", "ca"), ("client", "ca"), ("stranger", "other")):
-        openssl(
-            *("req", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-subj", f"/CN={name}"),
-            *("-keyout", str(root / f"{name}.key"), "-out", str(root / f"{name}.csr")),
-        )
-        openssl(
-            *("x509", "-req", "-in", str(root / f"{name}.csr"), "-CAcreateserial"),
-            *("-days", str(member_days if name == "member" else 2)),
-            *("-CA", str(root / f"{authority}.crt"), "-CAkey", str(root / f"{authority}.key")),
-            *("-extfile", str(root / "san"), "-out", str(root / f"{name}.crt")),
-        )
+        issue(root, name, member_days if name == "member" else 90, authority)
 
 
 def test_tls_with_client_certificates(tmp_path: Path, watch: Watch) -> None:
@@ -488,3 +470,61 @@ def test_files_that_are_missing_are_named(single: Cluster, watch: Watch, tmp_pat
     assert "need etcd.ca_file" in reason(cert_file=existing, key_file=existing)
     assert "one is set" in reason(ca_file=existing, cert_file=existing)
     assert "does it speak TLS" in reason(ca_file=existing)
+
+
+def test_members_that_restart_without_a_quorum_are_failing_and_an_expired_peer_certificate_is_why(
+    tmp_path: Path, watch: Watch
+) -> None:
+    """As in k3s, the peers have a CA of their own, and refuse the agent's certificate."""
+    certificates(tmp_path, member_days=90)
+    ca, peer = str(tmp_path / "ca.crt"), issue(tmp_path, "peer", 5, "other")
+    flags = (
+        *("--cert-file", str(tmp_path / "member.crt"), "--key-file", str(tmp_path / "member.key")),
+        *("--peer-cert-file", peer, "--peer-key-file", str(tmp_path / "peer.key")),
+        *("--peer-client-cert-auth", "--peer-trusted-ca-file", str(tmp_path / "other.crt")),
+    )
+    pager = Pager()
+    with running(Cluster(tmp_path, 3, flags, "https", "https", ("--cacert", ca))) as cluster:
+        probes = {node: watch(cluster.settings(index, ca_file=ca)) for index, node in enumerate("abc")}
+
+        def notified(days: int, condition: Callable[[Etcd], bool]) -> str:
+            def seen(etcd: Etcd) -> bool:
+                return condition(etcd) and days in [round((each.expires_s or 0) / 86_400) for each in etcd.certificates]
+
+            pager.extra = {node: {"etcd": probe.until(seen, "the peer certificate")} for node, probe in probes.items()}
+            return pager.wait(60)[-1]
+
+        def restart_with(days: int) -> None:
+            cluster.stop()
+            for probe in probes.values():
+                probe.until(lambda etcd: etcd.fault == "refused", "its end")
+            issue(tmp_path, "peer", days, "other")
+            cluster.processes = [cluster.launch(index) for index in range(3)]
+
+        assert "expires within 5 days" in notified(5, read_works)
+        restart_with(-1)
+        lost = notified(-1, lambda etcd: (etcd.absence, etcd.fault) == ("gone", "late"))
+        assert pager.brain.quorum_verdict.state == "lost"
+        assert "has expired" in lost
+        assert "renew the certificate" in lost
+        restart_with(60)
+        notified(60, read_works)
+        assert pager.notices[-1].what == "over"
+
+
+@pytest.mark.parametrize("role", ["client", "ca"])
+def test_an_expired_client_or_ca_certificate_is_named(tmp_path: Path, watch: Watch, role: str) -> None:
+    certificates(tmp_path, member_days=90)
+    ca, cert, key = (str(tmp_path / name) for name in ("ca.crt", "client.crt", "client.key"))
+    flags = ("--cert-file", str(tmp_path / "member.crt"), "--key-file", str(tmp_path / "member.key"))
+    flags += ("--client-cert-auth", "--trusted-ca-file", ca)
+    with running(
+        Cluster(tmp_path, 1, flags, "https", etcdctl_flags=("--cacert", ca, "--cert", cert, "--key", key))
+    ) as one:
+        file = issue(tmp_path, "ca", -1, ca=True) if role == "ca" else issue(tmp_path, "client", -1, "ca")
+        probe = watch(one.settings(ca_file=ca, cert_file=cert, key_file=key))
+        etcd = probe.until(lambda e: any(each.role == role for each in e.certificates), "the certificate")
+    assert not etcd.answering
+    pager = Pager()
+    pager.extra["a"] = {"etcd": etcd}
+    assert f"({file}) has expired" in pager.wait(60)[0]

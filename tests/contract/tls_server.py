@@ -16,6 +16,19 @@ def openssl(*arguments: object) -> None:
     assert done.returncode == 0, done.stderr
 
 
+def issue(root: Path, name: str, days: int, by: str = "", *, ca: bool = False) -> str:
+    """Writes NAME.crt for 127.0.0.1, signed `by` a CA or by itself. A renewal keeps NAME.key."""
+    key, request, extensions, out = (root / f"{name}.{suffix}" for suffix in ("key", "csr", "ext", "crt"))
+    if not key.exists():
+        openssl("genpkey", "-algorithm", "EC", "-pkeyopt", "ec_paramgen_curve:P-256", "-out", key)
+    openssl("req", "-new", "-key", key, "-subj", f"/CN={name}", "-out", request)
+    authority = "basicConstraints=critical,CA:true\nkeyUsage=keyCertSign\n"
+    extensions.write_text(authority if ca else "subjectAltName=IP:127.0.0.1\nextendedKeyUsage=serverAuth,clientAuth\n")
+    signer = ("-CA", root / f"{by}.crt", "-CAkey", root / f"{by}.key") if by else ("-signkey", key)
+    openssl("x509", "-req", "-in", request, *signer, "-days", days, "-extfile", extensions, "-out", out)
+    return str(out)
+
+
 @contextlib.contextmanager
 def server(root: Path, days: int, names: str, *, client: bool = False) -> Iterator[int]:
     """A TLS server on 127.0.0.1 with a certificate for so many days; `client`: it asks for the client's own."""

@@ -26,7 +26,8 @@ class Warm(Floor):
     def report(self, *nodes: str) -> None:
         for node in nodes or NODES:
             self.seq += 1
-            system = build.system(temperature_c=86.3, throttling=self.flags if node == "a" else None)
+            flags = self.flags if node == "a" else None
+            system = build.system(temperature_c=86.3 if flags == HOT else 55.0, throttling=flags)
             told = build.report(node, self.seq, links=self.links(node), event_seq=self.seq, system=system)
             self.say(node, "report", told)
 

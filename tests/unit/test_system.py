@@ -309,7 +309,8 @@ def test_temperature_is_the_hottest_cpu_sensor(host: Host) -> None:
     host.put("sys/class/hwmon/hwmon0/temp1_input", "64500\n")
     host.put("sys/class/hwmon/hwmon1/name", "nvme\n")
     host.put("sys/class/hwmon/hwmon1/temp1_input", "80000\n")
-    assert host.probe().read(0.0).temperature_c == 64.5
+    system = host.probe().read(0.0)
+    assert (system.temperature_c, system.temperature_limit_c) == (64.5, 100.0)
 
 
 def test_sensors_that_appear_later_are_found(host: Host) -> None:
@@ -317,7 +318,8 @@ def test_sensors_that_appear_later_are_found(host: Host) -> None:
     assert probe.read(0.0).temperature_c is None
     host.put("sys/class/thermal/thermal_zone0/type", "cpu-thermal\n")
     host.put("sys/class/thermal/thermal_zone0/temp", "50000\n")
-    assert probe.read(RESCAN_S).temperature_c == 50.0
+    system = probe.read(RESCAN_S)
+    assert (system.temperature_c, system.temperature_limit_c) == (50.0, None)
 
 
 @pytest.mark.parametrize(

@@ -278,7 +278,7 @@ class EtcdProbe:
             election_s=self._timers[1] if self._timers is not None else None,
         )
         self._latest = now, etcd
-        if last is not None and last.answering != etcd.answering:
+        if last is not None and (last.answering, last.fault) != (etcd.answering, etcd.fault):
             # A restart brings other certificates.
             self._certificates_due = 0.0
         if last is None or (last.answering, last.leader_id, last.term) != (etcd.answering, etcd.leader_id, etcd.term):

@@ -1,0 +1,77 @@
+"""A brain with its incidents and one channel as shipped, in virtual time: from reports to notifications."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+
+from unit import fleet_builders as build
+from unit.brain_world import NODES, Floor
+from unit.notice_world import NOON, channel
+from vagus_controller.config import Notify
+from vagus_controller.core.brain import TICK_S
+from vagus_controller.core.incidents.lifecycle import Incidents
+from vagus_controller.core.incidents.notices import Notice, Notices
+from vagus_controller.records import Severity
+from vagus_controller.views.snapshot import summary
+
+
+class Pager(Floor):
+    """`extra`: more fields of each node's reports. `mute`: nodes that do not report; `stopped`: after a goodbye."""
+
+    def __init__(self, **failover: Any) -> None:
+        self.extra: dict[str, dict[str, Any]] = {}
+        self.mute: set[str] = set()
+        self.stopped: set[str] = set()
+        self.notices: list[Notice] = []
+        super().__init__(**failover)
+
+    def connect(self) -> None:
+        brain = self.brain
+        self.incidents = Incidents(
+            brain.fleet, brain.failover, brain.members, lambda above: above + 1, dict, brain.quorum.missing
+        )
+        self.outbox.verdicts = self.incidents.verdicts  # type: ignore[method-assign, assignment]
+        self._channels = Notices(Notify(channel=(channel(),)), brain.failover.windows, brain.fleet.site_of, "test", "")
+        super().connect()
+
+    def say(self, node: str, leaf: Any, message: Any) -> None:
+        if leaf == "presence":
+            super().say(node, leaf, build.goodbye(node) if node in self.stopped else message)
+        elif node not in self.mute | self.stopped:
+            extra = self.extra.get(node, {}) if leaf == "report" else {}
+            super().say(node, leaf, msgspec.structs.replace(message, **extra))
+
+    def stop(self, *nodes: str) -> None:
+        self.stopped.update(nodes)
+        for node in nodes:
+            self.say(node, "presence", None)
+
+    def revive(self, node: str) -> None:
+        self.stopped.discard(node)
+        self.say(node, "presence", build.presence(node, *(peer for peer in NODES if peer != node)))
+
+    def restart(self) -> None:
+        incidents, channels = self.incidents.saved(self.now), self._channels.saved(self.now)
+        self.start(self.brain.saved(self.now), f"s{self.seq}")
+        assert not self.incidents.restore(incidents, self.now)
+        self._channels.restore(channels, self.incidents.every(self.now), self.now)
+
+    def run(self, seconds: float, *, answering: bool = True) -> None:
+        for _ in range(round(seconds / TICK_S)):
+            self.now += TICK_S
+            wall = NOON + self.now
+            self.report()
+            self.brain.tick(self.now, wall)
+            self.notices += self._channels.tick(self.incidents.tick(self.now, wall), self.now, wall, leads=True)
+
+    def wait(self, seconds: float) -> list[str]:
+        """The notifications of that time."""
+        before = len(self.notices)
+        self.run(seconds)
+        return [f"{each.title}\n{each.text}" for each in self.notices[before:]]
+
+    @property
+    def summary(self) -> tuple[str, Severity]:
+        return summary(self.brain, self.now)
