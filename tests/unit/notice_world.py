@@ -8,8 +8,10 @@ import msgspec
 
 from unit.incident_world import TICK_S, IncidentWorld, coded
 from vagus_controller.config import Channel, Notify, Window
+from vagus_controller.core.detect.verdict import Facts, Verdict
 from vagus_controller.core.failover.windows import Windows
 from vagus_controller.core.incidents.notices import Notice, Notices, Saved
+from vagus_controller.records import Severity
 
 FOUR = {"austin": ("austin-1",), "tokyo": ("tokyo-1", "tokyo-2"), "berlin": ("berlin-1",)}
 # A Sunday, 12:00 UTC.
@@ -35,6 +37,7 @@ class Desk:
         self.windows = windows
         self.ahead = wall - self.world.now
         self.leads = True
+        self.epoch = 1
         self.told: list[Notice] = []
         # the same by facts: what is told, and of which incident
         self.found: list[str] = []
@@ -57,6 +60,17 @@ class Desk:
             self.found += [f"{each.what}: {coded(self.world.incidents.find(each.incident, now))}" for each in notices]
         return self.told[before:]
 
+    def skip(self, seconds: float) -> list[Notice]:
+        """Let time pass in long steps, while every verdict stays as it is."""
+        before = len(self.told)
+        for _ in range(round(seconds / 10.0)):
+            self.world.world.pass_time(10.0)
+            now, wall = self.world.now, self.world.now + self.ahead
+            self.told += self.notices.tick(
+                self.world.incidents.tick(now, wall), now, wall, leads=self.leads, epoch=self.epoch
+            )
+        return self.told[before:]
+
     def hear(self, seconds: float) -> list[str]:
         """What is told meanwhile, by facts; not that something is over."""
         before = len(self.found)
@@ -68,6 +82,24 @@ class Desk:
         self.world.restart()
         self.notices = self.life()
         self.notices.restore(saved, self.world.incidents.every(self.world.now), self.world.now)
+
+
+class Feed(Desk):
+    """Takes verdicts from the test instead of the detectors, so that days pass quickly."""
+
+    run = Desk.skip
+
+    def say(
+        self, kind: Any, subject: str, state: str, severity: Severity = Severity.WARNING, facts: Facts | None = None
+    ) -> None:
+        self.world.incidents.verdicts(
+            [Verdict(kind, subject, state, severity, "", (), self.world.now, facts or Facts())]
+        )
+
+    def restart(self) -> None:
+        super().restart()
+        self.epoch += 1
+        self.say("controller", self.world.config.name, "connected", Severity.OK)
 
 
 def whats(notices: list[Notice]) -> list[str]:

@@ -68,6 +68,8 @@ class Lasting(msgspec.Struct, kw_only=True):
     merged_into: int | None = None
     # of a load spike that did no harm: what it came of, to recognise it when it recurs
     spike_causes: tuple[str, ...] = ()
+    # how many of `reopened` were such recurrences
+    recurred: int = 0
     timeline: list[IncidentStep] = []
     notes: list[NoteView] = []
 
@@ -176,7 +178,8 @@ class Incident:
     def give(self, key: Key, *, was: bool) -> None:
         """The trouble is another incident's; unless it `was` ours, this one was never as bad, or called so."""
         del self.troubles[key]
-        if not was:
+        # A node that was down was down, wherever its links go.
+        if not was and not (self.cause.kind == "liveness" and key[0] in ("link", "stuck")):
             self.kept.peak, self.kept.peak_title = (0, 0, 0), ""
         self.changed = True
 
@@ -219,9 +222,10 @@ class Incident:
             lost = self.lost_quorum() is not None
             height = (RANK.index(self.severity) + lost, max(causes, default=0), len(bad))
             # What is left when its cause is over may be worse, and is not what it is remembered by.
-            renamed = height == kept.peak and kept.called != kept.peak_called and self.cause.kind != "link"
+            replaces = self.cause.kind == "machine" or kept.called == "node down"
+            renamed = replaces and height[:2] == kept.peak[:2] and kept.called != kept.peak_called
             if renamed or (bool(causes), *height) > (kept.peak[1] > 0, *kept.peak):
-                kept.peak, kept.peak_title = height, self._title(bad, whole=bool(causes))
+                kept.peak, kept.peak_title = height, self._title(bad if causes else [], whole=True)
                 kept.peak_why, kept.peak_doubts, kept.peak_called = kept.why, kept.doubts, kept.called
 
     def _in_use(self, carries: Callable[[tuple[str, str], str], bool]) -> set[Key]:
@@ -269,10 +273,10 @@ class Incident:
         self.changed = True
 
     def recur(self, past: Incident) -> None:
-        """Go on under the number of an earlier spike with the same cause, with its notes and timeline."""
+        """Go on under the number of an earlier spike with the same cause, with its notes and latest timeline."""
         kept, before = self.kept, past.kept
         kept.id, kept.reopened, kept.spike_causes = before.id, before.reopened + 1, before.spike_causes
-        kept.timeline, kept.notes = before.timeline, before.notes
+        kept.timeline, kept.notes, kept.recurred = before.timeline[-_FIRST_STEPS:], before.notes, kept.reopened
 
     def narrow(self, cause: Cause) -> None:
         """It is no more than that, and never was."""

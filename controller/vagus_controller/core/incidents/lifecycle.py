@@ -224,7 +224,8 @@ class Incidents:
             del self._stuck[name]
         for name in sorted(stuck.keys() | unfit.keys()):
             state = "stuck" if name in stuck else "unfit"
-            if self._stuck.get(name) == state:
+            known = self._correlation.lasting(("stuck", name))
+            if self._stuck.get(name) == state and known is not None and known.verdict is not None:
                 continue
             self._stuck[name] = state
             severity, brief = Severity.WARNING, unfit.get(name, "")
@@ -266,7 +267,9 @@ class Incidents:
                 self._end_removed(incident, now, at)
             elif now - incident.opened < SETTLE_S:
                 continue
-            orphans = [each for each in incident.orphans() if each.verdict is not None]
+            orphans = [
+                each for each in incident.orphans() if each.verdict is not None or now - self._restored_at >= _LINGERS_S
+            ]
             if orphans and incident.kept.id:
                 since = incident.recovered_at()
                 orphans = [each for each in orphans if now - since >= _grace(each) and now - each.seen >= _WAVERS_S]
@@ -615,7 +618,7 @@ def _grace(trouble: Trouble) -> float:
 
 def _hold(incident: Incident) -> float:
     """Holding longer spares notifications, and a harmless spike that returns sends none."""
-    return HOLD_S if incident.is_harmless else min(HOLD_S * 2.0 ** min(incident.kept.reopened, 10), HOLD_MOST_S)
+    return min(HOLD_S * 2.0 ** min(incident.kept.reopened - incident.kept.recurred, 10), HOLD_MOST_S)
 
 
 def _recurs(incident: Incident, past: Incident) -> bool:

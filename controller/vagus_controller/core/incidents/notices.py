@@ -308,7 +308,8 @@ class Notices:
             if known is None and _is_covered(fault, view, told, now):
                 told.faults[key] = fault.grade
             else:
-                waits[key] = _NEW_S if known in (None, "impaired") and not fault.lingers else slow
+                urgent = known in (None, "impaired") or (known != "lost" and not told.updates)
+                waits[key] = _NEW_S if urgent and not fault.lingers else slow
         if not waits:
             return False
         since = self._differs[channel, view.id] = {key: before.get(key, now) for key in waits}

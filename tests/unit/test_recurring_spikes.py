@@ -1,0 +1,100 @@
+"""A load spike that recurs with the same cause and does no harm is one incident, notified once."""
+
+from __future__ import annotations
+
+import pytest
+
+from unit.notice_world import Feed, channel, whats
+from vagus_controller.core.detect.verdict import LoadFacts
+from vagus_controller.records import Severity
+
+DAY = 86_400.0
+BACKUP = LoadFacts(load=9.0, kinds=("io", "process"), takers=("restic",))
+NOTIFIED = ["began", "over"]
+
+
+def spike(
+    feed: Feed,
+    facts: LoadFacts = BACKUP,
+    lasts_s: float = 900.0,
+    nodes: tuple[str, ...] = ("tokyo-1",),
+    then_s: float = DAY,
+) -> list[str]:
+    before = len(feed.told)
+    for node in nodes:
+        feed.say("load", node, "spike", facts=facts)
+        feed.run(20)
+    feed.run(lasts_s)
+    for node in nodes:
+        feed.say("load", node, "normal", Severity.OK)
+        feed.run(60)
+    feed.world.world.pass_time(then_s)
+    return whats(feed.told[before:])
+
+
+def test_a_nightly_backup_over_weeks_and_restarts() -> None:
+    feed = Feed()
+    assert spike(feed) == NOTIFIED
+    for night in range(40):
+        feed.restart()
+        assert spike(feed, lasts_s=600 + 20 * night) == []
+    incident = feed.world.incidents.find(1, feed.world.now)
+    assert (feed.world.ids, incident.reopened) == (1, 40)
+    assert incident.duration_s < 1500
+
+
+def test_steal_a_dozen_times_a_day_whatever_runs_meanwhile() -> None:
+    feed = Feed()
+    for turn in range(12):
+        facts = LoadFacts(load=6.0, kinds=("steal", "process"), takers=(f"job-{turn}",))
+        spike(feed, facts, lasts_s=(10, 600, 60)[turn % 3], then_s=(120, 7200)[turn % 2])
+    assert (whats(feed.told), feed.world.ids) == (NOTIFIED, 1)
+
+
+def test_a_backup_on_every_node_in_any_order() -> None:
+    feed = Feed()
+    assert spike(feed, nodes=feed.world.names)
+    assert spike(feed, nodes=feed.world.names[::-1]) == []
+    assert spike(feed, nodes=feed.world.names[:2]) == []
+
+
+@pytest.mark.parametrize(
+    "facts",
+    [
+        LoadFacts(load=9.0, kinds=("io", "process"), takers=("xmrig",)),
+        LoadFacts(load=9.0, kinds=("memory", "process"), takers=("restic",)),
+        LoadFacts(load=9.0, kinds=("cpu",)),
+    ],
+)
+def test_another_cause_is_notified(facts: LoadFacts) -> None:
+    feed = Feed()
+    spike(feed)
+    assert spike(feed, facts) == NOTIFIED
+    assert spike(feed) == []
+
+
+def test_another_node_a_far_longer_spike_and_one_after_months_are_notified() -> None:
+    feed = Feed()
+    spike(feed)
+    assert spike(feed, nodes=("berlin-1",)) == NOTIFIED
+    assert spike(feed, lasts_s=3600, then_s=60 * DAY) == ["began", "over"]
+    assert spike(feed) == NOTIFIED
+
+
+def test_a_spike_that_harms_a_link_is_notified_each_time() -> None:
+    feed, link = Feed(), "berlin-1--tokyo-1/overlay"
+    spike(feed)
+    for _ in range(2):
+        feed.say("load", "tokyo-1", "spike", facts=BACKUP)
+        assert feed.run(60) == []
+        feed.say("link", link, "overloaded")
+        assert whats(feed.run(60)) == ["began"]
+        feed.say("link", link, "up", Severity.OK)
+        assert spike(feed, lasts_s=20) == ["over"]
+    assert spike(feed) == []
+
+
+def test_a_spike_that_quiet_hours_hid_is_still_new() -> None:
+    feed = Feed(channel(quiet=("* 11:00-13:00",)))
+    assert spike(feed, then_s=7200) == []
+    assert spike(feed) == NOTIFIED
