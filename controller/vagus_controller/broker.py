@@ -203,6 +203,11 @@ class BrokerSession:
         return self._client is not None
 
     @property
+    def settled(self) -> bool:
+        """Connected, and the broker delivers messages: see `barrier`."""
+        return self._settled.is_set()
+
+    @property
     def broker(self) -> str:
         """host:port of the current session, "" without one."""
         if self._client is None or self._rotation.current is None:

@@ -258,6 +258,16 @@ class Notify(Section, frozen=True, kw_only=True):
     channel: tuple[Channel, ...] = ()
 
 
+class Heartbeat(Section, frozen=True, kw_only=True):
+    """A URL that the controller requests while it works: Healthchecks, Uptime Kuma's push."""
+
+    # The URL, or a file with it, mode 0600: whoever knows it can hide an outage.
+    url: str = ""
+    url_file: str = ""
+    # Half of Uptime Kuma's default period, so that one lost request raises no alarm.
+    interval_s: float = 30.0
+
+
 class Join(Section, frozen=True, kw_only=True):
     """Adding nodes by a line that a person runs on them."""
 
@@ -294,6 +304,7 @@ class Config(Section, frozen=True, kw_only=True):
     drill: Drill = Drill()
     home_assistant: HomeAssistant = HomeAssistant()
     notify: Notify = Notify()
+    heartbeat: Heartbeat | None = None
     # None: nodes are those of the settings.
     join: Join | None = None
     log_level: Literal["debug", "info", "warning", "error"] = "info"

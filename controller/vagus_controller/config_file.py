@@ -7,6 +7,8 @@ import ipaddress
 from pathlib import Path
 from urllib.parse import urlsplit
 
+from msgspec.structs import replace
+
 from vagus_controller.accounts.access import load_password
 from vagus_controller.config import (
     Broker,
@@ -15,6 +17,7 @@ from vagus_controller.config import (
     Damping,
     Drill,
     Failover,
+    Heartbeat,
     History,
     HomeAssistant,
     Http,
@@ -33,7 +36,9 @@ from vagus_controller.config import (
     Window,
 )
 from vagus_controller.core.failover.damping import ceiling as damping_ceiling
+from vagus_controller.heartbeat import heartbeat_url
 from vagus_controller.hours import parse as parse_hours
+from vagus_controller.names import name_key
 from vagus_controller.notify import service_of, url_of
 from vagus_controller.schedule import Schedule
 from vagus_protocol.codec import Rejected
@@ -44,7 +49,15 @@ from vagus_runtime.service_user import acting_as
 from vagus_runtime.settings import ConfigError, Mistakes, Say, element, show, within
 from vagus_runtime.text import trimmed
 
-__all__ = ["ConfigError", "check_contents", "load", "load_fleet_key", "mistakes_in"]
+__all__ = [
+    "ConfigError",
+    "canonical_channel",
+    "canonical_window",
+    "check_contents",
+    "load",
+    "load_fleet_key",
+    "mistakes_in",
+]
 
 # Table and column types, and the way to bound a table by rows, are proven on these.
 _STORES = ("sqlite", "postgresql")
@@ -73,7 +86,20 @@ def load(path: Path, *, files: bool = False, reader: str = "") -> Config:
             _check_files(config, mistakes)
     mistakes.raise_if_any()
     assert config is not None
-    return config
+    return replace(
+        config,
+        failover=replace(config.failover, windows=tuple(map(canonical_window, config.failover.windows))),
+        notify=replace(config.notify, channel=tuple(map(canonical_channel, config.notify.channel))),
+    )
+
+
+def canonical_window(window: Window) -> Window:
+    """A valid window with its hours in the form that older releases read too: a standby, or after a rollback."""
+    return replace(window, at=parse_hours(window.at).canonical)
+
+
+def canonical_channel(channel: Channel) -> Channel:
+    return replace(channel, quiet=tuple(parse_hours(at).canonical for at in channel.quiet))
 
 
 def _check_files(config: Config, mistakes: Mistakes) -> None:
@@ -88,6 +114,8 @@ def _check_files(config: Config, mistakes: Mistakes) -> None:
             mistakes.add("http.oidc", f"the OpenID Connect library is missing; {extras.remedy('oidc')}")
     for index, channel in enumerate(config.notify.channel):
         _check_channel_file(channel, mistakes.within(element("notify.channel", index, channel.name)))
+    if config.heartbeat is not None and config.heartbeat.url_file:
+        _check_heartbeat_url(config.heartbeat, "url_file", mistakes.within("heartbeat"))
 
 
 def check_contents(path: Path, config: Config) -> None:
@@ -132,14 +160,14 @@ def _check_config(config: Config, say: Say) -> None:
         say("nodes", f"{show(node)} is named twice")
     for index, group in enumerate(config.http.public_status.group if config.http.public_status else ()):
         for node in group.nodes:
-            if config.nodes and node not in config.nodes:
+            if config.nodes and name_key(node) not in config.nodes:
                 say(element("http.public_status.group", index, group.name) + ".nodes", f"{show(node)} is not in nodes")
     scoped: list[tuple[str, Window | Threshold]] = [
         *((element("failover.windows", index), each) for index, each in enumerate(config.failover.windows)),
         *((element("thresholds", index), each) for index, each in enumerate(config.thresholds)),
     ]
     for key, each in scoped:
-        if each.scope == "node" and config.nodes and each.target not in config.nodes:
+        if each.scope == "node" and config.nodes and name_key(each.target) not in config.nodes:
             say(f"{key}.target", f"{show(each.target)} is not in nodes")
     for scope, target in checks.twice((each.scope, each.target) for each in config.thresholds):
         say("thresholds", f"{f'{scope} {target}'.strip()} is there twice")
@@ -269,7 +297,7 @@ def _check_threshold(threshold: Threshold, say: Say) -> None:
 def _check_scope(table: Threshold | Window, what: str, say: Say) -> None:
     if table.scope == "fleet" and table.target:
         say("target", f"{show(table.target)} with scope fleet: {what} of the fleet has no target")
-    elif table.scope != "fleet" and not table.target:
+    elif table.scope != "fleet" and not name_key(table.target):
         say("target", f"is missing: the {table.scope} that {what.replace('a ', 'the ')} covers")
 
 
@@ -379,6 +407,22 @@ def _check_channel_url(channel: Channel, key: str, say: Say) -> None:
         say(key, str(error))
 
 
+def _check_heartbeat(heartbeat: Heartbeat, say: Say) -> None:
+    if bool(heartbeat.url.strip()) == bool(heartbeat.url_file):
+        say("url", "give either url or url_file, a file with the URL, mode 0600")
+    elif not heartbeat.url_file:
+        _check_heartbeat_url(heartbeat, "url", say)
+    checks.check_absolute(heartbeat.url_file, "url_file", say)
+    within({"interval_s": (1, 86_400)})(heartbeat, say)
+
+
+def _check_heartbeat_url(heartbeat: Heartbeat, key: str, say: Say) -> None:
+    try:
+        heartbeat_url(heartbeat)
+    except ConfigError as error:
+        say(key, str(error))
+
+
 def _check_drill(drill: Drill, say: Say) -> None:
     if not drill.schedule:
         return
@@ -438,6 +482,7 @@ _CHECKS: dict[type, settings.Check] = {
     Drill: _check_drill,
     HomeAssistant: _check_home_assistant,
     Join: _check_join,
+    Heartbeat: _check_heartbeat,
     Notify: _check_notify,
     Channel: _check_channel,
 }

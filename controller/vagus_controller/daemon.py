@@ -37,6 +37,7 @@ from vagus_controller.core.commands import Commands
 from vagus_controller.core.detect.machine import own_disk
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.moves.plans import OPEN
+from vagus_controller.heartbeat import HeartbeatSender
 from vagus_controller.history.archive import Archive
 from vagus_controller.history.database import READERS, START_S
 from vagus_controller.history.event_log import EventLog
@@ -57,6 +58,7 @@ from vagus_controller.records import (
 from vagus_controller.schedule import Schedule
 from vagus_controller.settings import reload
 from vagus_controller.settings.keeper import SettingsKeeper
+from vagus_controller.settings.targets import unmatched
 from vagus_controller.timekeeper import Timekeeper, words
 from vagus_controller.views import AgentView, ChannelView, CheckView, FleetView, JoiningView, LineView, NotificationTest
 from vagus_controller.views.explain import explain_pair
@@ -154,6 +156,8 @@ class Controller:
         )
         self._commands = Commands(self._brain)
         self.incident_service = IncidentService(config, self._brain, self._store, self._outbox)
+        self._heartbeat = HeartbeatSender(self.clock)
+        self._heartbeat.reconfigure(config.heartbeat)
         self._assistant = Assistant(config.fleet, config.home_assistant, self._retain)
         self._schedule = Schedule(config.drill.schedule) if config.drill.schedule else None
         self.broker = BrokerSession(
@@ -255,6 +259,7 @@ class Controller:
             for task in (stopping, *tasks):
                 task.cancel()
             await asyncio.gather(stopping, *tasks, return_exceptions=True)
+            self._heartbeat.cancel()
             self._brain.goodbye(monotonic())
             await self.broker.stop()
             self.save()
@@ -292,6 +297,7 @@ class Controller:
             self.clock,
             settings=self._settings,
             gate=self,
+            heartbeat=self._heartbeat,
         )
         await serve(app, http)
 
@@ -348,6 +354,7 @@ class Controller:
             self._tell_troubles()
             self._notifier.status(summary(self._brain, started)[0])
             self._notifier.watchdog()
+            self._heartbeat.tick(started, working=self.broker.settled)
             due = max(due + TICK_S, monotonic())
             await asyncio.sleep(due - monotonic())
 
@@ -397,6 +404,7 @@ class Controller:
         self._brain.reconfigure(config)
         self._brain.handover.windows = self._settings.window_orders
         self.incident_service.reconfigure(config.notify)
+        self._heartbeat.reconfigure(config.heartbeat)
 
     def _standing(self) -> str:
         """Why we do not lead; "" when we do."""
@@ -420,7 +428,14 @@ class Controller:
         # Who sets up channels on the page of a new controller has no name for it yet.
         linkless = self.config.notify.channel and not self.config.http.url
         links = ["notifications do not link to their incidents: set http.url in the settings file"] if linkless else []
-        return [*disks, *accounts, *self._settings.notes, *links]
+        return [*disks, *accounts, *self._settings.notes, *links, *self._heartbeat.notes, *self._unmatched()]
+
+    def _unmatched(self) -> list[str]:
+        """Nothing until the broker has delivered the nodes' sites."""
+        nodes = self._brain.fleet.nodes
+        if not self.broker.settled or all(state.presence is None for state in nodes.values()):
+            return []
+        return unmatched(self.config, {name: state.site for name, state in nodes.items()})
 
     def _tell_troubles(self) -> None:
         """An event too, when it begins: who reads the page reads no log."""

@@ -190,7 +190,7 @@ class _Line:
     # --- the thread ----------------------------------------------------------------------------------------------
 
     def _work(self) -> None:
-        self._sender.set_up(self.channel)
+        self.failure = self._sender.set_up(self.channel)
         while True:
             with self._lock:
                 self._wake.wait_for(lambda: self._stopping or bool(self._tests) or self._is_due(), self._pause())

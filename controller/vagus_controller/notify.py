@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import logging
+import re
 import threading
 from pathlib import Path
 from typing import Any, Final, Literal
 
 from vagus_controller.config import Channel
 from vagus_controller.core.incidents.notices import Notice
+from vagus_controller.markup import message
 from vagus_controller.records import Severity
 from vagus_runtime.settings import ConfigError, read_line
 
@@ -16,6 +18,16 @@ TIMEOUT_S: Final = 10.0
 _MOST_WORDS: Final = 200
 # What is shorter is no secret, but a word.
 _SECRET_LENGTH: Final = 6
+NAMES_FILE: Final = "names a file on this machine: such a channel can only be set in the settings file"
+# Arguments of Apprise's plugins that take a file.
+_FILE_ARGUMENT: Final = re.compile(r".*(?<!pro)file|pgp_.*key")
+# So does `template`, except for these plugins.
+_TEMPLATE_IS_ID: Final = {
+    *("AWSWhatsApp", "Gupshup", "Kaleyra", "MSG91", "Notifyre"),
+    *("OneSignal", "Pushplus", "SendGrid", "SendPulse", "WhatsApp"),
+}
+# Where settings/keeper.py stores URLs that came through the API, also after `vagusctl settings export`.
+_FROM_API: Final = re.compile(r".*/channels/[^/]+-[0-9a-f]{8}")
 _LOOKS: Final = {
     Severity.OK: "success",
     Severity.INFO: "info",
@@ -40,6 +52,8 @@ class Sender:
         """Why there is no service. The URL was checked at the start, but its file may be another since."""
         try:
             url = url_of(channel)
+            if _FROM_API.fullmatch(channel.url_file) and reads_files(url):
+                return f"its URL {NAMES_FILE}"
             service = service_of(url, self._timeout_s)
         except ConfigError as error:
             return str(error)
@@ -58,7 +72,8 @@ class Sender:
         text = notice.text or f"Incident {notice.incident}"
         with _Words() as said:
             try:
-                taken = self._service.notify(title=notice.title, body=text + late, notify_type=_LOOKS[notice.severity])
+                content = message(self._service, notice.title, text + late)
+                taken = self._service.notify(**content, notify_type=_LOOKS[notice.severity])
             except Exception as error:
                 # A plugin's own; what it says may hold a URL.
                 said.lines.append(f"{type(error).__name__}: {error}")
@@ -101,8 +116,6 @@ def service_of(url: str, timeout_s: float = TIMEOUT_S) -> Any:
     # Half a second and 20 MB, which a controller without channels does not pay.
     from apprise import Apprise, NotificationManager
 
-    # It may log whole URLs.
-    logging.getLogger("apprise").propagate = False
     scheme, found, _ = url.partition("://")
     known = NotificationManager()  # type: ignore[no-untyped-call]
     example = "an Apprise URL such as tgram://BOT_TOKEN/CHAT_ID or mailto://USER:PASSWORD@example.org"
@@ -110,7 +123,7 @@ def service_of(url: str, timeout_s: float = TIMEOUT_S) -> Any:
         raise ConfigError([f"is no URL: it must be {example}"])
     if scheme.lower() not in known.schemas():  # type: ignore[no-untyped-call]
         raise ConfigError([f"{scheme[:20]!r} is no service that Apprise knows: it must be {example}"])
-    service = Apprise.instantiate(url, suppress_exceptions=True)
+    service = Apprise.instantiate(url, suppress_exceptions=True) if _arguments(url) else None
     if service is None:
         shapes = [shape.replace("{schema}", scheme) for shape in known[scheme.lower()].templates[:3]]
         raise ConfigError([f"is no complete URL of {scheme}: it must be like {' or '.join(shapes)}"])
@@ -119,10 +132,29 @@ def service_of(url: str, timeout_s: float = TIMEOUT_S) -> Any:
 
 
 def reads_files(url: str) -> bool:
-    """Whether the service would read files that a sound URL names: a template, a key."""
-    from apprise import AppriseAttachment
+    """Whether the URL names a template, key or other file. Opens none. An operator could else read the fleet key."""
+    from apprise import NotificationManager
 
-    return any(isinstance(each, AppriseAttachment) and len(each) for each in vars(service_of(url)).values())
+    arguments = _arguments(url)
+    if not arguments:
+        return False
+    plugin = NotificationManager()[arguments["schema"]].__name__.removeprefix("Notify")  # type: ignore[no-untyped-call]
+    if arguments.get("template") and plugin not in _TEMPLATE_IS_ID:
+        return True
+    return any(value and _FILE_ARGUMENT.fullmatch(key) for key, value in arguments.items())
+
+
+def _arguments(url: str) -> dict[str, Any]:
+    """What Apprise would pass to the plugin, after aliases and escapes; empty for a URL that it cannot parse."""
+    from apprise.plugins import url_to_dict
+
+    # It may log whole URLs.
+    logging.getLogger("apprise").propagate = False
+    try:
+        return url_to_dict(url) or {}  # type: ignore[no-untyped-call]
+    except Exception:
+        # Each plugin has its own parser.
+        return {}
 
 
 def scrubbed(words: str, url: str) -> str:

@@ -22,6 +22,7 @@ from vagus_controller.api.app import create_app, serve
 from vagus_controller.api.stream import ChangeFeed
 from vagus_controller.config import Config
 from vagus_controller.delivery import Messenger
+from vagus_controller.heartbeat import HeartbeatSender
 from vagus_controller.records import (
     DrillAsk,
     DrillView,
@@ -210,7 +211,8 @@ class Site:
         self._stopped = asyncio.Event()
         self._feed = ChangeFeed()
         access, http = door(self._directory, TOKEN, host="127.0.0.1", port=self.port, **self.http)
-        self.settings = keeper(self._directory, apply=self.board.run_by)
+        self._heartbeat = HeartbeatSender(time.time)
+        self.settings = keeper(self._directory, apply=self._run_by)
         app = create_app(
             self.board,
             Past(self.board),
@@ -221,6 +223,7 @@ class Site:
             http,
             settings=self.settings,
             gate=self.gate,
+            heartbeat=self._heartbeat,
         )
         tasks = [
             asyncio.create_task(serve(app, http)),
@@ -234,10 +237,15 @@ class Site:
         for task in done:
             task.result()
 
+    def _run_by(self, config: Config) -> None:
+        self.board.run_by(config)
+        self._heartbeat.reconfigure(config.heartbeat)
+
     async def _tick(self) -> None:
         """As the daemon does: the picture again and again, changed or not."""
         while True:
             self._show()
+            self._heartbeat.tick(time.monotonic(), working=True)
             await asyncio.sleep(0.5)
 
     @property

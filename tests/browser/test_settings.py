@@ -139,6 +139,59 @@ def test_thresholds_are_set_changed_and_exported(page: Page, site: Site) -> None
     expect(row).to_have_count(0)
 
 
+def test_numbers_are_saved_as_typed_or_refused(page: Page, site: Site) -> None:
+    site.open(page, "/settings")
+    form = page.locator("#threshold-form")
+    form.get_by_label("Load").press_sequentially("1,5")
+    form.get_by_label("Disk in use").fill("90 %")
+    for typed, complaint in (
+        ("1,500", "1,500 is ambiguous"),
+        ("1.500", "1.500 is ambiguous"),
+        ("1 5", "expected a number"),
+        ("0", "between 1 and"),
+    ):
+        form.get_by_label("Round trip").fill(typed)
+        page.keyboard.press("Enter")
+        expect(form.get_by_role("alert")).to_contain_text(complaint)
+    form.get_by_label("Round trip").fill("0,25 s")
+    page.keyboard.press("Enter")
+    expect(page.locator("#thresholds tbody")).to_contain_text("250 ms")
+    assert site.settings.config.thresholds == (Threshold(load_per_core=1.5, disk_used=0.9, link_rtt_s=0.25),)
+
+
+def test_a_site_that_matches_no_node_is_shown(page: Page, site: Site) -> None:
+    thresholds = tuple(Threshold(scope="site", target=name, disk_used=0.9) for name in ("OSAKA", "osaca"))
+    site.settings.reread(replace(FILED, thresholds=thresholds))
+    site.open(page, "/settings")
+    expect(page.locator("#warnings p")).to_have_text(re.compile('"osaca" matches no node'))
+
+
+def test_the_heartbeat_is_set_tested_and_removed(page: Page, site: Site, hook: Hook) -> None:
+    site.open(page, "/settings")
+    status = page.locator("#heartbeat")
+    page.get_by_label("Heartbeat URL").fill(hook.http_url)
+    page.get_by_role("button", name="Save heartbeat").click()
+    expect(status).to_contain_text("last delivered")
+    expect(page.get_by_label("Heartbeat URL")).to_have_value("")
+    hook.manner = "fails"
+    page.get_by_role("button", name="Send now").click()
+    expect(status).to_contain_text("HTTP 500")
+    assert SECRET not in page.content()
+    page.get_by_role("button", name="Remove heartbeat").click()
+    page.get_by_role("dialog").get_by_role("button", name="Remove").click()
+    expect(status).to_contain_text("Not set")
+
+
+def test_the_page_works_among_other_programs_cookies(stranger: Page, site: Site) -> None:
+    values = ['{"a": [1, 2]}', "two words", '"open', *["x" * 4000] * 160]
+    stranger.context.add_cookies(
+        [{"name": f"c{index}", "value": value, "url": site.url} for index, value in enumerate(values)]
+    )
+    site.sign_in(stranger, VIEWER, VIEWER_PASSWORD)
+    site.open(stranger, "/settings")
+    expect(stranger.locator("#heartbeat")).to_contain_text("Not set")
+
+
 def test_a_viewer_sees_all_and_changes_nothing(stranger: Page, site: Site) -> None:
     site.settings.reread(replace(FILED, failover=Failover(windows=(OF_FILE,))))
     site.sign_in(stranger, VIEWER, VIEWER_PASSWORD)

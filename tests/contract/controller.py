@@ -15,7 +15,8 @@ from typing import Any
 import httpx
 
 from contract.mosquitto import Mosquitto
-from patience import PATIENCE_S
+from contract.vagusctl import vagusctl
+from patience import PATIENCE_S, until
 from ports import answers, free_port
 
 TOKEN = "a-token-of-some-length"
@@ -88,3 +89,22 @@ def events(controller: Controller) -> list[Any]:
         # It does not listen yet.
         assert controller.process.poll() is None, controller.log
         return []
+
+
+class Asked(Controller):
+    """By vagusctl."""
+
+    def ask(self, *arguments: str, given: str = "") -> str:
+        """What it printed, as soon as the controller serves and does that."""
+        address = {"VAGUS_URL": f"http://127.0.0.1:{self.port}", "VAGUS_TOKEN": TOKEN, "PATH": "/usr/bin"}
+        tries = []
+
+        def done() -> bool:
+            tries.append(vagusctl(*arguments, env=address, given=given))
+            return tries[-1].returncode == 0
+
+        until(done, lambda: tries[-1].stderr + self.log, every_s=0.2)
+        return tries[-1].stdout
+
+    def windows(self) -> list[tuple[int | None, str]]:
+        return [(each["id"], each["reason"]) for each in json.loads(self.ask("windows", "--json"))]

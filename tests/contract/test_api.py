@@ -403,7 +403,7 @@ def test_nothing_without_the_token(running: Running, stranger: httpx.Client, hea
         assert answer.headers["www-authenticate"] == "Bearer"
         assert TOKEN not in answer.text
     # A cookie that opens nothing is of a session that is over.
-    over = {"over": ["1"]} if isinstance(headers.get("Cookie"), str) else {}
+    over = {"over": ["1"]} if "Cookie" in headers else {}
     for path, asked in (("/", {}), ("/account?x=1", {"next": ["/account?x=1"]})):
         page = stranger.get(path, headers=headers)
         to = urlsplit(page.headers["location"])

@@ -19,6 +19,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from contract.idlers import closed, idlers
 from patience import PATIENCE_S, until
 from ports import answers, free_port
 from vagus_controller import provision
@@ -115,6 +116,22 @@ def claim(line: str, machine: str, **more: Any) -> tuple[int, bytes]:
     status, answer = curl(line.replace("-fsSk", "-sSk"), "/claim", "--data", body, "-w", "%{stderr}%{http_code}")
     assert status == 0
     return (200 if answer[257:262] == b"ustar" else 409), answer
+
+
+@pytest.mark.parametrize(
+    ("tls", "sent"),
+    [
+        (False, b""),
+        (False, b"\x16\x03\x01\x02\x00"),
+        (True, b""),
+        (True, b"POST /x/claim HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\n{"),
+    ],
+    ids=["no handshake", "half a handshake", "no request", "half a request"],
+)
+def test_idle_clients_do_not_block_a_new_node(door: Door, tls: bool, sent: bytes) -> None:
+    with idlers(door.join.port, 150, sent, tls=tls) as idle:
+        assert curl(door.line("pi"), "/release/wheels/a.whl") == (0, b"wheel" * 200_000)
+        until(lambda: sum(map(closed, idle)) >= 50, "the server holds no more than its limit")
 
 
 def test_the_line_gives_a_script_for_the_shell_and_only_by_the_right_key(door: Door) -> None:

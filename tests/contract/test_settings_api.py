@@ -15,8 +15,7 @@ import pytest
 from msgspec.structs import replace
 
 import wording
-from contract.controller import TOKEN as CONTROLLER_TOKEN
-from contract.controller import Controller
+from contract.controller import Asked
 from contract.fleet_samples import TOKEN, Running
 from contract.hook import SECRET, Hook
 from contract.mosquitto import Mosquitto
@@ -194,23 +193,29 @@ def test_thresholds(running: Running, api: httpx.Client, ctl: Callable[..., subp
     assert "the settings file has thresholds of the fleet" in api.put("/thresholds", json={"disk_used": 0.8}).text
 
 
-class Asked(Controller):
-    """By vagusctl."""
-
-    def ask(self, *arguments: str, given: str = "") -> str:
-        """What it printed, as soon as the controller serves and does that."""
-        address = {"VAGUS_URL": f"http://127.0.0.1:{self.port}", "VAGUS_TOKEN": CONTROLLER_TOKEN, "PATH": "/usr/bin"}
-        tries = []
-
-        def done() -> bool:
-            tries.append(vagusctl(*arguments, env=address, given=given))
-            return tries[-1].returncode == 0
-
-        until(done, lambda: tries[-1].stderr + self.log, every_s=0.2)
-        return tries[-1].stdout
-
-    def windows(self) -> list[tuple[int | None, str]]:
-        return [(each["id"], each["reason"]) for each in json.loads(self.ask("windows", "--json"))]
+def test_names_hours_and_numbers_mean_what_was_typed(
+    running: Running, api: httpx.Client, ctl: Callable[..., subprocess.CompletedProcess[str]], hook: Hook
+) -> None:
+    window = api.post("/windows", json=WINDOW | {"at": "Sunday 10pm – 2am UTC", "target": " OSAKA"}).json()
+    assert (window["at"], window["target"]) == ("sun 22:00-02:00", "osaka")
+    assert (
+        api.post("/pauses", json={"scope": "node", "target": "Pi-Osaka ", "for_s": 60}).json()["target"] == "pi-osaka"
+    )
+    assert api.post("/plans", json={"scope": "site", "target": "Osaka", "path": "backup"}).status_code == 202
+    assert api.post("/drills", json={"scope": "site", "target": "Osaka"}).status_code == 202
+    ctl("thresholds", "set", "--site", "Osaka", "--load", "1,5", "--disk", "90 %", "--round-trip", "1.5 s")
+    assert "1,500 is ambiguous" in ctl("thresholds", "set", "--round-trip", "1,500").stderr
+    assert running.settings.config.thresholds == (
+        Threshold(scope="site", target="osaka", load_per_core=1.5, disk_used=0.9, link_rtt_s=1.5),
+    )
+    assert ctl("thresholds", "set", "--site", "OSAKA").returncode == 0
+    api.post(
+        "/notifications", json={"name": "ops", "url": hook.url, "sites": ["Osaka", "osaca"], "quiet": ["10pm-6am"]}
+    )
+    assert running.settings.channel("ops").quiet == ("* 22:00-06:00",)
+    assert (
+        ctl("notify").stderr == 'warning: notification channel ops: site "osaca" matches no node; check the spelling\n'
+    )
 
 
 def test_the_running_controller_keeps_to_it(broker: Mosquitto, hook: Hook, tmp_path: Path) -> None:

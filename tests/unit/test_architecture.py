@@ -186,9 +186,15 @@ BANS: list[tuple[str, tuple[str, ...], str, tuple[str, ...]]] = [
     ),
     (
         "vagus_controller",
-        ("typer", "rich", "httpx"),
+        ("typer", "rich"),
         "vagusctl speaks to the API only, as any other client",
         ("vagus_controller.ctl",),
+    ),
+    (
+        "vagus_controller",
+        ("httpx",),
+        "nothing else waits for a web server",
+        ("vagus_controller.ctl", "vagus_controller.heartbeat"),
     ),
     ("vagus_controller", ("apprise",), "one place knows how people are told", ("vagus_controller.notify",)),
     (

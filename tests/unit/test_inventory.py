@@ -530,3 +530,15 @@ def test_roles_use_declared_variables_only() -> None:
             used |= set(re.findall(r"\.vars\.(vagus_\w+)", file.read_text()))
     assert used <= set(KNOWN)
     assert used
+
+
+def test_settings_are_read_as_typed_and_an_unknown_site_is_a_warning() -> None:
+    typed = {
+        "failover": {"windows": [{"at": "Sunday 10pm–2am", "reason": "updates", "scope": "node", "target": "VPS"}]},
+        "thresholds": [{"scope": "site", "target": site, "disk_used": 0.9} for site in ("new york", "new yrok")],
+        "heartbeat": {"url": "https://monitor.example/ping"},
+    }
+    found = sound({"vps": {"vagus_site": "New York", "vagus_controller_settings": typed}})
+    assert made.mistakes(found) == []
+    (warning,) = made.warnings(found)
+    assert "new yrok" in warning

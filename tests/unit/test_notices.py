@@ -183,7 +183,7 @@ def test_routing(routing: dict[str, Any], found: list[str]) -> None:
 
 
 def test_what_is_about_the_whole_fleet_is_told_to_every_sites_channel() -> None:
-    desk = Desk(channel(sites=("tokyo",)), channel("a", sites=("austin",)))
+    desk = Desk(channel(sites=(" Tokyo",)), channel("a", sites=("austin",)))
     desk.world.cut("overlay")
     assert sorted(notice.channel for notice in desk.run(60)) == ["a", "ops"]
 

@@ -13,10 +13,12 @@ from msgspec.structs import replace
 
 import wording
 from settings_under_test import FILED, keeper
-from vagus_controller.config import Channel, Config, Failover, Notify, Window
+from vagus_controller.config import Channel, Config, Failover, Notify, Threshold, Window
+from vagus_controller.core.detect.thresholds import Thresholds
 from vagus_controller.kept_files import Unsaved
 from vagus_controller.records import Refused
 from vagus_controller.settings.keeper import FILE, URLS, SettingsKeeper
+from vagus_controller.settings.targets import unmatched
 from vagus_protocol.messages import WindowOrder
 
 SUNDAY = Window(at="sun 02:00-04:00", reason="router firmware")
@@ -178,3 +180,12 @@ def test_an_earlier_life_of_ours_knows_no_better_than_our_disk(tmp_path: Path) -
     asyncio.run(kept.remove_window(1, who="ines"))
     asyncio.run(kept.follow(FILED.name, orders))
     assert kept.config.failover.windows == ()
+
+
+def test_thresholds_match_any_spelling_and_two_spellings_get_a_warning() -> None:
+    both = tuple(
+        Threshold(scope="site", target=name, disk_used=used) for name, used in (("tokyo", 0.8), ("TOKYO ", 0.9))
+    )
+    assert Thresholds(both, lambda _node: "Tokyo").of("a").disk_used == 0.9
+    (warning,) = unmatched(replace(FILED, thresholds=both), {"a": "Tokyo"})
+    assert '"tokyo" is there twice' in warning

@@ -74,6 +74,8 @@ class ActionModule(ActionBase):  # type: ignore[misc]
             count = "1 problem" if len(problems) == 1 else f"{len(problems)} problems"
             told = "".join(f"\n  - {problem}" for problem in problems)
             raise AnsibleActionFail(f"{count}; nothing was changed anywhere.{told}")
+        for warning in settings.warnings(fleet) if do == "check" else ():
+            self._display.warning(warning)
         if do == "read" and "secrets" not in what:
             return result | {"changed": False, "hosts": list(fleet.hosts)}
         try:

@@ -14,6 +14,7 @@ import tomli_w
 
 import vagus_agent.config_file
 import vagus_controller.config_file
+from vagus_controller.settings.targets import unmatched
 from vagus_inventory import secrets, tunnel
 from vagus_inventory.fleet import Address, Fleet, Host, Node
 from vagus_runtime.settings import ConfigError
@@ -188,6 +189,19 @@ def mistakes(fleet: Fleet) -> list[str]:
                 judged = _judged(controller(fleet, host), "controller", vagus_controller.config_file.load, directory)
                 found |= {mistake: found.get(mistake, host.name) for mistake in judged}
     return [f"{host}: {mistake}" for mistake, host in found.items()]
+
+
+def warnings(fleet: Fleet) -> list[str]:
+    """Sites in the controllers' settings that no node of the inventory has. For a fleet without mistakes."""
+    sites = {node.name: node.host["agent_settings"].get("site", node.host["site"]) for node in fleet.nodes}
+    found = []
+    with TemporaryDirectory(prefix="vagus-") as directory:
+        file = Path(directory, "controller.toml")
+        # Nodes that join by a line are not in the inventory.
+        for name in fleet.controllers if fleet.join is None else ():
+            file.write_text(toml(controller(fleet, fleet.hosts[name])))
+            found += [f"{name}: {each}" for each in unmatched(vagus_controller.config_file.load(file), sites)]
+    return found
 
 
 def own_mistakes(fleet: Fleet) -> list[str]:

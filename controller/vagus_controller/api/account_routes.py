@@ -13,7 +13,7 @@ from msgspec import UNSET, Meta, UnsetType
 from vagus_controller.accounts import book as books
 from vagus_controller.accounts.access import Access
 from vagus_controller.accounts.book import Origin, Role, Token, User
-from vagus_controller.api.auth import Asked, address, identity, manager
+from vagus_controller.api.auth import Asked, address, identity, manager, sees_accounts
 from vagus_controller.api.routes import Ask
 from vagus_controller.records import View
 
@@ -135,7 +135,7 @@ def account_routes(access: Access) -> tuple[HTTPRouteHandler, ...]:
 
     @get("/users", sync_to_thread=False, summary="All users; for operators", tags=["accounts"])
     def users(request: Asked) -> list[UserView]:
-        if identity(request).role != "operator":
+        if not sees_accounts(request):
             raise HTTPException(status_code=403, detail="only an operator may see who else may come in")
         return [_user(user) for user in access.users]
 

@@ -22,6 +22,7 @@ from vagus_controller.api.auth import COOKIE, Door, Site
 from vagus_controller.api.channel_routes import channel_routes
 from vagus_controller.api.described import Document
 from vagus_controller.api.head import answering_head
+from vagus_controller.api.heartbeat_routes import heartbeat_routes
 from vagus_controller.api.history_routes import history_routes
 from vagus_controller.api.joining_routes import Closed, joining_routes
 from vagus_controller.api.login import login_routes
@@ -34,6 +35,7 @@ from vagus_controller.api.settings_routes import settings_routes
 from vagus_controller.api.status_page import status_routes
 from vagus_controller.api.stream import ChangeFeed
 from vagus_controller.config import Http
+from vagus_controller.heartbeat import HeartbeatSender
 from vagus_controller.history.chart_views import Charts
 from vagus_controller.settings.keeper import SettingsKeeper
 from vagus_controller.views import Gate, History, Operator
@@ -41,6 +43,8 @@ from vagus_runtime import extras
 from vagus_runtime.settings import ConfigError
 
 _MAX_CONNECTIONS: Final = 300
+# Cookies ignore ports, so a browser sends those of every program on this host: up to 180 of 4 kB.
+_MAX_HEADER_BYTES: Final = 800 * 1024
 # Where a route says nothing else.
 _HEADERS: Final = {
     "Content-Security-Policy": "default-src 'self'; base-uri 'none'; form-action 'self'; "
@@ -67,6 +71,7 @@ def create_app(
     *,
     settings: SettingsKeeper,
     gate: Gate | None = None,
+    heartbeat: HeartbeatSender | None = None,
 ) -> Litestar:
     """The application. `problems` says what keeps the controller from its work, in words, and `notes` what does not and
     should be known: what /healthz shows."""
@@ -83,6 +88,7 @@ def create_app(
                     account_routes(access),
                     settings_routes(operator, settings),
                     channel_routes(operator, settings),
+                    heartbeat_routes(heartbeat or HeartbeatSender(clock), settings),
                     joining_routes(gate or Closed()),
                 ),
             ),
@@ -146,6 +152,7 @@ async def serve(app: Litestar, http: Http) -> None:
         connections=_MAX_CONNECTIONS,
         before_end=app.state.changes.close,
         lifespan="on",
+        h11_max_incomplete_event_size=_MAX_HEADER_BYTES,
         proxy_headers=bool(http.proxies),
         forwarded_allow_ips=[*http.proxies],
     )

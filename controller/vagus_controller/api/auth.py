@@ -10,7 +10,6 @@ import errno
 import logging
 import secrets
 from collections.abc import Callable
-from http.cookies import CookieError, SimpleCookie
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import urlencode, urlsplit
@@ -23,6 +22,7 @@ from litestar.types import ASGIApp, Receive, Scope, Send
 
 from vagus_controller import kept_files
 from vagus_controller.accounts.access import Access, Identity
+from vagus_controller.api.connections import authenticated
 from vagus_runtime import settings
 from vagus_runtime.settings import ConfigError
 
@@ -37,6 +37,7 @@ PAGE_HEADER: Final = "x-vagus-request"
 WHO_HEADER: Final = "x-vagus-who"
 MIN_TOKEN: Final = 16
 _MAX_WHO: Final = 64
+_MAX_COOKIES: Final = 180
 _FOR_PROGRAMS: Final = ("/api/", "/metrics")
 _SAFE: Final = ("GET", "HEAD", "OPTIONS")
 
@@ -100,12 +101,16 @@ class Site:
         )
 
 
+def cookies(headers: Headers, key: str) -> list[str]:
+    """All values under this name: a parent domain can set it too. Split as browsers join them, since other programs'
+    cookies follow no grammar, and `http.cookies` gives up at the first that it dislikes."""
+    pairs = (pair.partition("=") for line in headers.getall("cookie", []) for pair in line.split(";"))
+    return [value.strip(' "') for name, _, value in pairs if name.strip() == key][:_MAX_COOKIES]
+
+
 def cookie(headers: Headers, key: str) -> str:
-    try:
-        morsel = SimpleCookie(headers.get("cookie", "")).get(key)
-    except CookieError:
-        return ""
-    return morsel.value if morsel is not None else ""
+    """The one with the longest path."""
+    return next(iter(cookies(headers, key)), "")
 
 
 def address(request: Asked) -> str:
@@ -119,14 +124,19 @@ def identity(request: Asked) -> Identity:
     return found
 
 
+def sees_accounts(request: Asked) -> bool:
+    """Other people's accounts and sign-ins, by whichever route."""
+    return identity(request).role == "operator"
+
+
 def manager(request: Asked) -> Identity:
     """Who leaks an API token must not leave behind what outlives it."""
     asks = identity(request)
     if asks.via == "token":
         raise HTTPException(
             status_code=403,
-            detail="an API token cannot change accounts or notification channels: sign in on the page, or use the "
-            "token in http.token_file",
+            detail="an API token cannot change accounts, notification channels or the heartbeat: sign in on the page, "
+            "or use the token in http.token_file",
         )
     return asks
 
@@ -138,7 +148,7 @@ def _said(headers: Headers) -> str:
 
 class Door:
     """The middleware. It leaves in the request's state: `identity`; `who`, for the ledger; `still`, which tells whether
-    who asked may still be here, for answers that last."""
+    who asked is still here in the same role, for answers that last."""
 
     def __init__(self, access: Access, site: Site) -> None:
         self._access = access
@@ -156,7 +166,8 @@ class Door:
                     return
                 if scope["method"] not in _SAFE:
                     self._may_change(found, headers, opt)
-                scope["state"].update(identity=found, who=found.who, still=lambda: look() is not None)
+                authenticated(scope)
+                scope["state"].update(identity=found, who=found.who, still=lambda: look() == found)
             await app(scope, receive, send)
 
         return guarded
@@ -166,8 +177,8 @@ class Door:
         if scheme:
             token, said = bearer.strip() if scheme.lower() == "bearer" else "", _said(headers)
             return lambda: self._access.bearer(token, said)
-        session = cookie(headers, COOKIE)
-        return lambda: self._access.session(session)
+        sessions = cookies(headers, COOKIE)
+        return lambda: next(filter(None, map(self._access.session, sessions)), None)
 
     def _may_change(self, asks: Identity, headers: Headers, opt: dict[str, Any]) -> None:
         if asks.via == "session" and (PAGE_HEADER not in headers or self._site.is_elsewhere(headers)):

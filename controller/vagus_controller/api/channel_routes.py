@@ -14,12 +14,13 @@ from msgspec.structs import asdict, replace
 from vagus_controller.api.auth import Asked, manager
 from vagus_controller.api.routes import Ask, unknown, who_asks
 from vagus_controller.config import Channel
-from vagus_controller.config_file import mistakes_in
-from vagus_controller.notify import reads_files
+from vagus_controller.config_file import canonical_channel, mistakes_in
+from vagus_controller.notify import NAMES_FILE, reads_files
 from vagus_controller.records import Refused
 from vagus_controller.settings.keeper import SettingsKeeper
 from vagus_controller.views import ChannelView, NotificationTest, Operator
 from vagus_protocol.messages import Name
+from vagus_runtime.text import trimmed
 
 Url = Annotated[str, Meta(min_length=1, max_length=4000)]
 Severities = tuple[Literal["unknown", "warning", "critical"], ...]
@@ -97,13 +98,13 @@ def _given(data: ChannelChangeAsk) -> dict[str, Any]:
 
 async def _checked(channel: Channel) -> Channel:
     """By the checks of the settings file; in a thread, since Apprise takes its time to load."""
-    mistakes = await asyncio.to_thread(mistakes_in, channel)
-    if not mistakes and channel.url and await asyncio.to_thread(reads_files, channel.url):
-        # Else whoever may sign in as an operator could read the fleet's key.
-        mistakes = ["url: names a file on this machine: such a channel can only be set in the settings file"]
-    if mistakes:
+    channel = replace(channel, url=trimmed(channel.url))
+    # First: Apprise opens some files as soon as it loads the URL.
+    if await asyncio.to_thread(reads_files, channel.url):
+        raise Refused(f"url: {NAMES_FILE}")
+    if mistakes := await asyncio.to_thread(mistakes_in, channel):
         raise Refused("; ".join(mistakes))
-    return channel
+    return canonical_channel(channel)
 
 
 def _unknown(operator: Operator, name: str) -> Exception:

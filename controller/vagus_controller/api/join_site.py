@@ -16,6 +16,7 @@ from typing import Any, Final
 
 import msgspec
 
+from vagus_controller.api.connections import authenticated
 from vagus_controller.api.serving import listen, serve_until_cancelled
 from vagus_controller.config import Join
 from vagus_controller.joining.joiner import Claim, Joiner
@@ -24,7 +25,7 @@ from vagus_controller.records import Refused
 log = logging.getLogger("vagus.joining")
 
 _MAX_BODY: Final = 16 * 1024
-_MAX_CONNECTIONS: Final = 50
+_MAX_CONNECTIONS: Final = 100
 _LOOK_EVERY_S: Final = 5.0
 _LOOPBACK: Final = ("127.", "::1")
 _BLOCK: Final = 1 << 18
@@ -60,6 +61,7 @@ class Site:
             return 200, self._joiner.script(secret).encode()
         if method == "GET" and what.startswith("release/"):
             file: Path = self._joiner.release_file(secret, what.removeprefix("release/"))
+            authenticated(scope)
             return 200, await asyncio.to_thread(file.read_bytes)
         if method == "GET" and what == "state":
             return 200, msgspec.json.encode(self._joiner.progress(secret)._asdict())

@@ -44,7 +44,8 @@ def form(
 def let_in(
     access: Access, site: Site, request: Asked, secrets: SignedIn, wanted: str, session_s: float
 ) -> Response[str]:
-    access.forget(auth.cookie(request.headers, auth.COOKIE))
+    for session in auth.cookies(request.headers, auth.COOKIE):
+        access.forget(session)
     cookies = [site.cookie(request, auth.COOKIE, secrets.session, int(session_s))]
     if secrets.device:
         cookies.append(site.cookie(request, auth.DEVICE_COOKIE, secrets.device, auth.DEVICE_S, "/login"))
@@ -88,7 +89,8 @@ def login_routes(access: Access, site: Site, session_s: float, oidc: str) -> tup
     @post("/logout", include_in_schema=False, sync_to_thread=False, opt={"public": True})
     def logout(request: Asked) -> Response[str]:
         must_be_ours(request)
-        access.sign_out(auth.cookie(request.headers, auth.COOKIE))
+        for session in auth.cookies(request.headers, auth.COOKIE):
+            access.sign_out(session)
         gone = site.cookie(request, auth.COOKIE, "", 0)
         return Response("", status_code=303, headers={"Location": "/login"}, cookies=[gone])
 

@@ -17,7 +17,7 @@ from litestar.response.base import ASGIResponse
 from msgspec import Meta, Struct
 
 from vagus_controller.api import metrics
-from vagus_controller.api.auth import Asked
+from vagus_controller.api.auth import Asked, sees_accounts
 from vagus_controller.api.paging import LINK, WANTED, After, Many, Which, by_name, paged
 from vagus_controller.api.stream import (
     ChangeFeed,
@@ -27,7 +27,7 @@ from vagus_controller.api.stream import (
     missed,
     parse_marks,
 )
-from vagus_controller.names import pair_of, subject_of
+from vagus_controller.names import name_key, pair_of, same_name, subject_of
 from vagus_controller.records import (
     LONGEST_PAUSE_S,
     LONGEST_REASON,
@@ -155,14 +155,12 @@ def api_routes(operator: Operator, history: History, changes: ChangeFeed) -> tup
     @get("/nodes/{name:str}", sync_to_thread=False, summary="One node")
     def node(name: FromPath[str]) -> NodeView:
         snapshot = operator.snapshot()
-        if name not in snapshot.names:
-            raise unknown("node", name, snapshot.names)
-        return snapshot.node(name)
+        return snapshot.node(find_target(snapshot, "node", name))
 
     @get("/nodes/{name:str}/agent", sync_to_thread=False, summary="What the agent on a node is set to do")
     def agent(name: FromPath[str]) -> AgentView:
         try:
-            return operator.agent(name)
+            return operator.agent(name_key(name))
         except KeyError:
             raise unknown("node", name, operator.snapshot().names) from None
 
@@ -201,11 +199,12 @@ def api_routes(operator: Operator, history: History, changes: ChangeFeed) -> tup
         summary="What was decided, also not to act, newest first",
     )
     async def ledger(request: Asked, wanted: Which) -> Response[list[LedgerEntry]]:
+        wanted = wanted._replace(accounts=sees_accounts(request))
         return paged(request, await asyncio.to_thread(history.ledger, wanted), wanted.limit)
 
     @get("/why/{subject:path}", summary="Why a node, a pair, a path of a pair, quorum or the fleet is as it is")
     async def why(subject: FromPath[str]) -> WhyView:
-        return await _why(operator, history, subject_of(subject.strip("/")))
+        return await _why(operator, history, subject_of(subject.strip("/ ").lower()))
 
     @post("/switchover", status_code=202, sync_to_thread=False, summary="Move a pair to a path, and hold it there")
     def switchover(request: Asked, data: RequestBody[SwitchoverAsk]) -> LedgerEntry:
@@ -236,15 +235,11 @@ def api_routes(operator: Operator, history: History, changes: ChangeFeed) -> tup
     def plan(request: Asked, data: RequestBody[PlansAsk]) -> PlanView:
         snapshot = operator.snapshot()
         names = tuple("--".join(find_pair(snapshot, name)) for name in data.pairs)
-        if data.scope in ("site", "node"):
-            targets = targets_of(snapshot, data.scope)
-            if data.target not in targets:
-                raise unknown(data.scope, data.target, targets)
         ask = PlanAsk(
             path=data.path,
             pairs=names,
             scope=data.scope,
-            target=data.target,
+            target=find_target(snapshot, data.scope, data.target),
             reason=data.reason,
             force=data.force,
             dry_run=data.dry_run,
@@ -260,8 +255,8 @@ def api_routes(operator: Operator, history: History, changes: ChangeFeed) -> tup
         snapshot, target = operator.snapshot(), data.target
         if data.scope == "pair":
             target = "--".join(find_pair(snapshot, target))
-        elif data.scope == "site" and target not in targets_of(snapshot, "site"):
-            raise unknown("site", target, targets_of(snapshot, "site"))
+        elif data.scope == "site":
+            target = find_target(snapshot, "site", target)
         elif data.scope == "fleet" and target:
             raise Refused("target: must be empty when the scope is the fleet")
         return operator.drill(DrillAsk(scope=data.scope, target=target, reason=data.reason), who=who_asks(request))
@@ -270,9 +265,8 @@ def api_routes(operator: Operator, history: History, changes: ChangeFeed) -> tup
     def pause(request: Asked, data: RequestBody[PauseAsk]) -> PauseView:
         if data.scope == "fleet" and data.target:
             raise Refused("target: must be empty when the scope is the fleet")
-        if data.scope != "fleet" and data.target not in (targets := targets_of(operator.snapshot(), data.scope)):
-            raise unknown(data.scope, data.target, targets)
-        return operator.pause(data.scope, data.target, who=who_asks(request), reason=data.reason, for_s=data.for_s)
+        target = find_target(operator.snapshot(), data.scope, data.target)
+        return operator.pause(data.scope, target, who=who_asks(request), reason=data.reason, for_s=data.for_s)
 
     @delete("/pauses/{pause_id:int}", sync_to_thread=False, summary="End a pause")
     def resume(request: Asked, pause_id: FromPath[int]) -> None:
@@ -345,7 +339,9 @@ def api_routes(operator: Operator, history: History, changes: ChangeFeed) -> tup
         responses={200: ResponseSpec(data_container=str, media_type="text/event-stream", generate_examples=False)},
     )
     def stream(request: Asked) -> ASGIResponse:
-        subscriber = Subscriber(packs="gzip" in request.headers.get("accept-encoding", ""))
+        subscriber = Subscriber(
+            packs="gzip" in request.headers.get("accept-encoding", ""), accounts=sees_accounts(request)
+        )
         try:
             changes.subscribe(subscriber)
         except Full:
@@ -434,7 +430,7 @@ async def _why(operator: Operator, history: History, subject: str) -> WhyView:
 
 def find_pair(snapshot: Snapshot, name: str) -> Pair:
     """The pair "a--b", as whoever asks writes it. Raises NotFoundException with what may have been meant."""
-    wanted = pair_of(name)
+    wanted = pair_of(name.lower())
     if wanted is not None and wanted in snapshot.pairs:
         return wanted
     if name in snapshot.names:
@@ -468,10 +464,17 @@ def _no_incident(operator: Operator, incident_id: int) -> NotFoundException:
     return NotFoundException(detail=f"no incident {incident_id} that is open or was lately; open are: {known}")
 
 
-def targets_of(snapshot: Snapshot, scope: str) -> set[str]:
-    """Names of the sites, or of the nodes."""
-    names = {snapshot.node(name).site for name in snapshot.names} if scope == "site" else set(snapshot.names)
-    return names - {""}
+def find_target(snapshot: Snapshot, scope: str, typed: str) -> str:
+    """A site or node in the fleet's own spelling; with another scope, `typed`. Raises NotFoundException."""
+    if scope not in ("site", "node"):
+        return typed
+    known = {snapshot.node(name).site for name in snapshot.names} - {""} if scope == "site" else set(snapshot.names)
+    if typed in known:
+        return typed
+    for name in sorted(known):
+        if same_name(name, typed):
+            return name
+    raise unknown(scope, typed, known)
 
 
 def who_asks(request: Asked) -> str:

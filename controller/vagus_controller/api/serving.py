@@ -11,12 +11,26 @@ from typing import Any, Final
 
 import uvicorn
 
-_BACKLOG: Final = 128
+from vagus_controller.api.connections import Connections, tracking
+
+_BACKLOG: Final = 2048
 _STOP_S: Final = 2
 
 
 class _Server(uvicorn.Server):
-    """Signals stay the daemon's."""
+    """Signals stay the daemon's, and `Connections` accepts in the place of uvicorn."""
+
+    def __init__(self, config: uvicorn.Config, listener: socket.socket, limit: int) -> None:
+        super().__init__(config)
+        self._listener = listener
+        self._connections = Connections(self, limit)
+
+    async def main_loop(self) -> None:
+        async with asyncio.TaskGroup() as tasks:
+            accepting = tasks.create_task(self._connections.accept(self._listener))
+            await super().main_loop()
+            accepting.cancel()
+        self._listener.close()
 
     @contextlib.contextmanager
     def capture_signals(self) -> Iterator[None]:
@@ -43,18 +57,19 @@ async def serve_until_cancelled(
     """Ends what is open within seconds. `connections`: the most at once; `more`: uvicorn's settings."""
     server = _Server(
         uvicorn.Config(
-            application,
+            tracking(application),
             log_config=None,
             log_level="warning",
             access_log=False,
             ws="none",
             server_header=False,
-            limit_concurrency=connections,
             timeout_graceful_shutdown=_STOP_S,
             **more,
-        )
+        ),
+        listener,
+        connections,
     )
-    serving = asyncio.ensure_future(server.serve(sockets=[listener]))
+    serving = asyncio.ensure_future(server.serve(sockets=[]))
     try:
         await asyncio.shield(serving)
     except asyncio.CancelledError:

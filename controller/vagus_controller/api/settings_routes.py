@@ -2,21 +2,22 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any, Literal
+from typing import Annotated, Literal
 
 from litestar import delete, get, post, put
 from litestar.exceptions import NotFoundException
 from litestar.handlers import HTTPRouteHandler
 from litestar.params import FromPath, RequestBody
 from msgspec import Meta
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 
-from vagus_controller.api.auth import Asked
-from vagus_controller.api.routes import Ask, targets_of, unknown, who_asks
+from vagus_controller.api.auth import Asked, manager
+from vagus_controller.api.routes import Ask, find_target, unknown, who_asks
 from vagus_controller.config import Section, Threshold, Window
-from vagus_controller.config_file import mistakes_in
+from vagus_controller.config_file import canonical_window, mistakes_in
 from vagus_controller.records import LONGEST_REASON, Refused, View
 from vagus_controller.settings.keeper import SettingsKeeper
+from vagus_controller.settings.targets import unmatched
 from vagus_controller.views import Operator, WindowView
 
 Target = Annotated[str, Meta(max_length=200)]
@@ -83,9 +84,9 @@ def settings_routes(operator: Operator, settings: SettingsKeeper) -> tuple[HTTPR
 
     @post("/windows", summary="Add a maintenance window")
     async def add_window(request: Asked, data: RequestBody[WindowAsk]) -> WindowView:
-        window = Window(at=data.at.strip().lower(), reason=data.reason.strip(), scope=data.scope, target=data.target)
-        _check(window)
-        _check_target(operator, data.scope, data.target)
+        window = Window(at=data.at, reason=data.reason.strip(), scope=data.scope, target=data.target)
+        check(window)
+        window = replace(canonical_window(window), target=find_target(operator.snapshot(), data.scope, data.target))
         return await settings.add_window(window, who=who_asks(request))
 
     @delete("/windows/{window_id:int}", summary="Remove a maintenance window that the settings file does not have")
@@ -116,13 +117,18 @@ def settings_routes(operator: Operator, settings: SettingsKeeper) -> tuple[HTTPR
         if threshold == Threshold(scope=data.scope, target=data.target):
             await settings.remove_threshold(data.scope, data.target, who=who_asks(request))
             return
-        _check(threshold)
-        _check_target(operator, data.scope, data.target)
+        check(threshold)
+        threshold = replace(threshold, target=find_target(operator.snapshot(), data.scope, data.target))
         await settings.set_threshold(threshold, who=who_asks(request))
 
     @get("/settings/versions", sync_to_thread=False, summary="Changes of what is set here, newest first")
     def versions() -> list[VersionView]:
         return _versions(settings)
+
+    @get("/settings/warnings", sync_to_thread=False, summary="Settings whose site or node matches nothing")
+    def warnings() -> list[str]:
+        snapshot = operator.snapshot()
+        return unmatched(settings.config, {name: snapshot.node(name).site for name in snapshot.names})
 
     @get("/settings/toml", sync_to_thread=False, summary="What is set here, as the settings file takes it")
     def toml() -> TomlView:
@@ -131,14 +137,14 @@ def settings_routes(operator: Operator, settings: SettingsKeeper) -> tuple[HTTPR
     @post("/settings/restore", status_code=200, summary="Go back to what an earlier version set")
     async def restore(request: Asked, data: RequestBody[RestoreAsk]) -> list[VersionView]:
         try:
-            await settings.restore(data.version, who=who_asks(request))
+            await settings.restore(data.version, who=who_asks(request), authorize=lambda: manager(request))
         except KeyError:
             raise unknown("version", str(data.version), [str(each.number) for each in settings.versions]) from None
         return _versions(settings)
 
     return (
         *(thresholds, set_threshold),
-        *(windows, add_window, remove_window, versions, toml, restore),
+        *(windows, add_window, remove_window, versions, warnings, toml, restore),
     )
 
 
@@ -148,12 +154,6 @@ def _versions(settings: SettingsKeeper) -> list[VersionView]:
     ]
 
 
-def _check(table: Section) -> None:
+def check(table: Section) -> None:
     if mistakes := mistakes_in(table):
         raise Refused("; ".join(mistakes))
-
-
-def _check_target(operator: Operator, scope: Any, target: str) -> None:
-    """Settings of a site or node that nobody knows would do nothing, in silence."""
-    if scope != "fleet" and target not in (known := targets_of(operator.snapshot(), scope)):
-        raise unknown(scope, target, known)

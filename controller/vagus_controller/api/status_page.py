@@ -24,6 +24,7 @@ from vagus_controller.api.page import shell
 from vagus_controller.config import PublicStatus, StatusGroup
 from vagus_controller.core.detect.link import DEAD
 from vagus_controller.history.chart_views import Charts
+from vagus_controller.names import name_key
 from vagus_controller.views import FleetView, NodeView, Operator, PairView
 
 FRESH_S: Final = 5.0
@@ -71,7 +72,8 @@ _SHAPES: Final = {
 
 
 def members(fleet: FleetView, group: StatusGroup) -> tuple[NodeView, ...]:
-    return tuple(node for node in fleet.nodes if node.name in group.nodes or node.site in group.sites)
+    nodes, sites = set(map(name_key, group.nodes)), set(map(name_key, group.sites))
+    return tuple(node for node in fleet.nodes if node.name in nodes or name_key(node.site) in sites)
 
 
 def standing(fleet: FleetView, nodes: tuple[NodeView, ...]) -> Standing:

@@ -25,7 +25,16 @@ from litestar.types import Receive, Scope, Send
 
 from vagus_controller.api.snapshot_cache import SnapshotCache
 from vagus_controller.records import IncidentView, LedgerEntry
-from vagus_controller.views import Change, EventEntry, FleetChange, FleetView, History, Snapshot, Wanted
+from vagus_controller.views import (
+    Change,
+    EventEntry,
+    FleetChange,
+    FleetView,
+    History,
+    Snapshot,
+    Wanted,
+    is_about_accounts,
+)
 from vagus_controller.views.delta import Deltas
 
 LOOK_EVERY_S: Final = 0.25
@@ -94,9 +103,10 @@ def pack(data: bytes | memoryview) -> bytes:
 
 
 class Subscriber:
-    """What one client has still to be told. `packs`: it takes gzip."""
+    """What one client has still to be told. `packs`: it takes gzip. `accounts`: it may see entries about them."""
 
-    def __init__(self, packs: bool = False) -> None:
+    def __init__(self, packs: bool = False, *, accounts: bool = True) -> None:
+        self._accounts = accounts
         self.packs = packs
         # Ids of the newest event and ledger entry that it has been given.
         self.marks = (0, 0)
@@ -149,6 +159,8 @@ class Subscriber:
             event, ledger = self.marks
             is_event = isinstance(entry, EventEntry)
             self.marks = (max(event, entry.id), ledger) if is_event else (event, max(ledger, entry.id))
+            if is_about_accounts(entry) and not self._accounts:
+                continue
             topic = b"event" if is_event else b"ledger"
             parts.append(b"id: %d-%d\nevent: %b\ndata: %b\n\n" % (*self.marks, topic, _encode(entry)))
         told = self.written(b"".join(parts)) if parts else b""

@@ -19,6 +19,7 @@ from vagus_controller.ctl import complete, incident_tables, tables
 from vagus_controller.ctl import watch as watching
 from vagus_controller.ctl.accounts import secret_line, tokens, users
 from vagus_controller.ctl.client import NOT_ALLOWED, Client, CtlError, decode
+from vagus_controller.ctl.heartbeat import heartbeat
 from vagus_controller.ctl.nodes import nodes
 from vagus_controller.ctl.output import Json, new_console, seconds_of, show
 from vagus_controller.ctl.settings import (
@@ -31,6 +32,7 @@ from vagus_controller.ctl.settings import (
     channel_body,
     settings,
     thresholds,
+    warn_unmatched,
     windows,
 )
 from vagus_controller.names import pair_of
@@ -492,6 +494,7 @@ def resolve(
 notify = typer.Typer(invoke_without_command=True, rich_markup_mode=None, context_settings=_HELP)
 app.add_typer(nodes, name="nodes")
 app.add_typer(notify, name="notify")
+app.add_typer(heartbeat, name="heartbeat")
 app.add_typer(users, name="users")
 app.add_typer(tokens, name="tokens")
 app.add_typer(windows, name="windows")
@@ -511,6 +514,7 @@ def notify_channels(context: typer.Context, json: Json = False) -> None:
     """List channels, with their state and queue."""
     data = _client(context).ask("GET", "/notifications")
     show(json, data, tuple[ChannelView, ...], incident_tables.channels)
+    warn_unmatched(context)
 
 
 Channel = Annotated[
@@ -537,6 +541,7 @@ def notify_add(
     body = channel_body(severities, kinds, sites, quiet, repeat, recovery)
     _client(context).ask("POST", "/notifications", {"name": name, "url": secret_line("URL"), **body})
     typer.echo(f"{name} added; test it with: vagusctl notify test {name}")
+    warn_unmatched(context)
 
 
 @notify.command("change")
@@ -557,6 +562,7 @@ def notify_change(
         body["url"] = secret_line("URL")
     _client(context).ask("PUT", f"/notifications/{quote(channel, safe='')}", body)
     typer.echo(f"{channel} changed")
+    warn_unmatched(context)
 
 
 @notify.command("remove")

@@ -39,3 +39,16 @@ def seconds_of(words: str, option: str) -> float:
     if not re.fullmatch(r"(\d{1,6}(s|min|m|h|d))+", plain, re.ASCII):
         raise CtlError(f"{option}: a duration is like 45s, 30m, 2h, 1d or 1h30m, not '{words[:60]}'", 2)
     return float(sum(int(count) * _UNITS[unit] for count, unit in re.findall(r"(\d+)(s|min|m|h|d)", plain)))
+
+
+def number_of(words: str | None, option: str, units: dict[str, int]) -> float | None:
+    """Of "1.5", "1,5" or "90 %", divided by what `units` has for its unit. Raises CtlError."""
+    if words is None:
+        return None
+    found = re.fullmatch(r"\+?((?:\d+[.,]?\d*|[.,]\d+)(?:e[-+]?\d\d?)?)\s*(\D*)", words.strip().lower())
+    if found is None or found[2] not in units:
+        raise CtlError(f"{option}: expected a number such as 90 or 1.5, not '{words[:60]}'", 2)
+    number = found[1].replace(",", ".")
+    if re.fullmatch(r"[1-9]\d{0,2},\d{3}", found[1]):
+        raise CtlError(f"{option}: {found[1]} is ambiguous: write {number.replace('.', '')} or {float(number):g}", 2)
+    return float(number) / units[found[2]]

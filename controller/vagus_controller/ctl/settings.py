@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Annotated, Any, Final
 
 import typer
@@ -11,7 +12,7 @@ from rich.console import Console
 from vagus_controller.ctl import tables
 from vagus_controller.ctl.client import Client, CtlError, decode
 from vagus_controller.ctl.grid import Column
-from vagus_controller.ctl.output import Json, seconds_of, show
+from vagus_controller.ctl.output import Json, number_of, seconds_of, show
 from vagus_controller.views import WindowView
 
 _OPTIONS: Final = {"help_option_names": ["-h", "--help"]}
@@ -99,6 +100,13 @@ def _client(context: typer.Context) -> Client:
     return client
 
 
+def warn_unmatched(context: typer.Context) -> None:
+    # Older controllers lack the route.
+    with suppress(CtlError):
+        for warning in decode(_client(context).ask("GET", "/settings/warnings"), list[str]):
+            typer.echo(f"warning: {tables.text(warning).plain}", err=True)
+
+
 @windows.callback(invoke_without_command=True)
 def windows_list(context: typer.Context, json: Json = False) -> None:
     """Maintenance windows, without automatic moves.
@@ -107,6 +115,7 @@ def windows_list(context: typer.Context, json: Json = False) -> None:
     """
     if context.invoked_subcommand is None:
         show(json, _client(context).ask("GET", "/windows"), tuple[WindowView, ...], tables.windows)
+        warn_unmatched(context)
 
 
 @windows.command("add")
@@ -146,6 +155,7 @@ def thresholds_list(context: typer.Context, json: Json = False) -> None:
     """
     if context.invoked_subcommand is None:
         show(json, _client(context).ask("GET", "/thresholds"), list[Threshold], _thresholds)
+        warn_unmatched(context)
 
 
 @thresholds.command("set")
@@ -153,11 +163,13 @@ def thresholds_set(
     context: typer.Context,
     site: Site = None,
     node: Node = None,
-    load: Annotated[float | None, typer.Option("--load", help="Tasks per core above the usual load.")] = None,
-    disk: Annotated[float | None, typer.Option("--disk", metavar="PERCENT", help="Of a file system in use.")] = None,
-    temperature: Annotated[float | None, typer.Option("--temperature", metavar="CELSIUS", help="Of the CPU.")] = None,
-    loss: Annotated[float | None, typer.Option("--loss", metavar="PERCENT", help="Of packets, on any link.")] = None,
-    round_trip: Annotated[float | None, typer.Option("--round-trip", metavar="MS", help="On any link.")] = None,
+    load: Annotated[
+        str | None, typer.Option("--load", metavar="TASKS", help="Tasks per core above the usual load.")
+    ] = None,
+    disk: Annotated[str | None, typer.Option("--disk", metavar="PERCENT", help="Of a file system in use.")] = None,
+    temperature: Annotated[str | None, typer.Option("--temperature", metavar="CELSIUS", help="Of the CPU.")] = None,
+    loss: Annotated[str | None, typer.Option("--loss", metavar="PERCENT", help="Of packets, on any link.")] = None,
+    round_trip: Annotated[str | None, typer.Option("--round-trip", metavar="MS", help="On any link.")] = None,
 ) -> None:
     """Set thresholds of the fleet, a site or a node.
 
@@ -166,11 +178,11 @@ def thresholds_set(
     """
     body = {
         **_scope(site, node),
-        "load_per_core": load,
-        "disk_used": disk and disk / 100,
-        "temperature_c": temperature,
-        "link_loss": loss and loss / 100,
-        "link_rtt_s": round_trip and round_trip / 1000,
+        "load_per_core": number_of(load, "--load", {"": 1}),
+        "disk_used": number_of(disk, "--disk", {"": 100, "%": 100}),
+        "temperature_c": number_of(temperature, "--temperature", {"": 1, "°c": 1, "c": 1, "°": 1}),
+        "link_loss": number_of(loss, "--loss", {"": 100, "%": 100}),
+        "link_rtt_s": number_of(round_trip, "--round-trip", {"": 1000, "ms": 1000, "s": 1}),
     }
     client = _client(context)
     client.ask("PUT", "/thresholds", body)

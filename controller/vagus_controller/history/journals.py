@@ -10,7 +10,7 @@ import sqlalchemy as sa
 
 from vagus_controller.core.clock import SET_SINCE
 from vagus_controller.records import IncidentView, LedgerEntry
-from vagus_controller.views import EventEntry, Wanted
+from vagus_controller.views import ABOUT_PERSONS, EventEntry, Wanted
 
 # Rows of a table that wait in memory for a disk that does not work; beyond it the oldest go. About 5 MB.
 WAITING: Final = 10_000
@@ -152,6 +152,8 @@ class Journal(Generic[E]):
             query = query.where(columns.id < wanted.before)
         if wanted.subject is not None:
             query = query.where(_is_about(self.table, wanted.subject))
+        if not wanted.accounts and "action" in columns:
+            query = query.where(columns.action.not_in(ABOUT_PERSONS))
         if wanted.since is not None:
             query = query.where(columns.at >= wanted.since)
         if wanted.until is not None:

@@ -13,8 +13,9 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from vagus_controller.config import Channel, Config, Notify, Threshold, Window
+from vagus_controller.config import Channel, Config, Heartbeat, Notify, Threshold, Window
 from vagus_controller.hours import parse
+from vagus_controller.names import name_key
 from vagus_controller.records import Refused
 from vagus_controller.text.windows import covered
 from vagus_protocol.messages import WindowOrder
@@ -25,11 +26,12 @@ _MOST_CHANNELS: Final = 50
 
 
 class Additions(Struct, frozen=True, kw_only=True):
-    """`windows`: each by its id. `channels`: each with its URL in a file."""
+    """`windows`: each by its id. `channels`, `heartbeat`: each with its URL in a file."""
 
     windows: dict[int, Window] = {}
     channels: tuple[Channel, ...] = ()
     thresholds: tuple[Threshold, ...] = ()
+    heartbeat: Heartbeat | None = None
 
     def channel(self, name: str) -> Channel:
         """Raises KeyError."""
@@ -89,11 +91,12 @@ def merged(filed: Config, additions: Additions) -> Config:
         failover=replace(filed.failover, windows=windows),
         notify=Notify(channel=channels),
         thresholds=thresholds,
+        heartbeat=filed.heartbeat or additions.heartbeat,
     )
 
 
 def scope_of(threshold: Threshold) -> tuple[str, str]:
-    return threshold.scope, threshold.target
+    return threshold.scope, name_key(threshold.target)
 
 
 def add_window(window: Window, filed: Config) -> Change:
@@ -178,7 +181,7 @@ def set_threshold(threshold: Threshold) -> Change:
 
 def remove_threshold(scope: str, target: str) -> Change:
     def change(before: Additions, _number: int) -> Additions:
-        others = tuple(each for each in before.thresholds if scope_of(each) != (scope, target))
+        others = tuple(each for each in before.thresholds if scope_of(each) != (scope, name_key(target)))
         if others == before.thresholds:
             raise Refused(f"{f'{scope} {target}' if target else 'the fleet'} has no thresholds: give one")
         return replace(before, thresholds=others)

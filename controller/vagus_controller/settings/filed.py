@@ -11,17 +11,18 @@ from vagus_controller.settings.additions import Additions
 def as_toml(additions: Additions) -> str:
     """What is at its default is left out."""
     tables = [
-        *(("failover.windows", each) for each in additions.windows.values()),
-        *(("notify.channel", each) for each in additions.channels),
-        *(("thresholds", each) for each in additions.thresholds),
+        *(("[[failover.windows]]", each) for each in additions.windows.values()),
+        *(("[[notify.channel]]", each) for each in additions.channels),
+        *(("[[thresholds]]", each) for each in additions.thresholds),
+        ("[heartbeat]", additions.heartbeat),
     ]
-    return "\n".join(_table(name, each) for name, each in tables)
+    return "\n".join(_table(header, each) for header, each in tables if each is not None)
 
 
-def _table(name: str, table: Section) -> str:
+def _table(header: str, table: Section) -> str:
     fields = ((field, getattr(table, field.name)) for field in msgspec.structs.fields(table))
     lines = (f"{field.name} = {_value(value)}\n" for field, value in fields if value != field.default)
-    return f"[[{name}]]\n{''.join(lines)}"
+    return f"{header}\n{''.join(lines)}"
 
 
 def _value(value: object) -> str:

@@ -1,7 +1,7 @@
 """Keeps what people set on the page and with vagusctl, in `settings.json` beside the accounts.
 
-A change is on disk before it counts. The URL of a notification channel is a secret: each lies in a file of its own, in
-the directory `channels`, until the first start at which no version names it.
+A change is on disk before it counts. URLs of channels and the heartbeat are secrets: each lies in a file of its own,
+in the directory `channels`, until the first start at which no version names it.
 """
 
 from __future__ import annotations
@@ -11,18 +11,20 @@ import logging
 import secrets
 from collections.abc import Callable
 from pathlib import Path
-from typing import Final, Protocol
+from typing import Final, Protocol, TypeVar
 
 import msgspec
 from msgspec.structs import replace
 
-from vagus_controller.config import Channel, Config, Threshold, Window
+from vagus_controller.config import Channel, Config, Heartbeat, Threshold, Window
 from vagus_controller.core.detect.thresholds import Limits
 from vagus_controller.core.failover.windows import Windows
 from vagus_controller.hours import parse
 from vagus_controller.kept_files import Unsaved, own, read, write
+from vagus_controller.names import name_key
 from vagus_controller.records import Refused
 from vagus_controller.settings.additions import (
+    Additions,
     Change,
     Version,
     Versions,
@@ -50,6 +52,8 @@ FILE: Final = "settings.json"
 URLS: Final = "channels"
 # Raise it when a table of `config.py` that is kept here gets another field: an older release would not know it.
 VERSION: Final = 1
+
+WithUrl = TypeVar("WithUrl", Channel, Heartbeat)
 
 
 class Audit(Protocol):
@@ -131,14 +135,21 @@ class SettingsKeeper:
         """Oldest first."""
         return self._versions.kept
 
-    async def restore(self, number: int, *, who: str) -> None:
-        """Raises KeyError for a version that is not kept."""
+    async def restore(self, number: int, *, who: str, authorize: Callable[[], object] = lambda: None) -> None:
+        """Raises KeyError for a version that is not kept. `authorize` raises unless `who` may change channels and the
+        heartbeat; it is called if they would change."""
         found = self._versions.find(number)
-        if found == self._versions.now:
-            raise Refused(f"version {number} is what is set now")
-        if found.windows != self._versions.now.windows:
-            self._must_lead()
-        await self._change(lambda _before, _number: found, f"settings of version {number} restored", "fleet", who)
+
+        def change(before: Additions, _number: int) -> Additions:
+            if found == before:
+                raise Refused(f"version {number} is what is set now")
+            if (found.channels, found.heartbeat) != (before.channels, before.heartbeat):
+                authorize()
+            if found.windows != before.windows:
+                self._must_lead()
+            return found
+
+        await self._change(change, f"settings of version {number} restored", "fleet", who)
 
     async def _change(self, change: Change, what: str, subject: str, who: str) -> None:
         """Raises KeyError, Refused, Unsaved."""
@@ -159,7 +170,7 @@ class SettingsKeeper:
         except OSError as error:
             raise Unsaved(f"{path}: nothing was changed: {error.strerror}") from None
 
-    # --- notification channels -----------------------------------------------------------------------------------
+    # --- notification channels and the heartbeat -----------------------------------------------------------------
 
     def channel(self, name: str) -> Channel:
         """One that was made here. Raises KeyError, and Refused for one of the settings file."""
@@ -174,13 +185,13 @@ class SettingsKeeper:
         """`channel`: with its URL."""
         if self.is_filed(channel.name):
             raise Refused(f"there is a channel {channel.name} in the settings file: take another name")
-        kept = await self._hide_url(channel)
+        kept = await self._hide_url(channel.name, channel)
         await self._change(add_channel(kept), f"notification channel {channel.name} added", channel.name, who)
 
     async def change_channel(self, channel: Channel, *, who: str) -> None:
         """`channel`: as `channel` gave it but for what changes; with a URL if that does. Raises KeyError."""
         before = self.channel(channel.name)
-        kept = await self._hide_url(channel) if channel.url else channel
+        kept = await self._hide_url(channel.name, channel) if channel.url else channel
         changed = [each for each in Channel.__struct_fields__ if getattr(kept, each) != getattr(before, each)]
         if not changed:
             return
@@ -193,19 +204,31 @@ class SettingsKeeper:
         self.channel(name)
         await self._change(remove_channel(name), f"notification channel {name} removed", name, who)
 
-    async def _hide_url(self, channel: Channel) -> Channel:
-        file = self._urls / f"{channel.name}-{secrets.token_hex(4)}"
+    async def set_heartbeat(self, heartbeat: Heartbeat | None, *, who: str) -> None:
+        """None removes it."""
+        if self.filed.heartbeat is not None:
+            raise Refused("the heartbeat is in the settings file: change it there")
+        kept = await self._hide_url("heartbeat", heartbeat) if heartbeat and heartbeat.url else heartbeat
+        if kept != self._versions.now.heartbeat:
+            what = f"heartbeat set: every {kept.interval_s:g} s" if kept else "heartbeat removed"
+            await self._change(lambda before, _number: replace(before, heartbeat=kept), what, self.filed.name, who)
+
+    async def _hide_url(self, name: str, table: WithUrl) -> WithUrl:
+        # notify.py knows these files by their names, and lets their URLs open no others.
+        file = self._urls / f"{name}-{secrets.token_hex(4)}"
         try:
             self._urls.mkdir(mode=0o700, exist_ok=True)
         except OSError as error:
             raise Unsaved(f"{self._urls}: nothing was changed: {error.strerror}") from None
-        await self._write(file, channel.url.encode() + b"\n")
-        return replace(channel, url="", url_file=str(file))
+        await self._write(file, table.url.encode() + b"\n")
+        return replace(table, url="", url_file=str(file))
 
     def _forget_urls(self) -> None:
         """Those that no version names, and the settings file neither."""
         kept = {each.url_file for version in self._versions.kept for each in version.additions.channels}
         kept |= {each.url_file for each in self.filed.notify.channel}
+        heartbeats = (self.filed.heartbeat, *(version.additions.heartbeat for version in self._versions.kept))
+        kept |= {each.url_file for each in heartbeats if each is not None}
         try:
             for file in self._urls.iterdir() if self._urls.is_dir() else ():
                 if str(file) not in kept:
@@ -216,10 +239,10 @@ class SettingsKeeper:
     # --- thresholds ----------------------------------------------------------------------------------------------
 
     def is_filed_for(self, scope: str, target: str) -> bool:
-        return (scope, target) in map(scope_of, self.filed.thresholds)
+        return (scope, name_key(target)) in map(scope_of, self.filed.thresholds)
 
     async def set_threshold(self, threshold: Threshold, *, who: str) -> None:
-        self._must_be_ours(*scope_of(threshold))
+        self._must_be_ours(threshold.scope, threshold.target)
         if threshold in self._versions.now.thresholds:
             return
         given = {key: getattr(threshold, key) for key in Limits._fields if getattr(threshold, key) is not None}

@@ -226,6 +226,18 @@ class ChannelView(View, frozen=True, kw_only=True):
     in_file: bool = False
 
 
+class HeartbeatView(View, frozen=True, kw_only=True):
+    """The heartbeat; never its URL. `state`: idle until the first attempt, withheld while the controller has no broker.
+    `failure`: why the last attempt failed. `in_file`: it can be changed only in the settings file."""
+
+    state: Literal["off", "idle", "works", "fails", "withheld"] = "off"
+    interval_s: float | None = None
+    last_sent_at: float | None = None
+    last_failed_at: float | None = None
+    failure: str = ""
+    in_file: bool = False
+
+
 class NotificationTest(View, frozen=True, kw_only=True):
     """Whether a test notice was taken; `detail` says what the service said, or how long it was waited for."""
 
@@ -349,6 +361,10 @@ def is_about(entry: EventEntry | LedgerEntry | IncidentView, wanted: str) -> boo
     return entry.subject == "" or any(concerns(each, wanted) for each in subjects)
 
 
+def is_about_accounts(entry: EventEntry | LedgerEntry | IncidentView) -> bool:
+    return isinstance(entry, LedgerEntry) and entry.action in ABOUT_PERSONS
+
+
 class Operator(Protocol):
     """What the API may ask of the daemon; all of it runs in the daemon's event loop and returns at once.
 
@@ -418,13 +434,14 @@ class Gate(Protocol):
 
 class Wanted(NamedTuple):
     """Which entries of history, newest first: at most `limit`, with ids below `before`, about `subject` (see
-    `is_about`), not before `since` and before `until`, in epoch seconds."""
+    `is_about`), not before `since` and before `until`, in epoch seconds. `accounts`: also `ABOUT_PERSONS`."""
 
     limit: int
     before: int | None = None
     subject: str | None = None
     since: float | None = None
     until: float | None = None
+    accounts: bool = True
 
     def takes(self, entry: EventEntry | LedgerEntry | IncidentView) -> bool:
         """Whether it is one of them, as far as it can tell without the others."""
@@ -433,6 +450,7 @@ class Wanted(NamedTuple):
             and (self.subject is None or is_about(entry, self.subject))
             and (self.since is None or entry.at >= self.since)
             and (self.until is None or entry.at < self.until)
+            and (self.accounts or not is_about_accounts(entry))
         )
 
 

@@ -70,6 +70,12 @@ export const testChannel = (channel) => call('POST', '/notifications/test', { ch
 export const thresholds = () => call('GET', '/thresholds');
 // `threshold`: scope, target, and values; without any, those there are removed.
 export const setThreshold = (threshold) => call('PUT', '/thresholds', threshold);
+export const heartbeat = () => call('GET', '/heartbeat');
+// `changes`: url, interval_s; what is left out stays.
+export const setHeartbeat = (changes) => call('PUT', '/heartbeat', changes);
+export const removeHeartbeat = () => call('DELETE', '/heartbeat');
+export const testHeartbeat = () => call('POST', '/heartbeat/test');
+export const settingsWarnings = () => call('GET', '/settings/warnings');
 export const versions = () => call('GET', '/settings/versions');
 // As the settings file takes it.
 export const settingsToml = async () => (await call('GET', '/settings/toml')).toml;

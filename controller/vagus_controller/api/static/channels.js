@@ -4,7 +4,7 @@ import * as api from './api.js';
 import { ask } from './dialog.js';
 import { h, icon, replaceChildren } from './dom.js';
 import { ABSENT, closed, duration, sentence } from './format.js';
-import { complain, saved } from './forms.js';
+import { complain, distinct, sameName, saved } from './forms.js';
 import { when } from './history.js';
 import { at, dayBoxes, daysOf, here } from './hours.js';
 import { drawSoon } from './store.js';
@@ -34,7 +34,7 @@ const table = new Table(place('channels'), {
   columns: [
     { title: 'Channel', value: (one) => one.name, cell: (one) => [one.name, one.service && h('span.muted.below', {}, one.service)] },
     { title: 'Receives', cell: receives },
-    { title: 'Quiet (UTC)', cell: (one) => one.quiet_hours.join(', ') || ABSENT },
+    { title: 'Quiet (UTC)', cell: (one) => (one.quiet_hours.length ? one.quiet_hours.map((hours) => h('div', {}, hours)) : ABSENT) },
     {
       title: 'State',
       value: (one) => one.state,
@@ -52,11 +52,11 @@ const table = new Table(place('channels'), {
 
 export function drawChannels(fleet) {
   table.show(channels);
-  const sites = [...new Set([...fleet.nodes.map((node) => node.site), ...(changed?.sites ?? [])].filter(Boolean))].sort();
+  const sites = distinct([...fleet.nodes.map((node) => node.site), ...(changed?.sites ?? [])]);
   const boxes = form.querySelector('[data-field="sites"]');
   const known = [...boxes.querySelectorAll('input')].map((box) => box.value);
   if (known.join('\n') === sites.join('\n')) return;
-  const chosen = known.length ? checked('sites') : changed?.sites ?? [];
+  const chosen = [...checked('sites'), ...(changed?.sites ?? []).filter((site) => !known.some((box) => sameName(box, site)))];
   replaceChildren(boxes, h('legend', {}, 'Sites; none: all'), sites.map((site) => h('label', {}, h('input', { type: 'checkbox', value: site }), ` ${site}`)));
   check('sites', chosen);
 }
@@ -67,7 +67,7 @@ dayBoxes(days, []);
 const boxesOf = (field) => [...form.querySelectorAll(`[data-field="${field}"] input`)];
 const checked = (field) => boxesOf(field).filter((box) => box.checked).map((box) => box.value);
 function check(field, values) {
-  for (const box of boxesOf(field)) box.checked = values.includes(box.value);
+  for (const box of boxesOf(field)) box.checked = values.some((value) => sameName(value, box.value));
 }
 
 function open(channel) {
@@ -129,6 +129,10 @@ form.addEventListener('submit', async (event) => {
   const save = form.querySelector('[type="submit"]');
   const name = form.elements.name.value.trim();
   complain(form, '');
+  if (form.elements.hasQuiet.checked && !keepsQuiet() && !daysOf(days)) {
+    complain(form, 'Choose a day for the quiet hours.');
+    return;
+  }
   save.disabled = true;
   try {
     await (changed ? api.changeChannel(name, settings()) : api.addChannel({ name, ...settings() }));

@@ -1,5 +1,11 @@
 // Forms that ask for the fleet, a site or a node.
 
+// Case and spacing do not tell sites or nodes apart.
+const nameKey = (name) => name.normalize('NFKC').toLowerCase().replace(/\s/g, '');
+export const sameName = (one, other) => nameKey(one) === nameKey(other);
+// Sorted, each in its first spelling.
+export const distinct = (names) => [...new Map(names.filter(Boolean).reverse().map((name) => [nameKey(name), name])).values()].sort();
+
 // `first`: which one is chosen at first.
 export function choices(select, options, first = 0) {
   const now = [...select.options].map((option) => option.value).join('\n');
@@ -12,7 +18,7 @@ export function drawTargets(form, fleet) {
   const scope = form.elements.scope.value;
   const names = {
     fleet: () => [],
-    site: () => [...new Set(fleet.nodes.map((node) => node.site).filter(Boolean))].sort(),
+    site: () => distinct(fleet.nodes.map((node) => node.site)),
     node: () => fleet.nodes.map((node) => node.name),
     pair: () => fleet.pairs.map((pair) => pair.name),
   }[scope]();

@@ -7,6 +7,7 @@ import { ask } from './dialog.js';
 import { h, icon, replaceChildren } from './dom.js';
 import { closed, sentence } from './format.js';
 import { asked, complain, drawTargets, saved, where } from './forms.js';
+import { loadHeartbeat } from './heartbeat.js';
 import { when } from './history.js';
 import { at, dayBoxes, daysOf, here } from './hours.js';
 import { page } from './shell.js';
@@ -25,7 +26,10 @@ let week = 0;
 
 async function load() {
   try {
-    [windows, versions] = await Promise.all([api.windows(), api.versions(), loadChannels(), loadThresholds()]);
+    let warnings;
+    [windows, versions, warnings] = await Promise.all([api.windows(), api.versions(), api.settingsWarnings(), loadChannels(), loadThresholds(), loadHeartbeat()]);
+    replaceChildren(place('warnings'), warnings.map((one) => h('p.status-line', {}, icon('warning', 'warning', 14), closed(sentence(one)))));
+    place('warnings').hidden = warnings.length === 0;
     trouble = '';
   } catch (error) {
     trouble = error.message;

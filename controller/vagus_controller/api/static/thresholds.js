@@ -3,13 +3,15 @@
 import * as api from './api.js';
 import { h } from './dom.js';
 import { ABSENT, celsius, duration, sentence, share } from './format.js';
-import { asked, complain, drawTargets, saved, where } from './forms.js';
+import { asked, complain, drawTargets, sameName, saved, where } from './forms.js';
 import { store } from './store.js';
 import { Table } from './table.js';
 import { toast } from './toast.js';
 
 const form = document.getElementById('threshold-form');
 const fields = [...form.querySelectorAll('input')];
+// Units that may follow a number, as multiples of the field's own.
+const UNITS = { disk_used: { '%': 1 }, link_loss: { '%': 1 }, temperature_c: { '°c': 1, '°': 1, c: 1 }, link_rtt_s: { ms: 1, s: 1000 } };
 
 let thresholds = [];
 // Whether somebody has typed what is not saved yet.
@@ -51,7 +53,7 @@ function fill() {
   if (store.fleet) drawTargets(form, store.fleet);
   typed = false;
   const { scope, target } = asked(form);
-  const found = thresholds.find((one) => one.scope === scope && one.target === target);
+  const found = thresholds.find((one) => one.scope === scope && sameName(one.target, target));
   for (const field of fields) {
     const value = found?.[field.name] ?? null;
     field.value = value === null ? '' : Number((value * (field.dataset.factor ?? 1)).toPrecision(6));
@@ -77,10 +79,31 @@ async function save(values, done) {
   }
 }
 
+// The API's value; throws what to correct. The fields are text, since a number field drops the comma of "1,5" unseen.
+function valueOf(field) {
+  const { min, max, factor = 1 } = field.dataset;
+  const refuse = (why) => {
+    field.focus();
+    throw new Error(`${field.labels[0].textContent.trim()}: ${why}.`);
+  };
+  const [, digits, unit] = /^(\d+[.,]?\d*|[.,]\d+)\s*(\D*)$/.exec(field.value.normalize('NFKC').trim().toLowerCase()) ?? [];
+  const scale = unit === '' ? 1 : UNITS[field.name]?.[unit];
+  if (typeof scale !== 'number') refuse(`expected a number such as 90 or 1.5, not “${field.value}”`);
+  const decimal = Number(digits.replace(',', '.'));
+  const grouped = Number(digits.replace(/[.,]/, ''));
+  if (/^[1-9]\d{0,2}[.,]\d{3}$/.test(digits) && (digits.includes(',') || grouped * scale <= max)) refuse(`${digits} is ambiguous; write ${grouped} or ${Number(decimal.toFixed(2))}`);
+  if (decimal * scale < min || decimal * scale > max) refuse(`must be between ${min} and ${max}`);
+  return (decimal * scale) / factor;
+}
+
 form.addEventListener('submit', (event) => {
   event.preventDefault();
-  const values = fields.filter((field) => field.value !== '').map((field) => [field.name, Number(field.value) / (field.dataset.factor ?? 1)]);
-  save({ ...asked(form), ...Object.fromEntries(values) }, `Thresholds of ${where(asked(form))} saved.`);
+  try {
+    const values = fields.filter((field) => field.value.trim() !== '').map((field) => [field.name, valueOf(field)]);
+    save({ ...asked(form), ...Object.fromEntries(values) }, `Thresholds of ${where(asked(form))} saved.`);
+  } catch (error) {
+    complain(form, error.message);
+  }
 });
 
 document.getElementById('thresholds').addEventListener('click', (event) => {
@@ -93,7 +116,7 @@ document.getElementById('thresholds').addEventListener('click', (event) => {
   }
   form.elements.scope.value = one.scope;
   drawTargets(form, store.fleet);
-  form.elements.target.value = one.target;
+  form.elements.target.value = [...form.elements.target.options].find((option) => sameName(option.value, one.target))?.value ?? '';
   fill();
   fields[0].focus();
 });

@@ -1,0 +1,35 @@
+"""Settings that name a site or node which the fleet does not have. Warnings only: the node may come later."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+
+from vagus_controller.config import Config
+from vagus_controller.names import name_key
+from vagus_controller.settings.additions import scope_of
+
+
+def unmatched(config: Config, sites: Mapping[str, str]) -> list[str]:
+    """One warning for each, and for thresholds that another spelling overrides. `sites`: node → its site."""
+    known = {"node": set(sites), "site": set(map(name_key, sites.values()))}
+    last = {scope_of(each): each for each in config.thresholds}
+    overridden = [
+        f'thresholds: {each.scope} "{each.target}" is there twice, and only the last counts; merge them'
+        for each in config.thresholds
+        if each is not last[scope_of(each)]
+    ]
+    return overridden + [
+        f'{setting}: {scope} "{name}" matches no node; check the spelling'
+        for setting, scope, name in dict.fromkeys(_targets(config))
+        if scope != "fleet" and name_key(name) not in known[scope]
+    ]
+
+
+def _targets(config: Config) -> Iterator[tuple[str, str, str]]:
+    for channel in config.notify.channel:
+        yield from ((f"notification channel {channel.name}", "site", site) for site in channel.sites)
+    yield from (("thresholds", each.scope, each.target) for each in config.thresholds)
+    yield from ((f"maintenance window {each.at}", each.scope, each.target) for each in config.failover.windows)
+    for group in config.http.public_status.group if config.http.public_status else ():
+        for scope, names in (("site", group.sites), ("node", group.nodes)):
+            yield from ((f"status page group {group.name}", scope, name) for name in names)

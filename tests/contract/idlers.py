@@ -1,0 +1,32 @@
+"""Clients on loopback that connect, perhaps send a little, and wait."""
+
+from __future__ import annotations
+
+import socket
+import ssl
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+
+from patience import PATIENCE_S
+
+_ESTABLISHED = 1
+
+
+@contextmanager
+def idlers(
+    port: int, count: int, sent: bytes = b"", *, source: str = "127.0.0.1", tls: bool = False
+) -> Iterator[list[socket.socket]]:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    with ExitStack() as stack:
+        clients = []
+        for _ in range(count):
+            client = socket.create_connection(("127.0.0.1", port), PATIENCE_S, (source, 0))
+            clients.append(stack.enter_context(context.wrap_socket(client) if tls else client))
+            clients[-1].sendall(sent)
+        yield clients
+
+
+def closed(client: socket.socket) -> bool:
+    """By the server."""
+    return client.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1)[0] != _ESTABLISHED

@@ -1,0 +1,62 @@
+"""Idle and slow clients on the port of the page."""
+
+from __future__ import annotations
+
+from contextlib import ExitStack
+
+import httpx
+import pytest
+
+from contract.fleet_samples import TOKEN, Running
+from contract.idlers import closed, idlers
+from patience import until
+from vagus_controller.api import connections
+
+UNFINISHED = {
+    "nothing": b"",
+    "headers": b"GET /healthz HTTP/1.1\r\nHost: x\r\n",
+    "body": b"POST /login HTTP/1.1\r\nHost: x\r\nContent-Type: application/x-www-form-urlencoded\r\n"
+    b"Content-Length: 99\r\n\r\nu",
+    "second request": b"GET /healthz HTTP/1.1\r\nHost: x\r\n\r\nGET /",
+}
+
+
+@pytest.mark.parametrize("sent", UNFINISHED)
+def test_idle_clients_displace_nobody(
+    running: Running, client: httpx.Client, sent: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    with (
+        client.stream("GET", "/api/v1/stream") as stream,
+        idlers(running.port, 1, source="127.0.0.2") as (slow,),
+        idlers(running.port, 350, UNFINISHED[sent]) as idle,
+    ):
+        assert client.get("/api/v1/fleet").status_code == 200
+        until(lambda: sum(map(closed, idle)) >= 50, "the server holds no more than its limit")
+        slow.sendall(b"GET /healthz HTTP/1.1\r\nHost: x\r\n\r\n")
+        assert slow.recv(12) == b"HTTP/1.1 200"
+        running.publish("event", running.event("pi-osaka", "still streaming"))
+        assert any("still streaming" in line for line in stream.iter_lines())
+    assert not [record.message for record in caplog.records if record.levelname == "ERROR"]
+
+
+def test_clients_with_a_token_leave_room_too(running: Running, client: httpx.Client) -> None:
+    request = f"GET /api/v1/me HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {TOKEN}\r\n\r\n".encode()
+    with idlers(running.port, 350, request):
+        assert client.get("/api/v1/fleet").status_code == 200
+
+
+def test_only_a_few_huge_requests_are_held(running: Running) -> None:
+    with idlers(running.port, connections.MAX_LARGE + 5, UNFINISHED["headers"] + b"Cookie: " + b"x" * 70_000) as idle:
+        until(lambda: sum(map(closed, idle)) >= 5, "the oldest are dropped")
+        assert not all(map(closed, idle))
+
+
+def test_unfinished_requests_expire_and_streams_do_not(
+    running: Running, client: httpx.Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with client.stream("GET", "/api/v1/stream") as stream, ExitStack() as stack:
+        idle = [stack.enter_context(idlers(running.port, 1, sent))[0] for sent in UNFINISHED.values()]
+        monkeypatch.setattr(connections, "REQUEST_S", 0.5)
+        until(lambda: all(map(closed, idle)), "all have expired")
+        running.publish("event", running.event("pi-osaka", "still streaming"))
+        assert any("still streaming" in line for line in stream.iter_lines())

@@ -1,0 +1,105 @@
+"""The heartbeat, against a monitor on loopback."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import signal
+import time
+from pathlib import Path
+
+import pytest
+
+from contract.controller import Asked
+from contract.hook import SECRET, Hook
+from contract.mosquitto import Mosquitto
+from patience import until
+from vagus_controller import heartbeat
+from vagus_controller.config import Heartbeat
+from vagus_controller.config_file import mistakes_in
+from vagus_controller.heartbeat import HeartbeatSender
+
+
+def test_a_controller_sends_it_while_it_works(broker: Mosquitto, hook: Hook, tmp_path: Path) -> None:
+    controller = Asked(broker, tmp_path)
+    controller.write('log_level = "debug"\n')
+
+    def wait_for(field: str, value: object) -> None:
+        until(
+            lambda: json.loads(controller.ask("heartbeat", "--json"))[field] == value,
+            lambda: controller.log,
+            every_s=0.3,
+        )
+
+    try:
+        controller.start()
+        hook.manner = "hangs"
+        controller.ask("heartbeat", "set", "--every", "1s", given=hook.http_url)
+        until(lambda: hook.asked, "a request hangs")
+        controller.ask("status", "--json")
+        controller.stop()
+        hook.manner = "takes"
+        controller.start()
+        wait_for("state", "works")
+        exported = controller.ask("settings", "export")
+        controller.write(exported)
+        controller.process.send_signal(signal.SIGHUP)
+        wait_for("in_file", True)
+        shown = controller.ask("heartbeat", "test") + controller.ask("heartbeat") + controller.ask("events")
+        broker.kill()
+        wait_for("state", "withheld")
+        assert SECRET not in shown + exported + controller.log + (tmp_path / "settings.json").read_text()
+        assert "Traceback" not in controller.log
+    finally:
+        controller.stop(crash=True)
+
+
+def test_only_a_steady_controller_sends_and_a_failure_is_retried(hook: Hook) -> None:
+    async def run() -> list[int]:
+        sender, sent = HeartbeatSender(time.time), []
+        sender.reconfigure(Heartbeat(url=hook.http_url))
+        for now in range(220):
+            hook.manner = "fails" if now == 35 else "takes"
+            # Works, loses its broker, flaps, works.
+            sender.tick(now, working=now < 60 or (now > 120 and now % 4 != 3) or now >= 200)
+            if requests := asyncio.all_tasks() - {asyncio.current_task()}:
+                await asyncio.wait(requests)
+            sent += [now] * (hook.asked - len(sent))
+        return sent
+
+    assert asyncio.run(run()) == [5, 35, 50, 205]
+
+
+@pytest.mark.parametrize(
+    ("manner", "reply", "failure"),
+    [
+        ("fails", b"", "HTTP 500"),
+        ("hangs", b"", "no response within"),
+        ("takes", b"OK (not found)", "does not know this monitor"),
+        ("takes", b'{"ok":false}', "does not know this monitor"),
+        ("gone", b"", "connection refused"),
+    ],
+)
+def test_a_failure_has_its_cause(
+    hook: Hook, monkeypatch: pytest.MonkeyPatch, manner: str, reply: bytes, failure: str
+) -> None:
+    hook.manner, hook.reply = manner, reply
+    if manner == "hangs":
+        monkeypatch.setattr(heartbeat, "TIMEOUT_S", 1.0)
+    elif manner == "gone":
+        hook.stop()
+    sender = HeartbeatSender(time.time)
+    sender.reconfigure(Heartbeat(url=hook.http_url))
+    sender.tick(0, working=True)
+    asyncio.run(sender.test())
+    assert sender.view.state == "fails"
+    assert failure in sender.notes[0]
+
+
+@pytest.mark.parametrize(
+    "start", ["", "file:///", "http:///", "http://[/", "http://a.example:x/", "curl http://a.example/"]
+)
+def test_a_wrong_url_is_refused_without_quoting_it(start: str) -> None:
+    (mistake,) = mistakes_in(Heartbeat(url=start + SECRET))
+    assert mistake.startswith("url: must be one http")
+    assert SECRET not in mistake

@@ -1,0 +1,156 @@
+"""What Apprise sends to mail and chat servers on loopback, and the files that a URL could make it read."""
+
+from __future__ import annotations
+
+import asyncio
+import email.policy
+import html
+import re
+import socket
+from concurrent.futures import ThreadPoolExecutor
+from itertools import takewhile
+from pathlib import Path
+from typing import Any
+
+import apprise
+import httpx
+import pytest
+from markdown_it import MarkdownIt
+
+from contract.hook import Hook
+from patience import PATIENCE_S
+from settings_under_test import keeper
+from vagus_controller.config import Channel
+from vagus_controller.core.incidents.notices import Notice
+from vagus_controller.notify import NAMES_FILE, Sender, reads_files
+from vagus_controller.records import Severity
+
+TITLE = "[home] warning: load at <i>R&D</i> *lab*"
+LINK = "https://my-vagus.example/incidents/1"
+TEXT = f"Cause: <u>x</u> &amp; __init__ [a](b) `c` ~~d~~ \\* <!channel> @everyone\n- one\n1. two\n# three\n===\n{LINK}"
+NOTICE = Notice(channel="ops", incident=1, what="began", severity=Severity.WARNING, title=TITLE, text=TEXT)
+TELEGRAM = "tgram://123456789:abcdefg_hijklmnop/100"
+DISCORD = "discord://123456/abcdef"
+SLACK = "slack://T1JJ3T3L2/A1BRTD4JD/TIiajkdnlazkcOXrIdevi7FQ"
+
+
+def send(url: str) -> None:
+    assert Sender(PATIENCE_S).send(Channel(name="ops", url=url), NOTICE) == ""
+
+
+@pytest.fixture
+def chat(hook: Hook, monkeypatch: pytest.MonkeyPatch) -> Hook:
+    """In the place of the services whose address is fixed."""
+    for scheme, setting in (("tgram", "notify_url"), ("discord", "notify_url"), ("slack", "webhook_url")):
+        monkeypatch.setattr(apprise.NotificationManager()[scheme], setting, hook.http_url)
+    hook.reply = b"ok"
+    return hook
+
+
+def displayed(markup: str) -> str:
+    """What a reader sees of HTML."""
+    lines = re.sub(r"<br ?/?>|</h1>", "\n", re.sub(r"[\r\n\u200b]", "", markup))
+    return html.unescape(re.sub(r"<.*?>", "", lines))
+
+
+def receive_mail(server: socket.socket) -> Any:
+    client, _ = server.accept()
+    with client, client.makefile("rb") as lines:
+        client.sendall(b"220 ready\r\n")
+        for line in lines:
+            if line.upper().startswith(b"DATA"):
+                client.sendall(b"354 go on\r\n")
+                data = b"".join(takewhile(b".\r\n".__ne__, lines))
+            client.sendall(b"250 ok\r\n")
+    return email.message_from_bytes(data, policy=email.policy.default)
+
+
+@pytest.mark.parametrize(("option", "subtype"), [("", "plain"), ("&format=html", "html")])
+def test_mail_keeps_lines_and_text(option: str, subtype: str) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as server, ThreadPoolExecutor() as pool:
+        server.settimeout(PATIENCE_S)
+        received = pool.submit(receive_mail, server)
+        send(f"mailto://127.0.0.1:{server.getsockname()[1]}?from=a@vagus.example&to=b@vagus.example{option}")
+    body = received.result().get_body()
+    assert (received.result()["subject"], body.get_content_subtype()) == (TITLE, subtype)
+    assert (displayed(body.get_content()) if option else body.get_content()).splitlines() == TEXT.splitlines()
+
+
+def test_telegram(chat: Hook) -> None:
+    send(TELEGRAM)
+    send(f"{TELEGRAM}?format=markdown&mdv=2")
+    as_html, as_markdown = (each["text"] for each in chat.taken)
+    assert re.findall("<.*?>", as_html) == ["<b>", "</b>"]
+    assert displayed(as_html.replace("\n", "<br>")) == f"{TITLE}\n{TEXT}"
+    # Telegram refuses a message with a reserved character that is neither escaped nor markup.
+    assert re.findall(r"[][_*()~`>#+=|{}.!-]", re.sub(r"\\.", "", as_markdown)) == ["*", "*"]
+    assert re.sub(r"\\(.)|\u200b| +$", r"\1", as_markdown, flags=re.MULTILINE).endswith(TEXT)
+
+
+@pytest.mark.parametrize(
+    ("url", "field"),
+    [
+        (DISCORD, "content"),
+        ("mmost://HOST/token", "text"),
+        ("rocket://web/token@HOST/#ops?avatar=no", "text"),
+        ("gotify://HOST/token?format=markdown", "message"),
+    ],
+)
+def test_markdown_services_show_the_text_as_it_is(chat: Hook, url: str, field: str) -> None:
+    send(url.replace("HOST", f"127.0.0.1:{chat.server.server_port}"))
+    sent = chat.taken[0][field]
+    shown = displayed(MarkdownIt().enable("strikethrough").render(sent))
+    assert shown.endswith(TEXT)
+    assert TITLE in chat.taken[0].get("title", shown)
+    assert LINK in sent
+    assert "@everyone" not in sent
+
+
+def test_slack(chat: Hook) -> None:
+    send(SLACK)
+    assert chat.taken[0]["mrkdwn"] is False
+    assert chat.taken[0]["attachments"][0]["text"] == html.escape(TEXT, quote=False)
+
+
+MAIL = "mailto://127.0.0.1?from=a@vagus.example&pgp=encrypt"
+# By Apprise's module.
+WITH_FILES = {
+    "discord": [f"{DISCORD}?template=", f"{DISCORD}?TEMPL%41TE=file://", "guilded://123456/abcdef?template="],
+    "telegram": [f"{TELEGRAM}?template="],
+    "slack": [f"{SLACK}?template="],
+    "workflows": ["workflow://127.0.0.1/flow/signature?template="],
+    "fcm": ["fcm://project/device?keyfile="],
+    "vapid": ["vapid://a@vagus.example?keyfile=", "vapid://a@vagus.example?subfile="],
+    "email": [f"{MAIL}&pgppub=", f"{MAIL}&pgpprv=", f"{MAIL.replace('mailto', 'deltachat')}&pgppub="],
+}
+
+
+def test_the_table_has_every_plugin_that_loads_files() -> None:
+    """A new version of Apprise may bring more."""
+    plugins = Path(apprise.__file__).with_name("plugins")
+    loading = (
+        file for file in plugins.rglob("*.py") if re.search(r"Apprise(Attachment|P..Controller)\(", file.read_text())
+    )
+    assert {file.relative_to(plugins).parts[0].removesuffix(".py") for file in loading} == {"base", *WITH_FILES}
+
+
+def test_no_url_from_the_api_names_a_file(client: httpx.Client, hook: Hook, tmp_path: Path) -> None:
+    client.post("/api/v1/notifications", json={"name": "old", "url": hook.url}).raise_for_status()
+    file = tmp_path / "named"
+    for url in (f"{start}{file}" for starts in WITH_FILES.values() for start in starts):
+        assert NAMES_FILE in client.post("/api/v1/notifications", json={"name": "new", "url": url}).text, url
+        assert NAMES_FILE in client.put("/api/v1/notifications/old", json={"url": url}).text, url
+    assert not file.exists()
+    assert not reads_files("sendgrid://key:a@vagus.example?template=d-1234")
+    assert client.post("/api/v1/notifications", json={"name": "new", "url_file": str(file)}).status_code == 400
+
+
+def test_a_stored_url_reads_no_file_and_the_settings_file_may(chat: Hook, tmp_path: Path) -> None:
+    """Release 0.2 let some through, and a restore can bring them back."""
+    (tmp_path / "template").write_text('{"content": "from the template"}')
+    url, settings = f"{DISCORD}?template={tmp_path}/template", keeper(tmp_path)
+    asyncio.run(settings.add_channel(Channel(name="ops", url=url), who="ann"))
+    assert NAMES_FILE in Sender(PATIENCE_S).send(settings.channel("ops"), NOTICE)
+    assert not chat.asked
+    send(url)
+    assert chat.taken[0]["content"] == "from the template"
