@@ -18,7 +18,6 @@ from lab.fleet_helpers import (
     CONTROLLER,
     VPS,
     Since,
-    failback,
     healed,
     kernel_goes,
     node,
@@ -122,7 +121,7 @@ def test_it_reports_probes_and_moves_traffic(lab: Lab, root: Path) -> None:
     assert lab[PI.name].ping(lab["pi2"].service, count=5).answered == 5
 
     lab.mend("overlay", PI.name, "pi2")
-    failback(lab, PI.name, "pi2")
+    until_settled(lab, "overlay", [(PI.name, "pi2")])
     assert kernel_goes(lab, PI.name, "pi2", "overlay")
 
     shown = lab[PI.name].run(vagus_agent(lab, root, "routes", "show"), timeout_s=START_S)

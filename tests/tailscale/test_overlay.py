@@ -16,8 +16,9 @@ from tailscale.fleet import TailscaleLab, proven
 # It looks for better ways every half minute or so.
 PATIENCE_S = 180.0
 BACKUP = "10.60."
-# The agent asks what is in the way at most every half minute.
-NAMED_WITHIN_S = 45.0
+# The agent asks what is in the way at most every half minute, probes a quiet link every 18 s and asks Tailscale
+# every 10 s.
+NAMED_WITHIN_S = 90.0
 
 
 @pytest.fixture(scope="module")
