@@ -1,5 +1,5 @@
 """How soon load spikes are found, how often in vain, and whether the cause is right: the product's own detector on
-generated reports of five kinds of machine (`load_traces.py`). Beside it, what others do on the same traces; then how
+generated reports of eight kinds of machine (`load_traces.py`). Beside it, what others do on the same traces; then how
 soon a spike is reported when the controller restarts in the middle of it, or the machine has just booted.
 `--cost`: what a sample and a series cost instead. `--set`: what a constant of the detector is good for.
 
@@ -31,8 +31,12 @@ from load_traces import MACHINES, REPORT_S, Node, Spike
 from msgspec.structs import replace
 
 from unit import fleet_builders as build
-from vagus_controller.core.detect import surge
+from unit.incident_world import IncidentWorld
+from unit.notice_world import NOON, Desk
+from vagus_controller.core.detect import steal, surge
 from vagus_controller.core.detect.load import LoadDetector
+from vagus_controller.core.detect.verdict import Verdict
+from vagus_controller.text.load import describe
 from vagus_protocol.messages import DiskIo, Link, LinkState, Process, Relay, Report, System, Throttling
 
 # An alert within this of a spike's end is still about it.
@@ -41,7 +45,7 @@ _MEMORY: Final = 4 << 30
 
 
 # What a machine may cost in false alerts a node-day.
-AIMS: Final = dict(zip(MACHINES, (0.02, 0.05, 0.2, 0.2, 0.1), strict=True))
+AIMS: Final = dict(zip(MACHINES, (0.02, 0.05, 0.2, 0.2, 0.1, 1.0, 0.2, 1.0), strict=True))
 # A spike begins so long after a boot, where it is tried; the agent reports from so much before it.
 _BOOTED_S: Final = 60.0
 _AGENT_S: Final = 40.0
@@ -49,28 +53,28 @@ _AGENT_S: Final = 40.0
 
 class Found(NamedTuple):
     """Of one node: each spike with its delay (None: missed) and what was told first; alerts about nothing; how long
-    after a spike's end the one that told it was over."""
+    after a spike's end the one that told it was over; the same judgement of its notifications."""
 
     days: float
     spikes: list[tuple[Spike, float | None, str]]
     false: list[float]
     over: tuple[float, ...] = ()
+    notified: Found | None = None
 
 
 def reports(node: Node, *, counts: bool) -> Iterable[tuple[float, Report]]:
     """As the node's agent would send them; not `counts`: from a kernel that tells load1 alone."""
-    spikes = iter(node.spikes)
-    spike = next(spikes, None)
-    calm, again = _parts(None), 0.0
-    parts, within = calm, False
+    edges = sorted(
+        (at for each in (*node.spikes, *node.episodes) for at in (each.at, each.at + each.lasts_s)), reverse=True
+    )
+    parts, again = _parts(node, 0.0), 0.0
     columns = (node.at, node.running, node.blocked, node.mean, *node.loads, node.uptime)
     for seq, (at, running, blocked, mean, load1, load5, load15, uptime) in enumerate(
         zip(*(c.tolist() for c in columns), strict=True)
     ):
-        if spike is not None and (at >= spike.at) != within:
-            within, parts = True, _parts(spike)
-        if spike is not None and at > spike.at + spike.lasts_s:
-            spike, within, parts = next(spikes, None), False, calm
+        while edges and at >= edges[-1]:
+            edges.pop()
+            parts = _parts(node, at)
         again += parts.again * REPORT_S
         system = System(
             cores=node.cores, load1=load1, load5=load5, load15=load15, uptime_s=uptime,
@@ -92,8 +96,10 @@ class _Parts(NamedTuple):
     again: float
 
 
-def _parts(spike: Spike | None) -> _Parts:
-    signs = load_traces.figures(spike)
+def _parts(node: Node, at: float) -> _Parts:
+    spike = next((each for each in node.spikes if each.at <= at < each.at + each.lasts_s), None)
+    episode = next((each for each in node.episodes if each.at <= at < each.at + each.lasts_s), None)
+    signs = load_traces.figures(spike, episode, node.cores)
     shares = {name: signs[name] for name in ("cpu_user", "cpu_system", "cpu_iowait", "cpu_steal", "cpu_idle")}
     disk = DiskIo(device=signs["device"], busy=signs["disk_busy"], await_s=signs["await_s"])
     relay = Relay.DERP if signs["relayed"] else Relay.DIRECT
@@ -112,17 +118,43 @@ def _parts(spike: Spike | None) -> _Parts:
     )
 
 
-def lasting(node: Node, *, counts: bool) -> list[tuple[float, str, float]]:
+class Channel:
+    """The product's incidents and notifications, with one channel as shipped. `sent`: when it was notified, recoveries
+    aside. Links and etcd are well throughout."""
+
+    def __init__(self) -> None:
+        self._desk = Desk(world=IncidentWorld({"home": ("pi",)}))
+        self._spike_at = self._ticked_at = 0.0
+        self.sent: list[tuple[float, str]] = []
+
+    def take(self, verdict: Verdict, at: float) -> None:
+        if verdict.state == "spike":
+            self._spike_at = at
+        elif at - self._spike_at > 120.0 and at - self._ticked_at < 60.0:
+            # Calm hours need few ticks.
+            return
+        self._ticked_at = at
+        world = self._desk.world
+        now = world.now + at
+        world.incidents.verdicts([replace(verdict, since=world.now + verdict.since)])
+        notices = self._desk.notices.tick(world.incidents.tick(now, NOON + at), now, NOON + at, leads=True)
+        self.sent += [(at, each.title) for each in notices if each.what != "over"]
+
+
+def lasting(node: Node, *, counts: bool, channel: Channel | None = None) -> list[tuple[float, str, float]]:
     """Alerts, and until when they lasted."""
     detector = LoadDetector(build.config())
     alerts: list[tuple[float, str, float]] = []
     began, words = None, ""
     at = 0.0
     for at, report in reports(node, counts=counts):
-        spike = detector.on_report("pi", report, at).state == "spike"
+        verdict = detector.on_report("pi", report, at)
+        spike = verdict.state == "spike"
+        if channel is not None:
+            channel.take(verdict, at)
         if spike and began is None:
             first = detector.found["pi"][0]
-            began, words = at, f"{first.kind}: {first.words}"
+            began, words = at, f"{first.kind}: {describe(first)}"
         elif began is not None and not spike:
             alerts.append((began, words, at))
             began = None
@@ -200,9 +232,10 @@ def run_node(place: tuple[str, int], seed: int, days: float, only: str = "") -> 
     for name, counts in OURS.items():
         # A kernel that tells load1 alone is a container's; one kind of machine shows what that costs.
         if only in ("", name) and (counts or place[0] == next(iter(MACHINES))):
-            alerts = lasting(node, counts=counts)
+            channel = Channel()
+            alerts = lasting(node, counts=counts, channel=channel)
             judged = judge(node, [(at, words) for at, words, _ in alerts], days)
-            found[name] = judged._replace(over=ends(node, alerts))
+            found[name] = judged._replace(over=ends(node, alerts), notified=judge(node, channel.sent, days))
     for name, rival in RIVALS.items():
         if only in ("", name):
             found[name] = judge(node, [(at, "") for at in rival(node)], days)
@@ -231,7 +264,9 @@ def summary(found: list[Found]) -> dict[str, float]:
     kinds = [_right(spike, told) for spike, delay, told in spikes if delay is not None]
     over = [after for node in found for after in node.over]
     days = sum(node.days for node in found)
+    notified = [node.notified for node in found if node.notified is not None]
     return {
+        **{f"notified_{key}": summary(notified)[key] for key in ("recall", "false_per_node_day") if notified},
         "node_days": days,
         "spikes": len(spikes),
         "recall": len(delays) / max(1, len(spikes)),
@@ -281,7 +316,7 @@ def _seconds(value: float) -> str:
 
 def show_loads(figures: dict[str, dict[str, dict[str, float]]]) -> None:
     columns = ["", "found", "steps", "95 %", "ramps", "95 %", "false a node-day", "aim"]
-    columns += ["right kind", "over after", "95 %"]
+    columns += ["right kind", "over after", "95 %", "notified", "false notifications a node-day"]
     for machine, detectors in figures.items():
         first = next(iter(detectors.values()))
         rows = []
@@ -291,6 +326,9 @@ def show_loads(figures: dict[str, dict[str, dict[str, float]]]) -> None:
             row += [f"{each['false_per_node_day']:.3f}", f"{AIMS[machine]}" if name in OURS else ""]
             row += [f"{each['right_kind']:.3f}"] if name in OURS else [""]
             row += [_seconds(each[key]) if name in OURS else "" for key in ("over_median_s", "over_p95_s")]
+            row += [
+                f"{each[key]:.3f}" if key in each else "" for key in ("notified_recall", "notified_false_per_node_day")
+            ]
             rows.append(row)
         table.show(f"{machine}: {first['spikes']:.0f} spikes in {first['node_days']:.0f} node-days", columns, rows)
 
@@ -359,13 +397,14 @@ def main() -> None:
     parser.add_argument("--jobs", type=int, default=2)
     parser.add_argument("--only", default="", help='one detector, as "vagus"')
     parser.add_argument("--cost", action="store_true")
-    parser.add_argument("--set", action="append", default=[], metavar="NAME=VALUE", help="a constant of surge.py")
+    parser.add_argument("--set", action="append", default=[], metavar="NAME=VALUE", help="of surge.py or steal.py")
     parser.add_argument("--json", type=Path, metavar="FILE")
     options = parser.parse_args()
     for name, _, value in (each.partition("=") for each in options.set):
-        if not isinstance(getattr(surge, name, None), float):
-            parser.error(f"--set {name}: surge.py has no such number")
-        setattr(surge, name, float(value))
+        module = steal if hasattr(steal, name) else surge
+        if not isinstance(getattr(module, name, None), float):
+            parser.error(f"--set {name}: surge.py and steal.py have no such number")
+        setattr(module, name, float(value))
     figures: dict[str, Any] = {}
     if options.cost:
         figures["cost"] = cost()

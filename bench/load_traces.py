@@ -1,4 +1,4 @@
-"""Generated loads of five kinds of machine, by seed: what their agents would report, and what was true.
+"""Generated loads of eight kinds of machine, by seed: what their agents would report, and what was true.
 
 A node is tasks in continuous time, each with a beginning, an end, and whether it wants the CPU or waits for a disk. The
 counts that a report carries are taken when an agent takes them; the load averages are what the kernel makes of the same
@@ -9,6 +9,8 @@ tasks at its own moments, in its own fixed point. So both lag and noise are as t
     spikes     8 to 30 tasks more than that (of more than four cores: as many more per core): at once, or growing within
                20-60 s, for 1.5 to 10 minutes, each of a kind with the figures that go with it
 
+On five machines a task lasts as long whatever else runs. On three, work queues up (`load_queue.py`).
+
 Ordinary loads are nothing to wake anybody for; an alert during one of them is false.
 """
 
@@ -18,6 +20,7 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final, NamedTuple
 
 import numpy as np
+from load_queue import Episode, serve
 
 REPORT_S: Final = 2.0
 # An agent counts tasks so many times a report.
@@ -55,6 +58,7 @@ class Node(NamedTuple):
     loads: tuple[Array, Array, Array]
     uptime: Array
     spikes: list[Spike]
+    episodes: list[Episode]
 
 
 class _Tasks:
@@ -62,6 +66,7 @@ class _Tasks:
 
     def __init__(self) -> None:
         self._pieces: dict[bool, list[tuple[Array, Array]]] = {False: [], True: []}
+        self.episodes: list[Episode] = []
 
     def add(self, starts: Array, lengths: Array, *, blocked: bool) -> None:
         self._pieces[blocked].append((starts, starts + lengths))
@@ -140,6 +145,39 @@ def _k3s(rng: Any, tasks: _Tasks, span: float, number: int) -> None:
         tasks.job(rng, start, int(rng.integers(2, 7)), lasts, 0.3)
 
 
+def _oversold(rng: Any, tasks: _Tasks, span: float, number: int) -> None:
+    """A dozen times a day its host takes 40 to 80 % of the CPU, for 10 to 600 s."""
+    turns = _turns(rng, span, DAY_S / 12 - 305.0, (10.0, 600.0))
+    _queue(rng, tasks, span, 2, (0.25, 0.45), [Episode(*turn, steal=rng.uniform(0.4, 0.8)) for turn in turns])
+
+
+def _make(rng: Any, tasks: _Tasks, span: float, number: int) -> None:
+    """`make -j12` six times a day, for up to a quarter of an hour."""
+    turns = _turns(rng, span, DAY_S / 6, (30.0, 900.0))
+    _queue(rng, tasks, span, 8, (0.6, 1.3), [Episode(*turn, tasks=12, process="cc1", waits=0.03) for turn in turns])
+
+
+def _backup(rng: Any, tasks: _Tasks, span: float, number: int) -> None:
+    """Every night a backup saturates the disk for 10 to 40 minutes. By its size it is a spike."""
+    hour, count = rng.uniform(1.0, 5.0), int(rng.integers(8, 13))
+    starts = np.arange(hour * 3600.0, span, DAY_S).tolist()
+    nights = [Episode(at, rng.uniform(600.0, 2400.0), tasks=count, process="restic", waits=0.7) for at in starts]
+    _queue(rng, tasks, span, 4, (0.3, 1.2), nights)
+
+
+def _queue(
+    rng: Any, tasks: _Tasks, span: float, cores: int, busy: tuple[float, float], episodes: list[Episode]
+) -> None:
+    """`busy`: cores that its requests need on average, a third of a second each."""
+    at = rng.uniform(0.0, span, rng.poisson(3 * rng.uniform(*busy) * span))
+    requests = zip(at.tolist(), rng.exponential(1 / 3, len(at)).tolist(), strict=True)
+    starts, ends = np.array(serve(cores, requests, episodes)).T
+    tasks.add(starts, ends - starts, blocked=False)
+    tasks.episodes = episodes
+    for each in episodes:
+        tasks.job(rng, each.at, each.tasks, each.lasts_s, each.waits)
+
+
 class Machine(NamedTuple):
     cores: int
     ordinary: Callable[[Any, _Tasks, float, int], None]
@@ -151,6 +189,9 @@ MACHINES: Final = {
     "VPS, 2 cores": Machine(2, _vps),
     "builds, 8 cores": Machine(8, _builds),
     "k3s, 4 cores": Machine(4, _k3s),
+    "steal, 2 cores": Machine(2, _oversold),
+    "make -j12, 8 cores": Machine(8, _make),
+    "nightly backup, 4 cores": Machine(4, _backup),
 }
 
 
@@ -257,7 +298,9 @@ def _reports(
     counts = [at - turn * REPORT_S / _COUNTS for turn in range(_COUNTS)]
     mean = sum(_count(each, moment) for each in (running, blocked) for moment in counts) / _COUNTS
     one, five, fifteen = (each[seen] for each in loads)
-    return Node(cores, at, _count(running, at), _count(blocked, at), mean, (one, five, fifteen), uptime, spikes)
+    return Node(
+        cores, at, _count(running, at), _count(blocked, at), mean, (one, five, fifteen), uptime, spikes, tasks.episodes
+    )
 
 
 def _averages(active: Array, restarts: set[int]) -> list[Array]:
@@ -276,7 +319,7 @@ def _averages(active: Array, restarts: set[int]) -> list[Array]:
     return shown
 
 
-def figures(spike: Spike | None) -> dict[str, Any]:
+def figures(spike: Spike | None, episode: Episode | None, cores: int) -> dict[str, Any]:
     """What else the reports carry, of a machine without PSI: the signs of the spike's kind, or of an ordinary time."""
     signs: dict[str, Any] = {
         "cpu_user": 0.15, "cpu_system": 0.04, "cpu_iowait": 0.01, "cpu_steal": 0.0, "cpu_idle": 0.8,
@@ -284,6 +327,14 @@ def figures(spike: Spike | None) -> dict[str, Any]:
         "temperature_c": 55.0, "throttled": False, "undervoltage": False, "relayed": False,
         "processes": {"tailscaled": 0.05, "etcd": 0.1, "k3s": 0.25},
     }  # fmt: skip
+    if episode is not None and episode.steal:
+        signs |= {"cpu_user": 0.9 - episode.steal, "cpu_steal": episode.steal, "cpu_idle": 0.05}
+    elif episode is not None:
+        taken = min(episode.tasks * (1.0 - episode.waits), 0.9 * cores)
+        signs |= {"cpu_user": taken / cores, "cpu_idle": 0.01}
+        signs["processes"] |= {episode.process: taken}
+        if episode.waits > 0.5:
+            signs |= {"cpu_iowait": 0.25, "disk_busy": 0.97, "await_s": 0.05}
     if spike is None:
         return signs
     if spike.kind in ("cpu", "process", "throttled", "undervoltage"):

@@ -13,6 +13,7 @@ sys.path.append(str(Path(__file__).parents[2] / "bench"))
 
 import detection
 import load_traces
+from load_queue import Episode, serve
 from load_traces import MACHINES, Spike
 
 PI = next(iter(MACHINES))
@@ -51,7 +52,7 @@ def test_spikes_are_in_what_is_reported(machine: str) -> None:
 def test_the_detector_finds_each_on_every_machine_and_says_what_it_is() -> None:
     """Nodes of seeds that the figures are not of; a few hours each, so that a test takes seconds."""
     found = []
-    for machine in MACHINES:
+    for machine in list(MACHINES)[:5]:
         node = load_traces.node(machine, 9, 1, 0.3)
         alerts = detection.lasting(node, counts=True)
         found.append(detection.judge(node, [(at, words) for at, words, _ in alerts], 0.3))
@@ -80,3 +81,23 @@ def test_alerts_are_judged_by_when_they_were() -> None:
     assert found.false == [50.0]
     figures = detection.summary([found])
     assert (figures["recall"], figures["right_kind"], figures["false_per_node_day"]) == (1.0, 0.5, 1.0)
+
+
+def test_requests_share_what_the_host_and_a_build_leave() -> None:
+    four = [(1.0, 1.0)] * 4
+    assert serve(2, four, []) == [(1.0, 3.0)] * 4
+    assert serve(2, four, [Episode(0.0, 99.0, steal=0.5)]) == [(1.0, 5.0)] * 4
+    assert serve(2, four, [Episode(0.0, 3.0, steal=0.5)]) == [(1.0, 4.0)] * 4
+    assert serve(8, four, [Episode(0.0, 99.0, tasks=12)]) == [(1.0, 3.0)] * 4
+
+
+@pytest.mark.parametrize(
+    ("machine", "findings", "notifications"),
+    [("steal, 2 cores", 3, 1), ("make -j12, 8 cores", 0, 0), ("nightly backup, 4 cores", 2, 1)],
+)
+def test_two_days_on_which_work_queues_up(machine: str, findings: int, notifications: int) -> None:
+    found = detection.run_node((machine, 1), 5, 2.0, "vagus")["vagus"]
+    assert found.notified is not None
+    assert detection.summary([found])["recall"] == 1.0
+    assert len(found.false) <= findings
+    assert len(found.notified.false) <= notifications

@@ -7,12 +7,11 @@ there before: a processor that is throttled since the spike heated it is a conse
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Final, Literal, NamedTuple
+from typing import Final, NamedTuple
 
-from vagus_controller.durations import seconds
-from vagus_protocol.messages import DiskIo, LinkState, Process, Relay, Report, System
-
-Kind = Literal["undervoltage", "throttled", "memory", "io", "blocked", "steal", "retransmits", "process", "cpu"]
+from vagus_controller.core.detect.ends import RELAYED
+from vagus_controller.core.detect.facts.load import Finding
+from vagus_protocol.messages import Link, LinkState, Process, Report, System
 
 # Shares of time (PSI, CPU states, a disk's work), of memory; a core.
 _IO_SHARE: Final = 0.2
@@ -27,14 +26,8 @@ _PROCESS_MORE: Final = 0.3
 _RETRANSMITS: Final = 20.0
 _RETRANSMIT_SHARE: Final = 0.05
 _PROCESSES_NAMED: Final = 3
-
-
-class Finding(NamedTuple):
-    """`takers`: the processes that it names."""
-
-    kind: Kind
-    words: str
-    takers: tuple[str, ...] = ()
+# etcd's default election timeout.
+_SLOW_READ_S: Final = 1.0
 
 
 class Context(NamedTuple):
@@ -54,33 +47,43 @@ def find(report: Report, system: System, context: Context) -> list[Finding]:
     found: list[Finding] = []
     throttling = system.throttling
     if throttling is not None:
-        heat = f" at {system.temperature_c:.0f} °C" if system.temperature_c is not None else ""
         if throttling.undervoltage:
-            found.append(Finding("undervoltage", "under-voltage: the power supply or its cable is too weak"))
+            found.append(Finding("undervoltage"))
         if throttling.throttled or throttling.frequency_capped or throttling.soft_temp_limit:
-            found.append(Finding("throttled", f"the CPU is throttled{heat}"))
+            found.append(Finding("throttled", system.temperature_c))
     if _short_of_memory(system):
-        left = ""
+        left = None
         if system.memory_bytes and system.memory_available_bytes is not None:
-            left = f", {system.memory_available_bytes / system.memory_bytes:.0%} of it is left"
-        found.append(Finding("memory", f"memory pressure{left}"))
+            left = system.memory_available_bytes / system.memory_bytes
+        found.append(Finding("memory", left))
     waiting = _waits(system, context)
     if waiting is not None:
         found.append(waiting)
     if system.cpu_steal is not None and system.cpu_steal >= _STEAL_SHARE:
-        found.append(Finding("steal", f"the host takes {system.cpu_steal:.0%} of the CPU (steal)"))
+        found.append(Finding("steal", system.cpu_steal))
     storm = _storm(report, context)
     if storm is not None:
         found.append(storm)
     greedy = _greedy(system, context)
     if greedy:
-        words = "CPU, " + ", ".join(f"{each.name} takes {each.cpu:.1f} cores" for each in greedy)
-        found.append(Finding("process", words, tuple(dict.fromkeys(each.name for each in greedy))))
+        names, cores = tuple(each.name for each in greedy), tuple(each.cpu for each in greedy)
+        found.append(Finding("process", takers=names, cores=cores))
     if not found:
-        found.append(Finding("cpu", "CPU, by processes that are not watched" if system.processes else "CPU"))
+        found.append(Finding("cpu", len(system.processes)))
     if context.heated:
         found.sort(key=lambda each: each.kind in ("undervoltage", "throttled"))
     return found
+
+
+def is_benign(report: Report, system: System, context: Context) -> bool:
+    """Whether tasks only wait for a core, and neither the node's etcd member nor a link suffers."""
+    etcd = report.etcd
+    if etcd is not None and (etcd.fault == "late" or etcd.read_error or (etcd.read_s or 0.0) >= _SLOW_READ_S):
+        return False
+    if any(each.state is LinkState.DEGRADED for each in report.links):
+        return False
+    # load1 lags behind a queue that drains, which then looks like blocked tasks.
+    return all(each.kind in ("cpu", "process", "steal") for each in find(report, system, context._replace(hung=0.0)))
 
 
 def throttled(system: System) -> bool:
@@ -112,20 +115,9 @@ def _waits(system: System, context: Context) -> Finding | None:
     if not many and not pressed:
         return None
     if many and not works and system.disk_io and all((each.busy or 0.0) < _IO_SHARE for each in system.disk_io):
-        what = "a network file system or a driver that does not answer"
-        return Finding("blocked", f"I/O that no disk here explains: {blocked:.0f} tasks are blocked ({what})")
-    return Finding("io", "I/O" + (_of(disk) if disk is not None else ""))
-
-
-def _of(disk: DiskIo) -> str:
-    if not disk.busy:
-        return ""
-    # A device that finishes nothing has no latency to tell.
-    stuck = disk.await_s is None and disk.busy >= _DISK_BUSY
-    latency = " and finishes nothing" if stuck else ""
-    if disk.await_s is not None:
-        latency = f", a request takes {_short(disk.await_s)}"
-    return f", {disk.device} is {disk.busy:.0%} busy{latency}"
+        return Finding("blocked", blocked)
+    # A device that finishes nothing has no latency.
+    return Finding("io", disk=disk, stuck=works and disk is not None and disk.await_s is None)
 
 
 def _storm(report: Report, context: Context) -> Finding | None:
@@ -133,9 +125,7 @@ def _storm(report: Report, context: Context) -> Finding | None:
         return None
     if context.retransmit_share is not None and context.retransmit_share < _RETRANSMIT_SHARE:
         return None
-    links = impaired(report)
-    after = f", {links[0]}" if links else ""
-    return Finding("retransmits", f"TCP sends {context.retransmits:.0f} segments a second again{after}")
+    return Finding("retransmits", context.retransmits, link=next(iter(impaired(report)), None))
 
 
 def _greedy(system: System, context: Context) -> list[Process]:
@@ -146,28 +136,8 @@ def _greedy(system: System, context: Context) -> list[Process]:
     return sorted(found.values(), key=lambda each: -each.cpu)[:_PROCESSES_NAMED]
 
 
-def evidence(system: System) -> list[str]:
-    lines = []
-    if system.cpu_iowait is not None:
-        lines.append(f"I/O wait {system.cpu_iowait:.0%} of CPU time")
-    for name, pressure in (("cpu", system.psi_cpu), ("io", system.psi_io), ("memory", system.psi_memory)):
-        if pressure is not None:
-            lines.append(f"pressure on {name}: {pressure.some:.0%} of the last 10 s")
-    if system.blocked:
-        lines.append(f"{system.blocked} tasks blocked on I/O")
-    return lines
-
-
-def impaired(report: Report) -> list[str]:
+def impaired(report: Report) -> list[Link]:
     """Links that make software wait and retry: a hint at the cause, or at what suffers."""
-    lines = []
-    for link in report.links:
-        if link.relay in (Relay.DERP, Relay.PEER_RELAY):
-            lines.append(f"the link to {link.peer} over {link.path} is relayed ({link.relay.value})")
-        elif link.state in (LinkState.DEGRADED, LinkState.DOWN):
-            lines.append(f"the link to {link.peer} over {link.path} is {link.state.value}")
-    return lines
-
-
-def _short(value: float) -> str:
-    return f"{value * 1000:.0f} ms" if value < 1.0 else seconds(value)
+    return [
+        each for each in report.links if each.relay in RELAYED or each.state in (LinkState.DEGRADED, LinkState.DOWN)
+    ]

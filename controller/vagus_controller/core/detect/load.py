@@ -13,22 +13,23 @@ from __future__ import annotations
 
 import math
 from array import array
-from typing import Final
+from typing import Final, Literal
 
 import msgspec
 from msgspec.structs import replace
 
 from vagus_controller.config import Config, Load
 from vagus_controller.core.detect import kinds
-from vagus_controller.core.detect.kinds import Context, Finding
+from vagus_controller.core.detect.facts.load import Finding
+from vagus_controller.core.detect.kinds import Context
 from vagus_controller.core.detect.load1 import Load1
+from vagus_controller.core.detect.steal import Steal
 from vagus_controller.core.detect.surge import Surge
 from vagus_controller.core.detect.thresholds import NO_THRESHOLDS, Thresholds
 from vagus_controller.core.detect.verdict import LoadFacts, Verdict, follow
 from vagus_controller.core.fleet.node import NodeState
-from vagus_controller.durations import seconds
 from vagus_controller.records import Severity
-from vagus_controller.text.phrases import some
+from vagus_controller.text import load as text
 from vagus_protocol.messages import Report, System
 
 # Signals beyond this add nothing; it keeps arithmetic on absurd reports finite.
@@ -36,6 +37,8 @@ _LEVEL_MOST: Final = 1e6
 # Three tasks at once are nothing, also on a single core: a machine has at least so many cores, and by the default
 # thresholds 4.5 tasks are no evidence anywhere.
 _LEAST_CORES: Final = 3.2
+# Up to this size, machines get no extra allowance for builds: there it would hide the smallest spikes.
+_PI_CORES: Final = 4
 # After boot everything starts at once: so many tasks per core are excused, and fewer until it is up for so long.
 _STORM: Final = 7.0
 _BOOT_S: Final = 180.0
@@ -54,11 +57,13 @@ _PROCESSES: Final = 4
 
 
 class _Usual(msgspec.Struct, array_like=True):
-    """What a restart must not forget of a node: `Surge.average` and `Surge.minutes`, and whether there was a spike."""
+    """What a restart must not forget of a node: `Surge.average` and `Surge.minutes`, whether there was a spike, and
+    `Steal.episodes`."""
 
     average: float
     minutes: bytes
     spike: bool = False
+    steals: float = 0.0
 
 
 class _Saved(msgspec.Struct):
@@ -77,6 +82,7 @@ class _Series:
         "processes",
         "retransmits",
         "shown",
+        "steal",
         "surge",
         "takers",
         "throttled_at",
@@ -87,6 +93,7 @@ class _Series:
     def __init__(self, config: Config) -> None:
         self.surge = Surge(config.load, 0.0)
         self.load1 = Load1()
+        self.steal = Steal()
         self.processes = _Processes()
         self.at: float | None = None
         # 0.0: it has not told any figures yet
@@ -162,7 +169,7 @@ class LoadDetector:
 
     def saved(self, now: float) -> bytes:
         nodes = {
-            name: _Usual(each.surge.average, each.surge.minutes.tobytes(), each.surge.active)
+            name: _Usual(each.surge.average, each.surge.minutes.tobytes(), each.surge.active, each.steal.episodes)
             for name, each in self._series.items()
             if each.uptime
         }
@@ -200,7 +207,7 @@ class LoadDetector:
         """An agent that said goodbye stopped, perhaps for good: its spike would last for ever."""
         series = self._series.get(state.name) if state is not None and state.said_goodbye else None
         if state is not None and series is not None and series.surge.active:
-            self._tell(state.name, self._unknown(series, state.name, "its agent was stopped", now))
+            self._tell(state.name, self._unknown(series, state.name, "stopped", now))
 
     def _tell(self, node: str, verdict: Verdict) -> Verdict:
         if verdict is not self.verdicts.get(node):
@@ -214,8 +221,9 @@ class LoadDetector:
         if series is None:
             series = self._series[node] = _Series(self._config)
         if system is None:
-            return self._unknown(series, node, "reports carry no system figures", now)
+            return self._unknown(series, node, "no-figures", now)
         if not series.uptime:
+            series.steal.episodes = self._usual[node].steals if node in self._usual else 0.0
             series.surge = self._met(node, system)
         before, series.at = series.at, now
         step = 0.0 if before is None else now - before
@@ -224,8 +232,8 @@ class LoadDetector:
             step = 0.0
             series.surge.forget()
             series.load1.forget()
-        active = self._sample(series, self._settings(node), system, step, now)
         series.retransmits.take(system, step)
+        active = self._sample(series, node, report, system, step, now)
         if not kinds.throttled(system):
             series.throttled_at = None
         elif series.throttled_at is None:
@@ -241,19 +249,19 @@ class LoadDetector:
             level, usual = _per_core(series.surge, system)
             if series.shown < 0.0 or abs(level - series.shown) >= _WORDS_STEP:
                 series.shown = level
-                reason = f"{level:.1f} tasks a core, usual {usual:.1f}"
+                reason = text.normal(level, usual)
                 series.verdict = follow(series.verdict, "load", node, "normal", Severity.OK, reason, (), now)
         assert series.verdict is not None
         return series.verdict
 
-    def _unknown(self, series: _Series, node: str, reason: str, now: float) -> Verdict:
+    def _unknown(self, series: _Series, node: str, cause: Literal["stopped", "no-figures"], now: float) -> Verdict:
         series.surge.active = False
         series.surge.forget()
         series.load1.forget()
         series.at = None
         series.shown = -1.0
         self.found.pop(node, None)
-        series.verdict = follow(series.verdict, "load", node, "unknown", Severity.UNKNOWN, reason, (), now)
+        series.verdict = follow(series.verdict, "load", node, "unknown", Severity.UNKNOWN, text.UNKNOWN[cause], (), now)
         return series.verdict
 
     def _met(self, node: str, system: System) -> Surge:
@@ -276,7 +284,7 @@ class LoadDetector:
         leave = settings.exit_per_core * enter / settings.enter_per_core
         return replace(settings, enter_per_core=enter, exit_per_core=leave)
 
-    def _sample(self, series: _Series, settings: Load, system: System, step: float, now: float) -> bool:
+    def _sample(self, series: _Series, node: str, report: Report, system: System, step: float, now: float) -> bool:
         """Whether there is a spike."""
         load1, surge = series.load1, series.surge
         stands = load1.take(system.load1, now)
@@ -289,41 +297,50 @@ class LoadDetector:
         else:
             tasks = max(_counted(system), min(load1.least))
         storm = _STORM * max(0.0, 1.0 - system.uptime_s / _BOOT_S)
-        return surge.update(settings, _level(tasks, system), step, now, excused=storm)
+        settings, level = self._settings(node), _level(tasks, system)
+        queued = series.steal.excused(system, tasks, surge.average * max(system.cores, _LEAST_CORES), step, now)
+        benign = (
+            (queued > 0.0 or level > settings.enter_per_core)
+            and not surge.active
+            # A threshold that somebody set means what it says.
+            and self._thresholds.of(node).load_per_core is None
+            and kinds.is_benign(report, system, _context(series, system, now))
+        )
+        excused = storm + (_level(queued, system) if benign else 0.0)
+        return surge.update(settings, level, step, now, excused=excused, builds=benign and system.cores > _PI_CORES)
 
     def _spike(self, series: _Series, node: str, report: Report, system: System, now: float) -> Verdict:
-        surge, storm = series.surge, series.retransmits
+        surge = series.surge
         began = surge.began if surge.began is not None else now
-        hung = max(0.0, min(series.load1.least) - _counted(system))
-        since = series.throttled_at
-        context = Context(
-            heated=since is not None and since - began > _TOGETHER_S,
-            retransmits=storm.per_s,
-            retransmit_share=storm.share,
-            usual=series.processes.usual,
-            hung=hung if system.runnable is not None else 0.0,
-        )
         level, usual = _per_core(surge, system)
-        found = kinds.find(report, system, context)
+        found = kinds.find(report, system, _context(series, system, began))
         takers = tuple(name for each in found for name in each.takers)
         if takers:
             series.takers = takers
         elif series.takers and found[-1].kind == "cpu":
             # It takes less by now, or no report lists it any more; it is still what the spike came of.
-            found[-1] = Finding("process", f"CPU, at first by {' and '.join(series.takers)}", series.takers)
+            found[-1] = Finding("process", takers=series.takers)
         self.found[node] = tuple(found)
-        evidence = [*kinds.evidence(system), *kinds.impaired(report)]
-        reason = (
-            f"load {level * system.cores:.1f} on {system.cores} cores ({level:.1f} a core, "
-            f"usual {usual:.1f}) for {seconds(now - began)}: {'; '.join(each.words for each in found)}"
-        )
+        evidence = text.evidence(system, kinds.impaired(report))
+        reason = text.spike(level, usual, system.cores, now - began, found)
         facts = LoadFacts(
-            brief=found[0].words,
+            brief=text.describe(found[0]),
             load=level * system.cores,
             kinds=tuple(each.kind for each in found),
             takers=takers or series.takers,
         )
-        return follow(series.verdict, "load", node, "spike", Severity.WARNING, reason, some(evidence), now, facts)
+        return follow(series.verdict, "load", node, "spike", Severity.WARNING, reason, evidence, now, facts)
+
+
+def _context(series: _Series, system: System, began: float) -> Context:
+    hung, since = max(0.0, min(series.load1.least) - _counted(system)), series.throttled_at
+    return Context(
+        heated=since is not None and since - began > _TOGETHER_S,
+        retransmits=series.retransmits.per_s,
+        retransmit_share=series.retransmits.share,
+        usual=series.processes.usual,
+        hung=hung if system.runnable is not None else 0.0,
+    )
 
 
 def _counted(system: System) -> float:

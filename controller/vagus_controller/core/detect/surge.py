@@ -36,6 +36,9 @@ _KEPT: Final = 0.96
 _JOB_S: Final = 100.0
 # A sample adds at most this part of the threshold: two reports decide.
 _SAMPLE_SHARE: Final = 0.6
+# Builds run up to 1.5 jobs a core on purpose, beside the usual work: such load is no evidence while all of it stays
+# below this multiple of the allowance. Larger spikes are found as quickly.
+_BUILD: Final = 1.35
 
 
 class Surge:
@@ -70,9 +73,11 @@ class Surge:
         self.began = None
         self._rest.forget()
 
-    def update(self, settings: Load, level: float, step: float, now: float, *, excused: float = 0.0) -> bool:
+    def update(
+        self, settings: Load, level: float, step: float, now: float, *, excused: float = 0.0, builds: bool = False
+    ) -> bool:
         """Take a sample that stands for the last `step` seconds. `excused`: tasks per core that are no evidence now,
-        and nothing to learn from."""
+        and nothing to learn from. `builds`: the load may be a build's."""
         self.level = level
         minute = int(now // _MINUTE_S) % _MINUTES
         if minute != self._minute:
@@ -80,14 +85,18 @@ class Surge:
         self.usual = min(self.average + self._due, _USUAL_MOST)
         above = level - excused - self.usual
         more = level - excused - self.average
+        builds = builds and level < _BUILD * settings.enter_per_core
         if not excused and (not self.active or (self.began is not None and now - self.began > _LASTS_S)):
             self.average = min(self.average + more * min(step / _USUAL_TAU_S, 1.0), _USUAL_MOST)
-            self._minute_sum += more * step
+            # A build is no hourly job, and must not excuse a spike at its minute.
+            self._minute_sum += 0.0 if builds else more * step
             self._minute_s += step
         if self.active:
             return self._ends(settings, above, now)
         allowed = settings.enter_per_core
         enough = allowed * settings.enter_for_s
+        if builds:
+            allowed *= _BUILD
         self._sum = max(0.0, self._sum + min((above - allowed) * step, _SAMPLE_SHARE * enough))
         self._high_s = max(0.0, self._high_s + (step if more > allowed else -step))
         if self._sum == 0.0 and self._high_s == 0.0:

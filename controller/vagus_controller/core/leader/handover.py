@@ -23,8 +23,8 @@ from vagus_controller.core.moves.drills import Drills
 from vagus_controller.core.moves.plans import Plans
 from vagus_controller.core.moves.unfinished import unfinished
 from vagus_controller.core.outbox import Outbox
-from vagus_controller.durations import seconds
 from vagus_controller.records import Severity
+from vagus_controller.text import leader as text
 from vagus_protocol import topics
 from vagus_protocol.codec import Rejected
 from vagus_protocol.messages import DrillOrder, Orders, PlanOrder, WindowOrder
@@ -132,9 +132,7 @@ class Handover:
             return
         told = self._book.open(controller, payload) if payload else None
         if isinstance(told, Rejected):
-            self._outbox.complain(
-                controller, f"orders of {controller} that no controller of this fleet signed: {told.reason}"
-            )
+            self._outbox.complain(controller, text.unsigned_orders(controller, told.reason))
         elif told is not None:
             self._leadership.saw_epoch(told.epoch)
             if self._book.is_newer(told):
@@ -148,11 +146,10 @@ class Handover:
     def follow(self, told: Orders, now: float) -> None:
         """What another leader, or an earlier life of ours, said stands."""
         if self._book.ours:
-            who = told.controller if told.controller != self._book.controller else f"another {told.controller}"
+            same_name = told.controller == self._book.controller
             for pause in self._pauses.standing:
                 if not any(pause.is_in(each) for each in told.pauses):
-                    why = f"{who}, which leads, has none such"
-                    self._lost(f"pause {pause.id} of {pause.covers} by {pause.who} holds no more: {why}", pause.target)
+                    self._lost(text.pause_overruled(pause, told.controller, same_name=same_name), pause.target)
         self._book.take(told)
         self._newer = None
         self._pauses.restore(told.pauses, now)
@@ -188,22 +185,21 @@ class Handover:
         were: another has led since, or they were published again."""
         if self._book.term >= told_under:
             for pause in self._pauses.standing:
-                words = f"still stands: {pause.reason or 'no reason given'}, for {seconds(pause.until - now)} more"
-                self._outbox.decision(pause.who, "pause", pause.covers, words)
+                self._outbox.decision(pause.who, "pause", pause.covers, text.pause_kept(pause, now))
             return
-        why = f"{self._book.author} said so in epoch {self._book.term[0]}, and nodes were told under newer orders since"
+        author, epoch = self._book.author, self._book.term[0]
         for pause in self._pauses.standing:
-            self._lost(f"pause {pause.id} of {pause.covers} by {pause.who} is not taken over: {why}", pause.target)
+            self._lost(text.pause_outdated(pause, author, epoch), pause.target)
         self._pauses.restore((), now)
         if left.plan is not None:
-            self._plans.give_up(left.plan, why, left.plan.done)
+            self._plans.give_up(left.plan, text.outdated(author, epoch), left.plan.done)
         self._left = _NOTHING
 
     def take_up(self, fleet: Fleet, failover: Failover, now: float) -> None:
         """Go on with the plan that was left; nothing of it begins under a pause."""
         plan = (self._left or _NOTHING).plan
         if plan is not None and not plan.steps:
-            self._plans.give_up(plan, "it had too many pairs to hand over", plan.done)
+            self._plans.give_up(plan, text.PLAN_TOO_LARGE, plan.done)
         elif plan is not None:
             executor = self._plans.executor
             rest = unfinished(plan, fleet, failover, lambda pair: executor.on_trial(pair) is not None)
@@ -212,5 +208,5 @@ class Handover:
             self._plans.take_up(plan, rest, pause, now)
         self._left = None
 
-    def _lost(self, text: str, subject: str) -> None:
-        self._outbox.event("controller", "pause", subject or "fleet", text, Severity.WARNING)
+    def _lost(self, line: str, subject: str) -> None:
+        self._outbox.event("controller", "pause", subject or "fleet", line, Severity.WARNING)

@@ -14,6 +14,8 @@ from __future__ import annotations
 from msgspec import Struct
 from msgspec.structs import replace
 
+from vagus_controller.core.leader.facts import Grounds, Why
+from vagus_controller.text import leader as text
 from vagus_protocol.messages import ControllerPresence
 
 # An epoch grows by one a term. Above this, an unsigned word is a mistake or malice: outbidding it would use up the
@@ -28,7 +30,11 @@ class Change(Struct, frozen=True):
 
     leads: bool
     epoch: int
-    reason: str
+    grounds: Grounds
+
+    @property
+    def reason(self) -> str:
+        return text.describe(self.grounds)
 
 
 class Leadership:
@@ -37,12 +43,16 @@ class Leadership:
         self.session = session
         self.leads = False
         self.epoch = 0
-        self.reason = "starting"
+        self.grounds = Grounds(Why.STARTING)
         self._seen = 0
         self._others: dict[str, ControllerPresence] = {}
         # those heard by themselves in this broker session; of the others the broker only remembers something
         self._fresh: set[str] = set()
         self._vacant_since: float | None = None
+
+    @property
+    def reason(self) -> str:
+        return text.describe(self.grounds)
 
     def saw_epoch(self, epoch: int) -> None:
         """An epoch stands in a signed desired or on our own disk."""
@@ -68,12 +78,10 @@ class Leadership:
         if not (self.leads and presence.online and presence.leader):
             return None
         if (presence.epoch, presence.session) > (self.epoch, self.session):
-            return self._stand_by(
-                f"{presence.controller} leads under epoch {presence.epoch}, this one had {self.epoch}"
-            )
+            return self._stand_by(Grounds(Why.OUTRANKED, presence.controller, presence.epoch, self.epoch))
         if presence.epoch == self.epoch:
             # What it told under our epoch must not stand beside what we tell.
-            return self._lead(f"{presence.controller} took the lead under epoch {self.epoch} too")
+            return self._lead(Grounds(Why.COLLISION, presence.controller, self.epoch))
         return None
 
     def doubt_twin(self) -> None:
@@ -88,12 +96,12 @@ class Leadership:
         if not self.leads or refused_epoch != self.epoch or not self.epoch < accepted_epoch <= self._seen:
             return None
         if self._leader() is not None:
-            return self._stand_by(f"agents follow epoch {accepted_epoch}, this one had {self.epoch}")
-        return self._lead(f"agents had accepted epoch {accepted_epoch}, and no controller leads under it")
+            return self._stand_by(Grounds(Why.FENCED, theirs=accepted_epoch, ours=self.epoch))
+        return self._lead(Grounds(Why.ORPHANED_EPOCH, theirs=accepted_epoch))
 
     def shares_epoch(self, node: str) -> Change | None:
         """A node has accepted another controller's word, or that of an earlier life of ours, under our epoch."""
-        return self._lead(f"{node} follows another word under epoch {self.epoch}") if self.leads else None
+        return self._lead(Grounds(Why.SHARED_EPOCH, node, self.epoch)) if self.leads else None
 
     def tick(self, now: float, connected: bool) -> Change | None:
         """Take the lead when nobody has it. Call it only once all retained messages are in."""
@@ -103,7 +111,7 @@ class Leadership:
         leader = self._leader()
         if leader is not None and leader.controller in self._fresh:
             self._vacant_since = None
-            self.reason = f"{leader.controller} leads under epoch {leader.epoch}"
+            self.grounds = Grounds(Why.OTHER_LEADS, leader.controller, leader.epoch)
             return None
         if self._vacant_since is None:
             self._vacant_since = now
@@ -113,8 +121,8 @@ class Leadership:
         if others and now - self._vacant_since < TAKEOVER_S * (1 + before):
             return None
         if leader is not None:
-            return self._lead(f"{leader.controller} led under epoch {leader.epoch}, and does not answer")
-        return self._lead("no other controller leads")
+            return self._lead(Grounds(Why.LEADER_SILENT, leader.controller, leader.epoch))
+        return self._lead(Grounds(Why.VACANT))
 
     def _leader(self) -> ControllerPresence | None:
         """Another controller that leads."""
@@ -129,11 +137,11 @@ class Leadership:
         """Whether another process speaks under our name."""
         return self.name in self._fresh and self._others[self.name].online
 
-    def _lead(self, reason: str) -> Change:
-        self.leads, self.epoch, self.reason = True, self._seen + 1, reason
+    def _lead(self, grounds: Grounds) -> Change:
+        self.leads, self.epoch, self.grounds = True, self._seen + 1, grounds
         self._seen = self.epoch
-        return Change(True, self.epoch, reason)
+        return Change(True, self.epoch, grounds)
 
-    def _stand_by(self, reason: str) -> Change:
-        self.leads, self.reason, self._vacant_since = False, reason, None
-        return Change(False, self.epoch, reason)
+    def _stand_by(self, grounds: Grounds) -> Change:
+        self.leads, self.grounds, self._vacant_since = False, grounds, None
+        return Change(False, self.epoch, grounds)

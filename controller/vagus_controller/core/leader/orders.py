@@ -21,6 +21,7 @@ from msgspec.structs import replace
 
 from vagus_controller.core.failover.pauses import Pause, as_orders
 from vagus_controller.core.moves.assignments import Term
+from vagus_controller.text import leader as text
 from vagus_protocol.codec import MAX_ORDERS, Rejected
 from vagus_protocol.messages import DrillOrder, Member, Orders, PlanOrder, WindowOrder
 from vagus_protocol.signing import open_orders, orders_key, seal_orders
@@ -88,7 +89,7 @@ class Book:
         """What `controller` said, when it is signed."""
         orders = open_orders(payload, self._key, self.fleet)
         if isinstance(orders, Orders) and orders.controller != controller:
-            return Rejected(f"Orders: said by {orders.controller}, not by {controller}")
+            return Rejected(text.wrong_author(orders.controller, controller))
         return orders
 
     def is_newer(self, orders: Orders) -> bool:

@@ -1,0 +1,27 @@
+"""Why a controller leads or stands by."""
+
+from __future__ import annotations
+
+from enum import Enum, auto
+from typing import NamedTuple
+
+
+class Why(Enum):
+    STARTING = auto()
+    OTHER_LEADS = auto()
+    OUTRANKED = auto()
+    FENCED = auto()
+    VACANT = auto()
+    LEADER_SILENT = auto()
+    COLLISION = auto()
+    ORPHANED_EPOCH = auto()
+    SHARED_EPOCH = auto()
+
+
+class Grounds(NamedTuple):
+    """`who`: the other controller, or the node. `theirs`, `ours`: epochs."""
+
+    why: Why
+    who: str = ""
+    theirs: int = 0
+    ours: int = 0

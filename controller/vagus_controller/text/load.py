@@ -1,0 +1,74 @@
+"""Reason and evidence of a node's load verdict."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from vagus_controller.core.detect.facts.load import Finding
+from vagus_controller.durations import duration, seconds
+from vagus_controller.text.phrases import some
+from vagus_protocol.messages import Link, Relay, System
+
+UNKNOWN: Final = {"stopped": "its agent was stopped", "no-figures": "reports carry no system figures"}
+
+
+def normal(level: float, usual: float) -> str:
+    return f"{level:.1f} tasks a core, usual {usual:.1f}"
+
+
+def spike(level: float, usual: float, cores: int, lasted_s: float, found: Iterable[Finding]) -> str:
+    load = f"load {level * cores:.1f} on {cores} cores ({level:.1f} a core, usual {usual:.1f})"
+    return f"{load} for {seconds(lasted_s)}: {'; '.join(map(describe, found))}"
+
+
+def describe(found: Finding) -> str:
+    value = found.value
+    match found.kind:
+        case "undervoltage":
+            return "under-voltage: the power supply or its cable is too weak"
+        case "throttled":
+            return "the CPU is throttled" + ("" if value is None else f" at {value:.0f} °C")
+        case "memory":
+            return "memory pressure" + ("" if value is None else f", {value:.0%} of it is left")
+        case "io":
+            return f"I/O{_disk(found)}"
+        case "blocked":
+            what = "a network file system or a driver that does not answer"
+            return f"I/O that no disk here explains: {value:.0f} tasks are blocked ({what})"
+        case "steal":
+            return f"the host takes {value:.0%} of the CPU (steal)"
+        case "retransmits":
+            return f"TCP sends {value:.0f} segments a second again" + (f", {_link(found.link)}" if found.link else "")
+        case "process":
+            if not found.cores:
+                return f"CPU, at first by {' and '.join(found.takers)}"
+            shares = zip(found.takers, found.cores, strict=True)
+            return "CPU, " + ", ".join(f"{name} takes {cores:.1f} cores" for name, cores in shares)
+        case "cpu":
+            return "CPU, by processes that are not watched" if value else "CPU"
+
+
+def evidence(system: System, impaired: Iterable[Link]) -> tuple[str, ...]:
+    lines = []
+    if system.cpu_iowait is not None:
+        lines.append(f"I/O wait {system.cpu_iowait:.0%} of CPU time")
+    for name, pressure in (("cpu", system.psi_cpu), ("io", system.psi_io), ("memory", system.psi_memory)):
+        if pressure is not None:
+            lines.append(f"pressure on {name}: {pressure.some:.0%} of the last 10 s")
+    if system.blocked:
+        lines.append(f"{system.blocked} tasks blocked on I/O")
+    return some([*lines, *map(_link, impaired)])
+
+
+def _disk(found: Finding) -> str:
+    disk = found.disk
+    if disk is None or not disk.busy:
+        return ""
+    latency = "" if disk.await_s is None else f", a request takes {duration(disk.await_s)}"
+    return f", {disk.device} is {disk.busy:.0%} busy{' and finishes nothing' if found.stuck else latency}"
+
+
+def _link(link: Link) -> str:
+    how = f"relayed ({link.relay})" if link.relay in (Relay.DERP, Relay.PEER_RELAY) else link.state.value
+    return f"the link to {link.peer} over {link.path} is {how}"

@@ -1,0 +1,53 @@
+"""Queues under routine steal, and builds, are no spikes unless something suffers."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from unit.fleet_builders import config, link
+from unit.load_world import Machine
+from vagus_controller.core.detect.load import LoadDetector
+
+CALM = {"cores": 2, "active_mean": 0.5, "load1": 0.5, "load5": 0.5, "load15": 0.5}
+QUEUED = CALM | {"active_mean": 15.0, "runnable": 15, "cpu_steal": 0.75}
+DEGRADED = {"links": (link("b", state="degraded"),)}
+
+
+def oversold() -> Machine:
+    machine = Machine()
+    for _ in range(3):
+        machine.run(600, **CALM)
+        assert "spike" in machine.run(30, **QUEUED)
+    machine.run(600, **CALM)
+    return machine
+
+
+def test_routine_steal_is_excused_across_a_restart_and_not_for_ever() -> None:
+    machine = oversold()
+    saved, machine.detector = machine.detector.saved(machine.now), LoadDetector(config())
+    assert not machine.detector.restore(saved, machine.now)
+    assert "spike" not in machine.run(880, **QUEUED)
+    assert "spike" in machine.run(40, **QUEUED)
+
+
+@pytest.mark.parametrize("more", [DEGRADED, {"cpu_iowait": 0.25}, {"cpu_steal": 0.4}, {"cpu_steal": 0.0}])
+def test_what_steal_does_not_explain_or_what_harms_is_found_at_once(more: dict[str, Any]) -> None:
+    assert "spike" in oversold().run(6, **(QUEUED | more))
+
+
+def test_a_queue_may_drain_but_not_stay() -> None:
+    machine = oversold()
+    machine.run(100, **QUEUED)
+    assert "spike" not in machine.run(40, **(QUEUED | {"cpu_steal": 0.0}))
+    assert "spike" in machine.run(40, **(QUEUED | {"cpu_steal": 0.0}))
+
+
+@pytest.mark.parametrize(
+    ("more", "spike"), [({}, False), (DEGRADED, True), ({"cpu_iowait": 0.3}, True), ({"runnable": 17}, True)]
+)
+def test_twelve_jobs_on_eight_cores(more: dict[str, Any], spike: bool) -> None:
+    machine = Machine()
+    machine.run(60, cores=8, load1=1.0)
+    assert ("spike" in machine.run(600, **({"cores": 8, "runnable": 14} | more))) is spike
