@@ -13,7 +13,7 @@ from typing import Final
 
 from vagus_controller.core.detect.facts.machine import FullDisk, Hot, Problem, Stalled, Throttled, Undervoltage
 from vagus_controller.core.detect.thresholds import NO_THRESHOLDS, Thresholds
-from vagus_controller.core.detect.verdict import RANK, UNKNOWN_S, Verdict, follow
+from vagus_controller.core.detect.verdict import RANK, UNKNOWN_S, Facts, Verdict, follow
 from vagus_controller.core.fleet.node import NodeState
 from vagus_controller.records import Severity
 from vagus_controller.text import machine as text
@@ -147,8 +147,9 @@ class Machines:
         state = found[0][0] if found else "well"
         severity = max((each[1] for each in found), key=RANK.index, default=Severity.OK)
         reason = text.describe(each[2] for each in found)
+        facts = Facts(problems=tuple(each[0] for each in found if each[1] is not Severity.INFO))
         before = self.verdicts.get(node)
-        verdict = self.verdicts[node] = follow(before, "machine", node, state, severity, reason, (), now)
+        verdict = self.verdicts[node] = follow(before, "machine", node, state, severity, reason, (), now, facts)
         if verdict is not before:
             self._news.append(verdict)
 

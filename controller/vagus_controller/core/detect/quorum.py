@@ -433,6 +433,7 @@ def _facts(tally: Tally, voters: list[Voter], causes: Causes, attentions: list[A
     return QuorumFacts(
         brief=text.brief(tally, voters, cause),
         remedy=text.remedy(cause) if isinstance(cause, Expiring) else "",
+        problems=tuple(sorted(set(map(_code, attentions)))) if whole else (),
         leader_changes=len(tally.churn),
         unexplained=bool(tally.churn) and not causes.found,
         stopped=tuple(each.name for each in voters if each.absence == "stopped"),
@@ -441,6 +442,10 @@ def _facts(tally: Tally, voters: list[Voter], causes: Causes, attentions: list[A
         unmoved=next((text.attention_brief(each) for each in attentions if isinstance(each, Unmoved)), ""),
         alone=whole and isinstance(cause, Alarm | Unmoved | Unnamed | Expiring),
     )
+
+
+def _code(found: Attention) -> str:
+    return (found.stage.name if isinstance(found, Expiring) else type(found).__name__).lower()
 
 
 def _told(state: NodeState) -> Etcd | None:

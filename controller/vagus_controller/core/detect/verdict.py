@@ -20,10 +20,11 @@ UNKNOWN_S: Final = 60.0
 class Facts(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     """What a verdict rests on, for whoever decides by it or writes another text: nobody reads its reason. `brief`: the
     reason in a few words, without figures that change all the time. `remedy`: what to do, where the detector knows the
-    cause; `brief` then names that cause."""
+    cause; `brief` then names that cause. `problems`: stable codes, where one state can stand for several."""
 
     brief: str = ""
     remedy: str = ""
+    problems: tuple[str, ...] = ()
 
 
 class ControllerFacts(Facts, frozen=True, gc=False, kw_only=True):
