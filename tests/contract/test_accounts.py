@@ -7,6 +7,7 @@ import logging
 import os
 import re
 import stat
+import subprocess
 import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -20,6 +21,7 @@ from contract.clients import OURS, problem, read, sign_in, signed_in
 from contract.fleet_samples import TOKEN, Running
 from door import PASSWORD, VIEWER, VIEWER_PASSWORD, no_audit
 from patience import PATIENCE_S, until
+from unit.store_world import fill
 from vagus_controller.__main__ import main
 from vagus_controller.accounts import access as accounts
 from vagus_controller.accounts import passwords
@@ -441,13 +443,18 @@ def test_an_open_page_keeps_its_session(running: Running, browser: Browser, monk
     assert client.get("/api/v1/me").status_code == 200
 
 
+@pytest.fixture
+def small_disk(tmp_path: Path) -> Iterator[None]:
+    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=1m", "vagus-test", tmp_path], check=True)
+    yield
+    subprocess.run(["umount", "--lazy", tmp_path], check=True)
+
+
+@pytest.mark.usefixtures("small_disk")
 def test_a_full_disk_ends_no_session_and_says_so(running: Running, browser: Browser, tmp_path: Path) -> None:
     client = signed_in(browser())
     until((tmp_path / "sessions.json").exists, "the session is on disk")
-    # The disk is full for every file that is written anew; a link that was followed is removed.
-    full = [tmp_path / f".{name}.{os.getpid()}" for name in ("sessions.json", "accounts.json")]
-    for partial in full:
-        partial.symlink_to("/dev/full")
+    fill(tmp_path / "ballast")
     other = signed_in(browser())
     until(lambda: any("No space left" in each for each in running.access.problems), "the problem is told")
     new = {"name": "bob", "role": "viewer", "password": "a long password"}
@@ -455,7 +462,7 @@ def test_a_full_disk_ends_no_session_and_says_so(running: Running, browser: Brow
     assert "nothing was changed: No space left" in detail
     assert client.get("/api/v1/me").status_code == other.get("/api/v1/me").status_code == 200
     assert len(client.get("/api/v1/users").json()) == 2
-    # There is room again.
+    (tmp_path / "ballast").unlink()
     assert client.post("/api/v1/users", json=new, headers=OURS).status_code == 201
     until(lambda: running.access.problems == [], "it is written again")
 
