@@ -103,7 +103,7 @@ class Cases:
                 self._fail("alarm-with-cause", f"{chief.name} opens incident {view.id}: {view.title}")
 
     def notice(self, chief: Chief, notice: Notice) -> None:
-        self._inbox.read(chief, notice)
+        self._inbox.read(notice)
         if notice.what == "summary":
             return
         key = (chief.name, chief.disks, notice.incident)

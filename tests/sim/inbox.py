@@ -15,12 +15,8 @@ if TYPE_CHECKING:
 
 
 class Belief(NamedTuple):
-    """`disks`: how often the sender's disk had been replaced by then."""
-
     grade: str
     notice: Notice
-    sender: Chief
-    disks: int
 
 
 class Inbox:
@@ -30,12 +26,12 @@ class Inbox:
         self._world, self._wrong = world, wrong
         self._beliefs: dict[str, Belief] = {}
 
-    def read(self, chief: Chief, notice: Notice) -> None:
+    def read(self, notice: Notice) -> None:
         if notice.what == "summary":
             self._beliefs = {fault: each for fault, each in self._beliefs.items() if fault in notice.faults}
         for fault in notice.recovered:
             self._beliefs.pop(fault, None)
-        self._beliefs |= {fault: Belief(grade, notice, chief, chief.disks) for fault, grade in notice.faults.items()}
+        self._beliefs |= {fault: Belief(grade, notice) for fault, grade in notice.faults.items()}
 
     def undetected(self) -> str:
         """A dead link that the leader has not found yet: the fleet is not calm before it has."""

@@ -310,9 +310,9 @@ MUTANTS: tuple[tuple[str, Patch, int], ...] = (
     ("incident-ends", _never_sees_that_all_is_well, 1),
     ("one-incident", _leaves_a_consequence_where_it_was, 0),
     ("told-once", _forgets_what_it_told, 9),
-    ("last-notice-true", _hides_a_fault_in_an_old_incident, 0),
-    ("last-notice-true", _sends_no_update, 0),
-    ("last-notice-true", _leaves_a_predecessors_alarm_standing, 0),
+    ("last-notice-true", _hides_a_fault_in_an_old_incident, 11),
+    ("last-notice-true", _sends_no_update, 12),
+    ("last-notice-true", _leaves_a_predecessors_alarm_standing, 163),
     ("alarm-with-cause", _blames_the_other_path, 3),
     ("no-exception", _cannot_bear_a_repetition, 0),
 )

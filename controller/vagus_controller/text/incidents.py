@@ -67,11 +67,11 @@ _QUORUM_WORDS: Final = {
 def title(cause: Cause, called: str, most: int, bad: list[Trouble], causes: list[Trouble], *, whole: bool) -> str:
     """What is lost first. `called`, `most`: the state that it is called by, and of how many troubles; `causes`: those
     of all its troubles that are the cause; `whole`: as if nothing of the cause were over."""
-    lasting = [trouble for trouble in causes if trouble in bad]
+    lasting = list(filter(set(bad).__contains__, causes))
     if whole:
         text = name(cause, called, most, next(iter(lasting or causes), None))
     elif lasting:
-        text = _present(cause, called, most, lasting, len(causes))
+        text = _present(cause, called, most, lasting, causes)
     else:
         text = recovered(cause, called)
     quorum = next((trouble for trouble in bad if trouble.key[0] == "quorum"), None)
@@ -92,14 +92,16 @@ def title(cause: Cause, called: str, most: int, bad: list[Trouble], causes: list
     return text
 
 
-def _present(cause: Cause, called: str, most: int, lasting: list[Trouble], total: int) -> str:
-    """The cause as far as it is still true. `total`: of how many troubles it ever was."""
+def _present(cause: Cause, called: str, most: int, lasting: list[Trouble], causes: list[Trouble]) -> str:
+    """The cause as far as it is still true."""
+    total = len(causes)
     same = [each for each in lasting if each.grade == grade(each.key[0], called)] or lasting
     others = [each for each in lasting if each.grade != same[0].grade]
     if cause.kind == "link" and not cause.path:
         paths = {link_of(each.key[1])[1] for each in same}
         if len(paths) == 1 and len(same) < total:
-            cause, total = cause._replace(path=paths.pop()), len(same) if cause.scope == "pair" else total // 2
+            cause = cause._replace(path=paths.pop())
+            total = sum(link_of(each.key[1])[1] == cause.path for each in causes)
     text = name(cause, called, most, same[0])
     if len(same) < SHARE * total:
         left = [_subject(each.key, cause) for each in same]

@@ -605,9 +605,9 @@ class Incidents:
         return ""
 
 
-def _gist(verdict: Verdict) -> tuple[str, ...]:
+def _gist(verdict: Verdict) -> set[str]:
     """What its incident shows of it beside the state, without figures."""
-    return spikes.causes(verdict.facts, every=True) or (verdict.facts.brief, verdict.facts.remedy)
+    return set(spikes.causes(verdict.facts, every=True)) or {verdict.facts.brief, verdict.facts.remedy}
 
 
 def _grace(trouble: Trouble) -> float:

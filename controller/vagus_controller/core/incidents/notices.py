@@ -282,6 +282,9 @@ class Notices:
             return "back" if wanted else None
         if wanted and (worse := self._is_worse(channel.name, view, told, now)):
             return worse
+        if wanted and (channel.name, view.id) in self._worse:
+            # That notice is due in seconds, and will say it all.
+            return None
         if self._is_outdated(channel.name, view, told, now, wanted=wanted):
             return "update"
         if not (wanted and view.faults) or view.acknowledged_by:
