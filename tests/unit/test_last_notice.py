@@ -9,7 +9,7 @@ import pytest
 
 from unit.incident_world import IncidentWorld
 from unit.notice_world import Desk, Feed, channel, whats
-from vagus_controller.core.detect.verdict import LinkFacts
+from vagus_controller.core.detect.verdict import Facts, LinkFacts
 from vagus_controller.core.incidents.notices import Saved
 from vagus_controller.records import Severity
 
@@ -100,6 +100,16 @@ def test_a_path_in_use_that_passes_only_probes_is_never_called_harmless(state: s
     assert "between berlin-1 and tokyo-1" in impact
     assert todo == "To do: run `ufw allow 2380`"
     assert why.endswith("ufw on tokyo-1")
+
+
+def test_a_second_problem_under_the_same_state_is_notified_once() -> None:
+    feed = Feed()
+    for problems in (("undervoltage",), ("undervoltage", "disk-full")):
+        feed.say("machine", "tokyo-1", "undervoltage", facts=Facts(problems=problems))
+        [notice] = feed.run(600)
+    assert "New: undervoltage, disk full on tokyo-1" in notice.text
+    feed.restart()
+    assert feed.run(600) == []
 
 
 def test_a_flapping_link_in_a_lasting_incident_ends_up_reported_as_bad() -> None:

@@ -42,7 +42,7 @@ def describe(
         title = f"{_LABEL.get(what, '')}{view.severity.value}: {view.title}"
         parts = {
             "Impact": impact(view),
-            "New": some_of((name(own_cause((each.kind, each.subject)), each.state, 1, None) for each in new), _LISTED),
+            "New": some_of(map(_fault, new), _LISTED),
             "Recovered": some_of(map(_subject, recovered), _LISTED),
             "vagus": view.did or "no automatic action",
             "To do": remedy(view),
@@ -66,6 +66,13 @@ def summary(incidents: Sequence[IncidentReport], url: str) -> tuple[str, str]:
         *[url] * bool(url),
     ]
     return f"summary: {count(len(incidents), 'open incident')}", "\n".join(lines)
+
+
+def _fault(fault: Fault) -> str:
+    problems = ", ".join(fault.facts.problems)
+    if fault.kind == "machine" and problems:
+        return name(own_cause((fault.kind, fault.subject)), problems, 1, None)
+    return name(own_cause((fault.kind, fault.subject)), fault.state, 1, None) + f" ({problems})" * bool(problems)
 
 
 def _subject(fault: str) -> str:

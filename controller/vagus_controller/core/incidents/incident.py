@@ -190,7 +190,7 @@ class Incident:
         """Bring severity, title and explanation up to date. `carries`: whether a pair's traffic goes by the path."""
         bad = self.bad()
         self.in_use = self._in_use(carries)
-        found = (cause for each in bad for cause in spikes.causes(each.facts, every=True))
+        found = (cause for each in bad if each.key[0] == "load" for cause in spikes.causes(each.facts, every=True))
         causes_so_far = tuple(dict.fromkeys((*self.kept.spike_causes, *found)))[:_MOST_SPIKE_CAUSES]
         self.kept.spike_causes = causes_so_far if self.is_harmless else ()
         if not bad:
@@ -399,11 +399,11 @@ class Incident:
             ":".join(each.key): Fault(
                 *each.key,
                 state=each.state,
-                grade=each.grade,
+                grade="+".join(sorted({each.grade, *each.problems})),
                 lingers=each.lingers,
                 is_cause=self.is_cause(each),
                 in_use=each.key in self.in_use,
-                implied=not silent.isdisjoint(each.nodes),
+                implied=bool(silent) and not silent.isdisjoint(each.nodes),
                 began=each.began,
                 facts=each.facts,
             )

@@ -76,6 +76,7 @@ class _SavedTrouble(msgspec.Struct, array_like=True):
     severity: Severity
     age_s: float
     over_s: float | None
+    problems: tuple[str, ...] = ()
 
 
 class _SavedIncident(msgspec.Struct):
@@ -197,9 +198,10 @@ class Incidents:
             if trouble.over is not None and verdict.kind == "controller":
                 trouble.seen = now
             same = trouble.over is None and (trouble.state, trouble.severity) == (verdict.state, verdict.severity)
-            home.changed = home.changed or trouble.verdict is None or _gist(trouble.verdict) != _gist(verdict)
-            home.joined = home.joined or (key[0] == "machine" and trouble.state != verdict.state)
-            trouble.verdict = verdict
+            if trouble.verdict is None or _differ(trouble.facts, verdict.facts):
+                home.changed = True
+                home.joined = home.joined or not {trouble.state, *trouble.problems}.issuperset(verdict.facts.problems)
+            trouble.verdict, trouble.problems = verdict, verdict.facts.problems
             if not same:
                 trouble.state, trouble.severity = verdict.state, verdict.severity
                 # Each loss of quorum is news, also to who resolved an earlier one.
@@ -584,7 +586,7 @@ class Incidents:
             for told in each.troubles:
                 verdict = Verdict(told.kind, told.subject, told.state, told.severity, "", (), now - told.age_s)  # type: ignore[arg-type]
                 trouble = Trouble(verdict, now - told.age_s)
-                trouble.verdict = None
+                trouble.verdict, trouble.problems = None, told.problems
                 trouble.over = None if told.over_s is None else now - told.over_s
                 incident.take(trouble)
                 if (
@@ -605,9 +607,11 @@ class Incidents:
         return ""
 
 
-def _gist(verdict: Verdict) -> set[str]:
-    """What its incident shows of it beside the state, without figures."""
-    return set(spikes.causes(verdict.facts, every=True)) or {verdict.facts.brief, verdict.facts.remedy}
+def _differ(old: Facts, new: Facts) -> bool:
+    """In what their incident shows beside the state, figures aside."""
+    if causes := spikes.causes(new, every=True):
+        return set(causes) != set(spikes.causes(old, every=True))
+    return (old.brief, old.remedy, old.problems) != (new.brief, new.remedy, new.problems)
 
 
 def _grace(trouble: Trouble) -> float:
@@ -645,6 +649,7 @@ def _save(incident: Incident, now: float) -> _SavedIncident:
                 severity=trouble.severity,
                 age_s=now - trouble.began,
                 over_s=None if trouble.over is None else now - trouble.over,
+                problems=trouble.problems,
             )
             for trouble in incident.troubles.values()
         ],

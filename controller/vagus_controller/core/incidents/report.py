@@ -5,15 +5,17 @@ from __future__ import annotations
 from enum import Enum, auto
 from typing import Literal, NamedTuple
 
+from msgspec import Struct
+
 from vagus_controller.core.detect.verdict import Facts
 from vagus_controller.records import IncidentView
 
 What = Literal["began", "worse", "back", "update", "lasts", "over", "summary"]
 
 
-class Fault(NamedTuple):
-    """A trouble that lasts. `grade`, `lingers`: see `Trouble`. `in_use`: a link that traffic is routed over. `implied`:
-    it goes without saying, like the links of a dead node. `began`: monotonic."""
+class Fault(Struct, frozen=True, gc=False):
+    """A trouble that lasts. `grade`: that of `Trouble`, with its problems; `lingers`: see there. `in_use`: a link that
+    traffic is routed over. `implied`: it goes without saying, like the links of a dead node. `began`: monotonic."""
 
     kind: str
     subject: str

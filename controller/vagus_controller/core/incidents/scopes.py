@@ -77,6 +77,7 @@ class Trouble:
 
     __slots__ = (
         *("because", "before", "began", "counted", "key", "over", "scopes", "seen", "severity", "state", "verdict"),
+        "problems",
     )
 
     def __init__(self, verdict: Verdict, now: float) -> None:
@@ -84,6 +85,7 @@ class Trouble:
         self.verdict: Verdict | None = verdict
         self.state = verdict.state
         self.severity = verdict.severity
+        self.problems = verdict.facts.problems
         self.seen = now
         self.began = verdict.since
         self.over: float | None = None

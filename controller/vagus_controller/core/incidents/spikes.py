@@ -80,4 +80,4 @@ class Spikes:
 
 def _causes(fault: Fault, *, every: bool = False) -> tuple[str, ...]:
     """The heat that a spike makes recurs with it."""
-    return (fault.state,) if fault.kind == "machine" else causes(fault.facts, every=every)
+    return (fault.grade,) if fault.kind == "machine" else causes(fault.facts, every=every)
