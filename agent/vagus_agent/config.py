@@ -128,6 +128,8 @@ class Steering(Section, frozen=True, kw_only=True):
     enabled: bool = True
     table: int = 5180
     priority: int = 5180
+    # While a full-tunnel VPN has its rules before ours, keep a copy of ours before them.
+    ahead_of_vpn: bool = True
     protocol: int = 118
     # Packets with this mark skip our rule (Tailscale's own, and the backup's own when it carries it).
     mark: int = 0x80000

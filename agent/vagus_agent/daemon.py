@@ -75,6 +75,7 @@ from vagus_runtime.sdnotify import Notifier
 log = logging.getLogger("vagus")
 
 _LOOK_FOR_TRAFFIC_S: Final = 1.0
+_CHECK_ROUTES_S: Final = 2.0
 
 _LEVELS: Final = {"info": logging.INFO, "warning": logging.WARNING, "error": logging.ERROR}
 
@@ -136,7 +137,14 @@ class Agent:
         )
         self._links: dict[str, list[Link]] = {}
         self._sort_links()
-        self._obstacles = ObstacleWatch(self.config, self._prober.links, self._describe, lambda: self._wireguard.faults)
+        self._obstacles = ObstacleWatch(
+            self.config,
+            self._prober.links,
+            self._describe,
+            lambda: self._wireguard.faults,
+            self._prober.routes,
+            self._sockets.ask,
+        )
         self._conduct = Conduct(self.config, self._links, self.session, now)
         self._ports = Ports(self.config, self._links, lambda: self._carriers, self._sockets)
         self._saver = Saver(StateFile(self.config.state_dir), lambda: self._conduct.state)
@@ -230,14 +238,15 @@ class Agent:
             self._report_loop(etcd),
             self._steer_loop(),
             self._saver.run(),
-            self._steering.watch(self._on_outcome, self._on_interfaces),
+            self._steering.watch(self._on_outcome, self._on_interfaces, self._on_network_event),
+            self._route_check_loop(),
             self._watchdog_loop(),
             self._reload_loop(),
             self._checks.run(),
             self._certificates.run(),
             self._obstacles.run(),
             self._ports.run(lambda: etcd.latest(monotonic()) if etcd is not None else None),
-            status.serve(self.config, lambda: self._ports.add_to(self._obstacles.status())),
+            status.serve(self.config, lambda: self._ports.add_to(self._obstacles.answer_doctor())),
             self._watch_loop(),
             self._wireguard.run(),
         ]
@@ -351,7 +360,11 @@ class Agent:
     def _on_interfaces(self, interfaces: Interfaces) -> None:
         self._sockets.interfaces_changed()
 
+    def _on_network_event(self) -> None:
+        self._obstacles.look_again()
+
     def _on_outcome(self, outcome: Outcome) -> None:
+        self._obstacles.look_again()
         self._conduct.on_kernel(self._steering.overrides, outcome.paths, outcome.failed, outcome.drift)
         self._set_pace()
         self._follow()
@@ -419,6 +432,14 @@ class Agent:
                     drift += outcome.drift
             if outcome is not None:
                 self._on_outcome(replace(outcome, drift=drift))
+
+    async def _route_check_loop(self) -> None:
+        while True:
+            # While the kernel uses none of our paths: the one that it should use.
+            paths = self._conduct.overrides | {peer: path for peer, path in self._conduct.paths.items() if path}
+            alive = (link for link in self._prober.links if link.state not in (LinkState.UNKNOWN, LinkState.DOWN))
+            self._sockets.check_routes({link.peer: link for link in alive if link.path == paths.get(link.peer)})
+            await asyncio.sleep(min(self._prober.routes.deadline - monotonic(), _CHECK_ROUTES_S))
 
     async def _watch_loop(self) -> None:
         while True:
@@ -541,6 +562,7 @@ class Agent:
             ):
                 text = self._tailscale.error or f"backend is {self._tailscale.backend_state}"
                 self._tell(EventKind.TAILSCALE, f"tailscale: {text}", logging.WARNING)
+                self._obstacles.look_again()
             if before is not None and before.exit_node != self._tailscale.exit_node:
                 # It takes all that has no route of its own, and may take the other networks.
                 self._obstacles.look_again()

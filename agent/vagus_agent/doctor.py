@@ -17,9 +17,9 @@ from vagus_agent import broker_check, config_file, status
 from vagus_agent.config import Config, Etcd, Peer
 from vagus_agent.core import ladder, obstacles, pace, volume
 from vagus_agent.core.obstacles import Facts, Obstacle, Status
-from vagus_agent.net import conntrack
 from vagus_agent.net import facts as read_facts
 from vagus_agent.net.netlink import Kernel, Netlink, SteeringError
+from vagus_agent.net.steering import rules_ahead
 from vagus_agent.probes.etcd import EtcdProbe
 from vagus_agent.routes_command import wanted_now
 from vagus_protocol.messages import EtcdMember, Link, LinkState, Transport
@@ -76,7 +76,7 @@ async def examine(config: Config) -> list[Finding]:
         )
         if agent is not None:
             facts = replace(facts, agent=agent, answering=agent.answering)
-        findings += _interfaces(config, kernel, facts)
+        findings += _interfaces(config, facts)
         if config.steering.enabled:
             findings += [finding async for finding in _routes(config, kernel, facts)]
             findings += _reverse_paths(config, facts)
@@ -87,7 +87,8 @@ async def examine(config: Config) -> list[Finding]:
         return findings
     finally:
         await kernel.close()
-    findings += [*_lans(config), *_tunnels(config, facts), *_tailscale(config, facts), *_apart(config, facts)]
+    findings += _traffic(config, facts)
+    findings += [*_tunnels(config, facts), *_tailscale(config, facts), *_apart(config, facts)]
     return [*findings, *_cgnat(config, facts), *_managed(config, facts), *standbys(config, agent)]
 
 
@@ -244,12 +245,8 @@ def _volume(config: Config) -> Finding:
 
 def _conntrack() -> Finding:
     """Blocks."""
-    try:
-        conntrack.check()
-    except conntrack.ConntrackError as error:
-        text = f"flush_conntrack is on, but translated connections cannot be forgotten here: {error}"
-        return Finding("problem", "conntrack", text, "run as root; modprobe nf_conntrack_netlink; or switch it off")
-    return Finding("ok", "conntrack", "translated connections can be forgotten after a move")
+    found = _problems(obstacles.unflushed(read_facts.conntrack_error()))
+    return found[0] if found else Finding("ok", "conntrack", "translated connections can be forgotten after a move")
 
 
 def etcd(config: Config, settings: Etcd) -> list[Finding]:
@@ -289,14 +286,12 @@ def _networkd() -> Iterator[Finding]:
             )
 
 
-def _interfaces(config: Config, kernel: Kernel, facts: Facts) -> Iterator[Finding]:
+def _interfaces(config: Config, facts: Facts) -> Iterator[Finding]:
     for path in config.paths:
         found = [*obstacles.interface(path, facts), *obstacles.small(config, path, facts)]
         yield from _problems(found)
         if not found:
             yield Finding("ok", f"path {path.name}", f"interface {path.interface} is up")
-    if 6 not in kernel.families and ladder.own_address(config, 6):
-        yield Finding("problem", "IPv6", "this host has none: only IPv4 is steered", "remove ipv6.disable=1")
 
 
 async def _routes(config: Config, kernel: Kernel, facts: Facts) -> AsyncIterator[Finding]:
@@ -309,8 +304,11 @@ async def _routes(config: Config, kernel: Kernel, facts: Facts) -> AsyncIterator
             yield Finding("ok", "rule", str(rule))
         else:
             yield Finding("problem", "rule", f"is not there: {rule}", start)
+    ahead = await rules_ahead(kernel, config, rules)
+    for rule in sorted(ahead & rules, key=str):
+        yield Finding("ok", "rule", f"{rule}, before a full-tunnel VPN's rules")
     clear = f"{start}, or vagus-agent routes clear where none is to run"
-    for rule in sorted(rules - ladder.wanted_rules(config, kernel.families), key=str):
+    for rule in sorted(rules - ahead - ladder.wanted_rules(config, kernel.families), key=str):
         if rule.protocol == config.steering.protocol:
             yield Finding("problem", "rule", f"is left over: {rule}", clear)
     for stray in sorted(await kernel.strays(), key=str):
@@ -333,7 +331,8 @@ async def _routes(config: Config, kernel: Kernel, facts: Facts) -> AsyncIterator
         text = f"{conditional} ({conditional.owner}) is asked before ours: what meets its condition goes its way"
         yield Finding("note", "rule", text)
     for peer in config.peers:
-        for finding in _problems(obstacles.shadowed(config, peer, facts)):
+        misrouted = [*obstacles.misrouted(config, peer, facts)]
+        for finding in _problems([*obstacles.shadowed(config, peer, facts), *misrouted]):
             yield finding
         for address in peer.addresses:
             way = facts.ways.get(str(address))
@@ -341,21 +340,17 @@ async def _routes(config: Config, kernel: Kernel, facts: Facts) -> AsyncIterator
                 continue
             if way.table and way.path:
                 yield Finding("ok", f"peer {peer.name}", f"{address} goes by {way.path}")
-            else:
+            elif not misrouted:
                 yield Finding("problem", f"peer {peer.name}", f"{address}: {way.error or 'no path of ours'}", start)
 
 
-def _lans(config: Config) -> Iterator[Finding]:
-    """A peer's prefix that is a network of this machine's own: our rule comes before its own routes."""
-    beside = read_facts.interfaces(without={"lo", *(path.interface for path in config.paths)})
+def _traffic(config: Config, facts: Facts) -> list[Finding]:
+    found: list[Obstacle] = []
     for peer in config.peers:
-        for prefix in peer.prefixes:
-            for device, own in beside:
-                if own.version == prefix.version and own.network.overlaps(prefix):
-                    text = f"its prefix {prefix} overlaps {own.network} on {device}: what is meant for that goes to it"
-                    yield Finding(
-                        "problem", f"peer {peer.name}", text, "take the prefix out, or renumber one of the two"
-                    )
+        found += [*obstacles.overlapping(config, peer, facts), *obstacles.without_ipv6(config, peer, facts)]
+        for path in config.paths_to(peer):
+            found += [*obstacles.diverted(config, peer, path, facts), *obstacles.behind_vpn(peer, path, facts)]
+    return _problems(found)
 
 
 def _reverse_paths(config: Config, facts: Facts) -> Iterator[Finding]:

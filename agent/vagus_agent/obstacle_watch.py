@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import replace
+from collections.abc import Callable, Container, Mapping, Sequence
+from dataclasses import dataclass, replace
+from math import inf
 from time import monotonic
 from typing import Final
 
@@ -13,6 +14,7 @@ from vagus_agent.config import Config, Path, Peer
 from vagus_agent.core import obstacles
 from vagus_agent.core.link import Link
 from vagus_agent.core.obstacles import Obstacle, Status
+from vagus_agent.core.route_check import RouteChecks
 from vagus_agent.net import facts
 from vagus_agent.net.netlink import Netlink, SteeringError
 from vagus_protocol import messages
@@ -21,6 +23,18 @@ from vagus_protocol.messages import LinkState
 log = logging.getLogger("vagus")
 
 _LOOK_EVERY_S: Final = 2.0
+# A change of this node's network is examined once it is over, and what vagus repairs is repaired; or else this late.
+_SETTLED_S, _UNSETTLED_S = 1.0, 10.0
+# Changes have links without an obstacle examined at most this often: pods come and go all day.
+_ALL_EVERY_S: Final = 15.0
+_DEAD: Final = (LinkState.UNKNOWN, LinkState.DOWN)
+
+
+@dataclass(slots=True)
+class _Found:
+    obstacles: list[Obstacle]
+    at: float
+    was_dead: bool
 
 
 class ObstacleWatch:
@@ -30,7 +44,14 @@ class ObstacleWatch:
         links: Sequence[Link],
         describe: Callable[[Link, float], messages.Link],
         faults: Callable[[], Mapping[str, Mapping[str, str]]],
+        routes: RouteChecks,
+        probe: Callable[[str, str], None],
     ) -> None:
+        self._routes = routes
+        self._probe = probe
+        # When the first and the last change happened that are not examined yet.
+        self._changed: tuple[float, float] | None = None
+        self._all_due, self._all_at = False, -inf
         self._config = config
         self._links = links
         self._describe = describe
@@ -38,49 +59,77 @@ class ObstacleWatch:
         self._silent: frozenset[str] = frozenset()
         self._rounds = obstacles.Rounds()
         self._ends = _ends(config)
-        self._found: dict[tuple[str, str], list[Obstacle]] = {}
-        # Links last examined before their first reply, when their WireGuard peer may not have existed yet.
-        self._premature: set[tuple[str, str]] = set()
+        self._found: dict[tuple[str, str], _Found] = {}
         self._hearing = obstacles.Hearing()
 
     def reconfigure(self, config: Config) -> None:
         self._config = config
         self._ends = _ends(config)
         self._found = {key: found for key, found in self._found.items() if key in self._ends}
+        self.look_again()
 
     def look_again(self) -> None:
         """At all links, soon: something on this node changed."""
-        self._rounds = obstacles.Rounds()
+        now = monotonic()
+        self._changed = self._changed[0] if self._changed else now, now
 
     def of(self, link: Link) -> Sequence[Obstacle]:
         """What is known to keep the link from carrying traffic, the most likely first."""
-        if link.last_reply is not None and (link.peer, link.path) in self._premature:
+        found = self._found.get((link.peer, link.path))
+        if found is None:
             return ()
-        return obstacles.current(self._found.get((link.peer, link.path), ()), link.state)
+        found.was_dead |= link.state is LinkState.DOWN
+        replied = link.last_reply is not None and link.last_reply > found.at
+        holding = obstacles.current(found.obstacles, link.state, replied=replied, was_dead=found.was_dead)
+        lost = link.state not in _DEAD and link.peer in self._routes.lost
+        return [each for each in holding if lost or not each.diverted_to]
 
     def status(self) -> Status:
         links = tuple(self._describe(link, monotonic()) for link in self._links)
-        return Status(links=links, faults=self._faults(), silent=self._silent)
+        return Status(links=links, faults=self._faults(), silent=self._silent, lost=self._routes.lost)
+
+    def answer_doctor(self) -> Status:
+        """What the doctor finds now, or finds fixed, the controller shows soon after."""
+        self.look_again()
+        return self.status()
 
     async def run(self) -> None:
-        known: set[tuple[str, str]] = set()
+        known: object = None
         while True:
-            if (failing := {(path, part) for path, parts in self._faults().items() for part in parts}) != known:
+            failing = {(path, part) for path, parts in self._faults().items() for part in parts}, self._routes.lost
+            if failing != known:
                 known = failing
-                self.look_again()
-            due = self._rounds.due(self._links, self._found, monotonic())
-            if due:
+                self._rounds.forget(self._ends)
+            if due := self._due(monotonic()):
                 try:
-                    await self._examine([key for key in due if key in self._ends])
+                    await self._examine(due)
                 except (SteeringError, OSError, ValueError) as error:
                     # It only explains: what it cannot read must not end the agent.
                     log.warning("cannot look for what is in the way of traffic: %s", error)
+                    self._note(due, obstacles.Facts(agent=self.status()), (), monotonic())
             await asyncio.sleep(_LOOK_EVERY_S)
+
+    def _due(self, now: float) -> list[tuple[str, str]]:
+        if self._changed is not None:
+            first, last = self._changed
+            if now - last < _SETTLED_S and now - first < _UNSETTLED_S:
+                return []
+            self._changed, self._all_due = None, True
+            self._rounds.forget(self._found)
+        if self._all_due and now - self._all_at >= _ALL_EVERY_S:
+            self._all_due, self._all_at = False, now
+            self._rounds.forget(self._ends)
+        for link in self._links:
+            found = self._found.get((link.peer, link.path))
+            if found is not None and found.was_dead and link.state not in _DEAD:
+                self._rounds.forget([(link.peer, link.path)])
+        return [key for key in self._rounds.due(self._links, self._found, now) if key in self._ends]
 
     async def _examine(self, keys: Sequence[tuple[str, str]]) -> None:
         # Opened for the moment: it is needed every few minutes, and the steering's own has traffic to move.
         config, ends = self._config, [self._ends[key] for key in keys]
-        unanswered = {(link.peer, link.path) for link in self._links if link.last_reply is None}
+        unanswered = {(link.peer, link.path) for link in self._links if link.state in _DEAD}
+        began = monotonic()
         kernel = Netlink(config.steering)
         try:
             await kernel.open()
@@ -92,17 +141,28 @@ class ObstacleWatch:
         dead = [self._ends.get((link.peer, link.path)) for link in self._links if link.state is LinkState.DOWN]
         found = self._hearing.judge(found, filter(None, dead), monotonic())
         self._silent = frozenset(end.key for tunnel in found.tunnels.values() for end in tunnel.peers if end.silent)
-        self._premature = self._premature.difference(keys) | unanswered
-        for key, end in zip(keys, ends, strict=True):
-            if key not in self._ends:
-                continue  # it went meanwhile
-            known = obstacles.of_link(config, *end, found)
-            if known and known != self._found.get(key):
-                log.warning("%s to %s has an obstacle: %s", key[1], key[0], obstacles.told(known))
-            if known:
-                self._found[key] = known
-            else:
-                self._found.pop(key, None)
+        self._note(keys, found, unanswered, began)
+        for peer, _ in ends:
+            astray = obstacles.astray(peer, found)
+            self._routes.request(peer.name, astray.version if astray else 0)
+
+    def _note(
+        self, keys: Sequence[tuple[str, str]], found: obstacles.Facts, dead: Container[tuple[str, str]], at: float
+    ) -> None:
+        changed = []
+        for link in self._links:
+            if (key := (link.peer, link.path)) not in keys:
+                continue
+            before = self._found.pop(key, None)
+            if known := obstacles.of_link(self._config, *self._ends[key], found):
+                self._found[key] = _Found(known, at, key in dead)
+            if known != (before.obstacles if before else []):
+                changed.append(link)
+                if known:
+                    log.warning("%s to %s has an obstacle: %s", link.path, link.peer, obstacles.told(known))
+        # A quiet link's state may be a minute old, and contradict what was found.
+        for link in changed:
+            self._probe(link.peer, link.path)
 
 
 def _ends(config: Config) -> dict[tuple[str, str], tuple[Peer, Path]]:

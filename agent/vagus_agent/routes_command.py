@@ -15,7 +15,7 @@ from vagus_agent.core import ladder
 from vagus_agent.core.ladder import OVERRIDE_METRIC, Route
 from vagus_agent.net.netlink import Kernel, Netlink, SteeringError
 from vagus_agent.net.steering import clear as clear_kernel
-from vagus_agent.net.steering import standing_overrides
+from vagus_agent.net.steering import rules_ahead, standing_overrides
 
 _HEADINGS = ("PEER", "DESTINATION", "PATH", "VIA", "METRIC", "NOTE")
 
@@ -127,7 +127,7 @@ async def _routes(config: Config, kernel: Kernel) -> list[RouteLine]:
 
 async def _rules(config: Config, kernel: Kernel) -> list[RuleLine]:
     rules = await kernel.rules()
-    wanted = ladder.wanted_rules(config, kernel.families)
+    wanted = ladder.wanted_rules(config, kernel.families) | await rules_ahead(kernel, config, rules)
     return [
         *(RuleLine(str(rule), "ok" if rule in rules else "missing") for rule in sorted(wanted, key=str)),
         *(

@@ -13,8 +13,8 @@ A peer's prefixes ride the same ladder. Invariant of `diff`: nothing is removed 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
-from ipaddress import ip_network
+from dataclasses import dataclass, field, replace
+from ipaddress import ip_address, ip_network
 from typing import Final, Literal
 
 from vagus_agent.config import Address, Config, Network, Path, Peer, Steering
@@ -24,6 +24,11 @@ FIRST_METRIC: Final = 100
 FALLBACK_METRIC: Final = 500
 FALLBACK_STEP: Final = 100
 UNREACHABLE_METRIC: Final = 9999
+# Of the rule that keeps Tailscale's own packets out of the backup: behind ours, before Tailscale's 5200 to 5299.
+KEEP_OUT_PRIORITY: Final = 5190
+MAIN_TABLE, LOCAL_TABLE = 254, 255
+# Reserved for documentation, and never contacted: only a catch-all route leads there.
+_ANYWHERE: Final = {4: ("203.0.113.201", "198.51.100.201"), 6: ("2001:db8:ffff::1", "3fff::1")}
 
 Kind = Literal["unicast", "unreachable", "other"]
 
@@ -82,6 +87,9 @@ class Rule:
     protocol: int = 0
     selector: str = ""
     action: str = "lookup"
+    # Two parts of the selector: its `to`, and whether it has suppress_prefixlength.
+    destination: str = field(default="", compare=False)
+    suppresses: bool = field(default=False, compare=False)
 
     @property
     def owner(self) -> str:
@@ -225,6 +233,43 @@ def our_rule(steering: Steering, family: int) -> Rule:
         inverted=True,
         protocol=steering.protocol,
     )
+
+
+def anywhere(config: Config, family: int) -> str | None:
+    """An address that stands for the internet in a route lookup; None if a peer's prefixes cover the internet."""
+    prefixes = [prefix for peer in config.peers for prefix in peer.prefixes]
+    return next((each for each in _ANYWHERE[family] if not any(ip_address(each) in one for one in prefixes)), None)
+
+
+def ahead_of_vpn(own: Rule, others: Iterable[Rule], internet_table: int) -> frozenset[Rule]:
+    """Copies of our rule and of the keep-out rules, placed just before those of a full-tunnel VPN.
+
+    `others`: other programs' rules of the family. `internet_table`: the table that answers for `anywhere`. A rule
+    that only takes certain destinations is somebody's decision about them, and is left to win.
+
+    wg-quick goes before the first rule that it finds. The copies end with the VPN, so a reconnect finds the same rules
+    as the first start, and priorities do not creep.
+    """
+    early = [rule for rule in others if rule.priority <= max(own.priority, KEEP_OUT_PRIORITY)]
+    vpn = [rule for rule in early if rule.action == "lookup" and rule.table == internet_table and _catches_all(rule)]
+    if not vpn:
+        return frozenset()
+    first = min(rule.priority for rule in early if rule in vpn or rule.suppresses)
+    # At 0, every rule added later without a priority would get 0 too, in the reverse of its intended order.
+    if first <= 1:
+        return frozenset()
+    keep_out = [r for r in early if r.priority == KEEP_OUT_PRIORITY and r.action == "prohibit" and r.destination]
+    return frozenset(
+        replace(rule, priority=min(first - 1, KEEP_OUT_PRIORITY - 1), protocol=own.protocol)
+        for rule in (own, *keep_out)
+        if rule.priority >= first
+    )
+
+
+def _catches_all(rule: Rule) -> bool:
+    # Table main answers in the end anyway, so its answer does not show that a condition was met.
+    conditional = rule.selector if rule.table == MAIN_TABLE else rule.destination and not rule.inverted
+    return not conditional and (not rule.mark or rule.inverted)
 
 
 def diff(wanted: Iterable[Route], actual: Iterable[Route]) -> tuple[list[Route], list[Route]]:

@@ -43,6 +43,8 @@ class Obstacle:
     subject: str
     text: str
     remedy: str
+    # As `messages.Link.diverted_to`.
+    diverted_to: str = ""
 
     def __str__(self) -> str:
         return f"{self.text}; {self.remedy}"
@@ -98,6 +100,8 @@ class Status:
     # (peer, path, finding) for TCP ports that are blocked, in either direction
     blocked: tuple[tuple[str, str, Obstacle], ...] = ()
     port_notes: tuple[Obstacle, ...] = ()
+    # peer whose route check fails → the path that should carry it
+    lost: Mapping[str, str] = field(default_factory=dict)
 
     @property
     def answering(self) -> frozenset[str]:
@@ -140,12 +144,23 @@ class Facts:
     wg_quick: frozenset[str] = frozenset()
     # own service address → the unit that puts it on lo
     address_units: Mapping[str, str] = field(default_factory=dict)
+    # this machine's own networks, other than those of paths → their interface
+    lans: Mapping[Network, str] = field(default_factory=dict)
+    families: tuple[int, ...] = (4, 6)
+    # (a peer's service address, a rule before ours that needs a mark) → where that rule sends marked packets
+    marked: Mapping[tuple[str, Rule], str] = field(default_factory=dict)
+    # the interface of a full-tunnel VPN, by the WireGuard endpoint whose packets it takes
+    vpn_exits: Mapping[str, str] = field(default_factory=dict)
+    # why flush_conntrack cannot work, if it is on
+    conntrack_error: str = ""
     agent: Status = field(default_factory=Status)
 
 
 def of_link(config: Config, peer: Peer, path: Path, facts: Facts) -> list[Obstacle]:
     """What keeps `path` from carrying `peer`, the most likely first."""
+    lost = [*diverted(config, peer, path, facts)]
     return [
+        *lost,
         *interface(path, facts),
         *overlaid(config, path, facts),
         *expiring(config, path, facts),
@@ -156,11 +171,16 @@ def of_link(config: Config, peer: Peer, path: Path, facts: Facts) -> list[Obstac
         *allowed(config, peer, path, facts),
         *captured(config, path, facts, _tunnel_peers(peer, path, facts)),
         *swallowed(config, peer, path, facts),
+        *behind_vpn(peer, path, facts),
         *moved(peer, path, facts),
         *unreachable(config, peer, path, facts),
         *shared(config, peer, path, facts),
         *small(config, path, facts),
-        *shadowed(config, peer, facts, path),
+        *(() if lost else shadowed(config, peer, facts, path)),
+        *(() if lost else misrouted(config, peer, facts)),
+        *overlapping(config, peer, facts),
+        *without_ipv6(config, peer, facts),
+        *(() if path == config.paths[0] else unflushed(facts.conntrack_error)),
         *unrouted(config, peer, path, facts),
     ]
 
@@ -168,13 +188,33 @@ def of_link(config: Config, peer: Peer, path: Path, facts: Facts) -> list[Obstac
 # Causes of a dead link, which its first reply disproves.
 _SILENCE: Final = frozenset(
     {"endpoint-silent", "own-endpoint-unreached", "relay-silent", "relayed-peer-silent"}
-    | {"no-reachable-node", "no-relay", "peer-not-relayable"}
+    | {"no-reachable-node", "no-relay", "peer-not-relayable", "behind-vpn"}
 )
 
 
-def current(found: Iterable[Obstacle], state: LinkState) -> list[Obstacle]:
-    """What still holds of an earlier look, for a link that is in `state` now."""
-    return [each for each in found if state is LinkState.DOWN or each.code not in _SILENCE]
+# No packet passes these, so any reply disproves them.
+_FATAL: Final = frozenset(
+    {"interface-missing", "interface-down"}
+    | {"tailscale-logged-out", "tailscale-not-approved", "tailscale-stopped", "tailscale-key-expired"}
+)
+# These kill no link, so its return says nothing about them.
+_LASTING: Final = frozenset(
+    {"tailscale-key-expires", "shared-path", "prefix-overlap", "ipv6-missing", "conntrack-refused"}
+)
+
+
+def current(
+    found: Iterable[Obstacle], state: LinkState, *, replied: bool = False, was_dead: bool = False
+) -> list[Obstacle]:
+    """What still holds of an earlier look, for a link that is in `state` now.
+
+    `replied`: since that look. `was_dead`: down or unproven, then or since.
+    """
+    if state is LinkState.DOWN:
+        return list(found)
+    if replied and was_dead:
+        return [each for each in found if each.code in _LASTING]
+    return [each for each in found if each.code not in _SILENCE and not (replied and each.code in _FATAL)]
 
 
 def told(obstacles: Sequence[Obstacle]) -> str:
@@ -618,10 +658,6 @@ def _open_port(node: str, endpoint: str) -> str:
     return f"check that {node} is up at {host}, and open UDP port {port} in its firewall and at its provider or router"
 
 
-# Between our own rule and Tailscale's, which has 5200 to 5299 for itself.
-_KEEP_OUT_PRIORITY: Final = 5190
-
-
 def shared(config: Config, peer: Peer, path: Path, facts: Facts) -> Iterator[Obstacle]:
     """Tailscale takes any address of a peer's as a way there, private ones first: through the backup's tunnel too."""
     if config.tailscale is None or path.name != config.tailscale.path:
@@ -635,7 +671,7 @@ def shared(config: Config, peer: Peer, path: Path, facts: Facts) -> Iterator[Obs
         if inside:
             mark = f"{config.steering.mark:#x}/{config.steering.mask:#x}"
             commands = [
-                f"ip {'-6 ' if network.version == 6 else ''}rule add priority {_KEEP_OUT_PRIORITY} fwmark {mark}"
+                f"ip {'-6 ' if network.version == 6 else ''}rule add priority {ladder.KEEP_OUT_PRIORITY} fwmark {mark}"
                 f" to {network} prohibit"
                 for network in inside
             ]
@@ -669,7 +705,7 @@ def shadowed(config: Config, peer: Peer, facts: Facts, path: Path | None = None)
         rules = facts.shadowing.get(destination.version)
         if way is None or way.table in (0, config.steering.table) or (path is not None and way.path == path.name):
             continue
-        if not rules:
+        if not rules or not config.steering.enabled:
             continue  # our own rule is away: steering repairs it, and tells
         culprits = "; ".join(str(rule) for rule in rules)
         yield Obstacle(
@@ -677,6 +713,100 @@ def shadowed(config: Config, peer: Peer, facts: Facts, path: Path | None = None)
             f"peer {peer.name}",
             f"{each} is caught before our rule and goes by dev {way.device}, table {way.table}",
             f"remove, or choose a lower priority than: {culprits}",
+        )
+
+
+def astray(peer: Peer, facts: Facts) -> Address | None:
+    """The first service address of the peer that the kernel's lookup sends by none of our paths."""
+    return next((each for each in peer.addresses if str(each) in facts.ways and not facts.ways[str(each)].path), None)
+
+
+def diverted(config: Config, peer: Peer, path: Path, facts: Facts) -> Iterator[Obstacle]:
+    """The path's probes pass, and packets that take the traffic's route do not (core/route_check.py)."""
+    if facts.agent.lost.get(peer.name) != path.name:
+        return
+    address = astray(peer, facts) or peer.addresses[0]
+    way, before = facts.ways.get(str(address), Way()), facts.shadowing.get(address.version, ())
+    marked = {rule: device for (to, rule), device in facts.marked.items() if to == str(address)}
+    remedy = f"see ip route get {address}, and remove that route or exclude {address} from the VPN"
+    if way.error:
+        device, rules = "", [rule for rule in before if rule.action != "lookup"] or list(before)
+        cause = "the kernel has no route for it"
+    elif way.device and way.path != path.name:
+        device, rules = way.device, [rule for rule in before if rule.table == way.table]
+        cause = f"table {way.table} sends it into {device}"
+    elif marked:
+        device, rules = next(iter(marked.values())), list(marked)
+        cause = f"a firewall mark probably sends it into {device}"
+    else:
+        device, rules = "", [rule for rule in before if rule.selector and not rule.suppresses]
+        cause = "a firewall or a rule with a condition takes it"
+        remedy = f"allow {address} in the VPN's kill switch or the firewall: see nft list ruleset"
+    if rules:
+        cause += f" ({'; '.join(map(str, rules[:3]))})"
+        remedy = f"remove that rule, or exclude {address} from it"
+        if config.steering.enabled and rules[0].priority > 1:
+            remedy += f", or set steering.priority below {rules[0].priority} and restart vagus-agent"
+    text = f"traffic to {peer.name} ({address}) is lost: {cause}"
+    yield Obstacle("traffic-diverted", f"peer {peer.name}", text, remedy, device or "unreachable")
+
+
+def behind_vpn(peer: Peer, path: Path, facts: Facts) -> Iterator[Obstacle]:
+    """A VPN that takes the probes too, or the tunnel's own packets. While any peer answers there, it does no harm."""
+    alive = any(link.path == path.name and link.state in ANSWERS for link in facts.agent.links)
+    if alive or facts.agent.link(peer, path).state is not LinkState.DOWN:
+        return
+    subject = f"path {path.name}"
+    for end in _tunnel_peers(peer, path, facts):
+        if device := facts.vpn_exits.get(end.endpoint):
+            text = f"the packets of {path.interface} to {end.endpoint} go through the full-tunnel VPN {device}"
+            yield Obstacle("behind-vpn", subject, text, f"check that {device} works, or exclude that address from it")
+            return
+    for (address, rule), device in facts.marked.items():
+        if not facts.answering and address in map(str, peer.addresses):
+            text = f"a firewall mark may send packets to {address} into {device} ({rule})"
+            yield Obstacle(
+                "behind-vpn", subject, text, f"do not mark them, or set steering.priority below {rule.priority}"
+            )
+            return
+
+
+def misrouted(config: Config, peer: Peer, facts: Facts) -> Iterator[Obstacle]:
+    """Our routes stand, but a rule refuses the traffic, or another program's route in our table wins."""
+    for destination in ladder.destinations(peer):
+        each, table = ladder.shown(destination), config.steering.table
+        way, own = facts.ways.get(each), ladder.own_address(config, destination.version)
+        routed = any(facts.rungs.get(str(one)) for one in peer.addresses if one.version == destination.version)
+        if way and not way.path and way.table in (0, table) and routed and facts.places.get(str(own)):
+            ip = f"ip -{destination.version}"
+            text = f"another program's rule or route sends {each} {f'into {way.device}' if way.device else 'nowhere'}"
+            yield Obstacle(
+                "misrouted", f"peer {peer.name}", text, f"remove it: see {ip} rule and {ip} route show table {table}"
+            )
+
+
+def overlapping(config: Config, peer: Peer, facts: Facts) -> Iterator[Obstacle]:
+    """A peer's prefix that is a network of this machine's own: our rule comes before its own routes."""
+    for prefix in peer.prefixes if config.steering.enabled else ():
+        for network, device in facts.lans.items():
+            if network.version == prefix.version and network.overlaps(prefix):
+                text = f"its prefix {prefix} overlaps {network} on {device}: what is meant for that goes to it"
+                yield Obstacle(
+                    "prefix-overlap", f"peer {peer.name}", text, "take the prefix out, or renumber one of the two"
+                )
+
+
+def without_ipv6(config: Config, peer: Peer, facts: Facts) -> Iterator[Obstacle]:
+    if 6 not in facts.families and ladder.own_address(config, 6) and any(one.version == 6 for one in peer.addresses):
+        remedy = "remove ipv6.disable=1 from the kernel command line, or the IPv6 service address from the settings"
+        yield Obstacle("ipv6-missing", "IPv6", "this host has no IPv6: only IPv4 is steered", remedy)
+
+
+def unflushed(error: str) -> Iterator[Obstacle]:
+    if error:
+        text = f"flush_conntrack is on, but translated connections cannot be forgotten here: {error}"
+        yield Obstacle(
+            "conntrack-refused", "conntrack", text, "run as root; modprobe nf_conntrack_netlink; or switch it off"
         )
 
 
@@ -736,6 +866,11 @@ class Rounds:
     def __init__(self) -> None:
         # (peer, path) → when it was examined, and whether it was proven then
         self._examined: dict[tuple[str, str], tuple[float, bool]] = {}
+
+    def forget(self, keys: Iterable[tuple[str, str]]) -> None:
+        """These are due at once."""
+        for key in keys:
+            self._examined.pop(key, None)
 
     def due(self, links: Iterable[Link], hindered: Container[tuple[str, str]], now: float) -> list[tuple[str, str]]:
         """(peer, path) of each; they count as examined. `hindered`: those that have an obstacle."""

@@ -23,6 +23,7 @@ from msgspec import Struct
 from vagus_agent.config import Config, Path, Peer
 from vagus_agent.core import pace
 from vagus_agent.core.link import DEGRADED, DOWN, FIRST_WITHIN_S, SUSPECT, UNKNOWN, UP, Change, Link
+from vagus_agent.core.route_check import RouteChecks
 from vagus_protocol.codec import Rejected
 from vagus_protocol.messages import Stalls, System
 from vagus_protocol.probe import ANSWERS_WIDE, Kind, Packet, Views, enclose, name_hash, pack, path_hash, unpack
@@ -90,6 +91,8 @@ class Send(Struct, frozen=True):
     path: str
     data: bytes
     pinned: bool = True
+    # Of one that is not pinned: 4 or 6; 0 for the usual one.
+    family: int = 0
 
 
 class Proof(Struct, frozen=True):
@@ -177,6 +180,7 @@ class Prober:
         self.proofs: list[Proof] = []
         self.gaps: list[Gap] = []
         self.links: list[Link] = []
+        self.routes = RouteChecks()
         # a peer changed its mind about a link since the owner last reset this
         self.peer_changed = False
         self.rejected = 0
@@ -482,6 +486,29 @@ class Prober:
         gauge.next_send = now + _GAUGE_EVERY_S
         return [self._unpinned(gauge.peer, gauge.path, gauge.sent, now)]
 
+    def check_routes(self, carriers: Mapping[str, Link], now: float) -> list[Send]:
+        """The probes of `RouteChecks.poll`. They count for nothing else."""
+        sends, sent_us = [], int(now * 1e6)
+        for check in self.routes.poll(carriers, now):
+            self._seq = (self._seq + 1) & 0xFFFFFFFF
+            self.routes.sent(check, (self._seq, sent_us))
+            send = self._packet(Kind.PROBE, check.link.peer, check.link.path, self._seq, sent_us, ANSWERS_WIDE, 0.0)
+            sends.append(msgspec.structs.replace(send, pinned=check.pinned, family=check.family))
+        return sends
+
+    def received_elsewhere(self, data: bytes, source_peer: str | None) -> list[Send]:
+        """A datagram on an interface of no path. Only a route check is answered: that peer's traffic does arrive."""
+        packet, peer = unpack(data, self._key), self._peers.get(source_peer or "")
+        if (
+            isinstance(packet, Rejected)
+            or peer is None
+            or (packet.sender, packet.receiver) != (peer.hash, self._self)
+            or (packet.kind, packet.interval_ms, packet.hold_us) != (Kind.PROBE, 0, ANSWERS_WIDE)
+        ):
+            self.rejected += 1
+            return []
+        return [self._echo(peer, path, packet, 0.0) for path, link in peer.links.items() if link.state in _CARRIES][:1]
+
     def unroutable(self, peer: str, why: str) -> None:
         """The kernel did not take a packet that was not pinned: `why` in words."""
         if peer in self._verifications:
@@ -557,6 +584,8 @@ class Prober:
         return self._tell(link, now)
 
     def _answered(self, peer: _Peer, path: str, packet: Packet, arrived: float, now: float) -> None:
+        if self.routes.answered(peer.name, (packet.seq, packet.sent_us)):
+            return
         verification = self._verifications.get(peer.name)
         if verification is not None and packet.seq in verification.sent:
             if verification.sent[packet.seq][1] == packet.sent_us:

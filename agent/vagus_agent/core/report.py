@@ -82,6 +82,7 @@ def describe(
 ) -> messages.Link:
     """The wire form of a link. `current`: the path that carries the peer now; `found`: what is in the way."""
     connection = relays.get((link.peer, link.path)) or Connection()
+    diverted_to = next((each.diverted_to for each in found if each.diverted_to), "")
     return messages.Link(
         peer=link.peer,
         path=link.path,
@@ -97,7 +98,8 @@ def describe(
         relay=connection.relay,
         transport=connection.transport,
         relayed_by=connection.relayed_by,
-        current=link.path == current,
+        current=link.path == current or bool(diverted_to),
+        diverted_to=diverted_to,
         obstacle=told(found),
         obstacles=tuple(each.code for each in found),
         sent=link.sent,

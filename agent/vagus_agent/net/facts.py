@@ -20,12 +20,13 @@ from typing import Final
 
 import psutil
 
-from vagus_agent.config import Config, Path, Peer
+from vagus_agent.config import Config, Network, Path, Peer
 from vagus_agent.core import ladder, obstacles
 from vagus_agent.core.obstacles import Device, Facts, Tunnel, TunnelPeer, Way
 from vagus_agent.core.tailscale import is_tailscales
+from vagus_agent.net import conntrack
 from vagus_agent.net.netlink import Kernel
-from vagus_agent.net.steering import shadowing
+from vagus_agent.net.steering import rules_ahead, shadowing
 from vagus_agent.probes import tailscale
 from vagus_agent.wireguard import device as wireguard
 from vagus_runtime import threads
@@ -50,12 +51,19 @@ async def read(config: Config, kernel: Kernel, ends: Ends) -> Facts:
     present = {path.interface for path in config.paths if devices[path.name] is not None}
     cgnat = obstacles.inside_cgnat(peers.values())
     where, tunnels, firewall = await threads.run("facts", partial(_beside, config, present, cgnat))
+    rules = await kernel.rules()
+    before = {family: tuple(shadowing(config, rules, family)) for family in kernel.families}
     return Facts(
+        families=kernel.families,
+        lans=await threads.run("facts", partial(_lans, config)),
+        marked=await _marked(kernel, before, peers.values()),
+        vpn_exits=await _vpn_exits(config, kernel, tunnels) if await rules_ahead(kernel, config, rules) else {},
+        conntrack_error=await threads.run("facts", conntrack_error) if config.steering.flush_conntrack else "",
         places=where,
         devices=devices,
-        ways=await _ways(config, kernel, peers.values()) if config.steering.enabled else {},
+        ways=await _ways(config, kernel, peers.values()),
         rungs=await _rungs(config, kernel, peers.values()) if config.steering.enabled else {},
-        shadowing=await _shadowing(config, kernel) if config.steering.enabled else {},
+        shadowing=before,
         drops=await _drops(config, kernel, [(peer, path) for peer, path in ends if _up(devices[path.name])]),
         tunnels=tunnels,
         exits=await _exits(kernel, tunnels, peers.values()),
@@ -102,9 +110,28 @@ async def _rungs(config: Config, kernel: Kernel, peers: Iterable[Peer]) -> dict[
     }
 
 
-async def _shadowing(config: Config, kernel: Kernel) -> dict[int, tuple[ladder.Rule, ...]]:
-    rules = await kernel.rules()
-    return {family: tuple(shadowing(config, rules, family)) for family in kernel.families}
+async def _marked(
+    kernel: Kernel, before: Mapping[int, Sequence[ladder.Rule]], peers: Iterable[Peer]
+) -> dict[tuple[str, ladder.Rule], str]:
+    marked = {}
+    for address in (address for peer in peers for address in peer.addresses):
+        for rule in before.get(address.version, ()):
+            if rule.mark and not rule.inverted and rule.table != ladder.MAIN_TABLE:
+                found = await kernel.lookup(str(address), mark=rule.mark)
+                if found.device and found.table == rule.table:
+                    marked[str(address), rule] = found.device
+    return marked
+
+
+async def _vpn_exits(config: Config, kernel: Kernel, tunnels: Mapping[str, Tunnel]) -> dict[str, str]:
+    exits = {}
+    for tunnel in tunnels.values():
+        for host in (peer.endpoint for peer in tunnel.peers if peer.endpoint):
+            if ip_address(host).version in kernel.families:
+                found = await kernel.lookup(host, mark=tunnel.mark)
+                if found.device and found.table not in (ladder.MAIN_TABLE, config.steering.table):
+                    exits[host] = found.device
+    return exits
 
 
 async def _drops(config: Config, kernel: Kernel, ends: Ends) -> dict[tuple[str, str], str]:
@@ -151,6 +178,18 @@ def _beside(
     """Where our addresses are, the WireGuard interfaces, and the firewall where it matters."""
     tunnels = {name: tunnel for name in interfaces if (tunnel := _tunnel(name)) is not None}
     return places(config), tunnels, _firewall() if cgnat else None
+
+
+def _lans(config: Config) -> dict[Network, str]:
+    return {own.network: device for device, own in interfaces({"lo", *(path.interface for path in config.paths)})}
+
+
+def conntrack_error() -> str:
+    try:
+        conntrack.check()
+    except conntrack.ConntrackError as error:
+        return str(error)
+    return ""
 
 
 def places(config: Config) -> dict[str, frozenset[str]]:

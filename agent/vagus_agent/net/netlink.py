@@ -438,7 +438,7 @@ def _rule(message: Any, family: int) -> Rule:
     ]
     if message["tos"]:
         selector.append(f"tos {message['tos']}")
-    if attributes.get("FRA_SUPPRESS_PREFIXLEN", 0xFFFFFFFF) != 0xFFFFFFFF:
+    if suppresses := attributes.get("FRA_SUPPRESS_PREFIXLEN", 0xFFFFFFFF) != 0xFFFFFFFF:
         selector.append(f"suppress_prefixlength {attributes['FRA_SUPPRESS_PREFIXLEN']}")
     mark = attributes.get("FRA_FWMARK", 0)
     return Rule(
@@ -451,6 +451,8 @@ def _rule(message: Any, family: int) -> Rule:
         protocol=attributes.get("FRA_PROTOCOL", 0),
         selector=" ".join(selector),
         action=_RULE_ACTIONS.get(message["action"], f"action {message['action']}"),
+        destination=f"{attributes['FRA_DST']}/{message['dst_len']}" if "FRA_DST" in attributes else "",
+        suppresses=suppresses,
     )
 
 
@@ -463,6 +465,10 @@ def _rule_request(rule: Rule) -> dict[str, Any]:
     }
     if rule.mask:
         request |= {"fwmark": rule.mark, "fwmask": rule.mask}
+    if rule.destination:
+        request["dst"] = rule.destination
+    if rule.action == "prohibit":
+        request["action"] = rule.action
     if rule.inverted:
         request["flags"] = _FIB_RULE_INVERT
     return request
@@ -497,5 +503,8 @@ def _words(data: bytes, settings: Settings, own_port: int) -> list[str]:
                 ours = protocol == settings.protocol
                 if ours or (in_our_table and kind == _RTM_NEWROUTE and flags & _NLM_F_REPLACE):
                     words.append(ROUTE_CHANGED)
+                elif data[offset + 17] <= 1:
+                    # A VPN may add its rule first. Some cover the internet with two halves.
+                    words.append("a default route changed")
         offset += (length + 3) & ~3
     return words

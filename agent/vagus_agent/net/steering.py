@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Iterable, Mapping
-from dataclasses import dataclass, field
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+from dataclasses import dataclass, field, replace
+from time import monotonic
 from typing import Final
 
 from vagus_agent.config import Config, Network, Peer
@@ -38,6 +39,8 @@ Devices = Mapping[str, Interface | None]
 _DEBOUNCE_S: Final = 0.05
 # Another writer may change what we have just read: so many rounds, then say so.
 _ROUNDS: Final = 3
+# A VPN that answers each of our moves with one of its own has won after so many, for so long.
+_MOST_OVERTAKES, _OVERTAKES_S = 8, 3600.0
 
 
 class Steering:
@@ -60,6 +63,9 @@ class Steering:
         # that walks every table.
         self._strays: frozenset[Stray] = frozenset()
         self._seek = True
+        # Our rules before a VPN's, and when they had to move further ahead.
+        self._ahead: frozenset[Rule] = frozenset()
+        self._overtakes: list[float] = []
         self._last = Outcome()
 
     @property
@@ -143,14 +149,18 @@ class Steering:
             return await clear(self._kernel, self._config, overrides_only)
 
     async def watch(
-        self, on_outcome: Callable[[Outcome], None], on_interfaces: Callable[[Interfaces], None] = lambda _: None
+        self,
+        on_outcome: Callable[[Outcome], None],
+        on_interfaces: Callable[[Interfaces], None] = lambda _: None,
+        on_event: Callable[[], None] = lambda: None,
     ) -> None:
         """Repair on events and every `recheck_s`, for ever, once `reconcile` has said what is wanted.
 
         `on_outcome` gets only news: drift, other paths, other failures. `on_interfaces`: at the start and every change.
+        `on_event`: somebody changed an interface, address, rule or route.
         """
         woken = asyncio.Event()
-        listener = asyncio.create_task(self._listen(woken))
+        listener = asyncio.create_task(self._listen(woken, on_event))
         told: Interfaces | None = None
         try:
             await self._asked.wait()
@@ -173,13 +183,14 @@ class Steering:
         finally:
             listener.cancel()
 
-    async def _listen(self, woken: asyncio.Event) -> None:
+    async def _listen(self, woken: asyncio.Event, on_event: Callable[[], None]) -> None:
         while True:
             try:
                 async for event in self._kernel.events():
                     self._log.debug("%s", event)
                     self._seek |= event in (ROUTE_CHANGED, EVENTS_LOST)
                     woken.set()
+                    on_event()
             except SteeringError as error:
                 self._log.warning("%s; looking every %g s only", error, self._config.steering.recheck_s)
             await asyncio.sleep(self._config.steering.recheck_s)
@@ -243,13 +254,29 @@ class Steering:
                 ]
         if drift is not None and self._looked:
             drift += self._drift(table.ours, rules, previously)
-        elif drift is not None:
+        if drift is not None:
+            drift += await self._follow_vpn(rules)
+        if drift is not None and not self._looked:
             leftovers: list[object] = sorted(table.ours - self._wanted(self._overrides).routes, key=str)
             leftovers += self._rule_diff(rules)[1]
             leftovers += sorted(self._strays, key=str)
             drift += [f"left by an earlier run: {leftover}" for leftover in leftovers]
         self._standing = table.ours
         return rules
+
+    async def _follow_vpn(self, rules: frozenset[Rule]) -> list[str]:
+        """Decide which rules go before a VPN's; returns the news."""
+        wanted = await rules_ahead(self._kernel, self._config, rules)
+        if not wanted:
+            self._overtakes = []
+        elif any(new.family == old.family and new.priority < old.priority for new in wanted for old in self._ahead):
+            now = monotonic()
+            self._overtakes = [at for at in self._overtakes if now - at < _OVERTAKES_S]
+            if len(self._overtakes) >= _MOST_OVERTAKES:
+                return []
+            self._overtakes.append(now)
+        added, self._ahead = sorted(wanted - self._ahead - rules, key=str), wanted
+        return [f"a full-tunnel VPN put its rules before ours: added {rule}" for rule in added if not rule.destination]
 
     def _drift(self, ours: frozenset[Route], rules: Iterable[Rule], previously: Devices) -> list[str]:
         """An interface that went or came back took its routes along, as did one whose address went (`tailscale down`):
@@ -298,7 +325,7 @@ class Steering:
         ours = {rule for rule in rules if rule.protocol == self._config.steering.protocol}
         goal: frozenset[Rule] = frozenset()
         if self._config.steering.enabled:
-            goal = ladder.wanted_rules(self._config, self._kernel.families)
+            goal = ladder.wanted_rules(self._config, self._kernel.families) | self._ahead
         return sorted(goal - ours, key=str), sorted(ours - goal, key=str)
 
     async def _set(self, routes: Iterable[Route]) -> dict[str, str]:
@@ -429,15 +456,29 @@ def standing_overrides(config: Config, ours: Iterable[Route]) -> dict[str, str]:
     return {peer: path for peer, path in overrides.items() if path}
 
 
-def shadowing(config: Config, rules: Iterable[Rule], family: int) -> list[Rule]:
-    """Other people's rules that are asked before ours, or in its place. Table local, at 0, always is: left out."""
+async def rules_ahead(kernel: Kernel, config: Config, rules: frozenset[Rule]) -> frozenset[Rule]:
+    """As `ladder.ahead_of_vpn`, in every family."""
+    ahead: frozenset[Rule] = frozenset()
+    if config.steering.enabled and config.steering.ahead_of_vpn:
+        for own in ladder.wanted_rules(config, kernel.families):
+            if address := ladder.anywhere(config, own.family):
+                others = (rule for rule in rules if rule.family == own.family and rule.protocol != own.protocol)
+                ahead |= ladder.ahead_of_vpn(own, others, (await kernel.lookup(address)).table)
+    return ahead
+
+
+def shadowing(config: Config, rules: Collection[Rule], family: int) -> list[Rule]:
+    """Other people's rules that are asked before ours, or in its place. Table local always is: left out."""
+    own = ladder.our_rule(config.steering, family)
+    first = min((r.priority for r in rules if replace(r, priority=own.priority) == own), default=own.priority)
     return sorted(
         (
             rule
             for rule in rules
             if rule.family == family
             and rule.protocol != config.steering.protocol
-            and 0 < rule.priority <= config.steering.priority
+            and rule.table != ladder.LOCAL_TABLE
+            and rule.priority <= first
         ),
         key=lambda rule: rule.priority,
     )

@@ -1,6 +1,6 @@
 """The probe sockets: pinned to a path by interface index, answered out of the interface a probe came in on.
 
-Only a verification's probes are not pinned: they go as traffic goes.
+Only the probes of verifications and route checks are not pinned: they go as traffic goes.
 
 One socket an address family, bound to the node's own service address: probes meet the same addresses, routes,
 filters and AllowedIPs as traffic. Kernel receive timestamps (SO_TIMESTAMPNS) keep a late event loop from looking like a
@@ -21,7 +21,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Final
 
 from vagus_agent.config import Address, Config
-from vagus_agent.core.link import Change
+from vagus_agent.core.link import Change, Link
 from vagus_agent.core.prober import Gap, Prober, Proof, Send
 from vagus_agent.net.netlink import has_ipv6
 from vagus_protocol.probe import MAX_WIDE, enclosed
@@ -194,6 +194,14 @@ class ProbeSockets:
         for send in self._prober.enclose(peer, path, message):
             self._transmit(send)
 
+    def check_routes(self, carriers: Mapping[str, Link]) -> None:
+        """As `Prober.check_routes`."""
+        for send in self._prober.check_routes(carriers, self._now()):
+            if send.pinned:
+                self._transmit(send)
+            else:
+                self._transmit_unpinned(send)
+
     def _readable(self, version: int, sock: socket.socket) -> None:
         if self._now() < self._due:
             self._drain(version, sock)
@@ -257,7 +265,8 @@ class ProbeSockets:
             index, hold = _ancillary(version, ancillary)
             path = self._path_of.get(index)
             if path is None:
-                self._prober.rejected += 1
+                for reply in self._prober.received_elsewhere(data, self._peer_of.get(source[0])):
+                    self._transmit(reply)
                 continue
             now = self._now()
             peer = self._peer_of.get(source[0])
@@ -303,6 +312,10 @@ class ProbeSockets:
             self._prober.unroutable(send.peer, f"{send.peer} has no service address in a family of ours")
             return
         sock, where, _source = target
+        if send.family in self._sockets:
+            theirs = (each for peer in self._config.peers if peer.name == send.peer for each in peer.addresses)
+            if address := next((each for each in theirs if each.version == send.family), None):
+                sock, where = self._sockets[send.family], (str(address), where[1])
         try:
             sock.sendto(send.data, where)
         except OSError as error:
