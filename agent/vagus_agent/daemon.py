@@ -49,6 +49,7 @@ from vagus_agent.probes.etcd import EtcdProbe
 from vagus_agent.probes.services import ServiceChecks
 from vagus_agent.probes.system import SystemProbe, boot_id, machine
 from vagus_agent.probes.tailscale import TailscaleProbe
+from vagus_agent.restorer import Restorer
 from vagus_agent.saver import Saver, why
 from vagus_agent.state import State, StateFile
 from vagus_agent.traffic_watch import TrafficWatch
@@ -113,6 +114,7 @@ class Agent:
         # Those that the file names; `config` has the roster's too.
         self._own_peers = config.peers
         self._membership = Membership(config, keys.node)
+        self._restorer = Restorer(config, partial(load, file, files=False))
         # One change of the configuration after the other.
         self._changing = asyncio.Lock()
         self._steer = asyncio.Event()
@@ -125,6 +127,7 @@ class Agent:
         for number in (signal.SIGTERM, signal.SIGINT):
             loop.add_signal_handler(number, self._stop.set)
         loop.add_signal_handler(signal.SIGHUP, self._reread.set)
+        restored = await threads.run("restorer", self._restorer.restore)
         if not await self._addresses_there():
             return 0
         await self._membership.start()
@@ -154,7 +157,7 @@ class Agent:
             partial(self._complain, "conntrack", EventKind.STEERING),
         )
         self._checks = ServiceChecks(self.config.checks, self.config.addresses, self._service_changed)
-        self._wireguard = WireGuard(self.config, self.keys.probe)
+        self._wireguard = WireGuard(self.config, self.keys.probe, self._tell_restored)
         self._keep_tunnels()
         self._watch, self._traffic = Watch(), TrafficWatch(self.config, self._links)
         # before its time: its tunnel carries something new
@@ -177,6 +180,7 @@ class Agent:
         await self._steering.open()
         try:
             await self._take_over()
+            self._tell_restored(restored)
             # Before the first probe: it takes a tenth of a second on a small machine.
             memory.settle()
             await self._look_for_traffic()
@@ -240,6 +244,7 @@ class Agent:
             self._saver.run(),
             self._steering.watch(self._on_outcome, self._on_interfaces, self._on_network_event),
             self._route_check_loop(),
+            self._restorer.run(self._on_restored),
             self._watchdog_loop(),
             self._reload_loop(),
             self._checks.run(),
@@ -361,7 +366,18 @@ class Agent:
         self._sockets.interfaces_changed()
 
     def _on_network_event(self) -> None:
+        self._restorer.wake()
         self._obstacles.look_again()
+
+    def _on_restored(self, restored: list[str]) -> None:
+        self._tell_restored(restored)
+        self._wireguard.survey_now()
+        self._sockets.interfaces_changed()
+
+    def _tell_restored(self, restored: list[str]) -> None:
+        if restored:
+            text = f"drift: restored what another program removed or changed: {', '.join(restored)}"
+            self._tell(EventKind.DRIFT, text, logging.WARNING)
 
     def _on_outcome(self, outcome: Outcome) -> None:
         self._obstacles.look_again()

@@ -152,7 +152,7 @@ def _standby(config: Config, peer: Peer, agent: Status) -> Finding:
     elif blocked:
         remedy = "open the firewall as shown above"
     elif len(answering) > 1:
-        remedy = "lower the MTU of that path's interface on both nodes"
+        remedy = "lower the MTU of that path's interface on both nodes (mtu in [paths.tunnel], if vagus makes it)"
     else:
         remedy = (
             f"fix any problem above, then run vagus-agent doctor on {peer.name}; both firewalls must admit every path's"

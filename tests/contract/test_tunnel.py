@@ -7,7 +7,8 @@ import asyncio
 import secrets
 import sys
 from base64 import b64encode
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from functools import partial
 from ipaddress import ip_address, ip_network
 from pathlib import Path
 
@@ -16,7 +17,9 @@ import pytest
 from contract.netns import Netns
 from patience import eventually
 from vagus_agent import config
-from vagus_agent.wireguard import device
+from vagus_agent.config_file import load
+from vagus_agent.restorer import Restorer
+from vagus_agent.wireguard import device, service
 from vagus_agent.wireguard.peers import Change
 from vagus_agent.wireguard.service import WireGuard
 
@@ -146,3 +149,76 @@ def test_a_public_key_is_the_one_that_wg_has(netns: Netns) -> None:
         private = secrets.token_bytes(32)
         done = netns.run("sh", "-c", f"echo {b64encode(private).decode()} | wg pubkey")
         assert device.public_key(private) == done.strip()
+
+
+# --- what the agent restores ---------------------------------------------------------------------------------------
+
+
+@pytest.fixture
+def restore(netns: Netns, tunnel: Tunnel, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[], list[str]]:
+    """One pass of an agent that has seen everything in place. A unit runs while its file is in `tmp_path`."""
+    monkeypatch.setattr("vagus_agent.net.facts._RUNNING", f"{tmp_path}/")
+    netns.ip("address add 10.99.0.4 dev lo")
+    tunnel.command("up")
+    settings = partial(load, tmp_path / "agent.toml", files=False)
+    once = netns.inside()(Restorer(settings(), settings).restore)
+    assert once() == []
+    return once
+
+
+def test_the_tunnel_is_restored_without_its_key_file(netns: Netns, tunnel: Tunnel, restore, tmp_path: Path) -> None:
+    name = tunnel.interface
+
+    def made():
+        return netns.ip("rule", "-6 rule", f"-br address show {name} scope global"), device.read(name)
+
+    before = made()
+    (tmp_path / "key").unlink()
+    for damage in (
+        "ip rule del pref 5190; ip -6 rule del pref 5190",
+        f"ip address flush {name}",
+        f"ip link set {name} mtu 1000 down",
+        f"wg set {name} fwmark 0 listen-port 7",
+        f"ip link del {name}; while [ -e /run/wireguard/{name}.sock ]; do sleep 0.05; done",
+    ):
+        netns.run("sh", "-ec", damage)
+        assert restore(), damage
+        assert (made(), restore()) == (before, []), damage
+    tunnel.command("down")
+    assert restore() == []
+
+
+def test_changed_settings_are_not_undone(netns: Netns, tunnel: Tunnel, restore, tmp_path: Path) -> None:
+    file = tmp_path / "agent.toml"
+    file.write_text(file.read_text().replace("port = 51999", "mtu = 1300").replace("10.99.0.4", "10.99.0.5"))
+    tunnel.command("up")
+    netns.ip("address del 10.99.0.4/32 dev lo")
+    assert restore() == []
+
+
+@pytest.mark.parametrize("unit", ["vagus-address@10.99.0.4.service", "vagus-addresses.service"])
+def test_a_service_address_is_restored_until_its_unit_stops(netns: Netns, restore, tmp_path: Path, unit: str) -> None:
+    (tmp_path / unit).touch()
+    netns.ip("address del 10.99.0.4/32 dev lo")
+    assert restore() == ["service address 10.99.0.4 on lo"]
+    # It was the unit's own ExecStop, on a slow machine.
+    (tmp_path / unit).unlink()
+    for _ in range(3):
+        assert restore() == []
+        assert "10.99.0.4" not in netns.ip("address")
+
+
+def test_a_relay_that_cannot_be_installed_backs_off(monkeypatch: pytest.MonkeyPatch) -> None:
+    attempts = []
+
+    def refuse(*_: object) -> None:
+        attempts.append(service.monotonic())
+        raise OSError(2, "no module")
+
+    monkeypatch.setattr(service.relay, "install", refuse)
+    relay = service._Relay(config.Path(name="backup", interface="lo"))
+    for now in range(0, 200, 5):
+        monkeypatch.setattr(service, "monotonic", partial(float, now))
+        with pytest.raises(OSError, match="no module"):
+            relay.reconcile(ip_address("10.88.0.1"), {"a": ip_address("10.88.0.2"), "b": ip_address("10.88.0.3")})
+    assert attempts == [0, 5, 15, 35, 75, 135, 195]

@@ -137,10 +137,11 @@ def test_pairs_follow_a_router_to_its_new_address(homes: Homes) -> None:
     assert homes.wg("b", "endpoints")["a1"].startswith("198.18.1.2:")
 
 
-def test_the_relay_returns_after_its_interface_was_made_anew(homes: Homes) -> None:
+def test_the_agents_restore_interface_addresses_and_relay(homes: Homes) -> None:
     homes.run("vps", "ip link delete wg-vagus")
-    assert findings(homes, "vps")["interface-missing"] == "systemctl restart vagus-tunnel"
-    homes.systemctl("reload", "vagus-tunnel", "vps")
+    homes.run("c", "sh -ec 'ip link set wg-vagus mtu 1000 down; ip address flush wg-vagus; ip rule del pref 5190'")
+    homes.run("c", "ip address flush dev lo scope global")
+    until(homes, lambda: "wg-vagus" in homes.run("vps", "ip link") and "5190:" in homes.run("c", "ip rule"))
     connected(homes, "b", "c", "relayed")
 
 

@@ -119,11 +119,10 @@ BANS: list[tuple[str, tuple[str, ...], str, tuple[str, ...]]] = [
     (
         "vagus_agent",
         ("pyroute2",),
-        "one writer of routes, one of tunnels; its import costs more than the rest of the agent",
+        "one writer of routes; its import costs more than the rest of the agent",
         (
             "vagus_agent.net.netlink",
             "vagus_agent.net.conntrack",
-            "vagus_agent.wireguard.interface",
         ),
     ),
     ("vagus_agent", ("paho",), "one place knows the MQTT library", ("vagus_agent.uplink",)),
@@ -143,7 +142,7 @@ BANS: list[tuple[str, tuple[str, ...], str, tuple[str, ...]]] = [
         "vagus_agent",
         ("subprocess",),
         "a node at load 25 must not fork to save itself; netlink and /proc tell all (facts only explain, rarely; the "
-        "tunnel is a command of its own)",
+        "tunnel starts wireguard-go)",
         ("vagus_agent.net.facts", "vagus_agent.wireguard.interface"),
     ),
     ("vagus_controller", ("etcd3", "grpc", "pyroute2"), "only agents touch etcd and the kernel", ()),

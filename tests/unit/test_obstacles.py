@@ -21,6 +21,7 @@ from vagus_agent.core.obstacles import Device, Facts, Obstacle, Rounds, Tunnel, 
 from vagus_agent.core.tailscale import Own
 from vagus_agent.net.facts import tunnel_of
 from vagus_agent.wireguard.device import parse_uapi
+from vagus_protocol import messages
 from vagus_protocol.messages import LinkState
 
 OVERLAY, BACKUP = Path(name="overlay", interface="tailscale0"), Path(name="backup", interface="wg0")
@@ -600,3 +601,40 @@ def test_the_manual_has_every_code() -> None:
         .split("\n\n")[0]
     )
     assert set(re.findall(r"`([a-z-]+)`", lines)) == codes
+
+
+@pytest.mark.parametrize(
+    ("state", "replied", "was_dead", "left"),
+    [
+        (LinkState.DOWN, True, True, 4),
+        (LinkState.UP, False, False, 3),
+        (LinkState.UP, True, False, 2),
+        (LinkState.UP, True, True, 1),
+    ],
+)
+def test_replies_end_the_findings_that_they_disprove(
+    state: LinkState, replied: bool, was_dead: bool, left: int
+) -> None:
+    codes = ("tailscale-key-expires", "allowed-ips", "interface-missing", "endpoint-silent")
+    earlier = [Obstacle(code, "", "", "") for code in codes]
+    assert obstacles.current(earlier, state, replied=replied, was_dead=was_dead) == earlier[:left]
+
+
+@pytest.mark.parametrize(
+    ("changes", "state", "codes"),
+    [
+        ({"families": (4,)}, LinkState.UP, ["family-missing"]),
+        ({"conntrack_error": "no module"}, LinkState.UP, ["conntrack-refused"]),
+        ({"ways": {"10.118.0.2": Way("", "eth0", 5180)}}, LinkState.UP, ["misrouted"]),
+        ({"vpn_exits": {"203.0.113.2": "vpn0"}}, LinkState.UP, []),
+        ({"vpn_exits": {"203.0.113.2": "vpn0"}}, LinkState.DOWN, ["behind-vpn"]),
+        ({"marked": {("10.118.0.2", Rule(4, 100, 7)): "vpn0"}}, LinkState.UP, []),
+        ({"marked": {("10.118.0.2", Rule(4, 100, 7)): "vpn0"}}, LinkState.DOWN, ["behind-vpn"]),
+    ],
+)
+def test_findings_about_the_host(changes: dict[str, Any], state: LinkState, codes: list[str]) -> None:
+    config, peer = fleet()
+    agent = obstacles.Status(links=(messages.Link(peer="tokyo", path="backup", state=state),))
+    assert [
+        each.code for each in obstacles.of_link(config, peer, BACKUP, sound(config, agent=agent, **changes))
+    ] == codes

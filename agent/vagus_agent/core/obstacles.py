@@ -199,7 +199,7 @@ _FATAL: Final = frozenset(
 )
 # These kill no link, so its return says nothing about them.
 _LASTING: Final = frozenset(
-    {"tailscale-key-expires", "shared-path", "prefix-overlap", "ipv6-missing", "conntrack-refused"}
+    {"tailscale-key-expires", "shared-path", "prefix-overlap", "family-missing", "conntrack-refused"}
 )
 
 
@@ -799,7 +799,7 @@ def overlapping(config: Config, peer: Peer, facts: Facts) -> Iterator[Obstacle]:
 def without_ipv6(config: Config, peer: Peer, facts: Facts) -> Iterator[Obstacle]:
     if 6 not in facts.families and ladder.own_address(config, 6) and any(one.version == 6 for one in peer.addresses):
         remedy = "remove ipv6.disable=1 from the kernel command line, or the IPv6 service address from the settings"
-        yield Obstacle("ipv6-missing", "IPv6", "this host has no IPv6: only IPv4 is steered", remedy)
+        yield Obstacle("family-missing", "IPv6", "this host has no IPv6: only IPv4 is steered", remedy)
 
 
 def unflushed(error: str) -> Iterator[Obstacle]:

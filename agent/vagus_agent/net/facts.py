@@ -20,7 +20,7 @@ from typing import Final
 
 import psutil
 
-from vagus_agent.config import Config, Network, Path, Peer
+from vagus_agent.config import Address, Config, Network, Path, Peer
 from vagus_agent.core import ladder, obstacles
 from vagus_agent.core.obstacles import Device, Facts, Tunnel, TunnelPeer, Way
 from vagus_agent.core.tailscale import is_tailscales
@@ -37,6 +37,7 @@ _SESSION_S: Final = 180.0
 _IFF_POINTOPOINT: Final = 0x10
 # Other programs answer at once or not at all.
 _TIMEOUT_S: Final = 5.0
+_RUNNING: Final = "/run/systemd/units/invocation:"
 
 Ends = Sequence[tuple[Peer, Path]]
 
@@ -205,12 +206,15 @@ def places(config: Config) -> dict[str, frozenset[str]]:
 
 def address_units(config: Config) -> dict[str, str]:
     """Own service address → the unit that puts it on lo: the join line's and the manual's, or Ansible's."""
-    return {
-        str(own): unit
-        for own in config.addresses
-        for unit in (f"vagus-address@{own}", "vagus-addresses")
-        if _in_use(unit)
-    }
+    return {str(own): unit for own in config.addresses for unit in _address_units(own) if _in_use(unit)}
+
+
+def address_unit_runs(own: Address) -> bool:
+    return any(os.path.lexists(f"{_RUNNING}{unit}.service") for unit in _address_units(own))
+
+
+def _address_units(own: Address) -> tuple[str, ...]:
+    return f"vagus-address@{own}", "vagus-addresses"
 
 
 def _wg_quick(config: Config) -> frozenset[str]:
@@ -219,7 +223,7 @@ def _wg_quick(config: Config) -> frozenset[str]:
 
 def _in_use(unit: str) -> bool:
     """Whether the service is enabled or running, by links that every user can see."""
-    links = ("/etc/systemd/system/multi-user.target.wants/", "/run/systemd/units/invocation:")
+    links = ("/etc/systemd/system/multi-user.target.wants/", _RUNNING)
     return any(os.path.lexists(f"{link}{unit}.service") for link in links)
 
 

@@ -49,6 +49,15 @@ def read(interface: str, timeout_s: float = _TIMEOUT_S) -> Device | None:
         raise
 
 
+def private_key(interface: str) -> str:
+    """Empty if it has none."""
+    if (answer := _uapi(interface, ["get=1"])) is not None:
+        key = bytes.fromhex(answer.partition("private_key=")[2][:64])
+    else:
+        key = dict(attributes(_kernel(interface, _GET, netlink.DUMP)[0])).get(_PRIVATE, b"")
+    return b64encode(key).decode()
+
+
 def configure(interface: str, private: str, port: int, mark: int) -> None:
     """Its peers stay."""
     key = b64decode(private)

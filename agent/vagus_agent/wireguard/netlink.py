@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from typing import Final
 
 ROUTE, NETFILTER, GENERIC = 0, 12, 16
-ACK, REPLACE, DUMP, CREATE, APPEND = 0x4, 0x100, 0x300, 0x400, 0x800
+ACK, REPLACE, EXCLUSIVE, DUMP, CREATE, APPEND = 0x4, 0x100, 0x200, 0x300, 0x400, 0x800
 
 _REQUEST: Final = 0x1
 _ERROR, _DONE = 2, 3

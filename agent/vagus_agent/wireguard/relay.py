@@ -146,9 +146,16 @@ _MAIN, _STATIC, _LINK_SCOPE, _UNICAST = 254, 4, 253, 1
 _TO, _DEVICE, _PREFERRED_SOURCE = 1, 4, 7
 
 
-def add_route(interface: str, aliases: Network, source: IPv4Address) -> None:
-    """In the main table, like the interface's own network: WireGuard's marked packets skip vagus' table."""
-    _route(_NEW_ROUTE, CREATE | netlink.REPLACE, interface, aliases, attribute(_PREFERRED_SOURCE, source.packed))
+def add_route(interface: str, aliases: Network, source: IPv4Address) -> bool:
+    """Whether it was missing. In the main table, like the interface's own network: WireGuard's marked packets skip
+    vagus' table."""
+    preferred = attribute(_PREFERRED_SOURCE, source.packed)
+    try:
+        _route(_NEW_ROUTE, netlink.REPLACE, interface, aliases, preferred)
+    except FileNotFoundError:
+        _route(_NEW_ROUTE, CREATE | netlink.REPLACE, interface, aliases, preferred)
+        return True
+    return False
 
 
 def remove_route(interface: str, aliases: Network) -> None:

@@ -38,6 +38,8 @@ _RESOLVE_EVERY_S, _RESOLVE_TIMEOUT_S = 30.0, 20.0
 _SAVE_EVERY_S: Final = 30.0
 # A disk that hangs delays the start and a new peer by this much at most.
 _LOAD_S, _SAVE_S = 10.0, 2.0
+# The pause after a failed install of the relay doubles up to this: each attempt makes the kernel run modprobe.
+_MOST_BACKOFF_S: Final = 60.0
 # Never contacted: the route there shows our preferred IPv6 address.
 _ANY_IPV6: Final = ip_address("2000::1")
 
@@ -50,14 +52,22 @@ _FAULTS: Final = {
 
 
 class WireGuard:
-    def __init__(self, config: Config, probe_key: bytes) -> None:
+    def __init__(
+        self, config: Config, probe_key: bytes, on_restored: Callable[[list[str]], None] = lambda _: None
+    ) -> None:
         self._files = _Files(config.state_dir)
-        self._paths = {path.name: _Reconciler(config, path, probe_key, self._files) for path in peers.paths(config)}
+        self._paths = {
+            path.name: _Reconciler(config, path, probe_key, self._files, on_restored) for path in peers.paths(config)
+        }
 
     def reconfigure(self, config: Config, in_file: Collection[str]) -> None:
         """`config`: with all peers; `in_file`: the names of those that its file has."""
         for path in peers.paths(config):
             self._paths[path.name].reconfigure(config, path, frozenset(in_file))
+
+    def survey_now(self) -> None:
+        for reconciler in self._paths.values():
+            reconciler.survey_now()
 
     def set_traffic(self, carriers: Mapping[str, str]) -> None:
         """Peer → the path that carries it, of those that have traffic."""
@@ -126,16 +136,21 @@ class _Relay:
         # The interface's index, our address and the members that the table was made for; None: unknown.
         self._installed: tuple[int, IPv4Address | None, Mapping[str, IPv4Address]] | None = None
         self._read_at = -inf
+        self._error: OSError | None = None
+        self._retry_at, self._backoff_s = -inf, _SURVEY_EVERY_S
 
-    def reconcile(self, own: IPv4Address | None, members: Mapping[str, IPv4Address]) -> None:
+    def reconcile(self, own: IPv4Address | None, members: Mapping[str, IPv4Address]) -> bool:
+        """Whether somebody had removed the table."""
         interface, now = self._path.interface, monotonic()
         wanted = socket.if_nametoindex(interface), own, members
+        restored = False
         carried: tuple[Relayed, ...] = ()
         if own is None or len(members) < 2:
             if wanted != self._installed:
                 relay.remove(interface)
         elif wanted != self._installed or (counts := relay.counters(interface, len(members))) is None:
-            relay.install(interface, endpoints.aliases(own), list(members.values()))
+            self._install(own, list(members.values()), now)
+            restored = wanted == self._installed
         else:
             before, seconds = {each.peer: each.bytes for each in self.carried}, now - self._read_at
             carried = tuple(
@@ -146,6 +161,19 @@ class _Relay:
                 if count
             )
         self._installed, self._read_at, self.carried = wanted, now, carried
+        return restored
+
+    def _install(self, own: IPv4Address, members: Sequence[IPv4Address], now: float) -> None:
+        self.carried = ()
+        if self._error is not None and now < self._retry_at:
+            raise OSError(*self._error.args)
+        try:
+            relay.install(self._path.interface, endpoints.aliases(own), members)
+        except OSError as error:
+            self._error, self._retry_at = error, now + self._backoff_s
+            self._backoff_s = min(2 * self._backoff_s, _MOST_BACKOFF_S)
+            raise
+        self._error, self._backoff_s = None, _SURVEY_EVERY_S
 
 
 class _Resolver:
@@ -183,7 +211,13 @@ class _Resolver:
 
 
 class _Reconciler:
-    def __init__(self, config: Config, path: Path, probe_key: bytes, files: _Files) -> None:
+    def __init__(
+        self, config: Config, path: Path, probe_key: bytes, files: _Files, on_restored: Callable[[list[str]], None]
+    ) -> None:
+        self._on_restored = on_restored
+        # The interface's index, and the managed peers that it had at the last read.
+        self._index = 0
+        self._present: set[str] = set()
         self.busy: Collection[str] = ()
         self.faults: dict[str, str] = {}
         self.relay = _Relay(path)
@@ -191,7 +225,7 @@ class _Reconciler:
         self._in_file: Collection[str] = ()
         self._cached: dict[str, Endpoint] = {}
         self._mesh = Mesh(config.node, path.name, probe_key, secrets.randbits(63), self._cached)
-        self._resolver = _Resolver(self._survey_now)
+        self._resolver = _Resolver(self.survey_now)
         self._device: Device | None = None
         self._sockets: PingSockets | None = None
         # Of the last survey. By key: the managed peers and their networks. By name: how all others are reached.
@@ -207,7 +241,7 @@ class _Reconciler:
 
     def reconfigure(self, config: Config, path: Path, in_file: Collection[str]) -> None:
         self._config, self._path, self._in_file = config, path, in_file
-        self._survey_now()
+        self.survey_now()
 
     def transport(self, peer: str) -> tuple[Transport | None, str]:
         if self._device is None:
@@ -228,7 +262,7 @@ class _Reconciler:
         finally:
             self._close()
 
-    def _survey_now(self) -> None:
+    def survey_now(self) -> None:
         self._next_read = self._next_survey = -inf
         self._wake.set()
 
@@ -243,7 +277,12 @@ class _Reconciler:
         if found is None:
             # A pong would promise a tunnel that is not there.
             self._close()
+            self.faults.clear()
+            self.relay.carried = ()
             return []
+        if (index := socket.if_nametoindex(interface)) != self._index:
+            # What a new interface lacks is no drift.
+            self._index, self._routes, self._present, before = index, set(), set(), None
         if before is None or before.peers.keys() != found.peers.keys() or monotonic() >= self._next_survey:
             self._next_survey = monotonic() + _SURVEY_EVERY_S
             await self._survey(found, tasks)
@@ -256,6 +295,9 @@ class _Reconciler:
             key: Wanted(allowed, 0 if self._mesh.is_relayed(member.name) else keepalive_s)
             for key, (member, allowed) in self._members.items()
         }
+        if gone := sorted(self._members[key][0].name for key in (self._present & wanted.keys()) - found.peers.keys()):
+            self._on_restored([f"WireGuard peer {name} on {interface}" for name in gone])
+        self._present = wanted.keys() & found.peers.keys()
         return list(peers.changes(found.peers, wanted, self._files.owned.get(interface, ())))
 
     async def _write(self, changes: Sequence[Change]) -> None:
@@ -309,6 +351,8 @@ class _Reconciler:
         if members:
             self._files.endpoints[path.interface] = {name: str(at) for name, at in self._mesh.last_direct.items()}
             self._open(found)
+        else:
+            self.faults.pop("discovery", None)
         for member in members:
             transport, by = self._mesh.transport(member.name)
             if transport is not None:
@@ -318,15 +362,20 @@ class _Reconciler:
     async def _reconcile_relays(self, own: IPv4Address | None, members: Sequence[Member]) -> None:
         path = self._path
         routes: set[Network] = {member.aliases.network for member in members if member.aliases}
-        if own is not None and (routes or self._routes):
-            with self._noting("route"):
-                await threads.run("wireguard", partial(_route, path.interface, own, routes, self._routes - routes))
+        with self._noting("route"):
+            if own is not None and (routes or self._routes):
+                added = await threads.run(
+                    "wireguard", partial(_route, path.interface, own, routes, self._routes - routes)
+                )
+                if lost := [f"relay route {network}" for network in added if network in self._routes]:
+                    self._on_restored(lost)
                 self._routes = routes
         if path.tunnel is not None:
             reach = endpoints.aliases(own).members if own is not None and peers.relays(path) else ()
             served = {each.name: each.inner for each in members if each.port and each.inner and each.inner in reach}
             with self._noting("relay"):
-                await threads.run("wireguard", partial(self.relay.reconcile, own, served))
+                if await threads.run("wireguard", partial(self.relay.reconcile, own, served)):
+                    self._on_restored([f"nftables table {relay.table(path.interface)}"])
 
     def _configured(self, peer: Peer, host: Host, mark: int, tasks: asyncio.TaskGroup) -> tuple[Endpoint, ...]:
         text, usable = peer.tunnels[self._path.name].endpoint, []
@@ -415,11 +464,14 @@ def _apply(interface: str, changes: Sequence[Change]) -> None:
         raise failed
 
 
-def _route(interface: str, source: IPv4Address, wanted: Collection[Network], stale: Collection[Network]) -> None:
-    for network in wanted:
-        relay.add_route(interface, network, source)
+def _route(
+    interface: str, source: IPv4Address, wanted: Collection[Network], stale: Collection[Network]
+) -> list[Network]:
+    """Returns those that were missing."""
+    added = [network for network in wanted if relay.add_route(interface, network, source)]
     for network in stale:
         relay.remove_route(interface, network)
+    return added
 
 
 def _refuse(_key: str, why: str) -> None:

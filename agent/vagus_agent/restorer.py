@@ -1,0 +1,141 @@
+"""Restores the service addresses, and what `tunnel up` made, after another program removed them.
+
+Steering restores its own rules and routes; wireguard/service.py restores peers and the relay. What an operator does
+on purpose stays: `tunnel down`, a stopped address unit, and settings that were changed since the agent started.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from functools import partial
+from ipaddress import ip_interface
+from math import inf
+from time import monotonic
+from typing import Final
+
+from vagus_agent.config import Address, Config, Path, Tunnel
+from vagus_agent.net import facts, host
+from vagus_agent.net.host import Repair
+from vagus_agent.wireguard import device, interface
+from vagus_runtime import threads
+from vagus_runtime.settings import ConfigError
+
+log = logging.getLogger("vagus")
+
+# After the kernel's first notice. It doubles while another program undoes every repair.
+_SETTLE_S: Final = 0.2
+# For failed repairs, and for WireGuard's settings, which change without notice.
+_EVERY_S: Final = 10.0
+# A unit counts as running until its ExecStop has ended: an address that was restored in between is removed again.
+_UNDO_S: Final = 2 * _EVERY_S
+_DEVICE_TIMEOUT_S: Final = 1.0
+
+
+class Restorer:
+    def __init__(self, config: Config, on_disk: Callable[[], Config]) -> None:
+        """`on_disk`: reads the settings as they are now; raises ConfigError."""
+        self._config, self._on_disk = config, on_disk
+        self._woken = asyncio.Event()
+        # Each address as it was last seen on lo, and those that a unit has put there.
+        self._seen: dict[Address, host.Assigned] = {}
+        self._by_unit: set[Address] = set()
+        self._restored_at: dict[Address, float] = {}
+        # interface → its private key. The file is root's alone.
+        self._keys: dict[str, str] = {}
+        self._failed: set[str] = set()
+
+    def wake(self) -> None:
+        self._woken.set()
+
+    async def run(self, on_restored: Callable[[list[str]], None]) -> None:
+        settle_s = _SETTLE_S
+        self.wake()
+        while True:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_EVERY_S):
+                    await self._woken.wait()
+            await asyncio.sleep(settle_s)
+            self._woken.clear()
+            if restored := await threads.run("restorer", self.restore):
+                on_restored(restored)
+            settle_s = min(2 * settle_s, _EVERY_S) if restored else _SETTLE_S
+
+    def restore(self) -> list[str]:
+        """What was restored. Blocks."""
+        restored: list[str] = []
+        failed: dict[str, str] = {}
+
+        def apply(repairs: Iterable[Repair]) -> None:
+            for repair in repairs:
+                try:
+                    repair.apply()
+                    restored.append(repair.what)
+                except (OSError, ConfigError) as error:
+                    failed[repair.what] = getattr(error, "strerror", None) or str(error)
+
+        try:
+            apply(self._addresses())
+            for path in self._config.paths:
+                if path.tunnel is not None:
+                    with interface.locked(path.interface):
+                        apply(self._tunnel(path, path.tunnel))
+        except OSError as error:
+            failed["addresses and interfaces"] = error.strerror or str(error)
+        for what in failed.keys() - self._failed:
+            log.warning("cannot restore %s: %s", what, failed[what])
+        self._failed = set(failed)
+        return restored
+
+    def _addresses(self) -> Iterator[Repair]:
+        on_lo = {each.ip: each for each in host.addresses(host.LOOPBACK)}
+        for address in self._config.addresses:
+            if running := facts.address_unit_runs(address):
+                self._by_unit.add(address)
+            stopped = not running and address in self._by_unit
+            if address in on_lo:
+                self._seen[address] = on_lo[address]
+                if stopped and monotonic() - self._restored_at.pop(address, -inf) < _UNDO_S:
+                    host.remove_address(host.LOOPBACK, on_lo[address])
+            elif stopped:
+                self._by_unit.discard(address)
+                self._seen.pop(address, None)
+            elif (running or (address in self._seen and self._config.steering.enabled)) and (
+                address in self._settings().addresses
+            ):
+                self._restored_at[address] = monotonic()
+                add = partial(host.add_address, host.LOOPBACK, self._seen.get(address) or ip_interface(address))
+                yield Repair(f"service address {address} on lo", add)
+
+    def _tunnel(self, path: Path, tunnel: Tunnel) -> Iterator[Repair]:
+        for repair in self._tunnel_repairs(path, tunnel):
+            now = self._settings()
+            tunnels = [(each.interface, each.networks, each.tunnel, now.steering.mark) for each in now.paths]
+            if (path.interface, path.networks, tunnel, self._config.steering.mark) not in tunnels:
+                return
+            yield repair
+
+    def _tunnel_repairs(self, path: Path, tunnel: Tunnel) -> Iterator[Repair]:
+        name, mark = path.interface, self._config.steering.mark
+
+        def configure() -> None:
+            interface.configure(name, self._keys.get(name) or interface.read_key(tunnel), tunnel.port, mark)
+
+        if interface.was_deleted(path, tunnel):
+            yield Repair(f"interface {name}", configure)
+        yield from interface.repairs(path, tunnel)
+        # wireguard/service.py reports a device that cannot be read.
+        with suppress(OSError):
+            if (found := device.read(name, _DEVICE_TIMEOUT_S)) is not None:
+                if found.key:
+                    self._keys[name] = device.private_key(name)
+                if not found.key or (found.port, found.mark) != (tunnel.port, mark):
+                    yield Repair(f"key, port and mark of {name}", configure)
+
+    def _settings(self) -> Config:
+        try:
+            return self._on_disk()
+        except ConfigError:
+            return self._config

@@ -1,0 +1,125 @@
+"""Steering beside a full-tunnel VPN, on a real kernel."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterator
+from dataclasses import replace
+from ipaddress import ip_address
+from typing import Any
+
+import pytest
+
+from contract.netns import Netns
+from vagus_agent import config
+from vagus_agent.core import obstacles
+from vagus_agent.net import facts
+from vagus_agent.net.netlink import Netlink
+from vagus_agent.net.steering import Outcome, Steering
+
+# wg-quick's own commands
+UP = ("rule add not fwmark 51820 table 51820", "rule add table main suppress_prefixlength 0")
+DOWN = ("rule del table 51820", "rule del table main suppress_prefixlength 0")
+PEER = config.Peer(name="tokyo", addresses=(ip_address("10.99.0.2"),))
+PATH = config.Path(name="backup", interface="backup0")
+
+
+class Node:
+    def __init__(self, netns: Netns, runner: asyncio.Runner, **settings: Any) -> None:
+        self.ip, self.run = netns.ip, runner.run
+        self.config = config.Config(
+            fleet="f",
+            node="austin",
+            addresses=(ip_address("10.99.0.1"),),
+            paths=(PATH,),
+            peers=(PEER,),
+            mqtt=config.Mqtt(brokers=()),
+            keys_file="/nowhere",
+            steering=config.Steering(**settings),
+        )
+        self.kernel = Netlink(self.config.steering)
+        self.steering = Steering(self.kernel, self.config, logging.getLogger("test"))
+        self.run(self.steering.open())
+        self.first = self.after()
+
+    def after(self, *commands: str) -> Outcome:
+        self.ip(*commands)
+        return self.run(self.steering.reconcile({}, "test"))
+
+
+@pytest.fixture
+def start() -> Iterator[Callable[..., Node]]:
+    netns, nodes = Netns(), []
+    netns.ip("link add backup0 up type veth peer name vpn0", "link set vpn0 up")
+    netns.ip("addr add 10.99.0.1 dev lo", "addr add 10.88.0.1/24 dev backup0", "route add default dev vpn0 table 51820")
+    netns.ip("rule add pref 5190 fwmark 0x80000/0xff0000 to 10.88.0.0/24 prohibit")
+    with netns.inside(), asyncio.Runner() as runner:
+
+        def started(*before: str, **settings: Any) -> Node:
+            netns.ip(*before)
+            nodes.append(Node(netns, runner, **settings))
+            return nodes[-1]
+
+        yield started
+        for node in nodes:
+            runner.run(node.steering.close())
+    netns.close()
+
+
+def keeps_tailscale_out(node: Node) -> bool:
+    return bool(node.run(node.kernel.lookup("10.88.0.2", mark=0x80000)).error)
+
+
+@pytest.mark.parametrize("priority", [5180, 900])
+def test_every_reconnect_is_overtaken_and_leaves_nothing(start, priority: int) -> None:
+    node = start(priority=priority)
+    before = node.ip("rule")
+    for _ in range(12):
+        for command in UP:
+            outcome = node.after(command)
+            assert (outcome.paths, outcome.failed, len(outcome.drift)) == ({"tokyo": "backup"}, "", 1)
+        assert keeps_tailscale_out(node)
+        assert "vpn0" in node.ip("route get 198.18.0.1")
+        assert not node.after().changed
+        assert not node.after(*DOWN).drift
+        assert node.ip("rule") == before
+    node.after(*UP)
+    restarted = start(priority=priority).first
+    assert (restarted.changed, restarted.drift) == (False, ())
+    node.run(node.steering.clear(overrides_only=False))
+    assert "proto 118" not in node.ip("rule")
+
+
+def test_a_vpn_that_started_before_the_agent_does_not_open_the_backup_to_tailscale(start) -> None:
+    assert keeps_tailscale_out(start(*UP))
+
+
+def test_a_race_for_the_first_place_ends(start) -> None:
+    node = start()
+    failed = [bool(node.after(UP[0]).failed) for _ in range(12)]
+    assert failed == [False] * 9 + [True] * 3
+
+
+@pytest.mark.parametrize(
+    ("settings", "rule", "device"),
+    [
+        ({"ahead_of_vpn": False}, "100 not fwmark 51820 table 51820", "vpn0"),
+        ({"enabled": False}, "100 table 51820", "vpn0"),
+        ({}, "1 table 51820", "vpn0"),
+        ({}, "0 table 51820", "vpn0"),
+        ({}, "100 to 10.0.0.0/8 table 51820", "vpn0"),
+        ({}, "100 fwmark 7 table 51820", "vpn0"),
+        ({}, "100 prohibit", "unreachable"),
+    ],
+)
+def test_what_is_not_overtaken_is_named_when_traffic_is_lost(start, settings, rule: str, device: str) -> None:
+    node = start(**settings)
+    assert not node.after(f"rule add pref {rule}").changed
+    found = node.run(facts.read(node.config, node.kernel, [(PEER, PATH)]))
+    assert not any(each.diverted_to for each in obstacles.of_link(node.config, PEER, PATH, found))
+    [lost] = obstacles.of_link(
+        node.config, PEER, PATH, replace(found, agent=obstacles.Status(lost={"tokyo": "backup"}))
+    )
+    assert lost.diverted_to == device
+    assert f"rule {rule.split(maxsplit=1)[0]}:" in lost.text

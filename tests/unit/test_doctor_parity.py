@@ -1,0 +1,57 @@
+"""What the doctor knows, the controller knows: a new check in the one fails here until the other has it."""
+
+from __future__ import annotations
+
+import ast
+import inspect
+from types import ModuleType
+
+from vagus_agent import doctor
+from vagus_agent.core import obstacles
+
+# The doctor's functions that word a problem themselves → how the controller learns of it.
+OTHERWISE = {
+    "_problems": "Link.obstacles",
+    "_managed": "Link.obstacles",
+    "examine": "no policy routing: Observed.state is failed",
+    "_privilege": "Observed.state is failed, and the obstacle route-refused",
+    "_routes": "repaired with a drift event, or Observed.state is failed",
+    "standbys": "the node's liveness",
+    "brokers": "the node's liveness, and Report.broker",
+    "_standby": "the links' states",
+    "etcd": "EtcdMember.path",
+    "_keys": "a running agent has its keys; one that cannot start is offline",
+    "_cgnat": "only that the doctor cannot read the firewall; probes show the effect",
+}
+# Obstacles that the doctor finds in its own, stricter way.
+STRICTER = {"address": "_addresses", "unrouted": "_routes"}
+
+
+def functions(module: ModuleType) -> dict[str, ast.FunctionDef | ast.AsyncFunctionDef]:
+    body = ast.parse(inspect.getsource(module)).body
+    return {each.name: each for each in body if isinstance(each, ast.FunctionDef | ast.AsyncFunctionDef)}
+
+
+def calls(*code: ast.AST) -> list[ast.Call]:
+    return [node for each in code for node in ast.walk(each) if isinstance(node, ast.Call)]
+
+
+def test_agent_and_doctor_run_every_check() -> None:
+    defined = functions(obstacles)
+    checks = {
+        name for name, each in defined.items() if name[0] != "_" and ast.unparse(each.returns) == "Iterator[Obstacle]"
+    }
+    assert len(checks) > 15
+    assert checks <= {ast.unparse(call.func) for call in calls(defined["of_link"])}
+    by_doctor = {ast.unparse(call.func) for call in calls(*functions(doctor).values())}
+    assert {name for name in checks if f"obstacles.{name}" not in by_doctor} == STRICTER.keys()
+
+
+def test_every_other_problem_has_its_way_to_the_controller() -> None:
+    own = {
+        name
+        for name, code in functions(doctor).items()
+        for call in calls(code)
+        if ast.unparse(call.func) == "Finding" and ast.unparse(call.args[0]) not in ("'ok'", "'note'")
+    }
+    assert own == OTHERWISE.keys(), "make it an obstacle in core/obstacles.py, or say here how it is reported"

@@ -1,0 +1,49 @@
+"""When traffic counts as lost although the path's probes pass."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable
+from itertools import count
+
+import pytest
+
+from vagus_agent.config import Probe
+from vagus_agent.core.link import Link
+from vagus_agent.core.route_check import RouteChecks
+
+
+def play(passes: Callable[[bool, float], bool], seconds: int, every_s: float = 0.25) -> tuple[list[float], int]:
+    """The moments at which traffic counts as lost, and the number of probes. `passes(pinned, now)`."""
+    checks, carriers = RouteChecks(), {"b": Link("b", "overlay", every_s, Probe(), 0.0, [])}
+    now, lost, numbers = 0.0, [], count()
+    while now < seconds:
+        sent = {(next(numbers), 0): check for check in checks.poll(carriers, now)}
+        for token, check in sent.items():
+            checks.sent(check, token)
+        for token, check in sent.items():
+            if passes(check.pinned, now):
+                checks.answered("b", token)
+        lost += [now] * len(checks.lost)
+        now = checks.deadline
+    return lost, next(numbers)
+
+
+def test_a_diversion_is_found_and_ends_with_the_first_reply() -> None:
+    lost, _ = play(lambda pinned, now: pinned or not 15 < now < 60, 100)
+    assert (lost[0], lost[-1]) == (26, 58)
+
+
+@pytest.mark.parametrize("loss", [0.1, 0.5, 0.9, 1.0])
+def test_loss_is_no_diversion(loss: float) -> None:
+    dice = random.Random(1)
+    assert not play(lambda *_: dice.random() >= loss, 20_000)[0]
+
+
+def test_short_gaps_do_not_add_up() -> None:
+    assert not play(lambda pinned, now: pinned or now % 14 >= 4, 1000)[0]
+
+
+@pytest.mark.parametrize(("every_s", "probes"), [(0.25, 360), (18.0, 12)])
+def test_the_cost_of_a_calm_hour(every_s: float, probes: int) -> None:
+    assert play(lambda *_: True, 3600, every_s) == ([], probes)
