@@ -75,6 +75,7 @@ LATER: dict[str, dict[str, Any]] = {
         "mark": 0x10000,
         "mask": 0x30000,
         "flush_conntrack": True,
+        "ahead_of_vpn": False,
     }.items()
 }
 
