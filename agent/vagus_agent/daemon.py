@@ -380,7 +380,7 @@ class Agent:
             self._tell(EventKind.DRIFT, text, logging.WARNING)
 
     def _on_outcome(self, outcome: Outcome) -> None:
-        self._obstacles.look_again()
+        self._obstacles.look_again(urgent=bool(outcome.failed))
         self._conduct.on_kernel(self._steering.overrides, outcome.paths, outcome.failed, outcome.drift)
         self._set_pace()
         self._follow()

@@ -68,10 +68,12 @@ class ObstacleWatch:
         self._found = {key: found for key, found in self._found.items() if key in self._ends}
         self.look_again()
 
-    def look_again(self) -> None:
+    def look_again(self, *, urgent: bool = False) -> None:
         """At all links, soon: something on this node changed."""
         now = monotonic()
         self._changed = self._changed[0] if self._changed else now, now
+        if urgent:
+            self._all_at = -inf
 
     def of(self, link: Link) -> Sequence[Obstacle]:
         """What is known to keep the link from carrying traffic, the most likely first."""

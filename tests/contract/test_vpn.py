@@ -27,7 +27,7 @@ PATH = config.Path(name="backup", interface="backup0")
 
 class Node:
     def __init__(self, netns: Netns, runner: asyncio.Runner, **settings: Any) -> None:
-        self.ip, self.run = netns.ip, runner.run
+        self.ip, self.sysctl, self.run = netns.ip, netns.sysctl, runner.run
         self.config = config.Config(
             fleet="f",
             node="austin",
@@ -93,6 +93,13 @@ def test_every_reconnect_is_overtaken_and_leaves_nothing(start, priority: int) -
 
 def test_a_vpn_that_started_before_the_agent_does_not_open_the_backup_to_tailscale(start) -> None:
     assert keeps_tailscale_out(start(*UP))
+
+
+def test_loose_rp_filter_is_not_blamed_for_a_blackhole_rule(start) -> None:
+    node = start("rule add pref 100 to 10.99.0.2 blackhole")
+    node.sysctl("net.ipv4.conf.all.rp_filter", 2)
+    [found] = obstacles.of_link(node.config, PEER, PATH, node.run(facts.read(node.config, node.kernel, [(PEER, PATH)])))
+    assert (found.code, "rule 100" in found.text) == ("misrouted", True)
 
 
 def test_a_race_for_the_first_place_ends(start) -> None:

@@ -427,7 +427,8 @@ def reverse_path(peer: Peer, path: Path, facts: Facts) -> Iterator[Obstacle]:
     """Strict rp_filter, where the way back to the peer is another one."""
     for each in peer.addresses:
         reason = facts.drops.get((str(each), path.interface))
-        if reason:
+        # Without any route back, loose mode drops too: `misrouted` or `address` has the cause.
+        if reason and not (facts.rungs.get(str(each)) and facts.ways.get(str(each), Way()).error):
             remedy = f"sysctl -w net.ipv4.conf.{path.interface}.rp_filter=2 (and in /etc/sysctl.d)"
             if "rp_filter" not in reason:
                 remedy = f"is our service address on lo, and {path.interface} up?"
@@ -780,6 +781,10 @@ def misrouted(config: Config, peer: Peer, facts: Facts) -> Iterator[Obstacle]:
         if way and not way.path and way.table in (0, table) and routed and facts.places.get(str(own)):
             ip = f"ip -{destination.version}"
             text = f"another program's rule or route sends {each} {f'into {way.device}' if way.device else 'nowhere'}"
+            if refusing := [
+                r for r in facts.shadowing.get(destination.version, ()) if way.error and r.action != "lookup"
+            ]:
+                text += f" ({'; '.join(map(str, refusing[:3]))})"
             yield Obstacle(
                 "misrouted", f"peer {peer.name}", text, f"remove it: see {ip} rule and {ip} route show table {table}"
             )

@@ -195,9 +195,12 @@ class Steering:
                 self._log.warning("%s; looking every %g s only", error, self._config.steering.recheck_s)
             await asyncio.sleep(self._config.steering.recheck_s)
 
-    async def _reconcile(self, overrides: dict[str, str], reason: str, changed: bool = False) -> Outcome:
+    async def _reconcile(
+        self, overrides: dict[str, str], reason: str, changed: bool = False, earlier: list[str] | None = None
+    ) -> Outcome:
+        """`earlier`: the drift that a first attempt found."""
         self._overrides, previously = overrides, self._devices
-        drift: list[str] = []
+        drift = earlier or []
         missing: tuple[str, ...] = ()
         failures: list[str] = []
         paths: dict[str, str] = {}
@@ -231,6 +234,8 @@ class Steering:
                 failures += await self._sweep()
             failures += self._occupied(overrides)
             paths, wrong = await self._verify(self._config.peers, overrides, goal)
+            if wrong and earlier is None and await self._vpn_moved():
+                return await self._reconcile(overrides, reason, changed, drift)
             failures += wrong
         except SteeringError as error:
             failures.append(str(error))
@@ -263,6 +268,10 @@ class Steering:
             drift += [f"left by an earlier run: {leftover}" for leftover in leftovers]
         self._standing = table.ours
         return rules
+
+    async def _vpn_moved(self) -> bool:
+        """Since the last look: a VPN starts in several steps."""
+        return await rules_ahead(self._kernel, self._config, await self._kernel.rules()) != self._ahead
 
     async def _follow_vpn(self, rules: frozenset[Rule]) -> list[str]:
         """Decide which rules go before a VPN's; returns the news."""
