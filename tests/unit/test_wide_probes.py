@@ -69,6 +69,16 @@ def test_a_backup_that_never_took_large_packets_is_found_at_once_though_it_is_pr
     assert net.lost_s("a", "backup") is None
 
 
+def test_a_hole_on_one_path_has_the_standby_checked_at_once() -> None:
+    net = Narrow()
+    net.run(30.0)
+    net.probers["a"].set_pace(("b",), {"b": "overlay"}, net.now)
+    net.run(30.0)
+    net.hole = {("a", "overlay"), ("a", "backup")}
+    net.run(25.0)
+    assert [link.black_hole for link in net.probers["a"].links] == [True, True]
+
+
 def test_they_are_few_as_large_as_the_interface_takes_and_wake_nobody_up() -> None:
     net, plain = Narrow(), Network(("a", "b"))
     plain_moments: list[float] = []

@@ -42,12 +42,9 @@ from vagus_protocol.messages import (
     ControllerPresence,
     Desired,
     EventKind,
-    LinkState,
     Observed,
     ObservedState,
 )
-
-_ALIVE = (LinkState.UP, LinkState.DEGRADED)
 
 
 class State(Struct, frozen=True):
@@ -316,7 +313,8 @@ class Conduct:
             trial = self._trials[peer] = Trial(path, message.epoch, message.generation, within_s, now + within_s)
             if peer in self._held:
                 trial.running = False
-                self._trial_failed(peer, trial, f"{path} is down here, and {self._held[peer]} answers: it stays")
+                failure = reflex.failure(next(link for link in self._links[peer] if link.path == path))
+                self._trial_failed(peer, trial, f"{failure} here, and {self._held[peer]} answers: it stays")
             elif message.assignments[peer].drill:
                 self._measure.append(Measure(peer, path))
         self._begin()
@@ -405,7 +403,7 @@ class Conduct:
         self._notes.append(Note(EventKind.TRIAL, f"{peer} by {trial.path} failed its trial: {reason}", "warning", peer))
 
     def _time_is_over(self, peer: str, trial: Trial) -> None:
-        """Not confirmed: back to the confirmed path, unless that is dead while the trial's lives."""
+        """Not confirmed: back to the confirmed path, unless that is unusable and the trial's is better."""
         self._unsaved = True
         home = self._confirmed(peer)
         if trial.path == home:
@@ -414,9 +412,9 @@ class Conduct:
         links = {link.path: link for link in self._links[peer]}
         late = f"not confirmed within {trial.within_s:g} s"
         dead = links.get(home)
-        if dead is not None and dead.state is LinkState.DOWN and links[trial.path].state in _ALIVE:
+        if dead is not None and links[trial.path].can_replace(dead):
             trial.running = False
-            trial.reason = f"{late}, but {home} is down ({dead.reason}): it stays"
+            trial.reason = f"{late}, but {reflex.failure(dead)}: it stays"
             self._held[peer] = trial.path
             self._reasons[peer] = f"reflex: {trial.reason}"
             self._notes.append(Note(EventKind.TRIAL, f"{peer} by {trial.path}: {trial.reason}", "warning", peer))

@@ -23,6 +23,7 @@ from msgspec import Struct
 
 from vagus_agent.config import Probe
 from vagus_protocol.messages import LinkState
+from vagus_protocol.usability import ALIVE, Usability, ceiling, is_black_hole
 
 UNKNOWN, UP, DEGRADED, SUSPECT, DOWN = LinkState
 
@@ -97,6 +98,7 @@ _WIDE_EVERY: Final = 50
 _WIDE_SOON_S: Final = 1.0
 _WIDE_LOST: Final = 5
 _WIDE_AGAIN_S: Final = 10.0
+_WIDE_RECENT_S: Final = 3.0
 
 
 class Change(Struct, frozen=True):
@@ -130,6 +132,7 @@ class Link:
         "_streak",
         "_transport",
         "_up_since",
+        "black_hole",
         "blocked_ports",
         "carries",
         "changes",
@@ -154,6 +157,7 @@ class Link:
         "state",
         "wide_due",
         "wide_lost",
+        "wide_sent_at",
         "wide_since",
     )
 
@@ -178,7 +182,6 @@ class Link:
         self.changes = changes
         # the peer's traffic is routed over it
         self.carries = False
-        self.blocked_ports: tuple[int, ...] = ()
         # when the first probe was sent that the peer answered on another path
         self._peer_seen: float | None = None
         # how many failed handshakes a failover waits for
@@ -210,7 +213,10 @@ class Link:
         # wide probes: when the next is due, how many were lost in a row, and since when
         self.wide_due = start
         self.wide_lost = 0
-        self.wide_since = start
+        self.wide_since = self.wide_sent_at = start
+        self.black_hole = False
+        # the peer's TCP ports that the pair uses, and that new connections do not reach over this path
+        self.blocked_ports: tuple[int, ...] = ()
         # second → [probes, lost], idle probes only: a burst would bias the loss
         self._buckets: dict[int, list[int]] = {}
 
@@ -485,11 +491,14 @@ class Link:
         self._overtaken = late
 
     def wide_sent(self, now: float, *, before_lost: bool) -> None:
-        """A wide probe goes out; `before_lost`: the one before was never answered."""
-        if before_lost:
+        """A wide probe goes out; `before_lost`: the one before was never answered. That counts only if a small
+        one was."""
+        if before_lost and self.last_reply is not None and self.last_reply >= self.wide_sent_at:
             if not self.wide_lost:
                 self.wide_since = now
             self.wide_lost += 1
+        self.wide_sent_at = now
+        self.black_hole = is_black_hole(self.large_lost_s(now), self.loss(now, 10))
         soon = max(_WIDE_SOON_S, 3 * (self.rtt or 0.0))
         if self.wide_lost < _WIDE_LOST:
             self.wide_due = now + soon
@@ -498,8 +507,26 @@ class Link:
             self.wide_due = now + _WIDE_AGAIN_S
 
     def wide_answered(self, now: float) -> None:
-        self.wide_lost = 0
+        self.wide_lost, self.black_hole = 0, False
         self.wide_due = now + _WIDE_EVERY * self.idle_interval
+
+    def ask_wide(self, now: float) -> None:
+        """A wide probe at once, unless one went a moment ago: what was proven long ago is about to matter."""
+        if self.state in ALIVE and now - self.wide_sent_at >= _WIDE_RECENT_S and not self.wide_lost:
+            self.wide_due = now
+            self.ask(now)
+
+    @property
+    def usability(self) -> Usability:
+        """As far as this end knows."""
+        if self.state is DOWN:
+            return Usability.DEAD
+        most = ceiling(self.black_hole, self.blocked_ports)
+        return most if self.state in ALIVE or most.unusable else Usability.UNPROVEN
+
+    def can_replace(self, other: Link) -> bool:
+        """Whether `other` is unusable, and this link answers and is better."""
+        return other.usability.unusable and self.state in ALIVE and self.usability > other.usability
 
     def large_lost_s(self, now: float) -> float | None:
         """For how long no wide probe was answered, if that is no chance, and small ones are."""

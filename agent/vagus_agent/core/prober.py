@@ -22,11 +22,12 @@ from msgspec import Struct
 
 from vagus_agent.config import Config, Path, Peer
 from vagus_agent.core import pace
-from vagus_agent.core.link import DEGRADED, DOWN, FIRST_WITHIN_S, SUSPECT, UNKNOWN, UP, Change, Link
+from vagus_agent.core.link import DOWN, FIRST_WITHIN_S, SUSPECT, UNKNOWN, Change, Link
 from vagus_agent.core.route_check import RouteChecks
 from vagus_protocol.codec import Rejected
 from vagus_protocol.messages import Stalls, System
 from vagus_protocol.probe import ANSWERS_WIDE, Kind, Packet, Views, enclose, name_hash, pack, path_hash, unpack
+from vagus_protocol.usability import ALIVE
 
 # Lateness of our own event loop below this is ordinary scheduling.
 _ORDINARY_LAG_S: Final = 0.01
@@ -44,7 +45,8 @@ _STARVED_PSI: Final = 0.7
 # PSI averages over 10 s: with so many runnable tasks a core, less of it is enough; without any, one moment's count.
 _STARVED_PER_CORE: Final = 6
 _PRESSED_PSI: Final = 0.3
-_CARRIES: Final = (UP, DEGRADED)
+# After so many lost wide probes, the links that may share the cause, or take the traffic, get one too.
+_WIDE_DOUBT: Final = 3
 # A reply that is so much later than usual was held. Less than that is ordinary jitter.
 _HELD_S: Final = 0.1
 _STALLS_S: Final = 60.0
@@ -270,6 +272,8 @@ class Prober:
         for link in self.links:
             if link.peer in carriers and link.carries != (carriers[link.peer] == link.path):
                 link.carries = not link.carries
+                if link.carries:
+                    link.ask_wide(now)
                 self.stale = True
             interval = self._usual[link.path]
             if watched is not None:
@@ -333,7 +337,7 @@ class Prober:
                 sends.append(self._probe(link, now))
                 if link.began_burst:
                     sends += self._tell(link, now)
-                if now >= link.wide_due and link.state in _CARRIES:
+                if now >= link.wide_due and link.state in ALIVE:
                     sends += self._wide_probe(link, now)
         for verification in tuple(self._verifications.values()):
             sends += self._verify(verification, now)
@@ -507,7 +511,7 @@ class Prober:
         ):
             self.rejected += 1
             return []
-        return [self._echo(peer, path, packet, 0.0) for path, link in peer.links.items() if link.state in _CARRIES][:1]
+        return [self._echo(peer, path, packet, 0.0) for path, link in peer.links.items() if link.state in ALIVE][:1]
 
     def unroutable(self, peer: str, why: str) -> None:
         """The kernel did not take a packet that was not pinned: `why` in words."""
@@ -558,7 +562,7 @@ class Prober:
             return sends
         self._answered(peer, path, packet, arrived, now)
         # As long as others of the same moment are waited for, `due` is theirs.
-        settled = self._outstanding and peer.links[path].state in _CARRIES and not (self.changes or self.proofs)
+        settled = self._outstanding and peer.links[path].state in ALIVE and not (self.changes or self.proofs)
         self.stale |= not settled
         return []
 
@@ -682,6 +686,10 @@ class Prober:
         if not size or not self._peers[link.peer].answers_wide:
             return []
         link.wide_sent(now, before_lost=self._wide.pop(where, None) is not None)
+        if link.wide_lost == _WIDE_DOUBT:
+            for other in self.links:
+                if other.path == link.path or other.peer == link.peer:
+                    other.ask_wide(now)
         self._seq = (self._seq + 1) & 0xFFFFFFFF
         sent_us = int(now * 1e6)
         self._wide[where] = self._seq, sent_us
@@ -714,7 +722,7 @@ class Prober:
     def _ask_others(self, link: Link, now: float) -> None:
         """What has silenced `link` may have silenced its path to everybody."""
         for other in self.links:
-            if other.path == link.path and other.state in _CARRIES:
+            if other.path == link.path and other.state in ALIVE:
                 other.ask(now)
 
     def _tell(self, link: Link, now: float) -> list[Send]:

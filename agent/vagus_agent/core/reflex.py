@@ -3,6 +3,9 @@
 It acts on a link that is down by its own probes, that the peer does not call up, while another path answered after the
 trouble began: the same peer, over the other network, so it is the path that died and not the peer. The peer, seeing the
 same, moves too; one that disagrees, or knows nothing yet since it has just started, is left alone.
+
+It also leaves a link that answers but drops its large packets or new connections. Only the sender can know that, so the
+peer is not asked, and moves only if its own direction is affected too.
 """
 
 from __future__ import annotations
@@ -13,8 +16,7 @@ from typing import Literal
 
 from vagus_agent.core.link import Link
 from vagus_protocol.messages import LinkState
-
-_ALIVE = (LinkState.UP, LinkState.DEGRADED)
+from vagus_protocol.usability import ALIVE, Usability
 
 Mode = Literal["orphaned", "always", "off"]
 
@@ -43,33 +45,44 @@ def decide(
     """
     by_path = {link.path: link for link in links}
     current = by_path.get(held or assigned)
-    if current is None or current.state is not LinkState.DOWN:
+    if current is None or not current.usability.unusable:
         return None
-    if held is not None and assigned in by_path and by_path[assigned].state in _ALIVE:
-        return Step(peer, None, f"{held} is down ({current.reason}) and {assigned} answers")
+    if held is not None and assigned in by_path and by_path[assigned].can_replace(current):
+        return Step(peer, None, f"{failure(current)} and {assigned} answers")
     if mode == "off" or (mode == "orphaned" and not orphaned):
         return None
-    if current.peer_state in (*_ALIVE, LinkState.UNKNOWN):
+    dead = current.usability is Usability.DEAD
+    if dead and current.peer_state in (*ALIVE, LinkState.UNKNOWN):
         return None
-    for link in links:
-        if link is not current and link.state in _ALIVE and _answered_since(link, current):
-            alone = "no controller is reachable" if mode == "orphaned" else "reflex is set to always"
-            reason = f"{current.path} is down ({current.reason}), {link.path} answers, and {alone}"
-            return Step(peer, link.path, reason)
-    return None
+    better = [link for link in links if link.can_replace(current) and (not dead or _answered_since(link, current))]
+    if not better:
+        return None
+    best = max(better, key=lambda link: link.usability)
+    alone = "no controller is reachable" if mode == "orphaned" else "reflex is set to always"
+    return Step(peer, best.path, f"{failure(current)}, {best.path} answers, and {alone}")
+
+
+def failure(link: Link) -> str:
+    """Why the link is unusable, for events."""
+    match link.usability:
+        case Usability.BLACK_HOLE:
+            return f"{link.path} drops large packets"
+        case Usability.BLOCKED:
+            return f"{link.path} blocks new connections to TCP port {link.blocked_ports[0]}"
+    return f"{link.path} is down ({link.reason})"
 
 
 def heed(accepted: Mapping[str, str], held: Mapping[str, str], links: Mapping[str, Sequence[Link]]) -> dict[str, str]:
     """The overrides that remain ours once the controller has spoken: peer → path, as `accepted` and `held`.
 
-    Its word ends a reflex, unless it would put traffic on a link that is down while the reflex's own answers.
+    Its word ends a reflex, unless it would put traffic on an unusable link while the reflex's own is better.
     """
     remaining = {}
     for peer, path in held.items():
-        state = {link.path: link.state for link in links.get(peer, ())}
+        by_path = {link.path: link for link in links.get(peer, ())}
         word = accepted.get(peer)
-        doomed = word is not None and state.get(word) is LinkState.DOWN and state.get(path) in _ALIVE
-        if word is None or (doomed and word != path):
+        doomed = word in by_path and path in by_path and by_path[path].can_replace(by_path[word])
+        if word is None or doomed:
             remaining[peer] = path
     return remaining
 
