@@ -42,7 +42,7 @@ class Ring:
             self.fleet.on_presence(build.presence(name, *self.peers[name], site=f"s{place % _SITES}"), self.now)
         self.links, self.liveness = Links(config), Liveness(config)
         ids = itertools.count(1)
-        failover = Failover(FailoverSettings())
+        failover = Failover(FailoverSettings(), self.links)
         self.incidents = Incidents(self.fleet, failover, frozenset, lambda _above: next(ids), dict)
 
     def run(self, seconds: float, dead: str = "") -> dict[str, list[float]]:

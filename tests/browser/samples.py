@@ -7,6 +7,7 @@ from itertools import combinations
 
 from msgspec.structs import replace
 
+from vagus_controller.core.detect.judgement import UNUSABLE
 from vagus_controller.records import (
     DrillPairView,
     DrillView,
@@ -179,6 +180,7 @@ def path_view(
         or verdict("link", f"{a}--{b}/{path}", "up", Severity.OK, "both ends get their answers in time and in order"),
         ends=(ends[0], ends[1]),
         proven=not down,
+        unusable=found is not None and found.state in UNUSABLE,
         unproven=f"no answer for 41 s at {a} and {b}" if down else "",
         transport="" if down else "relayed" if relay is Relay.DERP else "direct",
         relayed_by="DERP" if relay is Relay.DERP else "",

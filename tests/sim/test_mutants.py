@@ -18,7 +18,7 @@ from sim import chief, member, run, schedule, settings
 from sim.invariants import SENTENCES
 from vagus_agent.core import conduct, desired, ladder, reflex
 from vagus_agent.net import steering
-from vagus_controller.core.detect import ends
+from vagus_controller.core.detect import ends, judgement, link_judge
 from vagus_controller.core.failover import damping, guards, pauses, policy, windows
 from vagus_controller.core.fleet import fleet
 from vagus_controller.core.incidents import correlation, incident, lifecycle, notices, scopes
@@ -26,7 +26,7 @@ from vagus_controller.core.leader import leadership, predecessor
 from vagus_controller.core.moves import drills, transaction
 from vagus_protocol import signing
 from vagus_protocol.codec import decode
-from vagus_protocol.messages import Desired
+from vagus_protocol.messages import Desired, LinkState
 
 Patch = Callable[[pytest.MonkeyPatch], None]
 
@@ -98,7 +98,8 @@ def _tells_one_end(patch: pytest.MonkeyPatch) -> None:
 
 
 def _sees_no_death(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(ends, "down", lambda *_: ())
+    patch.setattr(ends, "confirmed_outage", lambda *_: None)
+    patch.setattr(link_judge.LinkJudge, "_of_outage", lambda *_: judgement.Condition.UP)
 
 
 def _knows_no_pause(patch: pytest.MonkeyPatch) -> None:
@@ -125,22 +126,26 @@ def _drills_in_maintenance(patch: pytest.MonkeyPatch) -> None:
 
 def _blames_the_path_for_quorum(patch: pytest.MonkeyPatch) -> None:
     """Without quorum members are sent off their path, well as it is."""
-    patch.setattr(policy, "_rank", lambda _situation, _pair, path: int(path == settings.PATHS[0]))
+    wish = policy.Failover.wish
+
+    def mutant(self: Any, fleet_: Any, situation: Any, pair: Any, paths: Any, now: float) -> Any:
+        first = paths[settings.PATHS[0]]
+        blamed = structs.replace(first.link, condition=judgement.Condition.DEGRADED, states=(LinkState.DEGRADED,) * 2)
+        paths = paths | {blamed.path: first._replace(link=blamed)} if first.proven else paths
+        return wish(self, fleet_, situation, pair, paths, now)
+
+    patch.setattr(policy.Failover, "wish", mutant)
 
 
 def _waits_for_death(patch: pytest.MonkeyPatch) -> None:
     """Members whose path is only impaired stay on it, with quorum or without."""
-    patch.setattr(policy.Failover, "_impaired", lambda *_: ())
+    patch.setattr(policy.Failover, "_costs_quorum", lambda *_: None)
     patch.setattr(policy.Failover, "_relief", lambda *_: None)
 
 
 def _goes_home_to_trouble(patch: pytest.MonkeyPatch) -> None:
     """As soon as the first path answers, and whatever came of it before: with a quorum that comes and goes."""
-    patch.setattr(
-        policy.Failover,
-        "_failback_blocker",
-        lambda self, fleet_, pair, home, _, now: self.unfit(fleet_, pair, home, now),
-    )
+    patch.setattr(policy.Failover, "failback_blocker", lambda _self, home, _here: None if home.proven else "unproven")
     patch.setattr(damping.Damping, "hold_s", lambda self, _: 0.0)
     patch.setattr(damping.Damping, "reusable_in", lambda *_: 0.0)
 

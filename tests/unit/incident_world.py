@@ -80,8 +80,8 @@ class IncidentWorld:
         self.world = build.World(*self.names)
         self.config = self.world.config
         self.fleet = self.world.fleet
-        self.failover = Failover(FailoverSettings())
         self.links = Links(self.config)
+        self.failover = Failover(FailoverSettings(), self.links)
         self.liveness = Liveness(self.config)
         self.load = LoadDetector(self.config)
         self.machines = Machines()
@@ -222,7 +222,6 @@ class IncidentWorld:
             quorum=self.quorum._verdict or next(iter(self.verdicts.values())),
             quorum_lost_since=None,
             members=self.quorum.members(self.fleet),
-            links=self.links.verdicts,
             paused=lambda _: "",
         )
         pairs = dict.fromkeys((*self.links.judged, *self.failover.due(self.fleet)))
@@ -255,6 +254,7 @@ class IncidentWorld:
         """The controller dies and comes back: its incidents from what it saved, everything else from what nodes say."""
         saved = self.incidents.saved(self.now)
         self.links, self.liveness = Links(self.config), Liveness(self.config)
+        self.failover.links = self.links
         self.load, self.quorum = LoadDetector(self.config), Quorum(self.config)
         self.machines = Machines()
         self.verdicts.clear()

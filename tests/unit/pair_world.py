@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import msgspec
 
+from unit import fleet_builders
 from vagus_controller import config
+from vagus_controller.core.detect.link import Links
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.failover.policy import Decision, Failover, Situation
 from vagus_controller.core.fleet.fleet import Fleet
@@ -18,6 +20,10 @@ BLIND = Verdict("controller", "fleet", "blind", Severity.WARNING, "hears nobody"
 HEALTHY = Verdict("quorum", "etcd", "healthy", Severity.OK, "3 of 3", (), 0.0)
 
 
+def policy(settings: config.Failover) -> Failover:
+    return Failover(settings, Links(fleet_builders.config(failover=settings)))
+
+
 class World:
     """A pair a–b over overlay and backup; `say` is one report of one end."""
 
@@ -25,13 +31,12 @@ class World:
         cfg = config.Config(fleet="t", name="c", mqtt=config.Mqtt(brokers=()), fleet_key_file="")
         self.now = 1000.0
         self.fleet = Fleet(cfg)
-        self.failover = Failover(msgspec.structs.replace(config.Failover(), **failover))
+        self.failover = policy(config.Failover(**failover))
         self.fleet.on_session(True, self.now, "")
         self.seq = 0
         self.controller = CONNECTED
         self.paused = ""
         self.quorum_lost_since: float | None = None
-        self.links: dict[tuple[tuple[str, str], str], Verdict] = {}
         self.busy = ""
         self.planned: frozenset[tuple[str, str]] = frozenset()
         self.members: frozenset[str] = frozenset()
@@ -96,6 +101,8 @@ class World:
 
     def wishes(self) -> list[Decision]:
         """What is decided now; nothing is done about it."""
+        self.failover.links.members = self.situation.members
+        self.failover.links.evaluate(self.fleet, self.now, PAIR)
         return self.failover.evaluate(self.fleet, self.situation, self.now, [PAIR])
 
     @property
@@ -105,7 +112,6 @@ class World:
             quorum=HEALTHY,
             quorum_lost_since=self.quorum_lost_since,
             members=self.members if self.quorum_lost_since is None else frozenset(PAIR),
-            links=self.links,
             paused=lambda node: self.paused,
             busy=self.busy,
             planned=self.planned,

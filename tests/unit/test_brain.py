@@ -677,7 +677,7 @@ def test_a_brain_that_is_late_with_its_own_work_waits_longer_for_others() -> Non
 
 def test_k3s_whose_members_use_tailscales_addresses() -> None:
     floor = Floor()
-    assert floor.brain.failover.quality.timers == (0.1, 1.0)
+    assert floor.brain.links.timers == (0.1, 1.0)
     listed = tuple(
         EtcdMember(id=f"id-{node}", name=f"{node}-3f2a91bc", peer_urls=(f"https://100.64.0.{number}:2380",))
         for number, node in enumerate(NODES)
@@ -687,5 +687,5 @@ def test_k3s_whose_members_use_tailscales_addresses() -> None:
         told = build.member(node, *others, members=listed)
         floor.say(node, "report", build.report(node, floor.seq + 1, links=floor.links(node), etcd=told))
     floor.brain.tick(floor.now)
-    assert floor.brain.failover.quality.timers == (0.5, 5.0), "k3s' own"
+    assert floor.brain.links.timers == (0.5, 5.0), "k3s' own"
     assert summary(floor.brain, floor.now)[0] == "etcd needs attention"

@@ -14,10 +14,8 @@ import wording
 from share import examples
 from unit.pair_world import DEGRADED, DOWN, PAIR, SUSPECT, UP, World
 from vagus_controller import config
-from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.failover.damping import DEATH_PENALTY, MOVE_PENALTY, Damping, ceiling
 from vagus_controller.core.failover.policy import Decision, Failover, Memory
-from vagus_controller.records import Severity
 from vagus_protocol.messages import LinkState
 
 SETTINGS = config.Damping()
@@ -72,8 +70,6 @@ def test_a_damped_pair_of_members_leaves_an_impaired_path_when_quorum_is_lost_an
             world.pass_time(3, UP)
         assert world.path == "backup"
         assert world.failover.damping.reusable_in(PAIR, world.now) > 60
-        impaired = Verdict("link", "a--b/backup", "degraded", Severity.WARNING, "loss 30 %", (), world.now)
-        world.links[PAIR, "backup"] = impaired
         if quorum:
             world.quorum_lost_since = world.now
         early, late = moves(world.pass_time(2, UP, DEGRADED)), moves(world.pass_time(3, UP, DEGRADED))
@@ -150,7 +146,7 @@ def test_a_restart_forgets_nothing() -> None:
         world.pass_time(20, DOWN)
         world.pass_time(20, UP)
     saved = msgspec.json.encode(world.failover.snapshot(world.now))
-    other = Failover(world.failover.settings)
+    other = Failover(world.failover.settings, world.failover.links)
     # Another life of the machine: its monotonic clock begins anew.
     other.restore(msgspec.json.decode(saved, type=Memory), 3.0)
     before, after = world.failover.damping, other.damping

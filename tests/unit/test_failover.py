@@ -13,13 +13,11 @@ from share import examples
 from unit import fleet_builders
 from unit.pair_world import BLIND, DEGRADED, DOWN, PAIR, SUSPECT, UP, World
 from vagus_controller import config
-from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.failover import guards
 from vagus_controller.core.failover.policy import Decision, Intent
 from vagus_controller.core.leader.leadership import TAKEOVER_S, Leadership
 from vagus_controller.durations import seconds
-from vagus_controller.records import Severity
-from vagus_protocol.messages import ControllerPresence, LinkState, Observed, ObservedState
+from vagus_protocol.messages import ControllerPresence, LinkState, Observed, ObservedState, Relay
 
 
 def test_overlay_down_at_both_ends_and_backup_proven_moves() -> None:
@@ -177,7 +175,6 @@ def test_a_reflex_is_adopted_or_sent_back() -> None:
 def test_quorum_lost_moves_impaired_members_after_a_while() -> None:
     world = World(quorum_lost_for_s=3.0)
     world.both(DEGRADED)
-    world.links[PAIR, "overlay"] = Verdict("link", "a--b/overlay", "degraded", Severity.WARNING, "loss 20 %", (), 0.0)
     assert world.decide() == []
     world.quorum_lost_since = world.now - 1
     assert world.decide() == []
@@ -188,37 +185,19 @@ def test_quorum_lost_moves_impaired_members_after_a_while() -> None:
     assert "no quorum" in decision.reason
 
 
-def _judged(world: World, path: str, state: str) -> None:
-    verdict = Verdict("link", f"a--b/{path}", state, Severity.WARNING, "as a test says", (), 0.0)
-    world.links[PAIR, path] = verdict
-
-
-@pytest.mark.parametrize("backup", ["degraded", "one-way"])
-def test_quorum_lost_moves_nobody_to_a_path_that_is_no_better(backup: str) -> None:
+@pytest.mark.parametrize("backup", [DEGRADED, DOWN])
+def test_quorum_lost_moves_nobody_to_a_path_that_is_no_better(backup: LinkState) -> None:
     world = World(quorum_lost_for_s=0.0)
     world.quorum_lost_since = world.now - 10
-    _judged(world, "overlay", "degraded")
-    _judged(world, "backup", backup)
-    world.both(DEGRADED)
+    world.both(DEGRADED, backup)
     (hold,) = world.wishes()
     assert hold.kind == "hold"
     assert "no other path is better" in hold.reason
-    _judged(world, "backup", "relayed")
-    assert world.kinds() == ["failover"]
-    world.now += 1
-    world.both(DEGRADED)
-    world.decide()
+    world.figures["backup"] = {"relay": Relay.DERP}
+    (decision,) = world.pass_time(1, DEGRADED)
+    assert (decision.kind, decision.urgent) == ("failover", False)
+    world.pass_time(1, DEGRADED)
     assert world.path == "backup"
-
-
-@pytest.mark.parametrize(("overlay", "urgent"), [("degraded", False), ("one-way", True)])
-def test_a_path_that_goes_one_way_only_is_left_in_haste_when_quorum_is_lost(overlay: str, urgent: bool) -> None:
-    world = World(quorum_lost_for_s=0.0)
-    world.quorum_lost_since = world.now - 10
-    _judged(world, "overlay", overlay)
-    world.both(DEGRADED)
-    (decision,) = world.wishes()
-    assert (decision.kind, decision.urgent) == ("failover", urgent)
 
 
 STATES = st.sampled_from([UP, DOWN, DEGRADED, SUSPECT, LinkState.UNKNOWN])
@@ -441,10 +420,10 @@ def test_a_failed_trial_restores_path_and_origin_and_waits_twice_as_long_each_ti
     # Else it may be ten.
     world.now += 530
     world.both()
-    assert f"{wording.RETRY_IN} 10 s" in world.failover.unfit(world.fleet, PAIR, "backup", world.now)
+    assert f"{wording.RETRY_IN} 10 s" in world.failover.limitation(world.fleet, PAIR, "backup", world.now)
     world.now += 10
     world.both()
-    assert not world.failover.unfit(world.fleet, PAIR, "backup", world.now)
+    assert not world.failover.limitation(world.fleet, PAIR, "backup", world.now)
 
 
 def test_a_trial_that_succeeds_clears_the_memory_of_those_that_failed() -> None:

@@ -10,10 +10,10 @@ from hypothesis import strategies as st
 
 import wording
 from unit.fleet_builders import World, event, goodbye, link, presence
-from vagus_controller.core.detect.ends import proven
 from vagus_controller.core.detect.link import Links
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.records import Severity
+from vagus_controller.text.link import unproven
 from vagus_protocol.messages import Link, LinkState, PathOffer, Relay
 
 A, B = "austin-1", "tokyo-1"
@@ -39,8 +39,9 @@ class Watch(World):
     def verdict(self, path: str = "overlay") -> Verdict:
         return self.links.evaluate(self.fleet, self.now, PAIR)[PAIR, path]
 
-    def proven(self, path: str = "overlay") -> tuple[bool, str]:
-        return proven(self.fleet, PAIR, path, self.now, 5.0)
+    def proven(self, pair: tuple[str, str] = PAIR) -> tuple[bool, str]:
+        judged = self.links.judge(self.fleet, pair, "overlay", self.now)
+        return judged.proven, unproven(judged)
 
 
 def view(peer: str, state: str, **changes: Any) -> Link:
@@ -307,7 +308,7 @@ def test_a_node_that_said_goodbye_or_was_never_heard_proves_nothing() -> None:
     world.both(view(B, "up"), view(A, "up"))
     world.tell(goodbye(B))
     assert world.proven() == (False, "tokyo-1 is offline")
-    stranger = proven(world.fleet, (A, "zurich-1"), "overlay", world.now, 5.0)
+    stranger = world.proven((A, "zurich-1"))
     assert not stranger[0]
     assert "zurich-1 never reported" in stranger[1]
 

@@ -13,11 +13,11 @@ from hypothesis import strategies as st
 import wording
 from unit.fleet_builders import World as Many
 from unit.fleet_builders import link, presence
-from unit.pair_world import BLIND, CONNECTED, DOWN, HEALTHY, PAIR, UP, World
+from unit.pair_world import BLIND, CONNECTED, DOWN, HEALTHY, PAIR, UP, World, policy
 from vagus_controller.config import Failover as Settings
 from vagus_controller.config import Quality
-from vagus_controller.core.failover.policy import Decision, Failover, Situation
-from vagus_controller.core.failover.quality import Reading
+from vagus_controller.core.detect.reading import Reading
+from vagus_controller.core.failover.policy import Decision, Situation
 from vagus_protocol.messages import PathOffer, PeerOffer, Relay
 
 AUTO = Quality(mode="auto", members="auto")
@@ -191,13 +191,13 @@ def test_an_interval_that_no_agent_has_is_survived() -> None:
     for node, peer in (PAIR, PAIR[::-1]):
         offers = tuple(PathOffer(name=path, idle_interval_s=5e-324) for path in ("overlay", "backup"))
         world.tell(presence(node, peer, paths=offers))
-    policy = Failover(Settings(quality=AUTO))
+    failover = policy(Settings(quality=AUTO))
     for _ in range(3):
         world.pass_time(2.0)
         for node, peer in (PAIR, PAIR[::-1]):
             world.report(node, links=tuple(link(peer, path, rtt_s=0.01) for path in ("overlay", "backup")))
-        policy.quality.observe(world.fleet, PAIR, ["overlay", "backup"], "overlay", False, world.now)
-    assert policy.quality.reading(PAIR, "overlay") is not None
+        failover.evaluate(world.fleet, calm_situation(), world.now, [PAIR])
+    assert failover.links.judge(world.fleet, PAIR, "overlay", world.now).figures.reading is not None
 
 
 def test_equal_loss_on_both_paths_moves_nobody_whatever_chance_makes_of_it() -> None:
@@ -274,7 +274,6 @@ def calm_situation() -> Situation:
         quorum=HEALTHY,
         quorum_lost_since=None,
         members=frozenset(),
-        links={},
         paused=lambda node: "",
     )
 
@@ -283,7 +282,7 @@ def fleet_in_trouble(share: float, count: int = 9) -> tuple[list[Decision], int]
     """All decisions of two minutes in a fleet where that share of the pairs loses packets on the overlay, and how many
     pairs there are."""
     many = Many(*(f"n{index}" for index in range(count)))
-    failover = Failover(Settings(quality=AUTO, max_moves=10_000))
+    failover = policy(Settings(quality=AUTO, max_moves=10_000))
     pairs = [(a, b) for a in many.names for b in many.names if a < b]
     bad = set(pairs[: round(share * len(pairs))])
     situation = calm_situation()
@@ -375,7 +374,7 @@ def test_of_several_better_paths_the_best_is_taken_and_of_the_proven_ones_only()
     for node, peer in (PAIR, PAIR[::-1]):
         offers = (PeerOffer(name=peer, addresses=(), paths=paths),)
         many.tell(presence(node, peers=offers, paths=tuple(PathOffer(name=path) for path in paths), site="x"))
-    failover = Failover(Settings(quality=AUTO))
+    failover = policy(Settings(quality=AUTO))
     situation = calm_situation()
     decided = []
     for _ in range(40):

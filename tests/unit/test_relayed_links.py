@@ -223,9 +223,6 @@ def test_without_quorum_members_leave_derp_only_for_a_better_path(backup: dict[s
     world = World()
     world.figures = {"overlay": DERP, "backup": backup}
     world.members, world.quorum_lost_since = frozenset(PAIR), world.now
-    world.links = {
-        (PAIR, path): each for (pair, path), each in Homes().links.verdicts.items() if pair == ALWAYS_RELAYED
-    }
     assert [each.kind for each in world.pass_time(5)] == expected
 
 

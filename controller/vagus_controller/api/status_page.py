@@ -22,7 +22,6 @@ from litestar.response import Response
 
 from vagus_controller.api.page import shell
 from vagus_controller.config import PublicStatus, StatusGroup
-from vagus_controller.core.detect.link import DEAD
 from vagus_controller.history.chart_views import Charts
 from vagus_controller.names import name_key
 from vagus_controller.views import FleetView, NodeView, Operator, PairView
@@ -91,8 +90,8 @@ def standing(fleet: FleetView, nodes: tuple[NodeView, ...]) -> Standing:
 
 
 def _is_dark(pair: PairView) -> bool:
-    """Its traffic goes by a path that carries nothing."""
-    dead = {path.path for path in pair.paths if path.verdict.state in DEAD}
+    """Its traffic goes by a path that does not carry it."""
+    dead = {path.path for path in pair.paths if path.unusable}
     return bool(dead & set(pair.observed))
 
 

@@ -24,7 +24,6 @@ import msgspec
 from msgspec.structs import replace
 
 from vagus_controller.config import Config
-from vagus_controller.core.detect import ends
 from vagus_controller.core.detect.certificates import Certificates
 from vagus_controller.core.detect.link import Links
 from vagus_controller.core.detect.liveness import Liveness
@@ -63,6 +62,7 @@ from vagus_protocol.messages import (
     Report,
 )
 from vagus_protocol.signing import open_sealed
+from vagus_protocol.usability import ALIVE
 
 __all__ = ["TICK_S", "Brain", "Outbox"]
 
@@ -103,7 +103,6 @@ class Brain:
         self.session = session
         self.removed = set(removed)
         self.fleet = Fleet(config, removed)
-        self.failover = Failover(config.failover)
         self.leadership = leadership.Leadership(config.name, session)
         self.pauses = Pauses()
         self.outbox = outbox
@@ -114,6 +113,7 @@ class Brain:
         self._thresholds = Thresholds(config.thresholds, self.fleet.site_of)
         self.liveness = Liveness(config)
         self.links = Links(config, self._thresholds)
+        self.failover = Failover(config.failover, self.links)
         self.quorum = Quorum(config)
         self.load = LoadDetector(config, self._thresholds)
         self.machines = Machines(self._thresholds)
@@ -147,7 +147,7 @@ class Brain:
         self._thresholds.reconfigure(config.thresholds)
         self.failover.reconfigure(config.failover)
         self.liveness.reconfigure(config.liveness.blind_share)
-        self.links.reconfigure(config.failover.confirm_within_s)
+        self.links.reconfigure(config.failover)
         self.load.reconfigure(config)
         if self.fleet.connected:
             self.announce()
@@ -519,7 +519,7 @@ class Brain:
             self.handover.tick(now)
             for node, roster in self.rosters.due(self.leadership.epoch):
                 self._send_roster(node, roster)
-        self.failover.quality.timers = self.quorum.timers
+        self.links.members, self.links.timers = self.members(), self.quorum.timers
         observed = {name: state.observed for name, state in self.fleet.nodes.items() if state.observed is not None}
         alone = [ordered(name, peer) for name, each in observed.items() for peer in each.reflex]
         self._decide(now, dict.fromkeys((*self.links.judged, *self.failover.due(self.fleet), *alone)))
@@ -555,7 +555,6 @@ class Brain:
             quorum=quorum,
             quorum_lost_since=quorum.since if quorum.state == "lost" else None,
             members=self.members(),
-            links=self.links.verdicts,
             paused=lambda node: self.pauses.on(self.fleet, node),
             busy=self.plans.busy(now),
             planned=self.plans.executor.planned,
@@ -585,11 +584,14 @@ class Brain:
         return self.failover.limitation(self.fleet, step.pair, step.path, now)
 
     def dead(self, plan: Plan, step: Decision, now: float) -> bool:
-        """Whether the path that is left is dead by its ends' words; one that was dead is so until an end says more."""
+        """Whether the path that is left is nothing to go back to; one that was dead is so until an end says more."""
         if step.was == step.path:
             return False
-        dead = ends.still_down if plan.urgent else ends.down
-        return bool(dead(self.fleet, step.pair, step.was, now, self.config.failover.confirm_within_s))
+        left = self.links.judge(self.fleet, step.pair, step.was, now)
+        if left.defect is not None:
+            tried = self.links.judge(self.fleet, step.pair, step.path, now)
+            return not tried.unusable or tried.usability > left.usability
+        return left.dead or (plan.urgent and not any(end is not None and end.link.state in ALIVE for end in left.ends))
 
     def silent(self, node: str, now: float) -> bool:
         """Whether a node that was heard is not any more: it is late, or offline."""

@@ -114,7 +114,7 @@ class Commands:
             for step in choice.steps
         ]
         failover, fleet = self._brain.failover, self._brain.fleet
-        dead = {step.pair for step in steps if failover.down(fleet, step.pair, step.was, now)}
+        dead = {step.pair for step in steps if failover.links.judge(fleet, step.pair, step.was, now).unusable}
         executor = self._brain.plans.executor
         plan = Plan(
             id=0 if ask.dry_run else executor.new_id(),

@@ -5,13 +5,17 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from vagus_controller.core.brain import Brain
-from vagus_controller.core.failover.decision import Situation
+from vagus_controller.core.detect.judgement import Judgement
+from vagus_controller.core.failover.decision import Candidate, Situation
 from vagus_controller.core.failover.guards import busy, guards, recommended
-from vagus_controller.core.failover.policy import Failover, Intent
+from vagus_controller.core.failover.policy import Failover, Intent, Paths, preferred
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.fleet.node import LinkSeen
 from vagus_controller.core.fleet.pair import pair_named
 from vagus_controller.durations import seconds
+from vagus_controller.text.link import describe, failure, impairments, reading
+from vagus_controller.text.phrases import ms
+from vagus_controller.text.policy import unproven
 from vagus_controller.views import CheckView
 
 
@@ -29,11 +33,11 @@ def explain_pair(brain: Brain, name: str, now: float) -> tuple[CheckView, ...]:
 
 def explain(failover: Failover, fleet: Fleet, situation: Situation, pair: Pair, now: float) -> tuple[CheckView, ...]:
     """The intent, every path, what the pair wants, every guard. Changes nothing."""
-    paths = fleet.paths_of(pair)
+    paths = failover.candidates(fleet, pair, now)
     intent = failover.intent(fleet, pair)
     checks = [_assigned(intent, now)]
     for path in paths:
-        checks += _path(failover, fleet, situation, pair, path, intent, now)
+        checks += _path(failover, fleet, situation, paths[path], intent, now)
     if len(paths) < 2:
         checks.append(_info("next move", "there is no other path that both ends name"))
         return tuple(checks)
@@ -48,33 +52,66 @@ def _assigned(intent: Intent, now: float) -> CheckView:
 
 
 def _path(
-    failover: Failover, fleet: Fleet, situation: Situation, pair: Pair, path: str, intent: Intent, now: float
+    failover: Failover, fleet: Fleet, situation: Situation, candidate: Candidate, intent: Intent, now: float
 ) -> Iterator[CheckView]:
+    link, trial = candidate
+    pair, path = link.pair, link.path
     for node, peer in (pair, pair[::-1]):
         yield _info(f"{path} at {node}", _told(fleet.link(node, peer, path), now))
-    unfit = failover.unfit(fleet, pair, path, now)
-    yield _check(f"{path} proven", unfit, "from both ends")
-    down = failover.down(fleet, pair, path, now)
-    yield _check(f"{path} alive", "; ".join(down), "not down at both ends")
-    dead = bool(failover.down(fleet, pair, intent.path, now))
-    trials = failover.trials.words(pair, path, now, dead=dead)
-    if trials:
-        yield _info(f"{path} trials", trials)
+    yield _check(f"{path} proven", unproven(candidate), "from both ends")
+    yield _check(f"{path} alive", "; ".join(failure(link)) if link.unusable else "", "not down at both ends")
+    if trial is not None:
+        times = "its last trial" if trial.failures == 1 else f"its last {trial.failures} trials"
+        when = f"tried again in {seconds(trial.retry_s)}" if trial.retry_s else "it may be tried again"
+        yield _info(f"{path} trials", f"failed {times}, {seconds(trial.ago_s)} ago: {trial.reason}; {when}")
     quality = failover.quality
     if quality.mode(situation.members.issuperset(pair)) == "off":
         return
-    reading = quality.reading(pair, path)
-    if reading is None:
-        yield _info(f"{path} quality", "not measured yet")
+    figures = reading(link.figures.reading)
+    if link.figures.reading is None:
+        yield _info(f"{path} quality", figures)
         return
-    troubles = quality.troubles(pair, path)
-    unease = quality.unease(pair, path)
-    soon = f"{' and '.join(unease)}, not for long enough to count; " if unease and not troubles else ""
-    block = f"{' and '.join(troubles)}; {reading.words()}" if troubles else ""
-    yield _check(f"{path} quality", block, soon + reading.words())
+    wrong = impairments(link.figures, quality.unease(pair, path))
+    passed = f"{wrong}, not for long enough to count; {figures}" if wrong else figures
+    yield _check(f"{path} quality", f"{wrong}; {figures}" if quality.troubles(pair, path) else "", passed)
     if path != intent.path and quality.unease(pair, intent.path):
-        better = quality.why_not(pair, path, intent.path)
-        yield _check(f"{path} better", better, f"than {intent.path}, by the margin and for long enough")
+        block = _not_better(failover, link, failover.links.judge(fleet, pair, intent.path, now))
+        yield _check(f"{path} better", block, f"than {intent.path}, by the margin and for long enough")
+
+
+def _not_better(failover: Failover, link: Judgement, here: Judgement) -> str:
+    quality, pair, path = failover.quality, link.pair, link.path
+    if quality.has_been_better(pair, path, here.path):
+        return ""
+    if quality.is_better(pair, path, here.path):
+        return f"{path} has not been better for long enough"
+    if worse := [kind for kind in quality.unease(pair, path) if kind not in quality.unease(pair, here.path)]:
+        return f"{path} {impairments(link.figures, worse)}"
+    reach = " against ".join(ms(each.figures.reading.reach_s) for each in (link, here) if each.figures.reading)
+    return f"{path} is not better by {failover.settings.quality.margin:.0%}: 99 of 100 messages within {reach}"
+
+
+def _failback(failover: Failover, paths: Paths, here: Judgement, intent: Intent) -> Iterator[str]:
+    """How far the pair is on its way to the first path, or to the next best."""
+    if intent.origin == "operator" and intent.path != next(iter(paths)):
+        yield f"an operator switched it to {intent.path}: fail it back by hand"
+    for path in preferred(list(paths), intent):
+        home = paths[path]
+        match failover.failback_blocker(home, here):
+            case "unproven":
+                why = unproven(home)
+            case "unhealthy":
+                why = describe(home.link)[0]
+            case "impaired":
+                wrong = impairments(home.link.figures, failover.quality.unease(here.pair, path))
+                why = f"it {wrong}, and {here.path} is better"
+            case None:
+                good_s = failover.good_for_s(here.pair, path, here.at) or 0.0
+                hold_s, usual = failover.damping.hold_s(here.pair), failover.settings.failback_hold_s
+                longer = f", more than {seconds(usual)} since the last failback did not last" if hold_s > usual else ""
+                yield f"{path} has been good for {seconds(good_s)} of {seconds(hold_s)}{longer}"
+                return
+        yield f"{path} is not good enough to fail back to: {why}"
 
 
 def _wish(
@@ -83,8 +120,9 @@ def _wish(
     if intent.trial_from:
         yield _info("next move", "none while a move is on trial")
         return
-    wish = failover.wish(fleet, situation, pair, now)
-    failback = failover.failback_words(fleet, pair, now)
+    paths = failover.candidates(fleet, pair, now)
+    wish = failover.wish(fleet, situation, pair, paths, now)
+    failback = "; ".join(_failback(failover, paths, failover.links.judge(fleet, pair, intent.path, now), intent))
     if failback:
         yield _info("failback", failback)
     if wish is None:

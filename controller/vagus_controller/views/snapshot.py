@@ -7,14 +7,16 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from vagus_controller.core.brain import Brain
-from vagus_controller.core.detect.ends import proven_by
+from vagus_controller.core.detect.judgement import UNUSABLE, Condition
 from vagus_controller.core.detect.quorum import Quorum
 from vagus_controller.core.detect.verdict import RANK, Verdict
+from vagus_controller.core.failover.decision import Candidate
 from vagus_controller.core.failover.policy import Pair
-from vagus_controller.core.fleet.connection import connection
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.records import IncidentBrief, Severity
+from vagus_controller.text.link import FAILURE
 from vagus_controller.text.phrases import count, some_of
+from vagus_controller.text.policy import unproven
 from vagus_controller.views import (
     AgentView,
     FleetView,
@@ -156,14 +158,19 @@ def summary(
     impaired = brain.links.dead()
     moved = sorted(pair for pair, intent in brain.failover.intents.items() if intent.origin != "default")
     stuck = brain.failover.stuck()
+    defective = _defective(brain, now)
+    for (in_use, what), pairs in defective.items():
+        text = f"{_pairs(pairs)}: {what}" + (", so traffic is lost" if in_use else "")
+        parts.append((Severity.CRITICAL if in_use else Severity.WARNING, text))
+    named = {*impaired, *(pair for pairs in defective.values() for pair in pairs)}
     if impaired:
         covered = all(pair in moved and pair not in stuck for pair in impaired)
         text = f"{_pairs(impaired)} {'has' if len(impaired) == 1 else 'have'} a dead path"
         parts.append((Severity.WARNING, text + (", traffic uses another" if covered else "")))
     elif moved:
-        text = f"{_pairs(moved)} {'is' if len(moved) == 1 else 'are'} on backup, and all paths work"
-        parts.append((Severity.INFO, text))
-    doubtful = [pair for pair in brain.links.hindered() if pair not in impaired]
+        text = f"{_pairs(moved)} {'is' if len(moved) == 1 else 'are'} on backup"
+        parts.append((Severity.INFO, text if brain.links.hindered() else f"{text}, and all paths work"))
+    doubtful = [pair for pair in brain.links.hindered() if pair not in named]
     if riding := [pair for pair in doubtful if _rides(brain, pair)]:
         text = (
             f"{_pairs(riding)} {'is' if len(riding) == 1 else 'are'} not protected: Tailscale uses the backup network"
@@ -204,10 +211,24 @@ def summary(
     return "; ".join(text for _, text in parts[:3]), parts[0][0]
 
 
+def _defective(brain: Brain, now: float) -> dict[tuple[bool, str], list[Pair]]:
+    """(whether traffic uses it, what is wrong) → the pairs with a path that passes probes but not all traffic."""
+    found: dict[tuple[bool, str], list[Pair]] = {}
+    for pair in brain.links.hindered():
+        for path in brain.fleet.paths_of(pair):
+            verdict = brain.links.verdicts.get((pair, path))
+            if verdict is None or verdict.state not in UNUSABLE:
+                continue
+            if defect := brain.links.judge(brain.fleet, pair, path, now).defect:
+                in_use = brain.failover.intent(brain.fleet, pair).path == path
+                found.setdefault((in_use, f"{path} {FAILURE[defect.usability]}"), []).append(pair)
+    return found
+
+
 def _rides(brain: Brain, pair: Pair) -> bool:
     """Whether the pair's paths would fail together."""
     found = (brain.links.verdicts.get((pair, path)) for path in brain.fleet.paths_of(pair))
-    return any(verdict is not None and verdict.state == "riding-backup" for verdict in found)
+    return any(verdict is not None and verdict.state == Condition.RIDING_BACKUP for verdict in found)
 
 
 def _held(brain: Brain, at: float) -> str:
@@ -320,22 +341,17 @@ def _pair(brain: Brain, pair: Pair, now: float) -> PairView:
         origin=intent.origin,
         reason=reason,
         since_s=max(now - intent.since, 0.0) if intent.since else now - brain.started,
-        paths=tuple(_path(brain, pair, path, now) for path in fleet.paths_of(pair)),
+        paths=tuple(_path(brain, each, now) for each in failover.candidates(fleet, pair, now).values()),
         drill=brain.drills.last.get(pair),
     )
 
 
-def _path(brain: Brain, pair: Pair, path: str, now: float) -> PathView:
+def _path(brain: Brain, candidate: Candidate, now: float) -> PathView:
+    pair, path, connected = candidate.link.pair, candidate.link.path, candidate.link.connection
     verdict = brain.links.verdicts.get((pair, path))
     fleet, (a, b) = brain.fleet, pair
-    words = (fleet.link(a, b, path), fleet.link(b, a, path))
-    fit, why_not = proven_by(fleet, pair, path, words, now, brain.config.failover.proven_within_s)
-    # Small packets still pass, and a pair may move there from a path that is dead.
-    if fit and verdict is not None and verdict.state == "black-hole":
-        fit, why_not = False, verdict.reason
     offers = [state.path_offer(path) for node in pair if (state := fleet.nodes.get(node)) is not None]
-    first, second = words
-    connected = connection((fleet.believed(a, b, path, now), fleet.believed(b, a, path, now)))
+    first, second = fleet.link(a, b, path), fleet.link(b, a, path)
     return PathView(
         path=path,
         verdict=shown(verdict, now) if verdict is not None else _not_looked_at(pair, path),
@@ -343,8 +359,9 @@ def _path(brain: Brain, pair: Pair, path: str, now: float) -> PathView:
             LinkEnd(node=a, link=first.link if first is not None else None),
             LinkEnd(node=b, link=second.link if second is not None else None),
         ),
-        proven=fit,
-        unproven=why_not,
+        proven=candidate.proven,
+        unproven="" if candidate.proven else unproven(candidate),
+        unusable=verdict is not None and verdict.state in UNUSABLE,
         idle_interval_s=fleet.every_s(pair, path),
         metered=any(offer is not None and offer.metered for offer in offers),
         transport=connected.transport,

@@ -38,7 +38,7 @@ export function advice(fleet, joins = false) {
   const uneasy = pairs.filter(needsAttention);
   const asked = uneasy.filter((pair) => pair.status === 'recommended');
   if (asked.length) say('warning', `Approve or ignore ${plural(asked.length, 'recommended move')}: ${pairNames(asked)}.`, '/failover');
-  const stuck = uneasy.filter((pair) => pair.status === 'waiting' && dark(pair));
+  const stuck = uneasy.filter((pair) => dark(pair) && (pair.status === 'waiting' || pair.paths.some((path) => path.verdict.state === 'diverted')));
   for (const [some, first, then] of [
     [stuck.filter(lost), 'Restore a path of', ''],
     [stuck.filter((pair) => !lost(pair)), 'Traffic of', ' is on a dead path and cannot move'],

@@ -41,8 +41,8 @@ const worksRelayed = (path) => path.verdict.severity === 'ok' && path.transport 
 export const pathShape = (path) => (worksRelayed(path) ? 'relayed' : path.verdict.state);
 export const pathState = (path) => (worksRelayed(path) ? 'up' : path.verdict.state.replaceAll('-', ' '));
 
-// A path that carries nothing for this pair: down, or one way only.
-export const dead = (path) => ['down', 'one-way', 'direct-but-dead'].includes(path.verdict.state);
+// A path that loses some or all of this pair's traffic, as the controller judges it.
+export const dead = (path) => path.unusable;
 
 // Whether the pair is cut off: its traffic is on a dead path, or there is no other.
 export const dark = (pair) => pair.paths.some((path) => dead(path) && senders(pair, path.path).length > 0) || lost(pair);
@@ -51,7 +51,12 @@ export const dark = (pair) => pair.paths.some((path) => dead(path) && senders(pa
 export const lost = (pair) => pair.paths.length > 0 && pair.paths.every(dead);
 
 // Why its traffic cannot leave a dead path, in a line; the pair's page has the evidence.
-export const blocker = (pair) => (lost(pair) ? `${pair.paths.length > 1 ? `${pair.paths.map(({ path }) => path).join(' and ')} are` : `${home(pair)} is`} dead` : pair.reason);
+export function blocker(pair) {
+  const answers = (path) => path.ends.every(({ link }) => link?.state === 'up' || link?.state === 'degraded');
+  const defective = pair.paths.find((path) => dead(path) && answers(path));
+  if (defective && !covered(pair)) return `${defective.path}: ${defective.verdict.reason}`;
+  return lost(pair) ? `${pair.paths.length > 1 ? `${pair.paths.map(({ path }) => path).join(' and ')} are` : `${home(pair)} is`} dead` : pair.reason;
+}
 
 // Whether a path that carries nothing now could take over.
 export const covered = (pair) => pair.paths.some((path) => path.path !== pair.assigned && path.proven && !dead(path));

@@ -1,156 +1,116 @@
-"""What the two ends of a link say of a path, taken together: the one judgement of a path that is dead, proven, or good
-enough to go back to. The page, failovers, trials and drills all ask here.
+"""What the newest reports of a link's two ends establish by themselves, for `link_judge.py`.
 
-| an end says | the other | the path is |
+| one end | the other | the link |
 | --- | --- | --- |
-| down | down, by its own word or as the first end hears it over another path | dead |
-| down, for `confirm_within_s` | is silent or never had a reply, and the first end does not hear otherwise | dead |
-| replies within `proven_within_s` | the same | proven |
-
-Each answer is words: "" or () is no.
+| down | down, by its own report or as the first end hears over another path | is dead |
+| down, for `confirm_within_s` | is silent or never had a reply, and the first end does not hear otherwise | is dead |
+| has a reply within `proven_within_s` | the same; or it is silent, and its probes call the link up | answers |
 """
 
 from __future__ import annotations
 
 from typing import Final
 
+from vagus_controller.core.detect.judgement import Defect, Ends, Lack, MissingProof, Outage, Overload, Witness
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.fleet.node import LinkSeen
-from vagus_controller.durations import seconds
-from vagus_protocol.messages import LinkState, Relay
+from vagus_protocol.messages import LinkState
+from vagus_protocol.usability import ALIVE, Usability, ceiling, is_black_hole
 
-ALIVE: Final = (LinkState.UP, LinkState.DEGRADED)
-RELAYED: Final = (Relay.DERP, Relay.PEER_RELAY)
-# A slow (metered) path is proven by a reply as old as this many of its idle probes.
+# A link that is seldom probed is proven by a reply as old as this many of its intervals.
 _PROBES: Final = 2.5
+# An end is slow to answer when its agent is so late, so many tasks wait for each core, or CPU pressure is so high.
+_LATE_S: Final = 0.1
+_TASKS_PER_CORE: Final = 3.0
+_STARVED: Final = 0.6
 
-Ends = tuple[LinkSeen | None, LinkSeen | None]
+
+def of(fleet: Fleet, pair: Pair, path: str, now: float) -> Ends:
+    a, b = pair
+    return fleet.believed(a, b, path, now), fleet.believed(b, a, path, now)
 
 
-def down(fleet: Fleet, pair: Pair, path: str, now: float, confirm_within_s: float) -> tuple[str, ...]:
-    """("is down …", evidence …) when the path is dead."""
-    ends = (fleet.believed(*pair, path, now), fleet.believed(*pair[::-1], path, now))
+def confirmed_outage(ends: Ends, now: float, confirm_within_s: float) -> Outage | None:
     for index, here in enumerate(ends):
         if here is None or here.link.state is not LinkState.DOWN:
             continue
-        there, node, other = ends[1 - index], pair[index], pair[1 - index]
-        said = f"{node}: {here.link.reason}"
+        there = ends[1 - index]
         if there is not None and there.link.state is LinkState.DOWN:
-            return "is down at both ends", said, f"{other}: {there.link.reason}"
+            return Outage(index, Witness.AGREES)
         if here.link.peer_state is LinkState.DOWN:
-            return "is down at both ends", said, f"{node} hears the same from {other}"
-        lasted = here.link.since_s + now - here.at
-        if lasted >= confirm_within_s and here.link.peer_state not in ALIVE:
+            return Outage(index, Witness.AGREES_BY_PROBE)
+        if here.link.since_s + now - here.at >= confirm_within_s and here.link.peer_state not in ALIVE:
             if there is None:
-                return f"is down as {node} sees it", said, f"{other} is silent"
+                return Outage(index, Witness.SILENT)
             if there.link.state is LinkState.UNKNOWN:
-                return f"is down as {node} sees it", said, f"{other} never had a reply"
-    return ()
+                return Outage(index, Witness.NEVER_ANSWERED)
+    return None
 
 
-def still_down(fleet: Fleet, pair: Pair, path: str, now: float, confirm_within_s: float) -> bool:
-    """Whether a path that was dead is so: until an end says more."""
-    if down(fleet, pair, path, now, confirm_within_s):
-        return True
-    ends = (fleet.believed(*pair, path, now), fleet.believed(*pair[::-1], path, now))
-    return not any(end is not None and end.link.state in ALIVE for end in ends)
-
-
-def first_sign(fleet: Fleet, pair: Pair, path: str, now: float) -> str:
-    """Which end is silent, or calls the path down, whatever the other says. A suspicion is none yet: its end tells
-    within a moment what comes of it, and on a busy machine most come to nothing."""
-    for node, peer in (pair, pair[::-1]):
-        seen = fleet.believed(node, peer, path, now)
+def missing_proof(
+    fleet: Fleet, pair: Pair, path: str, ends: Ends, now: float, within_s: float
+) -> tuple[MissingProof, ...]:
+    missing = []
+    for index, seen in enumerate(ends):
         if seen is None:
-            return f"{node} is silent"
-        if seen.link.state is LinkState.DOWN:
-            return f"{path} is down at {node} ({seen.link.reason or 'no reason given'})"
-    return ""
+            if not _vouches(ends[1 - index], now, within_s):
+                missing.append(_absence(fleet, pair, path, index, now))
+        elif seen.link.state in (LinkState.DOWN, LinkState.SUSPECT):
+            missing.append(MissingProof(index, Lack.NOT_UP))
+        elif seen.link.state is LinkState.UNKNOWN or seen.link.proven_s is None:
+            missing.append(MissingProof(index, Lack.NO_REPLY))
+        elif (age_s := seen.link.proven_s + now - seen.at) >= within_s:
+            limit_s = max(within_s, _PROBES * (fleet.nodes[pair[index]].every_s(path, seen.link) or 0.0))
+            if age_s >= limit_s:
+                missing.append(MissingProof(index, Lack.OLD_REPLY, age_s, limit_s))
+    return tuple(missing)
 
 
-def proven(fleet: Fleet, pair: Pair, path: str, now: float, within_s: float) -> tuple[bool, str]:
-    """Whether both ends had a reply over `path` within `within_s` and call it up or degraded; else (False, why not).
-
-    Packets decide: an obstacle that they passed is none. Where they did not, it is the first that is told.
-    """
-    seen = (fleet.link(*pair, path), fleet.link(*pair[::-1], path))
-    return proven_by(fleet, pair, path, seen, now, within_s)
+def _vouches(seen: LinkSeen | None, now: float, within_s: float) -> bool:
+    """Whether this end speaks for one that cannot reach the broker."""
+    if seen is None or seen.link.proven_s is None:
+        return False
+    return seen.link.state in ALIVE and seen.link.peer_state in ALIVE and seen.link.proven_s + now - seen.at < within_s
 
 
-def proven_by(fleet: Fleet, pair: Pair, path: str, words: Ends, now: float, within_s: float) -> tuple[bool, str]:
-    """The same, by what the ends said last."""
-    a, b = pair
-    missing = [
-        why
-        for node, peer, seen in ((a, b, words[0]), (b, a, words[1]))
-        if (why := _unproven_end(fleet, node, peer, path, seen, now, within_s))
-    ]
-    if not missing:
-        return True, ""
-    ends = (fleet.believed(*pair, path, now), fleet.believed(*pair[::-1], path, now))
-    known, seen = obstacles(pair, ends), "; ".join(missing)
-    return False, f"{known} ({seen})" if known else seen
-
-
-def obstacles(pair: Pair, ends: Ends) -> str:
-    """What the ends know to be in the way, each with its host and remedy; "" when neither knows any."""
-    return "; ".join(
-        f"{node}: {seen.link.obstacle}"
-        for node, seen in zip(pair, ends, strict=True)
-        if seen is not None and seen.link.obstacle
-    )
-
-
-def _unproven_end(
-    fleet: Fleet, node: str, peer: str, path: str, seen: LinkSeen | None, now: float, within_s: float
-) -> str:
-    """What is missing at `node`, "" when nothing is."""
-    state = fleet.nodes.get(node)
+def _absence(fleet: Fleet, pair: Pair, path: str, index: int, now: float) -> MissingProof:
+    state = fleet.nodes.get(pair[index])
     if state is None or state.first_seen is None:
-        return f"{node} never reported"
+        return MissingProof(index, Lack.NEVER_REPORTED)
     if state.said_goodbye:
-        return f"{node} is offline"
-    if seen is None:
-        return f"{node} reports no link to {peer} over {path}"
-    if now - seen.at > fleet.silent_after(state):
-        return f"{node} is silent for {seconds(now - seen.at)}"
-    if seen.link.state in (LinkState.DOWN, LinkState.SUSPECT):
-        return f"{node} sees {path} {seen.link.state.value}" + (f" ({seen.link.reason})" if seen.link.reason else "")
-    if seen.link.state is LinkState.UNKNOWN or seen.link.proven_s is None:
-        return f"{node} never had a reply from {peer} over {path}"
-    age = seen.link.proven_s + (now - seen.at)
-    if age < within_s:
-        return ""
-    within_s = max(within_s, _PROBES * (state.every_s(path, seen.link) or 0.0))
-    if age < within_s:
-        return ""
-    return f"{node} had its last reply over {path} {seconds(age)} ago, wanted within {seconds(within_s)}"
+        return MissingProof(index, Lack.OFFLINE)
+    last = state.link(pair[1 - index], path)
+    return MissingProof(index, Lack.NO_LINK) if last is None else MissingProof(index, Lack.SILENT, now - last.at)
 
 
-def unproven(fleet: Fleet, pair: Pair, path: str, now: float, within_s: float) -> str:
-    """Why the path is not proven from both ends: by their own words, or where one of them cannot reach us, as the other
-    hears it from that one over this very path. "" when it is."""
-    fit, why_not = proven(fleet, pair, path, now, within_s)
-    if fit:
-        return ""
-    for node, other in (pair, pair[::-1]):
-        here = fleet.believed(node, other, path, now)
-        if here is None or fleet.believed(other, node, path, now) is not None:
+def worst_defect(fleet: Fleet, pair: Pair, ends: Ends) -> Defect | None:
+    """An end reports diverted traffic on the path in use, but no other path would get that traffic either."""
+    found = []
+    for index, seen in enumerate(ends):
+        if seen is None:
             continue
-        age = fleet.proven_age(node, other, path, now)
-        if here.link.state in ALIVE and here.link.peer_state in ALIVE and age is not None and age < within_s:
-            return ""
-    return why_not
+        link = seen.link
+        if not link.diverted_to and not link.current:
+            siblings = fleet.nodes[pair[index]].links_to(link.peer)
+            seen = next((each for each in siblings if each.link.diverted_to), seen)
+        most = ceiling(is_black_hole(link.large_lost_s, link.loss_10s), link.blocked_ports)
+        if seen.link.diverted_to:
+            found.append(Defect(Usability.DIVERTED, index, seen))
+        elif most is not Usability.PROVEN:
+            found.append(Defect(most, index, seen))
+    return min(found, default=None)
 
 
-def unhealthy(fleet: Fleet, pair: Pair, home: str, current: str) -> str:
-    """Why going home would be a step down: not up at both ends, and degraded where the current path is not."""
-    for node, peer in (pair, pair[::-1]):
-        there, here = fleet.link(node, peer, home), fleet.link(node, peer, current)
-        if there is None:
-            return f"{node} reports no link over {home}"
-        if there.link.state is LinkState.UP:
+def overload(fleet: Fleet, pair: Pair, now: float) -> Overload | None:
+    for node in pair:
+        state = fleet.nodes.get(node)
+        if state is None or state.report_at is None or now - state.report_at > fleet.silent_after(state):
             continue
-        if here is None or here.link.state is not LinkState.DEGRADED:
-            return f"{node} sees {home} {there.link.state.value}"
-    return ""
+        report = state.report
+        if report is None or (system := report.system) is None:
+            continue
+        late = report.lag_s >= _LATE_S
+        starved = system.psi_cpu is not None and system.psi_cpu.some >= _STARVED
+        if late or starved or (system.runnable or 0) >= _TASKS_PER_CORE * system.cores:
+            return Overload(node, system.load1, system.cores, report.lag_s if late else None)
+    return None

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
-from vagus_controller.core.detect.ends import RELAYED
 from vagus_controller.core.detect.facts.load import Finding
+from vagus_controller.core.fleet.connection import RELAYED
 from vagus_protocol.messages import Link, LinkState, Process, Report, System
 
 # Shares of time (PSI, CPU states, a disk's work), of memory; a core.

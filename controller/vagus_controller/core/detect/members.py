@@ -16,7 +16,6 @@ from typing import Final
 
 from vagus_controller.config import Quality
 from vagus_controller.core.detect.certificates import expiring
-from vagus_controller.core.detect.ends import RELAYED
 from vagus_controller.core.detect.etcd_phrases import Phrase
 from vagus_controller.core.detect.facts.certificates import Expiring, Stage
 from vagus_controller.core.detect.facts.quorum import (
@@ -39,6 +38,7 @@ from vagus_controller.core.detect.facts.quorum import (
     Voter,
 )
 from vagus_controller.core.detect.liveness import ANSWERING, UNANSWERED, answered
+from vagus_controller.core.fleet.connection import RELAYED
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.node import LinkSeen
 from vagus_controller.records import Severity

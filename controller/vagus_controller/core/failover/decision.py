@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from typing import Literal
+from collections.abc import Callable
+from typing import Literal, NamedTuple
 
 from msgspec import Struct
 
+from vagus_controller.core.detect.judgement import Judgement
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.fleet.fleet import Pair
 from vagus_protocol.messages import Origin
@@ -27,6 +28,43 @@ class Intent(Struct, frozen=True, kw_only=True):
     drill: bool = False
 
 
+class FailedTrial(NamedTuple):
+    """The last of so many `failures` in a row. `retry_s`: until the path may be tried again."""
+
+    failures: int
+    ago_s: float
+    retry_s: float
+    reason: str
+
+
+class Candidate(NamedTuple):
+    """A path as the target of a move."""
+
+    link: Judgement
+    trial: FailedTrial | None
+
+    @property
+    def backs_off(self) -> bool:
+        return self.trial is not None and self.trial.retry_s > 0
+
+    @property
+    def proven(self) -> bool:
+        """What the page shows as proven, and what any move needs, except one that leaves an unusable path."""
+        return self.link.proven and not self.backs_off
+
+    def can_replace(self, other: Judgement) -> bool:
+        return self.link.can_replace(other) and not self.backs_off
+
+
+class NoQuorum(NamedTuple):
+    verdict: Verdict
+    lasted_s: float
+
+
+# Why a pair does not fail back to a path: it is not proven, an end does not call it up, or the path in use is better.
+FailbackBlocker = Literal["unproven", "unhealthy", "impaired"]
+
+
 class Decision(Struct, frozen=True, kw_only=True):
     """`hold` and `recommend` change nothing; the others make `path` the pair's intent. `was`: the path that is left."""
 
@@ -43,7 +81,7 @@ class Decision(Struct, frozen=True, kw_only=True):
     brief: str = ""
     # the name of the guard that holds it
     guard: str = ""
-    # no canary goes first: the path that it leaves is dead, or an agent has moved already
+    # no canary goes first: the path that it leaves is unusable, or an agent has moved already
     urgent: bool = False
     # on degraded evidence alone: the path that it leaves carries traffic, and another would carry it better
     degraded: bool = False
@@ -68,7 +106,6 @@ class Situation(Struct, frozen=True, kw_only=True):
     quorum: Verdict
     quorum_lost_since: float | None
     members: frozenset[str]
-    links: Mapping[tuple[Pair, str], Verdict]
     paused: Callable[[str], str]
     busy: str = ""
     planned: frozenset[Pair] = frozenset()

@@ -1,15 +1,15 @@
 """Which pairs move, which wait, and why.
 
-Model. The stores of truth are what each end's agent says of its own links (`Fleet`), and the intent per pair kept here:
+Model. The stores of truth are the judgement of each link (`Links.judge`), and the intent per pair kept here:
 the path that both ends are told to use. A decision becomes an intent when its trial begins (`record`), and the trial
 ends in `confirmed` or `rolled_back`; a pair on trial is left alone. Invariants, kept by construction:
 
-- a pair moves only to a path that both ends have proven within `proven_within_s`, and that has not just failed a trial;
-- it moves off a path by itself only when one end calls that path down and the other end agrees; or quorum is lost, the
-  path between two members is impaired, and the other is not as bad; or the path has been in trouble, and another better
-  by a margin, for as long as the settings say;
+- a pair moves only to a proven path that has not just failed a trial; off an unusable path also to a lesser evil;
+- it moves off a path by itself only when that is unusable; or quorum is lost, the path between two members is impaired,
+  and the other is not as bad; or the path has been impaired, and another better by a margin, for as long as the
+  settings say;
 - it goes home by itself only after a hold of a good way home; and so it does to a path that comes before its own;
-- nothing moves by itself while a guard blocks it (`guards.py`); only what leaves a dead path passes those for calm.
+- nothing moves by itself while a guard blocks it (`guards.py`); only what leaves an unusable path skips damping.
 
 `_observe` takes in what time and reports changed; what follows it (`wish`, the guards, `explain.py`) only looks.
 """
@@ -24,18 +24,27 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from vagus_controller import config
-from vagus_controller.core.detect import ends
-from vagus_controller.core.detect.link import DEAD, badness
+from vagus_controller.core.detect.judgement import Judgement, badness
+from vagus_controller.core.detect.link import Links
 from vagus_controller.core.failover.damping import Damped, Damping
-from vagus_controller.core.failover.decision import Decision, Intent, Kind, Situation
+from vagus_controller.core.failover.decision import (
+    Candidate,
+    Decision,
+    FailbackBlocker,
+    Intent,
+    Kind,
+    NoQuorum,
+    Situation,
+)
 from vagus_controller.core.failover.guards import Context, Guard, busy, guards, recommended, standing
 from vagus_controller.core.failover.quality import Quality
 from vagus_controller.core.failover.trials import Trials
 from vagus_controller.core.failover.windows import Windows
 from vagus_controller.core.fleet.fleet import Fleet, Pair
-from vagus_controller.durations import seconds
 from vagus_controller.records import Severity
-from vagus_protocol.messages import Origin
+from vagus_controller.text import policy as text
+from vagus_protocol.messages import LinkState, Origin
+from vagus_protocol.usability import Usability
 
 __all__ = ["Decision", "Failover", "Intent", "Kind", "Memory", "Pair", "Situation"]
 
@@ -43,6 +52,10 @@ __all__ = ["Decision", "Failover", "Intent", "Kind", "Memory", "Pair", "Situatio
 # turn to learn what is usual.
 _MOST_AGAIN: Final = 1000
 _MOST_SAMPLED: Final = 100
+
+
+# The paths of one pair, in the order of preference.
+Paths = dict[str, Candidate]
 
 
 class Memory(Struct, frozen=True, kw_only=True):
@@ -53,15 +66,16 @@ class Memory(Struct, frozen=True, kw_only=True):
 
 
 class Failover:
-    def __init__(self, settings: config.Failover) -> None:
+    def __init__(self, settings: config.Failover, links: Links) -> None:
         self.settings = settings
+        self.links = links
         self.intents: dict[Pair, Intent] = {}
         # pair → each path that comes before its own → since when that has been good without a break
         self._good_since: dict[Pair, dict[str, float]] = {}
         self._moves: deque[float] = deque()
         self.trials = Trials()
         self.damping = Damping(settings.damping, settings.failback_hold_s)
-        self.quality = Quality(settings.quality)
+        self.quality = Quality(settings.quality, links)
         self.windows = Windows(settings.windows)
         # pair → when it last moved, or wanted to, on degraded evidence alone
         self._degraded: dict[Pair, float] = {}
@@ -87,6 +101,15 @@ class Failover:
             return known
         paths = fleet.paths_of(pair)
         return Intent(path=paths[0] if paths else "")
+
+    def candidates(self, fleet: Fleet, pair: Pair, now: float) -> Paths:
+        links = {path: self.links.judge(fleet, pair, path, now) for path in fleet.paths_of(pair)}
+        in_use = links.get(self.intent(fleet, pair).path)
+        dead = in_use is not None and in_use.unusable
+        return {
+            path: Candidate(link, None if link is in_use else self.trials.last_failure(pair, path, now, dead=dead))
+            for path, link in links.items()
+        }
 
     def trying(self, pair: Pair, path: str) -> bool:
         """Whether the pair is on trial for that path."""
@@ -196,7 +219,7 @@ class Failover:
         self.intents[pair] = Intent(
             path=intent.trial_from,
             origin=intent.trial_from_origin,
-            reason=f"the move to {intent.path} was rolled back: {reason}",
+            reason=text.rolled_back(intent.path, reason),
             since=now,
         )
 
@@ -248,7 +271,7 @@ class Failover:
             known = self.intents.get(pair)
             if away and (known is None or known.path != away[0][1]):
                 node, path = away[0]
-                reason = f"{node} uses {path} {'by itself' if alone else 'already'}: taken over as it stands"
+                reason = text.found(node, path, alone=alone)
                 origin: Origin = "reflex" if alone else "auto"
                 found = Decision(kind="adopt", pair=pair, path=path, origin=origin, reason=reason)
                 self._settle(found, now)
@@ -268,232 +291,132 @@ class Failover:
         known = self.intents.get(pair)
         return known is not None and known.trial_from != ""
 
-    def _look(self, fleet: Fleet, situation: Situation, pair: Pair, now: float) -> Decision | None:
-        self._observe(fleet, situation, pair, now)
-        return self.wish(fleet, situation, pair, now)
+    def _in_use(self, fleet: Fleet, pair: Pair, paths: Paths, now: float) -> Candidate:
+        """The assigned path, even if an end no longer offers it."""
+        path = self.intent(fleet, pair).path
+        return paths.get(path) or Candidate(self.links.judge(fleet, pair, path, now), None)
 
-    def _observe(self, fleet: Fleet, situation: Situation, pair: Pair, now: float) -> None:
+    def _look(self, fleet: Fleet, situation: Situation, pair: Pair, now: float) -> Decision | None:
+        if len(fleet.paths_of(pair)) < 2:
+            return None
+        for path in fleet.paths_of(pair):
+            self.links.measure(fleet, pair, path, now)
+        paths = self.candidates(fleet, pair, now)
+        self._observe(fleet, situation, pair, paths, now)
+        return self.wish(fleet, situation, pair, paths, now)
+
+    def _observe(self, fleet: Fleet, situation: Situation, pair: Pair, paths: Paths, now: float) -> None:
         """Take in how the pair's paths do, and since when those that come before its own have been good."""
-        paths = fleet.paths_of(pair)
-        if len(paths) < 2:
-            return
-        intent = self.intent(fleet, pair)
-        self.quality.observe(fleet, pair, paths, intent.path, situation.members.issuperset(pair), now)
+        intent, here = self.intent(fleet, pair), self._in_use(fleet, pair, paths, now).link
+        links = {path: each.link for path, each in paths.items()}
+        self.quality.observe(fleet, pair, links, intent.path, situation.members.issuperset(pair))
         good = self._good_since.pop(pair, {})
-        before = _before(paths, intent)
+        before = preferred(list(paths), intent)
         for path in before:
-            if not self._failback_blocker(fleet, pair, path, intent.path, now):
+            if not self.failback_blocker(paths[path], here):
                 good.setdefault(path, now)
-            elif good.pop(path, None) is not None and path == paths[0] and self.down(fleet, pair, path, now):
+            elif good.pop(path, None) is not None and path == before[0] and links[path].unusable:
                 self.damping.died(pair, now)
         if before and good:
             self._good_since[pair] = good
 
-    def wish(self, fleet: Fleet, situation: Situation, pair: Pair, now: float) -> Decision | None:
+    def wish(self, fleet: Fleet, situation: Situation, pair: Pair, paths: Paths, now: float) -> Decision | None:
         """What should happen to the pair if nothing stood in the way; a hold where no path is fit to go to."""
-        paths = fleet.paths_of(pair)
-        if len(paths) < 2:
-            return None
-        intent = self.intent(fleet, pair)
-        down = self.down(fleet, pair, intent.path, now)
-        alone = self._reflex(fleet, situation, pair, paths, intent, now)
+        intent, here = self.intent(fleet, pair), self._in_use(fleet, pair, paths, now).link
+        alone = self._reflex(fleet, situation, paths, here, intent)
         wish: Decision | None
-        dead = bool(down)
         if alone is not None and alone.kind == "adopt":
-            why = f"; {intent.path} {down[0]}" if down else ""
-            wish = replace(alone, reason=alone.reason + why, evidence=down[1:])
-        elif down:
-            wish = self._escape(fleet, pair, paths, intent, down, now, dead=True)
-        elif impaired := self._impaired(fleet, situation, pair, intent.path, now):
-            better = [path for path in paths if _rank(situation, pair, path) < _rank(situation, pair, intent.path)]
-            # What goes one way only carries nothing.
-            dead = _state(situation, pair, intent.path) in DEAD
-            wish = replace(self._escape(fleet, pair, better, intent, impaired, now, dead=dead), quorumless=True)
+            wish = alone
+        elif _must_leave(here, intent):
+            wish = _escape(paths, here, intent)
+        elif without_quorum := self._costs_quorum(situation, paths, here, now):
+            wish = replace(_escape(paths, here, intent, without_quorum), quorumless=True)
         else:
-            wish = (
-                alone
-                or self._relief(fleet, pair, paths, intent, now)
-                or self._failback(fleet, pair, paths, intent, now)
-            )
+            wish = alone or self._relief(paths, here, intent) or self._failback(pair, paths, intent, now)
         if wish is None:
             return None
-        urgent = dead or wish.kind in ("adopt", "revert", "hold")
+        urgent = here.unusable or wish.kind in ("adopt", "revert", "hold")
         return replace(wish, was=intent.path, automatic=True, urgent=urgent)
 
-    def _escape(
-        self,
-        fleet: Fleet,
-        pair: Pair,
-        paths: list[str],
-        intent: Intent,
-        trouble: tuple[str, ...],
-        now: float,
-        *,
-        dead: bool,
-    ) -> Decision:
-        """To the first of `paths` that is fit; a hold when none is."""
-        why_not = []
-        for path in paths:
-            if path == intent.path:
-                continue
-            unfit = self.unfit(fleet, pair, path, now)
-            if not unfit:
-                reason = f"{intent.path} {trouble[0]}; {path} is proven from both ends"
-                return self._to(fleet, pair, path, reason, trouble[1:])
-            why_not.append(f"{path} is not proven, because {unfit}")
-        reason = f"{intent.path} {trouble[0]}, but " + ("; ".join(why_not) or "no other path is better")
-        return Decision(
-            kind="hold",
-            pair=pair,
-            path=intent.path,
-            origin=intent.origin,
-            reason=reason,
-            brief=f"{intent.path} is {'dead' if dead else 'impaired'} and no other path is proven",
-        )
-
-    def _to(self, fleet: Fleet, pair: Pair, path: str, reason: str, evidence: tuple[str, ...] = ()) -> Decision:
-        """An automatic move off a path that should be left."""
-        home = path == fleet.paths_of(pair)[0]
-        return Decision(
-            kind="failback" if home else "failover",
-            pair=pair,
-            path=path,
-            origin="default" if home else "auto",
-            reason=reason,
-            evidence=evidence,
-        )
-
-    def down(self, fleet: Fleet, pair: Pair, path: str, now: float) -> tuple[str, ...]:
-        """Why the path counts as dead, and evidence; empty when it does not."""
-        return ends.down(fleet, pair, path, now, self.settings.confirm_within_s)
-
-    def _impaired(self, fleet: Fleet, situation: Situation, pair: Pair, path: str, now: float) -> tuple[str, ...]:
-        """Why two members should leave `path` though it is not dead, with evidence: it is impaired and quorum lost."""
+    def _costs_quorum(self, situation: Situation, paths: Paths, here: Judgement, now: float) -> NoQuorum | None:
+        """Whether two members should leave a path that is only impaired, because quorum is lost."""
         since = situation.quorum_lost_since
-        if since is None or now - since < self.settings.quorum_lost_for_s or not situation.members.issuperset(pair):
-            return ()
-        verdict = situation.links.get((pair, path))
-        if verdict is None or not _rank(situation, pair, path):
-            return ()
-        if verdict.severity is Severity.OK and not self._beats_relay(fleet, situation, pair, path, now):
-            return ()
-        return (
-            f"is {verdict.state} and etcd has no quorum for {now - since:.1f} s",
-            verdict.reason,
-            situation.quorum.reason,
-        )
+        if since is None or now - since < self.settings.quorum_lost_for_s:
+            return None
+        if not situation.members.issuperset(here.pair) or not badness(here.condition):
+            return None
+        if here.severity is Severity.OK and not self._beats_relay(paths, here):
+            return None
+        return NoQuorum(situation.quorum, now - since)
 
-    def _beats_relay(self, fleet: Fleet, situation: Situation, pair: Pair, relayed: str, now: float) -> bool:
+    def _beats_relay(self, paths: Paths, relayed: Judgement) -> bool:
         """Whether the pair has a healthy path that is faster than the relayed one, or is not relayed itself."""
         return any(
-            fleet.trip(pair, path).connection.transport != "relayed" or self.quality.is_better(pair, path, relayed)
-            for path in fleet.paths_of(pair)
-            if not _rank(situation, pair, path) and not self.unfit(fleet, pair, path, now)
+            each.link.connection.transport != "relayed" or self.quality.is_better(relayed.pair, path, relayed.path)
+            for path, each in paths.items()
+            if each.proven and not badness(each.link.condition)
         )
 
-    def unfit(self, fleet: Fleet, pair: Pair, path: str, now: float) -> str:
-        """Why the pair must not be moved to `path`; "" when it may."""
-        failed = self.trials.obstacle(pair, path, now)
-        if failed and self.down(fleet, pair, self.intent(fleet, pair).path, now):
-            failed = self.trials.obstacle(pair, path, now, dead=True)
-        return failed or ends.unproven(fleet, pair, path, now, self.settings.proven_within_s)
-
     def _reflex(
-        self, fleet: Fleet, situation: Situation, pair: Pair, paths: list[str], intent: Intent, now: float
+        self, fleet: Fleet, situation: Situation, paths: Paths, here: Judgement, intent: Intent
     ) -> Decision | None:
         """Adopt what an agent did alone, or send it home."""
+        pair = here.pair
         for node, peer in (pair, pair[::-1]):
             state = fleet.nodes.get(node)
             path = state.observed.reflex.get(peer) if state is not None and state.observed is not None else None
             if path is None or path not in paths or path == intent.path or not situation.heard(node):
                 continue
-            unfit = self.unfit(fleet, pair, path, now)
-            home_unfit = self.unfit(fleet, pair, intent.path, now)
-            if not unfit and (self.settings.adopt_reflex or home_unfit):
-                reason = f"{node} moved {peer} to {path} by itself: taken over"
-                return Decision(kind="adopt", pair=pair, path=path, origin="reflex", reason=reason)
-            if not home_unfit:
-                why = f"{path} is not proven ({unfit})" if unfit else "policy is to revert"
-                reason = f"{node} moved {peer} to {path} by itself: sent back to {intent.path}, {why}"
+            taken = paths[path]
+            best = taken.proven or not any(each.proven for each in paths.values())
+            if best and taken.can_replace(here) and (self.settings.adopt_reflex or not here.proven):
+                reason, evidence = text.adopted(node, peer, path, here)
+                return Decision(kind="adopt", pair=pair, path=path, origin="reflex", reason=reason, evidence=evidence)
+            if here.can_replace(taken.link):
+                reason = text.reverted(node, peer, taken, here)
                 return Decision(kind="revert", pair=pair, path=intent.path, origin=intent.origin, reason=reason)
-            reason = f"{node} moved {peer} to {path} by itself, and neither path is proven: {unfit}"
-            return Decision(
-                kind="hold",
-                pair=pair,
-                path=intent.path,
-                origin=intent.origin,
-                reason=reason,
-                brief="an agent moved it alone and neither path is proven",
-            )
+            return _hold(pair, intent, *text.stranded(node, peer, taken))
         return None
 
-    def _relief(self, fleet: Fleet, pair: Pair, paths: list[str], intent: Intent, now: float) -> Decision | None:
+    def _relief(self, paths: Paths, here: Judgement, intent: Intent) -> Decision | None:
         """Off a path in trouble to the one that is better by the margin; a person's switchover is left alone."""
-        troubles = self.quality.troubles(pair, intent.path)
+        troubles = self.quality.troubles(here.pair, here.path)
         if not troubles or intent.origin == "operator":
             return None
-        here = self.quality.reading(pair, intent.path)
         better = {
-            path: there.reach_s
-            for path in paths
-            if path != intent.path
-            and not self.quality.why_not(pair, path, intent.path)
-            and not self.unfit(fleet, pair, path, now)
-            and (there := self.quality.reading(pair, path)) is not None
+            path: reading.reach_s
+            for path, each in paths.items()
+            if each.proven
+            and self.quality.has_been_better(here.pair, path, here.path)
+            and (reading := each.link.figures.reading) is not None
         }
-        if not better or here is None:
+        if not better:
             return None
-        best = min(better, key=lambda path: better[path])
-        there = self.quality.reading(pair, best)
-        assert there is not None
-        reason = f"{intent.path} {' and '.join(troubles)}; {best} is proven and has been better by the margin"
-        wish = self._to(fleet, pair, best, reason, (f"{intent.path}: {here.words()}", f"{best}: {there.words()}"))
-        return replace(wish, degraded=True)
+        best = paths[min(better, key=lambda path: better[path])].link
+        return replace(_move(paths, best, *text.relief(here, troubles, best)), degraded=True)
 
-    def _failback_blocker(self, fleet: Fleet, pair: Pair, home: str, current: str, now: float) -> str:
-        """Why the way home is no good now; "" when it is."""
-        unfit = self.unfit(fleet, pair, home, now) or ends.unhealthy(fleet, pair, home, current)
-        if unfit:
-            return unfit
-        unease = self.quality.unease(pair, home)
-        if unease and self.quality.is_better(pair, current, home):
-            return f"it {' and '.join(unease)}, and {current} is better"
-        return ""
+    def failback_blocker(self, home: Candidate, here: Judgement) -> FailbackBlocker | None:
+        if not home.proven:
+            return "unproven"
+        for there, current in zip(home.link.states, here.states, strict=True):
+            if there is LinkState.DEGRADED and current is not LinkState.DEGRADED:
+                return "unhealthy"
+        pair, path = here.pair, home.link.path
+        return "impaired" if self.quality.unease(pair, path) and self.quality.is_better(pair, here.path, path) else None
 
-    def _failback(self, fleet: Fleet, pair: Pair, paths: list[str], intent: Intent, now: float) -> Decision | None:
+    def good_for_s(self, pair: Pair, path: str, now: float) -> float | None:
+        """For how long nothing has blocked the failback to `path`."""
+        since = self._good_since.get(pair, {}).get(path)
+        return None if since is None else now - since
+
+    def _failback(self, pair: Pair, paths: Paths, intent: Intent, now: float) -> Decision | None:
         """Failback after a hold of a good first path, or of the next best that comes before the pair's own; a person's
         switchover stays until a person ends it."""
-        for path in _before(paths, intent):
-            since = self._good_since.get(pair, {}).get(path)
-            if since is not None and now - since >= self.damping.hold_s(pair):
-                nearer = "" if path == paths[0] else f", and comes before {intent.path}"
-                return self._to(
-                    fleet, pair, path, f"{path} has been proven from both ends for {seconds(now - since)}{nearer}"
-                )
+        for rank, path in enumerate(preferred(list(paths), intent)):
+            good_s = self.good_for_s(pair, path, now)
+            if good_s is not None and good_s >= self.damping.hold_s(pair):
+                return _move(paths, paths[path].link, text.failback(path, good_s, intent.path if rank else ""))
         return None
-
-    def failback_words(self, fleet: Fleet, pair: Pair, now: float) -> str:
-        """How far the pair is on its way to the first path, or to the next best; "" when it is there."""
-        intent, paths = self.intent(fleet, pair), fleet.paths_of(pair)
-        if intent.path == paths[0]:
-            return ""
-        if intent.origin == "operator":
-            return f"an operator switched it to {intent.path}: fail it back by hand"
-        words = []
-        for path in _before(paths, intent):
-            why_not = self._failback_blocker(fleet, pair, path, intent.path, now)
-            if not why_not:
-                words.append(self._wait_words(pair, path, now))
-                break
-            words.append(f"{path} is not good enough to fail back to: {why_not}")
-        return "; ".join(words)
-
-    def _wait_words(self, pair: Pair, path: str, now: float) -> str:
-        since = self._good_since.get(pair, {}).get(path, now)
-        hold_s = self.damping.hold_s(pair)
-        usual = self.settings.failback_hold_s
-        longer = f", more than {seconds(usual)} since the last failback did not last" if hold_s > usual else ""
-        return f"{path} has been good for {seconds(now - since)} of {seconds(hold_s)}{longer}"
 
     def context(self, fleet: Fleet, situation: Situation, now: float, granted: int = 0) -> Context:
         """`granted`: moves of this moment, not recorded yet."""
@@ -533,8 +456,8 @@ class Failover:
             if guard.block and not (approval and guard.name == "degraded share"):
                 return _held(wish, guard)
         if approval:
-            reason = f"recommends {wish.kind} to {wish.path}: {wish.reason}"
-            return replace(wish, kind="recommend", reason=reason, brief="waits for an operator's approval")
+            reason, brief = text.recommended(wish)
+            return replace(wish, kind="recommend", reason=reason, brief=brief)
         plan = busy(context, wish)
         return _held(wish, plan) if plan.block else wish
 
@@ -542,11 +465,12 @@ class Failover:
 
     def limitation(self, fleet: Fleet, pair: Pair, path: str, now: float) -> str:
         """Why a person's move of the pair to `path` should not be made, as a sentence; "" when it may."""
-        unfit = self.unfit(fleet, pair, path, now)
-        return f"{path} is not proven between {pair[0]} and {pair[1]}, because {unfit}" if unfit else ""
+        paths = self.candidates(fleet, pair, now)
+        target = paths.get(path) or Candidate(self.links.judge(fleet, pair, path, now), None)
+        return "" if target.can_replace(self._in_use(fleet, pair, paths, now).link) else text.limitation(target)
 
 
-def _before(paths: list[str], intent: Intent) -> list[str]:
+def preferred(paths: list[str], intent: Intent) -> list[str]:
     """The paths that the pair would rather be on, best first; none while a person has put it where it is."""
     if intent.origin == "operator":
         return []
@@ -558,15 +482,39 @@ def _obstacle(decision: Decision) -> tuple[str, str, str]:
 
 
 def _held(wish: Decision, guard: Guard) -> Decision:
-    reason = f"{wish.kind} to {wish.path} blocked: {guard.block}; it is wanted since {wish.reason}"
+    reason = text.blocked(wish, guard.block)
     return replace(wish, kind="hold", reason=reason, brief=guard.brief, guard=guard.name)
 
 
-def _rank(situation: Situation, pair: Pair, path: str) -> int:
-    """How bad the verdict on the path is; 0: not impaired."""
-    return badness(_state(situation, pair, path))
+def _move(paths: Paths, target: Judgement, reason: str, evidence: tuple[str, ...] = ()) -> Decision:
+    home = target.path == next(iter(paths))
+    return Decision(
+        kind="failback" if home else "failover",
+        pair=target.pair,
+        path=target.path,
+        origin="default" if home else "auto",
+        reason=reason,
+        evidence=evidence,
+    )
 
 
-def _state(situation: Situation, pair: Pair, path: str) -> str:
-    verdict = situation.links.get((pair, path))
-    return "" if verdict is None else verdict.state
+def _hold(pair: Pair, intent: Intent, reason: str, brief: str) -> Decision:
+    return Decision(kind="hold", pair=pair, path=intent.path, origin=intent.origin, reason=reason, brief=brief)
+
+
+def _must_leave(link: Judgement, intent: Intent) -> bool:
+    """No move helps diverted traffic, and an operator may keep a pair on a path that blocks some ports."""
+    tolerated = link.usability is Usability.BLOCKED and intent.origin == "operator"
+    return link.unusable and link.usability is not Usability.DIVERTED and not tolerated
+
+
+def _escape(paths: Paths, here: Judgement, intent: Intent, without_quorum: NoQuorum | None = None) -> Decision:
+    """To the most usable path that can replace the one in use; a hold when there is none."""
+    others = [each for each in paths.values() if each.link is not here]
+    if without_quorum is not None:
+        others = [each for each in others if badness(each.link.condition) < badness(here.condition)]
+    fit = [each.link for each in others if each.can_replace(here)]
+    if not fit:
+        return _hold(here.pair, intent, *text.stuck(here, others, without_quorum))
+    best = max(fit, key=lambda link: link.usability)
+    return _move(paths, best, *text.escape(here, best, without_quorum))

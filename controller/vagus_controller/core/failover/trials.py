@@ -7,8 +7,8 @@ from typing import Final
 
 from msgspec import Struct
 
+from vagus_controller.core.failover.decision import FailedTrial
 from vagus_controller.core.fleet.fleet import Pair
-from vagus_controller.durations import seconds
 
 _RETRY_S: Final = 10.0
 _MOST_RETRY_S: Final = 600.0
@@ -45,20 +45,9 @@ class Trials:
     def succeeded(self, pair: Pair, path: str) -> None:
         self._failed.pop((pair, path), None)
 
-    def obstacle(self, pair: Pair, path: str, now: float, *, dead: bool = False) -> str:
-        """Why the path must not be tried yet, in words; "" when it may. `dead`: the path that would be left is."""
-        failed = self._failed.get((pair, path))
-        if failed is None or now >= failed.until(dead):
-            return ""
-        ago, left = now - failed.at, failed.until(dead) - now
-        return f"it failed its trial {seconds(ago)} ago: {failed.reason}; tried again in {seconds(left)}"
-
-    def words(self, pair: Pair, path: str, now: float, *, dead: bool = False) -> str:
-        """What is remembered of the path's trials; "" when none failed since the last that succeeded."""
+    def last_failure(self, pair: Pair, path: str, now: float, *, dead: bool) -> FailedTrial | None:
+        """None when no trial failed since the last that succeeded. `dead`: the path in use is unusable."""
         failed = self._failed.get((pair, path))
         if failed is None:
-            return ""
-        times = "its last trial" if failed.count == 1 else f"its last {failed.count} trials"
-        until = failed.until(dead)
-        when = f"tried again in {seconds(until - now)}" if now < until else "it may be tried again"
-        return f"failed {times}, {seconds(now - failed.at)} ago: {failed.reason}; {when}"
+            return None
+        return FailedTrial(failed.count, now - failed.at, max(failed.until(dead) - now, 0.0), failed.reason)

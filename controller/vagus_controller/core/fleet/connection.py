@@ -10,7 +10,8 @@ from vagus_protocol.messages import Link, LinkState, Relay, Transport
 
 # Agents of releases 0.1 and 0.2 report only `Link.relay`.
 _UNNAMED: Final[dict[Relay | None, str]] = {Relay.DERP: "DERP", Relay.PEER_RELAY: "peer relay"}
-_NOT_CONNECTED: Final = (LinkState.DOWN, LinkState.UNKNOWN)
+RELAYED: Final = (Relay.DERP, Relay.PEER_RELAY)
+NOT_CONNECTED: Final = (LinkState.DOWN, LinkState.UNKNOWN)
 
 
 class Connection(NamedTuple):
@@ -29,7 +30,7 @@ _DIRECT: Final = Connection("direct")
 
 def connection(ends: Iterable[LinkSeen | None]) -> Connection:
     """According to the ends that get replies."""
-    return claimed([end.link for end in ends if end is not None and end.link.state not in _NOT_CONNECTED])
+    return claimed([end.link for end in ends if end is not None and end.link.state not in NOT_CONNECTED])
 
 
 def claimed(links: list[Link]) -> Connection:

@@ -222,6 +222,8 @@ def _says_the_same(before: tuple[Link, ...], after: tuple[Link, ...]) -> bool:
             return False
         if old.transport != new.transport or old.relayed_by != new.relayed_by:
             return False
+        if old.blocked_ports != new.blocked_ports or old.diverted_to != new.diverted_to:
+            return False
         if old.obstacle != new.obstacle or (old.large_lost_s is None) is not (new.large_lost_s is None):
             return False
     return True

@@ -8,7 +8,7 @@ from typing import Any, Final, Literal, TypeVar
 
 import msgspec
 
-from vagus_controller.core.detect.link import badness
+from vagus_controller.core.detect.judgement import badness
 from vagus_controller.core.detect.verdict import RANK
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.incidents import spikes

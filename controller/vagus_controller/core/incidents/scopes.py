@@ -20,7 +20,7 @@ import math
 from collections import Counter, deque
 from typing import Final, Literal, NamedTuple
 
-from vagus_controller.core.detect.link import DEAD
+from vagus_controller.core.detect.judgement import DEAD
 from vagus_controller.core.detect.verdict import Facts, LinkFacts, Verdict
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.records import CauseView, Severity

@@ -18,7 +18,6 @@ from typing import Final, Literal
 
 from msgspec.structs import replace
 
-from vagus_controller.core.detect import ends
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.failover.decision import Decision, Situation
 from vagus_controller.core.failover.pauses import Pauses
@@ -28,6 +27,7 @@ from vagus_controller.core.moves.plans import UNDER_WAY, Plans
 from vagus_controller.core.moves.transaction import HOLD_S, Action, Confirm, Finished, Plan, Refuse, RollBack, SendBack
 from vagus_controller.core.outbox import Outbox
 from vagus_controller.records import DrillPairView, DrillView, LastDrill, LedgerEntry, Refused, Severity
+from vagus_controller.text.link import first_sign
 from vagus_controller.text.phrases import some
 from vagus_protocol.messages import DrillOrder, Origin
 
@@ -245,7 +245,8 @@ class Drills:
 
     def _trouble(self, pair: Pair, paths: Sequence[str], now: float) -> str:
         """The first bad sign on one of the paths."""
-        return next((sign for path in paths if (sign := ends.first_sign(self._fleet, pair, path, now))), "")
+        links = (self._failover.links.judge(self._fleet, pair, path, now) for path in paths)
+        return next((first_sign(link) for link in links if link.is_failing), "")
 
     # --- what ends one early -------------------------------------------------------------------------------------
 
@@ -262,7 +263,7 @@ class Drills:
                 self._plans.cancel(pair, at_home, now)
             return
         out_there = self._trouble(pair, (each.path,), now)
-        if at_home and not out_there and not self._failover.down(self._fleet, pair, each.home, now):
+        if at_home and not out_there and not self._failover.links.judge(self._fleet, pair, each.home, now).unusable:
             # It may be dying: nobody is sent there before that is known. The ends' own time bounds the wait.
             each.doubt = at_home
             return

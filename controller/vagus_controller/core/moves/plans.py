@@ -33,6 +33,7 @@ from vagus_controller.core.moves.unfinished import Unfinished, order_of
 from vagus_controller.core.outbox import Outbox
 from vagus_controller.durations import seconds
 from vagus_controller.records import LedgerEntry, PlanView, Severity, StageView, StepView
+from vagus_controller.text.link import failure
 from vagus_controller.text.phrases import some
 from vagus_protocol.messages import Observed, PlanOrder
 
@@ -121,15 +122,15 @@ class Plans:
         self._carry_out(self.executor.cancel(pair, reason, now), now)
 
     def watch(self, fleet: Fleet, pairs: Iterable[Pair], now: float) -> None:
-        """Take back what tries a path that its ends have come to call dead, while the one that it left lives."""
+        """Take back what tries a path that has turned out unusable, unless the one that it left is worse."""
         for pair in pairs:
             plan = self.executor.on_trial(pair)
             if plan is None or plan.drill or plan.force:
                 continue
             step = next(step for step in plan.steps if step.pair == pair)
-            why = self._failover.down(fleet, pair, step.path, now)
-            if why and step.was != step.path and not self._checks.dead(plan, step, now):
-                self._carry_out(self.executor.lost(pair, f"{step.path} {why[0]}", now), now)
+            tried = self._failover.links.judge(fleet, pair, step.path, now)
+            if tried.unusable and step.was != step.path and not self._checks.dead(plan, step, now):
+                self._carry_out(self.executor.lost(pair, f"{step.path} {failure(tried)[0]}", now), now)
 
     def resume(self, trials: Iterable[Decision], now: float) -> None:
         """What was on trial under an earlier epoch goes on, each pair by itself."""

@@ -1,0 +1,215 @@
+"""Judges one link from what both ends report.
+
+| one end | the other | condition |
+| --- | --- | --- |
+| down | down; or silent, or never had a reply | down |
+| down | up, and has said so since | one-way |
+| down | up, but said so before; or suspect | as before, until `confirm_within_s` is over; then down |
+| no reply ever | anything but down | unproven |
+| down, and hears the other's probes | down, and hears none | one-way |
+| down, and its Tailscale says direct | down | direct-but-dead |
+| up or degraded | up, degraded or silent | by its defect or impairment, else up |
+| silent | silent | unknown |
+
+`suspect` is an end that is still finding out: its last settled state stands. A link that is up although an end knows an
+obstacle (for the address family that is not probed, say) is a warning.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import Final
+
+from vagus_controller import config
+from vagus_controller.core.detect import ends as reports
+from vagus_controller.core.detect.impairments import Classifier
+from vagus_controller.core.detect.judgement import (
+    CONFIRMS,
+    DEAD,
+    UNUSABLE,
+    Condition,
+    Defect,
+    Ends,
+    Judgement,
+    Outage,
+    Overload,
+    States,
+    Witness,
+)
+from vagus_controller.core.fleet.connection import Connection, connection
+from vagus_controller.core.fleet.fleet import Fleet, Pair
+from vagus_controller.core.fleet.node import LinkSeen
+from vagus_controller.core.fleet.trip import Trip
+from vagus_controller.records import Severity
+from vagus_protocol.messages import LinkState, Relay
+from vagus_protocol.usability import ALIVE, Usability
+
+# Tailscale trusts a path for 6.5 s after its last packet; an agent asks it every 5 s and reports every 2 s. Who says
+# direct after that is wrong.
+_TRUSTED_S: Final = 15.0
+# After an outage Tailscale begins with its relay, until it has found a direct way again.
+_RECOVERS_S: Final = 60.0
+# A link that was impaired for longer before its end became busy is not impaired because of that.
+_EXCUSED_S: Final = 30.0
+_EXCUSABLE: Final = (Condition.DEGRADED, Condition.SLOW, Condition.ONE_WAY_LOSS)
+# Where this much of an end's own probes is lost, the other end's burst may all be, too.
+_LOSES_NOW: Final = 0.1
+# One end alone makes a link dead after this, if it reaches its peer over another path meanwhile. An end that lost a
+# burst by chance needs over a second to call the link up again.
+_ONE_SIDED_S: Final = 3.0
+_OF_DEFECT: Final = {
+    Usability.DIVERTED: Condition.DIVERTED,
+    Usability.BLACK_HOLE: Condition.BLACK_HOLE,
+    Usability.BLOCKED: Condition.BLOCKED,
+}
+
+
+class LinkJudge:
+    """`judge` only reads; `remember` notes a judgement for those that follow."""
+
+    def __init__(self, pair: Pair, path: str, settings: config.Quality, trip: Trip) -> None:
+        self.trip = trip
+        self.classifier = Classifier(settings, trip)
+        self._pair, self._path = pair, path
+        self._states: States = (None, None)
+        self._condition = Condition.UNKNOWN
+        self._since = self._dead_at = -math.inf
+        self._disagree_since = self._one_sided_since = math.inf
+
+    def judge(self, fleet: Fleet, settings: config.Failover, now: float) -> Judgement:
+        pair, path = self._pair, self._path
+        ends = reports.of(fleet, pair, path, now)
+        states = (_settled(ends[0], self._states[0]), _settled(ends[1], self._states[1]))
+        connected = connection(ends)
+        missing = reports.missing_proof(fleet, pair, path, ends, now, settings.proven_within_s)
+        usability = Usability.UNPROVEN if missing else Usability.PROVEN
+        outage: Outage | None = None
+        defect: Defect | None = None
+        overload: Overload | None = None
+        if LinkState.DOWN in states:
+            confirmed = reports.confirmed_outage(ends, now, settings.confirm_within_s)
+            outage = confirmed or self._outage(ends, states, now, settings.confirm_within_s)
+            condition = self._of_outage(outage, ends, states, now)
+            one_sided = now - self._one_sided_since >= _ONE_SIDED_S and condition in DEAD
+            if confirmed or (one_sided and self._is_only_path_down(fleet, ends, outage)):
+                usability = Usability.DEAD
+        elif states == (None, None):
+            condition = Condition.UNKNOWN
+        elif LinkState.UNKNOWN in states:
+            condition = Condition.UNPROVEN
+        else:
+            condition = self._of_impairment(ends, states, connected)
+            if defect := reports.worst_defect(fleet, pair, ends):
+                usability = defect.usability
+            if defect and defect.seen.link.path == path:
+                condition = _OF_DEFECT[usability]
+            elif condition in _EXCUSABLE and (self._condition not in _EXCUSABLE or now - self._since <= _EXCUSED_S):
+                overload = reports.overload(fleet, pair, now)
+                condition = Condition.OVERLOADED if overload else condition
+        return Judgement(
+            pair=pair,
+            path=path,
+            at=now,
+            usability=usability,
+            condition=condition,
+            severity=self._severity(condition, states, now),
+            ends=ends,
+            states=states,
+            missing=missing,
+            outage=outage,
+            defect=defect,
+            overload=overload,
+            connection=connected,
+            figures=self.classifier.figures,
+        )
+
+    def remember(self, fleet: Fleet, link: Judgement) -> None:
+        now, outage, dead = link.at, link.outage, link.condition in DEAD
+        self._states = link.states
+        if link.condition is not self._condition:
+            self._condition, self._since = link.condition, now
+        if dead:
+            self._dead_at = now
+        if outage is None or outage.witness in CONFIRMS:
+            self._disagree_since = self._one_sided_since = math.inf
+            return
+        self._disagree_since = min(self._disagree_since, now)
+        one_sided = dead and self._is_only_path_down(fleet, link.ends, outage)
+        self._one_sided_since = min(self._one_sided_since, now) if one_sided else math.inf
+
+    def _is_only_path_down(self, fleet: Fleet, ends: Ends, outage: Outage) -> bool:
+        """Whether the end still calls the link down, and has not lost its peer altogether."""
+        here = ends[outage.end]
+        if here is None or here.link.state is not LinkState.DOWN:
+            return False
+        return any(seen.link.state in ALIVE for seen in fleet.nodes[self._pair[outage.end]].links_to(here.link.peer))
+
+    def _outage(self, ends: Ends, states: States, now: float, confirm_within_s: float) -> Outage:
+        index = states.index(LinkState.DOWN)
+        here, there = ends[index], ends[1 - index]
+        assert here is not None
+        if states[1 - index] is LinkState.DOWN:
+            return Outage(index, Witness.AGREES)
+        if max(now - self._disagree_since, 0.0) < confirm_within_s:
+            return Outage(index, Witness.AWAITED)
+        # A pair without traffic is seldom probed: that the other end had replies before says nothing.
+        if there is None or there.at - (there.link.proven_s or 0.0) <= here.at - here.link.since_s + confirm_within_s:
+            return Outage(index, Witness.NO_REPLY_SINCE)
+        if (there.link.loss_10s or 0.0) >= _LOSES_NOW:
+            return Outage(index, Witness.SEES_LOSS)
+        return Outage(index, Witness.GETS_REPLIES if there.link.state in ALIVE else Witness.SUSPECTS)
+
+    def _of_outage(self, outage: Outage, ends: Ends, states: States, now: float) -> Condition:
+        if states == (LinkState.DOWN, LinkState.DOWN):
+            if self.classifier.figures.hearing_end is not None:
+                return Condition.ONE_WAY
+            direct = (seen for seen in ends if seen is not None and seen.link.relay is Relay.DIRECT)
+            if any(seen.link.since_s + now - seen.at >= _TRUSTED_S for seen in direct):
+                return Condition.DIRECT_BUT_DEAD
+        match outage.witness:
+            case Witness.AWAITED:
+                return self._condition
+            case Witness.SEES_LOSS:
+                return self._lossy
+            case Witness.GETS_REPLIES:
+                return Condition.ONE_WAY
+        return Condition.DOWN
+
+    @property
+    def _lossy(self) -> Condition:
+        return Condition.ONE_WAY_LOSS if self.classifier.figures.one_way_loss else Condition.DEGRADED
+
+    def _of_impairment(self, ends: Ends, states: States, connected: Connection) -> Condition:
+        figures = self.classifier.figures
+        if connected.tailscale_relay and self._relay_hurts(states):
+            return Condition.RELAYED
+        if any(seen is not None and seen.link.relay is Relay.RIDING_BACKUP for seen in ends):
+            return Condition.RIDING_BACKUP
+        if LinkState.DEGRADED in states:
+            return self._lossy
+        if figures.step:
+            return Condition.SLOW
+        if figures.reordering:
+            return Condition.REORDERING
+        if figures.excess:
+            return Condition.OVER_THRESHOLD
+        return Condition.RELAYED if connected.tailscale_relay else Condition.UP
+
+    def _relay_hurts(self, states: States) -> bool:
+        return self.trip.fell_back and (self.trip.slowed or LinkState.DEGRADED in states)
+
+    def _severity(self, condition: Condition, states: States, now: float) -> Severity:
+        if condition is Condition.UP or (condition is Condition.RELAYED and not self.trip.fell_back):
+            return Severity.OK
+        if condition is Condition.RELAYED and (now - self._dead_at < _RECOVERS_S or not self._relay_hurts(states)):
+            return Severity.INFO
+        if condition is Condition.UNKNOWN:
+            return Severity.UNKNOWN
+        return Severity.CRITICAL if condition in UNUSABLE else Severity.WARNING
+
+
+def _settled(seen: LinkSeen | None, before: LinkState | None) -> LinkState | None:
+    if seen is None:
+        return None
+    # Suspicion starts from a link that had replies.
+    return (before or LinkState.UP) if seen.link.state is LinkState.SUSPECT else seen.link.state

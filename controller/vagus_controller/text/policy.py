@@ -1,0 +1,97 @@
+"""The reasons that the failover policy records. A move has (reason, evidence), a hold (reason, brief)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from vagus_controller.core.detect.impairments import Impairment
+from vagus_controller.core.detect.judgement import Judgement
+from vagus_controller.core.failover.decision import Candidate, Decision, NoQuorum
+from vagus_controller.durations import seconds
+from vagus_controller.text import link
+
+Move = tuple[str, tuple[str, ...]]
+Hold = tuple[str, str]
+
+
+def unproven(candidate: Candidate) -> str:
+    """Empty for one that is proven."""
+    if candidate.backs_off and (trial := candidate.trial) is not None:
+        ago, left = seconds(trial.ago_s), seconds(trial.retry_s)
+        return f"it failed its trial {ago} ago: {trial.reason}; tried again in {left}"
+    return link.unproven(candidate.link)
+
+
+def limitation(target: Candidate) -> str:
+    return f"{target.link.path} is not proven between {' and '.join(target.link.pair)}, because {unproven(target)}"
+
+
+def _trouble(here: Judgement, without_quorum: NoQuorum | None) -> tuple[str, ...]:
+    if without_quorum is None:
+        return link.failure(here)
+    quorum, lasted_s = without_quorum
+    return f"is {here.condition} and etcd has no quorum for {lasted_s:.1f} s", link.describe(here)[0], quorum.reason
+
+
+def escape(here: Judgement, target: Judgement, without_quorum: NoQuorum | None) -> Move:
+    trouble = _trouble(here, without_quorum)
+    if target.proven:
+        return f"{here.path} {trouble[0]}; {target.path} is proven from both ends", trouble[1:]
+    last_resort = f"{target.path} is the last resort, although it {link.FAILURE[target.usability]}"
+    return f"{here.path} {trouble[0]}; {last_resort}", (*trouble[1:], link.unproven(target))
+
+
+def stuck(here: Judgement, others: Iterable[Candidate], without_quorum: NoQuorum | None) -> Hold:
+    why_not = "; ".join(f"{each.link.path} is not proven, because {unproven(each)}" for each in others)
+    return (
+        f"{here.path} {_trouble(here, without_quorum)[0]}, but {why_not or 'no other path is better'}",
+        f"{here.path} {link.FAILURE.get(here.usability, 'is impaired')} and no other path is proven",
+    )
+
+
+def relief(here: Judgement, troubles: Iterable[Impairment], target: Judgement) -> Move:
+    trouble = link.impairments(here.figures, troubles)
+    evidence = tuple(f"{each.path}: {link.reading(each.figures.reading)}" for each in (here, target))
+    return f"{here.path} {trouble}; {target.path} is proven and has been better by the margin", evidence
+
+
+def failback(path: str, good_s: float, comes_before: str) -> str:
+    nearer = f", and comes before {comes_before}" if comes_before else ""
+    return f"{path} has been proven from both ends for {seconds(good_s)}{nearer}"
+
+
+def adopted(node: str, peer: str, path: str, left: Judgement) -> Move:
+    reason = f"{node} moved {peer} to {path} by itself: taken over"
+    if not left.unusable:
+        return reason, ()
+    failure = link.failure(left)
+    return f"{reason}; {left.path} {failure[0]}", failure[1:]
+
+
+def reverted(node: str, peer: str, taken: Candidate, assigned: Judgement) -> str:
+    path = taken.link.path
+    why = "policy is to revert" if taken.proven else f"{path} is not proven ({unproven(taken)})"
+    return f"{node} moved {peer} to {path} by itself: sent back to {assigned.path}, {why}"
+
+
+def stranded(node: str, peer: str, taken: Candidate) -> Hold:
+    return (
+        f"{node} moved {peer} to {taken.link.path} by itself, and neither path is proven: {unproven(taken)}",
+        "an agent moved it alone and neither path is proven",
+    )
+
+
+def found(node: str, path: str, *, alone: bool) -> str:
+    return f"{node} uses {path} {'by itself' if alone else 'already'}: taken over as it stands"
+
+
+def rolled_back(path: str, reason: str) -> str:
+    return f"the move to {path} was rolled back: {reason}"
+
+
+def recommended(wish: Decision) -> Hold:
+    return f"recommends {wish.kind} to {wish.path}: {wish.reason}", "waits for an operator's approval"
+
+
+def blocked(wish: Decision, guard: str) -> str:
+    return f"{wish.kind} to {wish.path} blocked: {guard}; it is wanted since {wish.reason}"
