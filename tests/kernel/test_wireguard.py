@@ -84,9 +84,24 @@ def test_a_device_that_fills_several_netlink_messages_is_read_as_wg_reads_it(hom
 def test_the_doctor_asks_the_confined_agent(homes: Homes) -> None:
     def said() -> bool:
         found = homes.doctor("a1")
-        return found["fit"] and all(f"({how}," in str(found) for how in ("LAN", "direct", "relayed by vps"))
+        # This fleet has no broker.
+        fit = {each["code"] for each in found["findings"] if each["state"] == "problem"} == {"broker-unreachable"}
+        return fit and all(f"({how}," in str(found) for how in ("LAN", "direct", "relayed by vps"))
 
     patience.until(said, lambda: homes.doctor("a1"), PATIENCE_S)
+
+
+def test_confined_agents_find_a_blocked_port_and_name_the_firewall(homes: Homes) -> None:
+    connected(homes, "a1", "a2", "lan")
+    homes.run("a2", "nft add rule inet firewall input iifname tailscale0 tcp dport 7001 accept")
+    serve = "import socket; s = socket.create_server(('', 7001)); s.accept()[0].recv(1); s.accept()"
+    homes.run("a2", f'python3 -c "{serve}" >/dev/null 2>&1 &')
+    until(homes, lambda: ":7001" in homes.run("a2", "ss -ltn"))
+    homes.python("a1", f"import socket; socket.create_connection(('10.118.0.{NODES['a2']}', 7001)).close()")
+    fix = "nft insert rule inet firewall input iifname wg-vagus accept"
+    until(homes, lambda: f"on a2: {fix}" in findings(homes, "a1").get("ports-blocked", ""))
+    homes.run("a2", fix)
+    until(homes, lambda: "ports-blocked" not in findings(homes, "a2"))
 
 
 @pytest.mark.parametrize(("network", "headers"), [("10.60.0.", 28), ("fd60::", 48)], ids=["IPv4", "IPv6"])
