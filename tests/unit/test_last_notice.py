@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from random import Random
+from typing import Any
 
 import msgspec
 import pytest
@@ -12,6 +13,7 @@ from unit.notice_world import Desk, Feed, channel, whats
 from vagus_controller.core.detect.verdict import Facts, LinkFacts
 from vagus_controller.core.incidents.notices import Saved
 from vagus_controller.records import Severity
+from vagus_protocol.messages import Link
 
 PAIR = ("berlin-1", "tokyo-1")
 OVERLAY = "berlin-1--tokyo-1/overlay"
@@ -100,6 +102,37 @@ def test_a_path_in_use_that_passes_only_probes_is_never_called_harmless(state: s
     assert "between berlin-1 and tokyo-1" in impact
     assert todo == "To do: run `ufw allow 2380`"
     assert why.endswith("ufw on tokyo-1")
+
+
+@pytest.mark.parametrize(
+    ("path", "defect", "impact"),
+    [
+        (
+            "backup",
+            {"blocked_ports": (2380,), "obstacle": "ufw on b: run `ufw allow in on wg-vagus`"},
+            "no traffic is lost, but",
+        ),
+        (
+            "",
+            {"blocked_ports": (2380,), "obstacle": "ufw on b: run `ufw allow 2380`"},
+            "new connections between a and b fail",
+        ),
+        ("", {"diverted_to": "vpn0", "obstacle": "rule 100 comes first"}, "traffic between a and b takes a route"),
+    ],
+)
+def test_an_agents_finding_reaches_the_notification(path: str, defect: dict[str, Any], impact: str) -> None:
+    class World(IncidentWorld):
+        def _links(self, name: str) -> tuple[Link, ...]:
+            found = super()._links(name)
+            broken = name == "a" and self.now > 125
+            return tuple(
+                msgspec.structs.replace(each, **defect) if broken and path in ("", each.path) else each
+                for each in found
+            )
+
+    [notice] = Desk(world=World({"": ("a", "b")})).run(90)
+    assert notice.text.startswith(f"Impact: {impact}")
+    assert defect["obstacle"] in notice.text
 
 
 def test_a_second_problem_under_the_same_state_is_notified_once() -> None:

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Final
 
+from vagus_controller.core.detect.judgement import UNUSABLE
 from vagus_controller.core.incidents.report import Fault, IncidentReport, What
-from vagus_controller.core.incidents.scopes import breaks_traffic, link_of, own_cause
+from vagus_controller.core.incidents.scopes import link_of, own_cause
 from vagus_controller.durations import seconds
 from vagus_controller.records import Severity, TroubleView
 from vagus_controller.text.incidents import name
@@ -96,7 +97,7 @@ def impact(view: IncidentReport) -> str:
     if stopped := _subjects(bad, "liveness", "offline"):
         found.append(f"traffic of {some_of(stopped)} cannot fail over")
     links = [each for each in bad if each.kind == "link" and not each.implied]
-    broken = [each for each in links if (each.in_use and breaks_traffic(each.state)) or each.state == "diverted"]
+    broken = [each for each in links if (each.in_use and each.state in UNUSABLE) or each.state == "diverted"]
     for state, template in _BROKEN.items():
         if pairs := _pairs(each for each in broken if each.state == state):
             found.append(template.format(some_of(pairs)))

@@ -25,6 +25,7 @@ import re
 from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Final
 
+from vagus_controller.core.detect.judgement import UNUSABLE
 from vagus_controller.core.detect.verdict import LoadFacts, QuorumFacts
 from vagus_controller.core.failover.policy import Failover
 from vagus_controller.core.fleet.fleet import Fleet, Pair
@@ -37,7 +38,6 @@ from vagus_controller.core.incidents.scopes import (
     Key,
     Scopes,
     Trouble,
-    breaks_traffic,
     link_of,
     own_cause,
 )
@@ -349,7 +349,7 @@ class Correlation:
 
     def _bears(self, trouble: Trouble, now: float) -> bool:
         """Whether it can be a cause: a link only if it is dead, or bad while traffic goes by it, or did lately."""
-        if trouble.key[0] != "link" or breaks_traffic(trouble.state):
+        if trouble.key[0] != "link" or trouble.state in UNUSABLE:
             return True
         pair, path = link_of(trouble.key[1])
         intent = self._failover.intent(self._fleet, pair)
@@ -395,7 +395,7 @@ class Correlation:
         """Whether its ends reach each other, over the path or over any."""
         paths = self._fleet.paths_of(pair)
         known = [self.lasting(("link", f"{'--'.join(pair)}/{each}")) for each in paths if path in ("", each)]
-        return any(trouble is None or not breaks_traffic(trouble.state) for trouble in known)
+        return any(trouble is None or trouble.state not in UNUSABLE for trouble in known)
 
     def _gather(
         self, cause: Cause, keys: Iterable[Key], unplaced: dict[Key, Trouble], now: float, at: float

@@ -20,7 +20,7 @@ import math
 from collections import Counter, deque
 from typing import Final, Literal, NamedTuple
 
-from vagus_controller.core.detect.judgement import DEAD
+from vagus_controller.core.detect.judgement import DEAD, UNUSABLE, Condition
 from vagus_controller.core.detect.verdict import Facts, LinkFacts, Verdict
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.records import CauseView, Severity
@@ -129,14 +129,9 @@ class Trouble:
 
 def grade(kind: str, state: str) -> str:
     """The state, with those of a link merged that mean the same to an operator: "down" and "impaired"."""
-    if kind != "link" or state in ("black-hole", "blocked", "diverted", "unproven", "riding-backup"):
+    if kind != "link" or state in (Condition.UNPROVEN, Condition.RIDING_BACKUP):
         return state
-    return "down" if state in DEAD else "impaired"
-
-
-def breaks_traffic(state: str) -> bool:
-    """Of a link."""
-    return state in (*DEAD, "black-hole", "blocked", "diverted")
+    return "down" if state in DEAD else state if state in UNUSABLE else "impaired"
 
 
 def judge(verdict: Verdict) -> Literal["bad", "good", "unsure"]:
