@@ -25,6 +25,7 @@ from msgspec.structs import replace
 
 from vagus_controller.config import Config
 from vagus_controller.core.detect.certificates import Certificates
+from vagus_controller.core.detect.judgement import DEAD
 from vagus_controller.core.detect.link import Links
 from vagus_controller.core.detect.liveness import Liveness
 from vagus_controller.core.detect.load import LoadDetector
@@ -588,8 +589,10 @@ class Brain:
         if step.was == step.path:
             return False
         left = self.links.judge(self.fleet, step.pair, step.was, now)
+        tried = self.links.judge(self.fleet, step.pair, step.path, now)
+        if plan.drill and left.condition in DEAD and tried.proven:
+            return True
         if left.defect is not None:
-            tried = self.links.judge(self.fleet, step.pair, step.path, now)
             return not tried.unusable or tried.usability > left.usability
         return left.dead or (plan.urgent and not any(end is not None and end.link.state in ALIVE for end in left.ends))
 
