@@ -94,6 +94,9 @@ class Faults:
     def lose(self, a: str, b: str, path: str, loss: float) -> None:
         self.network.change((a, b, path), loss=loss)
 
+    def defect(self, a: str, b: str, path: str, kind: str) -> None:
+        self.network.change((a, b, path), defect=kind)
+
     def slow(self, a: str, b: str, path: str, delay: float) -> None:
         self._both(a, b, path, delay=delay)
 

@@ -16,6 +16,7 @@ import msgspec
 
 from sim import settings
 from sim.cases import Cases
+from sim.defects import Shown
 from sim.kernel import run
 from sim.ways import Ways
 from sim.words import Words
@@ -40,6 +41,8 @@ SENTENCES: Final = {
     "converges": "Both ends of every pair go by the same path, a bounded time after the last fault.",
     "company-known": "A bounded time after the last fault, an agent knows whether a controller leads it.",
     "no-dead-path": "While another path carries packets and somebody may act, no pair stays on a dead one for long.",
+    "follows-the-page": "Traffic never moves to, or stays on, a path that is shown as unusable while another is shown "
+    "as proven, unless a person's rule holds it.",
     "held-is-still": "While a pause or maintenance covers a node, its own configuration forbids it, or a person must "
     "be asked, a controller sends no pair of it elsewhere by itself.",
     "only-with-cause": "No pair is sent off its first path by itself, not even without quorum, unless something was "
@@ -106,6 +109,7 @@ class Invariants:
         self._authors: dict[bytes, tuple[str, int, str]] = {}
         self._words = Words(world, self.fail, lambda node: self._book(world.members[node]).confirmed)
         self._cases = Cases(world, self.fail)
+        self._shown = Shown(world, self.fail)
         self._ways = Ways(world, self.fail)
         self.incident, self.notice, self.lingering = self._cases.incident, self._cases.notice, self._cases.lingering
         self.remembers = self._cases.remembers
@@ -148,6 +152,7 @@ class Invariants:
         if any(word.trial for word in desired.assignments.values()):
             self._world.trial_told()
         self._words.said(chief, desired)
+        self._shown.said(chief, desired)
 
     def agent_ended(self, member: Member) -> None:
         self._words.agent_changed(member.name)
@@ -233,6 +238,7 @@ class Invariants:
             self._words.goes_on(chief)
             self._cases.look(chief)
         self._ways.look()
+        self._shown.look()
 
     def _plan(self, book: _Book) -> None:
         for trial in book.trials.values():
@@ -290,7 +296,7 @@ class Invariants:
         leading = [chief for chief in world.chiefs.values() if chief.leads]
         if not world.abandoned and not (len(leading) == 1 and leading[0].speaks):
             return False
-        wrong = self._mistaken() or self._astray() or self.quorumless()
+        wrong = self._mistaken() or self._astray() or self.quorumless() or self._shown.pending
         return not wrong and not any(self._trouble(a, b) for a, b in self._pairs())
 
     def quorumless(self) -> bool:

@@ -25,10 +25,12 @@ class Condition:
     duplicate: float = 0.0
     # by a relay of the overlay's
     relayed: bool = False
+    # "black-hole" or "blocked"; "": not any more; None: never
+    defect: str | None = None
 
     @property
     def impaired(self) -> bool:
-        return self.cut or self.loss > 0.0 or self.delay > _USUAL_S or self.reorder > 0.0 or self.relayed
+        return bool(self.cut or self.loss or self.delay > _USUAL_S or self.reorder or self.relayed or self.defect)
 
 
 class Network:

@@ -102,6 +102,10 @@ def draw(seed: int, *, probed: bool | None = None, only: tuple[int, ...] | None 
         count += 3
     for _ in range(count):
         faults += _draw_one(rng, nodes, controllers, paths, kinds, warm_up + rng.random() * _PHASE_S)
+    for _ in range(shape.randint(1, 3) if shape.random() < 0.15 and not fencing else 0):
+        wire, at = (*shape.sample(nodes, 2), shape.choice((paths[0], *paths))), warm_up + shape.random() * _PHASE_S
+        faults.append(Fault(at, "defect", (*wire, shape.choice(("black-hole", "blocked")))))
+        faults.append(Fault(at + shape.choice((3.0, 10.0, 25.0)), "defect", (*wire, "")))
     faults.sort(key=lambda fault: fault.at)
     kept = tuple(range(len(faults))) if only is None else only
     return Schedule(

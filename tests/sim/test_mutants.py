@@ -102,6 +102,16 @@ def _sees_no_death(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(link_judge.LinkJudge, "_of_outage", lambda *_: judgement.Condition.UP)
 
 
+def _stays_on_a_black_hole(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(policy, "_must_leave", lambda link, _: link.dead)
+
+
+def _fails_back_to_a_black_hole(patch: pytest.MonkeyPatch) -> None:
+    """Replies to small probes are proof enough."""
+    patch.setattr(policy.Failover, "failback_blocker", lambda _self, home, _: "unproven" if home.link.missing else None)
+    patch.setattr(policy.Failover, "limitation", lambda *_: "")
+
+
 def _knows_no_pause(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(pauses.Pauses, "on", lambda *_: "")
 
@@ -295,6 +305,8 @@ MUTANTS: tuple[tuple[str, Patch, int], ...] = (
     ("converges", _tells_one_end, 3),
     ("company-known", _believes_what_the_broker_remembers, 377),
     ("no-dead-path", _sees_no_death, 10),
+    ("follows-the-page", _stays_on_a_black_hole, 4),
+    ("follows-the-page", _fails_back_to_a_black_hole, 4),
     ("held-is-still", _knows_no_pause, 43),
     ("held-is-still", _knows_no_maintenance, 76),
     ("held-is-still", _drills_in_maintenance, 249),

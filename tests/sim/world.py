@@ -6,7 +6,7 @@ import random
 import traceback
 from collections.abc import Callable
 
-from sim import settings
+from sim import defects, settings
 from sim.broker import Broker
 from sim.chief import Chief
 from sim.engine import Engine
@@ -138,6 +138,7 @@ class World(Faults):
         self.invariants.fault("rest", self.schedule.nodes)
         for wire, condition in self.network.wires.items():
             self.network.change(wire, cut=False, loss=0.0, delay=min(condition.delay, 0.02), reorder=0.0, relayed=False)
+            condition.defect = condition.defect and ""
         self.clock("right", *self.schedule.controllers)
         for node in self.schedule.nodes:
             self.etcd_starts(node)
@@ -221,6 +222,7 @@ class World(Faults):
         """Now and then, also when nothing happens: whether all is well already."""
         self.invariants.check()
         self.invariants.look()
+        defects.detect(self)
         quiet = self.engine.now > self.schedule.last_fault_at + 0.2
         if not (quiet and (self.schedule.rest != "left on trial" or self.abandoned) and self.invariants.all_well()):
             self._well_since = None

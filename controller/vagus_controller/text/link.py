@@ -224,7 +224,7 @@ def _defect(link: Judgement, defect: Defect) -> tuple[str, str]:
     return (
         f"packets as large as traffic's do not get from {node} to {peer}, small ones do, for {lasted}: "
         f"an MTU black hole; lower the MTU of {node}'s interface for {link.path} "
-        "(1280 passes where an uplink takes 1400 bytes), or let ICMP pass",
+        "(`mtu` in [paths.tunnel] for vagus' own; 1280 passes where an uplink takes 1400 bytes), or let ICMP pass",
         "packets as large as traffic's get lost",
     )
 

@@ -147,7 +147,7 @@ class PathView(View, frozen=True, kw_only=True):
     metered: bool = False
     transport: Literal["", "lan", "direct", "relayed"] = ""
     relayed_by: str = ""
-    # Its verdict says that some or all of the pair's traffic would not pass.
+    # Some or all of the pair's traffic would not pass.
     unusable: bool = False
 
 

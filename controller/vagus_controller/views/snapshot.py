@@ -361,7 +361,7 @@ def _path(brain: Brain, candidate: Candidate, now: float) -> PathView:
         ),
         proven=candidate.proven,
         unproven="" if candidate.proven else unproven(candidate),
-        unusable=verdict is not None and verdict.state in UNUSABLE,
+        unusable=candidate.link.condition in UNUSABLE,
         idle_interval_s=fleet.every_s(pair, path),
         metered=any(offer is not None and offer.metered for offer in offers),
         transport=connected.transport,
