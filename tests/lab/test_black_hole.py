@@ -1,0 +1,29 @@
+"""An overlay that drops large packets: traffic leaves it, with a controller and without."""
+
+from __future__ import annotations
+
+import pytest
+
+from lab.fleet_helpers import SHARED_KERNEL, VPS, kernel_goes, pair, settled_on, state, until, until_well
+from lab.harness import HostSpec, Lab, TcpStream
+
+
+@pytest.mark.parametrize("led", [True, False], ids=["controller", "reflex"])
+def test_traffic_leaves_a_black_hole(led):
+    with Lab((VPS, HostSpec("pi1", "tokyo")), controller=SHARED_KERNEL) as lab:
+        lab.start_broker()
+        lab.start_controller()
+        lab.start_agents()
+        until_well(lab)
+        with TcpStream(lab, "vps", "pi1", interval_s=0.25) as stream:
+            if not led:
+                lab.process("vps", "controller").stop()
+            lab.narrow("overlay", 1300, "pi1")
+            ends = (("vps", "pi1"), ("pi1", "vps"))
+            until(lambda: all(kernel_goes(lab, *end, "backup") for end in ends), "both ends use the backup")
+            assert stream.alive
+            assert stream.connections() == 1
+            if led:
+                until(lambda: settled_on(lab, "backup"), lambda: state(lab))
+                overlay = pair(lab, "pi1", "vps")["paths"][0]
+                assert (overlay["verdict"]["state"], overlay["proven"]) == ("black-hole", False)
