@@ -216,6 +216,7 @@ def _verdict(link: Judgement, memory: _Memory) -> Verdict:
     facts = LinkFacts(
         brief=brief,
         remedy=text.obstacles(link) if link.defect else "",
+        problems=link.defect.seen.link.obstacles if link.defect else (),
         relay=link.connection.tailscale_relay if link.condition not in DEAD else None,
         relays=() if last.tailscale_relay else last.relays,
         step=link.figures.step if link.condition in ANSWERING else None,
