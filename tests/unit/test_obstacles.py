@@ -592,6 +592,7 @@ def test_the_manual_has_every_code() -> None:
     made = [node for node in ast.walk(code) if isinstance(node, ast.Call) and ast.unparse(node.func) == "Obstacle"]
     codes = {node.args[0].value for node in made if isinstance(node.args[0], ast.Constant)}
     codes |= {code for code, *_ in obstacles._STOPPED.values()} | {"tailscale-key-expired"}
+    codes |= {"ports-blocked", "ports-unreachable"}
     lines = (
         pathlib.Path(__file__)
         .parents[2]
