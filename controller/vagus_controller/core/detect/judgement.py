@@ -156,10 +156,6 @@ class Judgement(Struct, frozen=True, gc=False, kw_only=True):
         return any(end is not None and end.link.obstacle for end in self.ends)
 
     @property
-    def blocked_ports(self) -> tuple[int, ...]:
-        return tuple(sorted({port for end in self.ends if end is not None for port in end.link.blocked_ports}))
-
-    @property
     def is_failing(self) -> bool:
         """Whether there is a first bad sign, confirmed or not. A suspicion is none: on a busy machine most pass."""
         return self.unusable or any(end is None or end.link.state is LinkState.DOWN for end in self.ends)

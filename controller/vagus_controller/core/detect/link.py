@@ -221,8 +221,6 @@ def _verdict(link: Judgement, memory: _Memory) -> Verdict:
         relays=() if last.tailscale_relay else last.relays,
         step=link.figures.step if link.condition in ANSWERING else None,
         starting=link.condition is Condition.UNPROVEN and _is_starting(link.ends, link.at),
-        ports=link.blocked_ports,
-        diverted_to=link.defect.seen.link.diverted_to if link.defect else "",
     )
     severity = Severity.WARNING if healthy and obstructed else link.severity
     subject, evidence = f"{'--'.join(link.pair)}/{link.path}", () if healthy else text.evidence(link)

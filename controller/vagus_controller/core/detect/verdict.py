@@ -42,9 +42,6 @@ class LinkFacts(Facts, frozen=True, gc=False, kw_only=True):
     step: tuple[float, float] | None = None
     # Unproven, and its agents are still waiting for the first reply.
     starting: bool = False
-    # Of a blocked link, and of a diverted one.
-    ports: tuple[int, ...] = ()
-    diverted_to: str = ""
 
 
 class LoadFacts(Facts, frozen=True, gc=False, kw_only=True):
