@@ -24,13 +24,13 @@ os.environ.setdefault("VAGUS_LAB_WEIGHT", "12")
 LONGEST = (
     # Where Tailscale has to be built first.
     "homes",
+    "cgnat",
     "crash_matrix",
     "takeover",
     "defaults",
     "restart",
     "bad_input",
     "incidents",
-    "cgnat",
     "quorum",
     "fencing",
     "demo",
