@@ -17,7 +17,7 @@ DEGRADED = {"links": (link("b", state="degraded"),)}
 
 def oversold() -> Machine:
     machine = Machine()
-    for _ in range(3):
+    for _ in range(5):
         machine.run(600, **CALM)
         assert "spike" in machine.run(30, **QUEUED)
     machine.run(600, **CALM)
@@ -51,3 +51,14 @@ def test_twelve_jobs_on_eight_cores(more: dict[str, Any], spike: bool) -> None:
     machine = Machine()
     machine.run(60, cores=8, load1=1.0)
     assert ("spike" in machine.run(600, **({"cores": 8, "runnable": 14} | more))) is spike
+
+
+def test_a_spike_keeps_its_cause_while_it_ends() -> None:
+    """Causes are notified once: the calm after one must not pass for another."""
+    machine = Machine()
+    machine.run(60)
+    machine.run(120, runnable=25, load1=25.0, cpu_steal=0.6)
+    for sample in range(60):
+        verdict = machine.sample(load1=round(1 + 24 * 0.92 ** (sample * 2 // 5), 2))
+        assert verdict.state == "normal" or verdict.facts.kinds == ("steal",)
+    assert verdict.state == "normal"

@@ -93,7 +93,7 @@ def test_requests_share_what_the_host_and_a_build_leave() -> None:
 
 @pytest.mark.parametrize(
     ("machine", "findings", "notifications"),
-    [("steal, 2 cores", 3, 1), ("make -j12, 8 cores", 0, 0), ("nightly backup, 4 cores", 2, 1)],
+    [("steal, 2 cores", 5, 1), ("make -j12, 8 cores", 0, 0), ("nightly backup, 4 cores", 2, 1)],
 )
 def test_two_days_on_which_work_queues_up(machine: str, findings: int, notifications: int) -> None:
     found = detection.run_node((machine, 1), 5, 2.0, "vagus")["vagus"]

@@ -48,6 +48,8 @@ _GAP_INTERVALS: Final = 5.0
 _WORDS_STEP: Final = 0.25
 # What began so soon after the spike may have been there before.
 _TOGETHER_S: Final = 6.0
+# load1 shows tasks for up to this long after they ended.
+_LOAD1_LAG_S: Final = 12.0
 # What a process usually takes is the mean of one sample in so many seconds; it is known after five minutes, and later
 # ones change it slowly.
 _EVERY_S: Final = 10.0
@@ -78,6 +80,7 @@ class _Series:
 
     __slots__ = (
         "at",
+        "cause_at",
         "load1",
         "processes",
         "retransmits",
@@ -96,6 +99,8 @@ class _Series:
         self.steal = Steal()
         self.processes = _Processes()
         self.at: float | None = None
+        # when nothing last spoke against the spike's known cause
+        self.cause_at = -math.inf
         # 0.0: it has not told any figures yet
         self.uptime = 0.0
         self.shown = -1.0
@@ -314,6 +319,14 @@ class LoadDetector:
         began = surge.began if surge.began is not None else now
         level, usual = _per_core(surge, system)
         found = kinds.find(report, system, _context(series, system, began))
+        known = {each.kind for each in self.found.get(node, found)}
+        # The end of any spike looks like plain CPU load or, by load1, like waiting tasks: these must last to count.
+        doubtful = all(each.kind in ("cpu", "blocked", "io") and each.kind not in known for each in found)
+        ending = surge.level <= surge.usual + self._settings(node).exit_per_core
+        if ending or not doubtful:
+            series.cause_at = now
+        if ending or (doubtful and now - series.cause_at < _LOAD1_LAG_S):
+            found = [each._replace(cores=()) for each in self.found.get(node, found)]
         takers = tuple(name for each in found for name in each.takers)
         if takers:
             series.takers = takers

@@ -16,8 +16,8 @@ from vagus_protocol.messages import System
 _SHARE: Final = 0.25
 _DRAIN_S: Final = 60.0
 _LONGEST_S: Final = 900.0
-# Steal is routine from the fourth episode within about a day.
-_ROUTINE: Final = 3.0
+# Steal is routine from the sixth episode within about a day.
+_ROUTINE: Final = 5.0
 _FORGET_TAU_S: Final = 86_400.0
 # Raising it excuses more of a queue's random peaks, and hides larger spikes during steal.
 _PEAKS: Final = 3.0
