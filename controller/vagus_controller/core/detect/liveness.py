@@ -47,6 +47,7 @@ from vagus_controller.records import Severity
 from vagus_controller.text import certificates
 from vagus_controller.text import liveness as text
 from vagus_protocol.messages import LinkState
+from vagus_protocol.usability import ALIVE
 
 # A silent node counts as alive when a peer had its reply within this, and two idle probes of a slow (metered) path.
 _REACHED_WITHIN_S: Final = 5.0
@@ -76,8 +77,7 @@ _SEVERITY: Final = {
 }
 _IN_CONTACT: Final = {Contact.CONNECTED: ("connected", Severity.OK), Contact.SETTLING: ("settling", Severity.INFO)}
 _IN_DOUBT: Final = ("blind", "settling")
-# Whether the peer answers probes. That shows that its machine lives, also where the path is unfit for traffic.
-ANSWERING: Final = (LinkState.UP, LinkState.DEGRADED)
+# Only replies count here: they show that a machine lives, also over a path that is unfit for traffic.
 UNANSWERED: Final = (LinkState.DOWN, LinkState.SUSPECT)
 
 
@@ -93,11 +93,11 @@ def witnesses(fleet: Fleet, node: str, now: float) -> tuple[bool | None, tuple[W
     if any(each.answered_s is not None for each in current):
         return True, found
     states = {each.state for each in current}
-    return False if states.isdisjoint(ANSWERING) and not states.isdisjoint(UNANSWERED) else None, found
+    return False if states.isdisjoint(ALIVE) and not states.isdisjoint(UNANSWERED) else None, found
 
 
 def _sighting(peer: NodeState, seen: LinkSeen, missed_at: float | None, now: float) -> Sighting:
-    answered_s = answered(peer, seen, now) if seen.link.state in ANSWERING else None
+    answered_s = answered(peer, seen, now) if seen.link.state in ALIVE else None
     return Sighting(seen.link.path, seen.link.state, _is_old(peer, seen, missed_at, now), answered_s)
 
 
@@ -110,7 +110,7 @@ def _is_old(witness: NodeState, seen: LinkSeen, missed_at: float | None, now: fl
     """Whether a link that is seldom probed had its last reply before the node's first report was missing: it tells
     nothing of a node that fell silent since."""
     every_s = witness.every_s(seen.link.path, seen.link) or 0.0
-    if every_s <= _REACHED_WITHIN_S or seen.link.state not in ANSWERING:
+    if every_s <= _REACHED_WITHIN_S or seen.link.state not in ALIVE:
         return False
     return missed_at is not None and (seen.link.proven_s is None or seen.at - seen.link.proven_s < missed_at)
 
@@ -138,7 +138,7 @@ def _patience(fleet: Fleet, state: NodeState, now: float) -> float:
             for seen in witness.links_to(state.name)
             if not _is_old(witness, seen, _missed_at(state), now)
         ]
-        if any(link in ANSWERING for link in links):
+        if any(link in ALIVE for link in links):
             return most
         if links and all(link in UNANSWERED for link in links):
             # Of one site they share what may be wrong.

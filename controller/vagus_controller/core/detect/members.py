@@ -37,12 +37,13 @@ from vagus_controller.core.detect.facts.quorum import (
     Unnamed,
     Voter,
 )
-from vagus_controller.core.detect.liveness import ANSWERING, UNANSWERED, answered
+from vagus_controller.core.detect.liveness import UNANSWERED, answered
 from vagus_controller.core.fleet.connection import RELAYED
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.node import LinkSeen
 from vagus_controller.records import Severity
 from vagus_protocol.messages import Certificate, Etcd, EtcdMember, LinkState, System
+from vagus_protocol.usability import ALIVE
 
 # A write waits for the disk: so long for one is beyond a heartbeat, as etcd's own warnings have it.
 _DISK_S: Final = 0.1
@@ -170,7 +171,7 @@ def _missing(fleet: Fleet, voter: Voter, node: str, now: float) -> Missing:
     for witness in fleet.fresh_watchers(node, now):
         for seen in witness.links_to(node):
             link = seen.link
-            if link.state in ANSWERING and answered(witness, seen, now) is not None:
+            if link.state in ALIVE and answered(witness, seen, now) is not None:
                 alive[link.path] = None
             elif link.state in UNANSWERED:
                 dead[link.path] = None
