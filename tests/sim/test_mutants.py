@@ -109,11 +109,11 @@ def _stays_on_a_black_hole(patch: pytest.MonkeyPatch) -> None:
 def _fails_back_to_a_black_hole(patch: pytest.MonkeyPatch) -> None:
     """Replies to small probes are proof enough."""
     patch.setattr(policy.Failover, "failback_blocker", lambda _self, home, _: "unproven" if home.link.missing else None)
-    patch.setattr(policy.Failover, "limitation", lambda *_: "")
+    patch.setattr(policy.Failover, "limitation", lambda *_: None)
 
 
 def _knows_no_pause(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(pauses.Pauses, "on", lambda *_: "")
+    patch.setattr(pauses.Pauses, "on", lambda *_: None)
 
 
 def _knows_no_maintenance(patch: pytest.MonkeyPatch) -> None:
@@ -121,11 +121,11 @@ def _knows_no_maintenance(patch: pytest.MonkeyPatch) -> None:
 
 
 def _overrules_a_node(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(guards, "_opt_out", lambda *_: guards.Guard("opt-out"))
+    patch.setattr(guards, "_opt_out", lambda *_: guards.Guard(guards.Name.OPT_OUT))
 
 
 def _asks_nobody(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(policy, "recommended", lambda *_: "")
+    patch.setattr(policy, "recommended", lambda *_: None)
 
 
 def _drills_in_maintenance(patch: pytest.MonkeyPatch) -> None:
@@ -161,14 +161,14 @@ def _goes_home_to_trouble(patch: pytest.MonkeyPatch) -> None:
 
 
 def _drills_whatever_happens(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(drills.Drills, "_incident", lambda *_: "")
+    patch.setattr(drills.Drills, "_incident", lambda *_: None)
 
 
 def _looks_up_only_before(patch: pytest.MonkeyPatch) -> None:
     """What happens to others while a pair is drilled is none of its business."""
     incident = drills.Drills._incident
     patch.setattr(
-        drills.Drills, "_incident", lambda self, now, drilled=None: "" if drilled is not None else incident(self, now)
+        drills.Drills, "_incident", lambda self, now, drilled=None: None if drilled is not None else incident(self, now)
     )
 
 

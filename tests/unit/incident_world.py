@@ -222,7 +222,7 @@ class IncidentWorld:
             quorum=self.quorum._verdict or next(iter(self.verdicts.values())),
             quorum_lost_since=None,
             members=self.quorum.members(self.fleet),
-            paused=lambda _: "",
+            paused=lambda _: None,
         )
         pairs = dict.fromkeys((*self.links.judged, *self.failover.due(self.fleet)))
         for decision in self.failover.evaluate(self.fleet, situation, self.now, list(pairs)):

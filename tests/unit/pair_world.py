@@ -8,6 +8,8 @@ from unit import fleet_builders
 from vagus_controller import config
 from vagus_controller.core.detect.link import Links
 from vagus_controller.core.detect.verdict import Verdict
+from vagus_controller.core.failover.decision import PlanSummary
+from vagus_controller.core.failover.pauses import Pause
 from vagus_controller.core.failover.policy import Decision, Failover, Situation
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.records import Severity
@@ -37,7 +39,7 @@ class World:
         self.controller = CONNECTED
         self.paused = ""
         self.quorum_lost_since: float | None = None
-        self.busy = ""
+        self.busy = False
         self.planned: frozenset[tuple[str, str]] = frozenset()
         self.members: frozenset[str] = frozenset()
         self.wall: float | None = None
@@ -112,8 +114,8 @@ class World:
             quorum=HEALTHY,
             quorum_lost_since=self.quorum_lost_since,
             members=self.members if self.quorum_lost_since is None else frozenset(PAIR),
-            paused=lambda node: self.paused,
-            busy=self.busy,
+            paused=lambda node: Pause(1, "fleet", "", self.paused, "ann", self.now + 60) if self.paused else None,
+            busy=PlanSummary(frozenset({"failback"}), frozenset({"overlay"}), PAIR, 12) if self.busy else None,
             planned=self.planned,
             wall=self.wall,
         )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import re
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -108,6 +109,10 @@ BANS: list[tuple[str, tuple[str, ...], str, tuple[str, ...]]] = [
         ("vagus_agent.uplink",),
         "steering and probing must work without any broker",
         ("vagus_agent.daemon", "vagus_agent.broker_check"),
+    ),
+    *(
+        (f"vagus_controller.core.detect.{name}", ("vagus_controller.text",), "a link is judged by facts alone", ())
+        for name in ("judgement", "link_judge", "ends", "impairments", "reading")
     ),
     ("vagus_agent.probes", ("vagus_agent.net",), "probes observe; only steering writes", ()),
     (
@@ -423,6 +428,60 @@ def test_no_module_reads_a_sentence() -> None:
                 found.append(f"{module}:{line}: {code}")
     assert not found, "give the verdict a fact instead: " + "; ".join(found)
     assert needed == READS_FOR.keys(), "an exception that nobody uses"
+
+
+def _strings(code: ast.AST) -> Iterator[ast.Constant]:
+    """String literals, but for docstrings and messages to programmers: those of `assert` and ValueError."""
+    match code:
+        case ast.Expr(ast.Constant()) | ast.Assert() | ast.Raise(ast.Call(ast.Name("ValueError"))):
+            return
+        case ast.Constant(str()):
+            yield code
+    for child in ast.iter_child_nodes(code):
+        yield from _strings(child)
+
+
+def codes(code: ast.AST) -> Iterator[str]:
+    """The values of Literal types and enums."""
+    for node in ast.walk(code):
+        match node:
+            case ast.Subscript(ast.Name("Literal")):
+                yield from (each.value for each in _strings(node))
+            case ast.ClassDef(bases=[ast.Name("Enum" | "StrEnum")]):
+                yield from (each.value for line in node.body if isinstance(line, ast.Assign) for each in _strings(line))
+
+
+def prose(code: ast.AST, known: set[str]) -> list[ast.Constant]:
+    """Literals with a word and a space, except the `known` codes."""
+    return [
+        each
+        for each in _strings(code)
+        if " " in each.value and re.search("[A-Za-z]", each.value) and each.value not in known
+    ]
+
+
+def test_the_controllers_core_has_no_prose() -> None:
+    core = {module: tree for module, tree in trees().items() if is_in(module, "vagus_controller.core")}
+    known = {code for tree in (*core.values(), trees()["vagus_controller.records"]) for code in codes(tree)}
+    found = [f"{module}:{each.lineno}: {each.value!r}" for module, tree in core.items() for each in prose(tree, known)]
+    assert not found, "return facts, and render them in vagus_controller.text: " + "; ".join(found)
+
+
+@pytest.mark.parametrize(
+    ("source", "expected"),
+    [
+        ("x = 'it is down'", ["it is down"]),
+        ("log(f'lost: {x}')", ["lost: "]),
+        ("raise Refused('not now')", ["not now"]),
+        ("class A(StrEnum):\n B = 'cut off'\n def f(): return 'no code'", ["no code"]),
+        ("A = Literal['on trial']; x = 'on trial'", []),
+        ("'A docstring.'; assert x, 'a bug'; raise ValueError('a bug')", []),
+        ("x = 'word', f'{a}: {b:.0f}'", []),
+    ],
+)
+def test_the_scanner_tells_prose_from_codes(source: str, expected: list[str]) -> None:
+    tree = ast.parse(source)
+    assert [each.value for each in prose(tree, set(codes(tree)))] == expected
 
 
 def test_every_exception_is_still_needed() -> None:

@@ -58,7 +58,7 @@ def test_each_guard_says_that_it_blocks_and_why() -> None:
     expected = {
         "controller": "lost contact",
         "opt-out": "b's own configuration forbids automatic moves",
-        "pause": "works",
+        "pause": "the fleet paused by ann: works",
         "maintenance window": "new routers",
         "limit of moves": "the limit",
     }
@@ -94,12 +94,12 @@ def test_the_way_home_a_failed_trial_and_damping_say_when() -> None:
 def test_it_says_who_must_approve_and_what_it_waits_for() -> None:
     world = World(mode="recommend", failback_hold_s=0.0)
     world.both(DOWN)
-    world.busy = "plan 3"
+    world.busy = True
     checks = looked_at(world)
     assert "failover.mode is recommend" in checks["approval"].text
     assert checks["plan under way"].result == "pass"
     world.both()
-    assert looked_at(world)["plan under way"].text == "waits for the plan under way: plan 3"
+    assert looked_at(world)["plan under way"].text == "waits for the plan under way: failback of 12 pairs to overlay"
 
 
 STATES = st.sampled_from([UP, DOWN, DEGRADED, SUSPECT, LinkState.UNKNOWN])
@@ -108,12 +108,12 @@ STATES = st.sampled_from([UP, DOWN, DEGRADED, SUSPECT, LinkState.UNKNOWN])
 @given(
     st.lists(st.tuples(st.sampled_from("ab"), STATES, STATES, st.integers(0, 40)), max_size=25),
     st.sampled_from(["", "works"]),
-    st.sampled_from(["", "plan 3"]),
+    st.booleans(),
     st.booleans(),
     st.integers(0, 3),
 )
 def test_what_is_told_is_what_is_decided_and_telling_changes_nothing(
-    words: list[tuple[str, LinkState, LinkState, int]], paused: str, busy: str, automatic: bool, max_moves: int
+    words: list[tuple[str, LinkState, LinkState, int]], paused: str, busy: bool, automatic: bool, max_moves: int
 ) -> None:
     world = World(failback_hold_s=10.0, max_moves=max_moves)
     world.paused, world.busy = paused, busy

@@ -17,6 +17,8 @@ from vagus_controller.core.failover import guards
 from vagus_controller.core.failover.policy import Decision, Intent
 from vagus_controller.core.leader.leadership import TAKEOVER_S, Leadership
 from vagus_controller.durations import seconds
+from vagus_controller.text.guards import describe
+from vagus_controller.text.policy import limitation
 from vagus_protocol.messages import ControllerPresence, LinkState, Observed, ObservedState, Relay
 
 
@@ -109,12 +111,13 @@ def test_the_limit_of_moves_holds() -> None:
 def test_a_limit_that_nobody_chose_lets_a_large_fleet_leave_and_come_home(nodes: int, asked: int, most: int) -> None:
     fleet = fleet_builders.World(*(f"n{number:02}" for number in range(nodes))).fleet
 
-    def blocks(moves: int) -> str:
+    def limit(moves: int) -> guards.Guard:
         context = SimpleNamespace(settings=config.Failover(max_moves=asked), fleet=fleet, moves=moves)
-        return guards._limit(context).block
+        return guards._limit(context)
 
-    assert not blocks(most - 1)
-    assert "look first" in blocks(most)
+    assert not limit(most - 1).blocks
+    assert limit(most).blocks
+    assert "look first" in describe(limit(most))
 
 
 def test_failback_after_an_unbroken_hold() -> None:
@@ -414,13 +417,13 @@ def test_a_failed_trial_restores_path_and_origin_and_waits_twice_as_long_each_ti
             f"{wording.TRIAL_FAILED} {seconds(expected - 1)} ago: b never had an echo; {wording.RETRY_IN} 1.0 s"
             in hold.reason
         )
-        assert wording.TRIAL_FAILED in world.failover.limitation(world.fleet, PAIR, "backup", world.now)
+        assert wording.TRIAL_FAILED in limitation(world.failover.limitation(world.fleet, PAIR, "backup", world.now))
         world.now += 1
         world.both(DOWN)
     # Else it may be ten.
     world.now += 530
     world.both()
-    assert f"{wording.RETRY_IN} 10 s" in world.failover.limitation(world.fleet, PAIR, "backup", world.now)
+    assert f"{wording.RETRY_IN} 10 s" in limitation(world.failover.limitation(world.fleet, PAIR, "backup", world.now))
     world.now += 10
     world.both()
     assert not world.failover.limitation(world.fleet, PAIR, "backup", world.now)
@@ -462,11 +465,11 @@ def test_while_a_plan_is_under_way_only_what_is_urgent_moves() -> None:
     world.both(DOWN)
     world.decide()
     world.both()
-    world.busy = "plan 7, 12 pairs go home"
+    world.busy = True
     (hold,) = world.wishes()
     assert hold.kind == "hold"
     assert hold.guard == "plan under way"
-    assert world.busy in hold.reason
+    assert "12 pairs" in hold.reason
     world.both(UP, DOWN)
     (decision,) = world.wishes()
     assert (decision.kind, decision.urgent) == ("failback", True)
@@ -477,7 +480,7 @@ def test_a_pair_that_waits_in_the_plan_under_way_is_no_hold() -> None:
     world.both(DOWN)
     world.decide()
     world.both()
-    world.busy, world.planned = "plan 7", frozenset({PAIR})
+    world.busy, world.planned = True, frozenset({PAIR})
     assert world.wishes() == []
     assert world.failover.waiting(PAIR) is None
     world.both(UP, DOWN)

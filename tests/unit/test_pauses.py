@@ -9,17 +9,18 @@ import pytest
 from unit.pair_world import World
 from vagus_controller.core.failover.pauses import Pauses, as_orders
 from vagus_controller.records import Refused
+from vagus_controller.text.pauses import describe
 
 
 def test_pauses_cover_end_and_survive_a_restart() -> None:
     world = World()
     pauses = Pauses()
     pause = pauses.add(world.fleet, "node", "a", "works", "ann", 60.0, 100.0)
-    assert pauses.on(world.fleet, "a") == "node a paused by ann: works"
-    assert pauses.on(world.fleet, "b") == ""
+    assert describe(pauses.on(world.fleet, "a")) == "node a paused by ann: works"
+    assert pauses.on(world.fleet, "b") is None
     restored = Pauses()
     restored.restore(as_orders(pauses.standing, 130.0), 5.0)
-    assert restored.on(world.fleet, "a") == "node a paused by ann: works"
+    assert describe(restored.on(world.fleet, "a")) == "node a paused by ann: works"
     assert restored.expire(34.0) == []
     assert [over.id for over in restored.expire(35.0)] == [pause.id]
     pauses.end(pause.id)

@@ -274,7 +274,7 @@ def calm_situation() -> Situation:
         quorum=HEALTHY,
         quorum_lost_since=None,
         members=frozenset(),
-        paused=lambda node: "",
+        paused=lambda node: None,
     )
 
 

@@ -247,7 +247,7 @@ def test_the_canary_goes_first_and_the_rest_after_it() -> None:
     assert isinstance(first, Try)
     assert [each.pair for each in first.steps] == [AB]
     assert floor.executor.planned == {AC, BC}
-    assert "3 pairs" in floor.executor.busy
+    assert floor.executor.busy.pairs == 3
     floor.say("a", AB, "verified")
     confirmed, rest = floor.say("b", AB, "verified")
     assert isinstance(confirmed, Confirm)
@@ -258,7 +258,7 @@ def test_the_canary_goes_first_and_the_rest_after_it() -> None:
         for node in pair:
             floor.say(node, pair, "verified")
     assert len(floor.ends(AC)) == len(floor.ends(BC)) == 1
-    assert floor.executor.busy == ""
+    assert floor.executor.busy is None
 
 
 def test_a_canary_that_fails_stops_the_plan() -> None:

@@ -49,6 +49,7 @@ from vagus_controller.core.moves.transaction import Plan
 from vagus_controller.core.moves.unfinished import open_trials
 from vagus_controller.core.outbox import Outbox
 from vagus_controller.records import LastDrill, Severity
+from vagus_controller.text import events, guards, pauses, policy
 from vagus_protocol import topics
 from vagus_protocol.codec import Rejected, decode, encode
 from vagus_protocol.messages import (
@@ -186,7 +187,7 @@ class Brain:
 
     def on_session(self, connected: bool, reason: str, now: float) -> None:
         self.outbox.notices(self.fleet.on_session(connected, now, reason))
-        text = f"connected: {reason}" if connected else f"broker session lost: {reason}"
+        text = events.broker(reason, connected=connected)
         severity = Severity.INFO if connected else Severity.WARNING
         self.outbox.event("controller", "session", self.config.name, text, severity)
         if connected:
@@ -250,7 +251,7 @@ class Brain:
             self.fleet.on_sleep(slept, now)
             self.plans.executor.be_patient(now)
             self.observer = self.liveness.controller(self.fleet, now)
-            text = f"stood still for {slept:.0f} s (stopped, or starved): it waits for new reports before it decides"
+            text = events.slept(slept)
             self.outbox.event("controller", "session", self.config.name, text, Severity.WARNING)
 
     def _on_report(self, node: str, payload: bytes, now: float) -> None:
@@ -276,9 +277,8 @@ class Brain:
         self.outbox.notices(notices)
         if node in self.fleet.nodes and self._is_news(event):
             severity = Severity.WARNING if event.warning else Severity.INFO
-            late = f" ({event.age_s:.0f} s ago)" if event.age_s >= 1 else ""
             self.outbox.event(
-                node, event.kind.value, subject(node, event.peer, event.path), event.text + late, severity
+                node, event.kind.value, subject(node, event.peer, event.path), events.of_agent(event), severity
             )
 
     def _is_news(self, event: Event) -> bool:
@@ -303,8 +303,7 @@ class Brain:
         if state is not None and state.observed is observed:
             self.plans.observed(observed, now)
         if observed.state is ObservedState.REFUSED:
-            text = f"{node} refused epoch {observed.refused_epoch}: {observed.reason}"
-            self.outbox.complain(node, text)
+            self.outbox.complain(node, events.refused(observed))
             self._apply_leadership(self.leadership.was_refused(observed.refused_epoch, observed.epoch), now)
         if self._settled:
             self._keep_apart(observed, now)
@@ -317,11 +316,7 @@ class Brain:
             return
         had, has = (before.epoch, before.generation), (observed.epoch, observed.generation)
         if has < had:
-            lost = "lost" if has == (0, 0) else "older than what it had accepted, as from an old disk image"
-            text = (
-                f"its state on disk is {lost}: it went back from epoch {had[0]} generation {had[1]} to epoch {has[0]} "
-                f"generation {has[1]}, and gets the newest again"
-            )
+            text = events.went_back(had, has)
             self.outbox.event("controller", "fencing", observed.node, text, Severity.WARNING)
 
     def _keep_apart(self, observed: Observed, now: float) -> None:
@@ -346,7 +341,7 @@ class Brain:
     def _on_card(self, node: str, text: str, now: float) -> None:
         card = self.rosters.on_card(node, text)
         if isinstance(card, Rejected):
-            self.outbox.complain(node, f"a card of {node} that it did not sign: {card.reason}")
+            self.outbox.complain(node, events.unsigned_card(node, card))
         elif card.epoch > self.leadership.epoch:
             # It takes no roster of ours under this epoch.
             self._apply_leadership(self.leadership.was_refused(self.leadership.epoch, card.epoch), now)
@@ -360,9 +355,7 @@ class Brain:
         desired = open_sealed(payload, self._assignments.key(node), self.config.fleet, node)
         if isinstance(desired, Rejected):
             if payload:
-                self.outbox.complain(
-                    node, f"a desired for {node} that no controller of this fleet signed: {desired.reason}"
-                )
+                self.outbox.complain(node, events.unsigned_desired(node, desired))
             self._overwritten.add(node)
             return
         self.leadership.saw_epoch(desired.epoch)
@@ -379,11 +372,7 @@ class Brain:
             return
         if presence.controller == self.config.name and presence.session != self.session:
             if presence.online and self._settled:
-                text = (
-                    f"another controller calls itself {presence.controller} too: give each its own `name` "
-                    f"(its session is {presence.session})"
-                )
-                self.outbox.complain(presence.controller, text)
+                self.outbox.complain(presence.controller, events.same_name(presence))
             if not presence.online or self.leadership.leads:
                 # The last will of our own earlier session, after our birth; or a twin's word in the place of ours.
                 self.announce()
@@ -394,8 +383,7 @@ class Brain:
             self._greetings = _GREETINGS
 
     def _reject(self, who: str, what: str, message: Rejected | object) -> None:
-        why = message.reason if isinstance(message, Rejected) else "it names another sender than its topic"
-        self.outbox.complain(who, f"{what} from {who} was not taken: {why}")
+        self.outbox.complain(who, events.rejected(who, what, message))
 
     # --- leading -------------------------------------------------------------------------------------------------
 
@@ -433,10 +421,10 @@ class Brain:
     def goodbye(self, now: float) -> None:
         """The last word of this life. What is on trial goes on in the next."""
         if self._settled and self.leadership.leads:
-            self.drills.interrupt("this controller stops", now)
+            self.drills.interrupt(events.STOPS, now)
             self.plans.flush()
             self.handover.say_orders(now)
-        self.handover.leave("this controller stops", now)
+        self.handover.leave(events.STOPS, now)
         self.outbox.publish(*self.presence(online=False))
 
     def _lead_or_wait(self, now: float) -> None:
@@ -448,9 +436,9 @@ class Brain:
     def _apply_leadership(self, change: leadership.Change | None, now: float) -> None:
         if change is None:
             return
-        text = f"leads under epoch {change.epoch}" if change.leads else "stands by"
+        text = events.leadership(change)
         severity = Severity.INFO if change.leads else Severity.WARNING
-        self.outbox.event("controller", "leadership", self.config.name, f"{text}: {change.reason}", severity)
+        self.outbox.event("controller", "leadership", self.config.name, text, severity)
         self.outbox.save()
         self.announce()
         if change.leads:
@@ -489,7 +477,7 @@ class Brain:
         self._wall_ahead = None if wall is None else wall - now
         over = self.pauses.expire(now)
         for pause in over if self.leadership.leads else ():
-            self.outbox.decision("vagus", "resume", pause.covers, "the pause is over")
+            self.outbox.decision("vagus", "resume", pauses.covers(pause), pauses.OVER)
         if over:
             self.outbox.save()
         self.certificates.evaluate(now)
@@ -581,8 +569,9 @@ class Brain:
         if step.automatic:
             forbidden = self.failover.forbidden(self.fleet, self.situation(now), step.pair, now)
             if forbidden:
-                return forbidden
-        return self.failover.limitation(self.fleet, step.pair, step.path, now)
+                return guards.describe(forbidden)
+        target = self.failover.limitation(self.fleet, step.pair, step.path, now)
+        return policy.limitation(target) if target else ""
 
     def dead(self, plan: Plan, step: Decision, now: float) -> bool:
         """Whether the path that is left is nothing to go back to; one that was dead is so until an end says more."""

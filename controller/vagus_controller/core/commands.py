@@ -3,22 +3,19 @@ names."""
 
 from __future__ import annotations
 
-from typing import Final
-
 from msgspec import Struct
 from msgspec.structs import replace
 
 from vagus_controller.core.brain import Brain
+from vagus_controller.core.failover.decision import Candidate
 from vagus_controller.core.failover.policy import Decision, Pair
 from vagus_controller.core.fleet.pair import pair_named
 from vagus_controller.core.moves.plans import in_stages, view_of
-from vagus_controller.core.moves.transaction import PATIENCE_S, Plan, Run
-from vagus_controller.durations import seconds
+from vagus_controller.core.moves.transaction import Plan, Run
 from vagus_controller.names import same_name
 from vagus_controller.records import DrillAsk, DrillView, LedgerEntry, PauseView, PlanAsk, PlanView, Refused
-from vagus_controller.text.phrases import some
-
-_NEEDS_REASON: Final = "a forced switchover needs a reason: it is kept in the ledger"
+from vagus_controller.text import commands as text
+from vagus_controller.text import pauses, policy
 
 
 class _IsThere(Refused):
@@ -29,7 +26,7 @@ class _Choice(Struct):
     """The pairs of a plan: `steps` to make, `unfit`: why some of them should not be made, `skipped`: in words."""
 
     steps: list[Decision]
-    unfit: dict[Pair, str]
+    unfit: dict[Pair, Candidate]
     skipped: list[str]
 
 
@@ -45,13 +42,13 @@ class Commands:
         """Move a pair to `path` and hold it there."""
         self._must_lead()
         if force and not reason.strip():
-            raise Refused(_NEEDS_REASON)
+            raise Refused(text.NEEDS_REASON)
         self._end_drill(who, now)
         known = self._known(pair)
         step = self._step(known, path, reason)
         limitation = self._brain.failover.limitation(self._brain.fleet, known, step.path, now)
         if limitation and not force:
-            raise Refused(f"{limitation}. To move it all the same, force it and give a reason")
+            raise Refused(text.unproven("switchover", limitation))
         if limitation:
             step = _forced(step, limitation)
         return self._by_hand(step, now, who, force=bool(limitation))
@@ -64,9 +61,7 @@ class Commands:
         step = self._step(known, "", reason)
         limitation = self._brain.failover.limitation(self._brain.fleet, known, step.path, now)
         if limitation:
-            raise Refused(
-                f"{limitation}. It fails back by itself once {step.path} is proven; or force a switchover to it"
-            )
+            raise Refused(text.unproven("failback", limitation))
         return self._by_hand(step, now, who)
 
     def approve(self, pair: str, now: float, *, who: str, reason: str) -> LedgerEntry:
@@ -76,14 +71,13 @@ class Commands:
         known = self._known(pair)
         waiting = self._brain.failover.waiting(known)
         if waiting is None or waiting.kind != "recommend":
-            held = f"; it waits: {waiting.reason}" if waiting is not None else ""
-            raise Refused(f"nothing is recommended for {'--'.join(known)}{held}. To move it, use a switchover")
+            raise Refused(text.not_recommended(known, waiting))
         self._must_be_free(known)
         limitation = self._brain.failover.limitation(self._brain.fleet, known, waiting.path, now)
         if limitation:
-            raise Refused(f"the recommendation is out of date: {limitation}")
+            raise Refused(text.unproven("approve", limitation))
         home = waiting.path == self._brain.fleet.paths_of(known)[0]
-        words = f"approved{f' ({reason})' if reason else ''}: {waiting.reason}"
+        words = text.approved(waiting, reason)
         step = replace(waiting, kind="failback" if home else "failover", reason=words, automatic=False, brief="")
         return self._by_hand(step, now, who)
 
@@ -94,21 +88,15 @@ class Commands:
             self._end_drill(who, now)
         choice = self._choose(ask, now)
         if not choice.steps:
-            whither = ask.path or "primary"
-            why = some(choice.skipped, 3) or ("no pair is chosen",)
-            raise Refused(f"there is nothing to move to {whither}: {'; '.join(why)}")
-        unfit = [f"{'--'.join(pair)}: {why}" for pair, why in choice.unfit.items()]
-        refusal = ""
+            raise Refused(text.nothing_to_move(ask.path, choice.skipped))
+        refusal = None
         busy = self._brain.plans.executor.busy
-        if unfit and not ask.force:
-            refusal = (
-                f"{len(unfit)} of {len(choice.steps)} pairs should not move: {'; '.join(some(unfit, 3))}. "
-                "Name the others alone, or force it and give a reason"
-            )
+        if choice.unfit and not ask.force:
+            refusal = Refused(text.unfit(choice.unfit, len(choice.steps)))
         elif ask.force and not ask.reason.strip():
-            refusal = _NEEDS_REASON
+            refusal = Refused(text.NEEDS_REASON)
         elif busy:
-            refusal = f"a plan is under way ({busy}): ask again when it has ended, `vagusctl plans` shows it"
+            refusal = Refused(text.busy(busy))
         steps = [
             _forced(step, choice.unfit[step.pair]) if ask.force and step.pair in choice.unfit else step
             for step in choice.steps
@@ -119,14 +107,14 @@ class Commands:
         plan = Plan(
             id=0 if ask.dry_run else executor.new_id(),
             who=who,
-            reason=ask.reason or "asked for",
+            reason=ask.reason or text.ASKED_FOR,
             stages=in_stages(tuple(steps), dead),
-            force=ask.force and bool(unfit),
+            force=ask.force and bool(choice.unfit),
         )
         if ask.dry_run:
             return self._rehearsal(plan, choice, refusal, now)
         if refusal:
-            raise Refused(refusal)
+            raise refusal
         self._brain.plans.ask(plan, now)
         made = next(view for view in self._brain.plans.views(now) if view.id == plan.id)
         return replace(made, skipped=tuple(choice.skipped))
@@ -135,10 +123,9 @@ class Commands:
         named = [self._known(name) for name in ask.pairs]
         choice = _Choice([], {}, [])
         if bool(named) == bool(ask.scope):
-            raise Refused("name the pairs, or one of fleet, site and node")
+            raise Refused(text.NEEDS_PAIRS)
         if ask.target and ask.scope in ("", "fleet"):
-            whole = "the fleet" if ask.scope else "the pairs that are named"
-            raise Refused(f"a plan of {whole} has no target: leave {ask.target!r} out, or plan for that site or node")
+            raise Refused(text.needless_target(ask))
         for pair in dict.fromkeys(named or self._covered(ask.scope, ask.target)):
             try:
                 step = self._step(pair, ask.path, ask.reason)
@@ -168,48 +155,34 @@ class Commands:
 
     def _step(self, pair: Pair, path: str, reason: str) -> Decision:
         """The move of a pair to `path`, "": home. Raises Refused when there is none to make."""
-        brain, name = self._brain, "--".join(pair)
+        brain = self._brain
         paths = brain.fleet.paths_of(pair)
-        if path and path not in paths:
-            offered = ", ".join(paths) or "none that both ends name"
-            raise Refused(f"{path!r} is not a path between {pair[0]} and {pair[1]}; there are: {offered}")
-        if not paths:
-            raise Refused(f"{pair[0]} and {pair[1]} name no path in common: see the peers in their agent.toml")
+        if not paths or (path and path not in paths):
+            raise Refused(text.no_such_path(pair, path, paths))
         self._must_be_free(pair)
         was = brain.failover.intent(brain.fleet, pair).path
-        words = reason or "asked for"
+        words = reason or text.ASKED_FOR
         if not path:
             if was == paths[0]:
-                raise _IsThere(f"{name} is on primary, {was}, already")
+                raise _IsThere(text.is_there(pair, was, failback=True))
             return Decision(kind="failback", pair=pair, path=paths[0], origin="default", reason=words, was=was)
         if was == path:
-            raise _IsThere(f"{name} is assigned to {path} already")
+            raise _IsThere(text.is_there(pair, was, failback=False))
         return Decision(kind="switchover", pair=pair, path=path, origin="operator", reason=words, was=was)
 
-    def _rehearsal(self, plan: Plan, choice: _Choice, refusal: str, now: float) -> PlanView:
+    def _rehearsal(self, plan: Plan, choice: _Choice, refusal: Refused | None, now: float) -> PlanView:
         brain = self._brain
         run = Run(plan, now)
         for step in plan.steps:
-            unfit = choice.unfit.get(step.pair, "")
-            run.states[step.pair] = ("refused" if unfit and not plan.force else "waits", unfit)
-        count = len(plan.steps)
+            unfit = choice.unfit.get(step.pair)
+            reason = policy.limitation(unfit) if unfit else ""
+            run.states[step.pair] = ("refused" if unfit and not plan.force else "waits", reason)
         nodes = sorted({node for step in plan.steps for node in step.pair})
         silent = [node for node in nodes if brain.silent(node, now)]
-        checks = [f"the new path is proven from both ends: {count - len(choice.unfit)} of {count} pairs"]
-        checks.append(f"both ends report: all {len(nodes)} nodes" if not silent else f"silent: {', '.join(silent)}")
-        checks.append(
-            f"each end verifies within {PATIENCE_S:.0f} s that packets go by the new path, "
-            "and that the service checks that pass now still do"
-        )
-        stops = [
-            "a pair of the next stage whose path is not proven any more: later stages are not begun",
-            "a trial that an end does not verify: its stage goes back, and later stages are not begun",
-            *(f"{node} is silent: its answer would not be waited for" for node in silent),
-        ]
-        if refusal:
-            stops.insert(0, f"it would be refused: {refusal}")
+        checks = text.checks(len(plan.steps), len(choice.unfit), len(nodes), silent)
+        stops = text.stops(silent, refusal)
         view = view_of(run, now)
-        return replace(view, state="dry run", checks=tuple(checks), stops=tuple(stops), skipped=tuple(choice.skipped))
+        return replace(view, state="dry run", checks=checks, stops=stops, skipped=tuple(choice.skipped))
 
     def _by_hand(self, step: Decision, now: float, who: str, *, force: bool = False) -> LedgerEntry:
         plans = self._brain.plans
@@ -224,7 +197,7 @@ class Commands:
         entry = plans.ask(plan, now)
         if entry is None:
             state, why = plans.executor.last[0].states[step.pair]
-            raise Refused(f"{'--'.join(step.pair)} is not moved ({state}): {why}")
+            raise Refused(text.not_moved(step.pair, state, why))
         return entry
 
     # --- drills --------------------------------------------------------------------------------------------------
@@ -236,7 +209,7 @@ class Commands:
             pairs, what = [self._known(ask.target)], "--".join(self._known(ask.target))
         else:
             pairs = self._covered(ask.scope, ask.target)
-            what = f"site {ask.target}" if ask.scope == "site" else "fleet"
+            what = f"{ask.scope} {ask.target}" if ask.scope == "site" else "fleet"
         return self._brain.drills.ask(pairs, what, now, who=who, reason=ask.reason, automatic=False)
 
     def scheduled_drill(self, now: float) -> None:
@@ -246,7 +219,7 @@ class Commands:
 
     def _end_drill(self, who: str, now: float) -> None:
         """A person's command comes before a rehearsal."""
-        self._brain.drills.interrupt(f"{who} asked for something else", now)
+        self._brain.drills.interrupt(text.overruled(who), now)
 
     # --- pauses --------------------------------------------------------------------------------------------------
 
@@ -256,11 +229,11 @@ class Commands:
         brain = self._brain
         pause = brain.pauses.add(brain.fleet, scope, target, reason, who, for_s, now)
         brain.handover.say_orders(now)
-        brain.drills.interrupt(f"{who} paused {pause.covers}", now)
-        stopped = f"{who} paused {pause.covers}: ask for the rest again when it shall go on"
+        brain.drills.interrupt(pauses.stops_drill(pause), now)
+        stopped = pauses.stops_plan(pause)
         brain.plans.halt(lambda pair: any(pause.on(brain.fleet, node) for node in pair), stopped, now)
         brain.outbox.save()
-        self._tell(who, "pause", pause.covers, f"{reason or 'no reason given'}, for {seconds(for_s)}")
+        self._tell(who, "pause", pauses.covers(pause), pauses.begun(pause, for_s))
         return pause.view(now)
 
     def resume(self, pause_id: int, now: float, *, who: str) -> None:
@@ -269,7 +242,7 @@ class Commands:
         pause = self._brain.pauses.end(pause_id)
         self._brain.handover.say_orders(now)
         self._brain.outbox.save()
-        self._tell(who, "resume", pause.covers, f"ends the pause of {pause.who} ({pause.reason})")
+        self._tell(who, "resume", pauses.covers(pause), pauses.ended(pause))
 
     def _tell(self, who: str, action: str, subject: str, reason: str) -> None:
         self._brain.outbox.decision(who, action, subject, reason)
@@ -279,12 +252,12 @@ class Commands:
 
     def _must_lead(self) -> None:
         if not self._brain.leadership.leads:
-            raise Refused(f"this controller does not lead ({self._brain.leadership.reason}): ask the one that does")
+            raise Refused(text.not_leading(self._brain.leadership.reason))
 
     def _must_be_free(self, pair: Pair) -> None:
         plan = self._brain.plans.executor.on_trial(pair)
         if plan is not None:
-            raise Refused(f"{'--'.join(pair)} is on trial ({plan.words}): ask again in a few seconds, when it is over")
+            raise Refused(text.on_trial(pair, plan.summary))
 
     def _known(self, name: str) -> Pair:
         pair = pair_named(name)
@@ -293,5 +266,5 @@ class Commands:
         return pair
 
 
-def _forced(step: Decision, limitation: str) -> Decision:
-    return replace(step, reason=f"{step.reason} (forced although {limitation})")
+def _forced(step: Decision, limitation: Candidate) -> Decision:
+    return replace(step, reason=text.forced(step, limitation))

@@ -7,6 +7,7 @@ from typing import Final
 from vagus_controller.core.failover.pauses import Pause
 from vagus_controller.core.leader.facts import Grounds, Why
 from vagus_controller.durations import seconds
+from vagus_controller.text.pauses import covers
 
 PLAN_TOO_LARGE: Final = "it had too many pairs to hand over"
 
@@ -52,4 +53,4 @@ def pause_outdated(pause: Pause, author: str, epoch: int) -> str:
 
 
 def _pause(pause: Pause) -> str:
-    return f"pause {pause.id} of {pause.covers} by {pause.who}"
+    return f"pause {pause.id} of {covers(pause)} by {pause.who}"

@@ -3,8 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import Final
 
 from vagus_controller.durations import seconds
+from vagus_protocol.messages import Relay
+
+# Agents of releases 0.1 and 0.2 report only the kind of a relay.
+UNNAMED_RELAY: Final = {Relay.DERP: "DERP", Relay.PEER_RELAY: "peer relay"}
 
 
 def ms(value: float) -> str:

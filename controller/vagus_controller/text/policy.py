@@ -7,8 +7,9 @@ from collections.abc import Iterable
 from vagus_controller.core.detect.impairments import Impairment
 from vagus_controller.core.detect.judgement import Judgement
 from vagus_controller.core.failover.decision import Candidate, Decision, NoQuorum
+from vagus_controller.core.failover.guards import Guard
 from vagus_controller.durations import seconds
-from vagus_controller.text import link
+from vagus_controller.text import guards, link
 
 Move = tuple[str, tuple[str, ...]]
 Hold = tuple[str, str]
@@ -93,5 +94,6 @@ def recommended(wish: Decision) -> Hold:
     return f"recommends {wish.kind} to {wish.path}: {wish.reason}", "waits for an operator's approval"
 
 
-def blocked(wish: Decision, guard: str) -> str:
-    return f"{wish.kind} to {wish.path} blocked: {guard}; it is wanted since {wish.reason}"
+def blocked(wish: Decision, guard: Guard) -> Hold:
+    reason = f"{wish.kind} to {wish.path} blocked: {guards.describe(guard)}; it is wanted since {wish.reason}"
+    return reason, guards.brief(guard)

@@ -7,12 +7,14 @@ from collections.abc import Iterator
 from vagus_controller.core.brain import Brain
 from vagus_controller.core.detect.judgement import Judgement
 from vagus_controller.core.failover.decision import Candidate, Situation
-from vagus_controller.core.failover.guards import busy, guards, recommended
+from vagus_controller.core.failover.guards import Guard, busy, guards, recommended
 from vagus_controller.core.failover.policy import Failover, Intent, Paths, preferred
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.fleet.node import LinkSeen
 from vagus_controller.core.fleet.pair import pair_named
 from vagus_controller.durations import seconds
+from vagus_controller.text.guards import APPROVAL
+from vagus_controller.text.guards import describe as describe_guard
 from vagus_controller.text.link import describe, failure, impairments, reading
 from vagus_controller.text.phrases import ms
 from vagus_controller.text.policy import unproven
@@ -136,11 +138,14 @@ def _wish(
         yield _info("plan", "it waits in a later stage of the plan under way")
     context = failover.context(fleet, situation, now)
     for guard in guards(context, pair, wish):
-        yield _check(guard.name, guard.block, guard.passed)
-    approval = recommended(context, pair, wish) if wish is not None else ""
-    yield _check("approval", f"an operator must approve: {approval}" if approval else "", "none is needed")
-    plan = busy(context, wish)
-    yield _check(plan.name, plan.block, plan.passed)
+        yield _guard(guard)
+    approval = recommended(context, pair, wish) if wish is not None else None
+    yield _check("approval", f"an operator must approve: {APPROVAL[approval]}" if approval else "", "none is needed")
+    yield _guard(busy(context, wish))
+
+
+def _guard(guard: Guard) -> CheckView:
+    return CheckView(what=guard.name.value, result="block" if guard.blocks else "pass", text=describe_guard(guard))
 
 
 def _told(seen: LinkSeen | None, now: float) -> str:

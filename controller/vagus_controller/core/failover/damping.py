@@ -13,13 +13,12 @@ the next hold, up to that; one that lasts longer makes it what is configured.
 from __future__ import annotations
 
 import math
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec import Struct
 
 from vagus_controller import config
 from vagus_controller.core.fleet.fleet import Pair
-from vagus_controller.durations import seconds
 
 # The scale of routers (RFC 7196): a withdrawal costs 1000, a lesser change 500.
 MOVE_PENALTY: Final = 1000.0
@@ -39,6 +38,14 @@ class Damped(Struct, frozen=True, kw_only=True):
     suppressed: bool = False
     doublings: int = 0
     home_s: float | None = None
+
+
+class Flaps(NamedTuple):
+    """A pair's penalty now, None when it has none. `left_s`: until it is damped no more, 0 when it is not."""
+
+    penalty: float | None
+    left_s: float
+    settings: config.Damping
 
 
 class _Memory:
@@ -104,14 +111,9 @@ class Damping:
         doubled = max(self._hold_s, _LEAST_DOUBLED_S) * math.exp2(min(memory.doublings, _MOST_DOUBLINGS))
         return max(min(doubled, self._settings.longest_hold_s), self._hold_s)
 
-    def words(self, pair: Pair, now: float) -> str:
-        """How the pair stands with it, as a sentence."""
-        penalty = self.penalty(pair, now)
-        left = self.reusable_in(pair, now)
-        figures = f"a penalty of {penalty:.0f} for moves and failures of primary"
-        if left:
-            return f"damped: {figures}; it moves again in {seconds(left)}, below {self._settings.reuse:.0f}"
-        return f"{figures}, damped above {self._settings.suppress:.0f}" if penalty >= _NOTHING else "no penalty"
+    def flaps(self, pair: Pair, now: float) -> Flaps:
+        penalty, left_s = self.penalty(pair, now), self.reusable_in(pair, now)
+        return Flaps(penalty if left_s or penalty >= _NOTHING else None, left_s, self._settings)
 
     def snapshot(self, now: float) -> dict[Pair, Damped]:
         """What a restart must not forget, as durations."""

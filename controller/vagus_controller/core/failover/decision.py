@@ -9,6 +9,7 @@ from msgspec import Struct
 
 from vagus_controller.core.detect.judgement import Judgement
 from vagus_controller.core.detect.verdict import Verdict
+from vagus_controller.core.failover.pauses import Pause
 from vagus_controller.core.fleet.fleet import Pair
 from vagus_protocol.messages import Origin
 
@@ -93,10 +94,26 @@ class Decision(Struct, frozen=True, kw_only=True):
         return self.kind not in ("hold", "recommend")
 
 
-class Situation(Struct, frozen=True, kw_only=True):
-    """What the other detectors say, and the pauses: `paused(node)` is the pause's reason or "".
+class PlanSummary(NamedTuple):
+    """What a plan does. `pair`: the first of so many `pairs`."""
 
-    `busy`: the plan under way that is not urgent, in words, or ""; `planned`: the pairs that wait in its later stages.
+    kinds: frozenset[Kind]
+    paths: frozenset[str]
+    pair: Pair
+    pairs: int
+
+
+class CoolDown(NamedTuple):
+    """The wait after an automatic plan that failed. `stopped`: its recorded outcome."""
+
+    stopped: str
+    left_s: float
+
+
+class Situation(Struct, frozen=True, kw_only=True):
+    """What the other detectors say, and the pauses: `paused(node)` is the one that covers the node.
+
+    `busy`: what holds back a plan that is not urgent; `planned`: the pairs that wait in later stages.
     `heard(node)`: whether the node has answered the newest that it was told; what it did alone before is no news.
     `wall`: wall-clock epoch seconds, for maintenance windows alone; None: not known, and then no window covers
     anything.
@@ -106,8 +123,8 @@ class Situation(Struct, frozen=True, kw_only=True):
     quorum: Verdict
     quorum_lost_since: float | None
     members: frozenset[str]
-    paused: Callable[[str], str]
-    busy: str = ""
+    paused: Callable[[str], Pause | None]
+    busy: PlanSummary | CoolDown | None = None
     planned: frozenset[Pair] = frozenset()
     heard: Callable[[str], bool] = lambda _: True
     wall: float | None = None

@@ -1,34 +1,73 @@
-"""What may stand between a wish and a move: each guard looks at the wish and passes or blocks it, in words.
+"""What may stand between a wish and a move: each guard looks at the wish and passes or blocks it.
 
-The same guards decide (`Failover.evaluate`, the first that blocks) and explain (`explain`, all of them).
+The same guards decide (`Failover.evaluate`, the first that blocks) and explain (`explain`, all of them);
+`text/guards.py` renders them.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import Final, NamedTuple
+from enum import StrEnum
+from typing import Final, Literal, NamedTuple
 
 from msgspec import Struct
 
 from vagus_controller import config
-from vagus_controller.core.failover.damping import Damping
-from vagus_controller.core.failover.decision import Decision, Situation
+from vagus_controller.core.detect.verdict import Verdict
+from vagus_controller.core.failover.damping import Damping, Flaps
+from vagus_controller.core.failover.decision import CoolDown, Decision, PlanSummary, Situation
+from vagus_controller.core.failover.pauses import Pause
 from vagus_controller.core.failover.windows import Windows
 from vagus_controller.core.fleet.fleet import Fleet, Pair
-from vagus_controller.durations import seconds
-from vagus_controller.text.windows import maintenance
 
 _MOVES_A_PAIR: Final = 4
 
 
-class Guard(NamedTuple):
-    """`block`: why it stops the wish, "" when it does not; `brief`: the same in a few words; `passed`: why it does
-    not."""
+class Name(StrEnum):
+    CONTROLLER = "controller"
+    OPT_OUT = "opt-out"
+    PAUSE = "pause"
+    WINDOW = "maintenance window"
+    LIMIT = "limit of moves"
+    SHARE = "degraded share"
+    FLAPS = "flap damping"
+    PLAN = "plan under way"
 
-    name: str
-    block: str = ""
-    brief: str = ""
-    passed: str = ""
+
+class OptOut(NamedTuple):
+    node: str
+
+
+class ClockNotSet(Struct, frozen=True):
+    """No maintenance window can be honoured."""
+
+
+class Moves(NamedTuple):
+    made: int
+    most: int
+    window_s: float
+
+
+class Share(NamedTuple):
+    degraded: int
+    most: int
+    pairs: int
+
+
+class Flapping(NamedTuple):
+    flaps: Flaps
+    urgent: bool
+
+
+Facts = Verdict | OptOut | Pause | config.Window | ClockNotSet | Moves | Share | Flapping | PlanSummary | CoolDown
+
+
+class Guard(NamedTuple):
+    """`facts`: what it found, if anything."""
+
+    name: Name
+    blocks: bool = False
+    facts: Facts | None = None
 
 
 class Context(Struct, frozen=True, kw_only=True):
@@ -63,51 +102,42 @@ def standing(context: Context, pair: Pair) -> Iterator[Guard]:
     yield _window(context, pair)
 
 
-def recommended(context: Context, pair: Pair, wish: Decision) -> str:
-    """Why a person must approve the wish; "" when it may be done."""
+def recommended(
+    context: Context, pair: Pair, wish: Decision
+) -> Literal["mode", "quality.mode", "quality.members"] | None:
+    """The setting of [failover] by which a person must approve the wish."""
     if wish.kind not in ("failover", "failback"):
-        return ""
+        return None
     if context.settings.mode == "recommend":
-        return "failover.mode is recommend"
+        return "mode"
     quality = context.settings.quality
     members = context.situation.members.issuperset(pair)
     if wish.degraded and (quality.members if members else quality.mode) == "recommend":
-        return f"failover.quality.{'members' if members else 'mode'} is recommend"
-    return ""
+        return "quality.members" if members else "quality.mode"
+    return None
 
 
 def busy(context: Context, wish: Decision | None) -> Guard:
     plan = context.situation.busy
-    if not plan or (wish is not None and wish.urgent):
-        return Guard("plan under way", passed=f"{plan}, and this is urgent" if plan else "none")
-    brief = f"waits for the plan under way: {plan}"
-    return Guard("plan under way", brief, brief)
+    return Guard(Name.PLAN, plan is not None and (wish is None or not wish.urgent), plan)
 
 
 def _observer(context: Context) -> Guard:
     controller = context.situation.controller
-    if controller.state == "connected":
-        return Guard("controller", passed=controller.reason)
-    brief = "the controller lost contact with the fleet"
-    return Guard("controller", f"{brief} ({controller.reason})", brief)
+    return Guard(Name.CONTROLLER, controller.state != "connected", controller)
 
 
 def _opt_out(context: Context, pair: Pair) -> Guard:
     for node in pair:
         state = context.fleet.nodes.get(node)
         if state is not None and state.presence is not None and not state.presence.automatic:
-            brief = f"{node}'s own configuration forbids automatic moves"
-            if context.alone(pair):
-                return Guard("opt-out", passed=f"{brief}, but an agent made this one alone, and that is failed back")
-            return Guard("opt-out", f"{brief} (automatic = false in its agent.toml)", brief)
-    return Guard("opt-out", passed="both nodes allow automatic moves")
+            return Guard(Name.OPT_OUT, not context.alone(pair), OptOut(node))
+    return Guard(Name.OPT_OUT)
 
 
 def _pause(context: Context, pair: Pair) -> Guard:
-    paused = context.situation.paused(pair[0]) or context.situation.paused(pair[1])
-    if paused:
-        return Guard("pause", paused, paused)
-    return Guard("pause", passed="none covers either node")
+    pause = context.situation.paused(pair[0]) or context.situation.paused(pair[1])
+    return Guard(Name.PAUSE, pause is not None, pause)
 
 
 def _window(context: Context, pair: Pair) -> Guard:
@@ -115,44 +145,28 @@ def _window(context: Context, pair: Pair) -> Guard:
         state = context.fleet.nodes.get(node)
         window = context.windows.over(node, state.site if state is not None else "", context.situation.wall)
         if window:
-            return Guard("maintenance window", maintenance(window), maintenance(window))
+            return Guard(Name.WINDOW, blocks=True, facts=window)
     if context.windows and not context.windows.knows(context.situation.wall):
-        return Guard("maintenance window", passed="the clock is not set, so no window is honoured")
-    return Guard("maintenance window", passed="none covers either node now")
+        return Guard(Name.WINDOW, facts=ClockNotSet())
+    return Guard(Name.WINDOW)
 
 
 def _limit(context: Context) -> Guard:
-    settings = context.settings
-    within = f"automatic moves in {seconds(settings.moves_window_s)}"
-    most = settings.max_moves
+    most = context.settings.max_moves
     if most == config.Failover().max_moves:
         # Nobody chose it. An overlay that dies everywhere moves every pair, there and back.
         most = max(most, _MOVES_A_PAIR * len(context.fleet.pairs()))
-    if context.moves < most:
-        return Guard("limit of moves", passed=f"{context.moves} of {most} {within}")
-    return Guard(
-        "limit of moves", f"{context.moves} {within}, the limit: look first", "the limit of automatic moves is reached"
-    )
+    return Guard(Name.LIMIT, context.moves >= most, Moves(context.moves, most, context.settings.moves_window_s))
 
 
 def _share(context: Context, wish: Decision | None) -> Guard:
-    settings = context.settings
     pairs = len(context.fleet.pairs())
-    most = max(int(pairs * settings.quality.most_share), 1)
-    words = f"{context.degraded} of {pairs} pairs moved, or would, for poor quality alone"
-    if wish is None or not wish.degraded or context.degraded <= most:
-        return Guard("degraded share", passed=f"{words}, of {most} at most")
-    brief = "too many pairs are degraded at once"
-    return Guard("degraded share", f"{words}, more than {most}: that looks like one cause, look first", brief)
+    most = max(int(pairs * context.settings.quality.most_share), 1)
+    blocks = wish is not None and wish.degraded and context.degraded > most
+    return Guard(Name.SHARE, blocks, Share(context.degraded, most, pairs))
 
 
 def _flaps(context: Context, pair: Pair, wish: Decision | None) -> Guard:
-    words = context.damping.words(pair, context.now)
-    left = context.damping.reusable_in(pair, context.now)
-    if not left:
-        return Guard("flap damping", passed=words)
-    if wish is not None and wish.urgent:
-        return Guard("flap damping", passed=f"{words}; but no pair stays on a dead path")
-    if wish is not None and wish.quorumless:
-        return Guard("flap damping", passed=f"{words}; but no member stays on an impaired path without quorum")
-    return Guard("flap damping", words, f"damped for {seconds(left)} more: its paths flap")
+    flaps = context.damping.flaps(pair, context.now)
+    can_wait = wish is None or not (wish.urgent or wish.quorumless)
+    return Guard(Name.FLAPS, flaps.left_s > 0 and can_wait, Flapping(flaps, wish is not None and wish.urgent))

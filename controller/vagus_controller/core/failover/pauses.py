@@ -8,9 +8,9 @@ from typing import Final, Literal, get_args
 import msgspec
 
 from vagus_controller.core.fleet.fleet import Fleet
-from vagus_controller.durations import seconds
 from vagus_controller.names import same_name
 from vagus_controller.records import LONGEST_PAUSE_S, SHORTEST_PAUSE_S, PauseView, Refused
+from vagus_controller.text import pauses as text
 from vagus_protocol.messages import PauseOrder
 
 Scope = Literal["fleet", "site", "node"]
@@ -28,11 +28,6 @@ class Pause(msgspec.Struct, frozen=True):
     reason: str
     who: str
     until: float
-
-    @property
-    def covers(self) -> str:
-        """What it covers, in words."""
-        return "the fleet" if self.scope == "fleet" else f"{self.scope} {self.target}"
 
     def on(self, fleet: Fleet, node: str) -> bool:
         """Whether it covers the node."""
@@ -63,26 +58,19 @@ class Pauses:
 
     def add(self, fleet: Fleet, scope: str, target: str, reason: str, who: str, for_s: float, now: float) -> Pause:
         """Raises KeyError for an unknown node or site, Refused for what makes no sense."""
-        if scope not in get_args(Scope):
-            raise Refused(f"{scope!r} is no scope; a pause covers the fleet, a site or a node")
-        if scope == "fleet" and target:
-            raise Refused(f"a pause of the fleet covers everything: leave {target!r} out, or pause that site or node")
-        if scope != "fleet" and not target:
-            raise Refused(f"which {scope}? A pause of a {scope} needs its name")
+        if scope not in get_args(Scope) or (scope == "fleet") == bool(target):
+            raise Refused(text.bad_scope(scope, target))
         if scope == "node" and target not in fleet.nodes:
             raise KeyError(target)
         if scope == "site" and target not in {state.site for state in fleet.nodes.values()}:
             raise KeyError(target)
         if not SHORTEST_PAUSE_S <= for_s <= LONGEST_PAUSE_S:
-            raise Refused(f"a pause lasts {SHORTEST_PAUSE_S:.0f} s to 30 days")
+            raise Refused(text.BAD_DURATION)
         for known in self.standing:
             if (known.scope, known.target) == (scope, target) and known.until >= now + for_s:
-                raise Refused(
-                    f"pause {known.id} by {known.who} covers {known.covers} for {seconds(known.until - now)} already: "
-                    "end that one first, if it shall be shorter"
-                )
+                raise Refused(text.covered_already(known, now))
         if len(self.standing) >= _MOST:
-            raise Refused(f"{_MOST} pauses stand already: end some, or pause their site or the fleet instead")
+            raise Refused(text.too_many(_MOST))
         self._last_id += 1
         pause = Pause(self._last_id, scope, target, reason, who, now + for_s)  # type: ignore[arg-type]
         self.standing.append(pause)
@@ -101,12 +89,9 @@ class Pauses:
         self.standing = [pause for pause in self.standing if pause.until > now]
         return over
 
-    def on(self, fleet: Fleet, node: str) -> str:
-        """The pause that covers `node`, in words; "" when none does."""
-        for pause in self.standing:
-            if pause.on(fleet, node):
-                return f"{pause.covers} paused by {pause.who}: {pause.reason or 'no reason given'}"
-        return ""
+    def on(self, fleet: Fleet, node: str) -> Pause | None:
+        """The pause that covers `node`."""
+        return next((pause for pause in self.standing if pause.on(fleet, node)), None)
 
     def restore(self, orders: Iterable[PauseOrder], now: float) -> None:
         """Those of an earlier life, or of who leads, in the place of ours."""

@@ -36,7 +36,7 @@ from vagus_controller.core.failover.decision import (
     NoQuorum,
     Situation,
 )
-from vagus_controller.core.failover.guards import Context, Guard, busy, guards, recommended, standing
+from vagus_controller.core.failover.guards import Context, Guard, Name, busy, guards, recommended, standing
 from vagus_controller.core.failover.quality import Quality
 from vagus_controller.core.failover.trials import Trials
 from vagus_controller.core.failover.windows import Windows
@@ -443,9 +443,9 @@ class Failover:
                 return True
         return False
 
-    def forbidden(self, fleet: Fleet, situation: Situation, pair: Pair, now: float) -> str:
-        """Why nothing may move the pair by itself now, whatever for; "" when it may."""
-        return next((guard.block for guard in standing(self.context(fleet, situation, now), pair) if guard.block), "")
+    def forbidden(self, fleet: Fleet, situation: Situation, pair: Pair, now: float) -> Guard | None:
+        """The guard that forbids any automatic move of the pair now."""
+        return next((guard for guard in standing(self.context(fleet, situation, now), pair) if guard.blocks), None)
 
     def _guarded(self, wish: Decision, context: Context) -> Decision:
         """The wish itself, or a hold or recommendation in its place."""
@@ -453,21 +453,21 @@ class Failover:
             return wish
         approval = recommended(context, wish.pair, wish)
         for guard in guards(context, wish.pair, wish):
-            if guard.block and not (approval and guard.name == "degraded share"):
+            if guard.blocks and not (approval and guard.name is Name.SHARE):
                 return _held(wish, guard)
         if approval:
             reason, brief = text.recommended(wish)
             return replace(wish, kind="recommend", reason=reason, brief=brief)
         plan = busy(context, wish)
-        return _held(wish, plan) if plan.block else wish
+        return _held(wish, plan) if plan.blocks else wish
 
     # --- by a person ---------------------------------------------------------------------------------------------
 
-    def limitation(self, fleet: Fleet, pair: Pair, path: str, now: float) -> str:
-        """Why a person's move of the pair to `path` should not be made, as a sentence; "" when it may."""
+    def limitation(self, fleet: Fleet, pair: Pair, path: str, now: float) -> Candidate | None:
+        """The target of a person's move of the pair to `path`, if it cannot replace the path in use."""
         paths = self.candidates(fleet, pair, now)
         target = paths.get(path) or Candidate(self.links.judge(fleet, pair, path, now), None)
-        return "" if target.can_replace(self._in_use(fleet, pair, paths, now).link) else text.limitation(target)
+        return None if target.can_replace(self._in_use(fleet, pair, paths, now).link) else target
 
 
 def preferred(paths: list[str], intent: Intent) -> list[str]:
@@ -482,8 +482,8 @@ def _obstacle(decision: Decision) -> tuple[str, str, str]:
 
 
 def _held(wish: Decision, guard: Guard) -> Decision:
-    reason = text.blocked(wish, guard.block)
-    return replace(wish, kind="hold", reason=reason, brief=guard.brief, guard=guard.name)
+    reason, brief = text.blocked(wish, guard)
+    return replace(wish, kind="hold", reason=reason, brief=brief, guard=guard.name)
 
 
 def _move(paths: Paths, target: Judgement, reason: str, evidence: tuple[str, ...] = ()) -> Decision:

@@ -6,10 +6,9 @@ from collections.abc import Iterable
 from typing import Final, Literal, NamedTuple
 
 from vagus_controller.core.fleet.node import LinkSeen
+from vagus_controller.text.phrases import UNNAMED_RELAY
 from vagus_protocol.messages import Link, LinkState, Relay, Transport
 
-# Agents of releases 0.1 and 0.2 report only `Link.relay`.
-_UNNAMED: Final[dict[Relay | None, str]] = {Relay.DERP: "DERP", Relay.PEER_RELAY: "peer relay"}
 RELAYED: Final = (Relay.DERP, Relay.PEER_RELAY)
 NOT_CONNECTED: Final = (LinkState.DOWN, LinkState.UNKNOWN)
 
@@ -35,10 +34,10 @@ def connection(ends: Iterable[LinkSeen | None]) -> Connection:
 
 def claimed(links: list[Link]) -> Connection:
     """According to the tunnels, whether packets pass or not. Where the ends differ, the less direct one counts."""
-    if relayed := [link for link in links if link.transport == Transport.RELAYED or link.relay in _UNNAMED]:
-        kind = next((link.relay for link in relayed if link.relay in _UNNAMED), None)
+    if relayed := [link for link in links if link.transport == Transport.RELAYED or link.relay in RELAYED]:
+        kind = next((link.relay for link in relayed if link.relay in RELAYED), None)
         names = sorted({link.relayed_by for link in relayed} - {""})
-        return Connection("relayed", tuple(names or ([_UNNAMED[kind]] if kind else [])), kind)
+        return Connection("relayed", tuple(names or ([UNNAMED_RELAY[kind]] if kind else [])), kind)
     transports = [link.transport for link in links]
     if Transport.DIRECT in transports:
         return _DIRECT

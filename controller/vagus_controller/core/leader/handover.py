@@ -25,6 +25,7 @@ from vagus_controller.core.moves.unfinished import unfinished
 from vagus_controller.core.outbox import Outbox
 from vagus_controller.records import Severity
 from vagus_controller.text import leader as text
+from vagus_controller.text.pauses import covers
 from vagus_protocol import topics
 from vagus_protocol.codec import Rejected
 from vagus_protocol.messages import DrillOrder, Orders, PlanOrder, WindowOrder
@@ -185,7 +186,7 @@ class Handover:
         were: another has led since, or they were published again."""
         if self._book.term >= told_under:
             for pause in self._pauses.standing:
-                self._outbox.decision(pause.who, "pause", pause.covers, text.pause_kept(pause, now))
+                self._outbox.decision(pause.who, "pause", covers(pause), text.pause_kept(pause, now))
             return
         author, epoch = self._book.author, self._book.term[0]
         for pause in self._pauses.standing:
@@ -204,7 +205,7 @@ class Handover:
             executor = self._plans.executor
             rest = unfinished(plan, fleet, failover, lambda pair: executor.on_trial(pair) is not None)
             covered = (self._pauses.on(fleet, node) for step in rest.waiting for node in step.pair)
-            pause = next(filter(None, covered), "")
+            pause = next(filter(None, covered), None)
             self._plans.take_up(plan, rest, pause, now)
         self._left = None
 

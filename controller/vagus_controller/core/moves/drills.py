@@ -18,17 +18,29 @@ from typing import Final, Literal
 
 from msgspec.structs import replace
 
+from vagus_controller.core.detect.judgement import Judgement
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.failover.decision import Decision, Situation
 from vagus_controller.core.failover.pauses import Pauses
 from vagus_controller.core.failover.policy import Failover, Pair
 from vagus_controller.core.fleet.fleet import Fleet
+from vagus_controller.core.moves.facts import (
+    Ailing,
+    Blind,
+    NoDrill,
+    OnBackup,
+    OnePath,
+    OtherDrill,
+    Unfit,
+    Unproven,
+    WeakQuorum,
+)
 from vagus_controller.core.moves.plans import UNDER_WAY, Plans
-from vagus_controller.core.moves.transaction import HOLD_S, Action, Confirm, Finished, Plan, Refuse, RollBack, SendBack
+from vagus_controller.core.moves.transaction import Action, Confirm, Finished, Plan, Refuse, RollBack, SendBack
 from vagus_controller.core.outbox import Outbox
 from vagus_controller.records import DrillPairView, DrillView, LastDrill, LedgerEntry, Refused, Severity
-from vagus_controller.text.link import first_sign
-from vagus_controller.text.phrases import some
+from vagus_controller.text import drills as text
+from vagus_controller.text.commands import ASKED_FOR
 from vagus_protocol.messages import DrillOrder, Origin
 
 _KEPT: Final = 20
@@ -52,7 +64,7 @@ class _Drilled:
     # the standby did not stand its trial
     unfit: bool = False
     # what is wrong with the first path, while it carries nothing of the pair
-    doubt: str = ""
+    doubt: Judgement | None = None
 
 
 @dataclass(slots=True)
@@ -106,18 +118,17 @@ class Drills:
         """Begin a drill of the pairs, in their order. Raises Refused when it must not begin, or none of them is fit."""
         refusal = self._refusal(now)
         if refusal:
-            raise Refused(f"no drill now: {refusal}")
+            raise Refused(text.refused(refusal))
         unfit = {pair: why for pair in pairs if (why := self._unfit(pair, automatic, now))}
         if len(unfit) == len(pairs):
-            whys = [f"{'--'.join(pair)}: {why}" for pair, why in unfit.items()]
-            raise Refused(f"no drill now: {'; '.join(some(whys, 3)) or 'there is no pair'}")
+            raise Refused(text.refused(unfit))
         wall = self._situation(now).wall
-        drill = _Drill(self._next_id, who, what, reason or "asked for", automatic, now, wall or 0.0)
+        drill = _Drill(self._next_id, who, what, reason or ASKED_FOR, automatic, now, wall or 0.0)
         self._next_id += 1
         drill.pairs = {pair: _Drilled() for pair in pairs}
         self._drills.appendleft(drill)
         if len(pairs) > 1:
-            words = f"{len(pairs)} pairs, one at a time: {drill.reason}"
+            words = text.series(len(pairs), drill.reason)
             drill.entry = self._outbox.decision(who, "drill", what, words, outcome=UNDER_WAY)
         self._go_on(drill, now)
         return self._view(drill, now)
@@ -130,11 +141,9 @@ class Drills:
     def scheduled(self, now: float) -> None:
         """One of the whole fleet is due."""
         try:
-            self.ask(self._fleet.pairs(), "fleet", now, who="schedule", reason="it is due", automatic=True)
+            self.ask(self._fleet.pairs(), "fleet", now, who="schedule", reason=text.DUE, automatic=True)
         except Refused as refused:
-            self._outbox.decision(
-                "schedule", "refuse", "fleet", f"the drill that is due is skipped: {refused}", outcome=""
-            )
+            self._outbox.decision("schedule", "refuse", "fleet", text.skipped(refused), outcome="")
 
     @property
     def _under_way(self) -> _Drill | None:
@@ -148,63 +157,54 @@ class Drills:
                 continue
             refusal = self._refusal(now, drill)
             if refusal:
-                self._finish(drill, f"stopped before {'--'.join(pair)}: {refusal}")
+                self._finish(drill, text.stopped(text.describe(refusal), ("before", pair)))
                 return
             why = self._unfit(pair, drill.automatic, now)
             if not why:
                 self._begin(drill, pair, each, now)
                 return
-            each.state, each.reason = "skipped", why
+            each.state, each.reason = "skipped", text.describe(why)
         self._finish(drill, "")
 
     def _begin(self, drill: _Drill, pair: Pair, each: _Drilled, now: float) -> None:
         intent = self._failover.intent(self._fleet, pair)
-        each.home, each.path, each.origin = intent.path, self._standby(pair, now)[0], intent.origin
+        each.home, each.path, each.origin = intent.path, self._standby(pair, now), intent.origin
         each.state = "out"
         name = "--".join(pair)
-        reason = f"to {each.path} for {HOLD_S:.0f} s, and back: {drill.reason}"
+        reason, assigned = text.way_out(each.path, drill.reason)
         each.entry = self._outbox.decision(drill.who, "drill", name, reason, outcome=UNDER_WAY)
-        step = Decision(
-            kind="drill", pair=pair, path=each.path, origin="auto", reason=f"a drill: {drill.reason}", was=each.home
-        )
+        step = Decision(kind="drill", pair=pair, path=each.path, origin="auto", reason=assigned, was=each.home)
         executor = self._plans.executor
         plan = Plan(id=executor.new_id(), who=drill.who, reason=drill.reason, stages=((step,),), drill="out")
         self._plans.drill(plan, now)
 
     # --- what may begin ------------------------------------------------------------------------------------------
 
-    def _refusal(self, now: float, drill: _Drill | None = None) -> str:
-        """Why nothing is drilled now, and what to do; "" when it may be. `drill`: one that is under way itself."""
+    def _refusal(self, now: float, drill: _Drill | None = None) -> NoDrill | None:
+        """Why nothing is drilled now. `drill`: one that is under way itself."""
         under_way = self._under_way
         if under_way is not None and under_way is not drill:
-            words = f"drill {under_way.id} is under way ({under_way.what})"
-            return f"{words}: ask again when it is over, see `vagusctl drills`"
+            return OtherDrill(under_way.id, under_way.what)
         running = self._plans.executor.running
         if running:
-            return f"a plan is under way ({running[0].plan.words}): ask again when it has ended, see `vagusctl plans`"
+            return running[0].plan.summary
         return self._incident(now)
 
-    def _incident(self, now: float, drilled: Pair | None = None) -> str:
-        """What is wrong in the fleet beside the pair that is drilled, and what to do; "" when nothing is."""
+    def _incident(self, now: float, drilled: Pair | None = None) -> NoDrill | None:
+        """What is wrong in the fleet beside the pair that is drilled."""
         situation = self._situation(now)
         controller, quorum = situation.controller, situation.quorum
         if controller.state != "connected":
-            return f"the controller lost contact with the fleet ({controller.reason}): wait until that is back"
+            return Blind(controller)
         if quorum.state not in ("none", "healthy"):
-            return f"etcd quorum is {quorum.state} ({quorum.reason}): fix that first, see `vagusctl why quorum`"
+            return WeakQuorum(quorum)
         if self._pauses.standing:
-            pause = self._pauses.standing[0]
-            words = f"{pause.covers} is paused by {pause.who} ({pause.reason or 'no reason given'})"
-            return f"{words}: end it with `vagusctl resume {pause.id}`, or wait"
+            return self._pauses.standing[0]
         bad = {node: each for node, each in self._alive.items() if each.severity in _BAD}
-        ailing = [f"{node}: {each.state} ({each.reason})" for node, each in bad.items()]
-        if ailing:
-            return f"{'; '.join(some(ailing, 3))}: fix that first, see `vagusctl incidents`"
+        if bad:
+            return Ailing(bad)
         away = [pair for pair in self._away() if pair != drilled]
-        if away:
-            names = ", ".join(some(["--".join(pair) for pair in away], 3))
-            return f"on backup already: {names}: fail them back first, see `vagusctl status`"
-        return ""
+        return OnBackup(away) if away else None
 
     def _away(self) -> list[Pair]:
         """Pairs that are off their first path, or that an agent has moved, or that must move and cannot."""
@@ -218,35 +218,30 @@ class Drills:
                 found.update((min(name, peer), max(name, peer)) for peer in state.observed.reflex)
         return sorted(found)
 
-    def _unfit(self, pair: Pair, automatic: bool, now: float) -> str:
-        """Why the pair is not drilled now; "" when it may be."""
+    def _unfit(self, pair: Pair, automatic: bool, now: float) -> Unfit | None:
+        """Why the pair is not drilled now."""
         paths = self._fleet.paths_of(pair)
         if len(paths) < 2:
-            return "there is no second path that both ends name"
+            return OnePath(pair)
         if automatic:
             forbidden = self._failover.forbidden(self._fleet, self._situation(now), pair, now)
             if forbidden:
                 return forbidden
-        home = self._failover.limitation(self._fleet, pair, paths[0], now)
-        if home:
-            return f"{home}: fix that first, see `vagusctl why {'--'.join(pair)}`"
-        standby, why = self._standby(pair, now)
-        return why or self._trouble(pair, (paths[0], standby), now)
+        both = (paths[0], self._standby(pair, now))
+        for path in both:
+            if unproven := self._failover.limitation(self._fleet, pair, path, now):
+                return Unproven(unproven, standby=path != paths[0])
+        return self._trouble(pair, both, now)
 
-    def _standby(self, pair: Pair, now: float) -> tuple[str, str]:
-        """The path to drill, or why there is none."""
-        why_not = ""
-        for path in self._fleet.paths_of(pair)[1:]:
-            unfit = self._failover.limitation(self._fleet, pair, path, now)
-            if not unfit:
-                return path, ""
-            why_not = why_not or unfit
-        return "", f"{why_not}: only a proven standby is drilled, see `vagusctl why {'--'.join(pair)}`"
+    def _standby(self, pair: Pair, now: float) -> str:
+        """The first standby that is proven, or else the first."""
+        paths = self._fleet.paths_of(pair)[1:]
+        return next((path for path in paths if not self._failover.limitation(self._fleet, pair, path, now)), paths[0])
 
-    def _trouble(self, pair: Pair, paths: Sequence[str], now: float) -> str:
-        """The first bad sign on one of the paths."""
+    def _trouble(self, pair: Pair, paths: Sequence[str], now: float) -> Judgement | None:
+        """The first of the paths that shows a bad sign."""
         links = (self._failover.links.judge(self._fleet, pair, path, now) for path in paths)
-        return next((first_sign(link) for link in links if link.is_failing), "")
+        return next((link for link in links if link.is_failing), None)
 
     # --- what ends one early -------------------------------------------------------------------------------------
 
@@ -260,16 +255,16 @@ class Drills:
         at_home = self._trouble(pair, (each.home,), now)
         if each.state == "back":
             if at_home:
-                self._plans.cancel(pair, at_home, now)
+                self._plans.cancel(pair, text.describe(at_home), now)
             return
         out_there = self._trouble(pair, (each.path,), now)
-        if at_home and not out_there and not self._failover.links.judge(self._fleet, pair, each.home, now).unusable:
+        if at_home and not out_there and not at_home.unusable:
             # It may be dying: nobody is sent there before that is known. The ends' own time bounds the wait.
             each.doubt = at_home
             return
         why = at_home or each.doubt or out_there or self._incident(now, pair)
         if why:
-            self._plans.cancel(pair, why, now)
+            self._plans.cancel(pair, text.describe(why), now)
 
     def interrupt(self, why: str, now: float) -> None:
         """End the drill under way: somebody else decides now."""
@@ -280,7 +275,7 @@ class Drills:
         if pair is not None and self._plans.executor.on_trial(pair) is not None:
             self._plans.cancel(pair, why, now)
         if not drill.over:
-            self._finish(drill, f"stopped: {why}")
+            self._finish(drill, text.stopped(why))
 
     @property
     def order(self) -> DrillOrder | None:
@@ -297,13 +292,13 @@ class Drills:
     def revert_found(self, order: DrillOrder | None, now: float) -> None:
         """A new term begins: send back what we, in this life or an earlier one, or another controller drilled. `order`:
         the drill that was under way, as far as its controller told; it ends here, aborted."""
-        self.interrupt("the controller's lead began anew", now)
+        self.interrupt(text.NEW_TERM, now)
         found = {
             pair
             for pair, intent in self._failover.intents.items()
             if intent.trial_from and intent.drill and self._plans.executor.on_trial(pair) is None
         }
-        reason = "its controller stopped during it: back on primary"
+        reason = text.ORPHANED
         for pair in sorted(found):
             self._failover.rolled_back(pair, reason, now, failed=False)
         if order is not None and order.pair:
@@ -314,12 +309,12 @@ class Drills:
             self._outbox.decision(
                 order.who if order is not None else "vagus", "drill", "--".join(pair), reason, outcome="aborted"
             )
-            self._outbox.event("controller", "drill", "--".join(pair), f"aborted: {reason}", Severity.WARNING)
+            self._outbox.event("controller", "drill", "--".join(pair), text.result("aborted", reason), Severity.WARNING)
         if order is None:
             return
-        stopped = f"stopped: its controller ended; {order.done} of {order.count} pairs drilled"
+        stopped = text.finished(order.done, order.count, text.CONTROLLER_ENDED)
         if order.count > 1:
-            words = f"{order.count} pairs, one at a time: {order.reason}"
+            words = text.series(order.count, order.reason)
             self._outbox.decision(order.who, "drill", order.what, words, outcome=stopped)
         wall = self._situation(now).wall
         drill = _Drill(self._next_id, order.who, order.what, order.reason, False, now, wall or 0.0)
@@ -339,18 +334,17 @@ class Drills:
             return []
         if isinstance(action, SendBack):
             each.gap_s = action.gap_s
-            each.reason = f"{each.path}: {action.outcome}, {_gap(action.gap_s)}"
+            each.reason = text.leg(action)
             return self._go_back(drill, pair, each, now)
         if isinstance(action, Confirm) and action.plan.drill == "back":
             each.gap_back_s = action.gap_s
-            each.reason += f"; back on {each.home}: {action.outcome}, {_gap(action.gap_s)}"
+            each.reason += text.leg(action)
             self._end(drill, pair, each, "ok", now)
         elif isinstance(action, Confirm):
-            each.reason = f"{action.outcome}: it stays on {each.path}"
+            each.reason = text.leg(action)
             self._end(drill, pair, each, "aborted", now)
         elif isinstance(action, RollBack):
-            which = f"{each.home} was not verified again: " if each.state == "back" else ""
-            each.reason = f"{which}{action.reason}; it is on {each.home}"
+            each.reason = text.leg(action)
             each.unfit = each.state == "out" and action.failed
             self._end(drill, pair, each, "aborted", now)
         elif isinstance(action, Refuse) or (isinstance(action, Finished) and action.stopped):
@@ -361,7 +355,7 @@ class Drills:
     def _go_back(self, drill: _Drill, pair: Pair, each: _Drilled, now: float) -> list[Action]:
         each.state = "back"
         step = Decision(
-            kind="drill", pair=pair, path=each.home, origin=each.origin, reason="back from a drill", was=each.home
+            kind="drill", pair=pair, path=each.home, origin=each.origin, reason=text.WAY_BACK, was=each.home
         )
         executor = self._plans.executor
         # Urgent: it is where traffic goes now whatever a check says.
@@ -372,7 +366,7 @@ class Drills:
 
     def _end(self, drill: _Drill, pair: Pair, each: _Drilled, state: Literal["ok", "aborted"], now: float) -> None:
         each.state = state
-        name, words = "--".join(pair), f"{state}: {each.reason}"
+        name, words = "--".join(pair), text.result(state, each.reason)
         gaps = [gap for gap in (each.gap_s, each.gap_back_s) if gap is not None]
         gap_s = max(gaps) if state == "ok" and gaps else None
         self._remember(pair, ok=state == "ok", words=each.reason, gap_s=gap_s, unfit=each.unfit, now=now)
@@ -381,7 +375,7 @@ class Drills:
         severity = Severity.INFO if state == "ok" else Severity.WARNING
         self._outbox.event("controller", "drill", name, words, severity)
         if state == "aborted" or len(drill.pairs) == 1:
-            self._finish(drill, f"stopped with {name}: {each.reason}" if state == "aborted" else "")
+            self._finish(drill, text.stopped(each.reason, ("with", pair)) if state == "aborted" else "")
         self._outbox.save()
 
     def _remember(
@@ -401,9 +395,8 @@ class Drills:
             if each.state == "waits":
                 each.state = "not begun"
         done = sum(each.state == "ok" for each in drill.pairs.values())
-        words = f"{done} of {len(drill.pairs)} pairs drilled"
         if drill.entry is not None:
-            self._outbox.outcome(drill.entry, f"{stopped}; {words}" if stopped else f"done: {words}")
+            self._outbox.outcome(drill.entry, text.finished(done, len(drill.pairs), stopped))
         self._outbox.changed()
 
     # --- showing -------------------------------------------------------------------------------------------------
@@ -449,9 +442,3 @@ class Drills:
 
     def restore(self, last: dict[Pair, LastDrill]) -> None:
         self.last = dict(last)
-
-
-def _gap(seconds: float | None) -> str:
-    if seconds is None:
-        return "the gap was not measured"
-    return f"a gap of {seconds * 1000:.0f} ms" if seconds else "no gap (below 20 ms)"

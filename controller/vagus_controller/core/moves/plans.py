@@ -12,6 +12,8 @@ from collections import deque
 from collections.abc import Callable, Collection, Iterable
 from typing import Final, Literal
 
+from vagus_controller.core.failover.decision import CoolDown, PlanSummary
+from vagus_controller.core.failover.pauses import Pause
 from vagus_controller.core.failover.policy import Decision, Failover, Pair
 from vagus_controller.core.failover.trials import retry_s
 from vagus_controller.core.fleet.fleet import Fleet
@@ -31,16 +33,15 @@ from vagus_controller.core.moves.transaction import (
 )
 from vagus_controller.core.moves.unfinished import Unfinished, order_of
 from vagus_controller.core.outbox import Outbox
-from vagus_controller.durations import seconds
 from vagus_controller.records import LedgerEntry, PlanView, Severity, StageView, StepView
+from vagus_controller.text import plans as text
 from vagus_controller.text.link import failure
-from vagus_controller.text.phrases import some
+from vagus_controller.text.pauses import stops_plan
 from vagus_protocol.messages import Observed, PlanOrder
 
-_ON_TRIAL: Final = "on trial at both ends"
 UNDER_WAY: Final = "under way"
 # Outcomes in the ledger of what is not over.
-OPEN: Final = (_ON_TRIAL, UNDER_WAY)
+OPEN: Final = (text.ON_TRIAL, UNDER_WAY)
 _NOT_OURS_KEPT: Final = 10
 
 
@@ -77,11 +78,11 @@ class Plans:
         # plans of another life that nothing was done for here
         self._not_ours: deque[PlanView] = deque(maxlen=_NOT_OURS_KEPT)
 
-    def busy(self, now: float) -> str:
-        """Why no other plan that is not urgent begins by itself now, in words; "" when it may."""
+    def busy(self, now: float) -> PlanSummary | CoolDown | None:
+        """Why no other plan that is not urgent begins by itself now."""
         if self.executor.busy or now >= self._cool_until:
             return self.executor.busy
-        return f"the last was stopped {self._cool_since}; the next begins in {seconds(self._cool_until - now)}"
+        return CoolDown(self._cool_since, self._cool_until - now)
 
     def moving(self, pair: Pair) -> bool:
         """Whether a trial of the pair is not over, or an end has yet to be told that it is."""
@@ -106,7 +107,7 @@ class Plans:
         """Carry out what a person wants; the plan's line in the ledger, or that of its only step."""
         if len(plan.steps) > 1:
             entry = self._outbox.decision(
-                plan.who, "plan", scope_of(plan), f"{plan.words}: {plan.reason}", outcome=UNDER_WAY
+                plan.who, "plan", scope_of(plan), f"{text.describe(plan.summary)}: {plan.reason}", outcome=UNDER_WAY
             )
             self._plan_entries[plan.id] = entry
             self._start([plan], now)
@@ -148,41 +149,37 @@ class Plans:
         run = self.executor.many
         return order_of(run) if run is not None else None
 
-    def take_up(self, order: PlanOrder, rest: Unfinished, paused: str, now: float) -> None:
+    def take_up(self, order: PlanOrder, rest: Unfinished, paused: Pause | None, now: float) -> None:
         """Go on with a plan that another life began. `paused`: the pause that covers a pair that waits."""
         stages = tuple(stage for stage in (rest.begun, rest.waiting) if stage)
         if stages == (rest.waiting,) and not rest.moved:
             stages = in_stages(rest.waiting)
-        moved = f"{rest.moved} of {order.count} pairs moved before"
-        left_out = f"; left out: {'; '.join(some(list(rest.gone), 3))}" if rest.gone else ""
         if not stages:
             if rest.gone:
-                self.give_up(order, f"nothing is left to do{left_out}", rest.moved)
+                self.give_up(order, text.nothing_left(rest.gone), rest.moved)
             else:
-                self._tell_of(order, f"done: {rest.moved} of {order.count} pairs moved", "done")
+                self._tell_of(order, text.finished(rest.moved, order.count), "done")
             return
         plan = Plan(
             id=self.executor.new_id(),
             who=order.who,
-            reason=f"{order.reason} (goes on after its controller ended; {moved}{left_out})",
+            reason=text.plan_resumed(order, rest.moved, rest.gone),
             stages=stages,
             force=order.force,
             resumed=True,
             before=rest.moved,
         )
         self._plan_entries[plan.id] = self._outbox.decision(
-            plan.who, "plan", scope_of(plan), f"{plan.words}: {plan.reason}", outcome=UNDER_WAY
+            plan.who, "plan", scope_of(plan), f"{text.describe(plan.summary)}: {plan.reason}", outcome=UNDER_WAY
         )
         self._start([plan], now)
         if paused:
             waiting = {step.pair for step in rest.waiting}
-            self.halt(waiting.__contains__, f"{paused}: ask for the rest again when that is over", now)
+            self.halt(waiting.__contains__, stops_plan(paused, inherited=True), now)
 
     def give_up(self, order: PlanOrder, why: str, moved: int) -> None:
         """Tell of a plan that another life began, and that does not go on."""
-        self._tell_of(
-            order, f"stopped, since its controller ended: {why}; {moved} of {order.count} pairs moved", "stopped"
-        )
+        self._tell_of(order, text.given_up(moved, order.count, why), "stopped")
 
     def _tell_of(self, order: PlanOrder, words: str, state: Literal["done", "stopped"]) -> None:
         self._outbox.decision(order.who, "plan", "fleet", f"{order.what}: {order.reason}", outcome=words)
@@ -203,10 +200,10 @@ class Plans:
     def abandon(self, reason: str, now: float) -> None:
         """Nothing is brought to its end here any more."""
         for entry in self._entries.values():
-            self._outbox.outcome(entry, f"left on trial for the next leader: {reason}")
+            self._outbox.outcome(entry, text.trial_left(reason))
         self._entries.clear()
         self._untold.clear()
-        self._carry_out(self.executor.abandon(f"since {reason}: the next leader continues it"), now)
+        self._carry_out(self.executor.abandon(text.plan_left(reason)), now)
 
     def _plan(self, stages: tuple[tuple[Decision, ...], ...], *, urgent: bool = False, resumed: bool = False) -> Plan:
         reason = stages[0][0].reason
@@ -261,7 +258,7 @@ class Plans:
                 self._failover.rolled_back(action.step.pair, action.reason, now, failed=action.failed)
                 touched.update(action.step.pair)
             elif isinstance(action, SendBack):
-                self._failover.rolled_back(action.step.pair, "it was a drill", now, failed=False)
+                self._failover.rolled_back(action.step.pair, text.WAS_A_DRILL, now, failed=False)
                 touched.update(action.step.pair)
         if not all(action.plan.urgent for action in actions):
             self._announce(now)
@@ -286,14 +283,14 @@ class Plans:
             return
         if isinstance(action, Try):
             for step in action.steps:
-                self._entries[step.pair] = self._write(step, plan.who, outcome=_ON_TRIAL)
+                self._entries[step.pair] = self._write(step, plan.who, outcome=text.ON_TRIAL)
         elif isinstance(action, Confirm):
-            self._end(action.step, f"now by {action.step.path}: ", action.outcome, Severity.INFO)
+            self._end(action.step, text.now_by(action.step), action.outcome, Severity.INFO)
         elif isinstance(action, RollBack):
-            self._end(action.step, "", f"rolled back to {action.step.was}: {action.reason}", Severity.WARNING)
+            self._end(action.step, "", text.rolled_back(action.step, action.reason), Severity.WARNING)
         elif isinstance(action, Refuse):
             step = action.step
-            reason = f"the {step.kind} to {step.path} is not begun: {action.reason}"
+            reason = text.not_begun(step, action.reason)
             self._outbox.decision(plan.who, "refuse", "--".join(step.pair), reason, outcome="")
         elif plan.count > 1 or plan.id in self._plan_entries:
             self._finished(action)
@@ -313,13 +310,14 @@ class Plans:
     def _finished(self, action: Finished) -> None:
         plan = action.plan
         run = next((run for run in self.executor.last if run.plan is plan), None)
-        count = f"{run.done if run is not None else plan.before} of {plan.count} pairs moved"
-        words = f"stopped {action.stopped}; {count}" if action.stopped else f"done: {count}"
+        words = text.finished(run.done if run is not None else plan.before, plan.count, action.stopped)
         entry = self._plan_entries.pop(plan.id, None)
         if entry is not None:
             self._outbox.outcome(entry, words)
         severity = Severity.WARNING if action.stopped else Severity.INFO
-        self._outbox.event("controller", "failover", scope_of(plan), f"{plan.words}: {words}", severity)
+        self._outbox.event(
+            "controller", "failover", scope_of(plan), f"{text.describe(plan.summary)}: {words}", severity
+        )
 
     def _write(self, decision: Decision, who: str, *, outcome: str) -> LedgerEntry:
         subject = "--".join(decision.pair)
@@ -376,7 +374,7 @@ def view_of(run: Run, now: float) -> PlanView:
     return PlanView(
         id=plan.id,
         who=plan.who,
-        what=plan.words,
+        what=text.describe(plan.summary),
         reason=plan.reason,
         state=state,
         outcome=run.stopped,

@@ -15,8 +15,6 @@ no step of a later stage is on trial before the stages before it are confirmed.
 
 A drill is two plans: out, whose trial is watched for `HOLD_S` and then sent back instead of confirmed, and back, the
 trial of the path that it came from.
-
-What is told apart of an end: nothing yet, under way, applied (an agent that knows no trials), verified, failed.
 """
 
 from __future__ import annotations
@@ -28,8 +26,11 @@ from typing import Final, Literal, Protocol
 
 from msgspec import Struct
 
+from vagus_controller.core.failover.decision import PlanSummary
 from vagus_controller.core.failover.policy import Decision, Pair
 from vagus_controller.core.moves.assignments import Term
+from vagus_controller.core.moves.facts import Answer, EndState, Failed, Outcome, Tolerated, Unreachable, Verified
+from vagus_controller.text import plans as text
 from vagus_protocol.messages import Observed, ObservedState
 
 # Less than the agents' own patience, so that they hear the end of a trial before they end it themselves.
@@ -78,13 +79,10 @@ class Plan(Struct, frozen=True, kw_only=True):
         return self.steps[0].automatic
 
     @property
-    def words(self) -> str:
-        """What it does, in words."""
+    def summary(self) -> PlanSummary:
         steps = self.steps
-        paths = sorted({step.path for step in steps})
-        kinds = sorted({step.kind for step in steps})
-        whom = "--".join(steps[0].pair) if self.count == 1 else f"{self.count} pairs"
-        return f"{' and '.join(kinds)} of {whom} to {' or '.join(paths)}"
+        kinds, paths = frozenset(step.kind for step in steps), frozenset(step.path for step in steps)
+        return PlanSummary(kinds, paths, steps[0].pair, self.count)
 
 
 class Try(Struct, frozen=True):
@@ -161,7 +159,7 @@ class _End:
     peer: str
     waited: bool
     term: Term | None = None
-    state: Literal["", "under way", "applied", "verified", "failed"] = ""
+    state: EndState = ""
     reason: str = ""
     failed_checks: tuple[str, ...] = ()
     at: float = 0.0
@@ -172,8 +170,12 @@ class _End:
         return self.state == "verified" and not self.failed_checks
 
     @property
+    def failed(self) -> bool:
+        return self.state in ("failed", "reverted", "refused")
+
+    @property
     def settled(self) -> bool:
-        return self.state in ("verified", "failed")
+        return self.state == "verified" or self.failed
 
     def hear(self, observed: Observed, path: str, now: float) -> None:
         if self.term is None:
@@ -188,24 +190,14 @@ class _End:
                 self.state, self.reason, self.failed_checks = "verified", found.reason, found.failed_checks
                 self.gap_s = found.gap_s
             else:
-                back = "rolled back by its agent: " if found.state == "reverted" else ""
-                self.state, self.reason = "failed", back + found.reason
+                self.state, self.reason = "reverted" if found.state == "reverted" else "failed", found.reason
         elif observed.state is ObservedState.REFUSED and _refused(observed) >= self.term:
-            self.state, self.reason = "failed", f"refused it: {observed.reason}"
+            self.state, self.reason = "refused", observed.reason
         elif found is None and (observed.epoch, observed.generation) >= self.term:
             if observed.state is ObservedState.FAILED:
                 self.state, self.reason = "failed", observed.reason
             elif observed.paths.get(self.peer) == path:
-                self.state, self.reason = "applied", "it has applied it, and its agent does not verify: is it older?"
-
-    def trouble(self, path: str, lasted_s: float) -> str:
-        """What is wrong at this end, or missing; "" when nothing is."""
-        if self.state == "verified":
-            checks = ", ".join(self.failed_checks)
-            return f"{self.node}: {checks} failed over {path}, and did not before" if checks else ""
-        if self.state:
-            return f"{self.node}: {self.reason or self.state}"
-        return f"{self.node} has not answered for {lasted_s:.0f} s" if self.waited else ""
+                self.state, self.reason = "applied", ""
 
 
 @dataclass(slots=True)
@@ -273,9 +265,9 @@ class Executor:
         return sorted((*self._over, *self._over_urgent), key=lambda run: -run.plan.id)
 
     @property
-    def busy(self) -> str:
-        """The plan under way that is not urgent, in words; "" when there is none."""
-        return next((run.plan.words for run in self._careful.values()), "")
+    def busy(self) -> PlanSummary | None:
+        """The plan under way that is not urgent."""
+        return next((run.plan.summary for run in self._careful.values()), None)
 
     @property
     def planned(self) -> frozenset[Pair]:
@@ -327,12 +319,12 @@ class Executor:
             for end in trial.ends:
                 if end.node == observed.node:
                     end.hear(observed, trial.step.path, now)
-            good, _ = self._verdict(run.plan, trial, now)
-            if good:
+            outcome = self._outcome(run.plan, trial, now)
+            if isinstance(outcome, Verified | Tolerated):
                 run.open.discard(pair)
             else:
                 run.open.add(pair)
-            if good is False or not run.open:
+            if isinstance(outcome, Failed | Unreachable) or not run.open:
                 ripe[run.plan.id] = run
         return [action for run in ripe.values() for action in self._judge(run, now)]
 
@@ -343,7 +335,7 @@ class Executor:
         """Take a pair that waits for its stage out of its plan."""
         run = self._by_pair.get(pair)
         if run is not None and pair not in run.trials:
-            run.states[pair] = ("taken out", "it was moved otherwise")
+            run.states[pair] = ("taken out", text.MOVED_OTHERWISE)
             del self._by_pair[pair]
 
     def halt(self, covers: Callable[[Pair], bool], reason: str, now: float) -> list[Action]:
@@ -362,7 +354,7 @@ class Executor:
         trial = run.trials[pair]
         action: Action
         if any(end.good for end in trial.ends) and self._checks.dead(run.plan, trial.step, now):
-            action = self._confirm(run, trial, f"confirmed, since {trial.step.was} is dead ({reason})")
+            action = self._confirm(run, trial, text.no_way_back(trial.step, reason))
         else:
             action = self._roll_back(run, trial, reason, failed=False)
         return [action, self._finish(run, reason)]
@@ -398,7 +390,7 @@ class Executor:
         while (run.stage + 1) < len(plan.stages):
             steps = tuple(step for step in plan.stages[run.stage + 1] if run.states[step.pair][0] == "waits")
             if steps and run.halt:
-                return [self._finish(run, f"before stage {run.stage + 2}: {run.halt}")]
+                return [self._finish(run, text.stopped("before", run.stage + 2, run.halt))]
             if not (plan.urgent or plan.force):
                 found = ((step, why) for step in steps if (why := self._checks.preflight(plan, step, now)))
                 first = next(found, None)
@@ -409,7 +401,7 @@ class Executor:
                     for step, why in refused:
                         run.states[step.pair] = ("refused", why)
                     step, why = first
-                    stopped = f"before stage {run.stage + 2}: {'--'.join(step.pair)}: {why}"
+                    stopped = text.stopped("before", run.stage + 2, why, step.pair)
                     return [*(Refuse(plan, step, why) for step, why in refused), self._finish(run, stopped)]
             run.stage += 1
             if steps:
@@ -433,59 +425,60 @@ class Executor:
         """Confirm the stage when all of it is well; roll it back as soon as one step of it is not."""
         if not run.trials:
             return self._go_on(run, now)
-        verdicts = [(trial, *self._verdict(run.plan, trial, now)) for trial in run.trials.values()]
-        bad = [(trial, words) for trial, good, words in verdicts if good is False]
+        outcomes = [(trial, self._outcome(run.plan, trial, now)) for trial in run.trials.values()]
+        over = [(trial, outcome) for trial, outcome in outcomes if outcome is not None]
+        bad = [(trial.step, outcome) for trial, outcome in over if isinstance(outcome, Failed | Unreachable)]
         if not bad:
-            if any(good is None for _, good, _ in verdicts):
+            if len(over) < len(outcomes):
                 return []
-            confirmed = [self._succeed(run, trial, words, now) for trial, _, words in verdicts]
+            confirmed = [self._succeed(run, trial, text.outcome(trial.step, outcome), now) for trial, outcome in over]
             return [*confirmed, *self._go_on(run, now)]
         actions: list[Action] = []
-        first = bad[0]
-        because = f"with {'--'.join(first[0].step.pair)}: {first[1]}"
-        for trial, good, words in verdicts:
-            if good is False:
-                actions.append(self._roll_back(run, trial, words, failed=True))
+        first, failure = bad[0]
+        for trial, outcome in outcomes:
+            if isinstance(outcome, Failed | Unreachable):
+                actions.append(self._roll_back(run, trial, text.outcome(trial.step, outcome), failed=True))
             elif any(end.good for end in trial.ends) and self._checks.dead(run.plan, trial.step, now):
-                done = words or f"confirmed although its stage was rolled back: {trial.step.was} is dead"
-                actions.append(self._confirm(run, trial, done))
+                actions.append(self._confirm(run, trial, text.outcome(trial.step, outcome)))
             else:
-                actions.append(self._roll_back(run, trial, because, failed=False))
-        return [*actions, self._finish(run, f"in stage {run.stage + 1}: {'--'.join(first[0].step.pair)}: {first[1]}")]
+                actions.append(self._roll_back(run, trial, text.along_with(first, failure), failed=False))
+        stopped = text.stopped("in", run.stage + 1, text.outcome(first, failure), first.pair)
+        return [*actions, self._finish(run, stopped)]
 
-    def _verdict(self, plan: Plan, trial: _Trial, now: float) -> tuple[bool | None, str]:
-        """(well, words) when the trial is over, (None, "") while it is not."""
+    def _outcome(self, plan: Plan, trial: _Trial, now: float) -> Outcome | None:
+        """None while the trial is not over."""
         step, lasted = trial.step, now - trial.since
         ends = [end for end in trial.ends if end.term is not None]
         if not ends:
-            return False, "neither end can be reached: no agent is online"
+            return Unreachable(step.pair)
         waited = [end for end in ends if end.waited or end.settled]
-        failed = [end for end in waited if end.state == "failed"]
+        failed = [end for end in waited if end.failed]
         open_ = [end for end in waited if not end.settled]
         if waited and all(end.good for end in waited):
-            return (None, "") if plan.drill and _to_watch(plan, trial, waited, now) else (True, _done(trial, waited))
+            if plan.drill and _to_watch(plan, trial, waited, now):
+                return None
+            return Verified(tuple(end.node for end in waited), max(end.at for end in waited) - trial.began)
         over = lasted >= PATIENCE_S
-        troubles = [words for end in trial.ends if (words := end.trouble(step.path, lasted))]
         wrong = failed or any(end.failed_checks for end in waited)
         if not (over or wrong):
-            return None, ""
-        why = "; ".join(troubles)
+            return None
+        wanting = (end for end in trial.ends if not end.good and (end.state or end.waited))
+        failure = Failed(tuple(Answer(end.node, end.state, end.reason, end.failed_checks) for end in wanting), lasted)
         if not self._checks.dead(plan, step, now):
-            return False, why
+            return failure
         if open_ and not over:
-            return None, ""
+            return None
         if any(end.state in ("verified", "applied") for end in ends):
-            after = (now - trial.began) * 1000
-            return True, f"confirmed after {after:.0f} ms, since {step.was} is dead: {why}"
+            return Tolerated(failure, now - trial.began)
         if not failed and lasted < LAST_WORD_S:
-            return None, ""
-        return False, why
+            return None
+        return failure
 
     def _succeed(self, run: Run, trial: _Trial, outcome: str, now: float) -> Action:
         if run.plan.drill != "out":
             return self._confirm(run, trial, outcome)
         if self._checks.dead(run.plan, trial.step, now):
-            return self._confirm(run, trial, f"confirmed, since {trial.step.was} is dead")
+            return self._confirm(run, trial, text.no_way_back(trial.step))
         self._end_trial(run, trial, "rolled back", outcome)
         return SendBack(run.plan, trial.step, outcome, trial.gap_s)
 
@@ -531,11 +524,3 @@ def _to_watch(plan: Plan, trial: _Trial, waited: list[_End], now: float) -> bool
     if plan.drill == "back":
         return trial.gap_s is None and now - trial.since < PATIENCE_S
     return now < min(max(end.at for end in waited) + HOLD_S, trial.began + LONGEST_DRILL_S)
-
-
-def _done(trial: _Trial, waited: list[_End]) -> str:
-    after = f"after {(max(end.at for end in waited) - trial.began) * 1000:.0f} ms"
-    if len(waited) == len(trial.ends):
-        return f"done at both ends {after}"
-    others = ", ".join(end.node for end in trial.ends if end not in waited)
-    return f"done at {waited[0].node} {after}; {others} is silent, and gets the decision when it is back"

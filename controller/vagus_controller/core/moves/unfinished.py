@@ -8,7 +8,9 @@ from typing import Final, NamedTuple
 
 from vagus_controller.core.failover.policy import Decision, Failover, Kind, Pair
 from vagus_controller.core.fleet.fleet import Fleet
+from vagus_controller.core.moves.facts import Gone, LeftOut
 from vagus_controller.core.moves.transaction import Run
+from vagus_controller.text import plans as text
 from vagus_protocol.messages import Origin, PlanOrder, StepOrder
 
 # A text of an order is no longer.
@@ -28,7 +30,7 @@ class Unfinished(NamedTuple):
     begun: tuple[Decision, ...]
     waiting: tuple[Decision, ...]
     moved: int
-    gone: tuple[str, ...]
+    gone: tuple[LeftOut, ...]
 
 
 def order_of(run: Run) -> PlanOrder:
@@ -36,7 +38,7 @@ def order_of(run: Run) -> PlanOrder:
     plan = run.plan
     return PlanOrder(
         who=plan.who[:_LONGEST_TEXT],
-        what=plan.words[:_LONGEST_TEXT],
+        what=text.describe(plan.summary)[:_LONGEST_TEXT],
         reason=plan.reason[:_LONGEST_TEXT],
         automatic=plan.automatic,
         force=plan.force,
@@ -58,7 +60,7 @@ def open_trials(failover: Failover) -> list[Decision]:
             pair=pair,
             path=intent.path,
             origin=intent.origin,
-            reason=f"the trial that was under way goes on: {intent.reason}",
+            reason=text.trial_resumed(intent),
             was=intent.trial_from,
             automatic=intent.origin != "operator",
             urgent=True,
@@ -84,15 +86,15 @@ def unfinished(order: PlanOrder, fleet: Fleet, failover: Failover, taken: Callab
             automatic=order.automatic,
         )
         if not fleet.has(pair):
-            gone.append(f"{'--'.join(pair)} is not known here")
+            gone.append(LeftOut(pair, Gone.PAIR))
         elif each.path not in fleet.paths_of(pair):
-            gone.append(f"{'--'.join(pair)} has no {each.path} any more")
+            gone.append(LeftOut(pair, Gone.PATH, each.path))
         elif taken(pair):
-            gone.append(f"{'--'.join(pair)} is moved otherwise")
+            gone.append(LeftOut(pair, Gone.MOVED))
         elif failover.trying(pair, each.path):
             begun.append(step)
         elif intent.trial_from:
-            gone.append(f"{'--'.join(pair)} is on trial for {intent.path}")
+            gone.append(LeftOut(pair, Gone.ON_TRIAL, intent.path))
         elif intent.path == each.path:
             moved += 1
         else:

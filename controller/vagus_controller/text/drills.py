@@ -1,0 +1,116 @@
+"""Why a drill is refused or aborted, and how it went."""
+
+from __future__ import annotations
+
+from typing import Final, Literal
+
+from vagus_controller.core.detect.judgement import Judgement
+from vagus_controller.core.failover.decision import PlanSummary
+from vagus_controller.core.failover.guards import Guard
+from vagus_controller.core.failover.pauses import Pause
+from vagus_controller.core.fleet.fleet import Pair
+from vagus_controller.core.moves.facts import (
+    Ailing,
+    Blind,
+    NoDrill,
+    OnBackup,
+    OnePath,
+    OtherDrill,
+    Unfit,
+    Unproven,
+    WeakQuorum,
+)
+from vagus_controller.core.moves.transaction import HOLD_S, Confirm, RollBack, SendBack
+from vagus_controller.records import Refused
+from vagus_controller.text import guards, link, pauses, plans, policy
+from vagus_controller.text.phrases import some
+
+DUE: Final = "it is due"
+WAY_BACK: Final = "back from a drill"
+NEW_TERM: Final = "the controller's lead began anew"
+ORPHANED: Final = "its controller stopped during it: back on primary"
+CONTROLLER_ENDED: Final = "stopped: its controller ended"
+
+
+def describe(facts: NoDrill | Unfit) -> str:
+    """What stands in the way, and what to do."""
+    match facts:
+        case OtherDrill(number, what):
+            return f"drill {number} is under way ({what}): ask again when it is over, see `vagusctl drills`"
+        case PlanSummary():
+            return f"a plan is under way ({plans.describe(facts)}): ask again when it has ended, see `vagusctl plans`"
+        case Blind(controller):
+            return f"{guards.BLIND} ({controller.reason}): wait until that is back"
+        case WeakQuorum(quorum):
+            return f"etcd quorum is {quorum.state} ({quorum.reason}): fix that first, see `vagusctl why quorum`"
+        case Pause():
+            paused = f"{pauses.covers(facts)} is paused by {facts.who} ({facts.reason or 'no reason given'})"
+            return f"{paused}: end it with `vagusctl resume {facts.id}`, or wait"
+        case Ailing(nodes):
+            ailing = [f"{node}: {each.state} ({each.reason})" for node, each in nodes.items()]
+            return f"{'; '.join(some(ailing, 3))}: fix that first, see `vagusctl incidents`"
+        case OnBackup(pairs):
+            names = ", ".join(some(["--".join(pair) for pair in pairs], 3))
+            return f"on backup already: {names}: fail them back first, see `vagusctl status`"
+        case OnePath():
+            return "there is no second path that both ends name"
+        case Guard():
+            return guards.describe(facts)
+        case Unproven(path, standby):
+            advice = "only a proven standby is drilled" if standby else "fix that first"
+            return f"{policy.limitation(path)}: {advice}, see `vagusctl why {'--'.join(path.link.pair)}`"
+        case Judgement():
+            return link.first_sign(facts)
+
+
+def refused(facts: NoDrill | dict[Pair, Unfit]) -> str:
+    if not isinstance(facts, dict):
+        return f"no drill now: {describe(facts)}"
+    lines = [f"{'--'.join(pair)}: {describe(each)}" for pair, each in facts.items()]
+    return f"no drill now: {'; '.join(some(lines, 3)) or 'there is no pair'}"
+
+
+def skipped(refusal: Refused) -> str:
+    return f"the drill that is due is skipped: {refusal}"
+
+
+def series(pairs: int, reason: str) -> str:
+    return f"{pairs} pairs, one at a time: {reason}"
+
+
+def way_out(path: str, reason: str) -> tuple[str, str]:
+    """For the ledger, and for the assignment."""
+    return f"to {path} for {HOLD_S:.0f} s, and back: {reason}", f"a drill: {reason}"
+
+
+def leg(action: SendBack | Confirm | RollBack) -> str:
+    """How the way out or back ended. A good way back continues the sentence of the way out."""
+    step, back = action.step, action.plan.drill == "back"
+    match action:
+        case SendBack():
+            return f"{step.path}: {action.outcome}, {_gap(action.gap_s)}"
+        case Confirm() if back:
+            return f"; back on {step.path}: {action.outcome}, {_gap(action.gap_s)}"
+        case Confirm():
+            return f"{action.outcome}: it stays on {step.path}"
+        case RollBack():
+            which = f"{step.was} was not verified again: " if back else ""
+            return f"{which}{action.reason}; it is on {step.was}"
+
+
+def result(state: Literal["ok", "aborted"], reason: str) -> str:
+    return f"{state}: {reason}"
+
+
+def stopped(reason: str, at: tuple[Literal["before", "with"], Pair] | None = None) -> str:
+    return f"stopped {at[0]} {'--'.join(at[1])}: {reason}" if at else f"stopped: {reason}"
+
+
+def finished(done: int, pairs: int, stop: str) -> str:
+    return (f"{stop};" if stop else "done:") + f" {done} of {pairs} pairs drilled"
+
+
+def _gap(seconds: float | None) -> str:
+    if seconds is None:
+        return "the gap was not measured"
+    return f"a gap of {seconds * 1000:.0f} ms" if seconds else "no gap (below 20 ms)"

@@ -1,0 +1,85 @@
+"""Why a guard passes or blocks a move."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from vagus_controller.config import Window
+from vagus_controller.core.detect.verdict import Verdict
+from vagus_controller.core.failover.decision import CoolDown, PlanSummary
+from vagus_controller.core.failover.guards import ClockNotSet, Flapping, Guard, Moves, Name, OptOut, Share
+from vagus_controller.core.failover.pauses import Pause
+from vagus_controller.durations import seconds
+from vagus_controller.text import pauses, plans
+from vagus_controller.text.windows import maintenance
+
+BLIND: Final = "the controller lost contact with the fleet"
+APPROVAL: Final = {
+    "mode": "failover.mode is recommend",
+    "quality.mode": "failover.quality.mode is recommend",
+    "quality.members": "failover.quality.members is recommend",
+}
+_NOTHING_FOUND: Final = {
+    Name.OPT_OUT: "both nodes allow automatic moves",
+    Name.PAUSE: "none covers either node",
+    Name.WINDOW: "none covers either node now",
+    Name.PLAN: "none",
+}
+
+
+def describe(guard: Guard) -> str:
+    name, blocks, facts = guard
+    match facts:
+        case None:
+            return _NOTHING_FOUND[name]
+        case Verdict():
+            return f"{BLIND} ({facts.reason})" if blocks else facts.reason
+        case OptOut() if blocks:
+            return f"{brief(guard)} (automatic = false in its agent.toml)"
+        case OptOut():
+            return f"{brief(guard)}, but an agent made this one alone, and that is failed back"
+        case Pause():
+            return pauses.describe(facts)
+        case Window():
+            return maintenance(facts)
+        case ClockNotSet():
+            return "the clock is not set, so no window is honoured"
+        case Moves(made, most, window_s):
+            within = f"automatic moves in {seconds(window_s)}"
+            return f"{made} {within}, the limit: look first" if blocks else f"{made} of {most} {within}"
+        case Share(degraded, most, pairs):
+            limit = f"more than {most}: that looks like one cause, look first" if blocks else f"of {most} at most"
+            return f"{degraded} of {pairs} pairs moved, or would, for poor quality alone, {limit}"
+        case Flapping():
+            return _flapping(facts, blocks)
+        case PlanSummary() | CoolDown():
+            plan = plans.describe(facts)
+            return f"waits for the plan under way: {plan}" if blocks else f"{plan}, and this is urgent"
+
+
+def brief(guard: Guard) -> str:
+    """Of a guard that blocks."""
+    match guard.facts:
+        case Verdict():
+            return BLIND
+        case OptOut(node):
+            return f"{node}'s own configuration forbids automatic moves"
+        case Moves():
+            return "the limit of automatic moves is reached"
+        case Share():
+            return "too many pairs are degraded at once"
+        case Flapping(flaps):
+            return f"damped for {seconds(flaps.left_s)} more: its paths flap"
+    return describe(guard)
+
+
+def _flapping(facts: Flapping, blocks: bool) -> str:
+    penalty, left_s, settings = facts.flaps
+    if penalty is None:
+        return "no penalty"
+    figures = f"a penalty of {penalty:.0f} for moves and failures of primary"
+    if not left_s:
+        return f"{figures}, damped above {settings.suppress:.0f}"
+    damped = f"damped: {figures}; it moves again in {seconds(left_s)}, below {settings.reuse:.0f}"
+    exempt = "no pair stays on a dead path" if facts.urgent else "no member stays on an impaired path without quorum"
+    return damped if blocks else f"{damped}; but {exempt}"
