@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from lab.fleet_helpers import VPS, fleet, pair, problem, settled_on, state, until, until_well
+from lab.fleet_helpers import SHARED_KERNEL, VPS, fleet, pair, problem, settled_on, state, until, until_well
 from lab.harness import HostSpec, Lab, TcpStream, services
 
 SPECS = (VPS, HostSpec("pi1", "tokyo"))
@@ -14,7 +14,7 @@ FIX = "ufw allow in on wg0"
 
 def test_a_backup_behind_ufw_is_not_proven() -> None:
     services.need("ufw", "ufw")
-    with Lab(SPECS) as lab:
+    with Lab(SPECS, controller=SHARED_KERNEL) as lab:
         own = lab["pi1"].directory / "ufw"
         rules = "ufw logging off; ufw allow in on tailscale0; ufw allow 5180,41641,51820/udp; ufw --force enable"
         # iptables cannot share its table with the lab's copy of Tailscale's rules.
