@@ -35,16 +35,17 @@ def test_a_backup_behind_ufw_is_not_proven() -> None:
             until(is_named, lambda: state(lab))
             assert not backup()["proven"]
             assert problem(lab, "/api/v1/drills", {"scope": "pair", "target": "pi1--vps", "reason": "test"})[0] == 409
-            until(lambda: FIX in json.dumps(fleet(lab)["incidents"]), lambda: fleet(lab)["incidents"])
+            until(lambda: "blocked" in [one["cause"]["state"] for one in fleet(lab)["incidents"]], lambda: state(lab))
             for name in lab.hosts:
                 found = remedies(lab, name)
                 assert found["ports-blocked"] == f"on pi1: {FIX}"
                 assert "standby-unproven" in found
 
             lab.cut("overlay")
-            until(lambda: settled_on(lab, "backup") and is_named(), lambda: state(lab))
+            route = ["ip", "route", "get", lab["pi1"].service]
+            until(lambda: " dev wg0 " in lab["vps"].run(route).stdout and is_named(), lambda: state(lab))
             lab["pi1"].run(FIX.split())
-            until(lambda: backup()["proven"], lambda: state(lab))
+            until(lambda: backup()["proven"] and settled_on(lab, "backup"), lambda: state(lab))
             assert "ports-blocked" not in remedies(lab, "pi1")
             assert stream.alive
             assert stream.connections() == 1
