@@ -671,7 +671,7 @@ def test_lost_says_who_is_missing_and_by_which_path_it_is_reached(size: int) -> 
     assert f"{gone[-1]}: peers reach its node by backup, not by overlay" in lines
     if size == 3:
         assert f"{gone[0]}: missing, no peer reaches its node by overlay or by backup" in verdict.reason
-        assert f"{gone[-1]}: frozen, or starved, peers reach its node by backup" in verdict.reason
+        assert f"{gone[-1]}: frozen, starved, or unable to join, peers reach its node by backup" in verdict.reason
 
 
 def test_a_metered_path_answers_seldom_and_still_reaches_a_member() -> None:

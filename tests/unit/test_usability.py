@@ -42,7 +42,7 @@ def test_controller_and_reflex_take_the_more_usable_path_and_stay_there(overlay,
     world.figures = {"overlay": REPORTS[overlay], "backup": REPORTS[backup]}
     assert [each.urgent for each in world.pass_time(1) if each.moves] == [True] * moves
     assert not any(each.moves for each in world.pass_time(200))
-    assert bool(world.failover.stuck()) == ("up" not in (overlay, backup))
+    assert bool(world.failover.stuck()) == (overlay != "up" and not moves)
 
     links = [agent_link("overlay", overlay), agent_link("backup", backup)]
     step = reflex.decide("orphaned", True, "b", links, "overlay", None)

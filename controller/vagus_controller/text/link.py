@@ -71,6 +71,8 @@ def describe(link: Judgement) -> tuple[str, str]:
         reason += f"; {silent[0]} is silent" if silent else ""
     if not (known := obstacles(link)):
         return reason, brief
+    if link.condition is Condition.BLOCKED and link.defect and "ports-blocked" in link.defect.seen.link.obstacles:
+        return f"probes pass, but {known}", brief
     besides = link.condition in ANSWERING and link.condition is not Condition.RIDING_BACKUP and not link.defect
     return f"{reason}, {'but' if besides else 'because'} {known}", brief if link.defect else known
 

@@ -55,7 +55,7 @@ _STATUS: Final = {
 }
 _WHY_MISSING: Final[dict[Status | Absence, str]] = {
     "stopped": "not running",
-    "stuck": "frozen, or starved",
+    "stuck": "frozen, starved, or unable to join",
     Status.STALE: "frozen, or its agent is",
     Status.OTHER_MEMBER: "runs another member",
     Status.NODE_DOWN: "missing",

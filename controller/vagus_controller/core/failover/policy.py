@@ -329,6 +329,9 @@ class Failover:
             wish = alone
         elif _must_leave(here, intent):
             wish = _escape(paths, here, intent)
+            if not wish.moves and not here.dead and here.path != next(iter(paths)):
+                # It has failed over, to its last resort. The link's own verdict raises the alarm.
+                wish = alone if alone is not None and alone.moves else None
         elif without_quorum := self._costs_quorum(situation, paths, here, now):
             wish = replace(_escape(paths, here, intent, without_quorum), quorumless=True)
         else:
