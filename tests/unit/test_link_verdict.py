@@ -436,7 +436,9 @@ def test_no_story_of_two_ends_contradicts_the_rules(story: list[Any]) -> None:
         if states == [LinkState.UP] * 2:
             assert verdict.state in ("up", "relayed", "riding-backup")
         if world.proven()[0]:
-            assert all(each in (LinkState.UP, LinkState.DEGRADED) for each in states)
+            # An end that cannot reach the broker is heard through its peer.
+            heard = [states[index] or ends[1 - index].link.peer_state for index in (0, 1)]
+            assert all(each in (LinkState.UP, LinkState.DEGRADED) for each in heard)
         assert world.proven()[0] == (world.proven()[1] == "")
         if before is not None and before.state == verdict.state:
             assert verdict.since == before.since

@@ -13,7 +13,7 @@ import yaml
 
 from browser import samples
 from vagus_controller.api.metrics import _Collector
-from vagus_controller.core.detect import link, liveness, quorum
+from vagus_controller.core.detect import judgement, liveness, quorum
 from vagus_controller.history.figures import METRICS
 
 DOCS = Path(__file__).parents[2] / "docs"
@@ -44,8 +44,8 @@ def test_the_document_lists_every_metric_with_its_labels_and_words() -> None:
 _STATES = {
     "vagus_node_liveness": set(liveness._SEVERITY),
     "vagus_node_load_state": {"normal", "spike", "unknown"},
-    "vagus_link_state": {"up", *link._SEVERITY},
-    "vagus_links": {"up", *link._SEVERITY},
+    "vagus_link_state": set(judgement.Condition),
+    "vagus_links": set(judgement.Condition),
     "vagus_quorum_state": set(quorum._SEVERITY),
     "vagus_controller_state": {"connected", *liveness._IN_DOUBT},
     "vagus_pairs": {"settled", "moving", "waiting", "recommended", "held"},

@@ -9,6 +9,7 @@ import pytest
 import wording
 from unit.pair_world import DEGRADED, DOWN, PAIR, UP, World
 from vagus_controller.core.failover.policy import Decision
+from vagus_controller.views.explain import explain
 from vagus_protocol.messages import Link, LinkState, PathOffer, PeerOffer, Presence, Report
 
 PATHS = ("overlay", "backup", "lte")
@@ -126,7 +127,8 @@ def test_the_way_home_is_told_in_words(away: str) -> None:
     world = Three()
     world.live(2, overlay=DOWN, backup=DOWN)
     world.live(3, **{away: DOWN})
-    words = world.failover.failback_words(world.fleet, PAIR, world.now)
+    checks = explain(world.failover, world.fleet, world.situation, PAIR, world.now)
+    (words,) = (check.text for check in checks if check.what == "failback")
     if away == "overlay":
         assert "overlay is not good enough to fail back to" in words
         assert f"backup {wording.GOOD_FOR} 2.0 s of 10 s" in words

@@ -9,10 +9,9 @@ from msgspec.structs import replace
 
 from unit import fleet_builders as build
 from unit.brain_world import NODES, Floor
-from unit.pair_world import PAIR, UP, World
+from unit.pair_world import PAIR, World
 from vagus_controller.config import Threshold
 from vagus_controller.core.detect.thresholds import Limits, Thresholds
-from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.records import Severity
 from vagus_controller.views.snapshot import Snapshot
 from vagus_protocol.messages import Disk
@@ -136,11 +135,11 @@ def test_a_link_over_its_threshold_is_a_warning_and_moves_nothing(measured: dict
 def test_it_is_no_reason_to_move_while_etcd_has_no_quorum(state: str, moves: list[str]) -> None:
     """There, a path that is impaired is left; what an operator sets on the page must not decide that."""
     world = World()
-    world.both(UP)
+    world.failover.links._thresholds = Thresholds((Threshold(link_rtt_s=0.2),), lambda _: "")
+    world.figures["overlay"] = {"rtt_s": 0.04 if state == "slow" else 0.3}
+    world.pass_time(130)
+    world.figures["overlay"] = {"rtt_s": 0.3}
+    world.pass_time(20)
+    assert world.failover.links.verdicts[PAIR, "overlay"].state == state
     world.quorum_lost_since = world.now - 60
-    reason = "round trip 300 ms"
-    world.links = {
-        (PAIR, "overlay"): Verdict("link", "a--b/overlay", state, Severity.WARNING, reason, (), 0.0),
-        (PAIR, "backup"): Verdict("link", "a--b/backup", "up", Severity.OK, "up", (), 0.0),
-    }
     assert [each.kind for each in world.wishes()] == moves

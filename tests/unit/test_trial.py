@@ -225,7 +225,7 @@ def test_a_trial_onto_a_path_that_is_dead_here_does_not_end_a_reflex_that_works(
     assert world.paths["b"] == "backup"
     assert world.observed.reflex == {"b": "backup"}
     assert world.verification("b").state == "failed"
-    assert "overlay is down here" in world.verification("b").reason
+    assert "overlay is down" in world.verification("b").reason
 
 
 def test_after_a_restart_it_has_its_whole_time_again_and_is_verified_again() -> None:

@@ -314,7 +314,7 @@ class Conduct:
             if peer in self._held:
                 trial.running = False
                 failure = reflex.failure(next(link for link in self._links[peer] if link.path == path))
-                self._trial_failed(peer, trial, f"{failure} here, and {self._held[peer]} answers: it stays")
+                self._trial_failed(peer, trial, f"{failure}, and {self._held[peer]} answers: it stays")
             elif message.assignments[peer].drill:
                 self._measure.append(Measure(peer, path))
         self._begin()
