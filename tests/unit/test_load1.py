@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from vagus_controller.core.detect.load1 import UPDATE_S, Load1
@@ -30,20 +30,30 @@ class Kernel:
 
 
 @given(st.lists(st.integers(0, 60), min_size=20, max_size=60), st.floats(1.0, 2.4), st.floats(0.0, 2.0))
+@example([54, 41, 53, 0, 28, 25, 8, 3, 3, 1, 2, 2, 2, 39, 60, 30, 0, 0, 8, 23], 2.25, 0.0)
 def test_every_update_gives_its_count_back(tasks: list[int], every_s: float, first: float) -> None:
-    """Reports more often than updates: each is told once, within 0.13, or as load1 itself while that stands still."""
+    """Reports come more often than updates. No update counts twice, and only one that leaves load1 alone is missed."""
     kernel, load1 = Kernel(tasks[0]), Load1()
-    now, told, before = first, 0.0, -1
+    now, counted, before = first, 0, kernel.at(first, tasks)
     while now < len(tasks) * UPDATE_S:
         shown = kernel.at(now, tasks)
         stands = load1.take(shown, now)
-        if stands and kernel.updates > before >= 0:
-            count = tasks[kernel.updates - 1]
-            assert abs(load1.tasks - count) <= 0.13 or abs(load1.tasks - shown) <= 0.13
-        told += stands
-        before = kernel.updates if before >= 0 or stands else 0
-        now += every_s
-    assert told == pytest.approx(now - first, abs=3 * UPDATE_S)
+        if shown != before:
+            assert stands == UPDATE_S
+            assert load1.tasks == pytest.approx(tasks[kernel.updates - 1], abs=0.13)
+        elif stands:
+            assert (stands, load1.tasks) == (UPDATE_S, shown)
+        counted += bool(stands)
+        assert counted <= kernel.updates
+        now, before = now + every_s, shown
+
+
+@pytest.mark.parametrize("every_s", [1.0, 2.0, 2.25, 5.0, 12.0])
+def test_a_steady_load_counts_for_all_of_its_time(every_s: float) -> None:
+    load1 = Load1()
+    counted_s = sum(load1.take(25.0, report * every_s) for report in range(101))
+    assert counted_s == pytest.approx(100 * every_s, abs=1.5 * UPDATE_S)
+    assert load1.tasks == 25.0
 
 
 def test_a_step_is_seen_at_the_next_update() -> None:

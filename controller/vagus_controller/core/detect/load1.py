@@ -60,7 +60,7 @@ class Load1:
             if since < _SMOOTH_S:
                 stands, kept = since, math.exp(-since / _SMOOTH_TAU_S)
             else:
-                # What came before the last look changed nothing.
+                # An update before the last look left load1 alone. Its time is dropped: it had another count.
                 updates = max(1, round(gap / UPDATE_S))
                 stands, kept = updates * UPDATE_S, _KEPT if updates == 1 else _KEPT**updates
             tasks = max(0.0, (load1 - before * kept) / (1.0 - kept))
