@@ -464,20 +464,21 @@ class Agent:
 
     async def _look_for_traffic(self) -> None:
         in_use = await self._traffic.look(self._carriers, monotonic())
-        self._wireguard.set_traffic({peer: path for peer, path in self._carriers.items() if peer in in_use})
+        carried = in_use.keys() | self._traffic.connected
+        self._wireguard.set_traffic({peer: path for peer, path in self._carriers.items() if peer in carried})
         self._prober.set_transports(self._transport, monotonic())
-        self._watch.look(in_use, self._links, monotonic())
+        self._watch.look(in_use, self._traffic.members, self._links, monotonic())
         self._set_pace()
         tailscale = self.config.tailscale
         if (
             tailscale is not None
-            and not self._watch.is_full(self._links)
+            and len(self._watch.watched | self._watch.busy) < len(self._links)
             and self._traffic.is_news(tailscale.path, monotonic())
         ):
             self._ask_tailscale.set()
 
     def _set_pace(self) -> None:
-        self._sockets.set_pace(None if self._unpaced else self._watch.peers, self._carriers)
+        self._sockets.set_pace(None if self._unpaced else self._watch.watched, self._carriers, self._watch.busy)
 
     @property
     def _carriers(self) -> dict[str, str]:
@@ -498,6 +499,7 @@ class Agent:
             usual = self._report_interval_s()
             self._prober.starve(starved(system))
             member = etcd.latest(now) if etcd is not None else None
+            self._traffic.see_etcd(member)
             if (interval := rhythm.look(usual, system, member, now)) is not None:
                 seq += 1
                 payload = report.payload(self._report(seq, interval, system, member, now))

@@ -239,7 +239,10 @@ def _volume(config: Config) -> Finding:
     more = max((volume.probes_mb(config, peer, watched=True) for peer in config.peers), default=0.0)
     text = f"vagus sends and receives about {quiet:.0f} MB a day"
     if more:
-        text += f", and {more:.0f} MB more for each peer with traffic, at most {pace.MOST_WATCHED}"
+        text += f", and {more:.0f} MB more for each peer with traffic"
+    if len(config.peers) > pace.MOST_WATCHED:
+        beyond = max(volume.probes_mb(config, peer, watched=False, busy=True) for peer in config.peers)
+        text += f" ({beyond:.0f} MB after the first {pace.MOST_WATCHED})"
     return Finding("ok", "volume", text)
 
 

@@ -1,5 +1,5 @@
-"""To which peers there is traffic now, of this machine or through it: it has connections to them, or a tunnel carries
-more than our own probes."""
+"""To which peers there is traffic now, of this machine or through it: a tunnel carries more than our own probes, a
+first connection appears, or TCP retransmits. An idle connection counts only where the tunnel has no counters."""
 
 from __future__ import annotations
 
@@ -9,12 +9,14 @@ from functools import lru_cache, partial
 from ipaddress import ip_network
 from math import exp, inf
 from typing import Final, NamedTuple
+from urllib.parse import urlsplit
 
 from vagus_agent.config import Address, Config, Network, Peer
 from vagus_agent.core.link import Link
 from vagus_agent.probes.traffic import connected, flows
 from vagus_agent.wireguard import device
 from vagus_agent.wireguard.peers import PeerState
+from vagus_protocol.messages import Etcd
 from vagus_runtime import threads
 
 log = logging.getLogger("vagus")
@@ -66,11 +68,14 @@ class _Flow(NamedTuple):
 
 
 class TrafficWatch:
-    """`links`: peer → its links."""
+    """`links`: peer → its links. `connected`: the peers that this machine has connections to; `members`: those in its
+    etcd cluster."""
 
     def __init__(self, config: Config, links: Mapping[str, Sequence[Link]]) -> None:
         self._config = config
         self._links = links
+        self.connected: set[str] = set()
+        self.members: frozenset[str] = frozenset()
         # (peer, path) → what its tunnel has carried
         self._seen: dict[tuple[str, str], _Seen] = {}
         # interface → all that it carries
@@ -79,27 +84,41 @@ class TrafficWatch:
     def reconfigure(self, config: Config) -> None:
         self._config = config
 
-    async def look(self, carriers: Mapping[str, str], now: float) -> set[str]:
-        """The peers that are in use. `carriers`: peer → the path that carries it. Other paths have other traffic, such
-        as our own reports."""
+    async def look(self, carriers: Mapping[str, str], now: float) -> dict[str, float]:
+        """The peers that are in use, and their recent bytes. `carriers`: peer → the path that carries it. Other paths
+        have other traffic, such as our own reports."""
         peers = self._config.peers
         interfaces = [path.interface for path in self._config.paths]
         far, counters, totals = await threads.run("traffic", partial(_ask, interfaces))
         for interface in totals.keys() & interfaces:
             known = self._flows.get(interface) or _Flow(now, totals[interface])
             self._flows[interface] = known.next(totals[interface], now)
-        if far is None:
-            return {peer.name for peer in peers}
-        found = {check.peer for check in self._config.checks}
         for path in self._config.paths:
             if path.interface in counters:
                 self.carries(path.name, _by_peer(peers, counters[path.interface]), now)
+        checked = {check.peer for check in self._config.checks}
+        before, self.connected = self.connected, set()
+        found = {}
         for peer in peers:
-            if any(address.packed in far for address in peer.addresses) or self._is_carried(
-                peer.name, carriers.get(peer.name, ""), now
-            ):
-                found.add(peer.name)
+            seen = self._seen.get((peer.name, carriers.get(peer.name, "")))
+            recent = seen.left(now) if seen is not None else 0.0
+            retransmits = [far[each.packed] for each in peer.addresses if each.packed in far] if far else []
+            if retransmits:
+                self.connected.add(peer.name)
+            active = any(retransmits) or (retransmits and (seen is None or peer.name not in before))
+            if active or far is None or recent >= _LEAST_BYTES or peer.name in checked:
+                found[peer.name] = recent
         return found
+
+    def see_etcd(self, etcd: Etcd | None) -> None:
+        """A member that does not answer lists nobody: the others are still its peers."""
+        if etcd is not None and etcd.members:
+            names = {member.name for member in etcd.members}
+            names.update(name for member in etcd.members for url in member.peer_urls for name in _host_names(url))
+            peers = self._config.peers
+            self.members = frozenset(
+                peer.name for peer in peers if not names.isdisjoint((peer.name, *map(str, peer.addresses)))
+            )
 
     def is_news(self, path: str, now: float) -> bool:
         """Whether the path has begun to carry much more a moment ago."""
@@ -116,16 +135,23 @@ class TrafficWatch:
                 seen = seen._replace(others=max(before.left(now) + others, 0.0))
             self._seen[peer, path] = seen
 
-    def _is_carried(self, peer: str, path: str, now: float) -> bool:
-        seen = self._seen.get((peer, path))
-        return seen is not None and seen.left(now) >= _LEAST_BYTES
+
+def _host_names(url: str) -> tuple[str, ...]:
+    """Its address, or its host name with and without the domain."""
+    try:
+        host = urlsplit(url).hostname or ""
+    except ValueError:
+        return ()
+    return host, host.partition(".")[0]
 
 
 def _by_peer(peers: Sequence[Peer], counters: Sequence[PeerState]) -> dict[str, int]:
+    """Without those that have no counter of their own, as behind a hub."""
     found = {}
     for peer in peers:
         hosts = _hosts(peer.addresses)
-        found[peer.name] = sum(one.sent + one.received for one in counters if not hosts.isdisjoint(one.allowed))
+        if own := [one.sent + one.received for one in counters if not hosts.isdisjoint(one.allowed)]:
+            found[peer.name] = sum(own)
     return found
 
 
@@ -134,7 +160,7 @@ def _hosts(addresses: tuple[Address, ...]) -> frozenset[Network]:
     return frozenset(map(ip_network, addresses))
 
 
-def _ask(interfaces: Sequence[str]) -> tuple[frozenset[bytes] | None, dict[str, list[PeerState]], dict[str, int]]:
+def _ask(interfaces: Sequence[str]) -> tuple[dict[bytes, bool] | None, dict[str, list[PeerState]], dict[str, int]]:
     """The far ends of connections, None where the kernel does not tell; what each interface that tells has carried for
     whom, and all that any has."""
     counters, totals = {}, {}

@@ -22,13 +22,13 @@ def far(address: str) -> bytes:
 
 
 def test_connections_of_both_ends_are_seen_and_over_when_they_are() -> None:
-    assert not {far(SERVER), far(CLIENT)} & connected()
+    assert not {far(SERVER), far(CLIENT)} & connected().keys()
     with (
         socket.create_server((SERVER, 0)) as server,
         socket.create_connection(server.getsockname(), source_address=(CLIENT, 0)),
         server.accept()[0],
     ):
-        assert {far(SERVER), far(CLIENT)} <= connected()
+        assert {far(SERVER), far(CLIENT)} <= connected().keys()
 
 
 def test_a_connected_udp_socket_and_an_ipv4_client_of_an_ipv6_server_are_seen() -> None:
@@ -42,7 +42,7 @@ def test_a_connected_udp_socket_and_an_ipv4_client_of_an_ipv6_server_are_seen() 
         socket.create_connection((SERVER, server.getsockname()[1]), source_address=(CLIENT, 0)),
         server.accept()[0],
     ):
-        assert {far(SERVER), far(CLIENT)} <= connected()
+        assert {far(SERVER), far(CLIENT)} <= connected().keys()
 
 
 def test_wireguard_go_tells_what_it_carried() -> None:

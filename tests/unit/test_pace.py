@@ -104,23 +104,48 @@ def test_a_standby_is_proven_at_the_moment_of_need() -> None:
 
 def test_a_node_watches_a_few_pairs_however_many_are_in_use() -> None:
     watch = Watch()
-    assert watch.look(["n05"], NAMES, 0.0)
-    assert not watch.look(["n05"], NAMES, 10.0)
-    assert watch.look(NAMES, NAMES, 20.0)
-    assert len(watch.peers) == MOST_WATCHED
-    assert "n05" in watch.peers, "one that was watched before stays so"
-    before = watch.peers
-    assert not watch.look([], NAMES, 79.0)
-    assert watch.look([], NAMES, 81.0)
-    assert before
-    assert watch.peers == frozenset()
+    watch.look({"n05": 0.0}, (), NAMES, 0.0)
+    watch.look(dict.fromkeys(NAMES, 0.0), (), NAMES, 20.0)
+    assert len(watch.watched) == MOST_WATCHED
+    assert "n05" in watch.watched, "one that was watched before stays so"
+    assert watch.busy == set(NAMES) - watch.watched
+    before = watch.watched
+    watch.look({}, (), NAMES, 79.0)
+    assert watch.watched == before
+    watch.look({}, (), NAMES, 81.0)
+    assert not watch.watched | watch.busy
+
+
+def test_etcd_members_are_watched_first_and_then_the_most_traffic() -> None:
+    watch, members = Watch(), ("n16", "n17")
+    traffic = {name: 1e6 - 1000 * abs(number - 7.4) for number, name in enumerate(NAMES[:14])}
+    watch.look(traffic, (), NAMES, 0.0)
+    watch.look(traffic, members, NAMES, 1.0)
+    assert watch.watched == {*members, "n07", "n08"}
+    watch.look(traffic | {"n01": 1.5e6}, members, NAMES, 2.0)
+    assert watch.watched == {*members, "n07", "n08"}, "a little more displaces nobody"
+    watch.look(traffic | {"n01": 3e6}, members, NAMES, 3.0)
+    assert watch.watched == {*members, "n07", "n01"}
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_a_busy_pair_finds_its_cut_within_a_second(seed: int) -> None:
+    a, b = NAMES[:2]
+    network = fleet(names=(a, b), seed=seed)
+    for name, prober in network.probers.items():
+        prober.set_pace((), {a: "overlay", b: "overlay"}, network.now, busy=(a, b))
+        network.due[name] = network.now
+    network.run(10 + seed / 8)
+    since = cut(network, a, "overlay")
+    network.run(2)
+    assert found(network, since, a)[b] < 1.0
 
 
 def test_a_peer_that_left_the_fleet_is_not_watched() -> None:
     watch = Watch()
-    watch.look(["n05"], NAMES, 0.0)
-    assert watch.look([], NAMES[:3], 1.0)
-    assert watch.peers == frozenset()
+    watch.look({"n05": 0.0}, ("n06",), NAMES, 0.0)
+    watch.look({}, ("n06",), NAMES[:3], 1.0)
+    assert not watch.watched
 
 
 def test_under_a_controller_that_does_not_know_of_it_all_are_at_full_rate() -> None:

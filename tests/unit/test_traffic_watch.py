@@ -15,16 +15,17 @@ from vagus_agent.core.link import Link
 from vagus_agent.traffic_watch import TrafficWatch
 from vagus_agent.wireguard.device import Device
 from vagus_agent.wireguard.peers import PeerState
+from vagus_protocol.messages import Etcd, EtcdMember
 
 B, C = ip_address("10.118.0.2"), ip_address("10.118.0.3")
 FLEET = replace(A, peers=(Peer(name="b", addresses=(B,)), Peer(name="c", addresses=(C,))), checks=())
 
 
 class Machine:
-    """`far`: the ends of its connections, None where the kernel does not tell; `carried`: bytes by peer."""
+    """`far`: the ends of its connections and whether TCP retransmits to them, None where the kernel does not tell; `carried`: bytes by peer."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, config: Config = FLEET) -> None:
-        self.far: frozenset[bytes] | None = frozenset()
+        self.far: dict[bytes, bool] | None = {}
         self.carried = {B: 0, C: 0}
         self.reports = 0
         self.links = {
@@ -37,7 +38,7 @@ class Machine:
         monkeypatch.setattr(traffic_watch, "flows", lambda: self.flows)
         monkeypatch.setattr(traffic_watch.device, "read", self._read)
 
-    def _connected(self) -> frozenset[bytes]:
+    def _connected(self) -> dict[bytes, bool]:
         if self.far is None:
             raise OSError("no such family")
         return self.far
@@ -49,14 +50,42 @@ class Machine:
         return Device("", 0, 0, {str(to): PeerState(frozenset({ip_network(to)}), sent=sent[to]) for to in sent})
 
     def look(self, now: float) -> set[str]:
-        return asyncio.run(self.watch.look({"b": "overlay", "c": "overlay"}, now))
+        return set(asyncio.run(self.watch.look({"b": "overlay", "c": "overlay"}, now)))
 
 
-def test_a_connection_is_use(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_connection_is_use_when_it_appears_or_retransmits_and_not_while_it_idles(monkeypatch) -> None:
     machine = Machine(monkeypatch)
     assert machine.look(0.0) == set()
-    machine.far = frozenset({C.packed, ip_address("192.0.2.1").packed})
+    machine.far = {C.packed: False, ip_address("192.0.2.1").packed: True}
     assert machine.look(1.0) == {"c"}
+    assert machine.look(2.0) == set()
+    assert machine.watch.connected == {"c"}
+    machine.far = {C.packed: True}
+    assert machine.look(3.0) == {"c"}
+
+
+def test_without_a_counter_for_the_peer_any_connection_is_use(monkeypatch) -> None:
+    machine = Machine(monkeypatch)
+    del machine.carried[C]
+    machine.far = {C.packed: False}
+    assert machine.look(0.0) == machine.look(1.0) == machine.look(100.0) == {"c"}
+
+
+@pytest.mark.parametrize(
+    ("name", "url", "found"),
+    [
+        ("k3s-1a2b3c4d", "https://10.118.0.3:2380", {"c"}),
+        ("k3s-1a2b3c4d", "https://c.example.org:2380", {"c"}),
+        ("c", "https://etcd-2.example.org:2380", {"c"}),
+        ("c", "https://[broken", {"c"}),
+        ("stranger", "https://192.0.2.1:2380", set()),
+    ],
+)
+def test_etcd_members_are_found_among_the_peers_and_outlast_a_silent_member(monkeypatch, name, url, found) -> None:
+    watch = Machine(monkeypatch).watch
+    watch.see_etcd(Etcd(answering=True, members=(EtcdMember(id="1", name=name, peer_urls=(url,)),)))
+    watch.see_etcd(Etcd(answering=False))
+    assert watch.members == found
 
 
 def test_packets_without_a_connection_are_use_and_our_own_are_not(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -91,7 +120,7 @@ def test_what_tailscale_carried_counts_from_one_answer_to_the_next(monkeypatch: 
         if second % 5 == 0:
             machine.watch.carries("lte", {"b": second * 16 * 144, "c": max(second - 100, 0) * 4000}, float(second))
         found = asyncio.run(machine.watch.look({"b": "lte", "c": "lte"}, float(second)))
-        assert found == ({"c"} if second >= 105 else set())
+        assert set(found) == ({"c"} if second >= 105 else set())
 
 
 def test_tailscale_is_asked_at_once_when_its_tunnel_begins_to_carry_something(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -2,26 +2,31 @@
 
 | pair | the path that carries it | its other paths |
 | --- | --- | --- |
-| watched: in use, the first `MOST_WATCHED` | `idle_interval_s` | `STANDBY_S` |
+| watched: the `MOST_WATCHED` in use with most at stake | `idle_interval_s` | `STANDBY_S` |
+| busy: the others in use | `BUSY_S` | as a quiet pair's |
 | quiet | `quiet_interval_s` | `QUIET_STANDBYS` times that |
 
 What is down is probed as a watched pair's standby, so that its return is seen.
 
 A standby needs proof, not speed: whoever suspects the path in use proves the others at that moment. And a few watched
 links watch for all: when one of them finds its path down, every other link over that path is asked at once (`Prober`).
-So a node's probes have a budget that does not grow with its fleet.
+So a node's probes grow with its traffic, not with its fleet.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Mapping
 from typing import Final
 
 from vagus_agent.core.link import Link
 from vagus_protocol.messages import LinkState
 
-# Most pairs of one node that are probed at full rate. Of more, those that were watched before stay so.
+# Most pairs of one node that are probed at full rate.
 MOST_WATCHED: Final = 4
+# A pair takes the place of a watched one when it carries so many times as much.
+_DISPLACES: Final = 2.0
+# With both ends' probes interleaved, a cut is found within a second.
+BUSY_S: Final = 1.0
 STANDBY_S: Final = 4.0
 # A watched pair's standby is probed at full rate for its first so many probes, and while the path in use takes so many
 # times as long or loses packets: its figures may decide which is better.
@@ -31,15 +36,17 @@ _SLOWER: Final = 1.5
 QUIET_STANDBYS: Final = 3
 # A probe says its interval in 16 bits of milliseconds.
 _MOST_S: Final = 60.0
-# A pair counts as in use for so long after its last connection was seen.
+# A pair counts as in use for so long after its last traffic was seen.
 _REMEMBERED_S: Final = 60.0
 
 
-def interval(usual: float, quiet: float, *, watched: bool, carries: bool, down: bool) -> float:
+def interval(usual: float, quiet: float, *, watched: bool, carries: bool, down: bool, busy: bool = False) -> float:
     """Seconds between probes of a link. `usual`: the path's `idle_interval_s`, which is never undercut; `quiet`:
     `probe.quiet_interval_s`."""
     if watched and carries:
         return usual
+    if busy and carries:
+        return max(usual, min(BUSY_S, quiet))
     if watched or down:
         return max(usual, min(STANDBY_S, quiet))
     return max(usual, quiet if carries or quiet < STANDBY_S else min(QUIET_STANDBYS * quiet, _MOST_S))
@@ -52,21 +59,23 @@ def is_compared(standby: Link, carrier: Link) -> bool:
 
 
 class Watch:
-    """Which peers are watched."""
+    """Which peers are `watched`, and which others are `busy`."""
 
     def __init__(self) -> None:
-        self.peers: frozenset[str] = frozenset()
+        self.watched: frozenset[str] = frozenset()
+        self.busy: frozenset[str] = frozenset()
         # peer → until when it counts as in use
         self._until: dict[str, float] = {}
 
-    def is_full(self, peers: Collection[str]) -> bool:
-        """Whether no other peer could be watched."""
-        return len(self.peers) >= min(MOST_WATCHED, len(peers))
-
-    def look(self, in_use: Iterable[str], peers: Collection[str], now: float) -> bool:
-        """`in_use`: to whom there is traffic now. Whether `peers`, those that are watched, changed."""
-        self._until.update(dict.fromkeys(in_use, now + _REMEMBERED_S))
+    def look(self, traffic: Mapping[str, float], members: Collection[str], peers: Collection[str], now: float) -> None:
+        """`traffic`: the peers in use now, and their recent bytes. `members`: those that share an etcd cluster with
+        this node. They come first, since two followers that say little now will need each other for an election."""
+        self._until.update(dict.fromkeys((*traffic, *members), now + _REMEMBERED_S))
         self._until = {peer: until for peer, until in self._until.items() if until > now and peer in peers}
-        ranked = sorted(self._until, key=lambda peer: (peer not in self.peers, peer))
-        before, self.peers = self.peers, frozenset(ranked[:MOST_WATCHED])
-        return self.peers != before
+
+        def stake(peer: str) -> tuple[bool, float, bool]:
+            stays = peer in self.watched
+            return peer in members, traffic.get(peer, 0.0) * (_DISPLACES if stays else 1.0), stays
+
+        ranked = sorted(self._until, key=stake, reverse=True)
+        self.watched, self.busy = frozenset(ranked[:MOST_WATCHED]), frozenset(ranked[MOST_WATCHED:])

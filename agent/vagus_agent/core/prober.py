@@ -265,9 +265,11 @@ class Prober:
         for link in self.links:
             self.stale |= link.set_transport(transport_of(link), now)
 
-    def set_pace(self, watched: Collection[str] | None, carriers: Mapping[str, str], now: float) -> None:
-        """How often each link is probed from now on (core/pace.py). `watched`: peers; None, as until the first call:
-        all at full rate. `carriers`: peer → the path that carries it."""
+    def set_pace(
+        self, watched: Collection[str] | None, carriers: Mapping[str, str], now: float, busy: Collection[str] = ()
+    ) -> None:
+        """How often each link is probed from now on (core/pace.py). `watched`, `busy`: peers; None, as until the first
+        call: all at full rate. `carriers`: peer → the path that carries it."""
         self._watched = watched
         for link in self.links:
             if link.peer in carriers and link.carries != (carriers[link.peer] == link.path):
@@ -285,6 +287,7 @@ class Prober:
                     watched=is_watched,
                     carries=carrier is link or (is_watched and pace.is_compared(link, carrier)),
                     down=link.state is DOWN,
+                    busy=link.peer in busy,
                 )
             if interval != link.idle_interval:
                 link.retune(interval, self._settings, now, odd=self._self < self._peers[link.peer].hash)

@@ -19,12 +19,17 @@ def reports_mb(config: Config) -> float:
     return size * _GROWS / report.interval(config.report.interval_s, size) * _DAY_S / _MB
 
 
-def probes_mb(config: Config, peer: Peer, *, watched: bool) -> float:
+def probes_mb(config: Config, peer: Peer, *, watched: bool, busy: bool = False) -> float:
     """Both ends' probes and their echoes, over every path."""
     total = 0.0
     for place, path in enumerate(config.paths_to(peer)):
         every_s = pace.interval(
-            path.idle_interval_s, config.probe.quiet_interval_s, watched=watched, carries=place == 0, down=False
+            path.idle_interval_s,
+            config.probe.quiet_interval_s,
+            watched=watched,
+            carries=place == 0,
+            down=False,
+            busy=busy,
         )
         total += 4 * _PROBE_BYTES * _DAY_S / every_s
     return total / _MB

@@ -168,9 +168,9 @@ class ProbeSockets:
         mtu: int = _IFREQ.unpack(asked)[1]
         return max(0, min(mtu - _HEADERS, MAX_WIDE))
 
-    def set_pace(self, watched: Collection[str] | None, carriers: Mapping[str, str]) -> None:
+    def set_pace(self, watched: Collection[str] | None, carriers: Mapping[str, str], busy: Collection[str]) -> None:
         """As `Prober.set_pace`, at once."""
-        self._prober.set_pace(watched, carriers, self._now())
+        self._prober.set_pace(watched, carriers, self._now(), busy)
         if self._prober.stale and self._sockets:
             self._poll()
 

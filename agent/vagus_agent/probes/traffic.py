@@ -24,6 +24,8 @@ _ESTABLISHED, _SYN_SENT = 1 << 1, 1 << 2
 _TALKING: Final = _ESTABLISHED | _SYN_SENT
 # The far address in a socket's message, behind four bytes and two ports and our own address.
 _FAR: Final = 24
+# idiag_timer. Under the others, idiag_retrans counts keepalives and window probes, which are no sign of loss.
+_RETRANSMIT_TIMER: Final = 1
 _FAMILIES: Final[dict[int, int]] = {socket.AF_INET: 4, socket.AF_INET6: 16}
 _MAPPED: Final = bytes(10) + b"\xff\xff"
 
@@ -37,15 +39,17 @@ def flows() -> dict[str, int]:
     return {name.strip(): int(counts.split()[0]) + int(counts.split()[8]) for name, _, counts in lines}
 
 
-def connected() -> frozenset[bytes]:
-    """The packed addresses of all far ends. Raises OSError where the kernel cannot tell."""
-    found = {
-        message[_FAR : _FAR + _FAMILIES[message[0]]]
-        for protocol in (socket.IPPROTO_TCP, socket.IPPROTO_UDP)
-        for message in sockets(protocol, _TALKING)
-    }
-    # A server that listens on IPv6 for both has its IPv4 connections there.
-    return frozenset(each[12:] if each[:12] == _MAPPED else each for each in found)
+def connected() -> dict[bytes, bool]:
+    """The packed addresses of all far ends, and whether TCP is retransmitting to each. Raises OSError where the kernel
+    cannot tell."""
+    found: dict[bytes, bool] = {}
+    for protocol in (socket.IPPROTO_TCP, socket.IPPROTO_UDP):
+        for message in sockets(protocol, _TALKING):
+            family, _, timer, timeouts = message[:4]
+            # A server that listens on IPv6 for both has its IPv4 connections there.
+            far = message[_FAR : _FAR + _FAMILIES[family]].removeprefix(_MAPPED)
+            found[far] = found.get(far, False) or (timer == _RETRANSMIT_TIMER and timeouts > 0)
+    return found
 
 
 def sockets(protocol: int, states: int) -> Iterator[bytes]:
