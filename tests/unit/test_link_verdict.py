@@ -303,6 +303,16 @@ def test_why_not_names_the_end_and_what_is_missing(told: Link | None, why: str) 
     assert world.proven() == (False, why)
 
 
+def test_a_link_stays_proven_between_the_reports_of_a_large_fleet() -> None:
+    world = Watch()
+    for name, peer in ((A, B), (B, A)):
+        world.report(name, links=(view(peer, "up", proven_s=0.2),), interval_s=8.0)
+    world.now += 9.0
+    assert world.proven()[0]
+    world.now += 4.0
+    assert not world.proven()[0]
+
+
 def test_a_node_that_said_goodbye_or_was_never_heard_proves_nothing() -> None:
     world = Watch()
     world.both(view(B, "up"), view(A, "up"))

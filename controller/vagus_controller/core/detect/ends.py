@@ -19,6 +19,8 @@ from vagus_protocol.usability import ALIVE, Usability, ceiling, is_black_hole
 
 # A link that is seldom probed is proven by a reply as old as this many of its intervals.
 _PROBES: Final = 2.5
+# Nor can a reply be newer than the report that has it, and large fleets report seldom.
+_REPORTS: Final = 1.5
 # An end is slow to answer when its agent is so late, so many tasks wait for each core, or CPU pressure is so high.
 _LATE_S: Final = 0.1
 _TASKS_PER_CORE: Final = 3.0
@@ -60,7 +62,9 @@ def missing_proof(
         elif seen.link.state is LinkState.UNKNOWN or seen.link.proven_s is None:
             missing.append(MissingProof(index, Lack.NO_REPLY))
         elif (age_s := seen.link.proven_s + now - seen.at) >= within_s:
-            limit_s = max(within_s, _PROBES * (fleet.nodes[pair[index]].every_s(path, seen.link) or 0.0))
+            state = fleet.nodes[pair[index]]
+            every_s = state.every_s(path, seen.link) or 0.0
+            limit_s = max(within_s, _PROBES * every_s, every_s + _REPORTS * state.interval_s)
             if age_s >= limit_s:
                 missing.append(MissingProof(index, Lack.OLD_REPLY, age_s, limit_s))
     return tuple(missing)
