@@ -153,6 +153,8 @@ def _standby(config: Config, peer: Peer, agent: Status) -> Finding:
         remedy = "open the firewall as shown above"
     elif len(answering) > 1:
         remedy = "lower the MTU of that path's interface on both nodes (mtu in [paths.tunnel], if vagus makes it)"
+    elif answered := [link.path for link in links if link not in answering and link.proven_s is not None]:
+        remedy = f"restore {answered[0]}, which worked before: see any problem above, or the doctor on {peer.name}"
     else:
         remedy = (
             f"fix any problem above, then run vagus-agent doctor on {peer.name}; both firewalls must admit every path's"

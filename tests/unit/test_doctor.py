@@ -124,6 +124,13 @@ def test_fewer_than_two_working_paths_are_a_problem(links: tuple[Link, ...]) -> 
     assert (found.state, found.code) == ("problem", "standby-unproven")
 
 
+@pytest.mark.parametrize(("proven_s", "remedy"), [(None, "both firewalls must admit"), (30.0, "restore overlay")])
+def test_a_path_that_worked_before_is_not_blamed_on_the_firewall(proven_s: float | None, remedy: str) -> None:
+    links = (link("pi", "overlay", "down", proven_s=proven_s), link("pi", "backup", current=True))
+    [found] = doctor.standbys(node(PI), Status(links=links))
+    assert remedy in found.remedy
+
+
 def test_no_peer_goes_unjudged() -> None:
     agent = Status(links=(link("pi", "overlay"),))
     for settings, status in ((node(PI), None), (node(), agent), (node(replace(PI, paths=("overlay",))), agent)):
