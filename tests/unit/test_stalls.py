@@ -22,11 +22,12 @@ SKEW_S = 0.02
 @dataclass
 class Radio(Network):
     """`holds`: (node, "in" or "out") → from when until when it holds packets, of whatever path; `longer_s`: how much
-    longer the backup's way is."""
+    longer the backup's way is than the overlay's `way_s`."""
 
     holds: dict[tuple[str, str], tuple[float, float]] = field(default_factory=dict)
     last: str = "overlay"
     longer_s: float = 0.0
+    way_s: float = 0.001
     may_move: bool = False
 
     def __post_init__(self) -> None:
@@ -40,7 +41,8 @@ class Radio(Network):
             if since <= at < until:
                 at = until + (SKEW_S if path == self.last else 0.0)
         # In the order in which they were sent, one after the other.
-        return at - self.now + 0.001 + self.random.uniform(0.0, 0.0005) + (self.longer_s if path == "backup" else 0.0)
+        way_s = self.way_s + (self.longer_s if path == "backup" else 0.0)
+        return at - self.now + way_s + self.random.uniform(0.0, 0.0005)
 
     def hold(self, node: str, seconds: float, ways: str) -> None:
         self.last = self.random.choice(["overlay", "backup"])
@@ -63,8 +65,8 @@ class Radio(Network):
         assert self.may_move or len(self.changes) == known or not self.moves()
 
 
-def radio(seed: int, longer_s: float = 0.0) -> Radio:
-    network = Radio(("a", "b", "c"), seed, longer_s=longer_s)
+def radio(seed: int, longer_s: float = 0.0, way_s: float = 0.001) -> Radio:
+    network = Radio(("a", "b", "c"), seed, longer_s=longer_s, way_s=way_s)
     network.run(3)
     assert all(link.state is UP for prober in network.probers.values() for link in prober.links)
     network.changes.clear()
@@ -97,6 +99,35 @@ def test_a_radio_that_holds_packets_moves_nothing(seed: int, ways: str, both: bo
     assert network.downs() == network.downs("backup") == []
     network.run(1.5)
     assert cut_found_s(network) <= BOUND_S + 0.05
+
+
+@settings(max_examples=examples(60))
+@given(
+    seed=st.integers(0, 10_000),
+    ways=st.sampled_from(["in", "out", "in out"]),
+    way_s=st.sampled_from([0.04, 0.08, 0.14]),
+    longer_s=st.sampled_from([-0.03, 0.0, 0.05]),
+    lasts_s=st.floats(0.02, 2.0),
+)
+def test_nor_does_the_first_stall_of_a_flawless_link_between_continents(seed, ways, way_s, longer_s, lasts_s) -> None:
+    network = radio(seed, longer_s, way_s)
+    network.run(4 + network.random.random())
+    network.hold("a", lasts_s, ways)
+    network.run(lasts_s + 1.5)
+    assert network.downs() == network.downs("backup") == []
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_a_distant_link_that_held_packets_is_given_more_time_for_a_minute(seed: int) -> None:
+    def suspect_s(calm_s: float) -> float:
+        network = radio(seed, way_s=0.08)
+        network.hold("a", 0.5, "in out")
+        network.run(calm_s)
+        cut_found_s(network)
+        return network.downs()[0][1].at - next(change.at for _, change in network.changes if change.new is SUSPECT)
+
+    assert suspect_s(62) < 1.5 * 0.16
+    assert suspect_s(30) >= 2.5 * 0.16 - 0.001
 
 
 @pytest.mark.parametrize("seed", share(range(10)))

@@ -22,7 +22,8 @@ FLEET = replace(A, peers=(Peer(name="b", addresses=(B,)), Peer(name="c", address
 
 
 class Machine:
-    """`far`: the ends of its connections and whether TCP retransmits to them, None where the kernel does not tell; `carried`: bytes by peer."""
+    """`far`: the ends of its connections and whether TCP retransmits to them, None where the kernel does not tell;
+    `carried`: bytes by peer."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, config: Config = FLEET) -> None:
         self.far: dict[bytes, bool] | None = {}

@@ -83,6 +83,8 @@ FIRST_WITHIN_S: Final = 1.0
 _AGAIN_WITHIN_S: Final = 0.25
 # All paths to a peer may be silent together for so long before they are down: Wi-Fi holds packets for up to 2 s.
 _SILENCE_S: Final = 3.0
+# A reply that is so much later than usual was held. Less than that is ordinary jitter.
+HELD_S: Final = 0.1
 # Fewer probes than this say nothing about loss.
 _LOSS_EVIDENCE: Final = 50
 _WINDOW_S: Final = 60
@@ -121,6 +123,7 @@ class Link:
         "_burst_deadline",
         "_burst_left",
         "_counts_from",
+        "_flawed_at",
         "_handshakes",
         "_overtaken",
         "_peer_seen",
@@ -155,6 +158,7 @@ class Link:
         "sent",
         "since",
         "state",
+        "was_flawless",
         "wide_due",
         "wide_lost",
         "wide_sent_at",
@@ -207,6 +211,9 @@ class Link:
         self._silent = False
         self._sendable = True
         self._up_since = start
+        self._flawed_at = -inf
+        # when it last became suspect
+        self.was_flawless = False
         # probes to the peer; from it, the newest of them, and those that came after a later one
         self.sent = self.heard = self.reordered = 0
         self.heard_seq: int | None = None
@@ -252,7 +259,7 @@ class Link:
         if self._burst_left:
             self._burst_left -= 1
             self.next_send = now + self._settings.burst_interval_s if self._burst_left else self._next_idle(now)
-            self._burst_deadline = max(self._burst_began + self._confirm_wait, now + self._last_wait) - self._head_start
+            self._burst_deadline = max(self._first_overdue, now + self._last_wait - self._head_start)
         else:
             # Keep the phase, unless we are late by more than a whole interval.
             self.next_send = max(self.next_send + self.idle_interval, now + self.idle_interval / 2)
@@ -325,6 +332,17 @@ class Link:
         return min(max(enough, settings.confirm_floor_s), settings.timeout_cap_s)
 
     @property
+    def _patient_until(self) -> float:
+        return self._burst_began + self._confirm_wait - self._head_start
+
+    @property
+    def _first_overdue(self) -> float:
+        """When the burst's first probes have had their time. On a flawless link, their usual time is enough."""
+        if self.state is not SUSPECT or not self.was_flawless:
+            return self._patient_until
+        return min(self._patient_until, self._burst_began + 2 * self._settings.burst_interval_s + self.timeout)
+
+    @property
     def _last_wait(self) -> float:
         """The same for its last probe: any reply is enough, so this one need only be as late as usual."""
         return min(max(self.timeout, self._settings.confirm_floor_s), self._settings.timeout_cap_s)
@@ -364,7 +382,8 @@ class Link:
     def meeting(self, heard: float) -> float:
         """When our next idle probe should go, about midway between the peer's: together they look twice as often at no
         cost. About, since all links share four moments of an interval: a wake-up costs more than a probe."""
-        midway = heard + self.idle_interval / 2
+        # The peer sent its probe half a round trip before we heard it.
+        midway = heard + (self.idle_interval - (self.rtt or 0.0)) / 2 % self.idle_interval
         slot = min(self.idle_interval / _SLOTS, _SLOT_S)
         if abs(self.next_send - midway) <= _STAY * slot:
             return self.next_send
@@ -381,6 +400,8 @@ class Link:
 
     def replied(self, rtt: float, sent: float, now: float, *, idle: bool) -> None:
         """A probe came back after `rtt` seconds (without the responder's hold)."""
+        if self.rtt is not None and rtt - self.rtt >= HELD_S:
+            self._flawed_at = now
         if self.rtt is None or rtt < self.rtt / 2:
             # RFC 6298's start; also when the path became much shorter: a wait for a handshake is no measure of it.
             self.rtt, self.rttvar = rtt, rtt / 2
@@ -416,15 +437,20 @@ class Link:
         self.ask(now)
         return True
 
-    def missed(self, now: float) -> None:
-        """A probe was not answered within `timeout`: late, or lost."""
+    def missed(self, now: float, *, idle: bool = False) -> bool:
+        """A probe was not answered within `timeout`: late, or lost. Whether the peer should learn of it at once: its
+        alarm has become our own suspicion."""
         self._streak = 0
+        if idle and self.state is SUSPECT and self._alarmed and self.was_flawless:
+            self._alarmed = False
+            return True
         if self.state in (UP, DEGRADED):
             self._suspect(Signal.MISS, now, f"no reply within {_ms(self.timeout)}")
         elif self.state is UNKNOWN and self._burst_deadline is None:
             self._start_burst(now)
+        return False
 
-    def other_answered(self, sent: float, now: float) -> bool:
+    def other_answered(self, other: Link, sent: float, now: float) -> bool:
         """Another path to the peer brought a reply, to a probe that was `sent` then. Whether that changes when this
         link is judged."""
         if self.state is UNKNOWN and self._peer_seen is None:
@@ -439,12 +465,18 @@ class Link:
             # The silence may have swallowed all that this path was asked.
             self._start_burst(now)
         # Where that one's packets were held, ours may come a little later.
-        self._counts_from = now + min(now - sent, self._confirm_wait)
+        if self.was_flawless and other.is_flawless(now) and other.rtt is not None:
+            held, longer = max(now - sent - other.rtt, 0.0), max(self.timeout - other.rtt, 0.0)
+            self._counts_from = now + min(2 * held + longer + self._settings.timeout_floor_s, self._confirm_wait)
+        else:
+            self._counts_from = max(now + min(now - sent, self._confirm_wait), self._patient_until)
         return True
 
     def lost(self, sent: float) -> None:
         """An idle probe was never answered."""
         self._count(sent, lost=True)
+        if self.state is not DOWN and sent >= self._up_since:
+            self._flawed_at = max(self._flawed_at, sent)
 
     def alarmed(self, now: float) -> None:
         """The peer suspects this link: look at once."""
@@ -472,6 +504,10 @@ class Link:
             self._apply(Signal.LOSSY, now, f"{share:.0%} of the last minute's probes lost")
         elif share <= self._settings.degraded_exit_loss:
             self._apply(Signal.CLEAN, now, f"{share:.1%} of the last minute's probes lost")
+
+    def is_flawless(self, now: float) -> bool:
+        """Whether no probe of the last minute was lost or held, outages apart."""
+        return now - self._flawed_at >= _WINDOW_S
 
     def loss(self, now: float, window: int) -> float | None:
         """Share of idle probes lost in the last `window` seconds, or since it came up; None without any."""
@@ -561,6 +597,7 @@ class Link:
     def _suspect(self, signal: Signal, now: float, reason: str) -> None:
         self._before, self._before_reason = self.state, self.reason
         self._alarmed = signal is Signal.ALARM
+        self.was_flawless = self.state is UP and self.is_flawless(now)
         self._apply(signal, now, reason)
         self._start_burst(now)
 

@@ -7,7 +7,8 @@ together.
 
     worst = 0.65 × idle + timeout + (burst - 1) × burst_interval + confirm floor   (defaults on a short path: 295 ms)
 
-and on a long one, two and a half round trips from the burst's beginning instead of its last two terms.
+and on a long one, the timeout instead of the floor. A link that has lost or held a probe in the last minute waits two
+and a half round trips from the burst's beginning.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from msgspec import Struct
 
 from vagus_agent.config import Config, Path, Peer
 from vagus_agent.core import pace
-from vagus_agent.core.link import DOWN, FIRST_WITHIN_S, SUSPECT, UNKNOWN, Change, Link
+from vagus_agent.core.link import DOWN, FIRST_WITHIN_S, HELD_S, SUSPECT, UNKNOWN, Change, Link
 from vagus_agent.core.route_check import RouteChecks
 from vagus_protocol.codec import Rejected
 from vagus_protocol.messages import Stalls, System
@@ -47,8 +48,6 @@ _STARVED_PER_CORE: Final = 6
 _PRESSED_PSI: Final = 0.3
 # After so many lost wide probes, the links that may share the cause, or take the traffic, get one too.
 _WIDE_DOUBT: Final = 3
-# A reply that is so much later than usual was held. Less than that is ordinary jitter.
-_HELD_S: Final = 0.1
 _STALLS_S: Final = 60.0
 # Bursts to peers that are not watched: so many probes at once, enough for all peers of a node among eighteen whose
 # overlay dies, and then so many a second. Where a whole fleet starves, looking closely at every link would starve it
@@ -334,7 +333,7 @@ class Prober:
         if self.deadline > now + _TOGETHER_S:
             return sends
         for seq in [seq for seq, probe in self._outstanding.items() if probe.deadline <= now]:
-            self._expire(seq, now)
+            sends += self._expire(seq, now)
         for link in self.links:
             if link.deadline <= now + _TOGETHER_S and self._affords(link, now) and link.poll(now, _TOGETHER_S):
                 sends.append(self._probe(link, now))
@@ -371,16 +370,16 @@ class Prober:
         link.paid, link.next_send = True, turn
         return False
 
-    def _expire(self, seq: int, now: float) -> None:
+    def _expire(self, seq: int, now: float) -> list[Send]:
         probe = self._outstanding[seq]
         if probe.missed:
             del self._outstanding[seq]
             if probe.idle:
                 probe.link.lost(probe.sent)
-            return
+            return []
         probe.missed = True
         probe.deadline = probe.sent + _FORGET_S
-        probe.link.missed(now)
+        return self._tell(probe.link, now) if probe.link.missed(now, idle=probe.idle) else []
 
     def _notice_lag(self, now: float) -> None:
         # Patience that ended may move the end of a burst into the past: nobody waited for that moment.
@@ -623,14 +622,14 @@ class Prober:
         probe.link.replied(rtt, probe.sent, now, idle=probe.idle)
         for link in peer.links.values():
             if link is not probe.link:
-                self.stale |= link.other_answered(probe.sent, now)
+                self.stale |= link.other_answered(probe.link, probe.sent, now)
         self._learn(peer, packet, now)
 
     def _notice_stall(self, peer: _Peer, link: Link, rtt: float, peer_lag: float, now: float) -> None:
         """A reply that was not lost but held, as all others were: not by a machine that is late itself."""
         held = rtt - (link.rtt or rtt)
         alone = not any(other is not link and other.state not in (DOWN, UNKNOWN) for other in peer.links.values())
-        if held < _HELD_S or not link.all_silent or alone or link.own_lag or peer_lag:
+        if held < HELD_S or not link.all_silent or alone or link.own_lag or peer_lag:
             return
         # It may have been sent in the middle of it.
         held = max(held, now - link.since)
