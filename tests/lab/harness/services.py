@@ -96,8 +96,7 @@ def write_broker(directory: Path, passwords: Mapping[str, str], addresses: Seque
     write_private(acl_file, EXAMPLE_ACL.read_text().replace("vagus/1/home/", f"{topics.ROOT}/{FLEET}/"))
     data = directory / "data"
     data.mkdir()
-    # autosave after every change: with the defaults a SIGKILL loses every retained message; max_queued_messages: the
-    # default of 1000 drops most of a burst; nodelay: a report must not wait for an acknowledgement of the one before.
+    shipped = EXAMPLE_ACL.with_name("mosquitto.conf").read_text().splitlines()
     lines = [
         "user root",
         "per_listener_settings false",
@@ -106,11 +105,7 @@ def write_broker(directory: Path, passwords: Mapping[str, str], addresses: Seque
         f"acl_file {acl_file}",
         "persistence true",
         f"persistence_location {data}/",
-        "autosave_on_changes true",
-        "autosave_interval 1",
-        "max_queued_messages 100000",
-        "max_inflight_messages 1000",
-        "set_tcp_nodelay true",
+        *(line for line in shipped if line.startswith(("autosave_", "max_queued", "max_inflight", "set_tcp_nodelay"))),
         "log_dest stdout",
         "log_timestamp_format %Y-%m-%dT%H:%M:%S",
         "connection_messages true",
