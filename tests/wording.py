@@ -22,6 +22,7 @@ NAME_THE_PAIRS = "name the pairs"
 ALREADY_ON_BACKUP = "on backup already"
 DRILL_ABORTED = "its controller stopped during it"
 ORPHANED = "no controller is reachable"
+PERMITTED = "the controller has permitted the move"
 
 # Controllers
 LEADER = "leads under epoch"

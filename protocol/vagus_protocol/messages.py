@@ -432,13 +432,15 @@ Origin = Literal["default", "auto", "operator", "reflex"]
 class Assignment(Message, frozen=True, kw_only=True):
     """The path to a peer. `trial`: apply and verify it, and go back to the last confirmed path unless the same path
     comes without `trial` within the desired's `confirm_within_s`. `drill`: a trial that is a rehearsal; the agent
-    measures the gap that traffic sees. `origin`: who wanted it, for a controller that takes over."""
+    measures the gap that traffic sees. `origin`: who wanted it, for a controller that takes over. `permit`: if the path
+    dies, the agent may move to a proven one without waiting for the next desired."""
 
     path: Name
     reason: Text = ""
     origin: Origin = "default"
     trial: bool = False
     drill: bool = False
+    permit: bool = False
 
 
 class Desired(Payload, frozen=True, kw_only=True):

@@ -120,7 +120,7 @@ def test_of_two_controllers_with_one_name_one_leads_and_both_complain(lab: Lab) 
     assert ends_go(lab, "backup", [PAIR])
     until_settled(lab, "backup", [PAIR])
     assert watch.apart_s < MOMENT_S
-    assert not since.events("reflex"), "an agent believed that nobody leads"
+    assert not since.events("reflex", wording.ORPHANED), "an agent believed that nobody leads"
 
 
 def test_a_leader_that_wakes_after_another_took_over_changes_nothing(lab: Lab) -> None:

@@ -88,9 +88,27 @@ def test_with_the_broker_dead_too_the_agents_save_their_links(lab: Lab) -> None:
     assert {action for action, _ in since.moves()} <= {"adopt", "failover"}
 
     def told() -> set[str]:
-        return {one["source"] for one in since.events("reflex", wording.ORPHANED)}
+        # A quiet pair may find its cut only when its agents are orphans.
+        return {one["source"] for why in (wording.PERMITTED, wording.ORPHANED) for one in since.events("reflex", why)}
 
     until(lambda: told() == {"vps", "pi1", "pi2"}, lambda: f"what the agents did alone is told, not only by {told()}")
+    lab.mend("overlay")
+    until_settled(lab, "overlay")
+
+
+def test_with_a_permit_the_ends_move_while_the_broker_stands_still(lab: Lab) -> None:
+    since, broker = Since(lab), lab.process("vps", "mosquitto")
+    with TcpStream(lab, *PAIR) as tcp:
+        broker.freeze()
+        try:
+            lab.cut("overlay", *PAIR)
+            until(lambda: ends_go(lab, "backup", [PAIR]), "the pair moves")
+        finally:
+            broker.thaw()
+        until_settled(lab, "backup", [PAIR])
+        assert tcp.connections() == 1
+    until(lambda: {one["source"] for one in since.events("reflex")} >= set(PAIR), "both ends report their move")
+    assert since.events("reflex", wording.PERMITTED)
     lab.mend("overlay")
     until_settled(lab, "overlay")
 

@@ -261,9 +261,14 @@ class Chief:
                 commands.pause(scope, target, now, who="person", reason="work", for_s=settings.PAUSE_S)
                 self._pauses.append((args[0], self._engine.now + settings.PAUSE_S))
             elif what == "resume":
-                for pause in list(self.brain.pauses.standing):
-                    commands.resume(pause.id, now, who="person")
-                self._pauses.clear()
+                # First: the controller may die when it has said so.
+                pauses, self._pauses = self._pauses, []
+                try:
+                    for pause in list(self.brain.pauses.standing):
+                        commands.resume(pause.id, now, who="person")
+                except Refused:
+                    self._pauses = pauses
+                    raise
             self._trace(self.name, f"a person: {what} {' '.join(args)}")
         except (Refused, KeyError) as refused:
             self._trace(self.name, f"a person: {what} {' '.join(args)}: refused: {refused}")

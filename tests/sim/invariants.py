@@ -45,6 +45,8 @@ SENTENCES: Final = {
     "as proven, unless a person's rule holds it.",
     "held-is-still": "While a pause or maintenance covers a node, its own configuration forbids it, or a person must "
     "be asked, a controller sends no pair of it elsewhere by itself.",
+    "permit-needed": "An agent that is led moves a peer by itself only with a permit in its newest desired, and no "
+    "controller leaves a permit standing where it may not move the pair itself.",
     "only-with-cause": "No pair is sent off its first path by itself, not even without quorum, unless something was "
     "wrong with that path or with an end.",
     "quorum-regained": "A bounded time after the last fault, the members go by paths that give them a quorum.",
@@ -107,6 +109,8 @@ class Invariants:
         self._books: dict[str, _Book] = {}
         # signed payload → (controller, its life, the node)
         self._authors: dict[bytes, tuple[str, int, str]] = {}
+        # (node, epoch, generation, controller and its session) → the peers with a permit
+        self._permits: dict[tuple[str, int, int, str], set[str]] = {}
         self._words = Words(world, self.fail, lambda node: self._book(world.members[node]).confirmed)
         self._cases = Cases(world, self.fail)
         self._shown = Shown(world, self.fail)
@@ -149,10 +153,18 @@ class Invariants:
         desired = open_sealed(payload, settings.key(where.node), settings.FLEET, where.node)
         assert not isinstance(desired, Rejected), desired
         self._authors[payload] = (chief.name, chief.lives, where.node)
+        said = (where.node, desired.epoch, desired.generation, f"{desired.controller} {desired.session}")
+        self._permits[said] = {peer for peer, word in desired.assignments.items() if word.permit}
         if any(word.trial for word in desired.assignments.values()):
             self._world.trial_told()
         self._words.said(chief, desired)
         self._shown.said(chief, desired)
+
+    def moved_alone(self, member: Member, peer: str) -> None:
+        book = self._book(member)
+        permitted = peer in self._permits.get((member.name, *book.term, book.voice), ())
+        if member.config.reflex != "always" and not member.orphaned and not permitted:
+            self.fail("permit-needed", f"{member.name} moves {peer} under {book.term}")
 
     def agent_ended(self, member: Member) -> None:
         self._words.agent_changed(member.name)
@@ -236,6 +248,7 @@ class Invariants:
         """Twice a second."""
         for chief in self._world.chiefs.values():
             self._words.goes_on(chief)
+            self._words.withdraws(chief)
             self._cases.look(chief)
         self._ways.look()
         self._shown.look()

@@ -226,6 +226,7 @@ class CoarseLinks:
         process = self._processes[node]
         if state is SUSPECT:
             link._before, link._before_reason = link.state, link.reason
+            link.was_flawless = link.state is UP
         change = Change(link, link.state, state, reason, process.now)
         link.state, link.since, link.reason = state, process.now, reason
         self._engine.after(self._rng.uniform(0.005, 0.15), self._learn, peer, node)

@@ -43,6 +43,8 @@ class Witness(Protocol):
 
     def accepted(self, member: Member, payload: bytes) -> None: ...
 
+    def moved_alone(self, member: Member, peer: str) -> None: ...
+
     def agent_ended(self, member: Member) -> None: ...
 
     def steered(self, member: Member) -> None:
@@ -323,6 +325,8 @@ class Member:
             self.process.after(self._rng.uniform(0.01, 0.4), self._check, verify.peer, verify.path)
         for note in conduct.take_notes():
             self._trace(self.name, f"{note.kind}: {note.text}")
+            if note.kind is EventKind.REFLEX and note.peer in conduct.state.reflex:
+                self._witness.moved_alone(self, note.peer)
             self._tell(note.kind, note.text, note.peer)
         observed = conduct.take_observed()
         if observed is not None:

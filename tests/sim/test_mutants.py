@@ -19,7 +19,7 @@ from sim.invariants import SENTENCES
 from vagus_agent.core import conduct, desired, ladder, reflex
 from vagus_agent.net import steering
 from vagus_controller.core.detect import ends, judgement, link_judge
-from vagus_controller.core.failover import damping, guards, pauses, policy, windows
+from vagus_controller.core.failover import damping, guards, pauses, permits, policy, windows
 from vagus_controller.core.fleet import fleet
 from vagus_controller.core.incidents import correlation, incident, lifecycle, notices, scopes
 from vagus_controller.core.leader import leadership, predecessor
@@ -128,6 +128,15 @@ def _asks_nobody(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(policy, "recommended", lambda *_: None)
 
 
+def _needs_no_permit(patch: pytest.MonkeyPatch) -> None:
+    decide = reflex.decide
+    patch.setattr(reflex, "decide", lambda *given: decide(*given[:-1], True))
+
+
+def _withdraws_no_permit(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(permits, "holds", lambda *_: False)
+
+
 def _drills_in_maintenance(patch: pytest.MonkeyPatch) -> None:
     """A drill that is due is begun as if a person asked for it."""
     unfit = drills.Drills._unfit
@@ -197,10 +206,10 @@ def _lets_go_without_looking(patch: pytest.MonkeyPatch) -> None:
     """A reflex that ends whether or not the path that it goes back to answers."""
     decide = reflex.decide
 
-    def mutant(mode: Any, orphaned: bool, peer: str, links: Any, assigned: str, held: str | None) -> Any:
+    def mutant(mode: Any, orphaned: bool, peer: str, links: Any, assigned: str, held: str | None, permit: bool) -> Any:
         if held is not None:
             return reflex.Step(peer, None, "back to what was assigned")
-        return decide(mode, orphaned, peer, links, assigned, held)
+        return decide(mode, orphaned, peer, links, assigned, held, permit)
 
     patch.setattr(reflex, "decide", mutant)
 
@@ -312,6 +321,8 @@ MUTANTS: tuple[tuple[str, Patch, int], ...] = (
     ("held-is-still", _drills_in_maintenance, 249),
     ("held-is-still", _overrules_a_node, 180),
     ("held-is-still", _asks_nobody, 32),
+    ("permit-needed", _needs_no_permit, 32),
+    ("permit-needed", _withdraws_no_permit, 43),
     ("only-with-cause", _blames_the_path_for_quorum, 288),
     ("quorum-regained", _waits_for_death, 0),
     ("moves-bounded", _lets_go_without_looking, 21),

@@ -40,6 +40,8 @@ class Words:
         self._agents_at: dict[str, float] = {}
         # controller → since when it has a drill out, and another pair off its first path, or a pause
         self._disturbed_since: dict[str, float] = {}
+        # controller → since when it has a permit out that it should have withdrawn
+        self._overdue_since: dict[str, float] = {}
         world.network.watchers.append(self._wire_changed)
 
     def fault(self, kind: str, args: tuple[object, ...]) -> None:
@@ -128,6 +130,21 @@ class Words:
         lost_since = self._world.etcd.lost_since
         if lost_since is not None and self._now - lost_since > _QUORUM_KNOWN_S:
             self._fail("drill-in-peace", f"{what}, without quorum for {self._now - lost_since:.1f} s")
+
+    def withdraws(self, chief: Chief) -> None:
+        """Look at the permits that the controller has out."""
+        schedule = self._world.schedule
+        held = {node for node in schedule.nodes if chief.paused(node) or chief.in_window(node)}
+        overdue = [
+            f"{node} → {peer}"
+            for node in (schedule.nodes if chief.speaks and (held or schedule.mode != "auto") else ())
+            for peer, word in self._said.get((chief.name, chief.lives, node), {}).items()
+            if word.permit and (schedule.mode != "auto" or held & {node, peer})
+        ]
+        if not overdue:
+            self._overdue_since.pop(chief.name, None)
+        elif self._now - self._overdue_since.setdefault(chief.name, self._now) > _INTERRUPTED_S:
+            self._fail("permit-needed", f"{chief.name} has not withdrawn the permit for {overdue[0]}")
 
     def goes_on(self, chief: Chief) -> None:
         """Look at the drill that the controller has out, if any."""

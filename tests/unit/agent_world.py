@@ -37,6 +37,7 @@ REPORT_S = 2.0
 class Word:
     path: str
     trial: bool = False
+    permit: bool = False
 
 
 @dataclass
@@ -101,7 +102,7 @@ class World:
         assignments = {}
         for peer, saying in words.items():
             word = Word(saying) if isinstance(saying, str) else saying
-            assignments[peer] = Assignment(path=word.path, trial=word.trial, reason="because")
+            assignments[peer] = Assignment(path=word.path, trial=word.trial, permit=word.permit, reason="because")
         self.conduct.on_desired(
             Desired(
                 v=1,

@@ -298,7 +298,7 @@ def test_a_brain_without_its_disk_takes_over_assignments_trials_and_origins_from
     assert other.desired("a").controller == "second"
     assert (other.word("a", "c").path, other.word("a", "c").origin) == ("backup", "operator")
     assert (other.word("c", "b").path, other.word("c", "b").trial) == ("backup", True)
-    assert other.word("a", "b") == Assignment(path="overlay")
+    assert other.word("a", "b") == Assignment(path="overlay", permit=True)
     other.answer()
     other.run(1)
     assert (other.word("c", "b").path, other.word("c", "b").trial) == ("backup", False)

@@ -93,6 +93,7 @@ class Conduct:
         self._trials: dict[str, Trial] = {}
         # peer → path that we put it on by ourselves
         self._held: dict[str, str] = {}
+        self._permits: set[str] = set()
         self._reasons: dict[str, str] = {}
         self._refusal: tuple[int, int, str] | None = None
         self._connected = False
@@ -289,6 +290,8 @@ class Conduct:
             self._refuse(message.epoch, message.generation, verdict.reason, now)
             return
         self._refusal = None
+        # Not kept on disk: after a restart they come with the same desired again.
+        self._permits = {peer for peer, word in message.assignments.items() if word.permit}
         if verdict is self._accepted:
             return
         self._accepted = verdict
@@ -441,7 +444,8 @@ class Conduct:
         self._orphan = self.orphaned(now)
         for peer, links in self._links.items():
             assigned = self._assigned(peer)
-            step = reflex.decide(self._config.reflex, self._orphan, peer, links, assigned, self._held.get(peer))
+            held, permitted = self._held.get(peer), peer in self._permits and self._config.automatic
+            step = reflex.decide(self._config.reflex, self._orphan, peer, links, assigned, held, permitted)
             if step is None:
                 continue
             trial = self._trials.get(peer)

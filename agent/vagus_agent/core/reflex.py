@@ -6,6 +6,8 @@ same, moves too; one that disagrees, or knows nothing yet since it has just star
 
 It also leaves a link that answers but drops its large packets or new connections. Only the sender can know that, so the
 peer is not asked, and moves only if its own direction is affected too.
+
+While a controller leads, it acts only with that controller's permit, and only to leave a dead path for a proven one.
 """
 
 from __future__ import annotations
@@ -37,11 +39,12 @@ def decide(
     links: Sequence[Link],
     assigned: str,
     held: str | None,
+    permitted: bool = False,
 ) -> Step | None:
     """What to do alone about `peer`, or None.
 
     `links`: its links in rung order; `assigned`: the path that the controller (or the configuration) gives it;
-    `held`: the path that an earlier reflex put it on.
+    `held`: the path that an earlier reflex put it on; `permitted`: the controller's standing permit.
     """
     by_path = {link.path: link for link in links}
     current = by_path.get(held or assigned)
@@ -49,17 +52,29 @@ def decide(
         return None
     if held is not None and assigned in by_path and by_path[assigned].can_replace(current):
         return Step(peer, None, f"{failure(current)} and {assigned} answers")
-    if mode == "off" or (mode == "orphaned" and not orphaned):
+    if mode == "off":
         return None
     dead = current.usability is Usability.DEAD
     if dead and current.peer_state in (*ALIVE, LinkState.UNKNOWN):
         return None
     better = [link for link in links if link.can_replace(current) and (not dead or _answered_since(link, current))]
-    if not better:
+    best = max(better, key=lambda link: link.usability, default=None)
+    if best is None:
         return None
-    best = max(better, key=lambda link: link.usability)
-    alone = "no controller is reachable" if mode == "orphaned" else "reflex is set to always"
-    return Step(peer, best.path, f"{failure(current)}, {best.path} answers, and {alone}")
+    if mode == "always":
+        right = "reflex is set to always"
+    elif orphaned:
+        right = "no controller is reachable"
+    elif permitted and held is None and _is_certain(current) and best.usability is Usability.PROVEN:
+        right = "the controller has permitted the move"
+    else:
+        return None
+    return Step(peer, best.path, f"{failure(current)}, {best.path} answers, and {right}")
+
+
+def _is_certain(link: Link) -> bool:
+    """Whether it is dead by both ends' word. On a lossy link, the peer's suspicion is too common to count."""
+    return link.state is LinkState.DOWN and (link.peer_state is LinkState.DOWN or link.was_flawless)
 
 
 def failure(link: Link) -> str:

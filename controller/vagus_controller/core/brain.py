@@ -153,6 +153,7 @@ class Brain:
         self.load.reconfigure(config)
         if self.fleet.connected:
             self.announce()
+        self.renew_permits(self._awake_at)
 
     # --- what survives -------------------------------------------------------------------------------------------
 
@@ -335,6 +336,8 @@ class Brain:
         if presence.card and node in self.fleet.nodes:
             self._on_card(node, presence.card, now)
         if presence.online and self._settled and self.leadership.leads:
+            if not presence.automatic:
+                self.renew_permits(now)
             self._publish_desired(node)
             self._greetings = _GREETINGS
 
@@ -453,6 +456,7 @@ class Brain:
         self._predecessor.forget()
         self._assignments.begin_epoch()
         self.rosters.begin_epoch()
+        self.failover.renew_permits(self.fleet, self.situation(now), now)
         self.plans.executor.be_patient(now)
         self.drills.revert_found(left.drill, now)
         begun = left.begun(self.failover)
@@ -506,6 +510,7 @@ class Brain:
             for node, why in self.rosters.settle():
                 self.outbox.complain(node, f"{node}: {why}")
             self.handover.tick(now)
+            self.renew_permits(now)
             for node, roster in self.rosters.due(self.leadership.epoch):
                 self._send_roster(node, roster)
         self.links.members, self.links.timers = self.members(), self.quorum.timers
@@ -521,6 +526,13 @@ class Brain:
             )
         )
         self.outbox.changed()
+
+    def renew_permits(self, now: float) -> None:
+        """Grant or withdraw them by the guards as they are now."""
+        leads = self._settled and self.leadership.leads
+        if leads and self.failover.renew_permits(self.fleet, self.situation(now), now):
+            for node in self.fleet.nodes:
+                self._publish_desired(node)
 
     def _in_maintenance(self, node: str, wall: float | None) -> bool:
         return bool(

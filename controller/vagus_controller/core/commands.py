@@ -232,6 +232,7 @@ class Commands:
         brain.drills.interrupt(pauses.stops_drill(pause), now)
         stopped = pauses.stops_plan(pause)
         brain.plans.halt(lambda pair: any(pause.on(brain.fleet, node) for node in pair), stopped, now)
+        brain.renew_permits(now)
         brain.outbox.save()
         self._tell(who, "pause", pauses.covers(pause), pauses.begun(pause, for_s))
         return pause.view(now)

@@ -127,10 +127,19 @@ def _observer(context: Context) -> Guard:
     return Guard(Name.CONTROLLER, controller.state != "connected", controller)
 
 
+def holds(context: Context, node: str) -> bool:
+    """Whether its own settings, a pause or a maintenance window keep the node's pairs where they are."""
+    return bool(_opted_out(context, node) or context.situation.paused(node) or _window_over(context, node))
+
+
+def _opted_out(context: Context, node: str) -> bool:
+    state = context.fleet.nodes.get(node)
+    return state is not None and state.presence is not None and not state.presence.automatic
+
+
 def _opt_out(context: Context, pair: Pair) -> Guard:
     for node in pair:
-        state = context.fleet.nodes.get(node)
-        if state is not None and state.presence is not None and not state.presence.automatic:
+        if _opted_out(context, node):
             return Guard(Name.OPT_OUT, not context.alone(pair), OptOut(node))
     return Guard(Name.OPT_OUT)
 
@@ -140,22 +149,30 @@ def _pause(context: Context, pair: Pair) -> Guard:
     return Guard(Name.PAUSE, pause is not None, pause)
 
 
+def _window_over(context: Context, node: str) -> config.Window | None:
+    windows = context.windows
+    return windows.over(node, context.fleet.site_of(node), context.situation.wall) if windows else None
+
+
 def _window(context: Context, pair: Pair) -> Guard:
     for node in pair:
-        state = context.fleet.nodes.get(node)
-        window = context.windows.over(node, state.site if state is not None else "", context.situation.wall)
-        if window:
+        if window := _window_over(context, node):
             return Guard(Name.WINDOW, blocks=True, facts=window)
     if context.windows and not context.windows.knows(context.situation.wall):
         return Guard(Name.WINDOW, facts=ClockNotSet())
     return Guard(Name.WINDOW)
 
 
-def _limit(context: Context) -> Guard:
+def most_moves(context: Context) -> int:
     most = context.settings.max_moves
     if most == config.Failover().max_moves:
         # Nobody chose it. An overlay that dies everywhere moves every pair, there and back.
         most = max(most, _MOVES_A_PAIR * len(context.fleet.pairs()))
+    return most
+
+
+def _limit(context: Context) -> Guard:
+    most = most_moves(context)
     return Guard(Name.LIMIT, context.moves >= most, Moves(context.moves, most, context.settings.moves_window_s))
 
 

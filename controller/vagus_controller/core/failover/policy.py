@@ -11,6 +11,8 @@ ends in `confirmed` or `rolled_back`; a pair on trial is left alone. Invariants,
 - it goes home by itself only after a hold of a good way home; and so it does to a path that comes before its own;
 - nothing moves by itself while a guard blocks it (`guards.py`); only what leaves an unusable path skips damping.
 
+Ends with a permit (`permits.py`) leave a dead path before they are told to; the same decision as without one follows.
+
 `_observe` takes in what time and reports changed; what follows it (`wish`, the guards, `explain.py`) only looks.
 """
 
@@ -37,6 +39,7 @@ from vagus_controller.core.failover.decision import (
     Situation,
 )
 from vagus_controller.core.failover.guards import Context, Guard, Name, busy, guards, recommended, standing
+from vagus_controller.core.failover.permits import Permits, grant
 from vagus_controller.core.failover.quality import Quality
 from vagus_controller.core.failover.trials import Trials
 from vagus_controller.core.failover.windows import Windows
@@ -74,6 +77,7 @@ class Failover:
         self._good_since: dict[Pair, dict[str, float]] = {}
         self._moves: deque[float] = deque()
         self.trials = Trials()
+        self.permits = Permits()
         self.damping = Damping(settings.damping, settings.failback_hold_s)
         self.quality = Quality(settings.quality, links)
         self.windows = Windows(settings.windows)
@@ -181,6 +185,12 @@ class Failover:
             if before is None or _obstacle(before) != _obstacle(decision):
                 decisions.append(decision)
         return decisions
+
+    def renew_permits(self, fleet: Fleet, situation: Situation, now: float) -> bool:
+        """Whether they changed."""
+        self._forget_old(now)
+        before, self.permits = self.permits, grant(self.context(fleet, situation, now), self.trials.backing_off(now))
+        return self.permits != before
 
     def record(self, decision: Decision, now: float) -> None:
         """Make a decision's path the pair's intent, on trial; when no path is left for it (`was` ""), at once."""
@@ -363,8 +373,10 @@ class Failover:
     def _reflex(
         self, fleet: Fleet, situation: Situation, paths: Paths, here: Judgement, intent: Intent
     ) -> Decision | None:
-        """Adopt what an agent did alone, or send it home."""
+        """Adopt what an agent did alone, or send it home. A permitted move is an ordinary failover, a moment early."""
         pair = here.pair
+        if here.outage is not None and self.permits.cover(pair):
+            return None
         for node, peer in (pair, pair[::-1]):
             state = fleet.nodes.get(node)
             path = state.observed.reflex.get(peer) if state is not None and state.observed is not None else None

@@ -45,6 +45,10 @@ class Trials:
     def succeeded(self, pair: Pair, path: str) -> None:
         self._failed.pop((pair, path), None)
 
+    def backing_off(self, now: float) -> frozenset[Pair]:
+        """The pairs with a path that they may not try now, even to leave a dead one."""
+        return frozenset(pair for (pair, _), failed in self._failed.items() if now < failed.until(dead=True))
+
     def last_failure(self, pair: Pair, path: str, now: float, *, dead: bool) -> FailedTrial | None:
         """None when no trial failed since the last that succeeded. `dead`: the path in use is unusable."""
         failed = self._failed.get((pair, path))

@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 from vagus_controller.core.failover.policy import Failover
 from vagus_controller.core.fleet.fleet import Fleet
+from vagus_controller.core.fleet.pair import ordered
 from vagus_protocol.messages import Assignment, Desired, Observed, Origin
 from vagus_protocol.signing import node_key, seal
 
@@ -16,7 +17,7 @@ class Told(NamedTuple):
     """A node's newest desired: its payload, peer → what it is told, without the reason; and its (epoch, generation)."""
 
     payload: bytes
-    words: dict[str, tuple[str, Origin, bool]]
+    words: dict[str, tuple[str, Origin, bool, bool]]
     term: Term
 
 
@@ -48,14 +49,16 @@ class Assignments:
             if not peer.paths:
                 # Nothing that could be assigned. No agent of ours says so, but nobody stumbles over one that does.
                 continue
-            intent = failover.intent(fleet, (min(node, peer.name), max(node, peer.name)))
+            pair = ordered(node, peer.name)
+            intent = failover.intent(fleet, pair)
             path = intent.path if intent.path in peer.paths else peer.paths[0]
             trial = intent.trial_from != "" and path == intent.path
             drill = trial and intent.drill
+            permit = not trial and failover.permits.cover(pair)
             assignments[peer.name] = Assignment(
-                path=path, reason=intent.reason, origin=intent.origin, trial=trial, drill=drill
+                path=path, reason=intent.reason, origin=intent.origin, trial=trial, drill=drill, permit=permit
             )
-        words = {peer: (word.path, word.origin, word.trial) for peer, word in assignments.items()}
+        words = {peer: (word.path, word.origin, word.trial, word.permit) for peer, word in assignments.items()}
         known = self.told.get(node)
         if known is not None and known.words == words and not anew:
             return known, False
