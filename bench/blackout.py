@@ -1,12 +1,12 @@
 """Silence of a UDP stream (5 ms) between two service addresses when the overlay is cut silently at a random moment, and
 of going home, after it has healed.
 
-Side by side on the same tunnels in one run: vagus with the controller deciding, vagus with reflex = "always", FRR (BGP
-and BFD) at 300 ms × 3 and 100 ms × 3. Then cuts of the whole overlay under a three-member etcd with default timers:
-whether it kept its leader and every linearizable read.
+Side by side on the same tunnels in one run: vagus as shipped, vagus with reflex = "off", which waits for the
+controller, and FRR (BGP and BFD) at 300 ms × 3 and 100 ms × 3. Then cuts of the whole overlay under a three-member etcd
+with default timers: whether it kept its leader and every linearizable read.
 
-`--overlay tailscale`: Tailscale itself is the overlay, 40 ms of round trip between any two hosts, and a row more has
-cuts of the backup alone. The first run builds Tailscale, with Go.
+`--overlay tailscale`: Tailscale itself is the overlay, with `--rtt` between any two hosts, and a row more has cuts of
+the backup alone. The first run builds Tailscale, with Go.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ _HOME = "everything on the overlay"
 _EVENTS, _LEDGER = "/api/v1/events?limit=200", "/api/v1/ledger?limit=20"
 _HOLD_S = 2.0
 # Of a cut that took longer, all that was said is printed: once it is over, nothing else tells why.
-_SLOW_S = 0.4
+_SLOW_S = 1.0
 
 
 # Seconds of silence of each cut, and of each way home.
@@ -155,28 +155,30 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--cuts", type=int, default=20, help="cuts for each row (default 20)")
     parser.add_argument("--seed", type=int, default=None, help="for the moments of the cuts; random by default")
-    parser.add_argument("--only", choices=["controller", "reflex", "backup", "frr", "etcd"], action="append")
+    parser.add_argument("--only", choices=["shipped", "controller", "backup", "frr", "frr300", "etcd"], action="append")
     parser.add_argument("--overlay", choices=["wireguard", "tailscale"], default="wireguard")
+    parser.add_argument("--rtt", type=int, default=40, metavar="MS", help="over Tailscale (default 40)")
     parser.add_argument("--json", type=Path, metavar="FILE")
     options = parser.parse_args()
     rng = random.Random(options.seed)
-    chosen = options.only or ["controller", "reflex", "frr", "etcd"]
+    chosen = options.only or ["shipped", "controller", "frr", "frr300", "etcd"]
     if options.overlay == "tailscale":
         from tailscale.fleet import TailscaleLab
 
         global _lab
         _lab = TailscaleLab
+        TailscaleLab.distance_s = options.rtt / 4000
         chosen = options.only or [*chosen, "backup"]
     measured: dict[str, Silences] = {}
+    if "shipped" in chosen:
+        measured["vagus"] = vagus(options.cuts, rng, reflex="orphaned", words="vagus")
     if "controller" in chosen:
-        measured["vagus, controller decides"] = vagus(options.cuts, rng, reflex="off", words="controller")
-    if "reflex" in chosen:
-        measured['vagus, reflex = "always"'] = vagus(options.cuts, rng, reflex="always", words="reflex")
+        measured['vagus, reflex = "off"'] = vagus(options.cuts, rng, reflex="off", words="controller")
     if "backup" in chosen:
         words = "the backup alone is cut"
-        measured[f"vagus, {words}"] = vagus(options.cuts, rng, reflex="off", words=words, path="backup")
-    if "frr" in chosen:
-        for interval_ms in (300, 100):
+        measured[f"vagus, {words}"] = vagus(options.cuts, rng, reflex="orphaned", words=words, path="backup")
+    for row, interval_ms in (("frr300", 300), ("frr", 100)):
+        if row in chosen:
             measured[f"FRR BGP+BFD {interval_ms} ms × 3"] = yardstick(options.cuts, rng, interval_ms)
     figures: dict[str, object] = {
         name: {"cut": {**table.spread(out), "gaps_s": out}, "home": {**table.spread(back), "gaps_s": back}}

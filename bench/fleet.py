@@ -1,16 +1,22 @@
-"""What a fleet of many nodes costs each of them when nothing happens, with the agent's default settings: bytes on the
-wire of one node, everything included, and CPU. And how soon after its start every path of every pair is proven.
+"""What vagus costs the reference fleet, and how soon it moves a pair there. Shipped settings, real Tailscale.
 
-Beside it, as the yardstick, the same fleet with every pair probed at full rate (`probe.quiet_interval_s` at its least).
-All hosts share this machine's cores.
+The cluster is k3s-shaped: a1, b1 and c1 are servers with etcd, and every other Pi holds an idle connection to each of
+them. The yardstick for bytes is the same cluster before vagus starts. All hosts share this machine's cores.
 """
 
 from __future__ import annotations
 
 import argparse
+import itertools
 import os
+import random
+import statistics
 import sys
 import time
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -20,100 +26,155 @@ import table
 from footprint import DAY_S, usage
 from until import until
 
-from lab.harness import HostSpec, Lab
+from lab.fleet_helpers import Since, ends_go, fleet
+from lab.harness import TcpStream, UdpStream
+from tailscale.reference import ReferenceLab
 
-VPS = "vps"
-SITES = ("tokyo", "austin", "berlin", "lagos")
 MB = 1e6
 # A fleet that has just started is full of news, and reports it.
 SETTLE_S = 120.0
+PATIENCE_S = 180.0
+OUTAGE_S = 4.0
+_LISTEN = "import socket, time; s = socket.create_server(('', 6443)); time.sleep(3600)"
+_HOLD = "import socket, sys, time; s = [socket.create_connection((a, 6443)) for a in sys.argv[1:]]; time.sleep(3600)"
 
 
-def specs(nodes: int) -> list[HostSpec]:
-    homes = [HostSpec(f"pi-{number:02}", SITES[number % len(SITES)]) for number in range(1, nodes)]
-    return [HostSpec(VPS, "cloud", frozenset({"broker", "controller"})), *homes]
+def start_cluster(lab: ReferenceLab, servers: Sequence[str], workers: Sequence[str]) -> None:
+    lab.start_cluster()
+    for name in servers:
+        lab[name].spawn([sys.executable, "-S", "-c", _LISTEN], name="apiserver")
+        until(partial(lab[name].listens, 6443), f"{name} listens", PATIENCE_S)
+    for name in workers:
+        lab[name].spawn([sys.executable, "-S", "-c", _HOLD, *(lab[one].service for one in servers)], name="kubelet")
 
 
-def measure(nodes: int, seconds: float, patience_s: float, probe: dict[str, float]) -> dict[str, Any]:
-    with Lab(specs(nodes), agent={"probe": probe}, tls=True) as lab:
-        lab.start_broker()
-        lab.start_controller()
-        began = time.monotonic()
-        lab.start_agents()
-        up_s: float | None = None
-        try:
-            until(lambda: _proven(lab, nodes), "every path of every pair is proven", patience_s)
-            up_s = time.monotonic() - began
-        except TimeoutError:
-            _say(f"not all paths were proven within {patience_s:.0f} s")
-        time.sleep(SETTLE_S)
-        plain = [host for host in lab.hosts.values() if not host.roles]
-        pids = [lab.process(host.name, "agent").pid for host in plain]
-        before = [usage(pid) for pid in pids], [_wire(lab, host.name) for host in plain]
-        time.sleep(seconds)
-        after = [usage(pid) for pid in pids], [_wire(lab, host.name) for host in plain]
-        spans = [new.at - old.at for old, new in zip(before[0], after[0], strict=True)]
-        cpu = [100 * (new.cpu_s - old.cpu_s) / span for old, new, span in zip(before[0], after[0], spans, strict=True)]
-        wire = [(new - old) / span * DAY_S / MB for old, new, span in zip(before[1], after[1], spans, strict=True)]
-        return {
-            "up_s": up_s,
-            "wire_mb_per_day": table.spread(wire),
-            "cpu_percent": table.spread(cpu),
-            "load": os.getloadavg()[0],
-        }
-
-
-def _proven(lab: Lab, nodes: int) -> bool:
-    pairs = lab.api("/api/v1/fleet")["pairs"]
-    return len(pairs) == nodes * (nodes - 1) // 2 and all(path["proven"] for pair in pairs for path in pair["paths"])
-
-
-def _wire(lab: Lab, name: str) -> int:
-    """Bytes both ways through the host's uplink."""
+def uplink_bytes(lab: ReferenceLab, name: str) -> tuple[int, float]:
     files = [f"/sys/class/net/wan0/statistics/{way}_bytes" for way in ("rx", "tx")]
-    return sum(int(count) for count in lab[name].run(["cat", *files]).stdout.split())
+    return sum(int(count) for count in lab[name].run(["cat", *files]).stdout.split()), time.monotonic()
 
 
-def _say(text: str) -> None:
-    print(f"  {text}", file=sys.stderr, flush=True)
+def mb_per_day(lab: ReferenceLab, names: Sequence[str], seconds: float) -> dict[str, float]:
+    before = {name: uplink_bytes(lab, name) for name in names}
+    time.sleep(seconds)
+    after = {name: uplink_bytes(lab, name) for name in names}
+    return {name: (after[name][0] - count) / (after[name][1] - at) * DAY_S / MB for name, (count, at) in before.items()}
+
+
+def nft(lab: ReferenceLab, commands: dict[str, str]) -> None:
+    """On all these hosts at once."""
+    with ThreadPoolExecutor(len(commands)) as pool:
+        list(pool.map(lambda name: lab[name].run(["nft", commands[name]]), commands))
+
+
+@contextmanager
+def overlay_cut(lab: ReferenceLab, *pair: str) -> Iterator[float]:
+    """Between two nodes, or everywhere; behind tailscaled, so that DERP is no way round. Gives the time."""
+    sources = {name: f"ip saddr {lab[peer].service}" for name, peer in itertools.permutations(pair)}
+    chain = "chain input {{ type filter hook input priority -20; iifname tailscale0 {} drop; }}"
+    rules = {name: chain.format(source) for name, source in (sources or dict.fromkeys(lab.hosts, "")).items()}
+    at = time.monotonic()
+    nft(lab, {name: f"table inet bench {{ {rule}; }}" for name, rule in rules.items()})
+    try:
+        yield at
+    finally:
+        nft(lab, dict.fromkeys(rules, "delete table inet bench"))
+
+
+def silence_s(lab: ReferenceLab, a: str, b: str, interval_s: float, rng: random.Random) -> float:
+    with UdpStream(lab, a, b, interval_s=interval_s) as stream:
+        time.sleep(rng.uniform(7.0, 8.0))
+        with overlay_cut(lab, a, b) as at:
+            until(lambda: ends_go(lab, "backup", [(a, b)]), f"{a}--{b} is on the backup", PATIENCE_S)
+            time.sleep(1.0)
+            return stream.gap(at).seconds
+
+
+def cuts(lab: ReferenceLab, servers: Sequence[str], workers: Sequence[str]) -> dict[str, list[float]]:
+    """Each pair once, so that none is damped. The last server has more pairs with traffic than it watches."""
+    rng, server = random.Random(), servers[-1]
+    found = {"two etcd members": [silence_s(lab, a, b, 0.02, rng) for a, b in itertools.combinations(servers, 2)]}
+    with TcpStream(lab, workers[0], server, interval_s=0.01), TcpStream(lab, workers[1], server, interval_s=0.01):
+        found["a server's fifth busy pair"] = [silence_s(lab, name, server, 0.05, rng) for name in workers[2:7]]
+    return found
+
+
+def outage(lab: ReferenceLab) -> dict[str, Any]:
+    since = Since(lab)
+    with overlay_cut(lab) as at:
+        time.sleep(OUTAGE_S)
+    back_s = None
+    try:
+        until(lambda: is_calm(lab), "all pairs are back on primary", PATIENCE_S)
+        back_s = time.monotonic() - at
+    except TimeoutError as error:
+        say(str(error))
+    ledger = since.ledger()
+    held = {entry["subject"] for entry in ledger if entry["action"] == "hold"}
+    checks = [check for name in held for check in lab.api(f"/api/v1/why/{name}")["checks"]]
+    return {
+        "moved": len({subject for action, subject in since.moves() if action != "failback"}),
+        "rolled back": [entry["outcome"] for entry in ledger if entry["outcome"].startswith("rolled back")],
+        "damped": sum((check["what"], check["result"]) == ("flap damping", "block") for check in checks),
+        "back_s": back_s,
+    }
+
+
+def is_calm(lab: ReferenceLab) -> bool:
+    """Asks seldom: an answer about 153 pairs costs this machine more than an agent does."""
+    time.sleep(2.0)
+    pairs, nodes = fleet(lab)["pairs"], len(lab.hosts)
+    return len(pairs) == nodes * (nodes - 1) // 2 and all(
+        pair["observed"] == ["overlay"] * 2 and all(path["proven"] for path in pair["paths"]) for pair in pairs
+    )
+
+
+def say(text: str) -> None:
+    print(f"  {text} (load {os.getloadavg()[0]:.1f})", file=sys.stderr, flush=True)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--nodes", type=int, default=18)
-    parser.add_argument("--seconds", type=float, default=60.0, help="of measuring each")
-    parser.add_argument("--patience", type=float, default=90.0, metavar="SECONDS", help="until all paths are proven")
-    parser.add_argument("--alone", action="store_true", help="without the yardstick")
+    parser.add_argument("--nodes", type=int, choices=(5, 18), default=18)
+    parser.add_argument("--seconds", type=float, default=60.0, help="of counting bytes, without and with vagus")
     parser.add_argument("--json", type=Path, metavar="FILE")
     options = parser.parse_args()
-    kinds: dict[str, dict[str, float]] = {"default settings": {}}
-    if not options.alone:
-        kinds["every pair at full rate"] = {"quiet_interval_s": 0.05}
-    figures, rows = {}, []
-    for name, probe in kinds.items():
-        _say(f"{options.nodes} nodes, {name}")
-        found = figures[name] = measure(options.nodes, options.seconds, options.patience, probe)
-        up_s, wire, cpu = found["up_s"], found["wire_mb_per_day"], found["cpu_percent"]
-        rows.append(
-            [
-                name,
-                f"{up_s:.0f} s" if up_s is not None else "never",
-                f"{wire['median']:.0f} MB",
-                f"{cpu['median']:.1f} %",
-                f"{cpu['max']:.1f} %",
-                f"{found['load']:.1f}",
-            ]
-        )
-    columns = [
-        "",
-        "all proven after",
-        "wire, a node, a day",
-        "CPU of an agent",
-        "of the busiest",
-        "load of this machine",
-    ]
-    table.show(f"{options.nodes} nodes on {os.cpu_count()} cores", columns, rows)
-    table.write(options.json, {"nodes": options.nodes, **figures})
+    figures: dict[str, Any] = {"nodes": options.nodes}
+    with ReferenceLab(options.nodes) as lab:
+        servers = [host.name for host in lab.with_role("etcd")]
+        workers = [host.name for host in lab.hosts.values() if not host.roles]
+        start_cluster(lab, servers, workers)
+        say("the cluster runs")
+        time.sleep(20.0)
+        without = mb_per_day(lab, [*servers, *workers], options.seconds)
+        lab.start_broker()
+        lab.start_controller()
+        lab.start_agents()
+        time.sleep(SETTLE_S)
+        until(lambda: is_calm(lab), "every path is proven, and every pair on primary", PATIENCE_S)
+        say("vagus runs")
+        before = {name: usage(lab.process(name, "agent").pid) for name in without}
+        with_vagus = mb_per_day(lab, list(without), options.seconds)
+        after = {name: usage(lab.process(name, "agent").pid) for name in without}
+        cpu = {name: 100 * (after[name].cpu_s - old.cpu_s) / (after[name].at - old.at) for name, old in before.items()}
+        rows = []
+        for role, names in (("worker", workers), ("server", servers)):
+            added = [with_vagus[name] - without[name] for name in names]
+            cost = (without[name] for name in names), added, (cpu[name] for name in names)
+            own, median, share = figures[role] = [statistics.median(each) for each in cost]
+            rows.append([role, f"{own:.0f}", f"{median:.0f}", f"{max(added):.0f}", f"{share:.1f} %"])
+        table.show("MB a day, both ways", ["", "without vagus", "vagus adds", "at most", "CPU of the agent"], rows)
+
+        found = figures["outage"] = outage(lab)
+        back = "never" if found["back_s"] is None else f"{found['back_s']:.0f} s"
+        row = [found["moved"], len(found["rolled back"]), found["damped"], back]
+        title = f"the whole overlay is dead for {OUTAGE_S:.0f} s"
+        table.show(title, ["pairs moved", "rolled back", "damped", "all on primary after"], [row])
+
+        if len(workers) > 2:
+            silences = figures["silences_s"] = cuts(lab, servers, workers)
+            rows = [[name, ", ".join(map(table.milliseconds, each))] for name, each in silences.items()]
+            table.show("the overlay dies for one pair", ["", "silence"], rows)
+    table.write(options.json, figures)
 
 
 if __name__ == "__main__":

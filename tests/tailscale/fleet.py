@@ -27,8 +27,6 @@ GO: Final = "1.26.8"
 _WITHOUT: Final = ("cloud", "captiveportal", "clientupdate", "portmapper", "logtail", "netlog", "aws", "kube")
 # Public addresses, as between homes (RFC 5737: nobody's): Tailscale prefers private ones, such as the backup's.
 _INTERNET: Final = "198.51.100.254"
-# Nor does it look for a better way than one of less than 5 ms.
-_DISTANCE_S: Final = 0.01
 
 
 def programs() -> Path:
@@ -80,6 +78,9 @@ def _go() -> str:
 class TailscaleLab(Lab):
     """Its backup, broker, agents and controller are those of any lab."""
 
+    # From each host to the internet, one way. Tailscale looks for no better way than one of less than 5 ms.
+    distance_s = 0.01
+
     def _set_up(self, fresh: Sequence[Host]) -> None:
         self._prepare_tailnet(fresh)
         for host in fresh:
@@ -104,7 +105,8 @@ class TailscaleLab(Lab):
             self.internet.spawn([str(self._programs / "control"), _INTERNET, str(self.dir)], name="control")
 
     def _move_away(self, host: Host) -> None:
-        self.internet.delay(host, _DISTANCE_S)
+        if self.distance_s:
+            self.internet.delay(host, self.distance_s)
 
     def _join(self, host: Host) -> None:
         argv = [str(self._programs / "tailscaled"), f"--statedir={host.directory}/tailscale", "--no-logs-no-support"]
