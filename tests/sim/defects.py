@@ -64,9 +64,9 @@ class Shown:
         (chief,) = leading
         bad = {pair for (pair, _), each in chief.brain.links.verdicts.items() if each.severity is Severity.CRITICAL}
         for pair in combinations(world.schedule.nodes, 2):
-            if pair not in bad or any(
-                chief.paused(node) or chief.in_window(node) or node == world.schedule.opted_out for node in pair
-            ):
+            # Also a pause that the controller took over: it lasts longer by the time that none ran.
+            paused = any(chief.paused(node) or chief.brain.pauses.on(chief.brain.fleet, node) for node in pair)
+            if pair not in bad or paused or any(chief.in_window(n) or n == world.schedule.opted_out for n in pair):
                 continue
             view = _view(chief, pair)
             on = [] if view.status == "moving" else [("the assignment", view.assigned, _DECIDED_S)]
