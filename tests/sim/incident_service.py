@@ -92,7 +92,7 @@ class IncidentService:
     def _save(self, now: float) -> None:
         saved = Disk(
             incidents=msgspec.Raw(self.incidents.saved(now)),
-            notices=self._notices.saved(now),
+            notices=self._notices.saved(now, final=False),
             unsent=self._unsent,
             number=self._number_on_disk,
         )

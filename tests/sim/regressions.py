@@ -26,6 +26,14 @@ def _schedule(
 
 
 REGRESSIONS: Final[dict[str, Schedule]] = {
+    "a controller that was restored from a backup left a later alarm standing": _schedule(
+        8451,
+        "healed",
+        Fault(7.3, "cut", ("a", "b", "backup")),
+        Fault(14.5, "controller_crashes", ("north",)),
+        Fault(15.0, "controller_starts", ("north", "older")),
+        controllers=1,
+    ),
     "two controllers that started alike led under one epoch": _schedule(2751, "healed"),
     "a leader that died with its broker was taken for alive by its standby": _schedule(
         0, "leader and broker die", reflex="off"

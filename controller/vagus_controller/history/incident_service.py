@@ -86,7 +86,7 @@ class IncidentService:
 
     async def stop(self) -> None:
         await asyncio.to_thread(self._messenger.stop)
-        self.save(monotonic())
+        self.save(monotonic(), final=True)
 
     def tick(self, now: float) -> None:
         at = self._clock()
@@ -109,10 +109,10 @@ class IncidentService:
         """All times from `since` on were too early by `by_s`. The incidents that are written anew for it."""
         return self.incidents.move(by_s, since)
 
-    def save(self, now: float) -> None:
+    def save(self, now: float, *, final: bool = False) -> None:
         saved = _Saved(
             incidents=msgspec.Raw(self.incidents.saved(now)),
-            notices=self._notices.saved(now),
+            notices=self._notices.saved(now, final=final),
             unsent=self._messenger.unsent(),
         )
         self._store.keep_state(_KEY, msgspec.json.encode(saved))

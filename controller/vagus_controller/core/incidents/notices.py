@@ -440,7 +440,9 @@ class Notices:
 
     # --- what survives -------------------------------------------------------------------------------------------
 
-    def saved(self, now: float) -> Saved:
+    def saved(self, now: float, *, final: bool = True) -> Saved:
+        """Unless it is `final`, more may be sent after it. Whoever starts from it, after a crash or from a backup,
+        therefore owes every channel a summary."""
         told = [
             (channel, incident, msgspec.structs.replace(told, at=now - told.at))
             for (channel, incident), told in self._told.items()
@@ -455,7 +457,7 @@ class Notices:
                 if view.state != "open"
             ],
             assumed=[(now - at, notice) for at, notice in self._assumed.values()],
-            summaries=list(self._summaries),
+            summaries=[each.name for each in self._channels if not final or each.name in self._summaries],
             epoch=self.epoch,
             spikes=self._spikes.saved(now),
         )
