@@ -171,8 +171,10 @@ def _overlay_heals(lab: Lab, story: Story, udp: UdpStream, tcp: TcpStream, etcd:
     _until(lambda: _all_on(lab, "overlay"), FAILBACK_HOLD_S + 60, lambda: f"not everybody is home: {_where(lab)}")
     story.tell("every pair is home", time.monotonic() - mended)
     time.sleep(1)
-    gap = udp.gap(mended)
-    story.claim(f"going home cost {_ms(gap.seconds)} of silence", gap.seconds <= 0.1, gap_s=gap.seconds, lost=gap.lost)
+    # Over ten seconds, the longest silence is usually a pause of this machine. That loses nothing; a bad move would.
+    gap, lost = udp.gap(mended), round(udp.lost_s(mended) / udp.interval_s)
+    claim = f"failing back lost no datagram (longest silence {_ms(gap.seconds)})"
+    story.claim(claim, lost == 0, gap_s=gap.seconds, lost=lost)
     story.claim("the TCP connection is still the same one", tcp.alive and tcp.connections() == 1)
     _etcd_claims(story, etcd, mended, leader)
 

@@ -212,7 +212,7 @@ class Link:
         self._sendable = True
         self._up_since = start
         self._flawed_at = -inf
-        # when it last became suspect
+        # `is_flawless` at the moment when it last became suspect
         self.was_flawless = False
         # probes to the peer; from it, the newest of them, and those that came after a later one
         self.sent = self.heard = self.reordered = 0
