@@ -1,7 +1,8 @@
-"""What vagus costs the reference fleet, and how soon it moves a pair there. Shipped settings, real Tailscale.
+"""What vagus costs a k3s-shaped fleet with shipped settings, and how soon it moves a pair there.
 
-The cluster is k3s-shaped: a1, b1 and c1 are servers with etcd, and every other Pi holds an idle connection to each of
-them. The yardstick for bytes is the same cluster before vagus starts. All hosts share this machine's cores.
+Three Pis are servers with etcd, and every other Pi holds an idle connection to each of them. The yardstick for bytes is
+the same cluster before vagus starts. All hosts share this machine's cores, so the overlay is wireguard-go on one
+bridge. `--reference` adds Tailscale itself, home routers and distances; two cores cannot carry 18 nodes of that.
 """
 
 from __future__ import annotations
@@ -26,21 +27,30 @@ import table
 from footprint import DAY_S, usage
 from until import until
 
-from lab.fleet_helpers import Since, ends_go, fleet
-from lab.harness import TcpStream, UdpStream
-from tailscale.reference import ReferenceLab
+from lab.fleet_helpers import SHARED_KERNEL, Since, ends_go, fleet
+from lab.harness import HostSpec, Lab, TcpStream, UdpStream
+from tailscale.reference import K3S_TIMERS, ReferenceLab
 
 MB = 1e6
 # A fleet that has just started is full of news, and reports it.
-SETTLE_S = 120.0
+SETTLE_S = 100.0
 PATIENCE_S = 180.0
 OUTAGE_S = 4.0
 _LISTEN = "import socket, time; s = socket.create_server(('', 6443)); time.sleep(3600)"
 _HOLD = "import socket, sys, time; s = [socket.create_connection((a, 6443)) for a in sys.argv[1:]]; time.sleep(3600)"
 
 
-def start_cluster(lab: ReferenceLab, servers: Sequence[str], workers: Sequence[str]) -> None:
-    lab.start_cluster()
+def flat_lab(nodes: int) -> Lab:
+    pis = [HostSpec(f"pi-{n:02}", "abcd"[n % 4], {"etcd"} if n > nodes - 4 else set()) for n in range(1, nodes)]
+    return Lab([HostSpec("vps", "cloud", {"broker", "controller"}), *pis], controller=SHARED_KERNEL, tls=True)
+
+
+def start_cluster(lab: Lab, servers: Sequence[str], workers: Sequence[str]) -> None:
+    if isinstance(lab, ReferenceLab):
+        lab.start_cluster()
+    else:
+        lab.static_routes("overlay")
+        lab.start_etcd(*K3S_TIMERS)
     for name in servers:
         lab[name].spawn([sys.executable, "-S", "-c", _LISTEN], name="apiserver")
         until(partial(lab[name].listens, 6443), f"{name} listens", PATIENCE_S)
@@ -48,28 +58,28 @@ def start_cluster(lab: ReferenceLab, servers: Sequence[str], workers: Sequence[s
         lab[name].spawn([sys.executable, "-S", "-c", _HOLD, *(lab[one].service for one in servers)], name="kubelet")
 
 
-def uplink_bytes(lab: ReferenceLab, name: str) -> tuple[int, float]:
+def uplink_bytes(lab: Lab, name: str) -> tuple[int, float]:
     files = [f"/sys/class/net/wan0/statistics/{way}_bytes" for way in ("rx", "tx")]
     return sum(int(count) for count in lab[name].run(["cat", *files]).stdout.split()), time.monotonic()
 
 
-def mb_per_day(lab: ReferenceLab, names: Sequence[str], seconds: float) -> dict[str, float]:
+def mb_per_day(lab: Lab, names: Sequence[str], seconds: float) -> dict[str, float]:
     before = {name: uplink_bytes(lab, name) for name in names}
     time.sleep(seconds)
     after = {name: uplink_bytes(lab, name) for name in names}
     return {name: (after[name][0] - count) / (after[name][1] - at) * DAY_S / MB for name, (count, at) in before.items()}
 
 
-def nft(lab: ReferenceLab, commands: dict[str, str]) -> None:
+def nft(lab: Lab, commands: dict[str, str]) -> None:
     """On all these hosts at once."""
     with ThreadPoolExecutor(len(commands)) as pool:
         list(pool.map(lambda name: lab[name].run(["nft", commands[name]]), commands))
 
 
 @contextmanager
-def overlay_cut(lab: ReferenceLab, *pair: str) -> Iterator[float]:
+def overlay_cut(lab: Lab, *pair: str) -> Iterator[float]:
     """Between two nodes, or everywhere; behind tailscaled, so that DERP is no way round. Gives the time."""
-    sources = {name: f"ip saddr {lab[peer].service}" for name, peer in itertools.permutations(pair)}
+    sources = {name: f"ip saddr {lab[peer].service}" for name, peer in itertools.permutations(pair, 2)}
     chain = "chain input {{ type filter hook input priority -20; iifname tailscale0 {} drop; }}"
     rules = {name: chain.format(source) for name, source in (sources or dict.fromkeys(lab.hosts, "")).items()}
     at = time.monotonic()
@@ -80,7 +90,7 @@ def overlay_cut(lab: ReferenceLab, *pair: str) -> Iterator[float]:
         nft(lab, dict.fromkeys(rules, "delete table inet bench"))
 
 
-def silence_s(lab: ReferenceLab, a: str, b: str, interval_s: float, rng: random.Random) -> float:
+def silence_s(lab: Lab, a: str, b: str, interval_s: float, rng: random.Random) -> float:
     with UdpStream(lab, a, b, interval_s=interval_s) as stream:
         time.sleep(rng.uniform(7.0, 8.0))
         with overlay_cut(lab, a, b) as at:
@@ -89,7 +99,7 @@ def silence_s(lab: ReferenceLab, a: str, b: str, interval_s: float, rng: random.
             return stream.gap(at).seconds
 
 
-def cuts(lab: ReferenceLab, servers: Sequence[str], workers: Sequence[str]) -> dict[str, list[float]]:
+def cuts(lab: Lab, servers: Sequence[str], workers: Sequence[str]) -> dict[str, list[float]]:
     """Each pair once, so that none is damped. The last server has more pairs with traffic than it watches."""
     rng, server = random.Random(), servers[-1]
     found = {"two etcd members": [silence_s(lab, a, b, 0.02, rng) for a, b in itertools.combinations(servers, 2)]}
@@ -98,7 +108,7 @@ def cuts(lab: ReferenceLab, servers: Sequence[str], workers: Sequence[str]) -> d
     return found
 
 
-def outage(lab: ReferenceLab) -> dict[str, Any]:
+def outage(lab: Lab) -> dict[str, Any]:
     since = Since(lab)
     with overlay_cut(lab) as at:
         time.sleep(OUTAGE_S)
@@ -119,7 +129,7 @@ def outage(lab: ReferenceLab) -> dict[str, Any]:
     }
 
 
-def is_calm(lab: ReferenceLab) -> bool:
+def is_calm(lab: Lab) -> bool:
     """Asks seldom: an answer about 153 pairs costs this machine more than an agent does."""
     time.sleep(2.0)
     pairs, nodes = fleet(lab)["pairs"], len(lab.hosts)
@@ -135,22 +145,23 @@ def say(text: str) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--nodes", type=int, choices=(5, 18), default=18)
+    parser.add_argument("--reference", action="store_true", help="with Tailscale, routers and distances")
     parser.add_argument("--seconds", type=float, default=60.0, help="of counting bytes, without and with vagus")
     parser.add_argument("--json", type=Path, metavar="FILE")
     options = parser.parse_args()
     figures: dict[str, Any] = {"nodes": options.nodes}
-    with ReferenceLab(options.nodes) as lab:
+    with (ReferenceLab if options.reference else flat_lab)(options.nodes) as lab:
         servers = [host.name for host in lab.with_role("etcd")]
         workers = [host.name for host in lab.hosts.values() if not host.roles]
         start_cluster(lab, servers, workers)
         say("the cluster runs")
-        time.sleep(20.0)
+        time.sleep(5.0)
         without = mb_per_day(lab, [*servers, *workers], options.seconds)
         lab.start_broker()
         lab.start_controller()
         lab.start_agents()
-        time.sleep(SETTLE_S)
         until(lambda: is_calm(lab), "every path is proven, and every pair on primary", PATIENCE_S)
+        time.sleep(SETTLE_S)
         say("vagus runs")
         before = {name: usage(lab.process(name, "agent").pid) for name in without}
         with_vagus = mb_per_day(lab, list(without), options.seconds)

@@ -34,7 +34,7 @@ HOMES: Final = {
 _PIS: Final = {5: {"a": 2, "b": 1, "c": 1}, 18: {"a": 5, "b": 4, "c": 4, "d": 4}}
 _CLOUDS: Final = {"cloud": 0.005, "cloud2": 0.03}
 _MEMBERS: Final = ("a1", "b1", "c1")
-_K3S_TIMERS: Final = ("--heartbeat-interval=500", "--election-timeout=5000")
+K3S_TIMERS: Final = ("--heartbeat-interval=500", "--election-timeout=5000")
 # The only setting that is not as shipped: every host sees the load of the whole machine as its own.
 _CONTROLLER: Final = {"load": {"enter_per_core": 1000.0}}
 
@@ -76,7 +76,7 @@ class ReferenceLab(HomesLab, TailscaleLab):
         until(lambda: all(map(routed, self.hosts.values())), "Tailscale has a route to every service address")
         # With Tailscale's own routes, etcd's connections would have 100.x source addresses.
         self.static_routes("overlay")
-        self.start_etcd(*_K3S_TIMERS)
+        self.start_etcd(*K3S_TIMERS)
 
     def start(self, *names: str) -> float:
         """Starts the cluster and then vagus, on `names` (default: all). Returns the agents' start time."""
