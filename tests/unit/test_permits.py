@@ -99,6 +99,18 @@ def test_an_agent_that_is_led_leaves_a_dead_path_with_a_permit_only(settings, wo
     assert world.paths == {"b": path, "c": "overlay"}
 
 
+def test_a_quiet_pair_waits_for_the_controller_until_it_has_traffic() -> None:
+    world = World()
+    world.say((1, 1), b=PERMIT)
+    world.link("b", "overlay").in_use = False
+    world.break_link("b", "overlay")
+    world.run(REPORT_S)
+    assert world.paths["b"] == "overlay"
+    world.link("b", "overlay").in_use = True
+    world.run(REPORT_S)
+    assert world.paths["b"] == "backup"
+
+
 def test_a_withdrawn_permit_cannot_be_replayed() -> None:
     world = World()
     world.led(True)

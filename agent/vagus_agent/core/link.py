@@ -142,6 +142,7 @@ class Link:
         "heard",
         "heard_seq",
         "idle_interval",
+        "in_use",
         "last_reply",
         "last_sent",
         "next_send",
@@ -186,6 +187,8 @@ class Link:
         self.changes = changes
         # the peer's traffic is routed over it
         self.carries = False
+        # the pair is not known to be quiet
+        self.in_use = True
         # when the first probe was sent that the peer answered on another path
         self._peer_seen: float | None = None
         # how many failed handshakes a failover waits for

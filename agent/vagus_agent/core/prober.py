@@ -276,6 +276,7 @@ class Prober:
                 if link.carries:
                     link.ask_wide(now)
                 self.stale = True
+            link.in_use = watched is None or link.peer in watched or link.peer in busy
             interval = self._usual[link.path]
             if watched is not None:
                 is_watched = link.peer in watched

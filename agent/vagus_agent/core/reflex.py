@@ -7,7 +7,8 @@ same, moves too; one that disagrees, or knows nothing yet since it has just star
 It also leaves a link that answers but drops its large packets or new connections. Only the sender can know that, so the
 peer is not asked, and moves only if its own direction is affected too.
 
-While a controller leads, it acts only with that controller's permit, and only to leave a dead path for a proven one.
+While a controller leads, it acts only with that controller's permit, and only to take traffic off a dead path onto a
+proven one. Quiet pairs lose nothing by waiting, and when a whole overlay dies they would delay the others.
 """
 
 from __future__ import annotations
@@ -65,7 +66,7 @@ def decide(
         right = "reflex is set to always"
     elif orphaned:
         right = "no controller is reachable"
-    elif permitted and held is None and _is_certain(current) and best.usability is Usability.PROVEN:
+    elif permitted and held is None and current.in_use and _is_certain(current) and best.usability is Usability.PROVEN:
         right = "the controller has permitted the move"
     else:
         return None
