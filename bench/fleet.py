@@ -14,7 +14,7 @@ import random
 import statistics
 import sys
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from functools import partial
@@ -102,9 +102,13 @@ def silence_s(lab: Lab, a: str, b: str, interval_s: float, rng: random.Random) -
 def cuts(lab: Lab, servers: Sequence[str], workers: Sequence[str]) -> dict[str, list[float]]:
     """Each pair once, so that none is damped. The last server has more pairs with traffic than it watches."""
     rng, server = random.Random(), servers[-1]
-    found = {"two etcd members": [silence_s(lab, a, b, 0.02, rng) for a, b in itertools.combinations(servers, 2)]}
+
+    def each(pairs: Iterable[tuple[str, str]], interval_s: float) -> list[float]:
+        return [silence_s(lab, *pair, interval_s, rng) for pair in pairs if ends_go(lab, "overlay", [pair])]
+
+    found = {"two etcd members": each(itertools.combinations(servers, 2), 0.02)}
     with TcpStream(lab, workers[0], server, interval_s=0.01), TcpStream(lab, workers[1], server, interval_s=0.01):
-        found["a server's fifth busy pair"] = [silence_s(lab, name, server, 0.05, rng) for name in workers[2:7]]
+        found["a server's fifth busy pair"] = each(((name, server) for name in workers[2:7]), 0.05)
     return found
 
 
