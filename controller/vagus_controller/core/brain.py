@@ -297,8 +297,7 @@ class Brain:
             self._reject(node, "observed", observed)
             return
         state = self.fleet.nodes.get(node)
-        before = state.observed if state is not None else None
-        self._has_gone_back(before, observed)
+        self._has_gone_back(state.observed if state is not None else None, observed)
         self.outbox.notices(self.fleet.on_observed(observed, now))
         self.leadership.heard_epoch(observed.epoch)
         state = self.fleet.nodes.get(node)
@@ -309,10 +308,8 @@ class Brain:
             self._apply_leadership(self.leadership.was_refused(observed.refused_epoch, observed.epoch), now)
         if self._settled:
             self._keep_apart(observed, now)
-        # The others are looked at in each tick.
-        known = before.reflex if before is not None else {}
-        if moved := [ordered(node, peer) for peer, path in observed.reflex.items() if known.get(peer) != path]:
-            self._decide(now, moved)
+        if observed.reflex:
+            self._decide(now, [ordered(node, peer) for peer in observed.reflex])
 
     def _has_gone_back(self, before: Observed | None, observed: Observed) -> None:
         """Tell of a node that has forgotten what it had accepted: it was told anew, but an older one could fool it."""
