@@ -8,7 +8,6 @@ const BATCH = 40;
 // `columns`: [{title, cell(item) → content, value(item) → what to sort by (null: last), first: 'desc'}]; the first column is
 // the row's header. `key(item)`: its name. `below(item)`: content of a second row over the whole width, or null. `none`: said of no items.
 export class Table {
-  #root;
   #columns;
   #key;
   #below;
@@ -20,7 +19,6 @@ export class Table {
 
   constructor(root, { label, className = '', columns, key, below, none = 'None.' }) {
     this.none = none;
-    this.#root = root;
     this.#columns = columns;
     this.#key = key;
     this.#below = below;

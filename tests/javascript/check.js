@@ -1,0 +1,50 @@
+// ESLint and TypeScript on the page's scripts. Run it with scripts/check-js.
+
+import { readdirSync, readFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { fileURLToPath } from 'node:url';
+import js from '@eslint/js';
+import { ESLint } from 'eslint';
+import ts from 'typescript';
+
+const here = (path) => fileURLToPath(new URL(path, import.meta.url));
+const STATIC = here('../../controller/vagus_controller/api/static');
+const scripts = readdirSync(STATIC).filter((name) => name.endsWith('.js'));
+const untyped = readFileSync(here('untyped.txt'), 'utf8').split('\n').filter((line) => line && !line.startsWith('#'));
+
+async function lint() {
+  const rules = {
+    // TypeScript knows the browser's globals.
+    'no-undef': 'off',
+    'no-unused-vars': ['error', { argsIgnorePattern: '^_', ignoreRestSiblings: true }],
+    eqeqeq: ['error', 'always', { null: 'ignore' }],
+    'no-var': 'error',
+    'prefer-const': 'error',
+    // Data from the network must never become markup.
+    'no-restricted-properties': ['error', ...['innerHTML', 'outerHTML', 'insertAdjacentHTML'].map((property) => ({ property }))],
+  };
+  const eslint = new ESLint({ cwd: STATIC, overrideConfigFile: true, overrideConfig: [js.configs.recommended, { rules }] });
+  const formatter = await eslint.loadFormatter();
+  return formatter.format(await eslint.lintFiles(scripts));
+}
+
+function types() {
+  const typed = [...scripts.filter((name) => !untyped.includes(name)).map((name) => join(STATIC, name)), here('build/api.d.ts')];
+  const program = ts.createProgram(typed, {
+    allowJs: true,
+    checkJs: true,
+    strict: true,
+    noEmit: true,
+    target: ts.ScriptTarget.ES2023,
+    module: ts.ModuleKind.ES2022,
+    moduleResolution: ts.ModuleResolutionKind.Bundler,
+    types: [],
+  });
+  const errors = typed.map((name) => program.getSourceFile(name)).flatMap((file) => [...program.getSyntacticDiagnostics(file), ...program.getSemanticDiagnostics(file)]);
+  return ts.formatDiagnostics(errors, ts.createCompilerHost({}));
+}
+
+const gone = untyped.filter((name) => !scripts.includes(name)).map((name) => `untyped.txt: ${name} does not exist; remove the line\n`);
+const report = [await lint(), types(), ...gone].join('');
+process.stderr.write(report);
+process.exitCode = report ? 1 : 0;
