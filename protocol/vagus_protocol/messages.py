@@ -364,6 +364,35 @@ class Service(Message, frozen=True, kw_only=True):
     reason: Text = ""
 
 
+class PodLink(Message, frozen=True, kw_only=True):
+    """A peer's pod subnet, pinged from this node's own by the route that pods take. `state`: "up"; "down": it answered
+    before; "no-route": this node has lost its route there; "unknown": it never answered, or may ignore pings."""
+
+    peer: Name
+    subnet: Text
+    state: Text
+    # Age of the newest reply.
+    proven_s: Seconds | None = None
+
+
+class PodNetwork(Message, frozen=True, kw_only=True):
+    """The cluster's pod `network` of one address family, and this node's `subnet` of it. `backend`: "vxlan",
+    "wireguard", "tailscale" (k3s' --vpn-auth) or "unknown". `risks`: why pods would not survive the overlay's failure:
+
+    vxlan-bound         flannel's device is deleted together with the overlay's interface
+    pods-masqueraded    connections from pods to other nodes are reset by every move
+    pods-not-routed     only Tailscale routes the other nodes' subnets
+    pods-not-steered    flannel sends between addresses that vagus does not move
+    tailscale-in-pods   Tailscale may send its own packets through the pod network, and pairs do not fail back
+    """
+
+    network: Text
+    subnet: Text
+    backend: Text
+    risks: tuple[Text, ...] = ()
+    links: tuple[PodLink, ...] = ()
+
+
 class Report(Payload, frozen=True, kw_only=True):
     node: Name
     session: Text
@@ -389,6 +418,8 @@ class Report(Payload, frozen=True, kw_only=True):
     relayed: tuple[Relayed, ...] = ()
     # Those of its MQTT connections that expire soon, or have expired.
     certificates: tuple[Certificate, ...] = ()
+    # Empty on a node without flannel.
+    pods: tuple[PodNetwork, ...] = ()
 
 
 # --- event ---------------------------------------------------------------------------------------------------------
