@@ -1,6 +1,6 @@
 ---
 # The release that was active before, on all hosts or those of --limit, at once: for a release that turned out bad after
-# its rollout. docs/upgrading.md.
+# its rollout. docs/maintenance.md.
 - name: There is a fleet
   ansible.builtin.import_playbook: playbooks/fleet.yml
 

@@ -1,6 +1,6 @@
 ---
 # The next release: controllers first, then one node, a few, all, those with a controller beside them last; each batch
-# goes back by itself when the controller does not find it healthy. docs/upgrading.md.
+# goes back by itself when the controller does not find it healthy. docs/maintenance.md.
 - name: There is a fleet
   ansible.builtin.import_playbook: playbooks/fleet.yml
 

@@ -1,4 +1,4 @@
-# Prometheus alerts on the metrics in docs/metrics.md, in addition to the controller's own notifications. Problems that
+# Prometheus alerts on the metrics in docs/interfaces.md, in addition to the controller's own notifications. Problems that
 # the controller solves itself, such as a dead overlay whose traffic has moved, cause no alert.
 groups:
   - name: vagus-controller

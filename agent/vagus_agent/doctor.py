@@ -38,7 +38,7 @@ class Finding:
     subject: str
     text: str
     remedy: str = ""
-    # of an obstacle: docs/metrics.md lists them
+    # of an obstacle: docs/interfaces.md lists them
     code: str = ""
 
 

@@ -73,7 +73,7 @@ def _check(release: Path) -> None:
     if os.geteuid() != 0:
         raise Refused("this needs root: run it with sudo")
     if not Path("/run/systemd/system").is_dir():
-        raise Refused("this machine does not run systemd: docs/by-hand.md has another way")
+        raise Refused("this machine does not run systemd: see docs/install.md#install-by-hand")
     if missing := [
         name for name in _PACKAGES if shutil.which(name, path=f"{os.environ.get('PATH', '')}:/usr/sbin") is None
     ]:

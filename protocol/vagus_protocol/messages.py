@@ -137,7 +137,7 @@ class Link(Message, frozen=True, kw_only=True):
     current: bool = False
     # What on this node keeps the path from carrying traffic, with the remedy; "" when nothing is known to.
     obstacle: Text = ""
-    # The same as codes, the most likely first: docs/metrics.md. None of an agent of release 0.1.
+    # The same as codes, the most likely first: docs/interfaces.md. None of an agent of release 0.1.
     obstacles: tuple[Text, ...] = ()
     # Probes since the agent's start: sent to the peer, heard from it, and of these those that came after a later one.
     # Together both ends' tell which direction loses.

@@ -21,7 +21,7 @@ class Step(NamedTuple):
 
 def sections(page: str) -> dict[str, str]:
     """The text of each section that has commands, by its title."""
-    parts = re.split(r"^## (.*)\n", (DOCS / page).read_text(), flags=re.MULTILINE)
+    parts = re.split(r"^##+ (.*)\n", (DOCS / page).read_text(), flags=re.MULTILINE)
     return {title: text for title, text in zip(parts[1::2], parts[2::2], strict=True) if _BLOCK.search(text)}
 
 

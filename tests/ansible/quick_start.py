@@ -1,4 +1,4 @@
-"""A person at a computer who follows docs/quick-start.md: the page's own commands, typed into one terminal.
+"""A person at a computer who follows the quick start in docs/ansible.md: its commands, typed into one terminal.
 
 The computer is this machine, with this tree as a clone of its own: what is written into it stays in an overlay. Its
 network is the real internet's while it gets packages, and the lab's, where the hosts are, from then on.
@@ -19,7 +19,7 @@ import yaml
 from hosts import Hosts, LabError, Place
 
 REPOSITORY: Final = Path(__file__).parents[2]
-PAGE: Final = REPOSITORY / "docs/quick-start.md"
+PAGE: Final = REPOSITORY / "docs/ansible.md"
 EXAMPLE: Final = REPOSITORY / "ansible/inventory.example/hosts.yml"
 
 # $1: the computer's directory; $2: where ssh looks for its settings. The terminal goes on where it was, with what was
@@ -52,9 +52,10 @@ _TROUBLE: Final = re.compile(
 
 
 def blocks() -> dict[str, list[str]]:
-    """Heading → the commands below it, a text for each block of the page."""
+    """Heading → the commands below it, a text for each block of the quick start."""
     found: dict[str, list[str]] = {}
-    for part in re.split(r"^##+ ", PAGE.read_text(), flags=re.MULTILINE)[1:]:
+    text = PAGE.read_text().split("\n## Quick start\n")[1].split("\n## ")[0]
+    for part in re.split(r"^### ", "### Quick start\n" + text, flags=re.MULTILINE)[1:]:
         found[part.splitlines()[0]] = re.findall(r"^```\n(.*?)^```", part, re.MULTILINE | re.DOTALL)
     return found
 
@@ -133,7 +134,7 @@ class Computer:
         trouble = [line for line in shown.splitlines() if _TROUBLE.search(line)]
         if code != 0 or trouble:
             why = f"exit {code}" if code else "\n".join(trouble[:20])
-            raise LabError(f"not as docs/quick-start.md says: {why}\n$ {commands}\n{shown[-20000:]}")
+            raise LabError(f"not as the quick start says: {why}\n$ {commands}\n{shown[-20000:]}")
         return shown
 
     def _addressed(self, text: str) -> str:

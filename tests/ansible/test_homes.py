@@ -29,7 +29,7 @@ BEST = {
     **dict.fromkeys(("a1--b1", "a2--b1", "a1--vps", "a2--vps", "b1--vps", "c1--vps"), "direct"),
     **dict.fromkeys(("a1--c1", "a2--c1", "b1--c1"), "relayed"),
 }
-# Denies by default. Open: ssh, Tailscale, and what docs/firewalls.md lists.
+# Denies by default. Open: ssh, Tailscale, and what docs/networks.md lists.
 FIREWALL = """
 table inet firewall {
   chain forward { type filter hook forward priority 0; policy drop; }
@@ -50,7 +50,7 @@ def by_line(fleet: Fleet) -> None:
     archive = fleet.dir / "release.tar"
     subprocess.run(["tar", "-C", fleet.release.parent, "-cf", archive, fleet.release.name], check=True)
     fleet.vps.copy(archive, "/root/release.tar")
-    [step] = manual.steps("add-nodes.md", "Set up the controller", ("austin",))
+    [step] = manual.steps("install.md", "Set up the controller", ("austin",))
     commands = manual.replaced(step.commands, {"apt-get update\n": "", "austin.example.org": fleet.vps.address})
     fleet.vps.ssh(f"set -e\nexport DEBIAN_FRONTEND=noninteractive\ntar -xf release.tar\n{commands}", timeout_s=600)
     for host in fleet.nodes:

@@ -41,7 +41,13 @@ NOT_RUN = {
     "tailscale set ": "the stand-in for Tailscale has no command line, and carries the service addresses already",
 }
 SECTIONS_NOT_RUN = {
-    ("release.md", "ARM, tested"): "it is a test itself",
+    ("install.md", "Set up the controller"): "tests/rollout/test_joining.py runs it",
+    ("install.md", "Add a node"): "tests/rollout/test_joining.py runs it",
+    ("install.md", "Install with pip"): "it has placeholders for the repository and the version",
+    ("maintenance.md", "Remove a node that joined by a line"): "tests/rollout/test_joining.py runs it",
+    ("maintenance.md", "Upgrade"): "it needs Ansible: test_rollout.py runs these playbooks",
+    ("maintenance.md", "From 0.2 to 0.3"): "it needs a fleet of release 0.2",
+    ("maintenance.md", "History in PostgreSQL"): "it needs a PostgreSQL server",
 }
 # What a user changes in an editor.
 EDITS: Mapping[str, tuple[tuple[str, str], ...]] = {
@@ -150,7 +156,7 @@ class Reader:
 
 def test_every_section_with_commands_is_run_or_named() -> None:
     source = Path(__file__).read_text()
-    for page in ("by-hand.md", "release.md", "backup.md", "uninstall.md"):
+    for page in ("install.md", "maintenance.md"):
         for title in manual.sections(page):
             assert (page, title) in SECTIONS_NOT_RUN or f'"{page}", "{title}"' in source, (page, title)
 
@@ -186,18 +192,18 @@ def reader(booted: Callable[..., Hosts], tmp_path_factory: pytest.TempPathFactor
 
 
 def test_a_release_is_built_and_installed(reader: Reader) -> None:
-    reader.follow("release.md", "Build a release")
-    *_, said = reader.follow("release.md", "Install it")
+    reader.follow("install.md", "Build a release")
+    *_, said = reader.follow("install.md", "Install a release")
     assert json.loads(said)["active"] == __version__
 
 
 def test_the_fleet_comes_up_by_hand(reader: Reader) -> None:
-    reader.follow("by-hand.md", "1. Install the release")
-    reader.follow("by-hand.md", "2. Set the service addresses")
-    reader.follow("by-hand.md", "3. Set up the backup network")
-    *_, said = reader.follow("by-hand.md", "4. Start broker and controller")
+    reader.follow("install.md", "1. Install the release")
+    reader.follow("install.md", "2. Set the service addresses")
+    reader.follow("install.md", "3. Set up the backup network")
+    *_, said = reader.follow("install.md", "4. Start broker and controller")
     assert "operator" in said
-    reader.follow("by-hand.md", "5. Start the agents")
+    reader.follow("install.md", "5. Start the agents")
     reader.until(reader.all_proven)
     for host in reader.hosts.values():
         reader.until(lambda host=host: host.ssh("vagus-agent doctor", check=False).returncode == 0)
@@ -210,7 +216,7 @@ def test_the_fleet_comes_up_by_hand(reader: Reader) -> None:
 def test_traffic_moves_and_comes_back(reader: Reader) -> None:
     """Each step as a whole, and between them a look at where traffic goes."""
     seen = []
-    for step in manual.steps("by-hand.md", "6. Rehearse a failover", tuple(PLACES)):
+    for step in manual.steps("install.md", "6. Rehearse a failover", tuple(PLACES)):
         reader.do(step)
         ways = "tailscale0" if "failback" in step.commands else "wg-vagus"
         reader.until(lambda ways=ways: {reader.way("austin", "tokyo"), reader.way("tokyo", "austin")} == {ways})
@@ -221,9 +227,9 @@ def test_traffic_moves_and_comes_back(reader: Reader) -> None:
 def test_a_backup_brings_the_history_back(reader: Reader) -> None:
     austin = reader.hosts["austin"]
     before = json.loads(austin.ssh("vagusctl events --json -n 1000").stdout)
-    reader.follow("backup.md", "Backup")
+    reader.follow("maintenance.md", "Back up")
     austin.ssh("systemctl stop vagus-controller && rm -r /var/lib/vagus-controller/*")
-    reader.follow("backup.md", "Restore")
+    reader.follow("maintenance.md", "Restore")
     reader.until(reader.all_proven)
     after = json.loads(austin.ssh("vagusctl events --json -n 1000").stdout)
     assert before
@@ -232,15 +238,15 @@ def test_a_backup_brings_the_history_back(reader: Reader) -> None:
 
 def test_keys_are_changed_and_nodes_added(reader: Reader) -> None:
     key = reader.hosts["tokyo"].ssh("cat /etc/vagus/agent/keys.toml").stdout
-    reader.follow("by-hand.md", "Change all keys")
+    reader.follow("maintenance.md", "Change keys by hand")
     assert reader.hosts["tokyo"].ssh("cat /etc/vagus/agent/keys.toml").stdout != key
     reader.until(reader.all_proven)
-    reader.follow("by-hand.md", "Add or remove a node")
+    reader.follow("maintenance.md", "Add or remove a node by hand")
     reader.until(reader.all_proven)
 
 
 def test_a_release_is_switched(reader: Reader) -> None:
-    reader.follow("release.md", "Upgrade and roll back")
+    reader.follow("maintenance.md", "Upgrade without Ansible")
     reader.until(reader.all_proven)
 
 
@@ -258,16 +264,16 @@ def test_after_a_boot_all_is_there_by_itself(reader: Reader) -> None:
 
 def test_a_node_is_removed_and_nothing_of_vagus_is_left(reader: Reader) -> None:
     tokyo, austin = reader.hosts["tokyo"], reader.hosts["austin"]
-    *_, left = reader.follow("uninstall.md", "2. Stop the agent and clear its routes")
+    *_, left = reader.follow("maintenance.md", "2. Stop the agent and clear its routes")
     assert left == ""
-    reader.follow("uninstall.md", "3. Delete its files")
+    reader.follow("maintenance.md", "3. Delete its files")
     # Its release directory is the user's own.
     found = differences(reader.before, tokyo.snapshot())
     assert [line for line in found if "vagus" in line and "/root/vagus-" not in line] == []
     assert [line for line in found if line.startswith(("users", "groups"))] == []
     settings = austin.ssh("cat /etc/vagus/controller.toml").stdout
     austin.ssh("cat > /etc/vagus/controller.toml", input=settings.replace('"tokyo", ', ""))
-    reader.follow("by-hand.md", "Add or remove a node")
-    reader.follow("uninstall.md", "4. Remove it from the fleet")
+    reader.follow("maintenance.md", "Add or remove a node by hand")
+    reader.follow("maintenance.md", "4. Remove it from the fleet")
     reader.until(lambda: austin.ssh("vagusctl nodes --json", check=False).returncode == 0)
     assert {node["name"] for node in json.loads(austin.ssh("vagusctl nodes --json").stdout)} == {"austin", "berlin"}

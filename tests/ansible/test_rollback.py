@@ -19,7 +19,7 @@ SETTINGS = "/etc/vagus/agent.toml"
 
 
 def activate(host: BootedHost, release: Path) -> None:
-    """As docs/release.md says, with the agent alone."""
+    """As docs/install.md says, with the agent alone."""
     packed = release.with_suffix(".tar")
     with tarfile.open(packed, "w") as tar:
         tar.add(release, release.name)

@@ -1,4 +1,4 @@
-"""docs/upgrading.md for a fleet that the playbooks of release 0.2 installed with wg-quick. The tests are one story."""
+"""The upgrade of a fleet that the playbooks of release 0.2 installed with wg-quick. The tests are one story."""
 
 from __future__ import annotations
 

@@ -488,7 +488,7 @@ def test_metrics_of_a_large_mesh_are_bounded() -> None:
 
 
 def test_every_metric_is_documented() -> None:
-    documented = (Path(__file__).parents[2] / "docs/metrics.md").read_text()
+    documented = (Path(__file__).parents[2] / "docs/interfaces.md").read_text()
     for family in text_string_to_metric_families(exposition(samples.bad_hour(), 0, 0).decode()):
         name = f"{family.name}_total" if family.type == "counter" else family.name
         assert f"`{name}`" in documented, name

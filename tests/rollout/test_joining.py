@@ -1,4 +1,4 @@
-"""docs/add-nodes.md, as a person follows it on three hosts: from nothing to a failover and its notification, on the web
+"""docs/install.md, as a person follows it on three hosts: from nothing to a failover and its notification, on the web
 page in Chromium, without opening a file.
 
 The tests are one story, in the order of the manual. A line is pasted as the page or `vagusctl nodes add` shows it.
@@ -28,7 +28,6 @@ from patience import PATIENCE_S
 from site_fleet import transports
 
 REPOSITORY = Path(__file__).parents[2]
-PAGE = "add-nodes.md"
 NODES = ("austin", "tokyo", "berlin")
 SITES = {"austin": "Austin", "tokyo": "Tokyo", "berlin": "Berlin"}
 # austin is the VPS. The backup between the two homes has to be relayed.
@@ -68,10 +67,10 @@ class Person:
         """For a failure's report."""
         return self.hosts.logs()
 
-    def follow(self, title: str, **replaced: str) -> str:
+    def follow(self, page: str, title: str, **replaced: str) -> str:
         """The page's own commands below a heading, on austin; the line itself is no command of the page."""
         steps = [
-            step for step in manual.steps(PAGE, title, ("austin", "machine")) if "pinnedpubkey" not in step.commands
+            step for step in manual.steps(page, title, ("austin", "machine")) if "pinnedpubkey" not in step.commands
         ]
         shown = ""
         for step in steps:
@@ -163,7 +162,7 @@ def page(person: Person) -> Iterator[Page]:
 
 
 def test_a_controller_is_one_command(person: Person) -> None:
-    assert "operator with the password" in person.follow("Set up the controller")
+    assert "operator with the password" in person.follow("install.md", "Set up the controller")
     # As after an upgrade.
     again = person.hosts["austin"].ssh("cd vagus-* && vagus-controller setup home austin.example.org").stdout
     assert "a new" not in again
@@ -230,7 +229,7 @@ def test_the_broker_starts_on_a_database_of_zeros(person: Person) -> None:
 
 
 def test_a_line_is_for_one_machine_and_one_name(person: Person) -> None:
-    line = person.follow("Add a node", austin="tokyo", Austin="Tokyo --again").strip()
+    line = person.follow("install.md", "Add a node", austin="tokyo", Austin="Tokyo --again").strip()
     code, shown = person.paste("berlin", line)
     assert code == 1
     assert "nothing was changed: this machine is node berlin already" in shown
@@ -262,7 +261,7 @@ def test_the_controller_may_die_meanwhile_and_the_same_line_goes_on(person: Pers
 
 
 def test_a_removed_node_is_forgotten_by_all_and_locked_out(person: Person) -> None:
-    person.follow("Remove a node")
+    person.follow("maintenance.md", "Remove a node that joined by a line")
     person.until(lambda: person.pairs() == {"austin--berlin": True})
     for name in ("austin", "berlin"):
         shown = person.hosts[name].ssh("ip route show table 5180; wg show wg-vagus allowed-ips").stdout

@@ -1,4 +1,4 @@
-"""docs/quick-start.md, as a person follows it: the shipped inventory, three of its hosts, the page's own commands.
+"""The quick start in docs/ansible.md, as a person follows it: the shipped inventory, three hosts, its commands.
 
 A VPS and two homes behind routers; berlin is behind carrier-grade NAT, so the backup between the homes is relayed.
 The tests are one story, in the order of the page; the last one sees that no command was left out.
@@ -124,5 +124,4 @@ def test_nothing_is_left(reader: Reader) -> None:
 
 
 def test_the_page_has_no_other_command(reader: Reader) -> None:
-    # The demo is in tests/lab.
-    assert reader.computer.left_out() == ["scripts/demo\n"]
+    assert reader.computer.left_out() == []

@@ -1,4 +1,4 @@
 """A whole fleet in virtual time: the agents' and controllers' own cores, and a broker, networks and kernels that fail.
 
-See docs/simulation.md.
+See docs/architecture.md.
 """

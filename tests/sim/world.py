@@ -18,7 +18,7 @@ from sim.member import Member
 from sim.network import Network
 from sim.schedule import Fault, Schedule
 
-# How long after the last fault everything must be well; see docs/simulation.md for the sum.
+# How long after the last fault everything must be well; see docs/architecture.md for the sum.
 BOUND_S = 30.0
 # What was lost of a path's last minute counts against it for so long: no member goes there, quorum or not.
 _MINUTE_S = 65.0

@@ -137,9 +137,11 @@ def test_pages_that_programs_name_exist() -> None:
     files = [
         file for root in roots for file in (REPOSITORY / root).rglob("*") if file.suffix in TEXTS and file.is_file()
     ]
-    named = {page for file in files for page in re.findall(r"\bdocs/[\w./-]+\.md\b", file.read_text())}
+    pattern = r"\b(docs/[\w./-]+\.md)\b(?:#([\w-]+))?"
+    named = {link for file in files for link in re.findall(pattern, file.read_text())}
     assert len(named) > 5
-    assert not [page for page in sorted(named) if not (REPOSITORY / page).exists()]
+    assert not [page for page, _ in sorted(named) if not (REPOSITORY / page).exists()]
+    assert not [(page, anchor) for page, anchor in named if anchor and anchor not in anchors(REPOSITORY / page)]
 
 
 # --- error texts that are quoted, and commands ----------------------------------------------------------------------

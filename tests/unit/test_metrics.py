@@ -32,7 +32,7 @@ def exposed() -> dict[str, tuple[tuple[str, ...], str]]:
 
 
 def test_the_document_lists_every_metric_with_its_labels_and_words() -> None:
-    rows = re.findall(r"^\| `(vagus_\w+)` \| (.*?) ?\| (.*?) \|$", (DOCS / "metrics.md").read_text(), re.MULTILINE)
+    rows = re.findall(r"^\| `(vagus_\w+)` \| (.*?) ?\| (.*?) \|$", (DOCS / "interfaces.md").read_text(), re.MULTILINE)
     documented = {name: (tuple(re.findall(r"`(\w+)`", labels)), words) for name, labels, words in rows}
     assert documented == exposed()
     assert [name for name, _, _ in rows] == list(exposed()), "in the order of /metrics"
@@ -154,7 +154,7 @@ def test_the_check_sees_what_is_wrong(expression: str) -> None:
 
 
 def test_the_document_lists_every_figure_of_charts() -> None:
-    text = (DOCS / "api.md").read_text().split("\n## Charts\n")[1]
+    text = (DOCS / "interfaces.md").read_text().split("\n### Charts\n")[1].split("\n#")[0]
     rows = re.findall(r"^\| `(\w+)` \| (.*?) ?\| (.*?) \|$", text, re.MULTILINE)
     assert {name: (unit, words) for name, unit, words in rows} == {
         name: (metric.unit, metric.words) for name, metric in METRICS.items()

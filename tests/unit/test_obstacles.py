@@ -596,7 +596,7 @@ def test_the_manual_has_every_code() -> None:
     lines = (
         pathlib.Path(__file__)
         .parents[2]
-        .joinpath("docs/metrics.md")
+        .joinpath("docs/interfaces.md")
         .read_text()
         .split("| code | meaning |")[1]
         .split("\n\n")[0]

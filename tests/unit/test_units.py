@@ -46,7 +46,7 @@ def test_it_exposes_little_and_the_documents_say_how_much(unit: str) -> None:
     assert level * 10 <= MOST[unit]
     done = analyze("security", "--offline=true", f"--threshold={MOST[unit]}", str(file))
     assert done.returncode == 0, done.stdout
-    assert f"| `{unit}` | {level} |" in (REPOSITORY / "docs/systemd.md").read_text()
+    assert f"| `{unit}` | {level} |" in (REPOSITORY / "docs/maintenance.md").read_text()
 
 
 def test_the_judge_can_fail(unit: str, tmp_path: Path) -> None:

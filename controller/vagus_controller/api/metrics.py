@@ -1,4 +1,4 @@
-"""Prometheus metrics, made from the picture of the fleet at each scrape. docs/metrics.md lists them.
+"""Prometheus metrics, made from the picture of the fleet at each scrape. docs/interfaces.md lists them.
 
 The number of series is bounded: what is per pair is left out of fleets with more than MAX_PAIRS pairs, where the counts
 by state remain.

@@ -17,7 +17,7 @@ class Band(View, frozen=True, kw_only=True):
 
 
 class Column(Band, frozen=True, kw_only=True):
-    """docs/api.md has the names. `of`: which disk, device or program, "" for the machine."""
+    """docs/interfaces.md has the names. `of`: which disk, device or program, "" for the machine."""
 
     metric: str
     of: str

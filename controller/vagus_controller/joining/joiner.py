@@ -233,7 +233,7 @@ class Joiner:
     @property
     def _settings(self) -> Join:
         if self._config.join is None:
-            raise Refused("this controller has no table [join] in its settings: docs/add-nodes.md")
+            raise Refused("this controller has no table [join] in its settings: docs/install.md")
         if not self.is_known:
             raise Refused(self.problem or f"{self._directory / book.NAME} could not be read: its disk does not answer")
         return self._config.join
@@ -259,7 +259,7 @@ class Joiner:
         try:
             return hashlib.sha256(file.read_bytes()).hexdigest()
         except OSError as error:
-            raise Refused(f"there is no release for new nodes: {file}: {error.strerror}; docs/add-nodes.md") from None
+            raise Refused(f"there is no release for new nodes: {file}: {error.strerror}; docs/install.md") from None
 
 
 def _is_open(entry: Entry) -> bool:

@@ -79,7 +79,7 @@ def main() -> int:
     for note in notes:
         say(f"To do: {note}")
     say("Its settings are in /etc/vagus/agent.toml. `vagus-agent doctor` shows what is in the way of a failover.")
-    say(f"To undo this: `vagusctl nodes remove {node}` on the controller, and docs/uninstall.md for this machine.")
+    say(f"To undo this: `vagusctl nodes remove {node}` on the controller, then see docs/maintenance.md#uninstall.")
     return 0
 
 
@@ -88,7 +88,7 @@ def look() -> None:
     if os.geteuid() != 0:
         raise Trouble("nothing was changed: this needs root: curl … | sudo sh")
     if not os.path.isdir("/run/systemd/system"):
-        raise Trouble("nothing was changed: this machine does not run systemd; docs/by-hand.md has another way")
+        raise Trouble("nothing was changed: this machine does not run systemd; see docs/install.md#install-by-hand")
     if os.path.exists(SETTINGS):
         # Only the same line again, or a newer one for the same node, goes on.
         with open(SETTINGS, encoding="utf-8") as file:
@@ -96,7 +96,7 @@ def look() -> None:
         if names != [PARAMETERS["node"]] or not os.path.exists(KEY):
             raise Trouble(
                 f"nothing was changed: this machine is node {' '.join(names) or '?'} already, by its {SETTINGS}. "
-                "docs/uninstall.md says how it becomes none"
+                "docs/maintenance.md#uninstall says how it becomes none"
             )
 
 

@@ -96,7 +96,7 @@ class HomesLab(Lab):
         self._shell([(host, uplink_script(host.underlay, host.underlay6))])
 
     def _network(self, host: Host) -> str:
-        """The firewall admits Tailscale, and what docs/firewalls.md lists."""
+        """The firewall admits Tailscale, and what docs/networks.md lists."""
         backup = self.interfaces["backup"]
         return f"""sysctl -qw net.ipv4.ip_forward=0 net.ipv4.conf.all.rp_filter=2
 ip addr add {host.service}/32 dev lo

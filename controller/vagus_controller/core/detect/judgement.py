@@ -22,7 +22,7 @@ States = tuple[LinkState | None, LinkState | None]
 
 
 class Condition(StrEnum):
-    """A link's state in the API, from good to bad. docs/notifications.md explains each."""
+    """A link's state in the API, from good to bad. docs/alerts.md explains each."""
 
     UNKNOWN = "unknown"
     UP = "up"
