@@ -35,10 +35,11 @@ from contract.mosquitto import Mosquitto
 from vagus_controller.config import Broker, Config, History, Mqtt
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.history import archive, rollup
-from vagus_controller.history.figures import METRICS, figures
+from vagus_controller.history.figures import figures
 from vagus_controller.history.rollup import HOUR, LEVELS, MINUTE, RAW, Chunk, Level, Sample, Sampler
 from vagus_protocol.codec import decode, encode
 from vagus_protocol.messages import Observed, ObservedState, Report
+from vagus_protocol.metrics import METRICS
 
 DAYS: Final = 30
 _CONFIG: Final = Config(

@@ -52,7 +52,7 @@ class Assistant:
 
     def keep(self, view: FleetView) -> None:
         """To be called now and then by the controller that leads, once all that is retained was heard."""
-        wanted = home_assistant.retained(view, self._settings.prefix) if self._settings.enabled else {}
+        wanted = home_assistant.retained(view, self._settings.prefix, self._heard) if self._settings.enabled else {}
         news = [(topic, b"") for topic in self._heard.keys() - wanted.keys()]
         news += [(topic, payload) for topic, payload in wanted.items() if self._heard.get(topic) != payload]
         told = dict(news[:_MOST])

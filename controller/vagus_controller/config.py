@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from ipaddress import IPv4Network, IPv6Network
 from pathlib import Path
-from typing import Literal
+from typing import Any, Literal
 
-from msgspec import Struct
+from msgspec import Struct, defstruct
+
+from vagus_protocol.metrics import LIMITS
 
 Network = IPv4Network | IPv6Network
 
@@ -130,21 +132,26 @@ class Load(Section, frozen=True, kw_only=True):
     exit_for_s: float = 20.0
 
 
-class Threshold(Section, frozen=True, kw_only=True):
-    """From when on a node and its links need attention. What is left out is as the wider scope has it."""
+def with_limits(base: type[Struct], *, required: bool = False) -> Any:
+    """`base` plus a field for each threshold of the metric registry, as a base class."""
+    fields = [(each.key, float | None) if required else (each.key, float | None, None) for each in LIMITS]
+    return defstruct(base.__name__, fields, bases=(base,), frozen=True, kw_only=True)
 
+
+class Scoped(Section, frozen=True, kw_only=True):
     scope: Literal["fleet", "site", "node"] = "fleet"
     # The site's or node's name.
     target: str = ""
-    # In the place of load.enter_per_core; load.exit_per_core then has the same share of it.
-    load_per_core: float | None = None
-    # The share of a file system that is in use.
-    disk_used: float | None = None
-    # Of the processor, for a minute.
-    temperature_c: float | None = None
-    # The share of packets lost over 60 s, and the round trip, on any path of a link.
-    link_loss: float | None = None
-    link_rtt_s: float | None = None
+
+
+# Without its defaults, so that a release that lacks a sensor can still read what was stored.
+class Threshold(with_limits(Scoped), frozen=True, kw_only=True, omit_defaults=True):  # type: ignore[misc, call-arg]
+    """When a node and its links need attention. A value that is left out comes from the wider scope."""
+
+    @property
+    def limits(self) -> dict[str, float]:
+        """The values that are set, by key."""
+        return {each.key: value for each in LIMITS if (value := getattr(self, each.key)) is not None}
 
 
 class Damping(Section, frozen=True, kw_only=True):

@@ -42,6 +42,7 @@ from vagus_controller.names import name_key
 from vagus_controller.notify import service_of, url_of
 from vagus_controller.schedule import Schedule
 from vagus_protocol.codec import Rejected
+from vagus_protocol.metrics import LIMITS
 from vagus_protocol.signing import parse_key
 from vagus_runtime import checks, extras, settings
 from vagus_runtime.checks import check_name
@@ -65,13 +66,7 @@ _POSTGRESQL = ("postgresql", "postgresql+psycopg")
 # Without TLS: what tests run beside themselves.
 _LOCAL_ISSUERS = (("http", "127.0.0.1"), ("http", "localhost"))
 _LONGEST_PREFIX = 200
-_THRESHOLDS = {
-    "load_per_core": (0.01, 1000),
-    "disk_used": (0.01, 1),
-    "temperature_c": (1, 150),
-    "link_loss": (0.001, 1),
-    "link_rtt_s": (0.001, 60),
-}
+_THRESHOLDS = {each.key: (each.lowest, each.highest) for each in LIMITS}
 # etcd itself refuses to start with an election timeout of fewer.
 _LEAST_HEARTBEATS = 5
 
@@ -288,7 +283,7 @@ def _check_load(load: Load, say: Say) -> None:
 
 def _check_threshold(threshold: Threshold, say: Say) -> None:
     _check_scope(threshold, "a threshold", say)
-    given = {key: value for key, value in _THRESHOLDS.items() if getattr(threshold, key) is not None}
+    given = {key: _THRESHOLDS[key] for key in threshold.limits}
     if not given:
         say("", f"sets nothing: give one of {', '.join(_THRESHOLDS)}")
     within(given)(threshold, say)

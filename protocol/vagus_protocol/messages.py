@@ -283,6 +283,8 @@ class System(Message, frozen=True, kw_only=True):
     # Of a CPU that is built to run hotter than a Raspberry Pi's.
     temperature_limit_c: Number | None = None
     throttling: Throttling | None = None
+    # By their names in `metrics.SENSORS`; a controller ignores those that it does not know.
+    sensors: dict[Text, Number] = {}
     processes: tuple[Process, ...] = ()
     busiest: tuple[Process, ...] = ()
     # The Wi-Fi interface of the default route; "" for a cable, or where there is no such route.

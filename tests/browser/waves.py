@@ -9,9 +9,10 @@ from collections.abc import Callable, Collection
 
 from vagus_controller.history import charts
 from vagus_controller.history.chart_views import NodeHistory, PairHistory, Sparklines
-from vagus_controller.history.figures import LINK_METRICS, METRICS, ROUTE_METRICS
+from vagus_controller.history.figures import LINK_METRICS, ROUTE_METRICS
 from vagus_controller.history.rollup import Chunk
 from vagus_controller.views import FleetView
+from vagus_protocol.metrics import METRICS
 
 _OF = {
     "disk_used": ("/",),
@@ -79,7 +80,7 @@ class Waves:
         chunk = Chunk(start, offsets, [step_s // 10] * len(offsets), {}, {}, {})
         for key in self._keys(node):
             name = key.partition(":")[0]
-            scale, middle = METRICS[name].scale, _MIDDLE.get(name, 0.3)
+            scale, middle = METRICS[name].unit.scale, _MIDDLE.get(name, 0.3)
             # Traffic goes one way at a time: all ways are of one wave.
             wave = f"{node} way {key.partition(':')[2]}" if name in ROUTE_METRICS else f"{node} {key}"
             values = [_wave(wave, start + offset, middle) for offset in offsets]

@@ -280,8 +280,9 @@ PURE_PACKAGES = {
     "vagus_controller.settings.reload": _DECIDING,
     "vagus_controller.history.figures": ("vagus_protocol",),
     "vagus_controller.history.rollup": (),
-    "vagus_controller.history.charts": tuple(
-        f"vagus_controller.history.{name}" for name in ("chart_views", "figures", "rollup")
+    "vagus_controller.history.charts": (
+        "vagus_protocol.metrics",
+        *(f"vagus_controller.history.{name}" for name in ("chart_views", "figures", "rollup")),
     ),
     "vagus_controller.durations": (),
     "vagus_controller.hours": ("vagus_controller.names",),

@@ -23,6 +23,7 @@ from vagus_controller import __main__ as controller_commands
 from vagus_controller.config import Config as ControllerConfig
 from vagus_controller.ctl.main import app as vagusctl
 from vagus_controller.text import machine
+from vagus_protocol.metrics import SENSORS
 from vagus_runtime.settings import show
 
 _ROW = re.compile(r"^\| `([^`]+)` \| (?:`(.*?)`|(\w+)) \|", re.MULTILINE)
@@ -70,7 +71,9 @@ def _shown(default: Any, key: str) -> str:
     ("section", "kind"), [("The agent", AgentConfig), ("The controller", ControllerConfig)], ids=["agent", "controller"]
 )
 def test_every_setting_is_documented_with_its_default(section: str, kind: type[msgspec.Struct]) -> None:
-    assert documented(section) == actual(kind)
+    # These have a table of their own: test_metrics.py.
+    sensors = {f"thresholds[].{each.key}" for each in SENSORS}
+    assert documented(section) == {key: default for key, default in actual(kind).items() if key not in sensors}
 
 
 every_document = pytest.mark.parametrize(

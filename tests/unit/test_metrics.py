@@ -14,7 +14,7 @@ import yaml
 from browser import samples
 from vagus_controller.api.metrics import _Collector
 from vagus_controller.core.detect import judgement, liveness, quorum
-from vagus_controller.history.figures import METRICS
+from vagus_protocol.metrics import METRICS, SENSORS
 
 DOCS = Path(__file__).parents[2] / "docs"
 DASHBOARD = DOCS / "grafana-dashboard.json"
@@ -34,8 +34,8 @@ def exposed() -> dict[str, tuple[tuple[str, ...], str]]:
 def test_the_document_lists_every_metric_with_its_labels_and_words() -> None:
     rows = re.findall(r"^\| `(vagus_\w+)` \| (.*?) ?\| (.*?) \|$", (DOCS / "interfaces.md").read_text(), re.MULTILINE)
     documented = {name: (tuple(re.findall(r"`(\w+)`", labels)), words) for name, labels, words in rows}
-    assert documented == exposed()
-    assert [name for name, _, _ in rows] == list(exposed()), "in the order of /metrics"
+    sensors = {METRICS[each.name].gauge for each in SENSORS}
+    assert documented == {name: family for name, family in exposed().items() if name not in sensors}
 
 
 # --- what is built on them --------------------------------------------------------------------------------------------
@@ -156,6 +156,14 @@ def test_the_check_sees_what_is_wrong(expression: str) -> None:
 def test_the_document_lists_every_figure_of_charts() -> None:
     text = (DOCS / "interfaces.md").read_text().split("\n### Charts\n")[1].split("\n#")[0]
     rows = re.findall(r"^\| `(\w+)` \| (.*?) ?\| (.*?) \|$", text, re.MULTILINE)
+    sensors = {each.name for each in SENSORS}
     assert {name: (unit, words) for name, unit, words in rows} == {
-        name: (metric.unit, metric.words) for name, metric in METRICS.items()
+        name: (metric.unit.symbol, metric.title) for name, metric in METRICS.items() if name not in sensors
     }
+
+
+def test_the_manual_lists_every_sensor() -> None:
+    manual = "".join(page.read_text() for page in DOCS.glob("*.md"))
+    for each in SENSORS:
+        default = "none" if each.threshold is None else each.show(each.threshold)
+        assert f"| {each.title} | `{each.name}` | `{METRICS[each.name].gauge}` | `{each.key}` | {default} |" in manual

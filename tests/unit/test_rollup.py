@@ -10,9 +10,10 @@ from hypothesis import strategies as st
 
 from unit.fleet_builders import link, member, observed, report, system
 from vagus_controller.history import charts, rollup
-from vagus_controller.history.figures import METRICS, figures
+from vagus_controller.history.figures import figures
 from vagus_controller.history.rollup import HOUR, MINUTE, Chunk, Sampler, chunk_of, gather, roll
 from vagus_protocol.messages import Disk, DiskIo, LinkState, NetIo, Pressure, Process, Relay, Report, Throttling
+from vagus_protocol.metrics import METRICS
 
 HOUR_AT = 1_700_000_000 // 3600 * 3600
 

@@ -186,6 +186,6 @@ def test_thresholds_match_any_spelling_and_two_spellings_get_a_warning() -> None
     both = tuple(
         Threshold(scope="site", target=name, disk_used=used) for name, used in (("tokyo", 0.8), ("TOKYO ", 0.9))
     )
-    assert Thresholds(both, lambda _node: "Tokyo").of("a").disk_used == 0.9
+    assert Thresholds(both, lambda _node: "Tokyo").of("a") == {"disk_used": 0.9}
     (warning,) = unmatched(replace(FILED, thresholds=both), {"a": "Tokyo"})
     assert '"tokyo" is there twice' in warning

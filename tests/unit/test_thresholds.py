@@ -11,7 +11,7 @@ from unit import fleet_builders as build
 from unit.brain_world import NODES, Floor
 from unit.pair_world import PAIR, World
 from vagus_controller.config import Threshold
-from vagus_controller.core.detect.thresholds import Limits, Thresholds
+from vagus_controller.core.detect.thresholds import Thresholds
 from vagus_controller.records import Severity
 from vagus_controller.views.snapshot import Snapshot
 from vagus_protocol.messages import Disk
@@ -56,12 +56,12 @@ def test_of_each_value_the_narrowest_counts() -> None:
         ),
         SITES.__getitem__,
     )
-    assert thresholds.of("a") == Limits(3.0, 0.95, 70.0, 0.05)
-    assert thresholds.of("b") == Limits(3.0, 0.9, 70.0, 0.05)
-    assert thresholds.of("c") == Limits(None, 0.9, 80.0, 0.05)
-    assert thresholds.between("a", "c") == Limits(3.0, 0.9, 70.0, 0.05)
+    tokyo = {"load_per_core": 3.0, "disk_used": 0.9, "temperature_c": 70.0, "link_loss": 0.05}
+    assert thresholds.of("a") == tokyo | {"disk_used": 0.95}
+    assert thresholds.of("b") == thresholds.between("a", "c") == thresholds.between("c", "a") == tokyo
+    assert thresholds.of("c") == {"disk_used": 0.9, "temperature_c": 80.0, "link_loss": 0.05}
     thresholds.reconfigure(())
-    assert thresholds.of("a") == thresholds.between("a", "b") == Limits()
+    assert thresholds.of("a") == thresholds.between("a", "b") == {}
 
 
 def test_a_disk_that_fills_is_reported_until_there_is_room() -> None:

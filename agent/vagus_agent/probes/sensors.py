@@ -1,18 +1,22 @@
-"""Heat and power: the CPU's sensors, and what holds its clock back."""
+"""Heat and power: the CPU's sensors, what holds its clock back, and the sensors of the metric registry."""
 
 from __future__ import annotations
 
 import glob
+import math
 from collections.abc import Callable
 from typing import Final
 
 from vagus_protocol.messages import Throttling
+from vagus_protocol.metrics import SENSORS, Sensor
 
 # Thermal zones and hwmon chips that stand for the CPU; others (disks, batteries, Wi-Fi) say nothing about load.
 _X86_SENSORS: Final = ("x86_pkg", "coretemp", "k10temp", "zenpower")
 _CPU_SENSORS: Final = ("cpu", "soc", *_X86_SENSORS)
 # x86 CPUs boost until they reach about 95 °C, by design.
 _X86_LIMIT_C: Final = 100.0
+# Reading a drive's sensor sends it a command, which may wake it. History keeps one sample in this time anyway.
+_READ_EVERY_S: Final = 10.0
 
 
 class Sensors:
@@ -30,6 +34,9 @@ class Sensors:
         self._coolers: tuple[str, ...] = ()
         self.limit_c: float | None = None
         self._flags = ""
+        self._files: list[tuple[Sensor, str]] = []
+        self._readings: dict[str, float] = {}
+        self._read_at = -math.inf
         self._undervoltage = ""
         # The voltage monitor's driver clears the firmware's bits "since boot" whenever it looks: we remember.
         self._undervoltage_seen = self._throttled_seen = False
@@ -40,14 +47,17 @@ class Sensors:
             zone: self._text(f"{zone}/type") or "" for zone in glob.glob(f"{self._sys}/class/thermal/thermal_zone*")
         }
         zones = [f"{zone}/temp" for zone, name in names.items() if name.startswith(_CPU_SENSORS)]
-        self._undervoltage = ""
+        self._undervoltage, files = "", []
         for chip in glob.glob(f"{self._sys}/class/hwmon/hwmon*"):
             name = names[chip] = (self._text(f"{chip}/name") or "").strip()
+            for sensor in SENSORS:
+                if sensor.source.chip == name:
+                    files += [(sensor, file) for file in glob.glob(f"{chip}/{sensor.source.file}")]
             if name.startswith(_CPU_SENSORS):
                 zones += glob.glob(f"{chip}/temp*_input")
             elif name == "rpi_volt":
                 self._undervoltage = f"{chip}/in0_lcrit_alarm"
-        self._temperatures = tuple(zones)
+        self._temperatures, self._files = tuple(zones), files
         self.limit_c = _X86_LIMIT_C if any(name.startswith(_X86_SENSORS) for name in names.values()) else None
         self._coolers = tuple(
             f"{device}/cur_state"
@@ -61,6 +71,16 @@ class Sensors:
         """The hottest CPU sensor. Sensors count in thousandths of a degree."""
         values = [value / 1000 for path in self._temperatures if (value := integer(self._text(path))) is not None]
         return max(values, default=None)
+
+    def readings(self, now: float) -> dict[str, float]:
+        """The sensors of the registry that this machine has, by name."""
+        if now - self._read_at >= _READ_EVERY_S:
+            found: dict[str, float] = {}
+            for sensor, file in self._files:
+                if (value := integer(self._text(file))) is not None:
+                    found[sensor.name] = max(value / sensor.source.per, found.get(sensor.name, -math.inf))
+            self._readings, self._read_at = found, now
+        return self._readings
 
     def throttling(self) -> Throttling | None:
         """None where nothing here tells anything of it."""

@@ -231,6 +231,7 @@ class SystemProbe:
             temperature_c=self._sensors.temperature(),
             temperature_limit_c=self._sensors.limit_c,
             throttling=self._sensors.throttling(),
+            sensors=self._sensors.readings(now),
             processes=self._processes(elapsed),
             busiest=self._busiest.found,
             wifi=self._wifi,

@@ -18,6 +18,7 @@ from prometheus_client.registry import Collector
 from vagus_controller.history.figures import figures, value_of
 from vagus_controller.records import Severity
 from vagus_controller.views import ChannelView, FleetView, NodeView, PathView
+from vagus_protocol.metrics import METRICS
 
 MAX_PAIRS: Final = 2000
 CONTENT_TYPE: Final = "text/plain; version=0.0.4"
@@ -173,24 +174,12 @@ _NODE_GAUGES: Final = {
     "vagus_node_reports_lost": "Reports lost since the agent connected",
     "vagus_node_drift": "Differences between desired and observed routes",
     "vagus_node_generation": "Generation of the path assignments that the node has applied",
-    "vagus_node_agent_lag_seconds": "Largest delay of the agent's event loop in a report interval",
     "vagus_node_load1": "Load average over 1 minute",
     "vagus_node_cores": "CPU cores",
-    "vagus_node_cpu_ratio": "CPU usage (user and system) of all cores",
-    "vagus_node_iowait_ratio": "I/O wait",
-    "vagus_node_steal_ratio": "CPU time taken by the hypervisor (steal)",
-    "vagus_node_psi_cpu_ratio": "CPU pressure (PSI some, 10 s)",
-    "vagus_node_psi_io_ratio": "I/O pressure (PSI some, 10 s)",
-    "vagus_node_psi_memory_ratio": "Memory pressure (PSI some, 10 s)",
     "vagus_node_memory_bytes": "Total memory",
     "vagus_node_memory_available_bytes": "Available memory",
     "vagus_node_disk_used_ratio": "Usage of the fullest file system",
-    "vagus_node_temperature_celsius": "CPU temperature",
-    "vagus_node_throttled": "1 while the Raspberry Pi firmware throttles the CPU",
-    "vagus_node_undervoltage": "1 while the Raspberry Pi firmware reports under-voltage",
-    "vagus_node_etcd_leads": "1 while the node's etcd member is the leader",
-    "vagus_node_etcd_term": "Raft term of the member",
-    "vagus_node_etcd_read_seconds": "Latency of a linearizable read",
+    **{metric.gauge: metric.help or metric.title for metric in METRICS.values() if metric.gauge},
 }
 
 
@@ -207,7 +196,7 @@ def _node_values(node: NodeView) -> dict[str, float | None]:
         return values
     # The same figures as in charts, by the same rules.
     kept = figures(node.report, None)
-    values |= {name: value_of(key, kept[key]) for name, key in _AS_IN_CHARTS.items() if key in kept}
+    values |= {each.gauge: value_of(key, kept[key]) for key, each in METRICS.items() if each.gauge and key in kept}
     system = node.report.system
     if system is not None:
         values |= {
@@ -218,23 +207,6 @@ def _node_values(node: NodeView) -> dict[str, float | None]:
             "vagus_node_disk_used_ratio": max((disk.used for disk in system.disks), default=None),
         }
     return values
-
-
-_AS_IN_CHARTS: Final = {
-    "vagus_node_agent_lag_seconds": "agent_lag",
-    "vagus_node_cpu_ratio": "cpu",
-    "vagus_node_iowait_ratio": "iowait",
-    "vagus_node_steal_ratio": "steal",
-    "vagus_node_psi_cpu_ratio": "psi_cpu",
-    "vagus_node_psi_io_ratio": "psi_io",
-    "vagus_node_psi_memory_ratio": "psi_memory",
-    "vagus_node_temperature_celsius": "temperature",
-    "vagus_node_throttled": "throttled",
-    "vagus_node_undervoltage": "undervoltage",
-    "vagus_node_etcd_leads": "etcd_leads",
-    "vagus_node_etcd_term": "etcd_term",
-    "vagus_node_etcd_read_seconds": "etcd_read",
-}
 
 
 def _worst(path: PathView, field: str) -> float | None:

@@ -11,6 +11,8 @@ from __future__ import annotations
 
 import gzip
 import hashlib
+import html
+import json
 import mimetypes
 from functools import cache
 from pathlib import Path
@@ -23,6 +25,8 @@ from litestar.exceptions import NotFoundException
 from litestar.handlers import HTTPRouteHandler
 from litestar.params import FromPath
 from litestar.response import Response
+
+from vagus_protocol.metrics import LIMITS, SENSORS
 
 _HERE: Final = Path(__file__).parent
 _COMPRESS_FROM: Final = 512
@@ -109,8 +113,14 @@ def page_routes() -> tuple[HTTPRouteHandler, ...]:
     return (static, *(_page(name, page) for name, page in PAGES.items()))
 
 
+def _registry() -> str:
+    """What static/metrics.js reads."""
+    sensors = [{"name": each.name, "title": each.title, **each.unit._asdict()} for each in SENSORS]
+    return html.escape(json.dumps({"sensors": sensors, "limits": [each._asdict() for each in LIMITS]}))
+
+
 def _page(name: str, page: Page) -> HTTPRouteHandler:
-    text = shell("base", page=name, title=page.title, main=shell(name))
+    text = shell("base", page=name, title=page.title, main=shell(name), metrics=_registry())
 
     @get(list(page.paths), include_in_schema=False, sync_to_thread=False, name=f"page {name}")
     def show() -> Response[str]:

@@ -13,7 +13,7 @@ from msgspec.structs import asdict, replace
 
 from vagus_controller.api.auth import Asked, manager
 from vagus_controller.api.routes import Ask, find_target, unknown, who_asks
-from vagus_controller.config import Section, Threshold, Window
+from vagus_controller.config import Section, Threshold, Window, with_limits
 from vagus_controller.config_file import canonical_window, mistakes_in
 from vagus_controller.records import LONGEST_REASON, Refused, View
 from vagus_controller.settings.keeper import SettingsKeeper
@@ -32,28 +32,23 @@ class WindowAsk(Ask, frozen=True, kw_only=True):
     target: Target = ""
 
 
-class ThresholdAsk(Ask, frozen=True, kw_only=True):
-    """See `[[thresholds]]`. What is left out, or null, is as the wider scope has it."""
-
+class _ScopeAsk(Ask, frozen=True, kw_only=True):
     scope: Literal["fleet", "site", "node"] = "fleet"
     target: Target = ""
-    load_per_core: float | None = None
-    disk_used: float | None = None
-    temperature_c: float | None = None
-    link_loss: float | None = None
-    link_rtt_s: float | None = None
 
 
-class ThresholdView(View, frozen=True, kw_only=True):
-    """`in_file`: the settings file has it, and it can be changed only there."""
+class ThresholdAsk(with_limits(_ScopeAsk), frozen=True, kw_only=True):  # type: ignore[misc, call-arg]
+    """See `[[thresholds]]`. A value that is left out, or null, comes from the wider scope."""
 
+
+class _ScopeView(View, frozen=True, kw_only=True):
     scope: Literal["fleet", "site", "node"]
     target: str
-    load_per_core: float | None
-    disk_used: float | None
-    temperature_c: float | None
-    link_loss: float | None
-    link_rtt_s: float | None
+
+
+class ThresholdView(with_limits(_ScopeView, required=True), frozen=True, kw_only=True):  # type: ignore[misc, call-arg]
+    """`in_file`: it is in the settings file, and can only be changed there."""
+
     in_file: bool
 
 
@@ -114,7 +109,7 @@ def settings_routes(operator: Operator, settings: SettingsKeeper) -> tuple[HTTPR
     )
     async def set_threshold(request: Asked, data: RequestBody[ThresholdAsk]) -> None:
         threshold = Threshold(**asdict(data))
-        if threshold == Threshold(scope=data.scope, target=data.target):
+        if not threshold.limits:
             await settings.remove_threshold(data.scope, data.target, who=who_asks(request))
             return
         check(threshold)

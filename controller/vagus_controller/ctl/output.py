@@ -41,7 +41,7 @@ def seconds_of(words: str, option: str) -> float:
     return float(sum(int(count) * _UNITS[unit] for count, unit in re.findall(r"(\d+)(s|min|m|h|d)", plain)))
 
 
-def number_of(words: str | None, option: str, units: dict[str, int]) -> float | None:
+def number_of(words: str | None, option: str, units: dict[str, float]) -> float | None:
     """Of "1.5", "1,5" or "90 %", divided by what `units` has for its unit. Raises CtlError."""
     if words is None:
         return None

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import inspect
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Annotated, Any, Final
 
@@ -9,11 +11,13 @@ import typer
 from msgspec import Struct
 from rich.console import Console
 
+from vagus_controller.config import with_limits
 from vagus_controller.ctl import tables
 from vagus_controller.ctl.client import Client, CtlError, decode
 from vagus_controller.ctl.grid import Column
 from vagus_controller.ctl.output import Json, number_of, seconds_of, show
 from vagus_controller.views import WindowView
+from vagus_protocol.metrics import LIMITS, Limit
 
 _OPTIONS: Final = {"help_option_names": ["-h", "--help"]}
 
@@ -31,14 +35,12 @@ class Toml(Struct):
     toml: str
 
 
-class Threshold(Struct):
+class _Scoped(Struct, frozen=True, kw_only=True):
     scope: str
     target: str
-    load_per_core: float | None
-    disk_used: float | None
-    temperature_c: float | None
-    link_loss: float | None
-    link_rtt_s: float | None
+
+
+class Threshold(with_limits(_Scoped), frozen=True, kw_only=True):  # type: ignore[misc, call-arg]
     in_file: bool
 
 
@@ -158,32 +160,34 @@ def thresholds_list(context: typer.Context, json: Json = False) -> None:
         warn_unmatched(context)
 
 
+def _option_per_limit(command: Callable[..., None]) -> Callable[..., None]:
+    """Typer reads options from the signature: replace its `**typed` with one for each threshold."""
+    *parameters, _ = inspect.signature(command, eval_str=True).parameters.values()
+    for each in LIMITS:
+        default = f" Default: {each.default * each.factor:g}." if each.default else ""
+        option = typer.Option(_flag(each), metavar=each.symbol or "TASKS", help=f"{each.title}.{default}")
+        kind = Annotated[str | None, option]
+        parameters.append(inspect.Parameter(each.key, inspect.Parameter.KEYWORD_ONLY, default=None, annotation=kind))
+    command.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]
+    return command
+
+
+def _flag(limit: Limit) -> str:
+    return "--" + limit.name.replace(" ", "-")
+
+
 @thresholds.command("set")
-def thresholds_set(
-    context: typer.Context,
-    site: Site = None,
-    node: Node = None,
-    load: Annotated[
-        str | None, typer.Option("--load", metavar="TASKS", help="Tasks per core above the usual load.")
-    ] = None,
-    disk: Annotated[str | None, typer.Option("--disk", metavar="PERCENT", help="Of a file system in use.")] = None,
-    temperature: Annotated[str | None, typer.Option("--temperature", metavar="CELSIUS", help="Of the CPU.")] = None,
-    loss: Annotated[str | None, typer.Option("--loss", metavar="PERCENT", help="Of packets, on any link.")] = None,
-    round_trip: Annotated[str | None, typer.Option("--round-trip", metavar="MS", help="On any link.")] = None,
-) -> None:
+@_option_per_limit
+def thresholds_set(context: typer.Context, site: Site = None, node: Node = None, **typed: str | None) -> None:
     """Set thresholds of the fleet, a site or a node.
 
     They replace the earlier ones there; without any, these are removed. A node's own count before its site's, and
     those before the fleet's.
     """
-    body = {
-        **_scope(site, node),
-        "load_per_core": number_of(load, "--load", {"": 1}),
-        "disk_used": number_of(disk, "--disk", {"": 100, "%": 100}),
-        "temperature_c": number_of(temperature, "--temperature", {"": 1, "°c": 1, "c": 1, "°": 1}),
-        "link_loss": number_of(loss, "--loss", {"": 100, "%": 100}),
-        "link_rtt_s": number_of(round_trip, "--round-trip", {"": 1000, "ms": 1000, "s": 1}),
-    }
+    body: dict[str, Any] = _scope(site, node)
+    for each in LIMITS:
+        units = {"": 1, each.symbol.lower(): 1, **each.units}
+        body[each.key] = number_of(typed[each.key], _flag(each), {unit: each.factor / by for unit, by in units.items()})
     client = _client(context)
     client.ask("PUT", "/thresholds", body)
     show(False, client.ask("GET", "/thresholds"), list[Threshold], _thresholds)
@@ -226,18 +230,16 @@ def _scope(site: str | None, node: str | None) -> dict[str, str]:
 
 
 def _thresholds(console: Console, found: list[Threshold]) -> None:
-    columns = (
-        *(Column("of"), Column("load"), Column("disk"), Column("temperature"), Column("loss"), Column("round trip")),
-        Column("set in", 1),
-    )
+    used = [limit for limit in LIMITS if any(getattr(each, limit.key) is not None for each in found)]
+    columns = (Column("scope"), *(Column(limit.name) for limit in used), Column("set in", 1))
+
+    def cell(limit: Limit, value: float | None) -> str:
+        return "" if value is None else f"{value * limit.factor:g} {limit.symbol}".strip()
+
     rows = [
         (
             f"{each.scope} {each.target}".strip(),
-            "" if each.load_per_core is None else f"{each.load_per_core:g}",
-            "" if each.disk_used is None else f"{100 * each.disk_used:g} %",
-            "" if each.temperature_c is None else f"{each.temperature_c:g} °C",
-            "" if each.link_loss is None else f"{100 * each.link_loss:g} %",
-            "" if each.link_rtt_s is None else f"{1000 * each.link_rtt_s:g} ms",
+            *(cell(limit, getattr(each, limit.key)) for limit in used),
             "settings file" if each.in_file else "page or vagusctl",
         )
         for each in found

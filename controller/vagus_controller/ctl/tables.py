@@ -25,6 +25,7 @@ from vagus_controller.views import (
     WhyView,
     WindowView,
 )
+from vagus_protocol.metrics import SENSORS, Sensor
 
 _STYLES: Final = {
     Severity.OK: "green",
@@ -153,15 +154,22 @@ def _reason(verdict: VerdictView) -> str:
 
 
 def nodes(console: Console, found: Sequence[NodeView]) -> None:
+    sensors = [each for each in SENSORS if any(each.name in _readings(node) for node in found)]
     columns = (
         *(Column("node"), Column("site", 2), Column("state"), Column("heard", 1), Column("load")),
-        *(Column("memory", 3), Column("disk", 4), Column("temp", 5), Column("version", 6), Column("note", wraps=True)),
+        *(Column("memory", 3), Column("disk", 4), Column("temp", 5)),
+        *(Column(each.name.replace("_", " "), 6) for each in sensors),
+        *(Column("version", 7), Column("note", wraps=True)),
     )
-    table(console, columns, map(_node_row, found), "no node has reported yet")
+    table(console, columns, (_node_row(node, sensors) for node in found), "no node has reported yet")
     relays(console, found)
 
 
-def _node_row(node: NodeView) -> tuple[Text | str, ...]:
+def _readings(node: NodeView) -> dict[str, float]:
+    return node.report.system.sensors if node.report is not None and node.report.system is not None else {}
+
+
+def _node_row(node: NodeView, sensors: Sequence[Sensor]) -> tuple[Text | str, ...]:
     system = node.report.system if node.report is not None else None
     load = memory = disk = temperature = ABSENT
     if system is not None:
@@ -176,7 +184,9 @@ def _node_row(node: NodeView) -> tuple[Text | str, ...]:
     notes += [f"drift: {each}" for each in node.drift]
     return (
         *(node.name, node.site, text(node.liveness.state, node.liveness.severity), duration(node.report_age_s)),
-        *(text(load, node.load.severity), memory, disk, temperature, node.version, "; ".join(notes)),
+        *(text(load, node.load.severity), memory, disk, temperature),
+        *(ABSENT if (value := _readings(node).get(each.name)) is None else each.show(value) for each in sensors),
+        *(node.version, "; ".join(notes)),
     )
 
 

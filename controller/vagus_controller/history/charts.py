@@ -16,8 +16,9 @@ from vagus_controller.history.chart_views import (
     Shares,
     Ways,
 )
-from vagus_controller.history.figures import LINK_METRICS, METRICS, ROUTE_METRICS
+from vagus_controller.history.figures import LINK_METRICS, ROUTE_METRICS
 from vagus_controller.history.rollup import Cells, Chunk, gather
+from vagus_protocol.metrics import METRICS
 
 SPARK_S: Final = 120
 SPARK_POINTS: Final = 30
@@ -43,7 +44,7 @@ def node_history(
         Column(
             metric=metric,
             of=of,
-            unit=METRICS[metric].unit,
+            unit=METRICS[metric].unit.symbol,
             **_parts(key, cells[key], first, last),
         )
         for key in sorted(cells, key=_place)
@@ -78,7 +79,7 @@ def pair_history(ends: Sequence[tuple[str, Iterable[Chunk]]], start: int, end: i
 def _end(node: str, peer: str, cells: dict[str, Cells], samples: list[int], first: int, last: int) -> EndHistory:
     ways = {name: cells.get(f"{name}:{peer}") or Cells(len(samples)) for name in ROUTE_METRICS}
     counted = sum(ways[ROUTE_METRICS[0]].counts)
-    scale = METRICS[ROUTE_METRICS[0]].scale
+    scale = METRICS[ROUTE_METRICS[0]].unit.scale
     return EndHistory(
         node=node,
         paths=_links(cells, first, last),
@@ -138,7 +139,7 @@ def _times(start: int, step_s: int, first: int, last: int) -> list[int]:
 
 
 def _parts(key: str, cells: Cells, first: int, last: int) -> dict[str, list[float | None]]:
-    scale = METRICS[key.partition(":")[0]].scale
+    scale = METRICS[key.partition(":")[0]].unit.scale
     parts: dict[str, Sequence[float | None]] = {"low": cells.low, "mean": cells.means(), "high": cells.high}
     return {
         name: [None if figure is None else round(figure) / scale for figure in column[first:last]]

@@ -10,7 +10,7 @@ from vagus_controller.settings.additions import Additions
 
 def as_toml(additions: Additions) -> str:
     """What is at its default is left out."""
-    tables = [
+    tables: list[tuple[str, Section | None]] = [
         *(("[[failover.windows]]", each) for each in additions.windows.values()),
         *(("[[notify.channel]]", each) for each in additions.channels),
         *(("[[thresholds]]", each) for each in additions.thresholds),

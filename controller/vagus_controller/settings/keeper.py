@@ -17,7 +17,6 @@ import msgspec
 from msgspec.structs import replace
 
 from vagus_controller.config import Channel, Config, Heartbeat, Threshold, Window
-from vagus_controller.core.detect.thresholds import Limits
 from vagus_controller.core.failover.windows import Windows
 from vagus_controller.hours import parse
 from vagus_controller.kept_files import Unsaved, own, read, write
@@ -245,7 +244,7 @@ class SettingsKeeper:
         self._must_be_ours(threshold.scope, threshold.target)
         if threshold in self._versions.now.thresholds:
             return
-        given = {key: getattr(threshold, key) for key in Limits._fields if getattr(threshold, key) is not None}
+        given = threshold.limits
         words = ", ".join(f"{key} {value:g}" for key, value in given.items())
         what = f"thresholds of {covered(threshold)} set: {words}"
         await self._change(set_threshold(threshold), what, threshold.target or "fleet", who)

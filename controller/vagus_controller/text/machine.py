@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from vagus_controller.core.detect.facts.machine import FullDisk, Hot, Problem, Stalled, Throttled, Undervoltage
+from vagus_controller.core.detect.facts.machine import FullDisk, High, Hot, Problem, Stalled, Throttled, Undervoltage
 from vagus_controller.durations import seconds
 from vagus_controller.text.phrases import some
 from vagus_protocol.messages import Unread, Unwritten
@@ -43,6 +43,9 @@ def _problem(problem: Problem) -> str:
             return f"heat slows down its CPU{heat}: improve its cooling"
         case Hot(celsius, threshold):
             return f"{celsius:.0f} °C (threshold {threshold:.0f} °C): improve its cooling"
+        case High(sensor, value, threshold):
+            found = f"{sensor.title} is {sensor.show(value)} (threshold {sensor.show(threshold)})"
+            return f"{found}: {sensor.remedy}" if sensor.remedy else found
         case FullDisk(mount, used, threshold):
             return f"{mount} is {used:.0%} full (threshold {threshold:.0%}): free some space there"
         case Stalled(peers, longest_s, wifi):

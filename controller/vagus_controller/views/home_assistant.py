@@ -7,7 +7,7 @@ controller that wrote them is there and leads: its presence, which is its last w
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from typing import Any, Final
 
 import msgspec
@@ -15,6 +15,7 @@ import msgspec
 from vagus_controller.records import Severity
 from vagus_controller.views import FleetView, NodeView, PairView
 from vagus_protocol import topics
+from vagus_protocol.metrics import SENSORS
 
 # A home has no more; beyond it, pairs are left out.
 MAX_PAIRS: Final = 500
@@ -35,12 +36,12 @@ def owns(fleet: str, prefix: str, topic: str) -> bool:
     return topic.startswith(f"{prefix}/") and len(parts) == 4 and parts[1] == _own(fleet) and parts[3] == "config"
 
 
-def retained(view: FleetView, prefix: str) -> dict[str, bytes]:
-    """Topic → payload of everything that Home Assistant should find."""
-    return {topic: msgspec.json.encode(payload) for topic, payload in _messages(view, prefix)}
+def retained(view: FleetView, prefix: str, known: Container[str] = ()) -> dict[str, bytes]:
+    """Topic → payload of everything that Home Assistant should find. `known`: the topics that are retained already."""
+    return {topic: msgspec.json.encode(payload) for topic, payload in _messages(view, prefix, known)}
 
 
-def _messages(view: FleetView, prefix: str) -> Iterator[tuple[str, dict[str, Any]]]:
+def _messages(view: FleetView, prefix: str, known: Container[str]) -> Iterator[tuple[str, dict[str, Any]]]:
     own, state = _own(view.fleet), topics.assistant(view.fleet, "fleet")
 
     def config(component: str, thing: str, device: dict[str, Any], state: str, **more: Any) -> tuple[str, Any]:
@@ -84,7 +85,8 @@ def _messages(view: FleetView, prefix: str) -> Iterator[tuple[str, dict[str, Any
     for node in view.nodes:
         thing, state = f"node_{_id(node.name)}", topics.assistant(view.fleet, f"nodes/{node.name}")
         its = {"identifiers": [f"{own}_{thing}"], "name": node.name, "manufacturer": "vagus", "via_device": own}
-        yield state, _node_state(node)
+        values = _node_state(node)
+        yield state, values
         yield config(
             *("binary_sensor", f"{thing}_online", its, state),
             name="Online",
@@ -98,6 +100,19 @@ def _messages(view: FleetView, prefix: str) -> Iterator[tuple[str, dict[str, Any
             suggested_display_precision=1,
             value_template="{{ value_json.load }}",
         )
+        for sensor in SENSORS:
+            topic, payload = config(
+                *("sensor", f"{thing}_{sensor.name}", its, state),
+                name=sensor.title,
+                state_class="measurement",
+                unit_of_measurement=sensor.unit.symbol,
+                value_template=f"{{{{ value_json.get('{sensor.name}') }}}}",
+            )
+            if sensor.unit.device_class:
+                payload["device_class"] = sensor.unit.device_class
+            # Once announced, an entity stays while its node is silent or a reading is missing.
+            if sensor.name in values or topic in known:
+                yield topic, payload
     for pair in view.pairs if len(view.pairs) <= MAX_PAIRS else ():
         state = topics.assistant(view.fleet, f"pairs/{pair.name}")
         yield state, _pair_state(pair)
@@ -123,7 +138,10 @@ def _fleet_state(view: FleetView) -> dict[str, Any]:
 def _node_state(node: NodeView) -> dict[str, Any]:
     """A load that has not changed by a tenth is no news. null: unknown."""
     system = node.report.system if node.report is not None and node.online else None
-    return {"online": node.online, "load": round(system.load1 / system.cores, 1) if system is not None else None}
+    if system is None:
+        return {"online": node.online, "load": None}
+    readings = {each.name: each.rounded(system.sensors[each.name]) for each in SENSORS if each.name in system.sensors}
+    return {"online": node.online, "load": round(system.load1 / system.cores, 1), **readings}
 
 
 def _pair_state(pair: PairView) -> dict[str, Any]:

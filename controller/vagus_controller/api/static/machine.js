@@ -3,6 +3,7 @@
 import { since } from './ages.js';
 import { h, icon } from './dom.js';
 import { ABSENT, bytes, celsius, closed, duration, number, plural, sentence, share, text } from './format.js';
+import { reading, SENSORS } from './metrics.js';
 
 const fact = (term, value) => h('div', {}, h('dt', {}, term), h('dd', {}, value));
 const none = (words) => h('p.empty', {}, words);
@@ -39,6 +40,7 @@ export function machineBody(node) {
       fact('CPU', states.some(([, value]) => value != null) ? states.map(([name, value]) => `${name} ${share(value)}`).join(', ') : 'not reported'),
       fact('Some task waits for', pressures.length ? pressures.map(([name, psi]) => `${name} ${share(psi.some)}`).join(', ') : 'not reported: this kernel measures no pressure'),
       fact('Temperature', told.temperature_c == null ? 'not reported: no sensor' : celsius(told.temperature_c)),
+      SENSORS.filter(({ name }) => told.sensors?.[name] != null).map((sensor) => fact(sensor.title, reading(sensor, told.sensors[sensor.name]))),
       fact('Power and throttling', power(told.throttling)),
     ),
     h('h3', {}, 'Memory, disks and network'),

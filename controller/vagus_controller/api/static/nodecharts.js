@@ -3,6 +3,7 @@
 import { Chart, extent } from './chart.js';
 import { h, replaceChildren } from './dom.js';
 import { bytes, celsius, duration, number, share } from './format.js';
+import { reading, SENSORS } from './metrics.js';
 
 // Up to so many peers are drawn in one chart, and of so many all figures are asked for.
 const MOST_PEERS = 4;
@@ -19,6 +20,7 @@ const MACHINE = [
   ['Disks', { ...SHARE, top: 1 }, [['disk_used', 'full'], ['disk_busy', 'busy']], 'The agent reports no disk.'],
   ['Network traffic per second', { unit: 'B/s', format: bytes }, [['net_received', 'received'], ['net_sent', 'sent']], 'The agent reports no network traffic.'],
   ['Temperature', { unit: '°C', format: celsius, floor: null }, [['temperature', 'processor']], 'This machine reports no temperature.'],
+  ...SENSORS.map((sensor) => [sensor.title, { unit: sensor.symbol, format: (value) => reading(sensor, value), floor: null }, [[sensor.name, sensor.title]], '']),
   ['etcd: a linearizable read', { unit: 's', format: duration }, [['etcd_read', 'latency']], ''],
   ['Programs, in cores', { format: (value) => number(value, 2) }, [['process', 'cores']], ''],
 ];

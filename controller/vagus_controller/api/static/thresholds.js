@@ -2,16 +2,20 @@
 
 import * as api from './api.js';
 import { h } from './dom.js';
-import { ABSENT, celsius, duration, sentence, share } from './format.js';
+import { sentence } from './format.js';
 import { asked, complain, drawTargets, sameName, saved, where } from './forms.js';
+import { LIMITS, withUnit } from './metrics.js';
 import { store } from './store.js';
 import { Table } from './table.js';
 import { toast } from './toast.js';
 
 const form = document.getElementById('threshold-form');
+const inputs = LIMITS.map(({ key, title, symbol, factor, default: usual }) =>
+  h('label', {}, symbol ? `${title}, ${symbol} ` : `${title} `, h('input', { name: key, placeholder: usual ? usual * factor : '', autocomplete: 'off', inputmode: 'decimal' })),
+);
+form.querySelector('.trouble').before(...inputs);
 const fields = [...form.querySelectorAll('input')];
-// Units that may follow a number, as multiples of the field's own.
-const UNITS = { disk_used: { '%': 1 }, link_loss: { '%': 1 }, temperature_c: { '°c': 1, '°': 1, c: 1 }, link_rtt_s: { ms: 1, s: 1000 } };
+const limitOf = (field) => LIMITS.find((limit) => limit.key === field.name);
 
 let thresholds = [];
 // Whether somebody has typed what is not saved yet.
@@ -24,14 +28,10 @@ export async function loadThresholds() {
 
 const table = new Table(document.getElementById('thresholds'), {
   label: 'Thresholds',
-  none: 'None is set: load spikes are found by the defaults, and only failures of disks and links are reported.',
+  none: 'No thresholds are set. The defaults apply.',
   columns: [
-    { title: 'Of', value: where, cell: (one) => sentence(where(one)) },
-    { title: 'Load', cell: (one) => one.load_per_core ?? ABSENT },
-    { title: 'Disk', cell: (one) => share(one.disk_used) },
-    { title: 'Temperature', cell: (one) => celsius(one.temperature_c) },
-    { title: 'Loss', cell: (one) => share(one.link_loss) },
-    { title: 'Round trip', cell: (one) => duration(one.link_rtt_s) },
+    { title: 'Scope', value: where, cell: (one) => sentence(where(one)) },
+    ...LIMITS.map(({ key, name, title, symbol, factor }) => ({ title: title.toLowerCase() === name ? title : sentence(name), cell: (one) => withUnit(one[key] && one[key] * factor, symbol) })),
     { title: 'Set in', value: (one) => one.in_file, cell: (one) => (one.in_file ? 'settings file' : 'page or vagusctl') },
     {
       title: 'Actions',
@@ -56,7 +56,7 @@ function fill() {
   const found = thresholds.find((one) => one.scope === scope && sameName(one.target, target));
   for (const field of fields) {
     const value = found?.[field.name] ?? null;
-    field.value = value === null ? '' : Number((value * (field.dataset.factor ?? 1)).toPrecision(6));
+    field.value = value === null ? '' : Number((value * limitOf(field).factor).toPrecision(6));
   }
 }
 
@@ -81,13 +81,14 @@ async function save(values, done) {
 
 // The API's value; throws what to correct. The fields are text, since a number field drops the comma of "1,5" unseen.
 function valueOf(field) {
-  const { min, max, factor = 1 } = field.dataset;
+  const { lowest, highest, factor, symbol, units } = limitOf(field);
+  const [min, max] = [lowest * factor, highest * factor];
   const refuse = (why) => {
     field.focus();
     throw new Error(`${field.labels[0].textContent.trim()}: ${why}.`);
   };
   const [, digits, unit] = /^(\d+[.,]?\d*|[.,]\d+)\s*(\D*)$/.exec(field.value.normalize('NFKC').trim().toLowerCase()) ?? [];
-  const scale = unit === '' ? 1 : UNITS[field.name]?.[unit];
+  const scale = unit === '' || unit === symbol.toLowerCase() ? 1 : units[unit];
   if (typeof scale !== 'number') refuse(`expected a number such as 90 or 1.5, not “${field.value}”`);
   const decimal = Number(digits.replace(',', '.'));
   const grouped = Number(digits.replace(/[.,]/, ''));

@@ -177,7 +177,7 @@ class Classifier:
         trip.take(reading.rtt_s, at, self._settings)
         slow = self._slow.update(trip.high, not trip.high, at)
         loss = max((link.loss_60s or 0.0 for link in links if link.state not in NOT_CONNECTED), default=0.0)
-        excess = Excess(_above(loss, limits.link_loss), _above(reading.rtt_s, limits.link_rtt_s))
+        excess = Excess(_above(loss, limits.get("link_loss")), _above(reading.rtt_s, limits.get("link_rtt_s")))
         exceeds = self._excess.update(any(excess), not any(excess), at)
         self.figures = before._replace(
             at=at,

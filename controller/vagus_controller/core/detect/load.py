@@ -283,7 +283,7 @@ class LoadDetector:
         return surge
 
     def _settings(self, node: str) -> Load:
-        settings, enter = self._config.load, self._thresholds.of(node).load_per_core
+        settings, enter = self._config.load, self._thresholds.of(node).get("load_per_core")
         if enter is None:
             return settings
         leave = settings.exit_per_core * enter / settings.enter_per_core
@@ -308,7 +308,7 @@ class LoadDetector:
             (queued > 0.0 or level > settings.enter_per_core)
             and not surge.active
             # A threshold that somebody set means what it says.
-            and self._thresholds.of(node).load_per_core is None
+            and self._thresholds.of(node).get("load_per_core") is None
             and kinds.is_benign(report, system, _context(series, system, now))
         )
         excused = storm + (_level(queued, system) if benign else 0.0)

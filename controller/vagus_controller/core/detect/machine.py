@@ -1,6 +1,6 @@
 """What machines report of themselves that somebody should fix, whatever their load: a disk that takes no writes, too
-little voltage, heat, a network that holds packets, a device that does not answer; and a disk that fills, where a
-threshold is set.
+little voltage, heat, a network that holds packets, a device that does not answer; and a disk or sensor above its
+threshold.
 
 A network that holds packets shows at both ends of each pair. It is a finding of one node: of the one on Wi-Fi, else of
 that which has more such peers.
@@ -11,13 +11,14 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from vagus_controller.core.detect.facts.machine import FullDisk, Hot, Problem, Stalled, Throttled, Undervoltage
+from vagus_controller.core.detect.facts.machine import FullDisk, High, Hot, Problem, Stalled, Throttled, Undervoltage
 from vagus_controller.core.detect.thresholds import NO_THRESHOLDS, Thresholds
 from vagus_controller.core.detect.verdict import RANK, UNKNOWN_S, Facts, Verdict, follow
 from vagus_controller.core.fleet.node import NodeState
 from vagus_controller.records import Severity
 from vagus_controller.text import machine as text
 from vagus_protocol.messages import Report, Stalls, System
+from vagus_protocol.metrics import SENSORS
 
 # Voltage and heat come and go within seconds. Raising it joins more of these moments into one finding, which then ends
 # later.
@@ -92,12 +93,18 @@ class Machines:
     def _beyond(self, node: str, system: System, calm_s: float, now: float, *, hot: bool) -> Iterator[_Finding]:
         """What is above its threshold. `hot`: its heat is a finding already."""
         limits = self._thresholds.of(node)
-        for disk in system.disks if limits.disk_used is not None else ():
-            limit = limits.disk_used or 0.0
+        for disk in system.disks if "disk_used" in limits else ():
+            limit = limits["disk_used"]
             freed = _FREED if (node, disk.mount) in self._spells else 0.0
             if self._lasted(node, disk.mount, disk.used >= limit - freed, 0.0, now) is not None:
                 yield "full-disk", Severity.WARNING, FullDisk(disk.mount, disk.used, limit)
-        celsius, most, warn_s = system.temperature_c, limits.temperature_c, _WARM_S
+        for sensor in SENSORS if system.sensors else ():
+            value, most = system.sensors.get(sensor.name), limits.get(sensor.key, sensor.threshold)
+            if value is None or most is None:
+                continue
+            if (self._lasted(node, sensor.name, value >= most, calm_s, now) or 0.0) >= _WARM_S:
+                yield sensor.state, Severity.WARNING, High(sensor, value, most)
+        celsius, most, warn_s = system.temperature_c, limits.get("temperature_c"), _WARM_S
         if celsius is None:
             return
         if most is None:

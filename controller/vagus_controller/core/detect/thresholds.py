@@ -6,24 +6,15 @@ nothing: no traffic moves by them.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Final, NamedTuple
+from collections.abc import Callable, Mapping
+from typing import Final
 
 from vagus_controller.config import Threshold
 from vagus_controller.names import name_key
 
-
-class Limits(NamedTuple):
-    """See `config.Threshold`; None: there is none."""
-
-    load_per_core: float | None = None
-    disk_used: float | None = None
-    temperature_c: float | None = None
-    link_loss: float | None = None
-    link_rtt_s: float | None = None
-
-
-NO_LIMITS: Final = Limits()
+# By the keys of `metrics.LIMITS`.
+Limits = Mapping[str, float]
+NO_LIMITS: Final[Limits] = {}
 
 
 class Thresholds:
@@ -50,14 +41,13 @@ class Thresholds:
         """Of their links: the stricter of both ends' limits."""
         if not self._set:
             return NO_LIMITS
-        ends = zip(self.of(a), self.of(b), strict=True)
-        return Limits(*(min((each for each in pair if each is not None), default=None) for pair in ends))
+        one, other = self.of(a), self.of(b)
+        return {**one, **{key: min(value, one.get(key, value)) for key, value in other.items()}}
 
     def _find(self, node: str, site: str) -> Limits:
-        order = (("node", node), ("site", name_key(site)), ("fleet", ""))
-        tables = [table for key in order if (table := self._set.get(key)) is not None]
-        values = ([getattr(table, name) for table in tables] for name in Limits._fields)
-        return Limits(*(next((each for each in value if each is not None), None) for value in values))
+        widest_first = (("fleet", ""), ("site", name_key(site)), ("node", node))
+        tables = [self._set[scope] for scope in widest_first if scope in self._set]
+        return {key: value for table in tables for key, value in table.limits.items()}
 
 
 NO_THRESHOLDS: Final = Thresholds((), lambda _node: "")

@@ -33,6 +33,7 @@ from vagus_controller.core.incidents.report import Ending, Event, IncidentReport
 from vagus_controller.core.incidents.scopes import Cause, Key, Trouble, judge, link_of
 from vagus_controller.records import IncidentBrief, IncidentView, LedgerEntry, Refused, Severity
 from vagus_controller.text import timeline
+from vagus_protocol.metrics import SENSORS
 
 # Raising it finds more consequences before anybody is woken; lowering it tells sooner.
 SETTLE_S: Final = 5.0
@@ -67,6 +68,14 @@ _MOST_NEW: Final = 500
 _MOVES: Final = ("failover", "failback", "switchover", "adopt", "revert")
 _ACTIONS: Final = (*_MOVES, "hold", "recommend", "refuse")
 _LOUD: Final = (Severity.WARNING, Severity.CRITICAL)
+# States that a restarted controller sees again only after it has watched for a while.
+_SLOW_TO_SHOW: Final = (
+    "churning",
+    "undervoltage",
+    "thermal-throttling",
+    "high-temperature",
+    *(each.state for each in SENSORS),
+)
 
 
 class _SavedTrouble(msgspec.Struct, array_like=True):
@@ -589,10 +598,7 @@ class Incidents:
                 trouble.verdict, trouble.problems = None, told.problems
                 trouble.over = None if told.over_s is None else now - told.over_s
                 incident.take(trouble)
-                if (
-                    trouble.state in ("churning", "undervoltage", "thermal-throttling", "high-temperature")
-                    and trouble.over is None
-                ):
+                if trouble.state in _SLOW_TO_SHOW and trouble.over is None:
                     self._churned.add(trouble.key)
             if each.kept.id and incident.ended is not None and not (each.kept.state == "resolved" and incident.bad()):
                 self._ended[each.kept.id] = incident

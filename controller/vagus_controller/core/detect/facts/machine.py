@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from vagus_protocol.messages import Unread, Unwritten
+from vagus_protocol.metrics import Sensor
 
 
 class Undervoltage(NamedTuple):
@@ -17,6 +18,12 @@ class Throttled(NamedTuple):
 
 class Hot(NamedTuple):
     celsius: float
+    threshold: float
+
+
+class High(NamedTuple):
+    sensor: Sensor
+    value: float
     threshold: float
 
 
@@ -34,4 +41,4 @@ class Stalled(NamedTuple):
     wifi: str
 
 
-Problem = Unwritten | Unread | Undervoltage | Throttled | Hot | FullDisk | Stalled
+Problem = Unwritten | Unread | Undervoltage | Throttled | Hot | High | FullDisk | Stalled

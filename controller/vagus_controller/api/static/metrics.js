@@ -1,0 +1,11 @@
+// The metric registry (vagus_protocol/metrics.py), which the controller writes into the head of every page.
+
+import { ABSENT } from './format.js';
+
+export const { sensors: SENSORS, limits: LIMITS } = JSON.parse(document.querySelector('meta[name="metrics"]')?.getAttribute('content') ?? '');
+
+/** @param {number | null | undefined} value @param {string} symbol */
+export const withUnit = (value, symbol) => (value == null ? ABSENT : `${Number(value.toPrecision(6))} ${symbol}`.trim());
+
+/** @param {{symbol: string, step: number}} sensor @param {number | null | undefined} value */
+export const reading = ({ symbol, step }, value) => withUnit(value == null ? null : Math.round(value / step) * step, symbol);

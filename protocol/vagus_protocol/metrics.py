@@ -1,0 +1,259 @@
+"""The metric registry: every value that vagus charts or compares with a threshold, declared once.
+
+To add a hardware sensor, add an entry to `SENSORS`. The agent reads it, and history, charts, Prometheus, Home
+Assistant, thresholds, the page and vagusctl show it. Names and scales are stored in history: never change them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from operator import attrgetter
+from typing import Any, Final, NamedTuple, cast
+
+from vagus_protocol.messages import Report, System
+
+
+class Unit(NamedTuple):
+    """History stores a value times `scale`, as an integer. The other fields are for sensors.
+
+    `suffix` ends the name of a threshold, `long` the name in Prometheus. `step` is the smallest change that is shown.
+    `highest` bounds a threshold. `device_class` is Home Assistant's.
+    """
+
+    symbol: str
+    scale: int
+    suffix: str = ""
+    long: str = ""
+    step: float = 1
+    highest: float = 1e6
+    device_class: str = ""
+
+
+COUNT: Final = Unit("", 1)
+PER_CORE: Final = Unit("", 100)
+SHARE: Final = Unit("share", 1000)
+CORES: Final = Unit("cores", 1000)
+SECONDS: Final = Unit("s", 1_000_000)
+BYTES_PER_S: Final = Unit("B/s", 1)
+CELSIUS: Final = Unit("°C", 10, "c", "celsius", highest=150, device_class="temperature")
+RPM: Final = Unit("rpm", 1, "rpm", "rpm", step=100)
+
+
+class Hwmon(NamedTuple):
+    """`file` (a glob) of each chip in /sys/class/hwmon named `chip`. The highest value counts, divided by `per`."""
+
+    chip: str
+    file: str
+    per: int = 1
+
+
+class Sensor(NamedTuple):
+    """A value above the threshold for a minute is a warning, with `remedy`. `threshold` is the default, if any."""
+
+    name: str
+    title: str
+    unit: Unit
+    source: Hwmon
+    threshold: float | None = None
+    remedy: str = ""
+
+    @property
+    def key(self) -> str:
+        """Its threshold in the settings."""
+        return f"{self.name}_{self.unit.suffix}"
+
+    @property
+    def state(self) -> str:
+        """The state of a machine that is above the threshold."""
+        return "high-" + self.name.replace("_", "-")
+
+    def rounded(self, value: float) -> float:
+        return round(round(value / self.unit.step) * self.unit.step, 6)
+
+    def show(self, value: float) -> str:
+        return f"{self.rounded(value):g} {self.unit.symbol}"
+
+
+SENSORS: Final[tuple[Sensor, ...]] = ()
+
+
+# --- what history stores, and Prometheus scrapes -------------------------------------------------------------------
+
+# One value, or one per mount, device, interface or process. None: the machine does not have it.
+Value = float | Mapping[str, float] | None
+
+
+class Metric(NamedTuple):
+    """`source`: None for the metrics of links. `gauge`: its name in Prometheus, with `help` if `title` does not fit."""
+
+    title: str
+    unit: Unit
+    source: Callable[[Report], Value] | None = None
+    gauge: str = ""
+    help: str = ""
+
+
+def _system(read: Callable[[System], Value]) -> Callable[[Report], Value]:
+    return lambda report: None if report.system is None else read(report.system)
+
+
+def _field(path: str) -> Callable[[Report], Value]:
+    """A field of the report, by its dotted path."""
+
+    def read(report: Report) -> Value:
+        found: Any = report
+        for name in path.split("."):
+            found = None if found is None else getattr(found, name)
+        return cast("Value", found)
+
+    return read
+
+
+def _each(field: str, name: str, value: str) -> Callable[[Report], Value]:
+    return _system(lambda system: dict(map(attrgetter(name, value), getattr(system, field))))
+
+
+def _cpu(system: System) -> Value:
+    known = [part for part in (system.cpu_user, system.cpu_system) if part is not None]
+    return min(sum(known), 1.0) if known else None
+
+
+def _memory(system: System) -> Value:
+    total, available = system.memory_bytes, system.memory_available_bytes
+    return max(1.0 - available / total, 0.0) if total and available is not None else None
+
+
+def _swap(system: System) -> Value:
+    total, used = system.swap_bytes, system.swap_used_bytes
+    return min(used / total, 1.0) if total and used is not None else None
+
+
+def _throttled(system: System) -> Value:
+    flags = system.throttling
+    return flags.throttled or flags.frequency_capped or flags.soft_temp_limit if flags and flags.heat_known else None
+
+
+def _undervoltage(system: System) -> Value:
+    return system.throttling.undervoltage if system.throttling and system.throttling.voltage_known else None
+
+
+def _leads(report: Report) -> Value:
+    etcd = report.etcd
+    return etcd.leader_id == etcd.member_id if etcd and etcd.leader_id and etcd.member_id else None
+
+
+def _of_sensor(sensor: Sensor) -> Metric:
+    source = _system(lambda system: system.sensors.get(sensor.name))
+    return Metric(sensor.title, sensor.unit, source, f"vagus_node_{sensor.name}_{sensor.unit.long}")
+
+
+METRICS: Final = {
+    "load": Metric("Load average over 1 minute, per core", PER_CORE, _system(lambda each: each.load1 / each.cores)),
+    "runnable": Metric("Tasks running or waiting for a core", COUNT, _field("system.runnable")),
+    "psi_cpu": Metric(
+        "CPU pressure (PSI some, 10 s)", SHARE, _field("system.psi_cpu.some"), "vagus_node_psi_cpu_ratio"
+    ),
+    "psi_io": Metric("I/O pressure (PSI some, 10 s)", SHARE, _field("system.psi_io.some"), "vagus_node_psi_io_ratio"),
+    "psi_memory": Metric(
+        "Memory pressure (PSI some, 10 s)", SHARE, _field("system.psi_memory.some"), "vagus_node_psi_memory_ratio"
+    ),
+    "cpu": Metric("CPU usage (user and system) of all cores", SHARE, _system(_cpu), "vagus_node_cpu_ratio"),
+    "iowait": Metric("I/O wait", SHARE, _field("system.cpu_iowait"), "vagus_node_iowait_ratio"),
+    "steal": Metric(
+        "CPU time taken by the hypervisor",
+        SHARE,
+        _field("system.cpu_steal"),
+        "vagus_node_steal_ratio",
+        "CPU time taken by the hypervisor (steal)",
+    ),
+    "memory_used": Metric("Memory in use", SHARE, _system(_memory)),
+    "swap_used": Metric("Swap in use", SHARE, _system(_swap)),
+    "temperature": Metric("CPU temperature", CELSIUS, _field("system.temperature_c"), "vagus_node_temperature_celsius"),
+    "throttled": Metric(
+        "Time throttled by the firmware",
+        SHARE,
+        _system(_throttled),
+        "vagus_node_throttled",
+        "1 while the Raspberry Pi firmware throttles the CPU",
+    ),
+    "undervoltage": Metric(
+        "Time with under-voltage",
+        SHARE,
+        _system(_undervoltage),
+        "vagus_node_undervoltage",
+        "1 while the Raspberry Pi firmware reports under-voltage",
+    ),
+    **{sensor.name: _of_sensor(sensor) for sensor in SENSORS},
+    "agent_lag": Metric(
+        "Largest delay of the agent's event loop in a report interval",
+        SECONDS,
+        _field("lag_s"),
+        "vagus_node_agent_lag_seconds",
+    ),
+    "etcd_term": Metric(
+        "Raft term, which grows with each election: highest minus lowest is the number of elections",
+        COUNT,
+        _field("etcd.term"),
+        "vagus_node_etcd_term",
+        "Raft term of the member",
+    ),
+    "etcd_leads": Metric(
+        "Time as etcd leader", SHARE, _leads, "vagus_node_etcd_leads", "1 while the node's etcd member is the leader"
+    ),
+    "etcd_read": Metric(
+        "Latency of a linearizable read", SECONDS, _field("etcd.read_s"), "vagus_node_etcd_read_seconds"
+    ),
+    "disk_used": Metric("Usage of each file system", SHARE, _each("disks", "mount", "used")),
+    "disk_busy": Metric("Utilisation of each disk", SHARE, _each("disk_io", "device", "busy")),
+    "net_received": Metric(
+        "Received by each physical interface and each path", BYTES_PER_S, _each("net_io", "interface", "received_bps")
+    ),
+    "net_sent": Metric("Sent by each of them", BYTES_PER_S, _each("net_io", "interface", "sent_bps")),
+    "process": Metric("CPU usage of each configured process", CORES, _each("processes", "name", "cpu")),
+    # per PEER:PATH
+    "rtt": Metric("Round-trip time", SECONDS),
+    "jitter": Metric("Jitter", SECONDS),
+    "loss": Metric("Loss over 10 s", SHARE),
+    # per PEER
+    "direct": Metric("Time that traffic used the primary path, with a direct connection", SHARE),
+    "relayed": Metric("Time that traffic used the primary path, through a relay", SHARE),
+    "backup": Metric("Time that traffic used a backup network", SHARE),
+}
+
+
+# --- what an operator can set a threshold for ----------------------------------------------------------------------
+
+
+class Limit(NamedTuple):
+    """A key of `[[thresholds]]`, from `lowest` to `highest`. vagusctl's option and the tables' column are `name`.
+
+    People type and read the value times `factor`, in `symbol`; `units` has what else may follow the number, as
+    multiples of `symbol`.
+    """
+
+    key: str
+    name: str
+    title: str
+    lowest: float
+    highest: float
+    symbol: str = ""
+    factor: int = 1
+    units: Mapping[str, int] = {}
+    default: float | None = None
+
+
+def _limit(sensor: Sensor) -> Limit:
+    unit, name = sensor.unit, sensor.name.replace("_", " ")
+    return Limit(
+        sensor.key, name, sensor.title, unit.step, unit.highest, unit.symbol, 1, {unit.suffix: 1}, sensor.threshold
+    )
+
+
+LIMITS: Final = (
+    Limit("load_per_core", "load", "Load above usual, tasks per core", 0.01, 1000),
+    Limit("disk_used", "disk", "Disk in use", 0.01, 1, "%", 100),
+    Limit("temperature_c", "temperature", "CPU temperature", 1, 150, "°C", units={"c": 1, "°": 1}),
+    *map(_limit, SENSORS),
+    Limit("link_loss", "loss", "Packet loss of links", 0.001, 1, "%", 100),
+    Limit("link_rtt_s", "round trip", "Round trip of links", 0.001, 60, "ms", 1000, {"s": 1000}),
+)
