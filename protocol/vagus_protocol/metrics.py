@@ -74,7 +74,12 @@ class Sensor(NamedTuple):
         return f"{self.rounded(value):g} {self.unit.symbol}"
 
 
-SENSORS: Final[tuple[Sensor, ...]] = ()
+SENSORS: Final[tuple[Sensor, ...]] = (
+    # temp1 is the drive's composite temperature. Consumer drives are rated for 70 °C, and throttle above it.
+    Sensor("nvme_temperature", "NVMe temperature", CELSIUS, Hwmon("nvme", "temp1_input", 1000), 70, "cool the drive"),
+    # The fan connector of a Raspberry Pi 5.
+    Sensor("fan_speed", "Fan speed", RPM, Hwmon("pwmfan", "fan1_input")),
+)
 
 
 # --- what history stores, and Prometheus scrapes -------------------------------------------------------------------

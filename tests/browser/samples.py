@@ -362,6 +362,18 @@ def vps() -> System:
     )
 
 
+def with_sensors(name: str, **sensors: float) -> FleetView:
+    """The calm fleet, in which one node has these."""
+    still = calm()
+    nodes = tuple(
+        replace(each, report=replace(each.report, system=replace(each.report.system, sensors=sensors)))
+        if each.name == name
+        else each
+        for each in still.nodes
+    )
+    return replace(still, nodes=nodes)
+
+
 def bad_hour() -> FleetView:
     """The calm fleet with Osaka's overlay dead (its traffic moved), a relayed pair and a load spike."""
     still = calm()

@@ -12,7 +12,7 @@ from vagus_controller.history.chart_views import NodeHistory, PairHistory, Spark
 from vagus_controller.history.figures import LINK_METRICS, ROUTE_METRICS
 from vagus_controller.history.rollup import Chunk
 from vagus_controller.views import FleetView
-from vagus_protocol.metrics import METRICS
+from vagus_protocol.metrics import METRICS, SENSORS
 
 _OF = {
     "disk_used": ("/",),
@@ -26,6 +26,8 @@ _MIDDLE = {
     "load": 0.8,
     "runnable": 2.0,
     "temperature": 52.0,
+    "nvme_temperature": 41.0,
+    "fan_speed": 2900.0,
     "agent_lag": 0.004,
     "etcd_term": 7.0,
     "etcd_read": 0.004,
@@ -97,6 +99,8 @@ class Waves:
         system = next((each.report.system for each in self._fleet().nodes if each.name == node and each.report), None)
         if system is not None and system.temperature_c is None:
             keys = [key for key in keys if key not in ("temperature", "throttled", "undervoltage")]
+        lacking = {each.name for each in SENSORS} - set(system.sensors if system else ())
+        keys = [key for key in keys if key not in lacking]
         if system is not None and system.psi_cpu is None:
             keys = [key for key in keys if not key.startswith("psi_")]
         keys += [f"{name}:{of}" for name, several in _OF.items() for of in several]

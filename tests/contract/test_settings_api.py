@@ -186,6 +186,8 @@ def test_thresholds(running: Running, api: httpx.Client, ctl: Callable[..., subp
     ]
     wrong = api.put("/thresholds", json={"disk_used": 90})
     assert (wrong.status_code, wrong.json()["detail"]) == (409, "disk_used: must be between 0.01 and 1, not 90.0")
+    assert "65 °C" in ctl("thresholds", "set", "--node", "pi-osaka", "--nvme-temperature", "65c").stdout
+    assert "nvme_temperature_c = 65.0\n" in ctl("settings", "export").stdout
     assert ctl("thresholds", "set", "--node", "pi-osaka").returncode == 0
     assert ctl("thresholds", "set", "--node", "pi-osaka").returncode == 1, "there is nothing left to remove"
     assert "[[thresholds]]\ndisk_used = 0.8\n" in ctl("settings", "export").stdout

@@ -51,6 +51,7 @@ def test_every_figure_of_a_full_report() -> None:
         disk_io=(DiskIo(device="mmcblk0", busy=0.5),),
         net_io=(NetIo(interface="eth0", received_bps=2048.0, sent_bps=10.4),),
         temperature_c=48.3,
+        sensors={"nvme_temperature": 41.87, "fan_speed": 2950.0, "of_a_newer_agent": 1.0},
         throttling=Throttling(throttled=True),
         processes=(Process(name="etcd", count=1, cpu=1.5, rss_bytes=1),),
     )
@@ -78,6 +79,8 @@ def test_every_figure_of_a_full_report() -> None:
         "net_received:eth0": 2048,
         "net_sent:eth0": 10,
         "temperature": 483,
+        "nvme_temperature": 419,
+        "fan_speed": 2950,
         "throttled": 1000,
         "undervoltage": 0,
         "process:etcd": 1500,

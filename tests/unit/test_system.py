@@ -354,6 +354,20 @@ def cooler(host: Host, number: int, kind: str, state: int) -> None:
     host.put(f"sys/class/thermal/cooling_device{number}/cur_state", f"{state}\n")
 
 
+def test_a_pi_5_reports_its_hottest_nvme_drive_and_its_fan(host: Host) -> None:
+    assert host.probe().read(0.0).sensors == {}
+    for number, (chip, file, value) in enumerate(
+        (("nvme", "temp1", "41850"), ("nvme", "temp1", "38850"), ("nvme", "temp1", ""), ("pwmfan", "fan1", "0"))
+    ):
+        host.put(f"sys/class/hwmon/hwmon{number}/name", f"{chip}\n")
+        host.put(f"sys/class/hwmon/hwmon{number}/{file}_input", f"{value}\n")
+    host.put("sys/class/hwmon/hwmon0/temp2_input", "66000\n")
+    probe = host.probe()
+    assert probe.read(0.0).sensors == {"nvme_temperature": 41.85, "fan_speed": 0.0}
+    host.put("sys/class/hwmon/hwmon3/fan1_input", "2950\n")
+    assert [probe.read(now).sensors["fan_speed"] for now in (2.0, 10.0)] == [0.0, 2950.0]
+
+
 def test_a_pi_whose_kernel_has_no_get_throttled_shows_its_heat_by_its_clock(host: Host) -> None:
     """As on Raspberry Pi OS 13: what remains is the voltage monitor's alarm, and the cooling devices."""
     host.put("sys/class/hwmon/hwmon3/name", "rpi_volt\n")

@@ -93,6 +93,18 @@ def test_heat_is_reported_when_it_lasts() -> None:
     assert floor.machine() == ("", "")
 
 
+def test_a_sensor_has_its_default_threshold_or_the_one_that_is_set() -> None:
+    floor = Watched()
+    floor.figures = {"sensors": {"nvme_temperature": 73.85, "fan_speed": 8020.0, "of_a_newer_agent": 1e9}}
+    floor.run(30)
+    assert floor.machine() == ("", "")
+    floor.run(60)
+    assert floor.machine() == ("high-nvme-temperature", "NVMe temperature is 74 °C (threshold 70 °C): cool the drive")
+    floor.set(Threshold(scope="node", target="a", nvme_temperature_c=80.0, fan_speed_rpm=7000.0))
+    floor.run(90)
+    assert floor.machine() == ("high-fan-speed", "Fan speed is 8000 rpm (threshold 7000 rpm)")
+
+
 def test_a_busy_node_may_have_a_threshold_of_its_own() -> None:
     def load(*thresholds: Threshold) -> str:
         floor = Watched()

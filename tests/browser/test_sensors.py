@@ -1,0 +1,31 @@
+"""A sensor of the metric registry on the page."""
+
+from __future__ import annotations
+
+from playwright.sync_api import Page, expect
+
+from browser.board import Site
+from browser.samples import BERLIN, OSAKA, with_sensors
+from vagus_controller.config import Threshold
+
+
+def test_a_node_shows_the_sensors_that_it_has(page: Page, site: Site) -> None:
+    site.tell("fleet", with_sensors(OSAKA, nvme_temperature=41.85, fan_speed=2940.0))
+    site.open(page, f"/nodes/{OSAKA}")
+    expect(page.locator("#machine")).to_contain_text("NVMe temperature42 °CFan speed2900 rpm")
+    fan = page.locator("#charts > *", has_text="Fan speed")
+    expect(fan.locator("canvas")).to_be_visible()
+    site.open(page, f"/nodes/{BERLIN}")
+    expect(page.locator("#charts canvas").first).to_be_visible()
+    expect(fan).to_be_hidden()
+    expect(page.locator("#machine")).not_to_contain_text("Fan speed")
+
+
+def test_its_threshold_is_set_on_the_page(page: Page, site: Site) -> None:
+    site.open(page, "/settings")
+    field = page.locator("#threshold-form").get_by_label("NVMe temperature")
+    expect(field).to_have_attribute("placeholder", "70")
+    field.fill("65 °C")
+    page.keyboard.press("Enter")
+    expect(page.locator("#thresholds tbody")).to_contain_text("65 °C")
+    assert site.settings.config.thresholds == (Threshold(nvme_temperature_c=65.0),)

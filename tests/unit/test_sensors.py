@@ -1,0 +1,49 @@
+"""A sensor of the metric registry reaches Prometheus, Home Assistant and vagusctl."""
+
+from __future__ import annotations
+
+import io
+import json
+
+import msgspec
+from rich.console import Console
+
+from browser.samples import OSAKA, calm, with_sensors
+from vagus_controller.api.metrics import exposition
+from vagus_controller.config import Threshold
+from vagus_controller.ctl import tables
+from vagus_controller.views.home_assistant import retained
+
+FLEET = with_sensors(OSAKA, nvme_temperature=41.87, fan_speed=2940.0)
+
+
+def test_prometheus_has_a_series_for_the_node_that_has_it() -> None:
+    lines = exposition(FLEET, 0, 0).decode().splitlines()
+    assert [line for line in lines if line.startswith(("vagus_node_nvme", "vagus_node_fan"))] == [
+        'vagus_node_nvme_temperature_celsius{node="pi-osaka",site="osaka"} 41.9',
+        'vagus_node_fan_speed_rpm{node="pi-osaka",site="osaka"} 2940.0',
+    ]
+
+
+def test_home_assistant_gets_an_entity_that_stays_without_a_reading() -> None:
+    found, without = retained(FLEET, "ha"), retained(calm(), "ha")
+    fan, nvme = (json.loads(found[topic]) for topic in sorted(found.keys() - without.keys()))
+    assert (nvme["device_class"], nvme["unit_of_measurement"]) == ("temperature", "°C")
+    assert fan["value_template"] == "{{ value_json.get('fan_speed') }}"
+    state = json.loads(found[fan["state_topic"]])
+    assert (state["nvme_temperature"], state["fan_speed"]) == (42, 2900)
+    assert retained(calm(), "ha", found).keys() == found.keys()
+
+
+def test_vagusctl_has_a_column_once_a_node_has_it() -> None:
+    def shown(fleet) -> str:
+        console = Console(file=io.StringIO(), width=200)
+        tables.nodes(console, fleet.nodes)
+        return " ".join(console.file.getvalue().split())
+
+    assert "58 °C 42 °C 2900 rpm" in shown(FLEET)
+    assert "fan" not in shown(calm()).lower()
+
+
+def test_a_stored_threshold_names_no_sensor_that_an_earlier_release_would_refuse() -> None:
+    assert msgspec.to_builtins(Threshold(disk_used=0.9)) == {"disk_used": 0.9}
