@@ -3,16 +3,22 @@
 from __future__ import annotations
 
 import json
+import os
+import re
 import time
 from collections.abc import Iterator
 from pathlib import Path
 
+import jinja2
 import pytest
 
+import patience
 from contract.controller import Controller
-from contract.mosquitto import Mosquitto, Seen, Watcher
+from contract.mosquitto import Certificates, Mosquitto, Seen, Watcher
 from patience import PATIENCE_S
 from unit.fleet_builders import presence
+from vagus_controller import provision
+from vagus_controller.__main__ import main
 from vagus_protocol import topics
 from vagus_protocol.codec import encode
 
@@ -89,3 +95,70 @@ def test_discovery_comes_follows_and_goes(broker: Mosquitto, controller: Control
         deadline = time.monotonic() + PATIENCE_S
         while (found := kept(broker)).keys() != foreign:
             assert time.monotonic() < deadline, sorted(found)
+
+
+def bridge(**replaced: str) -> tuple[str, ...]:
+    """The manual's settings for the home's mosquitto, with what it says to replace."""
+    page = (Path(__file__).parents[2] / "docs/interfaces.md").read_text()
+    [text] = re.findall(r"^```text\n(connection vagus\n.*?)^```", page, re.MULTILINE | re.DOTALL)
+    for old, new in replaced.items():
+        text, count = re.subn(rf"(?<![a-z]){re.escape(old)}(?![a-z])", new, text)
+        assert count, old
+    return tuple(text.splitlines())
+
+
+def available(home: Mosquitto) -> bool:
+    """As Home Assistant would judge the health sensor if it started now."""
+    with Watcher(home.port) as late:
+        retained = {seen.topic: seen.payload for seen in late.drain() if seen.retained}
+    config = json.loads(retained[f"{PREFIX}/sensor/vagus_lab/health/config"])
+    value = json.loads(retained[config["availability_topic"]])
+    return jinja2.Template(config["availability_template"]).render(value_json=value) == "online"
+
+
+def test_the_manuals_bridge_brings_the_fleet_to_the_homes_broker(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """vagus' broker has the certificate, users and ACL that `provision` makes."""
+    monkeypatch.setattr(provision, "_owners", lambda *names: dict.fromkeys(names, (os.geteuid(), os.getegid())))
+    made, ca = tmp_path / "broker", tmp_path / "ca.pem"
+    broker = Mosquitto(
+        tls=Certificates(ca, made / "certificate.pem", made / "key.pem"),
+        options=(f"password_file {made}/passwords", f"acl_file {made}/acl"),
+    )
+    controller = Controller(broker, tmp_path, tls=True)
+    settings = (
+        f'mqtt.username = "controller"\nmqtt.password_file = "{tmp_path}/password"\nmqtt.ca_file = "{ca}"\n'
+        "home_assistant.enabled = true\n"
+    )
+    controller.write(f'nodes = ["a", "b"]\n{settings}')
+    assert main(["provision", "127.0.0.1", "--config", str(tmp_path / "controller.toml"), "--out", str(tmp_path)]) == 0
+    mine = {
+        "home": "lab",
+        "CONTROLLER": "brain",
+        "austin.example.org:8883": f"127.0.0.1:{broker.port}",
+        "/etc/mosquitto/vagus-ca.pem": str(ca),
+        "PASSWORD": (made / "homeassistant-password").read_text().strip(),
+    }
+    with broker, Mosquitto(options=bridge(**mine)) as home:
+        controller.start()
+        try:
+            found = until(home, *FLEET, *A, *B)
+            config = json.loads(found[f"{PREFIX}/binary_sensor/vagus_lab/node_a_online/config"])
+            patience.until(lambda: config["state_topic"] in kept(home) and available(home), lambda: controller.log)
+            # A removed node disappears there too.
+            controller.stop()
+            patience.until(lambda: not available(home), lambda: controller.log)
+            controller.write(f'nodes = ["a"]\n{settings}')
+            controller.start()
+            until(home, *FLEET, *A)
+            # A home's broker that starts with nothing fetches all of it.
+            home.kill()
+            home.start()
+            until(home, *FLEET, *A)
+            patience.until(lambda: available(home), lambda: controller.log)
+            # The broker's host dies, so nobody is left to publish the controller's last will.
+            broker.kill()
+            patience.until(lambda: not available(home), lambda: controller.log)
+        finally:
+            controller.stop(crash=True)
