@@ -158,6 +158,12 @@ class Tailscale(Section, frozen=True, kw_only=True):
     timeout_s: float = 2.0
 
 
+class Kubernetes(Section, frozen=True, kw_only=True):
+    # With one cluster, and a user that may list Nodes. Empty: the systemd credential `kubeconfig`, if there is one.
+    kubeconfig: str = ""
+    interval_s: float = 10.0
+
+
 class Check(Section, frozen=True, kw_only=True):
     """A service check from our service address: exactly one of tcp ("host:port") and http (a URL)."""
 
@@ -211,6 +217,7 @@ class Config(Section, frozen=True, kw_only=True):
     report: Report = Report()
     etcd: Etcd | None = None
     tailscale: Tailscale | None = None
+    kubernetes: Kubernetes = Kubernetes()
     checks: tuple[Check, ...] = ()
     # None: this file's peers are all, and nobody else's roster has this node.
     roster: Roster | None = None

@@ -21,6 +21,7 @@ from vagus_agent.config import (
     Check,
     Config,
     Etcd,
+    Kubernetes,
     Mqtt,
     Network,
     Path,
@@ -295,6 +296,11 @@ def _check_tailscale(tailscale: Tailscale, say: Say) -> None:
     within({"interval_s": (0.5, 300), "timeout_s": (0.1, 60)})(tailscale, say)
 
 
+def _check_kubernetes(kubernetes: Kubernetes, say: Say) -> None:
+    checks.check_absolute(kubernetes.kubeconfig, "kubeconfig", say)
+    within({"interval_s": (1, 300)})(kubernetes, say)
+
+
 def _check_check(check: Check, say: Say) -> None:
     check_name(check.name, "name", say)
     if bool(check.tcp) == bool(check.http):
@@ -354,6 +360,7 @@ _CHECKS: dict[type, settings.Check] = {
     Steering: _check_steering,
     Etcd: _check_etcd,
     Tailscale: _check_tailscale,
+    Kubernetes: _check_kubernetes,
     Check: _check_check,
     Report: _check_report,
     Roster: _check_roster,

@@ -46,6 +46,7 @@ from vagus_agent.ports.service import Ports
 from vagus_agent.probes.certificates import reported
 from vagus_agent.probes.clock import moment
 from vagus_agent.probes.etcd import EtcdProbe
+from vagus_agent.probes.kubernetes import KubernetesProbe
 from vagus_agent.probes.services import ServiceChecks
 from vagus_agent.probes.system import SystemProbe, boot_id, machine
 from vagus_agent.probes.tailscale import TailscaleProbe
@@ -157,6 +158,7 @@ class Agent:
             partial(self._complain, "conntrack", EventKind.STEERING),
         )
         self._checks = ServiceChecks(self.config.checks, self.config.addresses, self._service_changed)
+        self._kubernetes = KubernetesProbe(self.config.kubernetes)
         self._wireguard = WireGuard(self.config, self.keys.probe, self._tell_restored)
         self._keep_tunnels()
         self._watch, self._traffic = Watch(), TrafficWatch(self.config, self._links)
@@ -248,6 +250,7 @@ class Agent:
             self._watchdog_loop(),
             self._reload_loop(),
             self._checks.run(),
+            self._kubernetes.run(),
             self._certificates.run(),
             self._obstacles.run(),
             self._ports.run(lambda: etcd.latest(monotonic()) if etcd is not None else None),
@@ -503,7 +506,9 @@ class Agent:
             if (interval := rhythm.look(usual, system, member, now)) is not None:
                 seq += 1
                 payload = report.payload(self._report(seq, interval, system, member, now))
-                self._uplink.publish_report(payload)
+                # The Nodes come seldom, so they do not count for the rhythm.
+                nodes = self._kubernetes.take(now)
+                self._uplink.publish_report(payload if nodes is None else report.with_nodes(payload, nodes))
                 self._announcer.told(self._prober.links)
                 rhythm.sent(len(payload), system, member, now)
             self._status(now)

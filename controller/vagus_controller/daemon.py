@@ -62,7 +62,10 @@ from vagus_controller.settings.targets import unmatched
 from vagus_controller.timekeeper import Timekeeper, words
 from vagus_controller.views import AgentView, ChannelView, CheckView, FleetView, JoiningView, LineView, NotificationTest
 from vagus_controller.views.explain import explain_pair
+from vagus_controller.views.forecast import Forecast
+from vagus_controller.views.kubernetes import kubernetes_view
 from vagus_controller.views.snapshot import Snapshot, agent_view, summary
+from vagus_controller.views.survival import KubernetesView, SurvivalView
 from vagus_protocol import topics
 from vagus_protocol.messages import Certificate
 from vagus_runtime import certificates, logs, memory, threads
@@ -511,6 +514,13 @@ class Controller:
 
     def explain(self, pair: str) -> tuple[CheckView, ...]:
         return explain_pair(self._brain, pair, monotonic())
+
+    async def survival(self) -> SurvivalView:
+        # Every failure times every pair: too long for the event loop in a large fleet.
+        return await asyncio.to_thread(Forecast(self._brain, monotonic(), self.broker.broker).view)
+
+    def kubernetes(self) -> KubernetesView:
+        return kubernetes_view(self._brain)
 
     def switchover(self, pair: str, path: str, *, who: str, reason: str, force: bool = False) -> LedgerEntry:
         return self._commands.switchover(pair, path, monotonic(), who=who, reason=reason, force=force)

@@ -45,6 +45,8 @@ class PathOffer(Message, frozen=True, kw_only=True):
     name: Name
     metered: bool = False
     idle_interval_s: Seconds = 0.2
+    # Whether it relays between other nodes on this path.
+    relay: bool = False
 
 
 class PeerOffer(Message, frozen=True, kw_only=True):
@@ -81,6 +83,8 @@ class Presence(Payload, frozen=True, kw_only=True):
     machine: Text = ""
     # A `Card`, sealed with the node's key; of a node that takes peers from the fleet's roster.
     card: Annotated[str, Meta(max_length=8192)] = ""
+    # The peer on which the broker runs, if its settings name one.
+    broker_peer: Text = ""
 
     @property
     def is_last_will(self) -> bool:
@@ -395,6 +399,29 @@ class PodNetwork(Message, frozen=True, kw_only=True):
     links: tuple[PodLink, ...] = ()
 
 
+# The most Nodes that a report lists, and how often it repeats a list that has not changed.
+MAX_KUBERNETES_NODES: Final = 100
+KUBERNETES_REPEAT_S: Final = 30.0
+
+
+class KubernetesNode(Message, frozen=True, kw_only=True):
+    """`ready` None: Kubernetes calls it Unknown. `addresses`: its InternalIPs. `etcd`: k3s runs a member there."""
+
+    name: Text
+    ready: bool | None = None
+    addresses: Annotated[tuple[Text, ...], Meta(max_length=2)] = ()
+    pod_networks: Annotated[tuple[Text, ...], Meta(max_length=2)] = ()
+    control_plane: bool = False
+    etcd: bool = False
+
+
+class Kubernetes(Message, frozen=True, kw_only=True):
+    """The cluster's Nodes, or why the agent cannot read them."""
+
+    nodes: Annotated[tuple[KubernetesNode, ...], Meta(max_length=MAX_KUBERNETES_NODES)] = ()
+    error: Text = ""
+
+
 class Report(Payload, frozen=True, kw_only=True):
     node: Name
     session: Text
@@ -422,6 +449,8 @@ class Report(Payload, frozen=True, kw_only=True):
     certificates: tuple[Certificate, ...] = ()
     # Empty on a node without flannel.
     pods: tuple[PodNetwork, ...] = ()
+    # Only in some reports: when it has changed, and every `KUBERNETES_REPEAT_S`.
+    kubernetes: Kubernetes | None = None
 
 
 # --- event ---------------------------------------------------------------------------------------------------------

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import threading
 import time
+from functools import cached_property
 from itertools import count
 from pathlib import Path
 from typing import Any, Literal
@@ -18,6 +19,7 @@ from door import PASSWORD, door
 from patience import PATIENCE_S
 from ports import answers, free_port
 from settings_under_test import keeper
+from unit.survival_world import Homes, troubled
 from vagus_controller.api.app import create_app, serve
 from vagus_controller.api.stream import ChangeFeed
 from vagus_controller.config import Config
@@ -46,6 +48,7 @@ from vagus_controller.views import (
     Snapshot,
     Wanted,
 )
+from vagus_controller.views.survival import KubernetesView, SurvivalView
 from whole import Whole
 
 TOKEN = "a-token-for-the-browser-tests"
@@ -98,6 +101,16 @@ class Board:
 
     def agent(self, node: str) -> AgentView:
         return samples.agent(self.view, node)
+
+    @cached_property
+    def homes(self) -> Homes:
+        return troubled()
+
+    async def survival(self) -> SurvivalView:
+        return self.homes.survival()
+
+    def kubernetes(self) -> KubernetesView:
+        return self.homes.kubernetes()
 
     def explain(self, pair: str) -> tuple[CheckView, ...]:
         return samples.checks(pair)

@@ -335,7 +335,7 @@ def test_it_has_units_and_example_settings(releases: dict[str, Path]) -> None:
     assert found == {
         "systemd": {
             *("vagus-agent.service", "vagus-controller.service", "vagus-broker.service", "vagus-address@.service"),
-            *("backoff.conf", "wg-endpoints@.service", "vagus-tunnel.service"),
+            *("backoff.conf", "k3s.conf", "kubeadm.conf", "wg-endpoints@.service", "vagus-tunnel.service"),
             *("vagus-provision.path", "vagus-provision.service"),
         },
         "examples": {"agent.toml", "controller.toml", "mosquitto.conf", "mosquitto.acl", "wg-endpoints"},

@@ -1,26 +1,117 @@
-"""The cluster's Nodes, from a real kube-apiserver."""
+"""The cluster's Nodes, from a real kube-apiserver, beside what the fleet's packets say."""
 
 from __future__ import annotations
 
 import json
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
 
 from kubernetes.apiserver import ApiServer
-from kubernetes.programs import programs
-from lab.fleet_helpers import THREE
+from lab.fleet_helpers import THREE, Since, restart_agents, running, until, until_well
 from lab.harness import Lab
 
+KUBE_PROXY = "/CN=system:kube-proxy"
+READ = """
+import asyncio, pathlib, sys, msgspec
+from vagus_agent.config import Kubernetes
+from vagus_agent.probes.kubernetes import KubernetesProbe
+print(msgspec.json.encode(asyncio.run(KubernetesProbe(Kubernetes()).read(pathlib.Path(sys.argv[1])))).decode())
+"""
 
-def test_kube_proxys_identity_lists_all_nodes() -> None:
-    with Lab(THREE[:2]) as lab:
-        server = ApiServer(lab, lab["vps"])
-        for host in lab.hosts.values():
-            server.add_node(host.name, host.service, f"10.42.{host.number}.0/24")
-        server.certificate("proxy", "/CN=system:kube-proxy")
-        script = (
-            f"import ssl, urllib.request as u; c = ssl.create_default_context(cafile='{server.ca}');"
-            f"c.load_cert_chain('{server.folder}/proxy.crt', '{server.folder}/proxy.key');"
-            "print(u.urlopen('https://127.0.0.1:6443/api/v1/nodes', context=c).read().decode())"
-        )
-        listed = json.loads(lab["vps"].run(["python3", "-c", script]).stdout)
-        assert [node["metadata"]["name"] for node in listed["items"]] == ["pi1", "vps"]
-        assert (programs() / "kube-proxy").exists()
+
+@pytest.fixture(scope="module")
+def lab() -> Iterator[Lab]:
+    with running(THREE) as lab:
+        yield lab
+
+
+@pytest.fixture(scope="module")
+def server(lab: Lab) -> ApiServer:
+    server = ApiServer(lab, lab["vps"])
+    for host in lab.hosts.values():
+        roles = ["control-plane"] if host.name == "vps" else []
+        server.add_node(f"k-{host.name}", host.service, f"10.42.{host.number}.0/24", *roles)
+    return server
+
+
+def read(server: ApiServer, kubeconfig: Path) -> Any:
+    return json.loads(server.host.run([sys.executable, "-c", READ, str(kubeconfig)]).stdout)
+
+
+@pytest.mark.parametrize(("subject", "embedded"), [(KUBE_PROXY, False), ("/CN=system:kube-scheduler", True)])
+def test_the_identities_of_k3s_and_kubeadm_list_the_nodes(server: ApiServer, subject: str, embedded: bool) -> None:
+    nodes = read(server, server.kubeconfig("user", subject, embedded=embedded))["nodes"]
+    assert [each["name"] for each in nodes] == ["k-pi1", "k-pi2", "k-vps"]
+    own = {"addresses": [server.host.service], "pod_networks": [f"10.42.{server.host.number}.0/24"]}
+    assert nodes[2] == {"name": "k-vps", "ready": True, "control_plane": True, **own}
+
+
+def test_a_token_lists_the_nodes_and_a_wrong_one_is_named(server: ApiServer) -> None:
+    accounts, rbac = "/api/v1/namespaces/default/serviceaccounts", "/apis/rbac.authorization.k8s.io/v1"
+    server.api(accounts, {"metadata": {"name": "vagus"}})
+    rule = {"apiGroups": [""], "resources": ["nodes"], "verbs": ["list"]}
+    server.api(f"{rbac}/clusterroles", {"metadata": {"name": "vagus"}, "rules": [rule]})
+    binding = {"metadata": {"name": "vagus"}, "roleRef": {"kind": "ClusterRole", "name": "vagus"}}
+    subjects = [{"kind": "ServiceAccount", "name": "vagus", "namespace": "default"}]
+    server.api(f"{rbac}/clusterrolebindings", {**binding, "subjects": subjects})
+    file = server.folder / "token.kubeconfig"
+    start = f"server: {server.url}\ncertificate-authority: {server.ca}\ntoken: "
+    file.write_text(start + server.api(f"{accounts}/vagus/token", {"spec": {}})["status"]["token"])
+    until(lambda: len(read(server, file).get("nodes", ())) == 3, lambda: read(server, file))
+    file.write_text(start + "wrong")
+    assert "rejects the credentials" in read(server, file)["error"]
+
+
+def test_a_kubelets_identity_is_refused_with_a_remedy(server: ApiServer) -> None:
+    found = read(server, server.kubeconfig("kubelet", "/O=system:nodes/CN=system:node:k-vps"))
+    assert "use kube-proxy's" in found["error"]
+
+
+def test_a_long_list_is_read_in_pages_up_to_the_limit(server: ApiServer) -> None:
+    file, names = server.kubeconfig("user", KUBE_PROXY), [f"many-{number}" for number in range(98)]
+    for name in names:
+        server.add_node(name, "192.0.2.1")
+    try:
+        assert "more than 100 Nodes" in read(server, file)["error"]
+        server.api(f"/api/v1/nodes/{names.pop()}", method="DELETE")
+        assert len({each["name"] for each in read(server, file)["nodes"]}) == 100
+    finally:
+        for name in names:
+            server.api(f"/api/v1/nodes/{name}", method="DELETE")
+
+
+def test_vagus_reports_where_kubernetes_differs(lab: Lab, server: ApiServer) -> None:
+    def view() -> Any:
+        return lab.api("/api/v1/kubernetes")
+
+    def until_differs(expected: dict[str, list[str]]) -> None:
+        def found() -> dict[str, list[str]]:
+            codes = {one["name"]: [each["code"] for each in one["differences"]] for one in view()["nodes"]}
+            return {name: each for name, each in codes.items() if each}
+
+        until(lambda: view()["current"] and found() == expected, view, every_s=0.5)
+
+    assert (view()["current"], view()["nodes"]) == (False, [])
+    restart_agents(lab, "vps", settings={"kubernetes": {"kubeconfig": str(server.kubeconfig("proxy", KUBE_PROXY))}})
+    until_differs({})
+    until_well(lab)
+    assert [(one["status"], one["node"]) for one in view()["nodes"]] == [("Ready", name) for name in sorted(lab.hosts)]
+    answers = {one["name"]: one["answer"] for one in lab.api("/api/v1/survival")["scenarios"]}
+    assert answers["vps"] == "no", "it has the only API server"
+
+    since = Since(lab)
+    server.process.freeze()
+    until(lambda: "does not answer" in "".join(view()["errors"]), view, every_s=0.5)
+    assert (view()["current"], len(view()["nodes"])) == (False, 3)
+    server.process.thaw()
+
+    server.add_node("nas", "192.0.2.9")
+    lab.kill_host("pi2")
+    until_differs({"nas": ["no-agent"], "k-pi2": ["ready-but-unreachable"]})
+    assert {one["subject"] for one in since.events("kubernetes")} == {"nas", "pi2"}
+    server.set_ready("k-pi2", "Unknown")
+    until_differs({"nas": ["no-agent"]})

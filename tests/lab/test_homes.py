@@ -1,6 +1,7 @@
 """The five-node reference fleet, from its first start to the loss of Tailscale, controller, broker and VPS.
 
-One story, since each step takes away something more. bench/homes measures the times.
+One story, since each step takes away something more. Each loss must turn out as the controller predicted.
+bench/homes measures the times.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ from collections.abc import Iterable
 
 from lab.fleet_helpers import Since, fleet, holds, pairs, state, until, until_settled, until_well
 from lab.harness import EtcdWatch, TcpStream
+from lab.survival import comes_true, predicted
 from tailscale.reference import ReferenceLab
 from vagus_controller.core.incidents.lifecycle import SETTLE_S
 
@@ -23,13 +25,18 @@ def test_every_pair_has_a_backup_and_keeps_it() -> None:
         streams = [stack.enter_context(TcpStream(lab, *pair, interval_s=0.25)) for pair in (LAN, DIRECT, RELAYED)]
         etcd = stack.enter_context(EtcdWatch(lab, interval_s=1.0, timeout_s=10.0))
 
+        without_tailscale = predicted(lab, "overlay")
         lab.tailscale_dies()
         until_settled(lab, "backup")
         traffic_flows(streams, etcd)
+        comes_true(lab, without_tailscale, etcd)
+        without_home, without_vps = predicted(lab, "c"), predicted(lab, "vps", "a1--c1", "a2--c1", "b1--c1")
 
         lab.kill_controller()
         lab.kill_broker()
-        lab.router("c").reboot(down_s=1.0)
+        lab.router("c").fail()
+        comes_true(lab, without_home, etcd)
+        lab.router("c").reboot()
         lab.router("a").reboot(new_address=True)
         traffic_flows(streams, etcd)
         until_best_transports(lab)
@@ -45,7 +52,7 @@ def test_every_pair_has_a_backup_and_keeps_it() -> None:
         # By then the agents have given up on the relay.
         holds(lambda: lab.transports()[DIRECT] == "direct", 3.0, "a direct pair stays direct without the VPS")
         traffic_flows(streams[:2], etcd, ("a1", "b1"))
-        assert lab["a2"].ping(lab["b1"].service).answered
+        comes_true(lab, without_vps, etcd)
 
 
 def starts_without_an_incident(lab: ReferenceLab) -> None:

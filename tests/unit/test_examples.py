@@ -13,7 +13,7 @@ from vagus_controller.__main__ import main as controller
 
 EXAMPLES = {
     agent: {
-        *("agent.toml", "vagus-agent.service", "vagus-address@.service", "backoff.conf"),
+        *("agent.toml", "vagus-agent.service", "vagus-address@.service", "backoff.conf", "k3s.conf", "kubeadm.conf"),
         *("wg-endpoints", "wg-endpoints@.service", "vagus-tunnel.service"),
     },
     controller: {

@@ -11,7 +11,21 @@ from msgspec.structs import replace
 
 import wording
 from unit.agent_world import A, Word, World
-from vagus_agent.config import Check, Config, Etcd, Mqtt, Path, Peer, Probe, Report, Roster, Steering, Tailscale, Tunnel
+from vagus_agent.config import (
+    Check,
+    Config,
+    Etcd,
+    Kubernetes,
+    Mqtt,
+    Path,
+    Peer,
+    Probe,
+    Report,
+    Roster,
+    Steering,
+    Tailscale,
+    Tunnel,
+)
 from vagus_agent.core.prober import Prober, Send
 from vagus_agent.core.reload import plan
 from vagus_protocol.messages import EventKind, LinkState
@@ -56,6 +70,7 @@ LATER: dict[str, dict[str, Any]] = {
     "state_dir": {"state_dir": "/other"},
     "etcd": {"etcd": Etcd()},
     "tailscale": {"tailscale": Tailscale()},
+    "kubernetes": {"kubernetes": Kubernetes(interval_s=7.0)},
     "roster": {"roster": Roster(networks=(ip_network("10.99.0.0/24"),))},
     "probe.port": {"probe": Probe(port=5181)},
     "paths": {"paths": (*PATHS, Path(name="lte", interface="l0"))},

@@ -6,12 +6,14 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from math import inf
 from typing import Final, overload
 
+import msgspec
 from msgspec.structs import replace
 
 from vagus_agent.config import Config
 from vagus_agent.core.link import Link
 from vagus_agent.core.obstacles import Obstacle, told
 from vagus_agent.core.tailscale import Connection
+from vagus_agent.wireguard import peers
 from vagus_protocol import messages
 from vagus_protocol.codec import MAX_PAYLOAD, encode
 from vagus_protocol.messages import (
@@ -48,7 +50,9 @@ def birth(config: Config, session: str, boot_id: str, version: str, machine: str
         site=config.site,
         addresses=tuple(str(address) for address in config.addresses),
         paths=tuple(
-            PathOffer(name=path.name, metered=path.metered, idle_interval_s=path.idle_interval_s)
+            PathOffer(
+                name=path.name, metered=path.metered, idle_interval_s=path.idle_interval_s, relay=peers.relays(path)
+            )
             for path in config.paths
         ),
         peers=tuple(
@@ -65,6 +69,7 @@ def birth(config: Config, session: str, boot_id: str, version: str, machine: str
         etcd_member=config.etcd is not None,
         machine=machine,
         card=card,
+        broker_peer=next((broker.peer for broker in config.mqtt.brokers if broker.peer), ""),
     )
 
 
@@ -126,6 +131,12 @@ def payload(report: Report) -> bytes:
         if len(encoded := encode(each)) <= MAX_PAYLOAD:
             break
     return encoded
+
+
+def with_nodes(payload: bytes, nodes: messages.Kubernetes) -> bytes:
+    """A report's `payload` with the cluster's Nodes, if there is room for them."""
+    longer = b'%b,"kubernetes":%b}' % (payload[:-1], msgspec.json.encode(nodes))
+    return longer if len(longer) <= MAX_PAYLOAD else payload
 
 
 def _shortened(report: Report) -> Iterator[Report]:

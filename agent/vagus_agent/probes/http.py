@@ -24,10 +24,11 @@ def dropped_after(writer: asyncio.StreamWriter) -> Iterator[None]:
 
 
 async def get(
-    reader: asyncio.StreamReader, writer: asyncio.StreamWriter, host: str, target: str
+    reader: asyncio.StreamReader, writer: asyncio.StreamWriter, host: str, target: str, token: str = ""
 ) -> tuple[int, dict[str, str]]:
     """Sends the request; the status and the headers (names in lower case) of the answer."""
-    request = f"GET {target} HTTP/1.1\r\nHost: {host}\r\nUser-Agent: vagus-agent\r\nConnection: close\r\n\r\n"
+    bearer = f"Authorization: Bearer {token}\r\n" if token else ""
+    request = f"GET {target} HTTP/1.1\r\nHost: {host}\r\n{bearer}User-Agent: vagus-agent\r\nConnection: close\r\n\r\n"
     writer.write(request.encode("ascii"))
     status = 100
     # 1xx answers precede the real one.

@@ -44,6 +44,7 @@ PAGES: Final = {
     "node": Page("Node", ("/nodes/{name:str}",)),
     "pair": Page("Pair", ("/pairs/{pair:str}",)),
     "failover": Page("Failover", ("/failover",)),
+    "survival": Page("Survival", ("/survival",)),
     "incidents": Page("Incidents", ("/incidents",)),
     "incident": Page("Incident", ("/incidents/{number:int}",)),
     "events": Page("Events", ("/events",)),

@@ -59,6 +59,7 @@ from vagus_controller.views import (
     WhyView,
     is_about,
 )
+from vagus_controller.views.survival import KubernetesView, SurvivalView
 from vagus_protocol.messages import Name
 
 Problems = Callable[[], list[str]]
@@ -183,6 +184,14 @@ def api_routes(operator: Operator, history: History, changes: ChangeFeed) -> tup
     @get("/quorum", sync_to_thread=False, summary="etcd, from every member's own view")
     def quorum() -> QuorumView:
         return operator.snapshot().head.quorum
+
+    @get("/survival", summary="What would remain if the overlay, a host or a site failed now")
+    async def survival() -> SurvivalView:
+        return await operator.survival()
+
+    @get("/kubernetes", sync_to_thread=False, summary="The cluster's Nodes, and where Kubernetes and vagus differ")
+    def kubernetes() -> KubernetesView:
+        return operator.kubernetes()
 
     @get("/pauses", sync_to_thread=False, summary="Pauses in force")
     def pauses() -> tuple[PauseView, ...]:
@@ -357,7 +366,7 @@ def api_routes(operator: Operator, history: History, changes: ChangeFeed) -> tup
         return StreamResponse(changes, subscriber, catch_up, operator.snapshot, request.state.still)
 
     return (
-        *(fleet, nodes, node, agent, links, link, quorum, pauses, events, ledger, why),
+        *(fleet, nodes, node, agent, links, link, quorum, survival, kubernetes, pauses, events, ledger, why),
         *(switchover, failback, approve, plans, plan, drills, drill, pause, resume, stream),
         *(incidents, incident, acknowledge, note, resolve),
     )

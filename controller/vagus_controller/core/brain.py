@@ -26,6 +26,7 @@ from msgspec.structs import replace
 from vagus_controller.config import Config
 from vagus_controller.core.detect.certificates import Certificates
 from vagus_controller.core.detect.judgement import DEAD
+from vagus_controller.core.detect.kubernetes import Cluster
 from vagus_controller.core.detect.link import Links
 from vagus_controller.core.detect.liveness import Liveness
 from vagus_controller.core.detect.load import LoadDetector
@@ -49,7 +50,7 @@ from vagus_controller.core.moves.transaction import Plan
 from vagus_controller.core.moves.unfinished import open_trials
 from vagus_controller.core.outbox import Outbox
 from vagus_controller.records import LastDrill, Severity
-from vagus_controller.text import events, guards, pauses, policy
+from vagus_controller.text import events, guards, kubernetes, pauses, policy
 from vagus_protocol import topics
 from vagus_protocol.codec import Rejected, decode, encode
 from vagus_protocol.messages import (
@@ -119,6 +120,7 @@ class Brain:
         self.quorum = Quorum(config)
         self.load = LoadDetector(config, self._thresholds)
         self.machines = Machines(self._thresholds)
+        self.cluster = Cluster()
         self.certificates = Certificates(config.fleet, now)
         self.plans = Plans(self.failover, self, self._publish_desired, self._say_orders, outbox)
         alive = self.liveness.verdicts
@@ -266,6 +268,8 @@ class Brain:
             self.load.on_report(node, report, now)
             self.machines.on_report(node, report, now)
             self.certificates.observe(node, report.certificates, now)
+            if report.kubernetes is not None:
+                self.cluster.observe(node, report.kubernetes, now)
 
     def _on_event(self, node: str, payload: bytes, now: float) -> None:
         event = decode(payload, Event)
@@ -517,6 +521,8 @@ class Brain:
         observed = {name: state.observed for name, state in self.fleet.nodes.items() if state.observed is not None}
         alone = [ordered(name, peer) for name, each in observed.items() for peer in each.reflex]
         self._decide(now, dict.fromkeys((*self.links.judged, *self.failover.due(self.fleet), *alone)))
+        for difference, began in self.cluster.evaluate(self.fleet, self.liveness.verdicts, self.links, now):
+            self.outbox.event("controller", "kubernetes", difference.node, *kubernetes.event(difference, began=began))
         for text in self.quorum.take_news():
             self.outbox.event("controller", "quorum", self.config.fleet, text, Severity.INFO)
         self.outbox.verdicts(

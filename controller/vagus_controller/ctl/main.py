@@ -15,7 +15,7 @@ from urllib.parse import quote
 import typer
 from rich.console import Console
 
-from vagus_controller.ctl import complete, incident_tables, tables
+from vagus_controller.ctl import complete, incident_tables, survival_tables, tables
 from vagus_controller.ctl import watch as watching
 from vagus_controller.ctl.accounts import secret_line, tokens, users
 from vagus_controller.ctl.client import NOT_ALLOWED, Client, CtlError, decode
@@ -56,6 +56,7 @@ from vagus_controller.views import (
     QuorumView,
     WhyView,
 )
+from vagus_controller.views.survival import KubernetesView, SurvivalView
 from vagus_protocol import __version__
 from vagus_runtime.settings import ConfigError, read_line
 from vagus_runtime.text import trimmed
@@ -243,6 +244,18 @@ def quorum(context: typer.Context, json: Json = False) -> None:
     """etcd, as each of its members sees it."""
     data = _client(context).ask("GET", "/quorum")
     show(json, data, QuorumView, tables.quorum)
+
+
+@app.command()
+def survival(context: typer.Context, json: Json = False) -> None:
+    """Would it survive the loss of Tailscale, a VPS or a home?"""
+    show(json, _client(context).ask("GET", "/survival"), SurvivalView, survival_tables.survival)
+
+
+@app.command()
+def kubernetes(context: typer.Context, json: Json = False) -> None:
+    """The cluster's Nodes, beside what vagus sees of them."""
+    show(json, _client(context).ask("GET", "/kubernetes"), KubernetesView, survival_tables.kubernetes)
 
 
 @app.command()

@@ -206,6 +206,10 @@ def start() -> list[str]:
     for unit in ("vagus-agent.service", "vagus-address@.service", "vagus-tunnel.service"):
         with open(os.path.join(UNITS, unit), "w", encoding="utf-8") as file:
             file.write(run([AGENT, "example", unit]))
+    if os.path.isdir("/var/lib/rancher/k3s/server"):
+        os.makedirs(f"{UNITS}/vagus-agent.service.d", exist_ok=True)
+        with open(f"{UNITS}/vagus-agent.service.d/k3s.conf", "w", encoding="utf-8") as file:
+            file.write(run([AGENT, "example", "k3s.conf"]))
     run(["systemctl", "daemon-reload"])
     for unit in (*(f"vagus-address@{address}.service" for address in addresses), "vagus-tunnel.service"):
         run(["systemctl", "enable", "--now", unit])

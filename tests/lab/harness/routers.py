@@ -113,9 +113,13 @@ class Router(Namespace):
             rule = f"oifname wan0 ip saddr {address} udp sport {source} masquerade to :{port}"
             nat.run(["nft", f"insert rule inet home postrouting {rule}"])
 
+    def fail(self) -> None:
+        """Forwards nothing until `reboot`."""
+        self.run(["nft", "add rule inet home power drop"])
+
     def reboot(self, *, new_address: bool = False, down_s: float = 0.0) -> float:
         """Forwards nothing for `down_s` and forgets every connection. Returns the monotonic time when it is back."""
-        self.run(["nft", "add rule inet home power drop"])
+        self.fail()
         time.sleep(down_s)
         if new_address:
             self.public = str(ip_address(self.public) + 1)

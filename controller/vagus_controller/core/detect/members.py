@@ -218,19 +218,19 @@ def unmoved(fleet: Fleet, listed: Sequence[EtcdMember], paths: Mapping[str, str]
     """That members talk to each other by addresses that only one path carries. `paths`: that of a member, by its id."""
     moved = {each for state in fleet.nodes.values() if state.presence is not None for each in state.presence.addresses}
     # An agent of release 0.1 does not tell.
-    tailscales = {each for member in listed for each in _hosts(member) if _is_tailscales(each)} - moved
-    used = tailscales | {each for member in listed if member.id in paths for each in _hosts(member)} - moved
+    tailscales = {each for member in listed for each in hosts(member) if is_tailscales(each)} - moved
+    used = tailscales | {each for member in listed if member.id in paths for each in hosts(member)} - moved
     if not used or len(listed) < 2:
         return []
     names = sorted({paths[member.id] for member in listed if member.id in paths})
     return [Unmoved(tuple(sorted(used)), () if used == tailscales else tuple(names))]
 
 
-def _hosts(member: EtcdMember) -> list[str]:
+def hosts(member: EtcdMember) -> list[str]:
     return [url.partition("//")[2].rpartition(":")[0].strip("[]") for url in member.peer_urls]
 
 
-def _is_tailscales(host: str) -> bool:
+def is_tailscales(host: str) -> bool:
     """False also for a name: nobody here can look it up."""
     try:
         return any(ip_address(host) in network for network in _TAILSCALES)

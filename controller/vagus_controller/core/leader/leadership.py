@@ -54,6 +54,11 @@ class Leadership:
     def reason(self) -> str:
         return text.describe(self.grounds)
 
+    @property
+    def running(self) -> list[str]:
+        """The names of all controllers that are online, this one first."""
+        return [self.name, *(name for name, other in self._others.items() if other.online and name != self.name)]
+
     def saw_epoch(self, epoch: int) -> None:
         """An epoch stands in a signed desired or on our own disk."""
         self._seen = max(self._seen, epoch)

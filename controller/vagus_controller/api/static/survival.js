@@ -1,0 +1,100 @@
+// Would it survive? One card for each failure, and the cluster's Nodes. The controller writes all sentences.
+
+import { call } from './api.js';
+import { h, icon, redraw } from './dom.js';
+import { ABSENT } from './format.js';
+import { page } from './shell.js';
+import { drawSoon } from './store.js';
+import { Table } from './table.js';
+
+const EVERY_MS = 5000;
+
+/** @param {string} id */
+const place = (id) => /** @type {HTMLElement} */ (document.getElementById(id));
+
+/** @type {Api.SurvivalView | null} */
+let survival = null;
+/** @type {Api.KubernetesView | null} */
+let kubernetes = null;
+let trouble = '';
+let loading = false;
+
+async function load() {
+  if (loading || document.hidden) return;
+  loading = true;
+  try {
+    [survival, kubernetes] = await Promise.all([call('GET', '/survival'), call('GET', '/kubernetes')]);
+    trouble = '';
+  } catch (error) {
+    trouble = /** @type {Error} */ (error).message;
+  }
+  loading = false;
+  drawSoon();
+}
+
+// Commands and settings stand between backticks.
+/** @param {string} sentence */
+const withCode = (sentence) => sentence.split('`').map((part, at) => (at % 2 ? h('code', {}, part) : part));
+
+/** @param {Api.RiskView[]} risks */
+function riskList(risks) {
+  if (!risks.length) return null;
+  const lines = risks.map((risk) => h('li', {}, icon(risk.severity, risk.severity), h('p', {}, risk.text, h('span.muted', {}, withCode(risk.remedy)))));
+  return h('ul.risks', {}, lines);
+}
+
+/** @param {string} name @param {Api.RemainingView | null} left */
+function fact(name, left) {
+  const marked = left && left.severity !== 'ok';
+  return h('div', {}, h('dt', {}, name), h(marked ? `dd.text-${left.severity}` : 'dd', {}, left?.text ?? ABSENT));
+}
+
+/** @param {Api.ScenarioView} scenario */
+function card(scenario) {
+  const { severity } = scenario;
+  return h(
+    'section.card',
+    { 'data-key': `${scenario.kind} ${scenario.name}`, 'aria-label': scenario.title },
+    h('div.card-head', {}, h('h2', {}, scenario.title), h(`p.status-line.text-${severity}`, {}, icon(severity, severity), scenario.verdict)),
+    h('dl.facts', {}, fact('Pairs left', scenario.pairs), fact('Pod pairs left', scenario.pods), fact('Quorum', scenario.quorum)),
+    riskList(scenario.risks),
+  );
+}
+
+/** @type {{title: string, cell: (node: Api.KubernetesNodeView) => unknown}[]} */
+const columns = [
+  {
+    title: 'Node',
+    cell: ({ name, node, severity }) => h('span.status-line', {}, icon(severity, severity), node ? h('a', { href: `/nodes/${encodeURIComponent(node)}` }, name) : name),
+  },
+  { title: 'Kubernetes', cell: (node) => node.status },
+  { title: 'vagus', cell: (node) => node.seen },
+  { title: 'Address', cell: (node) => node.addresses.join(' ') || ABSENT },
+  { title: 'Pod network', cell: (node) => node.pod_networks.join(' ') || ABSENT },
+];
+const nodes = new Table(place('cluster'), {
+  label: 'Kubernetes Nodes',
+  none: '',
+  columns,
+  key: (/** @type {Api.KubernetesNodeView} */ node) => node.name,
+  below: (/** @type {Api.KubernetesNodeView} */ node) => riskList(node.differences),
+});
+
+function draw() {
+  place('trouble').textContent = trouble;
+  place('trouble').hidden = trouble === '';
+  if (!survival || !kubernetes) return;
+  const [{ severity, summary, scenarios, notes }, cluster] = [survival, kubernetes];
+  redraw(place('answer'), [survival], () => [h(`p.note.${severity}`, {}, icon(severity, severity, 20), summary)]);
+  redraw(place('scenarios'), [survival], () => scenarios.map(card));
+  redraw(place('notes'), [survival], () => notes.map((note) => h('li', {}, note)));
+  redraw(place('kubernetes'), [cluster], () => [
+    h('p.status-line', {}, icon(cluster.severity, cluster.severity), h('span', {}, withCode(cluster.summary))),
+    ...cluster.errors.map((error) => h('p.muted', {}, withCode(error))),
+  ]);
+  nodes.show(cluster.nodes);
+}
+
+setInterval(load, EVERY_MS);
+document.addEventListener('visibilitychange', load);
+page({ draw, opened: load, title: null });

@@ -1,0 +1,158 @@
+"""What Kubernetes says of its Nodes, held against what packets say. One cluster per fleet."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from ipaddress import ip_network
+from typing import Final, NamedTuple
+
+from vagus_controller.core.detect.facts.kubernetes import Difference, Kind
+from vagus_controller.core.detect.facts.liveness import State
+from vagus_controller.core.detect.link import Links
+from vagus_controller.core.detect.members import is_tailscales
+from vagus_controller.core.detect.verdict import Verdict
+from vagus_controller.core.fleet.fleet import Fleet
+from vagus_protocol.messages import KUBERNETES_REPEAT_S, Kubernetes, KubernetesNode
+
+_EVERY_S: Final = 2.0
+# A difference counts after this long, since a failover takes a moment. A Node that comes or goes is noticed at the
+# agent's next reading.
+_HOLD_S: Final = 4.0
+_LONG_HOLD_S: Final = {Kind.STALE_ROUTE: 30.0, Kind.MISSING_ROUTE: 20.0, Kind.NOT_READY: 30.0}
+
+_Key = tuple[Kind, str]
+
+
+class _Heard(NamedTuple):
+    said: Kubernetes
+    at: float
+
+
+class Cluster:
+    """`nodes`: as `reader` read them last, by the name of their agent or, without one, their own. They stay when nobody
+    can read them any more; `current` is then false, and `errors` has each agent's reason."""
+
+    def __init__(self) -> None:
+        self.nodes: dict[str, KubernetesNode] = {}
+        self.reader = ""
+        self.current = False
+        self.errors: dict[str, str] = {}
+        self.differences: list[Difference] = []
+        self._heard: dict[str, _Heard] = {}
+        self._since: dict[_Key, float] = {}
+        self._due = 0.0
+
+    def observe(self, node: str, said: Kubernetes, now: float) -> None:
+        self._heard[node] = _Heard(said, now)
+
+    def evaluate(
+        self, fleet: Fleet, liveness: Mapping[str, Verdict], links: Links, now: float
+    ) -> list[tuple[Difference, bool]]:
+        """The differences that began (True) or ended since the last call."""
+        if not self._heard or now < self._due:
+            return []
+        self._due = now + _EVERY_S
+        fresh = {
+            name: heard.said
+            for name, heard in sorted(self._heard.items())
+            if fleet.is_fresh(fleet.nodes[name], now)
+            and now - heard.at <= 3 * (KUBERNETES_REPEAT_S + fleet.interval(name))
+        }
+        self.errors = {name: said.error for name, said in fresh.items() if said.error}
+        reader = next((name for name, said in fresh.items() if not said.error), None)
+        self.current = reader is not None
+        if reader is None:
+            self.differences, self._since = [], {}
+            return []
+        self.reader, self.nodes = reader, _by_agent(fleet, fresh[reader].nodes)
+        found = [*self._compare(fleet, liveness, _cut_pairs(fleet, links, now)), *self._compare_pods(fleet, now)]
+        self._since = {_key(each): self._since.get(_key(each), now) for each in found}
+        before = {_key(each): each for each in self.differences}
+        self.differences = [
+            each for each in found if now - self._since[_key(each)] >= _LONG_HOLD_S.get(each.kind, _HOLD_S)
+        ]
+        began = [(each, True) for each in self.differences if before.pop(_key(each), None) is None]
+        return [*began, *((each, False) for each in before.values())]
+
+    def _compare(
+        self, fleet: Fleet, liveness: Mapping[str, Verdict], cut: Mapping[str, list[str]]
+    ) -> Iterator[Difference]:
+        for name, node in self.nodes.items():
+            state = liveness[name].state if name in liveness else State.UNKNOWN
+            if name not in fleet.nodes:
+                yield Difference(Kind.NO_AGENT, name)
+            elif node.ready and state == State.DOWN:
+                yield Difference(Kind.UNREACHABLE, name)
+            elif node.ready and (peers := [peer for peer in cut.get(name, ()) if peer in self.nodes]):
+                yield Difference(Kind.UNREACHABLE, name, tuple(peers))
+            elif not node.ready and state == State.FRESH:
+                yield Difference(Kind.NOT_READY, name)
+            if addresses := unprotected(fleet, name, node):
+                yield Difference(Kind.UNPROTECTED, name, addresses)
+
+    def _compare_pods(self, fleet: Fleet, now: float) -> Iterator[Difference]:
+        owned = {_canonical(each) for node in self.nodes.values() for each in node.pod_networks}
+        ready = {name for name, node in self.nodes.items() if node.ready}
+        reporting = {name for name in self.nodes if name in fleet.nodes and fleet.is_fresh(fleet.nodes[name], now)}
+        for name in sorted(reporting):
+            report = fleet.nodes[name].report
+            links = [link for network in (report.pods if report else ()) for link in network.links]
+            routed = [link for link in links if link.state != "no-route"]
+            found = {
+                Kind.PODS_UNREACHABLE: {each.peer for each in links if each.state == "down"} & ready & reporting,
+                Kind.MISSING_ROUTE: {each.peer for each in links if each.state == "no-route"} & ready,
+                Kind.STALE_ROUTE: {each.subnet for each in routed if owned and _canonical(each.subnet) not in owned},
+            }
+            yield from (Difference(kind, name, tuple(sorted(each))) for kind, each in found.items() if each)
+
+
+def unprotected(fleet: Fleet, name: str, node: KubernetesNode) -> tuple[str, ...]:
+    """The Node's Tailscale addresses that its agent does not move to a backup."""
+    state = fleet.nodes.get(name)
+    if state is None or state.presence is None or not state.presence.addresses:
+        return ()
+    return tuple(each for each in node.addresses if is_tailscales(each) and each not in state.presence.addresses)
+
+
+def _key(difference: Difference) -> _Key:
+    return difference.kind, difference.node
+
+
+def _by_agent(fleet: Fleet, nodes: Iterable[KubernetesNode]) -> dict[str, KubernetesNode]:
+    """An agent belongs to the Node with its address, else to the one with its name."""
+    owners = {
+        address: name for name, state in fleet.nodes.items() if state.presence for address in state.presence.addresses
+    }
+    found: dict[str, KubernetesNode] = {}
+    # Of two Nodes with one address, the one that is not Ready is left over from before a change of name.
+    for node in sorted(nodes, key=lambda each: (not each.ready, owners.keys().isdisjoint(each.addresses))):
+        names = (*(owners.get(address, "") for address in node.addresses), node.name, node.name.partition(".")[0])
+        agent = next((name for name in names if name in fleet.nodes and name not in found), None)
+        found[agent or (f"node/{node.name}" if node.name in fleet.nodes else node.name)] = node
+    return dict(sorted(found.items()))
+
+
+def _cut_pairs(fleet: Fleet, links: Links, now: float) -> dict[str, list[str]]:
+    """Node → the peers with which it has no usable path, although both report."""
+    found: dict[str, list[str]] = {}
+    for pair in links.dead():
+        reporting = all(name in fleet.nodes and fleet.is_fresh(fleet.nodes[name], now) for name in pair)
+        if reporting and all(
+            links.judge(fleet, pair, path, now).unusable for path in _in_use(fleet, pair) or fleet.paths_of(pair)
+        ):
+            for name, peer in (pair, pair[::-1]):
+                found.setdefault(name, []).append(peer)
+    return found
+
+
+def _in_use(fleet: Fleet, pair: tuple[str, str]) -> set[str]:
+    """The paths that the ends' kernels use."""
+    observed = ((fleet.nodes[name].observed, peer) for name, peer in (pair, pair[::-1]))
+    return {each.paths.get(peer, "") for each, peer in observed if each is not None} - {""}
+
+
+def _canonical(network: str) -> str:
+    try:
+        return str(ip_network(network, strict=False))
+    except ValueError:
+        return network

@@ -1,0 +1,158 @@
+"""What the brain knows now, as the plain data from which `survival.py` predicts."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from ipaddress import ip_address
+
+from vagus_controller.core import survival
+from vagus_controller.core.brain import Brain
+from vagus_controller.core.detect.facts.liveness import State
+from vagus_controller.core.detect.judgement import Condition
+from vagus_controller.core.detect.kubernetes import unprotected
+from vagus_controller.core.detect.members import hosts, is_tailscales
+from vagus_controller.core.failover.guards import Context, Guard, Name, guards
+from vagus_controller.core.fleet.fleet import Fleet, Pair
+from vagus_controller.core.fleet.node import NodeState
+from vagus_protocol.messages import PodLink
+
+
+def gather(brain: Brain, now: float, broker: str) -> survival.Evidence:
+    """`broker`: host:port of the controller's own connection."""
+    fleet = brain.fleet
+    context = brain.failover.context(fleet, brain.situation(now), now)
+    relaying: dict[str, set[str]] = {name: {path for _, path in brain.links.relayed_by(name)} for name in fleet.nodes}
+    pairs = [pair for pair in fleet.pairs() if all(name in fleet.nodes for name in pair)]
+    pods = {name: _pod_links(state) for name, state in fleet.nodes.items()}
+    broker_node = _broker_node(fleet)
+    # Ansible names a controller after its host.
+    named = [name.removesuffix("-controller") for name in brain.leadership.running]
+    controllers = [name if name in fleet.nodes else "" for name in named]
+    if _is_loopback(_host(broker)):
+        controllers[0] = broker_node or controllers[0]
+        broker_node = controllers[0]
+    return survival.Evidence(
+        nodes={name: _node(brain, state, relaying[name], now) for name, state in fleet.nodes.items()},
+        pairs={pair: _connection(brain, context, pair, pods) for pair in pairs},
+        members=tuple(_members(brain, now)),
+        broker=broker_node,
+        controllers=tuple(controllers),
+    )
+
+
+def _primary(state: NodeState) -> str:
+    return state.presence.paths[0].name if state.presence is not None and state.presence.paths else ""
+
+
+def _node(brain: Brain, state: NodeState, relaying: Collection[str], now: float) -> survival.Node:
+    presence, report = state.presence, state.report
+    if presence is None or report is None:
+        return survival.Node(site=state.site, reports=False)
+    listed = brain.cluster.nodes.get(state.name)
+    broker = _host(report.broker)
+    return survival.Node(
+        site=state.site,
+        reports=not state.said_goodbye and now - (state.report_at or 0.0) <= brain.fleet.silent_after(state),
+        reflex=presence.reflex,
+        # Older agents do not offer it: that they relay shows.
+        relays=frozenset({offer.name for offer in presence.paths if offer.relay}.union(relaying)),
+        broker_path=_primary(state) if is_tailscales(broker) else "",
+        cluster_path=_primary(state) if listed and unprotected(brain.fleet, state.name, listed) else "",
+        runs_api_server=listed is not None and listed.control_plane,
+        pod_risks=frozenset(risk for network in report.pods for risk in network.risks),
+    )
+
+
+def _pod_links(state: NodeState) -> dict[str, list[PodLink]] | None:
+    """By peer; None without a pod network."""
+    if state.report is None or not state.report.pods:
+        return None
+    found: dict[str, list[PodLink]] = {}
+    for network in state.report.pods:
+        for link in network.links:
+            found.setdefault(link.peer, []).append(link)
+    return found
+
+
+def _connection(
+    brain: Brain, context: Context, pair: Pair, pods: dict[str, dict[str, list[PodLink]] | None]
+) -> survival.Connection:
+    fleet = brain.fleet
+    candidates = brain.failover.candidates(fleet, pair, context.now).values()
+    relays = {each.link.path: frozenset(each.link.connection.relays) & fleet.nodes.keys() for each in candidates}
+    links = []
+    for each in candidates:
+        # Tailscale that sends through the backup depends on the backup's relay.
+        through = relays.values() if each.link.condition is Condition.RIDING_BACKUP else [relays[each.link.path]]
+        link = survival.Link(
+            path=each.link.path, proven=each.proven, unusable=each.link.unusable, relays=frozenset().union(*through)
+        )
+        links.append(link)
+    ends = [known.get(peer, ()) for name, peer in (pair, pair[::-1]) if (known := pods[name]) is not None]
+    return survival.Connection(
+        links=tuple(links),
+        in_use=brain.failover.intent(fleet, pair).path,
+        held=context.settings.mode != "auto" or blocker(context, pair) is not None,
+        pods=all(end and all(link.state == "up" for link in end) for end in ends) if len(ends) == 2 else None,
+    )
+
+
+def blocker(context: Context, pair: Pair) -> Guard | None:
+    """The guard that would keep the pair on a dead path. Flap damping never does."""
+    return next((each for each in guards(context, pair, None) if each.blocks and each.name is not Name.FLAPS), None)
+
+
+def _members(brain: Brain, now: float) -> Iterator[survival.Member]:
+    """As etcd lists them; where no agent monitors etcd, as k3s labels its Nodes."""
+    fleet, voters = brain.fleet, brain.quorum.findings.voters
+    for voter in voters:
+        works = {"reads": True, "electing": True, "failing": False, "unheard": None}[voter.standing]
+        yield survival.Member(name=voter.name, works=works, path=_only_path(brain, voter.name) if voter.node else "")
+    for name, node in brain.cluster.nodes.items() if not voters else ():
+        if node.etcd:
+            state, verdict = fleet.nodes.get(name), brain.liveness.verdicts.get(name)
+            down = verdict is not None and verdict.state == State.DOWN
+            works = False if down else True if node.ready and state and fleet.is_fresh(state, now) else None
+            path = _primary(state) if state is not None and unprotected(fleet, name, node) else ""
+            yield survival.Member(name=name, works=works, path=path)
+
+
+def _only_path(brain: Brain, name: str) -> str:
+    """The only path that carries the peer address of the node's member."""
+    fleet, voters = brain.fleet, brain.quorum.findings.voters
+    views = {voter.name: voter.etcd for voter in voters if voter.etcd is not None}
+    if name not in views or len(voters) < 2:
+        return ""
+    moved = _service_addresses(fleet, name)
+    for member in (each for view in views.values() for each in view.members if each.id == views[name].member_id):
+        used = set(hosts(member)) - moved
+        if used and member.path:
+            return member.path
+        if any(map(is_tailscales, used)):
+            return _primary(fleet.nodes[name])
+    return ""
+
+
+def _service_addresses(fleet: Fleet, name: str) -> set[str]:
+    presence = fleet.nodes[name].presence
+    return set(presence.addresses if presence is not None else ())
+
+
+def _broker_node(fleet: Fleet) -> str:
+    """The node whose agent connects over loopback; else the one that agents name, or whose address they use."""
+    used = {name: _host(state.report.broker) for name, state in fleet.nodes.items() if state.report is not None}
+    found = [name for name, host in used.items() if _is_loopback(host)]
+    found += [state.presence.broker_peer for state in fleet.nodes.values() if state.presence is not None]
+    found += [name for name in fleet.nodes if not _service_addresses(fleet, name).isdisjoint(used.values())]
+    return next((name for name in found if name in fleet.nodes), "")
+
+
+def _host(broker: str) -> str:
+    return broker.rpartition(":")[0]
+
+
+def _is_loopback(host: str) -> bool:
+    try:
+        return ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"

@@ -1,0 +1,53 @@
+"""The cluster's Nodes beside vagus' own view of them."""
+
+from __future__ import annotations
+
+from typing import Final, Literal
+
+from vagus_controller.core.brain import Brain
+from vagus_controller.core.detect.verdict import RANK
+from vagus_controller.records import Severity
+from vagus_controller.text import kubernetes as text
+from vagus_controller.views.survival import KubernetesNodeView, KubernetesView, RiskView
+
+_STATUS: Final[dict[bool | None, Literal["Ready", "NotReady", "Unknown"]]] = {
+    True: "Ready",
+    False: "NotReady",
+    None: "Unknown",
+}
+
+
+def kubernetes_view(brain: Brain) -> KubernetesView:
+    cluster = brain.cluster
+    nodes = tuple(_node(brain, name) for name in cluster.nodes)
+    errors = tuple(f"{name}: {error}" for name, error in cluster.errors.items())
+    if cluster.current:
+        summary = text.summary(sum(each.status == "Ready" for each in nodes), len(nodes), cluster.differences)
+        severity = max((each.severity for each in nodes), key=RANK.index, default=Severity.OK)
+    elif nodes or errors:
+        summary, severity = text.unreadable(len(nodes)), Severity.WARNING
+    else:
+        summary, severity = text.NOT_READ, Severity.INFO
+    return KubernetesView(summary=summary, severity=severity, current=cluster.current, nodes=nodes, errors=errors)
+
+
+def _node(brain: Brain, name: str) -> KubernetesNodeView:
+    node, verdict = brain.cluster.nodes[name], brain.liveness.verdicts.get(name)
+    liveness = verdict.state if verdict is not None else ""
+    differences = tuple(
+        RiskView(code=each.kind, severity=each.severity, text=f"{text.describe(each)}.", remedy=text.remedy(each))
+        for each in brain.cluster.differences
+        if each.node == name
+    )
+    plain = Severity.OK if node.ready else Severity.WARNING
+    return KubernetesNodeView(
+        name=node.name,
+        status=_STATUS[node.ready],
+        node=name if verdict is not None else "",
+        liveness=liveness,
+        seen=text.seen(liveness),
+        addresses=node.addresses,
+        pod_networks=node.pod_networks,
+        severity=max((plain, *(each.severity for each in differences)), key=RANK.index),
+        differences=differences,
+    )

@@ -1,0 +1,33 @@
+"""The page that says whether the fleet would survive."""
+
+from __future__ import annotations
+
+from playwright.sync_api import Page, expect
+
+from browser.axe import serious
+from browser.board import HIDE, Board, Site
+from browser.samples import HOSTILE
+from unit.survival_world import Homes
+from vagus_protocol.messages import KubernetesNode
+
+
+def test_it_shows_each_failure_with_its_remedy_and_follows_the_fleet(page: Page, site: Site, board: Board) -> None:
+    site.open(page, "/survival")
+    expect(page.locator("#answer")).to_contain_text("Partly.")
+    tailscale = page.get_by_role("region", name="Tailscale fails")
+    expect(tailscale.locator("dd")).to_have_text(["9 of 10", "4 of 10", "kept, 3 of 3"])
+    expect(tailscale.locator("code").first).to_have_text("vagusctl why a2--b1")
+    expect(page.locator("#cluster tbody", has_text="nas")).to_contain_text("no agent")
+    assert serious(page) == []
+    page.set_viewport_size({"width": 360, "height": 740})
+    page.emulate_media(color_scheme="dark")
+    assert page.evaluate("document.documentElement.scrollWidth") <= 360
+    assert serious(page, "color-contrast") == []
+
+    homes = Homes()
+    homes.nodes["odd"] = KubernetesNode(name=HOSTILE)
+    board.homes = homes.run()
+    page.evaluate(HIDE, False)
+    expect(page.locator("#answer")).to_contain_text("Yes.")
+    expect(page.locator("#cluster")).to_contain_text("<script>")
+    assert page.locator("body img:not(.mark), body script").count() == 0

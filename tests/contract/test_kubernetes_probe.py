@@ -1,0 +1,125 @@
+"""The agent's reading of Nodes, with files and servers that are wrong. tests/kubernetes has the real API server."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import ssl
+from pathlib import Path
+
+import pytest
+
+from contract.tls_server import issue
+from unit import fleet_builders as build
+from vagus_agent import config
+from vagus_agent.core import report
+from vagus_agent.probes import kubernetes
+from vagus_protocol.codec import MAX_PAYLOAD, decode
+from vagus_protocol.messages import KUBERNETES_REPEAT_S, Kubernetes, KubernetesNode, Report
+
+OK = b"HTTP/1.1 200 OK\r\n\r\n"
+NODE = {"metadata": {"name": "pi"}, "status": {"conditions": [{"type": "Ready", "status": "False"}]}}
+ONE_NODE = OK + json.dumps({"metadata": {}, "items": [NODE]}).encode()
+# As k3s writes it: the files that it names are for root alone.
+K3S = """clusters:
+- cluster:
+    server: https://127.0.0.1:PORT
+    certificate-authority: /var/lib/rancher/k3s/agent/server-ca.crt
+users:
+- name: user
+  user:
+    client-certificate: /var/lib/rancher/k3s/agent/client-kube-proxy.crt
+    client-key: "/var/lib/rancher/k3s/agent/client-kube-proxy.key"
+"""
+
+
+@pytest.fixture(scope="module")
+def credentials(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    folder = tmp_path_factory.mktemp("credentials")
+    issue(folder, "server-ca", 1, ca=True)
+    for name in ("client-kube-proxy", "server"):
+        issue(folder, name, 1, "server-ca")
+    return folder
+
+
+@pytest.fixture
+def probe(credentials: Path, monkeypatch: pytest.MonkeyPatch) -> kubernetes.KubernetesProbe:
+    (credentials / "kubeconfig").touch()
+    monkeypatch.setenv("CREDENTIALS_DIRECTORY", str(credentials))
+    return kubernetes.KubernetesProbe(config.Kubernetes())
+
+
+def first_report(probe: kubernetes.KubernetesProbe, folder: Path, kubeconfig: str, answer: bytes) -> Kubernetes:
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        try:
+            await reader.readuntil(b"\r\n\r\n")
+            writer.write(answer)
+            await (writer.drain() if answer else reader.read())
+        finally:
+            writer.close()
+
+    async def run() -> Kubernetes:
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        context.load_cert_chain(folder / "server.crt", folder / "server.key")
+        async with await asyncio.start_server(serve, "127.0.0.1", 0, ssl=context) as server, asyncio.timeout(60):
+            (folder / "kubeconfig").write_text(kubeconfig.replace("PORT", str(server.sockets[0].getsockname()[1])))
+            running = asyncio.ensure_future(probe.run())
+            while (found := probe.take(0.0)) is None:
+                assert not running.done(), running.exception()
+                await asyncio.sleep(0.01)
+            running.cancel()
+            await asyncio.sleep(0.02)
+            return found
+
+    return asyncio.run(run())
+
+
+def test_systemds_credentials_are_enough_and_an_unchanged_list_is_sent_seldom(probe, credentials) -> None:
+    found = first_report(probe, credentials, K3S, ONE_NODE)
+    assert found == Kubernetes(nodes=(KubernetesNode(name="pi", ready=False),))
+    assert [probe.take(KUBERNETES_REPEAT_S - 1), probe.take(KUBERNETES_REPEAT_S)] == [None, found]
+
+
+@pytest.mark.parametrize(
+    ("kubeconfig", "words"),
+    [
+        ("missing", "did not exist when the agent started"),
+        ("", "names no server"),
+        (K3S + K3S, "more than one cluster"),
+        (K3S.replace("https", "http"), "https://HOST:PORT"),
+        (K3S.replace("PORT", "port"), "https://HOST:PORT"),
+        (K3S.replace("127.0.0.1", "a..b"), "https://HOST:PORT"),
+        (K3S.replace("client-", "exec-"), "neither a client certificate nor a token"),
+        (K3S + "    token: 'a b'", "token with blanks"),
+        (K3S + "    client-key-data: é", "not base64"),
+        (K3S.replace("client-kube-proxy.key", "server.key"), "do not belong together"),
+        (K3S.replace("server-ca.crt", "nowhere.crt"), "nowhere.crt"),
+        (K3S.replace("server-ca.crt", "a\0b"), "kubeconfig"),
+        (K3S + "    tls-server-name: other", "fails TLS"),
+    ],
+    ids=lambda each: each[-20:].strip().replace("\0", ""),
+)
+def test_a_wrong_kubeconfig_is_an_error_in_the_report(probe, credentials, kubeconfig: str, words: str) -> None:
+    assert words in first_report(probe, credentials, kubeconfig, ONE_NODE).error
+
+
+@pytest.mark.parametrize(
+    ("answer", "words"),
+    [
+        (OK + b"<html>", "does not answer with a list of Nodes"),
+        (OK + b'{"metadata": {}, "items": [7]}', "does not answer with a list of Nodes"),
+        (b"HTTP/1.1 200 OK\r\nContent-Length: 999999999\r\n\r\n", "more than is allowed"),
+        (b"HTTP/1.1 503 No\r\n\r\n", "HTTP status 503"),
+        (b"", "does not answer within"),
+    ],
+)
+def test_a_wrong_answer_is_an_error_in_the_report(probe, credentials, monkeypatch, answer: bytes, words: str) -> None:
+    monkeypatch.setattr(kubernetes, "_TIMEOUT_S", 60.0 if answer else 0.2)
+    assert words in first_report(probe, credentials, K3S, answer).error
+
+
+def test_nodes_join_a_report_only_if_it_stays_acceptable() -> None:
+    payload, nodes = report.payload(build.report("a")), Kubernetes(nodes=(KubernetesNode(name="a"),))
+    assert decode(report.with_nodes(payload, nodes), Report) == build.report("a", kubernetes=nodes)
+    full = payload.ljust(MAX_PAYLOAD - 10)
+    assert report.with_nodes(full, nodes) == full

@@ -1,0 +1,43 @@
+"""Holds the controller's answer to "would it survive?" against what packets do after the real failure."""
+
+from __future__ import annotations
+
+import time
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+from lab.fleet_helpers import pairs, until
+from lab.harness import EtcdWatch, Lab
+
+
+def predicted(lab: Lab, name: str, *lost: str) -> Any:
+    """The scenario in which `name` fails, once it loses these pairs: a busy machine is without a proof now and then."""
+    found: list[Any] = []
+
+    def settled() -> bool:
+        found[:] = [one for one in lab.api("/api/v1/survival")["scenarios"] if one["name"] == name]
+        return bool(found) and found[0]["lost_pairs"] == list(lost) and found[0]["quorum_kept"] is not None
+
+    until(settled, lambda: f"without {name}, {lost} are lost: {found}")
+    return found[0]
+
+
+def comes_true(lab: Lab, scenario: Any, etcd: EtcdWatch) -> None:
+    """After the failure: the predicted pairs answer and no others, and so many etcd members serve reads."""
+    since = time.monotonic()
+    left = [pair for pair in pairs(lab) if not set(pair) & set(scenario["nodes"])]
+    kept = [pair for pair in left if "--".join(pair) not in scenario["lost_pairs"]]
+    assert (len(kept), len(left)) == (scenario["pairs"]["left"], scenario["pairs"]["total"])
+
+    def answers(pair: tuple[str, str]) -> bool:
+        return lab[pair[0]].ping(lab[pair[1]].service, timeout_s=1.0).answered > 0
+
+    def reading() -> set[str]:
+        return {one.member for one in etcd.readings(since) if one.read_s is not None} - set(scenario["nodes"])
+
+    with ThreadPoolExecutor(3) as pool:
+        list(pool.map(lambda pair: until(lambda: answers(pair), f"{pair} answers"), kept))
+        lost = [pair for pair in left if pair not in kept]
+        assert not any(pool.map(answers, lost)), f"one of {lost} answers"
+    assert scenario["quorum_kept"]
+    until(lambda: len(reading()) == scenario["quorum"]["left"], lambda: f"{scenario['quorum']} read: {reading()}")

@@ -1,0 +1,125 @@
+"""A real brain that hears the five-node reference fleet, with k3s on it. Tests change what the nodes say."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from unit import fleet_builders as build
+from unit.brain_world import KEY, Outbox
+from vagus_controller.config import Failover
+from vagus_controller.core.brain import Brain
+from vagus_controller.views.forecast import Forecast
+from vagus_controller.views.kubernetes import kubernetes_view
+from vagus_controller.views.survival import KubernetesView, ScenarioView, SurvivalView
+from vagus_protocol import topics
+from vagus_protocol.codec import encode
+from vagus_protocol.messages import Kubernetes, KubernetesNode, PathOffer, PodLink, PodNetwork, Tailscale
+
+SITES = {"vps": "cloud", "a1": "a", "a2": "a", "b1": "b", "c1": "c"}
+RELAYED = ("a1--c1", "a2--c1", "b1--c1")
+
+
+class Homes:
+    """c1 is behind carrier-grade NAT. Set the attributes, then `run`."""
+
+    def __init__(self, sites: dict[str, str] = SITES, **failover: Any) -> None:
+        self.sites = sites
+        self.members = ("a1", "b1", "c1")
+        self.silent: set[str] = set()
+        # (pair, path) → changes of that link at both ends
+        self.links: dict[tuple[str, str], dict[str, Any]] = {
+            (pair, "backup"): {"transport": "relayed", "relayed_by": "vps"} for pair in RELAYED
+        }
+        # node → changes of its presence and of its reports
+        self.presences: dict[str, dict[str, Any]] = {}
+        self.reports: dict[str, dict[str, Any]] = {"vps": {"broker": "127.0.0.1:8883"}}
+        # (node, peer) → the state of its pod link, if that is not up
+        self.pod_states: dict[tuple[str, str], str] = {}
+        self.pod_risks: dict[str, tuple[str, ...]] = {}
+        # What a1 reads.
+        self.nodes = {name: self.node(name) for name in sites}
+        self.error = ""
+        self.now, self._seq = 1000.0, 0
+        self.outbox = Outbox()
+        self.brain = Brain(build.config(failover=Failover(**failover)), KEY, "s1", self.outbox, self.now)
+        self.brain.on_session(True, "", self.now)
+
+    def address(self, name: str) -> str:
+        return f"100.64.0.{list(self.sites).index(name) + 1}"
+
+    def subnet(self, name: str) -> str:
+        return f"10.42.{list(self.sites).index(name)}.0/24"
+
+    def node(self, name: str, /, **changes: Any) -> KubernetesNode:
+        server = name in self.members
+        fields = {"name": name, "ready": True, "addresses": (self.address(name),), "pod_networks": (self.subnet(name),)}
+        return KubernetesNode(**(fields | {"control_plane": server, "etcd": server} | changes))
+
+    def kill(self, path: str, *pairs: str) -> None:
+        """Default: of all pairs."""
+        for pair in pairs or [f"{a}--{b}" for a in self.sites for b in self.sites if a < b]:
+            self.links[pair, path] = {"state": "down"}
+
+    def power_off(self, name: str) -> None:
+        self.silent.add(name)
+        for path in build.PATHS:
+            self.kill(path, *("--".join(sorted((name, peer))) for peer in self.sites if peer != name))
+
+    def run(self, seconds: int = 12) -> Homes:
+        for _ in range(seconds // 2):
+            self.now += 2.0
+            for name in self.sites.keys() - self.silent:
+                self._report(name)
+            self.brain.settled(self.now)
+            self.brain.tick(self.now)
+        return self
+
+    def _report(self, name: str) -> None:
+        peers = [peer for peer in self.sites if peer != name]
+        offers = (PathOffer(name="overlay"), PathOffer(name="backup", relay=name.startswith("vps")))
+        presence = {"site": self.sites[name], "paths": offers, "addresses": (self.address(name),)}
+        self._say(name, "presence", build.presence(name, *peers, **(presence | self.presences.get(name, {}))))
+        pods = tuple(
+            PodLink(peer=peer, subnet=self.subnet(peer), state=self.pod_states.get((name, peer), "up"))
+            for peer in peers
+        )
+        risks = self.pod_risks.get(name, ())
+        read = Kubernetes(error=self.error) if self.error else Kubernetes(nodes=tuple(self.nodes.values()))
+        report = {
+            "links": tuple(
+                build.link(peer, path, **self.links.get(("--".join(sorted((name, peer))), path), {}))
+                for peer in peers
+                for path in build.PATHS
+            ),
+            "etcd": build.member(name, *(set(self.members) - {name})) if name in self.members else None,
+            "tailscale": Tailscale(backend_state="Running"),
+            "broker": "10.88.0.1:8883",
+            "pods": (
+                PodNetwork(network="10.42.0.0/16", subnet=self.subnet(name), backend="vxlan", risks=risks, links=pods),
+            ),
+            "kubernetes": read if name == "a1" and (self.nodes or self.error) else None,
+        }
+        self._seq += 1
+        self._say(name, "report", build.report(name, self._seq, **(report | self.reports.get(name, {}))))
+
+    def _say(self, name: str, leaf: Any, message: Any) -> None:
+        self.brain.on_message(topics.node("test", name, leaf), encode(message), self.now)
+
+    def survival(self, broker: str = "127.0.0.1:8883") -> SurvivalView:
+        return Forecast(self.brain, self.now, broker).view()
+
+    def scenario(self, name: str) -> ScenarioView:
+        return next(each for each in self.survival().scenarios if each.name == name)
+
+    def kubernetes(self) -> KubernetesView:
+        return kubernetes_view(self.brain)
+
+
+def troubled() -> Homes:
+    """With something in most parts of both views."""
+    homes = Homes()
+    homes.kill("backup", "a2--b1")
+    homes.pod_risks["c1"] = ("vxlan-bound",)
+    homes.pod_states["b1", "a1"] = "down"
+    homes.nodes["nas"] = KubernetesNode(name="nas", ready=True, addresses=("100.64.0.9",))
+    return homes.run()
