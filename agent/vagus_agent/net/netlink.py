@@ -19,6 +19,7 @@ from typing import Any, Final, Protocol, cast
 
 from vagus_agent.config import Steering as Settings
 from vagus_agent.core.ladder import Kind, Route, Rule, Stray
+from vagus_agent.net import route_lookup
 
 
 class SteeringError(Exception):
@@ -107,9 +108,6 @@ _RTM_NEWLINK, _RTM_DELLINK, _RTM_NEWADDR, _RTM_DELADDR, _RTM_NEWROUTE, _RTM_DELR
 _RTM_NEWRULE, _RTM_DELRULE = 32, 33
 _GROUPS: Final = 0x1 | 0x10 | 0x40 | 0x80 | 0x100 | 0x400 | (1 << 18)  # link, v4 address/route/rule, v6 the same
 _NLM_F_REPLACE: Final = 0x100
-# A lookup as (message, flags): pyroute2's own "get" asks for an acknowledgement too, and keeps every one of them.
-_GET_ROUTE: Final = (26, 1)
-_RTM_F_LOOKUP_TABLE: Final = 0x1000
 _FIB_RULE_INVERT: Final = 2
 _RT_SCOPE_LINK, _RT_SCOPE_NOWHERE = 253, 255
 _RT_TABLE_COMPAT: Final = 252
@@ -146,12 +144,13 @@ def has_ipv6() -> bool:
 
 
 class Netlink:
-    """The kernel of the network namespace that `open` runs in. One request socket, one for events."""
+    """The kernel of the network namespace that `open` runs in. A socket each for requests, lookups and events."""
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
         self._requests: Any = None
         self._events: socket.socket | None = None
+        self._lookups: socket.socket | None = None
         self._port = 0
         self._control: socket.socket | None = None
         self.families: tuple[int, ...] = ()
@@ -173,6 +172,7 @@ class Netlink:
                 self._events.setblocking(False)
                 self._events.bind((0, _GROUPS))
                 self._control = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+                self._lookups = route_lookup.open_socket()
         except (OSError, KeyError) as error:
             await self.close()
             raise SteeringError(f"cannot open a netlink socket: {error}") from error
@@ -181,10 +181,10 @@ class Netlink:
         if self._requests is not None:
             self._requests.close()
             self._requests = None
-        for control in (self._events, self._control):
+        for control in (self._events, self._control, self._lookups):
             if control is not None:
                 control.close()
-        self._events = self._control = None
+        self._events = self._control = self._lookups = None
 
     async def interface(self, name: str) -> Interface | None:
         """By ioctl: microseconds, where dumping the links of a host with many containers takes a Pi a tenth of one."""
@@ -280,26 +280,16 @@ class Netlink:
         await self._ask(f"remove {rule}", lambda ipr: ipr.rule("del", **request), gone=(errno.ENOENT,))
 
     async def lookup(self, address: str, source: str = "", mark: int = 0) -> Lookup:
-        family = ip_address(address).version
-        # Without the flag IPv4 always answers table main; IPv6 tells the truth and refuses the flag.
-        details: dict[str, Any] = {"flags": _RTM_F_LOOKUP_TABLE} if family == 4 else {}
-        if source:
-            details["src"] = source
-        if mark:
-            details["mark"] = mark
-        what = f"look up the way to {address}{f' from {source}' if source else ''}"
+        what = f"cannot look up the way to {address}{f' from {source}' if source else ''}"
         try:
-            [message, *_] = await self._ask(
-                what, lambda ipr: ipr.route(_GET_ROUTE, family=_FAMILIES[family], dst=address, **details)
-            )
-        except SteeringError as error:
-            if getattr(error.__cause__, "code", None) in _NO_WAY:
-                return Lookup(error=str(error))
-            raise
-        if message["type"] != 1:
-            return Lookup(table=message.get("table"), error=f"cannot {what}: type {message['type']}")
-        route = self._route(message, family)
-        return Lookup(route.device, route.gateway, message.get("table"))
+            found = route_lookup.get(await self._lookup_socket(), address, source, mark)
+        except OSError as error:
+            if error.errno in _NO_WAY:
+                return Lookup(error=f"{what}: {error.strerror}")
+            raise SteeringError(f"{what}: {_reason(error.errno or 0, error.strerror or str(error))}") from error
+        if found.kind != route_lookup.UNICAST:
+            return Lookup(table=found.table, error=f"{what}: type {found.kind}")
+        return Lookup(self._name(found.interface) if found.interface else None, found.gateway, found.table)
 
     async def drops_from(self, peer: str, own: str, device: str) -> str:
         if ip_address(own).version == 6:
@@ -308,18 +298,20 @@ class Netlink:
         if interface is None:
             return f"interface {device} is missing"
         try:
-            await self._ask(
-                f"accept {peer} → {own} on {device}",
-                lambda ipr: ipr.route(_GET_ROUTE, family=socket.AF_INET, dst=own, src=peer, iif=interface.index),
-            )
-        except SteeringError as error:
-            code = getattr(error.__cause__, "code", None)
-            if code in (errno.EINVAL, errno.EXDEV):
+            route_lookup.get(await self._lookup_socket(), own, peer, incoming=interface.index)
+        except OSError as error:
+            if error.errno in (errno.EINVAL, errno.EXDEV):
                 return f"strict rp_filter drops {peer} → {own} when it comes in on {device}"
-            if code in _NO_WAY:
-                return str(error)
-            raise
+            refusal = f"cannot accept {peer} → {own} on {device}: {error.strerror}"
+            if error.errno in _NO_WAY:
+                return refusal
+            raise SteeringError(refusal) from error
         return ""
+
+    async def _lookup_socket(self) -> socket.socket:
+        await self.open()
+        assert self._lookups is not None
+        return self._lookups
 
     async def events(self) -> AsyncIterator[str]:
         """Reads headers only: no event of a busy host is worth parsing its attributes."""
