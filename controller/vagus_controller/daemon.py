@@ -77,6 +77,9 @@ ASSISTANT_S: Final = 5.0
 _USUAL_EVERY_S: Final = 600.0
 # For so long all can hear that a node was removed.
 _LAST_WORDS_S: Final = 3.0
+# After a slow tick, messages get so many times as long. Ticks back to back would judge ever older reports, and roll
+# back trials whose answers wait in the socket.
+_READING_SHARE, _MOST_READING_S = 3.0, 1.5
 
 
 def run(file: Path, config: Config, fleet_key: bytes) -> int:
@@ -358,7 +361,8 @@ class Controller:
             self._notifier.status(summary(self._brain, started)[0])
             self._notifier.watchdog()
             self._heartbeat.tick(started, working=self.broker.settled)
-            due = max(due + TICK_S, monotonic())
+            ended = monotonic()
+            due = max(due + TICK_S, ended + min(_READING_SHARE * (ended - started), _MOST_READING_S))
             await asyncio.sleep(due - monotonic())
 
     def _look_at_clock(self) -> None:
