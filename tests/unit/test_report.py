@@ -60,6 +60,14 @@ def test_a_report_that_would_be_refused_for_its_size_keeps_its_figures() -> None
     assert decode(sent, Report) == small
 
 
+def test_a_large_report_does_not_say_why_links_are_up() -> None:
+    whole = said("answered in 1 ms")
+    links = (whole.links[0], *(replace(link, state=LinkState.UP) for link in whole.links[1:34]))
+    for count, reasons in ((8, 8), (34, 1)):
+        sent = decode(report.payload(replace(whole, links=links[:count])), Report)
+        assert sum(bool(link.reason) for link in sent.links) == reasons
+
+
 @pytest.mark.parametrize("length", [8, 26, 40, 63])
 def test_the_largest_report_of_a_relay_is_accepted(length: int) -> None:
     full = said("no reply")

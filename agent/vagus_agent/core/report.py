@@ -31,6 +31,7 @@ from vagus_protocol.messages import (
 
 # Reports grow with the fleet: from some 3 kB on they are rarer, so that they cost no more a day.
 _BYTES_PER_S: Final = 1500
+_FEW_LINKS: Final = 8
 # Load that changes by so many tasks is news for so long, as what etcd says: whoever judges them gets a row of reports.
 # A spike begins at half as many again (4.5 tasks, 1.4 a core); one or two more or less is how machines idle.
 _NEWS_TASKS, _NEWS_PER_CORE, _NEWS_SHARE = 3.0, 0.75, 0.5
@@ -88,11 +89,12 @@ def describe(
     """The wire form of a link. `current`: the path that carries the peer now; `found`: what is in the way."""
     connection = relays.get((link.peer, link.path)) or Connection()
     diverted_to = next((each.diverted_to for each in found if each.diverted_to), "")
+    since_s = max(now - link.since, 0.0)
     return messages.Link(
         peer=link.peer,
         path=link.path,
         state=link.state,
-        since_s=_short(max(now - link.since, 0.0)),
+        since_s=_short(since_s, 3 if since_s < 100 else 0),
         reason=link.reason,
         rtt_s=_short(link.rtt, 6),
         jitter_s=_short(link.rttvar, 6) if link.rtt is not None else None,
@@ -127,6 +129,8 @@ def _short(value: float | None, digits: int = 3) -> float | None:
 
 def payload(report: Report) -> bytes:
     """As it is sent: with as much detail as the controller accepts."""
+    if len(report.links) > _FEW_LINKS:
+        report = replace(report, links=tuple(map(_brief, report.links)))
     for each in _shortened(report):
         if len(encoded := encode(each)) <= MAX_PAYLOAD:
             break
@@ -137,6 +141,11 @@ def with_nodes(payload: bytes, nodes: messages.Kubernetes) -> bytes:
     """A report's `payload` with the cluster's Nodes, if there is room for them."""
     longer = b'%b,"kubernetes":%b}' % (payload[:-1], msgspec.json.encode(nodes))
     return longer if len(longer) <= MAX_PAYLOAD else payload
+
+
+def _brief(link: messages.Link) -> messages.Link:
+    """Why a link is up says nothing that its figures do not."""
+    return replace(link, reason="") if link.state is LinkState.UP else link
 
 
 def _shortened(report: Report) -> Iterator[Report]:
