@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import socket
 from base64 import b64encode
+from contextlib import closing
 from ipaddress import ip_address, ip_network
 
 from pyroute2.netlink.generic.wireguard import wgmsg
 
+from contract.netns import Netns
+from patience import until
 from vagus_agent.probes.traffic import connected
 from vagus_agent.wireguard.device import parse_kernel, parse_uapi
 from vagus_agent.wireguard.peers import PeerState
@@ -29,6 +32,20 @@ def test_connections_of_both_ends_are_seen_and_over_when_they_are() -> None:
         server.accept()[0],
     ):
         assert {far(SERVER), far(CLIENT)} <= connected().keys()
+
+
+def test_a_connection_that_retransmits_is_told_from_an_idle_one() -> None:
+    with (
+        closing(Netns()) as host,
+        host.inside(),
+        socket.create_server((SERVER, 0)) as server,
+        socket.create_connection(server.getsockname(), source_address=(CLIENT, 0)) as client,
+        server.accept()[0],
+    ):
+        assert connected() == {far(SERVER): False, far(CLIENT): False}
+        host.run("nft", "table inet cut { chain input { type filter hook input priority 0; policy drop; }; }")
+        client.send(b"lost")
+        until(lambda: connected() == {far(SERVER): True, far(CLIENT): False}, "the client retransmits")
 
 
 def test_a_connected_udp_socket_and_an_ipv4_client_of_an_ipv6_server_are_seen() -> None:
