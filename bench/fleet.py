@@ -1,8 +1,8 @@
 """What vagus costs a k3s-shaped fleet with shipped settings, and how soon it moves a pair there.
 
 Three Pis are servers with etcd, and every other Pi holds an idle connection to each of them. The yardstick for bytes is
-the same cluster before vagus starts. All hosts share this machine's cores, so the overlay is wireguard-go on one
-bridge. `--reference` adds Tailscale itself, home routers and distances; two cores cannot carry 18 nodes of that.
+the same cluster before vagus starts. By default it is the reference fleet: Tailscale itself, home routers, distances.
+`--flat` has wireguard-go on one bridge instead, which shows what vagus sends without what Tailscale adds to it.
 """
 
 from __future__ import annotations
@@ -149,12 +149,12 @@ def say(text: str) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--nodes", type=int, choices=(5, 18), default=18)
-    parser.add_argument("--reference", action="store_true", help="with Tailscale, routers and distances")
+    parser.add_argument("--flat", action="store_true", help="without Tailscale, routers and distances")
     parser.add_argument("--seconds", type=float, default=60.0, help="of counting bytes, without and with vagus")
     parser.add_argument("--json", type=Path, metavar="FILE")
     options = parser.parse_args()
     figures: dict[str, Any] = {"nodes": options.nodes}
-    with (ReferenceLab if options.reference else flat_lab)(options.nodes) as lab:
+    with (flat_lab if options.flat else ReferenceLab)(options.nodes) as lab:
         servers = [host.name for host in lab.with_role("etcd")]
         workers = [host.name for host in lab.hosts.values() if not host.roles]
         start_cluster(lab, servers, workers)

@@ -1,7 +1,7 @@
 """The yardstick: FRR's bgpd and bfdd over the lab's two tunnels, as a network engineer would set them up.
 
 eBGP on both tunnels, the overlay preferred (local preference 200 against 100), BFD on every session (multihop on the
-overlay, whose addresses are host routes as Tailscale's are). Each host announces its service address.
+overlay, whose addresses are host routes as Tailscale's are). Each host announces its own service address only.
 """
 
 from __future__ import annotations
@@ -17,12 +17,16 @@ from lab.harness.hosts import Host
 _DAEMONS = "/usr/lib/frr"
 
 
-def start(lab: Lab, interval_ms: int, multiplier: int = 3) -> None:
-    """Run zebra, bfdd and bgpd on every host; sessions come up within some seconds."""
+def _neighbors(lab: Lab, hub: str, host: Host) -> list[Host]:
+    return lab.others(host) if host.name == hub else [lab[hub]]
+
+
+def start(lab: Lab, hub: str, interval_ms: int, multiplier: int = 3) -> None:
+    """Run zebra, bfdd and bgpd on every host, with sessions between `hub` and each of the others."""
     if not Path(_DAEMONS, "bgpd").exists():
         raise LabError("FRR is missing: apt-get install frr")
     for host in lab.hosts.values():
-        others = lab.others(host)
+        others = _neighbors(lab, hub, host)
         for other in others:
             # zebra resolves next hops in the main table; the lab, like Tailscale, keeps them in table 52.
             host.run(["ip", "route", "replace", f"{other.overlay}/32", "dev", "tailscale0"])
@@ -60,19 +64,20 @@ def start(lab: Lab, interval_ms: int, multiplier: int = 3) -> None:
             )
 
 
-def is_ready(lab: Lab) -> bool:
-    """Whether every BFD session is up and every host reaches every other over the overlay."""
+def is_ready(lab: Lab, hub: str) -> bool:
+    """Whether every BFD session is up and every host reaches its neighbours over the overlay."""
     for host in lab.hosts.values():
+        others = _neighbors(lab, hub, host)
         done = host.run(["vtysh", "--vty_socket", "/run/frr", "-c", "show bfd peers json"], check=False)
         try:
             sessions = json.loads(done.stdout)
         except ValueError:
             return False
-        if len(sessions) != 2 * len(lab.others(host)) or any(one["status"] != "up" for one in sessions):
+        if len(sessions) != 2 * len(others) or any(one["status"] != "up" for one in sessions):
             return False
-        for other in lab.others(host):
+        for other in others:
             route = host.run(["ip", "route", "get", other.service, "from", host.service], check=False).stdout
-            if "dev tailscale0" not in route:
+            if f"via {other.overlay} " not in route:
                 return False
     return True
 
@@ -97,11 +102,13 @@ def _config(host: Host, others: Sequence[Host], interval_ms: int, multiplier: in
         policies += [
             f"  neighbor {other.overlay} route-map OVERLAY in",
             f"  neighbor {other.backup} route-map BACKUP in",
+            *(f"  neighbor {each} prefix-list OWN out" for each in (other.overlay, other.backup)),
         ]
     return "\n".join(
         [
             "frr defaults datacenter",
             f"hostname {host.name}",
+            f"ip prefix-list OWN permit {host.service}/32",
             f"router bgp {65000 + host.number}",
             f" bgp router-id {host.service}",
             " no bgp ebgp-requires-policy",
