@@ -9,6 +9,8 @@ failure first tells the other over a path that lives. An echo repeats the probe'
 the responder kept it, which the prober subtracts, so a busy responder does not look like a slow path. Probe and echo
 have the same shape and views are cut to the probe's, so a reply is never larger than the request.
 
+`interval_ms` is a probe's distance from the next; in an echo, the distance that the responder wants.
+
 A wide probe is one that is padded before its tag, and answered by an ordinary echo: whether packets as large as
 traffic's pass, one way. Who answers them says so by `ANSWERS_WIDE` in its own probes' `hold_us`.
 One without views may enclose a message in place of its padding (`ports.py`).

@@ -305,6 +305,11 @@ def has_traffic(a: str, b: str, spell: int) -> bool:
     return zlib.crc32(f"{a} {b} {spell}".encode()) % 2 == 1
 
 
+def is_crowded(node: str, spell: int) -> bool:
+    """In every fourth spell a node has more at stake elsewhere, as a server in a busy fleet."""
+    return zlib.crc32(f"crowded {node} {spell}".encode()) % 4 == 0
+
+
 class ProbedLinks:
     def __init__(self, engine: Engine, network: Network, rng: random.Random) -> None:
         self._engine, self._network, self._rng = engine, network, rng
@@ -337,8 +342,9 @@ class ProbedLinks:
         owner = self._owners[node]
         spell = int(self._engine.now / _TRAFFIC_S)
         peers = [peer.name for peer in owner.config.peers]
-        watched = [peer for peer in peers if has_traffic(*sorted((node, peer)), spell)]
-        self._probers[node].set_pace(watched, owner.paths(), owner.process.now)
+        in_use = [peer for peer in peers if has_traffic(*sorted((node, peer)), spell)]
+        watched, busy = ([], in_use) if is_crowded(node, spell) else (in_use, [])
+        self._probers[node].set_pace(watched, owner.paths(), owner.process.now, busy)
         self._wake(node)
         owner.process.after(_LOOK_S, self._look_for_traffic, node)
 

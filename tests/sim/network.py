@@ -34,7 +34,9 @@ class Condition:
 
 
 class Network:
-    def __init__(self, nodes: Iterable[str], paths: Iterable[str], rng: random.Random) -> None:
+    def __init__(self, nodes: Iterable[str], paths: Iterable[str], rng: random.Random, distance_s: float = 0.0) -> None:
+        """`distance_s`: what every packet takes more than its wire's delay."""
+        self._distance_s = distance_s
         self.nodes, self.paths = tuple(nodes), tuple(paths)
         self._rng = rng
         self.wires = {
@@ -89,7 +91,7 @@ class Network:
         jitter = 1 + 0.2 * self._rng.random()
         if condition.reorder and self._rng.random() < condition.reorder:
             jitter += 3
-        return condition.delay * jitter
+        return self._distance_s + condition.delay * jitter
 
     def _tell(self, a: str, b: str, path: str) -> None:
         for watcher in self.watchers:

@@ -49,6 +49,11 @@ class Schedule:
     adopts: bool = True
 
     @property
+    def distance_s(self) -> float:
+        """One way. Half of the fleets with real probers span continents."""
+        return (0.0, 0.07, 0.0, 0.13)[self.seed % 4] if self.probed and self.drawn else 0.0
+
+    @property
     def last_fault_at(self) -> float:
         return self.faults[-1].at if self.faults else WARM_UP_S
 

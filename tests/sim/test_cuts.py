@@ -33,6 +33,7 @@ _STALLS: Final = ((), ("a",), ("a", "b"), ("controller",), ("a", "b", "c", "cont
 @pytest.fixture(autouse=True)
 def everywhere_is_traffic(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(links, "has_traffic", lambda *_: True)
+    monkeypatch.setattr(links, "is_crowded", lambda *_: False)
 
 
 def _fleet(seed: int, reflex: str, trip_s: float) -> World:
@@ -82,7 +83,7 @@ def test_a_silent_cut_is_left_in_time(stalled: tuple[str, ...], lasts_s: float, 
     assert worst <= _BOUND_S + (2 * lasts_s if stalled else 0.0), f"seed {seed}"
 
 
-@pytest.mark.parametrize(("trip_s", "median_s", "worst_s"), [(0.16, 0.5, 0.6), (0.28, 0.8, 0.95)])
+@pytest.mark.parametrize(("trip_s", "median_s", "worst_s"), [(0.16, 0.4, 0.5), (0.28, 0.6, 0.75)])
 def test_between_continents_the_ends_do_not_wait_for_the_controller(trip_s, median_s, worst_s) -> None:
     silences = [_silence_s(seed, "orphaned", ("controller",), 2.0, trip_s) for seed in range(_FLEETS // 2)]
     assert statistics.median(silences) <= median_s

@@ -38,7 +38,7 @@ class World(Faults):
         self.engine = Engine()
         self.tell = tell
         rng = random.Random(schedule.seed ^ 0x5EED)
-        self.network = Network(schedule.nodes, schedule.paths, rng)
+        self.network = Network(schedule.nodes, schedule.paths, rng, schedule.distance_s)
         self.broker = Broker(self.engine, rng, self.trace)
         links: Links = (ProbedLinks if schedule.probed else CoarseLinks)(self.engine, self.network, rng)
         self.rng = rng

@@ -141,6 +141,32 @@ def test_a_busy_pair_finds_its_cut_within_a_second(seed: int) -> None:
     assert found(network, since, a)[b] < 1.0
 
 
+def test_a_server_without_room_for_a_pair_is_not_probed_at_full_rate() -> None:
+    server, worker = NAMES[:2]
+    network = fleet(names=(server, worker))
+
+    def intervals(watched: tuple[str, ...], busy: tuple[str, ...]) -> list[float]:
+        for _ in range(4):
+            network.probers[server].set_pace(watched, {worker: "overlay"}, network.now, busy)
+            network.probers[worker].set_pace((server,), {server: "overlay"}, network.now)
+            network.due = dict.fromkeys(network.due, network.now)
+            network.run(1)
+        return [network.probers[name].links[0].idle_interval for name in (server, worker)]
+
+    assert intervals((), ()) == [18.0, 0.25], "the server has not seen the traffic yet"
+    assert intervals((), (worker,)) == [1.0, 1.0]
+    assert intervals((worker,), ()) == [0.25, 0.25]
+
+
+@pytest.mark.parametrize(("overlay_s", "backup_s", "compared"), [(0.0012, 0.0004, False), (0.2, 0.1, True)])
+def test_a_standby_is_compared_closely_only_where_it_is_noticeably_faster(overlay_s, backup_s, compared) -> None:
+    network = Network(NAMES[:2])
+    network.delay = lambda sender, to, path: (overlay_s if path == "overlay" else backup_s) / 2
+    network.run(20)
+    set_pace(network, NAMES[:2])
+    assert [link.idle_interval for link in network.probers[NAMES[0]].links] == [0.25, 0.25 if compared else 4.0]
+
+
 def test_a_peer_that_left_the_fleet_is_not_watched() -> None:
     watch = Watch()
     watch.look({"n05": 0.0}, ("n06",), NAMES, 0.0)

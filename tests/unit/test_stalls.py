@@ -117,6 +117,47 @@ def test_nor_does_the_first_stall_of_a_flawless_link_between_continents(seed, wa
     assert network.downs() == network.downs("backup") == []
 
 
+def test_nor_a_stall_whose_held_answers_make_the_shorter_backup_look_slow() -> None:
+    network = Radio(("a", "b"), 1447, longer_s=-0.03, way_s=0.08)
+    network.run(7.6389)
+    network.hold("a", 0.2536, "out")
+    network.run(2)
+    assert network.downs() == []
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_the_alarmed_end_of_a_flawless_link_waits_for_no_round_trip_of_its_own(seed: int) -> None:
+    network = radio(seed, way_s=0.14)
+    network.run(5 + network.random.random())
+    cut_found_s(network)
+    suspected = next(change.at for _, change in network.changes if change.new is SUSPECT)
+    assert max(change.at for _, change in network.downs()) - suspected < 0.28 + 0.05
+    assert network.moves() == ["a → b", "b → a"]
+
+
+@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("longer_s", [-0.03, 0.0, 0.05])
+def test_one_lost_packet_on_a_flawless_link_moves_nothing(seed: int, longer_s: float) -> None:
+    network = radio(seed, longer_s, way_s=0.08)
+    network.run(5 + network.random.random())
+    left = [True]
+    network.lost = lambda sender, to, path: path == "overlay" and bool(left) and left.pop()
+    network.run(2)
+    assert any(change.new is SUSPECT for _, change in network.changes)
+    assert network.downs() == []
+
+
+def test_a_distant_link_that_loses_packets_is_not_probed_without_end() -> None:
+    network = radio(0, way_s=0.14)
+    network.may_move = True
+    network.lost = lambda sender, to, path: path == "overlay" and network.random.random() < 0.2
+    link = network.probers["a"].links[0]
+    before = link.sent
+    network.run(60)
+    assert link.sent - before < 3 * 60 / link.idle_interval
+    assert link.loss(network.now, 60) > 0.2
+
+
 @pytest.mark.parametrize("seed", range(4))
 def test_a_distant_link_that_held_packets_is_given_more_time_for_a_minute(seed: int) -> None:
     def suspect_s(calm_s: float) -> float:

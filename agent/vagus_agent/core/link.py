@@ -9,6 +9,9 @@ A burst is lost when another path to the peer answered meanwhile. Where all fall
 a radio or a busy machine holds everybody's packets, or the peer is gone. The link stays `suspect` then, and is down
 after `_SILENCE_S`; as soon as the peer answers on any path, it is suspect again, and judged anew.
 
+A flawless link need not wait for a round trip of its own: the peer's alarm, on time over another path, says that the
+peer's burst is under way, and that burst does not arrive (`expect_burst`).
+
 A link that has never answered may still be starting: its tunnel needs an endpoint and a handshake, and the peer needs
 its agent and the roster. It stays `unknown` for `_STARTUP_S`, unless a failover is waiting for the verdict.
 """
@@ -125,14 +128,17 @@ class Link:
         "_counts_from",
         "_flawed_at",
         "_handshakes",
+        "_overdue_at",
         "_overtaken",
         "_peer_seen",
+        "_peer_sent",
         "_phase",
         "_relearn_from",
         "_sendable",
         "_settings",
         "_silent",
         "_streak",
+        "_transit",
         "_transport",
         "_up_since",
         "black_hole",
@@ -140,18 +146,21 @@ class Link:
         "carries",
         "changes",
         "heard",
+        "heard_at",
         "heard_seq",
         "idle_interval",
         "in_use",
         "last_reply",
         "last_sent",
         "next_send",
+        "on_time",
         "own_lag",
         "paid",
         "path",
         "peer",
         "peer_lag",
         "peer_state",
+        "peer_wants_s",
         "reason",
         "reordered",
         "rtt",
@@ -159,6 +168,7 @@ class Link:
         "sent",
         "since",
         "state",
+        "wants_s",
         "was_flawless",
         "wide_due",
         "wide_lost",
@@ -172,6 +182,9 @@ class Link:
         self.peer = peer
         self.path = path
         self.idle_interval = idle_interval
+        # the interval by each end's own ranking (core/pace.py); None: as it is, and not heard
+        self.wants_s: float | None = None
+        self.peer_wants_s: float | None = None
         self.state = UNKNOWN
         self.since = start
         self.reason = "not probed yet"
@@ -210,6 +223,13 @@ class Link:
         self._burst_deadline: float | None = None
         # from when on a burst that nothing answered counts: another path answered what it was sent meanwhile
         self._counts_from: float | None = None
+        # when the peer's burst should have arrived
+        self._overdue_at = inf
+        # Of the peer's newest probe: when it arrived; when it was sent, by the peer's clock; the difference, and
+        # whether that is as it was for the probe before.
+        self.heard_at = self._peer_sent = -inf
+        self._transit = inf
+        self.on_time = False
         # it is down since all paths to the peer fell silent
         self._silent = False
         self._sendable = True
@@ -249,8 +269,12 @@ class Link:
         """Whether a probe is to be sent now; ends a burst whose time is over. An idle probe may go `early` seconds
         before its time."""
         if self._burst_deadline is not None and not self._burst_left and now >= self._decided_at:
+            overdue = now >= self._overdue_at
             self._end_burst()
-            if self.state is SUSPECT and self._counts_from is None:
+            if overdue:
+                why = f"({self.reason}){self._patience_words()}"
+                self._apply(Signal.LOST, now, f"none of the peer's burst probes arrived {why}")
+            elif self.state is SUSPECT and self._counts_from is None:
                 self._apply(Signal.SILENCE, now, f"{self.peer} answers on no path")
             elif self.state in (SUSPECT, UNKNOWN):
                 unanswered = f"{self._settings.burst} of {self._settings.burst} burst probes lost"
@@ -280,7 +304,7 @@ class Link:
         elif self.state is UNKNOWN and self.peer_state is not DOWN:
             wait = _INITIAL_TIMEOUT_S + self._handshakes * _FIRST_WAIT_S if self._delays_failover else _STARTUP_S
             enough = max(enough, (self.since if self._peer_seen is None else self._peer_seen) + wait)
-        return enough + self._patience
+        return min(enough, self._overdue_at) + self._patience
 
     @property
     def _delays_failover(self) -> bool:
@@ -347,8 +371,11 @@ class Link:
 
     @property
     def _last_wait(self) -> float:
-        """The same for its last probe: any reply is enough, so this one need only be as late as usual."""
-        return min(max(self.timeout, self._settings.confirm_floor_s), self._settings.timeout_cap_s)
+        """The same for its last probe: any reply is enough, so this one need only be as late as usual. On a flawless
+        link, only the third need have been due."""
+        settings, flawless = self._settings, self.state is SUSPECT and self.was_flawless
+        usual = self.timeout - (max(settings.burst - 3, 0) * settings.burst_interval_s if flawless else 0.0)
+        return min(max(usual, settings.confirm_floor_s), settings.timeout_cap_s)
 
     @property
     def _head_start(self) -> float:
@@ -440,14 +467,17 @@ class Link:
         self.ask(now)
         return True
 
-    def missed(self, now: float, *, idle: bool = False) -> bool:
+    def missed(self, now: float, *, idle: bool = True) -> bool:
         """A probe was not answered within `timeout`: late, or lost. Whether the peer should learn of it at once: its
-        alarm has become our own suspicion."""
+        alarm has become our own suspicion.
+
+        On a long path, probes of a burst time out after another has ended it. They start no new one: on a lossy link,
+        each burst would breed several."""
         self._streak = 0
         if idle and self.state is SUSPECT and self._alarmed and self.was_flawless:
             self._alarmed = False
             return True
-        if self.state in (UP, DEGRADED):
+        if self.state in (UP, DEGRADED) and idle:
             self._suspect(Signal.MISS, now, f"no reply within {_ms(self.timeout)}")
         elif self.state is UNKNOWN and self._burst_deadline is None:
             self._start_burst(now)
@@ -468,7 +498,7 @@ class Link:
             # The silence may have swallowed all that this path was asked.
             self._start_burst(now)
         # Where that one's packets were held, ours may come a little later.
-        if self.was_flawless and other.is_flawless(now) and other.rtt is not None:
+        if self._is_outlived_by(other, now) and other.rtt is not None:
             held, longer = max(now - sent - other.rtt, 0.0), max(self.timeout - other.rtt, 0.0)
             self._counts_from = now + min(2 * held + longer + self._settings.timeout_floor_s, self._confirm_wait)
         else:
@@ -485,6 +515,15 @@ class Link:
         """The peer suspects this link: look at once."""
         if self.state in (UP, DEGRADED):
             self._suspect(Signal.ALARM, now, "the peer had no reply")
+
+    def expect_burst(self, other: Link, now: float) -> None:
+        """The peer's alarm has just come by `other`. It left with the first probe of a burst on this link, and that
+        burst gets the time that the peer gives it, less the way back."""
+        if self.state is not SUSPECT or self.rtt is None or other.rtt is None:
+            return
+        if self._is_outlived_by(other, now) and other.on_time and self._peer_sent < other._peer_sent - self.rtt:
+            whole = (self._settings.burst - 1) * self._settings.burst_interval_s + self._last_wait
+            self._overdue_at = min(self._overdue_at, now + whole - min(other.rtt, self.rtt))
 
     def refused(self, why: str, now: float, *, unconfigured: bool = False) -> None:
         """The kernel did not take a probe for this path. `unconfigured`: because the tunnel has no key or endpoint for
@@ -519,9 +558,16 @@ class Link:
 
     # --- what passes --------------------------------------------------------------------------------------------
 
+    def time_probe(self, sent: float, arrived: float) -> None:
+        """A probe of the peer's, and no replay. `sent`: by the peer's clock."""
+        transit, self._transit = self._transit, arrived - sent
+        self.on_time = abs(self._transit - transit) < self._settings.timeout_floor_s
+        self.heard_at, self._peer_sent = arrived, sent
+
     def take_probe(self, *, late: bool, seq: int | None) -> None:
         """The peer's own probe came in over this path; `late`: after one that was sent later. `seq`: the newest's."""
         self.heard += 1
+        self._overdue_at = inf
         if not late:
             self.heard_seq = seq
         elif not self._overtaken and self.state not in (UNKNOWN, DOWN):
@@ -575,6 +621,10 @@ class Link:
 
     # --- inside ------------------------------------------------------------------------------------------------
 
+    def _is_outlived_by(self, other: Link, now: float) -> bool:
+        """Whether both links were flawless when this one became suspect, and nothing has happened to `other` since."""
+        return self.was_flawless and other.is_flawless(now) and other.state is UP and other.since < self.since
+
     def _patience_words(self) -> str:
         late = "this node" if self.own_lag >= self.peer_lag else "the peer"
         return f", waited {_ms(self._patience)} longer since {late} was late" if self._patience else ""
@@ -606,14 +656,14 @@ class Link:
 
     def _start_burst(self, now: float) -> None:
         self._burst_left = self._settings.burst
-        self._burst_began, self._counts_from = now, None
+        self._burst_began, self._counts_from, self._overdue_at = now, None, inf
         self._burst_deadline = now + self._settings.burst * self._settings.burst_interval_s + self._confirm_wait
         self.next_send = now
 
     def _end_burst(self) -> None:
         if self._burst_left:
             self.next_send = self._next_idle(self.last_sent)
-        self._burst_left, self._burst_deadline = 0, None
+        self._burst_left, self._burst_deadline, self._overdue_at = 0, None, inf
 
     def _next_idle(self, now: float) -> float:
         """The last moment of our phase within an interval from `now`: links that keep the phase they started with wake

@@ -6,6 +6,9 @@
 | busy: the others in use | `BUSY_S` | as a quiet pair's |
 | quiet | `quiet_interval_s` | `QUIET_STANDBYS` times that |
 
+Each end ranks for itself, and its echoes carry the interval that it wants. A pair that is only busy at one end is busy
+at both, so a server answers its many workers once a second each.
+
 What is down is probed as a watched pair's standby, so that its return is seen.
 
 A standby needs proof, not speed: whoever suspects the path in use proves the others at that moment. And a few watched
@@ -29,9 +32,9 @@ _DISPLACES: Final = 2.0
 BUSY_S: Final = 1.0
 STANDBY_S: Final = 4.0
 # A watched pair's standby is probed at full rate for its first so many probes, and while the path in use takes so many
-# times as long or loses packets: its figures may decide which is better.
+# times and seconds longer or loses packets: its figures may decide which is better. On a LAN the factor alone is noise.
 _LEARNS: Final = 32
-_SLOWER: Final = 1.5
+_SLOWER, _SLOWER_S = 1.5, 0.01
 # A quiet pair's standby is probed so many times less often than the path that carries it.
 QUIET_STANDBYS: Final = 3
 # A probe says its interval in 16 bits of milliseconds.
@@ -52,10 +55,17 @@ def interval(usual: float, quiet: float, *, watched: bool, carries: bool, down: 
     return max(usual, quiet if carries or quiet < STANDBY_S else min(QUIET_STANDBYS * quiet, _MOST_S))
 
 
+def is_busy_at_peer(carrier: Link, usual: float, quiet: float) -> bool:
+    busy = interval(usual, quiet, watched=False, carries=True, down=False, busy=True)
+    return carrier.peer_wants_s == round(busy, 3)
+
+
 def is_compared(standby: Link, carrier: Link) -> bool:
     if standby.sent < _LEARNS or carrier.state is LinkState.DEGRADED:
         return True
-    return standby.rtt is not None and carrier.rtt is not None and carrier.rtt > _SLOWER * standby.rtt
+    if standby.rtt is None or carrier.rtt is None:
+        return False
+    return carrier.rtt > max(_SLOWER * standby.rtt, standby.rtt + _SLOWER_S)
 
 
 class Watch:

@@ -169,6 +169,8 @@ class _Peer(Struct):
     last_seq: int | None = None
     views: Views = ()
     answers_wide: bool = False
+    # when all its paths last fell silent, and when one answered again
+    silence: tuple[float, float] = (-inf, -inf)
 
 
 class Prober:
@@ -277,21 +279,26 @@ class Prober:
                     link.ask_wide(now)
                 self.stale = True
             link.in_use = watched is None or link.peer in watched or link.peer in busy
-            interval = self._usual[link.path]
+            interval, link.wants_s = self._usual[link.path], None
             if watched is not None:
-                is_watched = link.peer in watched
                 carrier = self._peers[link.peer].links.get(carriers.get(link.peer, ""), link)
-                interval = pace.interval(
-                    interval,
-                    self._settings.quiet_interval_s,
-                    watched=is_watched,
-                    carries=carrier is link or (is_watched and pace.is_compared(link, carrier)),
-                    down=link.state is DOWN,
-                    busy=link.peer in busy,
-                )
+                interval = link.wants_s = self._interval(link, carrier, link.peer in watched, link.peer in busy)
+                quiet = self._settings.quiet_interval_s
+                if link.peer in watched and pace.is_busy_at_peer(carrier, self._usual[carrier.path], quiet):
+                    interval = self._interval(link, carrier, watched=False, busy=True)
             if interval != link.idle_interval:
                 link.retune(interval, self._settings, now, odd=self._self < self._peers[link.peer].hash)
                 self.stale = True
+
+    def _interval(self, link: Link, carrier: Link, watched: bool, busy: bool) -> float:
+        return pace.interval(
+            self._usual[link.path],
+            self._settings.quiet_interval_s,
+            watched=watched,
+            carries=carrier is link or (watched and pace.is_compared(link, carrier)),
+            down=link.state is DOWN,
+            busy=busy,
+        )
 
     def _has(self, link: Link) -> bool:
         return self._offers(link.peer, link.path)
@@ -550,6 +557,8 @@ class Prober:
                 link = peer.links[path]
                 late = known and not _newer(packet.seq, link.heard_seq)
                 link.take_probe(late=late, seq=packet.seq if known else link.heard_seq)
+                if known and not late:
+                    link.time_probe(packet.sent_us / 1e6, arrived)
                 if link.state in (DOWN, UNKNOWN):
                     link.ask(now)
                     self.stale |= link.state is UNKNOWN
@@ -561,7 +570,9 @@ class Prober:
             if known and _newer(packet.seq, peer.last_seq):
                 peer.answers_wide, peer.last_seq = answers_wide, packet.seq
                 self._align(peer, packet.interval_ms, arrived, now)
-                self._learn(peer, packet, now)
+                for alarmed in self._learn(peer, packet, now):
+                    if packet.interval_ms and alarmed.path != path:
+                        alarmed.expect_burst(peer.links[path], arrived)
             return sends
         self._answered(peer, path, packet, arrived, now)
         # As long as others of the same moment are waited for, `due` is theirs.
@@ -620,6 +631,7 @@ class Prober:
                 link.heard_seq = None
         rtt = max(arrived - probe.sent - packet.hold_us / 1e6, 0.0)
         self._notice_stall(peer, probe.link, rtt, packet.lag_ms / 1000, now)
+        probe.link.peer_wants_s = packet.interval_ms / 1000
         probe.link.replied(rtt, probe.sent, now, idle=probe.idle)
         for link in peer.links.values():
             if link is not probe.link:
@@ -630,10 +642,14 @@ class Prober:
         """A reply that was not lost but held, as all others were: not by a machine that is late itself."""
         held = rtt - (link.rtt or rtt)
         alone = not any(other is not link and other.state not in (DOWN, UNKNOWN) for other in peer.links.values())
-        if held < HELD_S or not link.all_silent or alone or link.own_lag or peer_lag:
+        if link.all_silent:
+            peer.silence = link.since, now
+        # The reply that ends the silence may be one that was hardly held.
+        began, ended = peer.silence
+        if held < HELD_S or now - ended > HELD_S or alone or link.own_lag or peer_lag:
             return
         # It may have been sent in the middle of it.
-        held = max(held, now - link.since)
+        held = max(held, now - began)
         # One reply of each moment is enough.
         if not any(name == peer.name and at > now - held for at, name, _ in self._stalls):
             self._stalls.append((now, peer.name, held))
@@ -647,22 +663,26 @@ class Prober:
             held.setdefault(peer, []).append(seconds)
         return tuple(Stalls(peer=peer, count=len(each), longest_s=max(each)) for peer, each in held.items())
 
-    def _learn(self, peer: _Peer, packet: Packet, now: float) -> None:
-        """The peer's own view of every link between us; its alarm makes us look at once."""
+    def _learn(self, peer: _Peer, packet: Packet, now: float) -> Sequence[Link]:
+        """The peer's own view of every link between us; its alarm makes us look at once. Returns the links that it has
+        begun to suspect."""
         lag = min(packet.lag_ms / 1000, _LAG_CAP_S)
         for link in peer.links.values():
             link.peer_lag = lag
         if packet.views == peer.views:
-            return
-        peer.views = packet.views
+            return ()
+        peer.views, alarmed = packet.views, []
         for digest, state in packet.views:
             known = peer.links.get(self._path_names.get(digest, ""))
             if known is None or known.peer_state is state:
                 continue
             if state in (SUSPECT, DOWN) and known.peer_state not in (SUSPECT, DOWN):
                 known.alarmed(now)
+                if state is SUSPECT:
+                    alarmed.append(known)
             known.peer_state = state
             self.peer_changed = self.stale = True
+        return alarmed
 
     def _align(self, peer: _Peer, interval_ms: int, heard: float, now: float) -> None:
         """One end aligns, with all its links to the peer at once."""
@@ -701,7 +721,7 @@ class Prober:
     def _echo(self, peer: _Peer, path: str, probe: Packet, hold: float) -> Send:
         hold_us = min(int(max(hold, 0.0) * 1e6), 0xFFFFFFFF)
         views = len(probe.views)
-        interval = peer.links[path].idle_interval
+        interval = peer.links[path].wants_s or peer.links[path].idle_interval
         return self._packet(Kind.ECHO, peer.name, path, probe.seq, probe.sent_us, hold_us, interval, views)
 
     def _packet(

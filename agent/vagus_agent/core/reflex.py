@@ -104,5 +104,7 @@ def heed(accepted: Mapping[str, str], held: Mapping[str, str], links: Mapping[st
 
 
 def _answered_since(link: Link, dead: Link) -> bool:
-    """Whether `link` answered after `dead` last did: proof that the peer outlived that path."""
-    return link.last_reply is not None and (dead.last_reply is None or link.last_reply > dead.last_reply)
+    """Whether the peer was heard on `link` after it last was on `dead`: proof that it outlived that path."""
+    if link.last_reply is None or dead.last_reply is None:
+        return link.last_reply is not None
+    return link.last_reply > dead.last_reply or (link.on_time and link.heard_at > max(dead.last_reply, dead.heard_at))
