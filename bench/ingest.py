@@ -409,7 +409,7 @@ class Brain:
         with self._log.open("wb") as log:
             self.process = subprocess.Popen(argv, stderr=log)
         try:
-            self.happened("brain", "leads under epoch")
+            self.happened("brain", "is the leader in epoch")
         except BaseException:
             self.stop()
             raise

@@ -145,8 +145,8 @@ def _check_config(path: Path, *, files: bool) -> int:
             load_keys(config)
             check_contents(path, config)
     _say(
-        f"{path}: sound: node {config.node} of fleet {config.fleet}, {len(config.peers)} peers, "
-        f"paths {', '.join(p.name for p in config.paths)}"
+        f"{path}: valid: node {config.node} of fleet {config.fleet}, {len(config.peers)} peers, paths "
+        f"{', '.join(p.name for p in config.paths)}"
     )
     if config.etcd is not None:
         from vagus_agent.probes import etcd

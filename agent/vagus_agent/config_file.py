@@ -377,7 +377,7 @@ def _check_names(config: Config, say: Say) -> None:
         "checks": [check.name for check in config.checks],
     }.items():
         for name in checks.twice(names):
-            say(key, f"{show(name)} is named twice")
+            say(key, f"{show(name)} is listed twice")
     for path, key in checks.twice((path, each.key) for peer in config.peers for path, each in peer.tunnels.items()):
         say("peers", f"two peers have the WireGuard key {key} on path {path}: each node needs its own")
     if config.node in {peer.name for peer in config.peers}:

@@ -267,13 +267,13 @@ class Agent:
         tasks = [asyncio.ensure_future(loop) for loop in loops]
         stopping = asyncio.ensure_future(self._stop.wait())
         self._notifier.ready()
-        log.info("%s runs: %d peers, paths %s", self.config.node, len(self._links), self._path_names())
+        log.info("%s is running: %d peers, paths %s", self.config.node, len(self._links), self._path_names())
         try:
             await asyncio.wait([stopping, *tasks], return_when=asyncio.FIRST_COMPLETED)
             failed = next((task for task in tasks if task.done()), None)
             if failed is not None and failed.exception() is not None:
                 log.critical(
-                    "a part of the agent failed: it stops, for systemd to start it again", exc_info=failed.exception()
+                    "an agent task failed; exiting so that systemd restarts the agent", exc_info=failed.exception()
                 )
             return 1 if failed is not None else 0
         finally:
@@ -604,7 +604,7 @@ class Agent:
             except ConfigError as error:
                 for mistake in error.mistakes:
                     log.error("%s", mistake)
-                text = f"the configuration was not taken, and the old one stays: {error.brief}"
+                text = f"reload failed, keeping the old configuration: {error.brief}"
                 self._tell(EventKind.AGENT, text, logging.ERROR)
             else:
                 async with self._changing:
@@ -615,9 +615,9 @@ class Agent:
                         await self._take(plan.config)
                 waiting = plan.waiting + (() if keys == self.keys else ("the keys in keys_file",))
                 if waiting:
-                    self._tell(EventKind.AGENT, f"changed, and needs a restart: {', '.join(waiting)}", logging.WARNING)
-                what = ", ".join(plan.changed) or "nothing that can change while the agent runs"
-                self._tell(EventKind.AGENT, f"configuration read again; changed: {what}")
+                    self._tell(EventKind.AGENT, f"restart required to apply: {', '.join(waiting)}", logging.WARNING)
+                what = ", ".join(plan.changed) or "nothing that can be applied without a restart"
+                self._tell(EventKind.AGENT, f"configuration reloaded; changed: {what}")
             self._notifier.ready()
 
     async def _roster_loop(self) -> None:

@@ -57,7 +57,7 @@ class Membership:
             payload = await asyncio.wait_for(threads.run("roster", self._file.load), _START_S)
         except TimeoutError:
             log.error(
-                "%s cannot be read: its disk does not answer; the controller's next roster is waited for", self._file
+                "%s cannot be read: its disk is not responding; the controller's next roster is waited for", self._file
             )
             payload = b""
         self.restore(payload)

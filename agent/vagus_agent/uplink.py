@@ -377,7 +377,7 @@ class Uplink:
         self._session_over()
         with self._lock:
             self._rotation.lost(monotonic(), random.random(), hinted=hinted)
-        self._say("session", logging.WARNING, f"mqtt: {reason}; looking for a broker")
+        self._say("session", logging.WARNING, f"mqtt: {reason}; reconnecting")
         self._tell(self._on_session, None, reason)
 
     def _flush(self, client: _Client) -> None:
@@ -440,7 +440,7 @@ class Uplink:
         try:
             client = self._open(index)
         except Exception as error:
-            log.debug("mqtt: not back yet: %s", error)
+            log.debug("mqtt: still disconnected: %s", error)
         self._found = (index, client)
         self._rouse()
 
@@ -536,17 +536,21 @@ def _log_in(client: _Client, settings: config.Mqtt, broker: config.Broker) -> No
         client.close()
         if gone:
             other = "3.1.1" if settings.protocol == "5" else "5"
-            raise Unreachable(f'{place} hung up on CONNECT; does it need mqtt.protocol = "{other}", or TLS?')
-        raise Unreachable(f"{place} does not answer CONNECT: frozen, or without MQTT {settings.protocol}")
+            raise Unreachable(
+                f'{place} closed the connection on CONNECT; does it need mqtt.protocol = "{other}", or TLS?'
+            )
+        raise Unreachable(
+            f"{place} does not respond to CONNECT: it is frozen, or does not support MQTT {settings.protocol}"
+        )
     if client.connack.is_failure:
         client.close()
         word = client.connack.getName()
         if word not in NOT_AUTHORIZED:
-            raise Unreachable(f"{place} refuses the session: {word}")
+            raise Unreachable(f"{place} refused the connection: {word}")
         named = settings.password_file
         file = f" ({named}{doubt_of(Path(named))})" if named else ""
         raise Unreachable(
-            f"{place} refuses user {settings.username!r} ({word}); check mqtt.username and mqtt.password_file{file}",
+            f"{place} rejected user {settings.username!r} ({word}); check mqtt.username and mqtt.password_file{file}",
             refused=True,
         )
 

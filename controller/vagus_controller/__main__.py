@@ -76,39 +76,49 @@ def _parser() -> argparse.ArgumentParser:
     shared = argparse.ArgumentParser(add_help=False)
     shared.add_argument("--config", type=Path, default=Path(DEFAULT_CONFIG), metavar="FILE", help=DEFAULT_CONFIG)
     parser = argparse.ArgumentParser(
-        prog="vagus-controller", description="Sees the fleet, judges it, moves its traffic."
+        prog="vagus-controller", description="Monitors the fleet and fails its traffic over between paths."
     )
     parser.add_argument("--version", action="store_true", help="print the version")
     commands = parser.add_subparsers(dest="command", title="commands")
     commands.add_parser("run", parents=[shared], help="run in the foreground, as systemd does")
-    check = commands.add_parser("check-config", parents=[shared], help="list every mistake in the configuration")
+    check = commands.add_parser("check-config", parents=[shared], help="report every error in the configuration")
     check.add_argument(
-        "--no-files", action="store_true", help="do not open the files that it names (another machine's)"
+        "--no-files",
+        action="store_true",
+        help="do not open the referenced files (to check another machine's configuration)",
     )
     example = commands.add_parser("example", help="print example settings or a unit; without NAME, list them")
     example.add_argument("name", nargs="?", metavar="NAME")
-    new_key = commands.add_parser("new-key", help="make a fleet key; an existing file is never overwritten")
+    new_key = commands.add_parser("new-key", help="generate a fleet key; never overwrites an existing file")
     new_key.add_argument("file", type=Path, metavar="FILE")
     node_keys = commands.add_parser(
-        "node-keys", parents=[shared], help="the keys file of each node, from the fleet key"
+        "node-keys", parents=[shared], help="derive each node's keys file from the fleet key"
     )
     node_keys.add_argument("nodes", nargs="+", metavar="NODE")
-    node_keys.add_argument("--key-file", type=Path, metavar="FILE", help="the fleet key, instead of the configured one")
+    node_keys.add_argument(
+        "--key-file", type=Path, metavar="FILE", help="use this fleet key instead of the configured one"
+    )
     node_keys.add_argument(
         "--out", type=Path, metavar="DIR", help="write DIR/NODE.toml, mode 0600, instead of printing"
     )
     fresh = commands.add_parser(
-        "setup", parents=[shared], help="make a controller and its broker on this machine, for a new fleet"
+        "setup", parents=[shared], help="set up a controller and broker for a new fleet on this machine"
     )
     fresh.add_argument("fleet", metavar="FLEET", help="the fleet's name, such as home")
-    fresh.add_argument("address", metavar="ADDRESS", help="where nodes reach this machine: a name or an address")
-    fresh.add_argument("--release", type=Path, default=Path(), metavar="DIR", help="what nodes install; this folder")
-    secret = commands.add_parser(
-        "provision", parents=[shared], help="make keys, broker and a file for each node, as the configuration says"
+    fresh.add_argument("address", metavar="ADDRESS", help="host name or address at which nodes reach this machine")
+    fresh.add_argument(
+        "--release",
+        type=Path,
+        default=Path(),
+        metavar="DIR",
+        help="release directory for nodes to install (default: this one)",
     )
-    secret.add_argument("addresses", nargs="*", metavar="ADDRESS", help="where nodes look for the broker")
+    secret = commands.add_parser(
+        "provision", parents=[shared], help="create keys, broker files and node files from the configuration"
+    )
+    secret.add_argument("addresses", nargs="*", metavar="ADDRESS", help="address at which nodes reach the broker")
     secret.add_argument("--out", type=Path, default=Path("/etc/vagus"), metavar="DIR", help="/etc/vagus")
-    users = commands.add_parser("users", help="who may sign in on the page, also while the controller runs")
+    users = commands.add_parser("users", help="manage the web page's users; works while the controller runs")
     console.add_commands(users, shared)
     return parser
 
@@ -139,23 +149,23 @@ def _check_config(path: Path, *, files: bool) -> int:
                 read_toml(path)
             load_fleet_key(config)
             check_contents(path, config)
-    nodes = f"{len(config.nodes)} nodes" if config.nodes else "every node that the broker lets in"
-    _say(f"{path}: sound: controller {config.name} of fleet {config.fleet}, {nodes}, mode {config.failover.mode}")
+    nodes = f"{len(config.nodes)} nodes" if config.nodes else "any node that the broker accepts"
+    _say(f"{path}: valid: controller {config.name} of fleet {config.fleet}, {nodes}, mode {config.failover.mode}")
     return 0
 
 
 def _new_key(file: Path) -> int:
     if os.path.lexists(file):
-        return _fail(f"{file}: exists already; a new fleet key would lock every node out of it", FAILED)
+        return _fail(f"{file}: already exists; a new fleet key would lock out every node", FAILED)
     kept_files.write(file, secrets.token_hex(KEY_BYTES).encode() + b"\n", owner=(0, 0))
-    _say(f"{file}: new fleet key, mode 0600. Keep a copy where the controller's disk cannot take it along.")
+    _say(f"{file}: new fleet key, mode 0600. Back it up on another machine.")
     return 0
 
 
 def _node_keys(options: argparse.Namespace) -> int:
     for node in options.nodes:
         if not is_name(node):
-            return _fail(f"{node!r} is not a node's name", WRONG)
+            return _fail(f"{node!r} is not a valid node name", WRONG)
     key = read_fleet_key(options.key_file) if options.key_file else load_fleet_key(load(options.config))
     if options.out is not None:
         options.out.mkdir(mode=0o700, parents=True, exist_ok=True)

@@ -59,7 +59,8 @@ class Assistant:
         if told and told == self._told:
             self._refused = True
             log.warning(
-                "Home Assistant: the broker lets nothing through; let this controller read and write %s/# in its ACL",
+                "Home Assistant: the broker rejects its messages; allow this controller to read and write %s/# in the "
+                "broker's ACL",
                 self._settings.prefix,
             )
             return

@@ -284,7 +284,7 @@ class BrokerSession:
         try:
             return await _on_a_thread(lambda: self._open(index))
         except Exception as error:
-            log.debug("mqtt: not back yet: %s", error)
+            log.debug("mqtt: still disconnected: %s", error)
             return None
 
     def _open(self, index: int) -> _Client:
@@ -317,18 +317,22 @@ class BrokerSession:
             client.close()
             if gone:
                 other = "3.1.1" if settings.protocol == "5" else "5"
-                raise Unreachable(f'{place} hung up on CONNECT; does it need mqtt.protocol = "{other}", or TLS?')
-            raise Unreachable(f"{place} does not answer CONNECT: frozen, or without MQTT {settings.protocol}")
+                raise Unreachable(
+                    f'{place} closed the connection on CONNECT; does it need mqtt.protocol = "{other}", or TLS?'
+                )
+            raise Unreachable(
+                f"{place} does not respond to CONNECT: it is frozen, or does not support MQTT {settings.protocol}"
+            )
         if client.connack.is_failure:
             client.close()
             word = client.connack.getName()
             if word not in NOT_AUTHORIZED:
-                raise Unreachable(f"{place} refuses the session: {word}")
+                raise Unreachable(f"{place} refused the connection: {word}")
             named = settings.password_file
             file = f" ({named}{doubt_of(Path(named))})" if named else ""
             raise Unreachable(
-                f"{place} refuses user {settings.username!r} ({word}); "
-                f"check mqtt.username and mqtt.password_file{file}",
+                f"{place} rejected user {settings.username!r} ({word}); check mqtt.username and "
+                f"mqtt.password_file{file}",
                 refused=True,
             )
         return client
@@ -357,7 +361,7 @@ class BrokerSession:
                 break
         self._detach(client)
         self._rotation.lost(monotonic(), random.random())
-        self._say("session", logging.WARNING, f"mqtt: {place}: {self._reason}; looking for a broker")
+        self._say("session", logging.WARNING, f"mqtt: {place}: {self._reason}; reconnecting")
         self._call(self._on_session, False, f"{place}: {self._reason}")
         return index, None
 
@@ -456,7 +460,7 @@ class BrokerSession:
             if topic == self._will[0] and not retained:
                 self._settled.set()
         except Exception as error:
-            self._say("message", logging.ERROR, f"mqtt: a message was not taken: {type(error).__name__}: {error}")
+            self._say("message", logging.ERROR, f"mqtt: failed to process a message: {type(error).__name__}: {error}")
 
     def _call(self, callback: Callable[[bool, str], None], connected: bool, reason: str) -> None:
         try:

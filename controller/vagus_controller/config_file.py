@@ -140,7 +140,7 @@ def load_fleet_key(config: Config) -> bytes:
 def read_fleet_key(file: Path) -> bytes:
     key = parse_key(trimmed(settings.read_text(file, secret=True)))
     if isinstance(key, Rejected):
-        raise ConfigError([f"{file}: {key.reason}; `vagus-controller new-key FILE` makes one"])
+        raise ConfigError([f"{file}: {key.reason}; create one with `vagus-controller new-key FILE`"])
     return key
 
 
@@ -150,9 +150,9 @@ def _check_config(config: Config, say: Say) -> None:
     for index, node in enumerate(config.nodes):
         check_name(node, element("nodes", index), say)
     if config.name in config.nodes:
-        say("name", f"{show(config.name)} is a node's name too, in nodes: verdicts and events must tell them apart")
+        say("name", f"{show(config.name)} is also listed in nodes: give the controller a name of its own")
     for node in checks.twice(config.nodes):
-        say("nodes", f"{show(node)} is named twice")
+        say("nodes", f"{show(node)} is listed twice")
     for index, group in enumerate(config.http.public_status.group if config.http.public_status else ()):
         for node in group.nodes:
             if config.nodes and name_key(node) not in config.nodes:
@@ -165,7 +165,7 @@ def _check_config(config: Config, say: Say) -> None:
         if each.scope == "node" and config.nodes and name_key(each.target) not in config.nodes:
             say(f"{key}.target", f"{show(each.target)} is not in nodes")
     for scope, target in checks.twice((each.scope, each.target) for each in config.thresholds):
-        say("thresholds", f"{f'{scope} {target}'.strip()} is there twice")
+        say("thresholds", f"{f'{scope} {target}'.strip()} is listed twice")
     if not config.fleet_key_file:
         say("fleet_key_file", "must not be empty")
     checks.check_absolute(config.fleet_key_file, "fleet_key_file", say)
@@ -175,11 +175,11 @@ def _check_http(http: Http, say: Say) -> None:
     checks.check_host(http.host, "host", say)
     within({"port": checks.PORT})(http, say)
     if not http.token_file:
-        say("token_file", "must not be empty: the API has no door without a token")
+        say("token_file", "must not be empty: the API requires a token")
     for key in ("token_file", "accounts_dir", "password_file"):
         checks.check_absolute(getattr(http, key), key, say)
     if http.url and not _is_origin(http.url):
-        say("url", f"must be like https://vagus.example.org, without a path, not {show(http.url)}")
+        say("url", f"must be a URL without a path, such as https://vagus.example.org, not {show(http.url)}")
     for index, proxy in enumerate(http.proxies):
         try:
             ipaddress.ip_network(proxy)
@@ -187,21 +187,21 @@ def _check_http(http: Http, say: Say) -> None:
             say(element("proxies", index), f"must be an address or a network, not {show(proxy)}")
     within({"session_idle_s": (300, 31_536_000), "session_s": (300, 31_536_000)})(http, say)
     if http.oidc is not None and not http.url:
-        say("url", "is missing: with oidc, the provider must know where to send people back to")
+        say("url", "is required with oidc: the provider redirects users back to this URL")
 
 
 def _check_public_status(status: PublicStatus, say: Say) -> None:
     if not status.title.strip():
         say("title", "must not be empty")
     for name in checks.twice(tuple(group.name for group in status.group)):
-        say("group", f"{show(name)} is named twice")
+        say("group", f"{show(name)} is listed twice")
 
 
 def _check_status_group(group: StatusGroup, say: Say) -> None:
     if not group.name.strip():
         say("name", "must not be empty")
     if not group.nodes and not group.sites:
-        say("nodes", "and sites are empty: name what the group consists of")
+        say("nodes", "and sites are both empty: list the group's nodes or sites")
 
 
 def _is_origin(url: str) -> bool:
@@ -216,18 +216,18 @@ def _is_origin(url: str) -> bool:
 def _check_oidc(oidc: Oidc, say: Say) -> None:
     parts = urlsplit(oidc.issuer)
     if not parts.hostname or (parts.scheme != "https" and (parts.scheme, parts.hostname) not in _LOCAL_ISSUERS):
-        say("issuer", f"must be an https URL, the provider's own name for itself, not {show(oidc.issuer)}")
+        say("issuer", f"must be the provider's https issuer URL, not {show(oidc.issuer)}")
     for key in ("client_id", "claim"):
         if not getattr(oidc, key):
             say(key, "must not be empty")
     for key in ("client_secret_file", "ca_file"):
         checks.check_absolute(getattr(oidc, key), key, say)
     if "openid" not in oidc.scopes:
-        say("scopes", 'must name "openid"')
+        say("scopes", 'must include "openid"')
     if not oidc.operators and not oidc.viewers:
-        say("operators", "and viewers are empty: nobody could sign in; list values of the claim")
+        say("operators", "and viewers are both empty, so nobody could sign in; list the claim values to accept")
     if "*" in oidc.operators:
-        say("operators", '"*" would let everybody at the provider move traffic; name them')
+        say("operators", '"*" would let every user of the provider move traffic; list the operators explicitly')
 
 
 def _check_store(store: Store, say: Say) -> None:
@@ -241,13 +241,13 @@ def _check_store(store: Store, say: Say) -> None:
     else:
         if url.get_backend_name() == "postgresql":
             if url.drivername not in _POSTGRESQL:
-                say("url", f"{url.drivername} is not supported; write postgresql://")
+                say("url", f"{url.drivername} is not supported; use postgresql://")
             elif not _has_driver():
                 say("url", f"the PostgreSQL driver is missing; {extras.remedy('postgresql')}")
         elif url.get_backend_name() not in _STORES:
-            say("url", f"{url.get_backend_name()} is not supported; allowed are {', '.join(_STORES)}")
+            say("url", f"{url.get_backend_name()} is not supported; use one of {', '.join(_STORES)}")
         elif url.get_backend_name() == "sqlite" and not (url.database or "").startswith("/"):
-            say("url", "must name an absolute path: sqlite:// and then four slashes in all, sqlite:////var/lib/…")
+            say("url", "must be an absolute path, with four slashes: sqlite:////var/lib/…")
     within({"keep_days": (0.01, 36_500), "keep_rows": (1000, 1_000_000_000)})(store, say)
 
 
@@ -271,27 +271,27 @@ def _check_liveness(liveness: Liveness, say: Say) -> None:
     # Below one interval a punctual node would be late; a blind share of 0 would block every action.
     within({"late_intervals": (1.1, 1000), "silent_intervals": (1.1, 1000), "blind_share": (0.01, 1)})(liveness, say)
     if liveness.silent_intervals <= liveness.late_intervals:
-        say("silent_intervals", f"must be above late_intervals, {liveness.late_intervals:g}")
+        say("silent_intervals", f"must be above late_intervals ({liveness.late_intervals:g})")
 
 
 def _check_load(load: Load, say: Say) -> None:
     within({"enter_per_core": (0.01, 1000), "exit_per_core": (0, 1000)})(load, say)
     within({"enter_for_s": (0, 3600), "exit_for_s": (0, 86_400)})(load, say)
     if load.exit_per_core >= load.enter_per_core:
-        say("exit_per_core", f"must be below enter_per_core, {load.enter_per_core:g}, or the verdict flaps")
+        say("exit_per_core", f"must be below enter_per_core ({load.enter_per_core:g}), or the state would flap")
 
 
 def _check_threshold(threshold: Threshold, say: Say) -> None:
     _check_scope(threshold, "a threshold", say)
     given = {key: _THRESHOLDS[key] for key in threshold.limits}
     if not given:
-        say("", f"sets nothing: give one of {', '.join(_THRESHOLDS)}")
+        say("", f"sets no threshold: add one of {', '.join(_THRESHOLDS)}")
     within(given)(threshold, say)
 
 
 def _check_scope(table: Threshold | Window, what: str, say: Say) -> None:
     if table.scope == "fleet" and table.target:
-        say("target", f"{show(table.target)} with scope fleet: {what} of the fleet has no target")
+        say("target", f"{show(table.target)} is not allowed with scope fleet: {what} for the whole fleet has no target")
     elif table.scope != "fleet" and not name_key(table.target):
         say("target", f"is missing: the {table.scope} that {what.replace('a ', 'the ')} covers")
 
@@ -313,7 +313,7 @@ def _check_damping(damping: Damping, say: Say) -> None:
     within({"suppress": (1, 1e6), "reuse": (1, 1e6), "half_life_s": (1, 86_400)})(damping, say)
     within({"longest_s": (1, 604_800), "longest_hold_s": (0, 604_800)})(damping, say)
     if damping.reuse >= damping.suppress:
-        say("reuse", f"must be below suppress, {damping.suppress:g}, or what is damped is free at once")
+        say("reuse", f"must be below suppress ({damping.suppress:g}), or damping would end immediately")
     elif damping.half_life_s > 0 and damping.reuse > 0 and damping_ceiling(damping) <= damping.suppress:
         say(
             "longest_s",
@@ -341,9 +341,9 @@ def _check_quality(quality: Quality, say: Say) -> None:
     )(quality, say)
     for leave, enter in (("loss_exit", "loss_enter"), ("rtt_exit", "rtt_enter"), ("jitter_exit_s", "jitter_enter_s")):
         if getattr(quality, leave) >= getattr(quality, enter):
-            say(leave, f"must be below {enter}, {getattr(quality, enter):g}, or the trouble flaps")
+            say(leave, f"must be below {enter} ({getattr(quality, enter):g}), or the state would flap")
     if quality.etcd_election_s < _LEAST_HEARTBEATS * quality.etcd_heartbeat_s:
-        say("etcd_election_s", f"must be at least {_LEAST_HEARTBEATS} times etcd_heartbeat_s: etcd refuses less")
+        say("etcd_election_s", f"must be at least {_LEAST_HEARTBEATS} times etcd_heartbeat_s, as etcd requires")
 
 
 def _check_hours(at: str, key: str, say: Say, *, needs_days: bool = False) -> None:
@@ -357,24 +357,24 @@ def _check_window(window: Window, say: Say) -> None:
     # Hours alone could mean tonight, or every night.
     _check_hours(window.at, "at", say, needs_days=True)
     if not window.reason.strip():
-        say("reason", "must not be empty: it is what people read while nothing moves")
+        say("reason", "must not be empty: it is shown while the window blocks moves")
     _check_scope(window, "a window", say)
 
 
 def _check_notify(notify: Notify, say: Say) -> None:
     for name in checks.twice(channel.name for channel in notify.channel):
-        say("channel", f"{show(name)} is named twice")
+        say("channel", f"{show(name)} is listed twice")
 
 
 def _check_channel(channel: Channel, say: Say) -> None:
     check_name(channel.name, "name", say)
     if bool(channel.url) == bool(channel.url_file):
-        say("url", "give either url or url_file, a file with the URL, mode 0600")
+        say("url", "set either url or url_file (a file with the URL, mode 0600)")
     elif channel.url:
         _check_channel_url(channel, "url", say)
     checks.check_absolute(channel.url_file, "url_file", say)
     if not channel.severities:
-        say("severities", "must not be empty: nothing would ever be told there")
+        say("severities", "must not be empty: the channel would receive nothing")
     for index, at in enumerate(channel.quiet):
         _check_hours(at, element("quiet", index), say)
     if channel.repeat_s and not 60 <= channel.repeat_s <= 604_800:
@@ -404,7 +404,7 @@ def _check_channel_url(channel: Channel, key: str, say: Say) -> None:
 
 def _check_heartbeat(heartbeat: Heartbeat, say: Say) -> None:
     if bool(heartbeat.url.strip()) == bool(heartbeat.url_file):
-        say("url", "give either url or url_file, a file with the URL, mode 0600")
+        say("url", "set either url or url_file (a file with the URL, mode 0600)")
     elif not heartbeat.url_file:
         _check_heartbeat_url(heartbeat, "url", say)
     checks.check_absolute(heartbeat.url_file, "url_file", say)
@@ -425,15 +425,15 @@ def _check_drill(drill: Drill, say: Say) -> None:
         Schedule(drill.schedule)
     except ValueError as error:
         example = 'minute hour day month weekday, such as "0 4 * * 0" for Sundays at 04:00 UTC'
-        say("schedule", f"{show(drill.schedule)} is no cron expression ({error}): it is {example}")
+        say("schedule", f"{show(drill.schedule)} is not a valid cron expression ({error}): expected {example}")
 
 
 def _check_home_assistant(home: HomeAssistant, say: Say) -> None:
     levels = home.prefix.split("/")
     if not all(levels) or any(mark in home.prefix for mark in "+#$\0") or len(home.prefix) > _LONGEST_PREFIX:
-        say("prefix", f"{show(home.prefix)} is no MQTT topic: names with / between them, such as homeassistant")
+        say("prefix", f"{show(home.prefix)} is not a valid MQTT topic: use names separated by /, such as homeassistant")
     elif levels[0] == "vagus":
-        say("prefix", f"{show(home.prefix)} is among vagus's own topics; Home Assistant's default is homeassistant")
+        say("prefix", f"{show(home.prefix)} overlaps vagus's own topics; Home Assistant's default is homeassistant")
 
 
 def _check_join(join: Join, say: Say) -> None:
@@ -447,14 +447,14 @@ def _check_join(join: Join, say: Say) -> None:
     for key in ("service_networks", "backup_networks"):
         networks = getattr(join, key)
         if not networks:
-            say(key, "must hold a network")
+            say(key, "must list at least one network")
         for network in networks:
             if network.num_addresses < 4:
-                say(key, f"{network} has no room for nodes")
+                say(key, f"{network} is too small for any node")
     for one in join.service_networks:
         for other in join.backup_networks:
             if one.version == other.version and one.overlaps(other):
-                say("backup_networks", f"{other} overlaps {one}, a network of service addresses")
+                say("backup_networks", f"{other} overlaps the service network {one}")
 
 
 _CHECKS: dict[type, settings.Check] = {

@@ -221,7 +221,9 @@ class Controller:
         loop.set_default_executor(ThreadPoolExecutor(4 * READERS))
         self._store.start()
         self.clock.start()
-        self._store.close_open(OPEN, "not known: the controller ended before it was over; what goes on is told anew")
+        self._store.close_open(
+            OPEN, "unknown: the controller stopped before this ended; anything ongoing is reported again"
+        )
         self._archive.start()
         accounts = asyncio.ensure_future(threads.run("accounts", self._read_accounts))
         settings = asyncio.ensure_future(threads.run("settings", self._settings.read))
@@ -248,7 +250,7 @@ class Controller:
         stopping = asyncio.ensure_future(self._stop.wait())
         self._notifier.ready()
         http = self.config.http
-        log.info("%s runs for fleet %s, http://%s:%d", self.config.name, self.config.fleet, http.host, http.port)
+        log.info("%s is running for fleet %s, http://%s:%d", self.config.name, self.config.fleet, http.host, http.port)
         try:
             await asyncio.wait([stopping, *tasks], return_when=asyncio.FIRST_COMPLETED)
             failed = next((task for task in tasks if task.done()), None)
@@ -256,7 +258,9 @@ class Controller:
                 error = failed.exception()
                 if isinstance(error, OSError | ConfigError):
                     raise error
-                log.critical("a part of the controller failed; it stops, for systemd to start it again", exc_info=error)
+                log.critical(
+                    "a controller task failed; exiting so that systemd restarts the controller", exc_info=error
+                )
                 return 1
             return 0
         finally:
@@ -285,7 +289,7 @@ class Controller:
     async def _serve(self, accounts: asyncio.Future[Access]) -> None:
         """The page waits for a disk that hangs; failover does not."""
         if not accounts.done():
-            log.error("%s: its disk does not answer; nobody can sign in until it does", self.config.http.accounts)
+            log.error("%s: the disk is not responding; nobody can sign in until it recovers", self.config.http.accounts)
         access = await accounts
         if gap_s := self.clock.clock.gap_s:
             access.clock_moved(gap_s)
@@ -312,11 +316,11 @@ class Controller:
         self.incident_service.restore()
         damage = self._brain.restore(saved, monotonic()) if saved is not None else ""
         if damage:
-            log.error("the saved state is damaged (%s): starting from what the broker retains", damage)
+            log.error("the saved state is corrupt (%s): starting from the broker's retained messages", damage)
         usual = self._store.load_state("load")
         damage = self._brain.load.restore(usual, monotonic()) if usual is not None else ""
         if damage:
-            log.error("the usual load of the nodes is damaged (%s): it is learned anew", damage)
+            log.error("load baselines are corrupt (%s): relearning them", damage)
 
     def save(self) -> None:
         self._store.keep_state("controller", self._brain.saved(monotonic()))
@@ -391,15 +395,15 @@ class Controller:
             except ConfigError as error:
                 for mistake in error.mistakes:
                     log.error("%s", mistake)
-                text = f"the configuration was not taken, and the old one stays: {error.brief}"
+                text = f"reload failed, keeping the old configuration: {error.brief}"
                 self._tell(text, Severity.WARNING)
             else:
                 plan = reload.plan(self._settings.filed, read)
                 self._settings.reread(plan.config)
                 if plan.waiting:
-                    self._tell(f"changed, and needs a restart: {', '.join(plan.waiting)}", Severity.WARNING)
-                what = ", ".join(plan.changed) or "nothing that can change while the controller runs"
-                self._tell(f"configuration read again; changed: {what}", Severity.INFO)
+                    self._tell(f"restart required to apply: {', '.join(plan.waiting)}", Severity.WARNING)
+                what = ", ".join(plan.changed) or "nothing that can be applied without a restart"
+                self._tell(f"configuration reloaded; changed: {what}", Severity.INFO)
             self._notifier.ready()
 
     def _take(self, config: Config) -> None:
@@ -473,7 +477,8 @@ class Controller:
     def remove(self, name: str, *, who: str) -> None:
         if not self._brain.leadership.leads:
             raise Refused(
-                f"the roster is the leader's to change, and this controller stands by: {self._brain.leadership.reason}"
+                "only the leader can change the roster, and this controller is on standby: "
+                f"{self._brain.leadership.reason}"
             )
         self._joiner.remove(name, who=who)
         self._brain.remove(name)

@@ -161,7 +161,7 @@ class _Line:
             self._wake.notify()
 
     def problem(self) -> str:
-        return f"notification channel {self.channel.name} fails: {self.failure}"
+        return f"notification channel {self.channel.name} is failing: {self.failure}"
 
     def view(self, quiet: str) -> ChannelView:
         channel = self.channel
@@ -210,7 +210,7 @@ class _Line:
         return max(self._try_at - monotonic(), 0.0) if self._waiting else None
 
     def _try_test(self) -> NotificationTest:
-        title = "vagus: a test"
+        title = "vagus: test notification"
         notice = Notice(
             channel=self.channel.name,
             incident=0,
@@ -222,7 +222,7 @@ class _Line:
         began = monotonic()
         failure = self._sender.send(self.channel, notice)
         self._note(failure)
-        detail = failure or f"taken after {seconds(monotonic() - began)}"
+        detail = failure or f"delivered in {seconds(monotonic() - began)}"
         return NotificationTest(channel=self.channel.name, delivered=not failure, detail=detail)
 
     def _try(self, notice: Notice) -> None:
@@ -230,7 +230,7 @@ class _Line:
             # Whoever hears of a fault must hear of its end, also from the next life.
             self._persist()
         waited = 0.0 if notice.at is None else self._clock() - notice.at
-        late = f"\n(This could not be sent for {seconds(waited)}.)" if waited >= _LATE_S else ""
+        late = (f"\n(Delivery was delayed by {seconds(waited)}.)") if waited >= _LATE_S else ""
         failure = self._sender.send(self.channel, notice, late)
         with self._lock:
             if not failure and self._waiting.get(notice.incident) is notice:

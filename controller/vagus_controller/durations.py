@@ -12,7 +12,7 @@ _DAY_S: Final = 86_400
 def seconds(value: float) -> str:
     """In words such as "0.3 s", "12 s", "4 min", "3 h 12 min", "12 d 4 h": never far off, whichever unit it takes."""
     if value == math.inf:
-        return "no time that ends"
+        return "an unlimited time"
     if value < 9.95:
         return f"{value:.1f} s"
     if value < 119.5:

@@ -65,7 +65,7 @@ class HeartbeatSender:
 
     @property
     def notes(self) -> list[str]:
-        return [f"heartbeat fails: {self._result.failure}"] if self._result.failure else []
+        return [f"heartbeat is failing: {self._result.failure}"] if self._result.failure else []
 
     def tick(self, now: float, *, working: bool) -> None:
         if not working:
@@ -111,7 +111,7 @@ def heartbeat_url(settings: Heartbeat) -> str:
     except ValueError:
         valid = False
     if not valid or not url.isprintable() or " " in url:
-        raise ConfigError(["must be one http or https URL, such as https://hc-ping.com/UUID"])
+        raise ConfigError(["must be a single http or https URL, such as https://hc-ping.com/UUID"])
     return url
 
 
@@ -156,7 +156,7 @@ def _describe(error: BaseException) -> str:
             case TimeoutError():
                 return f"no response within {TIMEOUT_S:g} s"
             case ssl.SSLCertVerificationError():
-                return "the service's certificate is expired, for another name, or not trusted by this machine"
+                return "the service's certificate is expired, issued for another name, or not trusted by this machine"
             case ssl.SSLError():
                 return "TLS failed: check the URL's scheme and port"
             case socket.gaierror():

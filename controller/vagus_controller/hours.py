@@ -29,7 +29,7 @@ _SHAPE: Final = re.compile(
 )
 _DATE: Final = re.compile(r"([12]\d{3})-(\d\d?)-(\d\d?)", re.ASCII)
 _EXAMPLES: Final = '"sun 02:00-04:00", "mon-fri 10pm-6am", "daily 03:00-03:30" or "2026-12-24 22:00-02:00", in UTC'
-_RANGE: Final = "hours run from 00:00 to 24:00, or from 1 to 12 with am or pm"
+_RANGE: Final = "hours must be 00:00 to 24:00, or 1 to 12 with am or pm"
 
 
 class Times(NamedTuple):
@@ -63,7 +63,7 @@ def parse(at: str, *, needs_days: bool = False) -> Times:
         raise ValueError(f"must be days and hours such as {_EXAMPLES}")
     first, last = _hours(found["begin"], found["end"])
     if needs_days and not found["days"]:
-        raise ValueError('names no days: put "daily", a weekday or a date such as 2026-12-24 before the hours')
+        raise ValueError('has no days: put "daily", a weekday or a date such as 2026-12-24 before the hours')
     parts = re.split(r",? and | ?[,&+] ?", found["days"] or "*")
     weekly = not all(map(_DATE.fullmatch, parts))
     named = dict(map(_weekdays if weekly else _date, parts))
@@ -90,7 +90,7 @@ def _hours(begin: str, end: str) -> tuple[int, int]:
     if ambiguous:
         raise ValueError(f"{begin}-{end} is ambiguous: write both times like 09:00-17:00, or both like 9am-5pm")
     if first.minute == last.minute:
-        raise ValueError("begins and ends at the same minute; a whole day is 00:00-24:00")
+        raise ValueError("starts and ends at the same time; for a whole day, write 00:00-24:00")
     return first.minute, last.minute
 
 
@@ -132,5 +132,5 @@ def _date(text: str) -> tuple[str, list[int]]:
 
 def _no_days(text: str) -> ValueError:
     return ValueError(
-        f"{text!r} names no days: use daily, weekdays such as sun, mon-fri or sat,sun, or dates such as 2026-12-24"
+        f"{text!r} is not a valid day: use daily, weekdays such as sun, mon-fri or sat,sun, or dates such as 2026-12-24"
     )

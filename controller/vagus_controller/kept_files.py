@@ -51,9 +51,11 @@ def read(path: Path, kind: type[T], version: int) -> T:
     try:
         found = msgspec.json.decode(decode(read_secret(path, _MAX_BYTES)), type=kind)
     except (msgspec.MsgspecError, Unusable) as error:
-        raise ConfigError([f"{path}: damaged ({error}): bring it back from a copy, or move it away"]) from None
+        raise ConfigError([f"{path}: corrupt ({error}): restore it from a backup, or move it away"]) from None
     if found.v > version:
-        raise ConfigError([f"{path}: written by a newer vagus-controller; run that one, or move the file away"])
+        raise ConfigError(
+            [f"{path}: written by a newer vagus-controller; upgrade to that version, or move the file away"]
+        )
     return found
 
 

@@ -18,7 +18,7 @@ TIMEOUT_S: Final = 10.0
 _MOST_WORDS: Final = 200
 # What is shorter is no secret, but a word.
 _SECRET_LENGTH: Final = 6
-NAMES_FILE: Final = "names a file on this machine: such a channel can only be set in the settings file"
+NAMES_FILE: Final = "refers to a local file, which is only allowed in the settings file"
 # Arguments of Apprise's plugins that take a file.
 _FILE_ARGUMENT: Final = re.compile(r".*(?<!pro)file|pgp_.*key")
 # So does `template`, except for these plugins.
@@ -80,7 +80,7 @@ class Sender:
                 taken = False
         if taken:
             return ""
-        return scrubbed(said.lines[-1] if said.lines else "it was not taken", self._url)
+        return scrubbed(said.lines[-1] if said.lines else "the service rejected the notification", self._url)
 
 
 class _Words(logging.Handler):
@@ -120,13 +120,13 @@ def service_of(url: str, timeout_s: float = TIMEOUT_S) -> Any:
     known = NotificationManager()  # type: ignore[no-untyped-call]
     example = "an Apprise URL such as tgram://BOT_TOKEN/CHAT_ID or mailto://USER:PASSWORD@example.org"
     if not found:
-        raise ConfigError([f"is no URL: it must be {example}"])
+        raise ConfigError([f"is not a URL: expected {example}"])
     if scheme.lower() not in known.schemas():  # type: ignore[no-untyped-call]
-        raise ConfigError([f"{scheme[:20]!r} is no service that Apprise knows: it must be {example}"])
+        raise ConfigError([f"{scheme[:20]!r} is not a service that Apprise supports: expected {example}"])
     service = Apprise.instantiate(url, suppress_exceptions=True) if _arguments(url) else None
     if service is None:
         shapes = [shape.replace("{schema}", scheme) for shape in known[scheme.lower()].templates[:3]]
-        raise ConfigError([f"is no complete URL of {scheme}: it must be like {' or '.join(shapes)}"])
+        raise ConfigError([f"is not a complete {scheme} URL: expected {' or '.join(shapes)}"])
     service.socket_connect_timeout = service.socket_read_timeout = timeout_s
     return service
 

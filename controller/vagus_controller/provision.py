@@ -88,7 +88,7 @@ def provision(config: Config, directory: Path, addresses: Sequence[str], say: Ca
     _folder(broker, owners[BROKER])
     if not (broker / "ca.key").exists():
         _make_authority(broker)
-        say(f"{broker / 'ca.pem'}: a new authority, for the broker alone")
+        say(f"{broker / 'ca.pem'}: new CA, used only for the broker")
     authority = (broker / "ca.pem").read_text()
     if addresses:
         hosts = list(dict.fromkeys((*_LOCAL, *addresses)))
@@ -100,7 +100,7 @@ def provision(config: Config, directory: Path, addresses: Sequence[str], say: Ca
         secret, certificate = _certified(broker, [join.address])
         text = f"# For curl --pinnedpubkey: {_pin(secret)}\n{certificate}{secret}"
         _write(Path(join.certificate_file), text, owners[CONTROLLER])
-        say(f"{join.certificate_file}: for {join.address}, where new nodes come in")
+        say(f"{join.certificate_file}: for {join.address}, where new nodes join")
     if not (broker / "mosquitto.conf").exists():
         _write(broker / "mosquitto.conf", mosquitto.settings(), owners[BROKER])
     guests = [HOME_ASSISTANT] if config.home_assistant.enabled else []
@@ -150,19 +150,19 @@ def keys_file(fleet_key: bytes, node: str) -> str:
 
 def _check(config: Config, broker: Path, addresses: Sequence[str]) -> None:
     if not config.nodes and config.join is None:
-        raise Refused("nodes: is missing in the settings: list every node of the fleet")
+        raise Refused("nodes: missing from the settings: list every node of the fleet")
     for key in ("username", "password_file", "ca_file"):
         if not getattr(config.mqtt, key):
-            raise Refused(f"mqtt.{key}: is missing in the settings; `vagus-controller example controller.toml` has it")
+            raise Refused(f"mqtt.{key}: missing from the settings; see `vagus-controller example controller.toml`")
     if _is_ansibles(broker):
-        raise Refused(f"{broker} was made by Ansible: change the inventory and run site.yml")
+        raise Refused(f"{broker} is managed by Ansible: change the inventory and run site.yml")
     for address in addresses:
         if not _is_address(address) and not _HOST.fullmatch(address):
             raise Refused(f"{address!r} is neither an address nor a host name")
     if shutil.which("openssl") is None:
         raise Refused("openssl is not installed: apt-get install openssl")
     if not addresses and not (broker / "certificate.pem").exists():
-        raise Refused("name every address at which a node looks for the broker: its certificate is for these alone")
+        raise Refused("list every address at which nodes reach the broker: its certificate is only valid for those")
 
 
 def _is_ansibles(broker: Path) -> bool:
@@ -198,7 +198,7 @@ def _fleet_key(file: Path, owner: tuple[int, int], say: Callable[[str], None]) -
     if not file.exists():
         _folder(file.parent, owner)
         _write(file, secrets.token_hex(KEY_BYTES) + "\n", owner)
-        say(f"{file}: a new fleet key. Keep a copy where this disk cannot take it along.")
+        say(f"{file}: new fleet key. Back it up on another machine.")
     return read_fleet_key(file)
 
 

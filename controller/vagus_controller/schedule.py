@@ -21,7 +21,7 @@ class Schedule:
         """Raises ValueError, in words."""
         if len(expression.split()) != _FIELDS:
             # A sixth would be seconds.
-            raise ValueError(f"it has {_FIELDS} fields")
+            raise ValueError(f"it must have {_FIELDS} fields")
         try:
             CronSim(expression, datetime(2025, 1, 1, tzinfo=UTC))
         except CronSimError as error:

@@ -56,7 +56,7 @@ def set_up(fleet: str, address: str, release: Path, settings: Path, say: Callabl
         say(f"{settings}: fleet {fleet}, at {address}")
     config = load(settings)
     if config.join is None or (config.fleet, config.join.address) != (fleet, address):
-        raise Refused(f"{settings} is there already, of another fleet or address: change it there")
+        raise Refused(f"{settings} already exists, with another fleet or address: edit that file instead")
     _offer(release, Path(config.join.release))
     say(f"{config.join.release}: the release that new nodes install")
     provision(config, settings.parent, (), say)
@@ -66,12 +66,12 @@ def set_up(fleet: str, address: str, release: Path, settings: Path, say: Callabl
     _run(["systemctl", "enable", "--quiet", "--now", *(unit for unit in _OURS if unit != "vagus-provision.service")])
     # Units and the release must survive a power cut.
     os.sync()
-    say("broker and controller run")
+    say("broker and controller are running")
 
 
 def _check(release: Path) -> None:
     if os.geteuid() != 0:
-        raise Refused("this needs root: run it with sudo")
+        raise Refused("root is required: run this with sudo")
     if not Path("/run/systemd/system").is_dir():
         raise Refused("this machine does not run systemd: see docs/install.md#install-by-hand")
     if missing := [
@@ -79,7 +79,7 @@ def _check(release: Path) -> None:
     ]:
         raise Refused(f"not installed: {', '.join(missing)}; apt-get install -y {' '.join(missing)}")
     if not (release / "SHA256SUMS").exists():
-        raise Refused(f"{release} is not a release of vagus: name its folder with --release")
+        raise Refused(f"{release} is not a vagus release: pass the release directory with --release")
 
 
 def _offer(release: Path, target: Path) -> None:

@@ -117,14 +117,14 @@ def words(change: Change, at: float, move: Move | None) -> str:
         shown = time.strftime("%Y-%m-%d %H:%M", time.gmtime(at + change.off_s))
         off = off.replace("ahead", "ahead of")
         return (
-            f"this machine's clock is wrong: it shows {shown} UTC, {off} the last known time. "
-            "Until it is set (timedatectl set-ntp true), times here go on from the last known one"
+            f"this machine's clock is wrong: it shows {shown} UTC, {off} the last known time. Until it is set "
+            "(timedatectl set-ntp true), vagus counts on from the last known time"
         )
     rows = ""
     if move is not None and abs(change.by_s) >= 1:
-        rows = f"; times written in the last {duration(at - change.by_s - move.since)} were corrected"
+        rows = f"; timestamps from the last {duration(at - change.by_s - move.since)} were corrected"
     if change.what == "right":
-        return f"this machine's clock is set: it was {off}{rows}"
+        return f"this machine's clock is now correct: it was {off}{rows}"
     way = "forward" if change.off_s > 0 else "back"
     return f"this machine's clock was set {way} by {_long(change.off_s)}{rows}"
 

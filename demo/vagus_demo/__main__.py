@@ -41,24 +41,25 @@ def main(arguments: Sequence[str] | None = None) -> int:
     )
     parser.add_argument("--version", action="version", version=f"vagus-demo {__version__}")
     parser.add_argument(
-        "--port", type=int, default=0, help=f"the page's port on 127.0.0.1: {USUAL_PORT}, or a free one"
+        "--port",
+        type=int,
+        default=0,
+        help=f"port of the web page on 127.0.0.1 (default: {USUAL_PORT}, or any free port)",
     )
-    parser.add_argument(
-        "--once", action="store_true", help="break the overlay once, tell how long the failover took, and leave"
-    )
-    parser.add_argument("--json", type=Path, metavar="FILE", help="write what was measured")
+    parser.add_argument("--once", action="store_true", help="cut the overlay once, print the failover time, and exit")
+    parser.add_argument("--json", type=Path, metavar="FILE", help="write the measurements to this file")
     options = parser.parse_args(arguments)
     if options.json is not None and not options.json.parent.is_dir():
-        parser.error(f"--json {options.json}: there is no directory {options.json.parent}")
+        parser.error(f"--json {options.json}: directory {options.json.parent} does not exist")
     if not 0 <= options.port <= 65535:
-        parser.error(f"--port {options.port}: a port is 1 to 65535")
+        parser.error(f"--port {options.port}: must be between 1 and 65535")
     return run(port=options.port, once=options.once, json_file=options.json)
 
 
 def run(*, port: int, once: bool, json_file: Path | None) -> int:
     """The exit code. Everything that was started has ended then, and its files are gone."""
     if importlib.util.find_spec("amqtt") is None:
-        return _fail(f"the demo's parts are not installed; {extras.remedy('demo')}")
+        return _fail(f"the demo component is not installed; {extras.remedy('demo')}")
     if isinstance(sys.stdout, io.TextIOWrapper):
         # A terminal that cannot show an arrow shows a question mark.
         sys.stdout.reconfigure(errors="replace")
@@ -70,7 +71,7 @@ def run(*, port: int, once: bool, json_file: Path | None) -> int:
                 return _show(fleet, once=once, json_file=json_file)
             except Failed as error:
                 sys.stderr.write(fleet.logs())
-                return _fail(f"{error}; the logs are above")
+                return _fail(f"{error}; see the logs above")
             finally:
                 for number in _ENDS:
                     # Whoever is impatient: what was started must end all the same.
@@ -84,7 +85,7 @@ def run(*, port: int, once: bool, json_file: Path | None) -> int:
 
 def _show(fleet: Fleet, *, once: bool, json_file: Path | None) -> int:
     began = time.monotonic()
-    _say(f"vagus {__version__} starts: broker, controller, and {' '.join(fleet.nodes)} …")
+    _say(f"Starting vagus {__version__}: broker, controller, and {' '.join(fleet.nodes)} …")
     fleet.start()
     steps = [prompt.Step("fleet is up", time.monotonic() - began)]
     _say(f"{fleet.ask('fleet')['summary']}  [{steps[0].took_s:.1f} s]\n")
@@ -98,23 +99,23 @@ def _show(fleet: Fleet, *, once: bool, json_file: Path | None) -> int:
         if _is_asked_here():
             prompt.listen(fleet)
         else:
-            _say("Ctrl-C ends it.")
+            _say("Press Ctrl-C to stop.")
             threading.Event().wait()
     return 0 if held else 1
 
 
 def _introduce(fleet: Fleet) -> None:
-    _say(f"The page: {fleet.url}  (user operator, password {fleet.password})")
+    _say(f"Web page: {fleet.url}  (user operator, password {fleet.password})")
     if server := os.environ.get("SSH_CONNECTION", "").split()[2:3]:
         port = fleet.url.rpartition(":")[2]
-        _say(f"From your own machine, first: ssh -L {port}:127.0.0.1:{port} {server[0]}")
+        _say(f"From another machine, first run: ssh -L {port}:127.0.0.1:{port} {server[0]}")
     beside = Path(sys.executable).with_name("vagusctl")
     vagusctl = "vagusctl" if shutil.which("vagusctl") == str(beside) else shlex.quote(str(beside))
     _say(f"In another terminal:\n  export VAGUS_URL={fleet.url} VAGUS_TOKEN={fleet.token}\n  {vagusctl} status")
     if fleet.networks is None:
         _say(
-            f"This system does not allow networks of our own ({fleet.obstacle}), so the fleet is this machine alone: "
-            "load and charts are real, and there is no link to fail over."
+            f"Cannot create network namespaces on this system ({fleet.obstacle}), so the demo runs a single node: "
+            "load and charts are real, but there is no link to fail over."
         )
     _say("")
 
@@ -138,9 +139,9 @@ def _door(port: int) -> socket.socket:
         except OSError as error:
             if port:
                 raise OSError(
-                    f"--port {port}: {os.strerror(error.errno or 0)}; choose another, or leave it out"
+                    f"--port {port}: {os.strerror(error.errno or 0)}; choose another port, or omit the option"
                 ) from None
-    raise OSError("no port of 127.0.0.1 is free")
+    raise OSError("no free port on 127.0.0.1")
 
 
 _ENDS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)

@@ -101,9 +101,9 @@ class Fleet:
                     return
             for process in self._processes:
                 if process.poll() is not None:
-                    raise Failed(f"{' '.join(map(str, process.args[1:4]))} has ended")  # type: ignore[index]
+                    raise Failed(f"{' '.join(map(str, process.args[1:4]))} exited")  # type: ignore[index]
             time.sleep(0.05)
-        raise Failed(f"the fleet was not there within {PATIENCE_S:.0f} s")
+        raise Failed(f"the fleet did not start within {PATIENCE_S:.0f} s")
 
     def _write_settings(self, mqtt: int, http: int) -> None:
         key = secrets.token_bytes(signing.KEY_BYTES)

@@ -126,7 +126,7 @@ def obstacle(nodes: Sequence[str]) -> str:
     reader, writer = os.pipe()
     child = os.fork()
     if child == 0:
-        why = "it failed"
+        why = "unknown error"
         try:
             Networks(nodes)
             why = ""

@@ -11,13 +11,13 @@ from typing import Any, Final, NamedTuple
 from vagus_demo.fleet import Fleet
 from vagus_demo.settings import FAILBACK_HOLD_S
 
-HELP: Final = f"""\
-  cut [NODE]   the overlay dies, everywhere or at one node: silently, no interface goes down
-  mend         it works again; traffic fails back once it has held for {FAILBACK_HOLD_S:.0f} s (by default 60 s)
-  load         busy processes for 40 s: a load spike, and its cause
-  status       the fleet in one sentence
-  quit         end everything, and leave
-"""
+HELP: Final = (
+    "  cut [NODE]   silently drop overlay traffic, everywhere or at one node; interfaces stay up\n"
+    f"  restore      restore the overlay; traffic fails back after {FAILBACK_HOLD_S:.0f} s (60 s outside the demo)\n"
+    "  load         run busy processes for 40 s to cause a load spike\n"
+    "  status       show the fleet's status in one sentence\n"
+    "  quit         stop everything and exit\n"
+)
 _PATIENCE_S: Final = 30.0
 _BUSY_S: Final = 40
 
@@ -38,7 +38,11 @@ def say(text: str) -> None:
 
 def listen(fleet: Fleet) -> None:
     """Until `quit` or the end of input."""
-    say("Type cut and watch the page, or help." if fleet.networks else "Type load and watch the page, or help.")
+    say(
+        "Type cut and watch the page. Type help for more commands."
+        if fleet.networks
+        else "Type load and watch the page. Type help for more commands."
+    )
     while True:
         try:
             words = input("vagus-demo> ").split()
@@ -53,15 +57,15 @@ def listen(fleet: Fleet) -> None:
                 say(fleet.ask("fleet")["summary"])
             case ["load"]:
                 _load(fleet)
-            case ["cut" | "mend", *_] if fleet.networks is None:
-                say("there is no network here that could be cut")
+            case ["cut" | "restore" | "mend", *_] if fleet.networks is None:
+                say("this demo has no network to cut")
             case ["cut"]:
                 cut(fleet, fleet.nodes)
             case ["cut", node] if node in fleet.nodes:
                 cut(fleet, [node])
             case ["cut", _]:
                 say(f"the nodes are {', '.join(fleet.nodes)}")
-            case ["mend"]:
+            case ["restore" | "mend"]:
                 mend(fleet)
             case _:
                 say(HELP)
@@ -86,7 +90,7 @@ def mend(fleet: Fleet) -> float | None:
     assert fleet.networks is not None
     for node in fleet.nodes:
         fleet.networks.connect("overlay", node, connected=True)
-    say(f"The overlay works again. vagus waits until it has held for {FAILBACK_HOLD_S:.0f} s.")
+    say(f"The overlay works again. Traffic fails back once it has been stable for {FAILBACK_HOLD_S:.0f} s.")
     return _follow(fleet, "overlay", fleet.nodes)
 
 
@@ -115,4 +119,4 @@ def _load(fleet: Fleet) -> None:
     for number in range(tasks):
         # Their output goes nowhere: a log of it would fill the disk.
         fleet.spawn(f"busy{number}", ["timeout", str(_BUSY_S), "sh", "-c", "exec yes >/dev/null"])
-    say(f"{tasks} processes called yes are busy for {_BUSY_S} s; the page shows the spike within seconds.")
+    say(f"Running {tasks} `yes` processes for {_BUSY_S} s; the page shows the spike within seconds.")

@@ -1,4 +1,4 @@
-"""Makes dist/vagus-VERSION: everything that a node needs to install this version, without a network.
+"""Builds dist/vagus-VERSION: everything that a node needs to install this version offline.
 
   vagus-VERSION/install-release       what a node runs
   vagus-VERSION/SHA256SUMS            of every file
@@ -89,8 +89,9 @@ def _wheels(
     if missing and not (may_compile and target.platform == "armv7l"):
         names = ", ".join(f"{each.name} {each.version}" for each in missing)
         raise Refused(
-            f"{target}: nobody publishes wheels of {names}. Compile them with --compile-armv7l (root, mmdebstrap, "
-            "qemu-user-static; some minutes, once), or leave the platform out: --platform x86_64 --platform aarch64"
+            f"{target}: no published wheels for {names}. Compile them with --compile-armv7l (needs root, mmdebstrap "
+            "and qemu-user-static; takes a few minutes the first time), or skip the platform: --platform x86_64 "
+            "--platform aarch64"
         )
     if missing:
         compile_all(house, target, {each: compiled[each] for each in missing})
@@ -168,7 +169,7 @@ def show(house: Wheelhouse, wanted: Sequence[Target]) -> str:
             if each.build == "compile":
                 how = "compiled" if compiled_wheel(house, each, target) else "TO BE COMPILED: --compile-armv7l"
             elif each.build == "pure":
-                how = "built here, for any machine"
+                how = "built here, platform-independent"
             lines.append(f"  {each.name} {each.version}  {each.file}{f'  ({how})' if how else ''}")
     return "\n".join(lines)
 
@@ -186,7 +187,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             sys.stdout.write(show(house, wanted) + "\n")
         else:
             release = build(house, options.source, options.out, wanted, may_compile=options.compile_armv7l)
-            _say(f"{', '.join(map(str, wanted))}; its digest, for install-release --digest:")
+            _say(f"{', '.join(map(str, wanted))}; digest for install-release --digest:")
             _say(sha256_of(release / "SHA256SUMS"))
             sys.stdout.write(f"{release}\n")
     except Refused as refused:
@@ -201,16 +202,22 @@ def _say(text: str) -> None:
 
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="scripts/build-release", description=(__doc__ or "").split("\n\n")[0])
-    several = "; several by repeating it; all when not given"
-    parser.add_argument("--platform", action="append", choices=PLATFORMS, help=f"for which machines{several}")
-    parser.add_argument("--python", action="append", choices=PYTHONS, help=f"for which Python{several}")
-    parser.add_argument("--out", type=Path, default=SOURCE / "dist", metavar="DIR", help="where to (dist)")
-    parser.add_argument("--source", type=Path, default=SOURCE, metavar="DIR", help="another tree of vagus to build")
+    several = "; repeat for several (default: all)"
+    parser.add_argument("--platform", action="append", choices=PLATFORMS, help=f"target platform{several}")
+    parser.add_argument("--python", action="append", choices=PYTHONS, help=f"target Python version{several}")
+    parser.add_argument(
+        "--out", type=Path, default=SOURCE / "dist", metavar="DIR", help="output directory (default: dist)"
+    )
+    parser.add_argument("--source", type=Path, default=SOURCE, metavar="DIR", help="build another vagus source tree")
     parser.add_argument("--cache", type=Path, default=default_cache(), metavar="DIR", help=str(default_cache()))
-    parser.add_argument("--compile-armv7l", action="store_true", help="compile what has no armv7l wheels, under qemu")
+    parser.add_argument(
+        "--compile-armv7l", action="store_true", help="compile packages without armv7l wheels under qemu"
+    )
     what = parser.add_mutually_exclusive_group()
-    what.add_argument("--list", action="store_true", help="only tell what the release would hold")
-    what.add_argument("--lock", action="store_true", help="choose the newest versions that pyproject.toml allows")
+    what.add_argument("--list", action="store_true", help="only list what the release would contain")
+    what.add_argument(
+        "--lock", action="store_true", help="update the locks to the newest versions that pyproject.toml allows"
+    )
     return parser
 
 

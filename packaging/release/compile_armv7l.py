@@ -39,7 +39,7 @@ def compile_all(house: Wheelhouse, target: Target, sources: Mapping[Requirement,
             work,
             "--only-binary=:all:",
             *target.pip_options(),
-            what="fetching what compiles",
+            what="fetching build dependencies",
         )
         with emulated("armhf"):
             for requirement, source in sources.items():
@@ -55,9 +55,7 @@ def _compile(root: Path, work: Path, source: Path, target: Target) -> Path:
     run_in(root, "armhf", command, f"compiling {source.name} for {target}")
     made = [path for path in (work / "made").glob("*.whl") if path.name.endswith("_armv7l.whl")]
     if len(made) != 1:
-        raise Refused(
-            f"compiling {source.name} made {[path.name for path in made]}, where one wheel for armv7l was due"
-        )
+        raise Refused(f"compiling {source.name} produced {[path.name for path in made]}; expected one armv7l wheel")
     wheel = made[0].replace(work / made[0].name)
     shutil.rmtree(work / "made")
     return wheel

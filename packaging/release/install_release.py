@@ -89,7 +89,7 @@ def platform_of(machine: str, bits: int) -> str:
         return "armv7l"
     if machine == "armv6l":
         raise Refused("this is an ARMv6 processor (Pi 1, Pi Zero): vagus needs ARMv7 or newer")
-    raise Refused(f"{machine} with {bits} bits: vagus runs on x86_64, aarch64 and armv7l")
+    raise Refused(f"{machine} ({bits}-bit) is not supported: vagus runs on x86_64, aarch64 and armv7l")
 
 
 def read_sums(text: str) -> dict[str, str]:
@@ -98,7 +98,7 @@ def read_sums(text: str) -> dict[str, str]:
     for number, line in enumerate(text.splitlines(), 1):
         match = _SUMS_LINE.fullmatch(line)
         if match is None or match[2].startswith("/") or ".." in match[2].split("/"):
-            raise Refused(f"SHA256SUMS line {number} is damaged: copy the release again")
+            raise Refused(f"SHA256SUMS line {number} is corrupt: copy the release again")
         sums[match[2]] = match[1]
     return sums
 
@@ -109,7 +109,7 @@ def read_lock(text: str, name: str) -> list[Requirement]:
         if line and not line.startswith("#"):
             match = _LOCK_LINE.fullmatch(line)
             if match is None:
-                raise Refused(f"{name} line {number} is damaged: copy the release again")
+                raise Refused(f"{name} line {number} is corrupt: copy the release again")
             build = (match[6] or "").strip(" ()")
             found.append(Requirement(match[1], match[2], match[3], tuple(match[4].split()), match[5], build))
     return found
@@ -132,15 +132,15 @@ class Release:
         try:
             content = (folder / "SHA256SUMS").read_bytes()
         except OSError as error:
-            raise Refused(f"{folder} is not a release of vagus: SHA256SUMS: {error.strerror}") from None
+            raise Refused(f"{folder} is not a vagus release: SHA256SUMS: {error.strerror}") from None
         if digest and hashlib.sha256(content).hexdigest() != digest.lower():
-            raise Refused(f"{folder} is not the release that --digest names: its SHA256SUMS is another")
+            raise Refused(f"{folder}: SHA256SUMS does not match --digest")
         self.sums = read_sums(_text(content, "SHA256SUMS"))
         try:
             about = json.loads(self._read("release.json"))
             self.version, self.targets = str(about["version"]), dict(about["targets"])
         except (ValueError, KeyError, TypeError):
-            raise Refused(f"{folder}/release.json is damaged: copy the release again") from None
+            raise Refused(f"{folder}/release.json is corrupt: copy the release again") from None
         _check_version(self.version)
 
     def wheels(self, target: str, parts: Sequence[str]) -> dict[Requirement, Path]:
@@ -152,7 +152,7 @@ class Release:
             if TOOL in each.parts or set(parts) & set(each.parts):
                 path = places.get(each.sha256)
                 if path is None:
-                    raise Refused(f"{name} wants a {each.name} {each.version} that SHA256SUMS does not list")
+                    raise Refused(f"{name} requires {each.name} {each.version}, which SHA256SUMS does not list")
                 self._verify(path)
                 found[each] = self.folder / path
         return found
@@ -162,7 +162,7 @@ class Release:
             raise Refused(
                 f"this node is {node.platform} with Python {node.python}; release {self.version} has wheels for "
                 f"{', '.join(sorted(self.targets))}. Build it with scripts/build-release --platform {node.platform} "
-                f"--python {node.python}, or run this by another Python that it has"
+                f"--python {node.python}, or run the installer with one of those Python versions"
             )
         needed = tuple(self.targets[node.target].get("glibc", ()))
         if node.glibc < needed:
@@ -175,7 +175,7 @@ class Release:
 
     def _verify(self, name: str) -> None:
         if name not in self.sums:
-            raise Refused(f"SHA256SUMS does not list {name}: this release is not whole")
+            raise Refused(f"SHA256SUMS does not list {name}: the release is incomplete")
         try:
             with (self.folder / name).open("rb") as file:
                 sha256 = hashlib.sha256()
@@ -184,7 +184,7 @@ class Release:
         except OSError as error:
             raise Refused(f"{self.folder / name}: {error.strerror}; copy the release again") from None
         if sha256.hexdigest() != self.sums[name]:
-            raise Refused(f"{self.folder / name} is not what SHA256SUMS says: damaged or tampered with")
+            raise Refused(f"{self.folder / name} does not match SHA256SUMS: it is corrupt or was tampered with")
 
 
 # --- what this node is -----------------------------------------------------------------------------------------------
@@ -204,15 +204,15 @@ class Node(NamedTuple):
 def this_node() -> Node:
     if sys.version_info < OLDEST:
         raise Refused(
-            f"{sys.executable} is Python {platform.python_version()}; vagus needs {_dotted(OLDEST)} or newer. "
-            "Debian 12, Raspberry Pi OS 12 and newer have it"
+            f"{sys.executable} is Python {platform.python_version()}; vagus needs {_dotted(OLDEST)} or newer, as in "
+            "Debian 12 and Raspberry Pi OS 12"
         )
     if sys.implementation.name != "cpython":
         raise Refused(f"{sys.executable} is {sys.implementation.name}; vagus needs CPython")
     try:
         import venv  # noqa: F401
     except ImportError:
-        raise Refused(f"{sys.executable} lacks its module venv: apt-get install python3-venv") from None
+        raise Refused(f"{sys.executable} has no venv module: apt-get install python3-venv") from None
     name, version = platform.libc_ver()
     glibc = tuple(int(part) for part in version.split(".") if part.isdigit()) if name == "glibc" else ()
     bits = 64 if sys.maxsize > 2**32 else 32
@@ -229,7 +229,7 @@ class Tree:
         self.root = root
         for link in ("current", "previous"):
             if os.path.lexists(root / link) and not (root / link).is_symlink():
-                raise Refused(f"{root / link} is not a link: something else put it there; move it away first")
+                raise Refused(f"{root / link} is not a symlink, so vagus did not create it: move it away first")
 
     @property
     def active(self) -> str | None:
@@ -342,10 +342,10 @@ class Settings:
             if is_settings:
                 why = self._refusal(version, program, file)
                 if why and (not kept.is_file() or self._refusal(version, program, kept)):
-                    notes.append(f"release {version} refuses {file}: {why}. Correct it, then restart vagus-{program}")
+                    notes.append(f"release {version} rejects {file}: {why}. Fix the file, then restart vagus-{program}")
                     continue
             else:
-                why = "it came with that release" if units and kept.is_file() else ""
+                why = "it was installed with that release" if units and kept.is_file() else ""
             if not why:
                 continue
             before, now = kept.read_bytes(), file.read_bytes()
@@ -354,7 +354,9 @@ class Settings:
             shipped = self.tree.path(other) / file.name
             if is_settings or not shipped.is_file() or shipped.read_bytes() != now:
                 where = self._aside(file.name, other, now)
-                notes.append(f"{file} is as release {version} had it ({why}); that of {other} is kept as {where}")
+                notes.append(
+                    f"restored {file} from release {version} ({why}); the file from {other} is saved as {where}"
+                )
                 if not check and not where.exists():
                     _replace(where, now, file.stat())
             if not check:
@@ -371,7 +373,7 @@ class Settings:
             done = _run([*command, str(file)], self.tree.path(version))
         except (OSError, subprocess.TimeoutExpired):
             return ""
-        words = (done.stderr.strip().splitlines() or ["no word why"])[0]
+        words = (done.stderr.strip().splitlines() or ["no error message"])[0]
         return words.replace(f"vagus-{program}: ", "").replace(f"{file}: ", "") if done.returncode == 2 else ""
 
     def _aside(self, name: str, version: str, content: bytes) -> Path:
@@ -394,13 +396,15 @@ def trouble_of(venv: Path, version: str, parts: Sequence[str]) -> str:
     except OSError as error:
         return f"{error.filename}: {error.strerror}"
     except subprocess.TimeoutExpired:
-        return "it does not start within half an hour"
+        return "it did not start within 30 minutes"
     if done.returncode < 0:
-        return f"killed by signal {-done.returncode}" + (": not for this processor" if done.returncode == -4 else "")
+        return f"killed by signal {-done.returncode}" + (
+            ": built for another processor" if done.returncode == -4 else ""
+        )
     if done.returncode != 0:
-        return (done.stderr.strip().splitlines() or ["no word why"])[-1]
+        return (done.stderr.strip().splitlines() or ["no error message"])[-1]
     said = done.stdout.strip()
-    return "" if said == f"vagus-agent {version}" else f"it calls itself {said!r}"
+    return "" if said == f"vagus-agent {version}" else f"it reports version {said!r}"
 
 
 def make(tree: Tree, version: str, wheels: dict[Requirement, Path], parts: Sequence[str]) -> None:
@@ -416,7 +420,9 @@ def make(tree: Tree, version: str, wheels: dict[Requirement, Path], parts: Seque
         venv.EnvBuilder(symlinks=True).create(folder)
         fill(tree, version, wheels, parts)
     except OSError as error:
-        raise Refused(f"{error.filename or folder}: {error.strerror}; run this again to finish {version}") from None
+        raise Refused(
+            f"{error.filename or folder}: {error.strerror}; run this again to finish installing {version}"
+        ) from None
 
 
 def fill(tree: Tree, version: str, wheels: dict[Requirement, Path], parts: Sequence[str]) -> None:
@@ -445,7 +451,7 @@ def fill(tree: Tree, version: str, wheels: dict[Requirement, Path], parts: Seque
         ]
         done = _run([*pip, *install, "--compile", "-r", str(temporary / "lock.txt")], folder, TMPDIR=str(temporary))
     except subprocess.TimeoutExpired:
-        raise Refused(f"pip was not done within half an hour; run this again to finish {version}") from None
+        raise Refused(f"pip did not finish within 30 minutes; run this again to finish installing {version}") from None
     finally:
         shutil.rmtree(temporary, ignore_errors=True)
     if done.returncode != 0:
@@ -488,12 +494,13 @@ class Installer:
         other = [name for name in wanted if before["wheels"].get(name, wanted[name]) != wanted[name]]
         if sound and version == self.active and before["python"] != node.python:
             raise Refused(
-                f"{version} is active and made for Python {before['python']}: run this by python{before['python']}"
+                f"{version} is active and was installed for Python {before['python']}: run this with "
+                f"python{before['python']}"
             )
         if sound and version == self.active and other:
             raise Refused(
-                f"{version} is active, and was made of other files ({', '.join(other)}): "
-                "what has changed needs a version of its own"
+                f"{version} is active and was installed from different files ({', '.join(other)}): give the changed "
+                "release a new version"
             )
         whole = sound and before["python"] == node.python and not other
         if whole and wanted.items() <= before["wheels"].items():
@@ -524,7 +531,7 @@ class Installer:
 
     def roll_back(self) -> str:
         if self.previous is None:
-            raise Refused("there is nothing to go back to: no release was active before")
+            raise Refused("cannot roll back: there is no previous release")
         self._must_be_whole(self.previous)
         if self.previous != self.active:
             self.changed = True
@@ -579,7 +586,7 @@ class Installer:
         record = self.tree.record(version)
         if record is None:
             there = version in self.tree.present()
-            raise Refused(f"release {version} is {'half-made: install it again' if there else 'not installed'}")
+            raise Refused(f"release {version} is {'incomplete: install it again' if there else 'not installed'}")
         trouble = trouble_of(self.tree.path(version), version, record["parts"])
         if trouble:
             raise Refused(f"release {version} does not start on this node: {trouble}; install it again")
@@ -656,13 +663,13 @@ def _alone(root: Path, *, read_only: bool) -> Iterator[None]:
     if not read_only:
         root.mkdir(parents=True, exist_ok=True)
         if not os.access(root, os.W_OK):
-            raise Refused(f"{root} may not be written: run this as root")
+            raise Refused(f"{root} is not writable: run this as root")
     folder = os.open(root, os.O_RDONLY)
     try:
         try:
             fcntl.flock(folder, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            raise Refused(f"another install-release is at work in {root}") from None
+            raise Refused(f"another install-release is running in {root}") from None
         yield
     finally:
         os.close(folder)
@@ -676,7 +683,8 @@ def _check_room(folder: Path, wheels: dict[Requirement, Path]) -> None:
     needed, free = int(unpacked * _ROOM_FACTOR), shutil.disk_usage(folder).free
     if free < needed:
         raise Refused(
-            f"{folder} has {free >> 20} MB left; this release needs {needed >> 20}: --keep or --remove old ones"
+            f"{folder} has {free >> 20} MB free, but this release needs {needed >> 20} MB: remove old releases with "
+            "--keep or --remove"
         )
 
 
@@ -722,12 +730,12 @@ def _text(content: bytes, name: str) -> str:
     try:
         return content.decode("ascii")
     except UnicodeDecodeError:
-        raise Refused(f"{name} is damaged: copy the release again") from None
+        raise Refused(f"{name} is corrupt: copy the release again") from None
 
 
 def _check_version(version: str) -> str:
     if not _VERSION.fullmatch(version):
-        raise Refused(f"{version!r} is no version")
+        raise Refused(f"{version!r} is not a valid version")
     return version
 
 
@@ -737,33 +745,33 @@ def _dotted(version: Sequence[int]) -> str:
 
 def _version(text: str) -> str:
     if not _VERSION.fullmatch(text):
-        raise argparse.ArgumentTypeError(f"{text!r} is no version, as 0.1.0 is")
+        raise argparse.ArgumentTypeError(f"{text!r} is not a valid version (example: 0.1.0)")
     return text
 
 
 def _count(text: str) -> int:
     if not text.isdigit() or int(text) < 1:
-        raise argparse.ArgumentTypeError("a number of releases, 1 or more")
+        raise argparse.ArgumentTypeError("expected a number of releases, 1 or more")
     return int(text)
 
 
 def _parts(text: str) -> list[str]:
     parts = text.split(",")
     if not set(parts) <= set(PARTS):
-        raise argparse.ArgumentTypeError(f"{text!r}: names of {', '.join(PARTS)}, with commas")
+        raise argparse.ArgumentTypeError(f"{text!r}: expected a comma-separated list of {', '.join(PARTS)}")
     return parts
 
 
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="install-release",
-        description="Installs releases of vagus side by side, without a network, and switches between them. "
-        "Prints one line of JSON: changed, version, active, previous.",
+        description="Installs vagus releases side by side, offline, and switches between them. Prints one line of "
+        "JSON: changed, version, active, previous.",
     )
     what = parser.add_mutually_exclusive_group()
-    what.add_argument("--release", metavar="DIR", help="install the release in DIR; finishes a half-made one")
-    what.add_argument("--rollback", action="store_true", help="switch to the release that was active before")
-    what.add_argument("--list", action="store_true", help="tell what is installed")
+    what.add_argument("--release", metavar="DIR", help="install the release in DIR, or finish an interrupted install")
+    what.add_argument("--rollback", action="store_true", help="switch to the previous release")
+    what.add_argument("--list", action="store_true", help="list the installed releases")
     what.add_argument("--remove", metavar="VERSION", type=_version, help="remove a release that is not active")
     parser.add_argument(
         "--activate",
@@ -771,17 +779,19 @@ def _parser() -> argparse.ArgumentParser:
         const=True,
         metavar="VERSION",
         type=_version,
-        help="switch: with --release to that one, alone to VERSION",
+        help="switch to VERSION, or to the release given with --release",
     )
     parser.add_argument(
-        "--keep", metavar="N", type=_count, help="remove all but N: the active, the one before, and the newest"
+        "--keep", metavar="N", type=_count, help="keep only N releases: the active, the previous and the newest ones"
     )
     parser.add_argument(
-        "--parts", metavar="PART,…", type=_parts, default=list(PARTS), help=f"of {', '.join(PARTS)}; all if not given"
+        "--parts", metavar="PART,…", type=_parts, default=list(PARTS), help=f"any of {', '.join(PARTS)} (default: all)"
     )
-    parser.add_argument("--digest", metavar="SHA256", default="", help="what the SHA-256 of SHA256SUMS must be")
+    parser.add_argument("--digest", metavar="SHA256", default="", help="expected SHA-256 of SHA256SUMS")
     parser.add_argument("--root", metavar="DIR", default=DEFAULT_ROOT, help=DEFAULT_ROOT)
-    parser.add_argument("--check", action="store_true", help="verify all, tell what would change, and change nothing")
+    parser.add_argument(
+        "--check", action="store_true", help="verify and show what would change, without changing anything"
+    )
     return parser
 
 
@@ -791,9 +801,9 @@ def _options(arguments: Sequence[str] | None) -> argparse.Namespace:
     if options.activate is True and not options.release:
         parser.error("--activate needs a VERSION, or --release DIR")
     if options.activate and (options.rollback or options.remove):
-        parser.error("--activate goes with --release, or alone")
+        parser.error("--activate can only be used alone or with --release")
     if not (options.release or options.rollback or options.list or options.remove or options.activate or options.keep):
-        parser.error("one of --release, --activate, --rollback, --list, --remove, --keep is needed")
+        parser.error("one of --release, --activate, --rollback, --list, --remove, --keep is required")
     return options
 
 

@@ -72,7 +72,7 @@ def read_pins(text: str) -> list[Pin]:
             wish, *hashes = line.split(" --hash=")
             match = _PIN.fullmatch(wish.strip())
             if match is None:
-                raise Refused(f"uv wrote {wish.strip()!r}, which is no pin")
+                raise Refused(f"uv returned {wish.strip()!r}, which is not a pinned version")
             pins.append(Pin(match[1], match[2], match[3] or "", tuple(each.strip() for each in hashes)))
     return pins
 
@@ -84,7 +84,7 @@ def line_of(each: Requirement) -> str:
 
 def write(house: Wheelhouse, source: Path, wanted: Sequence[Target]) -> None:
     LOCKS.mkdir(exist_ok=True)
-    house.say("uv chooses the versions")
+    house.say("resolving versions with uv")
     with house.scratch() as folder:
         tools = folder / "tools.in"
         tools.write_text("\n".join(BUILD_TOOLS) + "\n")
@@ -160,14 +160,14 @@ def _one_each(parts: dict[Pin, tuple[str, ...]], target: Target) -> dict[Pin, tu
 
 def _files(house: Wheelhouse, target: Target, pins: dict[Pin, tuple[str, ...]]) -> list[Requirement]:
     """The file of each package: its wheel, or where there is none, its source."""
-    house.say(f"{target}: which files there are")
+    house.say(f"{target}: listing the available files")
     sources: list[Pin] = []
     with house.scratch() as folder:
         while True:
             lines = [pin.line for pin in pins if pin not in sources]
             try:
                 house.download(
-                    lines, folder, "--only-binary=:all:", *target.pip_options(), what=f"choosing for {target}"
+                    lines, folder, "--only-binary=:all:", *target.pip_options(), what=f"resolving for {target}"
                 )
                 break
             except Refused as refused:

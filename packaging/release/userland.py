@@ -43,11 +43,11 @@ _ALWAYS: Final = ("base-files",)
 
 def check_machine() -> None:
     if os.geteuid() != 0:
-        raise Refused("a userland of another processor needs root")
+        raise Refused("emulating another processor requires root")
     missing = [name for name in ("mmdebstrap",) if shutil.which(name) is None]
     missing += ["qemu-user-static"] if not Path("/usr/bin/qemu-arm-static").exists() else []
     if missing:
-        raise Refused(f"missing here: apt-get install --no-install-recommends {' '.join(missing)}")
+        raise Refused(f"missing packages: apt-get install --no-install-recommends {' '.join(missing)}")
 
 
 def unpack(arch: str, suite: str, packages: Sequence[str], cache: Path, folder: Path) -> None:
@@ -64,7 +64,7 @@ def unpack(arch: str, suite: str, packages: Sequence[str], cache: Path, folder: 
                     *("mmdebstrap", "--quiet", "--variant=extract", f"--architectures={arch}", "--format=tar"),
                     *(f"--include={','.join(names)}", suite, partial, _MIRROR),
                 ],
-                f"making a userland of Debian {suite} for {arch}",
+                f"creating a Debian {suite} root file system for {arch}",
             )
             partial.replace(tar)
         finally:
@@ -107,7 +107,7 @@ def _register(name: str, processor: str) -> None:
     try:
         (_BINFMT / "register").write_text(f":{name}:{rest}")
     except OSError as error:
-        raise Refused(f"the kernel does not take qemu-{processor} into binfmt_misc: {error.strerror}") from None
+        raise Refused(f"cannot register qemu-{processor} with binfmt_misc: {error.strerror}") from None
 
 
 def _forget(name: str) -> None:

@@ -76,7 +76,7 @@ def read(path: Path) -> list[Requirement]:
     try:
         return read_lock(path.read_text(), str(path))
     except FileNotFoundError:
-        raise Refused(f"{path} is missing: scripts/build-release --lock writes it") from None
+        raise Refused(f"{path} is missing: run scripts/build-release --lock to create it") from None
 
 
 def run(command: Sequence[object], what: str, **environment: str) -> str:
@@ -116,7 +116,7 @@ class Wheelhouse:
             folder = self.cache / f"tools-{version}-{sha256_of(lock)[:16]}"
             python = folder / "bin/python"
             if not (folder / "ready").exists():
-                self.say("preparing pip and what builds wheels")
+                self.say("preparing pip and the wheel build tools")
                 shutil.rmtree(folder, ignore_errors=True)
                 venv.EnvBuilder(with_pip=True).create(folder)
                 run([python, "-m", "pip", "install", "-q", "--require-hashes", "-r", lock], "preparing the build tools")
@@ -166,7 +166,10 @@ class Wheelhouse:
         found = {each: self.path(each.sha256) for each in wanted}
         absent = [each.file for each, path in found.items() if path is None]
         if absent:
-            raise Refused(f"{target}: pip did not bring {', '.join(absent)}; scripts/build-release --lock chooses anew")
+            raise Refused(
+                f"{target}: pip did not download {', '.join(absent)}; run scripts/build-release --lock to update the "
+                "locks"
+            )
         return {each: path for each, path in found.items() if path is not None}
 
     def download(self, lines: Sequence[str], folder: Path, *options: str, what: str) -> None:
@@ -204,7 +207,7 @@ class Wheelhouse:
             self.say(f"building {requirement.name} {requirement.version}")
             wheel = self.build(source, _EPOCH_OF_ZIP)
             if not wheel.name.endswith("-none-any.whl"):
-                raise Refused(f"{wheel.name} is not for any machine, though the lock calls {requirement.name} pure")
+                raise Refused(f"{wheel.name} is platform-specific, but the lock marks {requirement.name} as pure")
             self.note(name, wheel)
         return wheel
 
@@ -242,7 +245,7 @@ def epoch_of(source: Path) -> int:
     given = os.environ.get("SOURCE_DATE_EPOCH", "")
     if given:
         if not given.isdigit():
-            raise Refused(f"SOURCE_DATE_EPOCH is {given!r}: seconds since 1970 are meant")
+            raise Refused(f"SOURCE_DATE_EPOCH is {given!r}: expected a Unix timestamp in seconds")
         return max(int(given), _EPOCH_OF_ZIP)
     try:
         return int(run(["git", "-C", source, "log", "-1", "--format=%ct"], "git log"))

@@ -213,7 +213,9 @@ METRICS: Final = {
     "net_received": Metric(
         "Received by each physical interface and each path", BYTES_PER_S, _each("net_io", "interface", "received_bps")
     ),
-    "net_sent": Metric("Sent by each of them", BYTES_PER_S, _each("net_io", "interface", "sent_bps")),
+    "net_sent": Metric(
+        "Sent by each physical interface and each path", BYTES_PER_S, _each("net_io", "interface", "sent_bps")
+    ),
     "process": Metric("CPU usage of each configured process", CORES, _each("processes", "name", "cpu")),
     # per PEER:PATH
     "rtt": Metric("Round-trip time", SECONDS),

@@ -108,7 +108,7 @@ def unpack(data: bytes, key: bytes) -> Packet | Rejected:
         return Rejected("not a vagus probe")
     body = data[:-TAG]
     if not hmac.compare_digest(_tag(body, key), data[-TAG:]):
-        return Rejected("probe with a wrong tag: another fleet's key, or forged")
+        return Rejected("probe failed authentication: forged, or signed with another fleet's key")
     _, kind, sender, receiver, boot, seq, sent_us, hold_us, lag_ms, interval_ms, count = _HEAD.unpack_from(body)
     end = _HEAD.size + count * _VIEW.size
     if len(body) != end and not (wide and len(body) > end):

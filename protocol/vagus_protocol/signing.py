@@ -59,9 +59,9 @@ def parse_key(text: str) -> bytes | Rejected:
     try:
         key = bytes.fromhex(text.strip())
     except ValueError:
-        return Rejected("a key is 64 hex digits; this has other characters")
+        return Rejected("a key must be 64 hex digits; this one contains other characters")
     if len(key) != KEY_BYTES:
-        return Rejected(f"a key is 64 hex digits; this has {len(text.strip())}")
+        return Rejected(f"a key must be 64 hex digits; this one has {len(text.strip())}")
     return key
 
 
@@ -100,7 +100,7 @@ def open_card(text: str, key: bytes, fleet: str, node: str) -> Card | Rejected:
     """The card in `text` when `node` signed it, else why not."""
     card = _open(text.encode(), Card, key, _CARD, MAX_PAYLOAD, "that node's key")
     if isinstance(card, Card) and (card.fleet, card.member.name) != (fleet, node):
-        return Rejected(f"Card: it is that of {card.fleet}/{card.member.name}, not of {fleet}/{node}")
+        return Rejected(f"Card: signed for {card.fleet}/{card.member.name}, expected {fleet}/{node}")
     return card
 
 

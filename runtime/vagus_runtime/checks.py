@@ -47,7 +47,7 @@ class Mqtt(Files, Protocol):
 
 def check_name(name: str, key: str, say: Say) -> None:
     if not is_name(name):
-        say(key, f"{show(name)} is not a name: {NAME_RULE}")
+        say(key, f"{show(name)} is not a valid name: use {NAME_RULE}")
 
 
 def check_absolute(path: str, key: str, say: Say) -> None:
@@ -72,7 +72,7 @@ def check_contents(table: Files, say: Say) -> None:
     if table.password_file:
         try:
             if not read_line(Path(table.password_file)):
-                say("password_file", f"{table.password_file} holds no password: write it into the first line")
+                say("password_file", f"{table.password_file} is empty: put the password on the first line")
         except ConfigError as error:
             say("password_file", str(error))
     try:
@@ -83,7 +83,7 @@ def check_contents(table: Files, say: Say) -> None:
 
 def check_host(host: str, key: str, say: Say) -> None:
     if not _is_host(host):
-        say(key, f"{show(host)} must be an address or a host name, without scheme, user, port or [ ]")
+        say(key, f"{show(host)} must be an address or a host name, without scheme, user, port or brackets")
 
 
 def check_host_port(text: str, key: str, say: Say) -> None:
@@ -91,7 +91,7 @@ def check_host_port(text: str, key: str, say: Say) -> None:
     bracketed = host.startswith("[") and host.endswith("]")
     sound = colon and (":" in host) == bracketed and _is_host(host[1:-1] if bracketed else host)
     if not (sound and port.isascii() and port.isdigit() and len(port) <= 5 and PORT[0] <= int(port) <= PORT[1]):
-        say(key, f'{show(text)} must be "host:port", an IPv6 address in [ ], without scheme')
+        say(key, f'{show(text)} must be "host:port" without a scheme; put an IPv6 address in brackets')
 
 
 def _is_host(text: str) -> bool:
@@ -111,23 +111,23 @@ def check_broker(broker: Broker, say: Say) -> None:
 
 def check_mqtt(mqtt: Mqtt, say: Say) -> None:
     if not mqtt.brokers:
-        say("brokers", "must hold at least one table [[mqtt.brokers]]")
+        say("brokers", "needs at least one [[mqtt.brokers]] table")
     for host, port in twice((broker.host, broker.port) for broker in mqtt.brokers):
-        say("brokers", f"{host} port {port} is named twice")
+        say("brokers", f"{host} port {port} is listed twice")
     if not mqtt.username.isprintable():
-        say("username", f"must be printable characters, not {show(mqtt.username)}")
+        say("username", f"must contain only printable characters, not {show(mqtt.username)}")
     if mqtt.password_file and not mqtt.username:
-        say("username", "is missing: password_file is set")
+        say("username", "is required when password_file is set")
     check_certificate_pair(mqtt.cert_file, mqtt.key_file, say)
     if (mqtt.ca_file or mqtt.cert_file) and not any(broker.tls for broker in mqtt.brokers):
-        say("brokers", "none has tls = true, and certificates are set: the password would travel in the clear")
+        say("brokers", "certificates are set, but no broker has tls = true: the password would be sent unencrypted")
     for key in MQTT_FILES:
         check_absolute(getattr(mqtt, key), key, say)
 
 
 def check_certificate_pair(cert_file: str, key_file: str, say: Say) -> None:
     if bool(cert_file) != bool(key_file):
-        say("key_file" if cert_file else "cert_file", "is missing: cert_file and key_file go together")
+        say("key_file" if cert_file else "cert_file", "is missing: set both cert_file and key_file")
 
 
 def twice(items: Iterable[T]) -> Iterator[T]:

@@ -14,7 +14,7 @@ def text(folder: Path, name: str | None) -> str:
         width = max(map(len, files))
         return "".join(f"{each:{width}}  {_title(file)}\n" for each, file in files.items())
     if name not in files:
-        raise ConfigError([f"{name}: no such example; there are {', '.join(files)}"])
+        raise ConfigError([f"{name}: no such example; available: {', '.join(files)}"])
     return files[name].read_text()
 
 

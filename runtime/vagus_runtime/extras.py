@@ -19,12 +19,12 @@ def remedy(extra: str) -> str:
         # vagus itself is there, so pip asks no package index for it.
         return f"install it: {shlex.quote(sys.executable)} -m pip install 'vagus[{extra}]'"
     if extra in _PARTS:
-        return f"install it, as root in the release's folder: ./install-release --release . --parts {extra}"
-    return f"releases do not have it: install vagus[{extra}] by pip, in an environment of its own"
+        return f"to install it, run as root in the release directory: ./install-release --release . --parts {extra}"
+    return f"releases do not include it: install vagus[{extra}] with pip in a separate virtual environment"
 
 
 def missing(program: str, extra: str, error: ModuleNotFoundError) -> NoReturn:
     """End `program`, which cannot start without `extra`. A module of vagus itself is never an extra's."""
     if error.name is None or error.name.startswith("vagus_"):
         raise error
-    sys.exit(f"{program}: this installation of vagus lacks the part {extra} ({error.name}); {remedy(extra)}")
+    sys.exit(f"{program}: the {extra} component is not installed (missing {error.name}); {remedy(extra)}")

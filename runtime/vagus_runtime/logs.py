@@ -46,7 +46,7 @@ class JournalHandler(logging.Handler):
             self.handleError(record)
             return
         if self._lost:
-            data = f"<4>vagus: {self._lost} log lines are missing here: the journal did not take them\n".encode() + data
+            data = f"<4>vagus: {self._lost} log lines dropped: the journal did not accept them\n".encode() + data
         if self._torn:
             data = b"\n" + data
         try:

@@ -107,7 +107,7 @@ def _last(host: str, error: OSError) -> Addresses:
     if known := _resolver.known.get(host):
         return known
     if isinstance(error, TimeoutError):
-        raise socket.gaierror(socket.EAI_AGAIN, "no name server answers") from None
+        raise socket.gaierror(socket.EAI_AGAIN, "no DNS server responds") from None
     raise error
 
 

@@ -37,12 +37,12 @@ def how_to_let_in(path: str) -> str:
         user = pwd.getpwuid(os.geteuid())
         group = grp.getgrgid(user.pw_gid).gr_name
     except KeyError:
-        return f"may not be read by user {os.geteuid()}; run as root"
+        return f"is not readable by user {os.geteuid()}; run as root"
     if not user.pw_shell.endswith("nologin"):
-        return f"may not be read by user {user.pw_name}; run as root"
+        return f"is not readable by user {user.pw_name}; run as root"
     parts = os.path.abspath(path).split("/")
     folders = ("/".join(parts[:count]) for count in range(2, len(parts)))
     closed = next((folder for folder in folders if not os.access(folder, os.X_OK, effective_ids=True)), None)
     # A folder may be several services', as /etc/vagus is: it is opened to all, and its files stay what they are.
     remedy = f"chgrp {group} {path} && chmod 0640 {path}" if closed is None else f"chmod o+x {closed}"
-    return f"may not be read by user {user.pw_name}: {remedy}"
+    return f"is not readable by user {user.pw_name}: {remedy}"

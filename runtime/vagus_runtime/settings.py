@@ -79,14 +79,16 @@ def _lookalike(content: str, error: str) -> str:
     place = re.search(r"\(at line (\d+), column", error)
     line = content.split("\n")[int(place[1]) - 1] if place else ""
     if line.startswith("```"):
-        return "; the line was copied with the text around it: remove it"
+        return "; this line is a Markdown code fence: remove it"
     for letter in line:
         plain = text.LOOKALIKES.get(letter, "")
         if plain or letter in text.UNSEEN or (letter.isspace() and letter not in " \t"):
             from unicodedata import name  # as below: only for a file with a mistake
 
             called = name(letter, f"character {ord(letter):#x}").lower()
-            return f"; the line holds the character “{called}”: " + (f"type {plain}" if plain else "type a plain blank")
+            return f"; the line contains the character “{called}”: " + (
+                f"type {plain}" if plain else "type a normal space"
+            )
     return ""
 
 
@@ -132,7 +134,7 @@ def doubt_of(file: Path) -> str:
         line = read_line(file)
     except ConfigError:
         return ""
-    return "" if text.plain(line) == line else ": it has a typographic quote, dash or blank"
+    return "" if text.plain(line) == line else ": it contains a typographic quote, dash or space"
 
 
 def read_secret(file: Path, most: int = text.MAX_BYTES) -> bytes:
@@ -143,7 +145,7 @@ def read_secret(file: Path, most: int = text.MAX_BYTES) -> bytes:
         raise ConfigError([f"{file}: {error}"]) from None
     # The group may read (root:vagus 0640), nobody else; only the owner writes.
     if mode & 0o027:
-        raise ConfigError([f"{file}: holds a key, and its mode is {mode:04o}: chmod 0640 {file}"])
+        raise ConfigError([f"{file}: mode {mode:04o} is too open for a secret: chmod 0640 {file}"])
     return data
 
 
@@ -257,7 +259,7 @@ class _Builder:
         except ValueError:
             return self._bad(key, _not_a("a network", raw))
         if ipaddress.ip_address(raw.partition("/")[0]) != network.network_address:
-            return self._bad(key, f'{show(raw)} has bits beyond its prefix length: did you mean "{network}"?')
+            return self._bad(key, f'{show(raw)} has host bits set: did you mean "{network}"?')
         return network
 
     def _bad(self, key: str, what: str) -> object:
@@ -291,4 +293,4 @@ def _unknown_key(name: str, known: Sequence[str]) -> str:
 
     nearest = difflib.get_close_matches(name, known, n=1)
     hint = f"did you mean {nearest[0]}? " if nearest else ""
-    return f"unknown key: {hint}allowed are {', '.join(known)}"
+    return f"unknown key: {hint}valid keys are {', '.join(known)}"

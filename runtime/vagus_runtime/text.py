@@ -84,7 +84,7 @@ def read(file: str | Path, most: int = MAX_BYTES) -> tuple[bytes, int]:
 
 def _unreadable(error: OSError, file: str | Path) -> str:
     if isinstance(error, FileNotFoundError) and os.path.islink(file):
-        return f"is a link to {os.readlink(file)}, which does not exist"
+        return f"is a symlink to {os.readlink(file)}, which does not exist"
     if isinstance(error, PermissionError):
         return how_to_let_in(str(file))
     remedy = {
@@ -92,7 +92,7 @@ def _unreadable(error: OSError, file: str | Path) -> str:
         IsADirectoryError: "is a directory, not a file",
     }
     if error.errno == errno.ELOOP:
-        return "is a link that leads back to itself"
+        return "is a symlink loop"
     return remedy.get(type(error), f"cannot be read: {error.strerror or error}")
 
 
@@ -121,7 +121,7 @@ def _pour(descriptor: int, most: int) -> bytes:
             break
         data += more
     if not data:
-        raise Unusable("is a pipe that nobody writes to")
+        raise Unusable("is a pipe with no writer")
     return data
 
 
@@ -136,15 +136,15 @@ def decode(data: bytes) -> str:
     except UnicodeDecodeError as error:
         line = len(_LINE_END.findall(data[start : start + error.start].decode(encoding, "replace"))) + 1
         raise Unusable(
-            f"line {line} is not {encoding.upper()} text: save the file as UTF-8, in the editor or by "
-            "`iconv -f WINDOWS-1252 -t UTF-8`"
+            f"line {line} is not valid {encoding.upper()}: save the file as UTF-8, or convert it with `iconv -f "
+            "WINDOWS-1252 -t UTF-8`"
         ) from None
     # An old editor's end of the file.
     text = _LINE_END.sub("\n", text.removesuffix("\x1a"))
     if "\0" in text:
         line = text.count("\n", 0, text.index("\0")) + 1
         raise Unusable(
-            f"line {line} holds zero bytes: the file was damaged, as by a power cut, or is no UTF-8 text; write it anew"
+            f"line {line} contains NUL bytes: the file is corrupt (a power cut can do that) or not UTF-8; recreate it"
         )
     return text
 

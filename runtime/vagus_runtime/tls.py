@@ -31,7 +31,7 @@ def pem(file: str) -> Iterator[str]:
     clean = _cleaned(data)
     if _BEGIN not in clean:
         raise Unusable(
-            "holds no PEM text (-----BEGIN …): of a DER file, `openssl x509 -inform der -in FILE -out NEW` makes one"
+            "is not a PEM file (-----BEGIN …): convert a DER file with `openssl x509 -inform der -in FILE -out NEW`"
         )
     if clean == data:
         yield file
@@ -58,7 +58,7 @@ def context(ca_file: str = "", cert_file: str = "", key_file: str = "") -> ssl.S
         try:
             made = ssl.create_default_context(cafile=named(ca_file))
         except ssl.SSLError as error:
-            raise Unusable(f"{ca_file} holds no certificate that can be read ({error.reason})") from None
+            raise Unusable(f"{ca_file} contains no readable certificate ({error.reason})") from None
         if cert_file:
             key = named(key_file) or named(cert_file)
             try:
@@ -66,11 +66,12 @@ def context(ca_file: str = "", cert_file: str = "", key_file: str = "") -> ssl.S
                 made.load_cert_chain(named(cert_file) or "", key, password=_no_passphrase)
             except ssl.SSLError as error:
                 mismatch = error.reason == "KEY_VALUES_MISMATCH"
-                words = "do not belong together" if mismatch else f"cannot be used ({error.reason or error})"
+                words = "do not match" if mismatch else f"cannot be used ({error.reason or error})"
                 raise Unusable(f"{cert_file} and {key_file or 'the key in it'} {words}") from None
             except _Locked:
                 raise Unusable(
-                    f"{key_file or cert_file} is locked by a passphrase: `openssl pkey -in FILE -out NEW` takes it off"
+                    f"{key_file or cert_file} is protected by a passphrase: remove it with `openssl pkey -in FILE "
+                    "-out NEW`"
                 ) from None
     return made
 
@@ -101,10 +102,13 @@ def clock_trouble(error: ssl.SSLError) -> str:
     code = getattr(error, "verify_code", 0)
     shown = time.strftime("%Y-%m-%d %H:%M", time.gmtime())
     if code == _NOT_YET_VALID:
-        return f"this machine's clock is behind: it shows {shown} UTC, and the certificate is younger; {_SET_CLOCK}"
+        return (
+            f"this machine's clock is behind: it shows {shown} UTC, when the certificate was not yet valid; "
+            f"{_SET_CLOCK}"
+        )
     if code == _EXPIRED:
         return (
-            f"the certificate has expired by this machine's clock, which shows {shown} UTC; "
-            f"if that is wrong, {_SET_CLOCK}, else renew the certificate"
+            f"the certificate has expired according to this machine's clock ({shown} UTC); if the clock is wrong, "
+            f"{_SET_CLOCK}, otherwise renew the certificate"
         )
     return ""

@@ -81,7 +81,7 @@ def start_agent(lab: Lab, root: Path) -> None:
 def runs(lab: Lab) -> int:
     """How often the emulated agent has said that it runs."""
     log = lab[PI.name].directory / "agent.log"
-    return log.read_text().count("runs: 2 peers") if log.exists() else 0
+    return log.read_text().count("is running: 2 peers") if log.exists() else 0
 
 
 @pytest.fixture(scope="module")

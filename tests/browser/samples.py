@@ -423,7 +423,7 @@ def blind() -> FleetView:
 
 def standby() -> FleetView:
     """The bad hour, as a controller sees it that stands by."""
-    return replace(bad_hour(), controller="brain-2", epoch=0, leads=False, standing="brain-1 leads under epoch 3")
+    return replace(bad_hour(), controller="brain-2", epoch=0, leads=False, standing="brain-1 is the leader in epoch 3")
 
 
 def empty() -> FleetView:

@@ -67,7 +67,7 @@ def test_a_viewer_has_no_users_and_makes_tokens_to_read(context: BrowserContext,
     password.get_by_label("Current password").fill("not it")
     password.get_by_label("New password").fill("something else")
     password.get_by_role("button").click()
-    expect(password.get_by_role("status")).to_have_text("that is not your password")
+    expect(password.get_by_role("status")).to_have_text("wrong password")
     password.get_by_label("Current password").fill(VIEWER_PASSWORD)
     password.get_by_role("button").click()
     expect(password.get_by_role("status")).to_contain_text("Changed")
@@ -85,7 +85,7 @@ def test_the_way_back_from_a_provider_on_another_site_finds_the_session(
         try:
             page = context.new_page()
             page.goto(site.url + "/events")
-            page.get_by_role("link", name="Sign in by 127.0.0.1").click()
+            page.get_by_role("link", name="Sign in with 127.0.0.1").click()
             expect(page).to_have_url(site.url + "/events")
             page.get_by_label("Account and appearance").click()
             page.get_by_role("link", name="Account and API tokens").click()

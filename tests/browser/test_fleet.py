@@ -133,7 +133,7 @@ def test_what_a_standby_did_not_decide_is_not_told_as_nothing_done(page: Page, s
     board.ledger_entries = []
     site.tell("fleet", samples.standby())
     expect(page.locator("#vitals")).to_contain_text("On standby")
-    expect(page.locator("#vitals")).to_contain_text("Brain-1 leads under epoch 3.")
+    expect(page.locator("#vitals")).to_contain_text("Brain-1 is the leader in epoch 3.")
     expect(page.locator("#vitals")).not_to_contain_text("No action yet")
 
 

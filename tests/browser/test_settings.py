@@ -67,7 +67,7 @@ def test_a_weekly_window_and_a_mistake(page: Page, site: Site, complaints: list[
     form.get_by_label("To").fill("22:00")
     form.get_by_label("Reason").fill("backup")
     form.get_by_role("button", name="Add window").click()
-    expect(form.get_by_role("alert")).to_contain_text("begins and ends at the same minute")
+    expect(form.get_by_role("alert")).to_contain_text("starts and ends at the same time")
     assert complaints.pop().endswith("409 (Conflict)")
     form.get_by_label("To").fill("00:00")
     form.get_by_role("button", name="Add window").click()

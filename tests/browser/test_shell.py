@@ -331,6 +331,6 @@ def test_a_page_is_for_every_screen_and_every_reader(page: Page, site: Site, pat
 
     banners = page.locator("#banners")
     site.tell("fleet", samples.standby())
-    expect(banners).to_contain_text("This controller is on standby: brain-1 leads under epoch 3.")
+    expect(banners).to_contain_text("This controller is on standby: brain-1 is the leader in epoch 3.")
     site.tell("fleet", samples.calm())
     expect(banners).to_be_empty()

@@ -40,7 +40,7 @@ def test_everybody_reads_it_without_signing_in_and_without_javascript(browser: B
     context = browser.new_context(java_script_enabled=False)
     page = context.new_page()
     page.goto(public.url + "/status")
-    expect(page.get_by_role("heading", level=1)).to_have_text("Everything works")
+    expect(page.get_by_role("heading", level=1)).to_have_text("All systems operational")
     expect(page.get_by_role("listitem").filter(has_text="Home")).to_contain_text("Working")
     # Nothing else has opened with it.
     for path in ("/", "/api/v1/fleet", "/metrics"):

@@ -160,7 +160,7 @@ class MemoryOperator:
             raise KeyError(name)
         self._command("test", name, who)
         return NotificationTest(
-            channel=name, delivered=name == "ops", detail="taken after 0.2 s" if name == "ops" else "refused"
+            channel=name, delivered=name == "ops", detail="delivered in 0.2 s" if name == "ops" else "refused"
         )
 
     def _changed(self, incident_id: int, **changes: Any) -> IncidentView:

@@ -233,7 +233,7 @@ def test_a_viewer_sees_everything_and_commands_nothing(running: Running, browser
         assert viewer.get(f"/api/v1/{path}").status_code == 200, path
     assert viewer.get("/metrics").status_code == 200
     assert viewer.get("/account").status_code == 200
-    assert "only an operator" in problem(viewer.get("/api/v1/users"), 403)
+    assert "only operators can list users" in problem(viewer.get("/api/v1/users"), 403)
 
 
 def test_everybody_learns_who_they_are(browser: Browser) -> None:
@@ -274,8 +274,8 @@ def test_an_operator_makes_changes_and_removes_users(running: Running, browser: 
     assert sign_in(browser(), "bob", "another one").status_code == 403
     changes = [(who, subject, reason) for who, action, subject, reason, _ in running.audited if action == "accounts"]
     assert changes == [
-        ("operator", "user bob", "made, as viewer"),
-        ("operator", "user bob", "is operator now, was viewer"),
+        ("operator", "user bob", "created as viewer"),
+        ("operator", "user bob", "role changed to operator (was viewer)"),
         ("operator", "user bob", wording.NEW_PASSWORD),
         ("operator", "user bob", f"removed, {wording.USER_REMOVED}"),
     ]
@@ -297,7 +297,7 @@ def test_what_cannot_be_done_with_users_is_said(browser: Browser) -> None:
 def test_one_changes_ones_own_password_and_ones_other_sessions_end(browser: Browser) -> None:
     here, there = (signed_in(browser(), VIEWER, VIEWER_PASSWORD) for _ in range(2))
     wrong = {"old": "not it", "new": "something else"}
-    assert "not your password" in problem(here.post("/api/v1/me/password", json=wrong, headers=OURS), 403)
+    assert "wrong password" in problem(here.post("/api/v1/me/password", json=wrong, headers=OURS), 403)
     right = {"old": VIEWER_PASSWORD, "new": "something else"}
     assert here.post("/api/v1/me/password", json=right, headers=OURS).status_code == 204
     assert here.get("/api/v1/me").status_code == 200
@@ -332,7 +332,7 @@ def test_a_token_is_told_once_listed_with_its_last_use_and_revoked(
     for file in (*tmp_path.glob("*.json"), *tmp_path.glob("vagus.db*")):
         assert secret.encode() not in file.read_bytes(), file
     assert [line[2:4] for line in running.audited if line[1] == "accounts"] == [
-        ("token ci", "made, as operator, until it is revoked"),
+        ("token ci", "created as operator, until revoked"),
         ("token ci", "revoked"),
     ]
 
@@ -354,7 +354,7 @@ def test_a_token_ends_with_its_time_and_with_its_owner(running: Running, browser
 def test_a_token_may_never_more_than_its_owner(browser: Browser) -> None:
     operator, viewer = signed_in(browser()), signed_in(browser(), VIEWER, VIEWER_PASSWORD)
     ask = {"name": "mine", "role": "operator"}
-    assert "for more than a viewer may" in problem(viewer.post("/api/v1/tokens", json=ask, headers=OURS), 409)
+    assert "with more rights than a viewer" in problem(viewer.post("/api/v1/tokens", json=ask, headers=OURS), 409)
     operator.put(f"/api/v1/users/{VIEWER}", json={"role": "operator"}, headers=OURS)
     bearer = {"Authorization": f"Bearer {viewer.post('/api/v1/tokens', json=ask, headers=OURS).json()['secret']}"}
     assert browser().get("/api/v1/me", headers=bearer).json()["role"] == "operator"
@@ -413,7 +413,7 @@ def test_a_session_that_nobody_uses_ends(browser: Browser, running: Running) -> 
     problem(client.get("/api/v1/me"), 401)
     location = client.get("/events?subject=pi1").headers["location"]
     assert location == "/login?next=%2Fevents%3Fsubject%3Dpi1&over=1"
-    assert "Your session is over." in client.get(location).text
+    assert "Your session has expired." in client.get(location).text
 
 
 def test_a_stream_ends_with_the_session_that_opened_it(
@@ -547,7 +547,7 @@ def test_accounts_of_a_newer_release_stay_as_they_are_and_the_operator_comes_in(
     for _ in range(2):
         with Running(tmp_path / "vagus.db") as running, httpx.Client(base_url=running.url) as client:
             answer = sign_in(client, VIEWER, VIEWER_PASSWORD)
-            assert (answer.status_code, "only its own users can sign in" in answer.text) == (403, True)
+            assert (answer.status_code, "users can sign in" in answer.text) == (403, True)
             assert sign_in(client, "operator", password[1]).status_code == 303
             assert (running.access.problems, running.access.notes) == ([], [note])
     assert [file.read_bytes() for file in files] == untouched
@@ -562,7 +562,7 @@ def test_a_directory_that_cannot_be_written_keeps_nobody_out(tmp_path: Path, cap
     access = started(tmp_path / "nowhere")
     assert wording.FIRST_PASSWORD in caplog.text
     assert access.user("operator") is not None
-    assert "users last until a restart" in access.problems[0]
+    assert "users will be lost on restart" in access.problems[0]
 
 
 def test_damaged_sessions_are_none(tmp_path: Path) -> None:
@@ -604,7 +604,7 @@ def test_users_are_made_on_the_controller_while_it_runs(
 ) -> None:
     monkeypatch.setattr(accounts, "_LOOK_EVERY_S", 0.0)
     code, said = console("add", "bob", "--role", "viewer", said="bobs own password")
-    assert (code, "bob made, as viewer" in said) == (0, True)
+    assert (code, "bob created as viewer" in said) == (0, True)
     client = signed_in(browser(), "bob", "bobs own password")
     assert console("set-role", "bob", "--role", "operator")[0] == 0
     assert client.get("/api/v1/me").json()["role"] == "operator"
@@ -627,8 +627,8 @@ def test_users_are_made_on_the_controller_while_it_runs(
     assert sign_in(browser(), "bob", "a new password").status_code == 403
     told = [line[3] for line in running.audited if line[0] == "vagus-controller users"]
     assert [words.partition(",")[0] for words in told] == [
-        "made",
-        "is operator now",
+        "created as viewer",
+        "role changed to operator (was viewer)",
         wording.NEW_PASSWORD,
         "removed",
     ]
@@ -637,12 +637,12 @@ def test_users_are_made_on_the_controller_while_it_runs(
 @pytest.mark.parametrize(
     ("words", "typed", "told"),
     [
-        (["add", "Bob", "--role", "viewer"], "a long password", "a user's name is"),
+        (["add", "Bob", "--role", "viewer"], "a long password", "a username must be"),
         (["add", "bob", "--role", "viewer"], "short", "10 to 200 characters; nothing was changed"),
-        (["add", "operator", "--role", "viewer"], "a long password", "there is a user operator already"),
-        (["set-password", "bob"], "a long password", "there is no 'bob'"),
+        (["add", "operator", "--role", "viewer"], "a long password", "user operator already"),
+        (["set-password", "bob"], "a long password", "'bob' not found"),
         (["remove", "operator"], "", "operator is the last operator"),
-        (["revoke-token", "x"], "", "there is no 'x'"),
+        (["revoke-token", "x"], "", "'x' not found"),
     ],
 )
 def test_mistakes_on_the_controller_are_told(
@@ -655,10 +655,10 @@ def test_mistakes_on_the_controller_are_told(
 
 
 def test_before_the_first_start_there_is_nobody_to_change(console: Callable[..., Any], tmp_path: Path) -> None:
-    assert "makes the first one when it starts" in console("list")[1]
+    assert "creates the first one when it starts" in console("list")[1]
     assert "start the controller once" in console("add", "bob", "--role", "viewer", said="a long password")[1]
     code, said = console("add", "ines", "--role", "operator", said="a long password")
-    assert (code, "ines made" in said) == (0, True)
+    assert (code, "ines created" in said) == (0, True)
     with Running(tmp_path / "vagus.db") as running, httpx.Client(base_url=running.url) as client:
         signed_in(client, "ines", "a long password")
 

@@ -95,10 +95,10 @@ def test_parts_of_the_fleet(running: Running, client: httpx.Client) -> None:
     [
         ("nodes/pi-berln", "did you mean pi-berlin"),
         ("nodes/pi-berln/agent", "did you mean pi-berlin"),
-        ("nodes/zzz", "there are: pi-berlin, pi-lisbon, pi-osaka, vps-fra"),
+        ("nodes/zzz", "available: pi-berlin, pi-lisbon, pi-osaka, vps-fra"),
         ("links/pi-berlin--pi-osak", "did you mean pi-berlin--pi-osaka"),
         ("why/nobody", "no node 'nobody'"),
-        (f"why/{PAIR}/carrier-pigeon", "no path 'carrier-pigeon'; there are: backup, overlay"),
+        (f"why/{PAIR}/carrier-pigeon", "no path 'carrier-pigeon'; available: backup, overlay"),
     ],
 )
 def test_unknown_names_bring_suggestions(client: httpx.Client, path: str, words: str) -> None:
@@ -245,7 +245,7 @@ def test_a_drill_of_a_pair_a_site_or_all(running: Running, client: httpx.Client)
         client.post("/api/v1/drills", json={"scope": "site", "target": "osakka"}), 404
     )
     assert "target" in problem(client.post("/api/v1/drills", json={"scope": "fleet", "target": "osaka"}), 409)
-    running.operator.refusal = "no drill now: an incident"
+    running.operator.refusal = "cannot start a drill: an incident"
     assert "an incident" in problem(client.post("/api/v1/drills", json={"scope": "fleet"}), 409)
 
 
@@ -263,7 +263,7 @@ def test_pause_and_resume(running: Running, client: httpx.Client) -> None:
     pause_id = made.json()["id"]
     assert client.get("/api/v1/pauses").json()[-1]["id"] == pause_id
     assert client.delete(f"/api/v1/pauses/{pause_id}").status_code == 204
-    assert f"no pause {pause_id}; there are: " in problem(client.delete(f"/api/v1/pauses/{pause_id}"), 404)
+    assert f"no pause {pause_id}; active pauses: " in problem(client.delete(f"/api/v1/pauses/{pause_id}"), 404)
     assert f"{wording.SUGGESTION} pi-osaka" in problem(
         client.post("/api/v1/pauses", json={"scope": "node", "target": "pi-osakka", "for_s": 60}), 404
     )
@@ -286,14 +286,18 @@ def test_a_refusal_is_a_conflict_in_its_own_words(running: Running, client: http
         ),
         ("pauses", {"scope": "fleet"}, "for_s: is missing"),
         ("pauses", {"scope": "city", "for_s": 5}, 'scope: must be one of fleet, site, node, not "city"'),
-        ("pauses", {"scope": "fleet", "for_s": 5, "reasn": ""}, "reasn: is no field here; did you mean reason?"),
+        ("pauses", {"scope": "fleet", "for_s": 5, "reasn": ""}, "reasn: unknown field; did you mean reason?"),
         ("plans", {"path": "x", "pairs": ["a--b", 5]}, "pairs[1]: must be text, not 5"),
         (
             "switchover",
             {"pair": "a--b", "path": "x", "reason": "x" * 1001},
-            "reason: may have 1000 characters, not 1001",
+            "reason: must have at most 1000 characters, not 1001",
         ),
-        ("switchover", {"pair": "a--b", "path": "A B"}, 'path: "A B" is not a name: 1 to 63 of a-z'),
+        (
+            "switchover",
+            {"pair": "a--b", "path": "A B"},
+            'path: "A B" is not a valid name: use 1 to 63 characters from a-z',
+        ),
         ("events?limit=0", None, "limit: must be at least 1, not 0"),
         ("incidents?show=none", None, 'show: must be one of open, all, not "none"'),
         ("nodes/pi-osaka/history?range=2h", None, 'range: must be one of 1h, 24h, 7d, 30d, not "2h"'),
@@ -345,7 +349,7 @@ def test_bad_bodies_name_what_is_wrong(
 
 def test_a_large_body_is_refused(client: httpx.Client) -> None:
     answer = client.post("/api/v1/failback", content=b'{"pair":"' + b"x" * 20_000 + b'"}')
-    assert "at most 16384 bytes" in problem(answer, 413)
+    assert "limited to 16384 bytes" in problem(answer, 413)
 
 
 def test_a_plan_may_name_as_many_pairs_as_the_document_says(running: Running, client: httpx.Client) -> None:
@@ -353,7 +357,7 @@ def test_a_plan_may_name_as_many_pairs_as_the_document_says(running: Running, cl
     answer = client.post("/api/v1/plans", json={"path": "backup", "pairs": [PAIR] * 500 + [long] * 500})
     assert "no pair 'xxx" in problem(answer, 404)
     assert "pairs" in problem(client.post("/api/v1/plans", json={"path": "backup", "pairs": [long] * 1001}), 400)
-    assert "at most 280000 bytes" in problem(client.post("/api/v1/plans", content=b"x" * 280_001), 413)
+    assert "limited to 280000 bytes" in problem(client.post("/api/v1/plans", content=b"x" * 280_001), 413)
     assert running.operator.asked == []
 
 
@@ -366,7 +370,7 @@ def test_other_methods_and_paths_are_problems_too(client: httpx.Client) -> None:
 
 def test_a_bug_shows_no_traceback(running: Running, client: httpx.Client, caplog: pytest.LogCaptureFixture) -> None:
     running.operator.fleet = lambda: 1 / 0  # type: ignore[assignment, method-assign, return-value]
-    assert problem(client.get("/api/v1/fleet"), 500) == "a bug in the controller; its log has the details"
+    assert problem(client.get("/api/v1/fleet"), 500) == "internal error; see the controller's log"
     assert "ZeroDivisionError" in caplog.text
 
 
@@ -456,9 +460,9 @@ def test_the_token_file_is_made_kept_and_judged(tmp_path: Path) -> None:
         assert load_token(str(file)) == file.read_text().strip() != token
     for bad in ("short", "two words in a token file", "ümläut-ümläut-ümläut"):
         file.write_text(bad)
-        with pytest.raises(ConfigError, match="one word of 16 or more ASCII characters"):
+        with pytest.raises(ConfigError, match="must be at least 16 ASCII characters"):
             load_token(str(file))
-    with pytest.raises(ConfigError, match="cannot be made"):
+    with pytest.raises(ConfigError, match=r"cannot create http\.token_file"):
         load_token(str(tmp_path / "nowhere" / "token"))
 
 
@@ -488,7 +492,7 @@ def test_metrics_of_a_large_mesh_are_bounded() -> None:
 
 
 def test_every_metric_is_documented() -> None:
-    documented = (Path(__file__).parents[2] / "docs/interfaces.md").read_text()
+    documented = "".join(page.read_text() for page in (Path(__file__).parents[2] / "docs").glob("*.md"))
     for family in text_string_to_metric_families(exposition(samples.bad_hour(), 0, 0).decode()):
         name = f"{family.name}_total" if family.type == "counter" else family.name
         assert f"`{name}`" in documented, name
@@ -825,7 +829,9 @@ def test_a_port_in_use_is_told_in_words(running: Running) -> None:
         Http(),
         settings=running.settings,
     )
-    with pytest.raises(OSError, match=f"127.0.0.1:{running.port}: {wording.PORT_TAKEN}; stop it, or set http.port"):
+    with pytest.raises(
+        OSError, match=f"127.0.0.1:{running.port}: {wording.PORT_TAKEN}; stop the other program, or set http.port"
+    ):
         asyncio.run(serve(app, Http(host="127.0.0.1", port=running.port)))
     with pytest.raises(OSError, match=r"no such address; set http\.host"):
         asyncio.run(serve(app, Http(host="203.0.113.1", port=running.port)))

@@ -53,8 +53,8 @@ def test_one_as_it_is_now_or_as_it_was(running: Running, client: httpx.Client) -
     assert msgspec.json.decode(answer.content, type=IncidentView) == incident_samples.overlay_of_osaka()
     answer = client.get("/api/v1/incidents/7")
     assert msgspec.json.decode(answer.content, type=IncidentView) == incident_samples.spike_of_last_week()
-    assert "no incident 99" in problem(client.get("/api/v1/incidents/99"), 404)
-    assert "open are: 12" in problem(client.get("/api/v1/incidents/0"), 404)
+    assert "no open or recent incident 99" in problem(client.get("/api/v1/incidents/99"), 404)
+    assert "open incidents: 12" in problem(client.get("/api/v1/incidents/0"), 404)
     problem(client.get("/api/v1/incidents/x"), 404)
 
 
@@ -72,12 +72,12 @@ def test_acknowledge_note_and_resolve(running: Running, client: httpx.Client) ->
         (f"{where}/note", {"text": ""}, "text"),
         (f"{where}/note", {}, "text"),
         (f"{where}/resolve", {"note": "x" * 1001}, "note"),
-        (f"{where}/resolve", {"text": "x"}, "text: is no field"),
+        (f"{where}/resolve", {"text": "x"}, "text: unknown field"),
     ):
         assert words in problem(client.post(path, json=body), 400)
     for action, asked in (("acknowledge", None), ("note", {"text": "x"}), ("resolve", {"note": "x"})):
-        assert "no incident 7" in problem(client.post(f"/api/v1/incidents/7/{action}", json=asked), 404)
-    running.operator.refusal = "incident 12 is over: nothing is left to do about it"
+        assert "no open or recent incident 7" in problem(client.post(f"/api/v1/incidents/7/{action}", json=asked), 404)
+    running.operator.refusal = "incident 12 is over: no further action is possible"
     assert "is over" in problem(client.post(f"{where}/acknowledge"), 409)
 
 
@@ -123,7 +123,7 @@ def test_vagusctl_lists_shows_and_acts(running: Running, ctl: Command) -> None:
     assert ctl("note", str(OPEN), "router ordered").returncode == 0
     assert "resolved by" in ctl("resolve", str(OPEN), "--note", "replaced").stdout
     assert [asked[0] for asked in running.operator.asked] == ["acknowledge", "note", "resolve"]
-    assert "no incident 99" in failed(ctl("incident", "99"), 1)
+    assert "no open or recent incident 99" in failed(ctl("incident", "99"), 1)
     assert msgspec.json.decode(ctl("incidents", "--json").stdout)[0]["id"] == OPEN
 
 
@@ -164,5 +164,5 @@ def test_vagusctl_notify(running: Running, ctl: Command) -> None:
     shown = ctl("notify", "channels").stdout
     assert "Telegram" in shown
     assert "Failed to send Email" in shown
-    assert "ops: taken after 0.2 s" in ctl("notify", "test", "ops").stdout
-    assert "team did not accept it: refused" in failed(ctl("notify", "test", "team"), 1)
+    assert "ops: delivered in 0.2 s" in ctl("notify", "test", "ops").stdout
+    assert "team failed: refused" in failed(ctl("notify", "test", "team"), 1)

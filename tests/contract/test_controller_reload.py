@@ -81,11 +81,11 @@ def test_thresholds_and_channels_change_while_it_leads(broker: Mosquitto, contro
         assert controller.api("fleet")["mode"] == "recommend", controller.log
         assert [each["name"] for each in controller.api("notifications")] == ["ops"]
         assert (
-            "read again; changed: failover.mode, failover.max_moves, failover.windows, notify.channel" in controller.log
+            "reloaded; changed: failover.mode, failover.max_moves, failover.windows, notify.channel" in controller.log
         )
         (window,) = controller.api("windows")
         assert (window["at"], window["scope"], window["open"]) == ("* 00:00-24:00", "fleet", True)
-        assert f"changed, {wording.NEEDS_RESTART}: nodes" in controller.log
+        assert f"{wording.NEEDS_RESTART}: nodes" in controller.log
         told = fleet.wait_for(
             lambda seen: seen.topic == presence and json.loads(seen.payload).get("mode") == "recommend",
             "word of its new mode",
@@ -99,7 +99,7 @@ def test_thresholds_and_channels_change_while_it_leads(broker: Mosquitto, contro
 BROKEN = {
     "failover = ": "not valid TOML",
     "failover.max_moves = -1\n": "failover.max_moves: must be between",
-    'notify.channel = [{ name = "ops", url = "nosuch://x" }]\n': "is no service that Apprise knows",
+    'notify.channel = [{ name = "ops", url = "nosuch://x" }]\n': "is not a service that Apprise supports: expected ",
 }
 
 

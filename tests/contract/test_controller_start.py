@@ -20,7 +20,7 @@ def test_a_port_that_is_taken_is_one_line(tmp_path: Path) -> None:
             assert controller.process.wait(PATIENCE_S) == 1
         told = [line for line in controller.log.splitlines() if "cannot serve" in line]
         assert len(told) == 1
-        assert f"127.0.0.1:{controller.port}: {wording.PORT_TAKEN}; stop it, or set http.port" in told[0]
+        assert f"127.0.0.1:{controller.port}: {wording.PORT_TAKEN}; stop the other program, or set http.port" in told[0]
         assert "Errno" not in controller.log
         assert "Traceback" not in controller.log
 
@@ -33,7 +33,7 @@ def test_a_broker_that_refuses_the_password_is_an_event(tmp_path: Path) -> None:
         controller.start()
         try:
             told = until(
-                lambda: [each for each in events(controller) if "refuses user 'brain'" in each["text"]],
+                lambda: [each for each in events(controller) if "rejected user 'brain'" in each["text"]],
                 lambda: controller.log,
                 every_s=0.1,
             )

@@ -40,9 +40,9 @@ def test_status_says_how_the_fleet_is(running: Running, ctl: Command) -> None:
         if node.load.severity is Severity.CRITICAL:
             assert f"load {node.name}" in bad
     assert samples.bad_hour().pauses[0].reason in bad
-    assert "standby and decides" not in bad
+    assert "standby and makes no decisions" not in bad
     running.operator.view = samples.standby()
-    assert f"this controller is on standby and decides nothing: brain-1 {wording.LEADER} 3" in ctl("status").stdout
+    assert f"this controller is on standby and makes no decisions: brain-1 {wording.LEADER} 3" in ctl("status").stdout
 
 
 def test_pauses_and_windows_come_first(running: Running, ctl: Command) -> None:
@@ -261,7 +261,7 @@ def test_pause_and_resume(running: Running, ctl: Command) -> None:
     ]
     first, second = [str(pause.id) for pause in running.operator.view.pauses]
     assert f"pause {first} has ended" in ctl("resume", first).stdout
-    assert f"no pause {first}; there are: {second}" in failed(ctl("resume", first), 1)
+    assert f"no pause {first}; active pauses: {second}" in failed(ctl("resume", first), 1)
     assert json.loads(ctl("resume", "--all", "--json").stdout) == []
     assert ctl("pause", "--fleet", "--for", "2h").returncode == 0
     assert "has ended" in ctl("resume", "--all").stdout
@@ -274,32 +274,36 @@ def test_pause_and_resume(running: Running, ctl: Command) -> None:
         (("why", "pi-berlin--pi-osak"), 1, "did you mean pi-berlin--pi-osaka"),
         (("switchover", "pi-berlin--pi-osak", "--to", "backup"), 1, "did you mean pi-berlin--pi-osaka"),
         (("switchover", PAIR, "--to", "NO WAY"), 1, "path: "),
-        (("switchover", "--to", "backup"), 2, "name pairs, or one of --fleet"),
-        (("switchover", PAIR, "--fleet", "--to", "backup"), 2, "name pairs, or one of --fleet"),
-        (("switchover", PAIR, "--to", "backup", "--home"), 2, "--to PATH, or --home"),
+        (("switchover", "--to", "backup"), 2, "specify pairs, or one of --fleet"),
+        (("switchover", PAIR, "--fleet", "--to", "backup"), 2, "specify pairs, or one of --fleet"),
+        (("switchover", PAIR, "--to", "backup", "--home"), 2, "--to PATH or --home"),
         (("switchover", "--site", "atlantis", "--to", "backup"), 1, "no site 'atlantis'"),
         (("failback", "nonsense"), 1, "no pair 'nonsense'"),
-        (("pause", "--site", "atlantis", "--for", "1h"), 1, "no site 'atlantis'; there are: "),
+        (("pause", "--site", "atlantis", "--for", "1h"), 1, "no site 'atlantis'; available: "),
         (("pause", "--fleet", "--node", "pi-osaka", "--for", "1h"), 2, "one of --fleet, --site SITE and --node NODE"),
         (("pause", "--for", "1h"), 2, "one of --fleet"),
-        (("pause", "--fleet", "--for", "soon"), 2, "a duration is like 45s, 30m, 2h, 1d or 1h30m"),
-        (("pause", "--fleet", "--for", "999d"), 2, "a pause lasts 1 s to 30 days"),
-        (("resume",), 2, "a pause by its ID, or --all"),
+        (("pause", "--fleet", "--for", "soon"), 2, "a duration such as 45s, 30m, 2h, 1d or 1h30m"),
+        (("pause", "--fleet", "--for", "999d"), 2, "a duration of 1 s to 30 days"),
+        (("resume",), 2, "a pause ID, or --all"),
         (("why", "../../metrics"), 1, "is it older than this vagusctl"),
         (("why", "pi-osak"), 1, "no node 'pi-osak'; did you mean pi-osaka"),
-        (("why", f"{PAIR}/lte"), 1, "no path 'lte'; there are: "),
-        (("why", ""), 2, "'SUBJECT': it is empty. See vagusctl why --help"),
-        (("failback", ""), 2, "'PAIR': it is empty. See vagusctl failback --help"),
-        (("approve", f"{PAIR}/overlay"), 2, "is no pair: that is two nodes, as a--b. See vagusctl approve --help"),
-        (("note", "12", " "), 2, "'TEXT': it is empty"),
-        (("resolve", "12", "--note", ""), 2, "'--note': it is empty"),
-        (("incident", "99"), 1, "no incident 99"),
+        (("why", f"{PAIR}/lte"), 1, "no path 'lte'; available: "),
+        (("why", ""), 2, "'SUBJECT': must not be empty. See vagusctl why --help"),
+        (("failback", ""), 2, "'PAIR': must not be empty. See vagusctl failback --help"),
+        (
+            ("approve", f"{PAIR}/overlay"),
+            2,
+            "is not a pair: expected two nodes, such as a--b. See vagusctl approve --help",
+        ),
+        (("note", "12", " "), 2, "'TEXT': must not be empty"),
+        (("resolve", "12", "--note", ""), 2, "'--note': must not be empty"),
+        (("incident", "99"), 1, "no open or recent incident 99"),
         (("incident", "--", "-1"), 2, "'ID'"),
         (("fly",), 2, "no such command 'fly'. See vagusctl --help"),
         (("statu",), 2, "Did you mean 'status'? See vagusctl --help"),
         (("status", "--jsn"), 2, "(Possible options: --json). See vagusctl status --help"),
         (("status", "more"), 2, "unexpected extra argument"),
-        (("switchover", PAIR), 2, "give a destination: --to PATH, or --home"),
+        (("switchover", PAIR), 2, "specify a destination: --to PATH or --home"),
         (("events", "-n", "0"), 2, "'--limit' / '-n'"),
         (("pause", "--fleet"), 2, "missing option '--for'. See vagusctl pause --help"),
         (("--token-file",), 2, "requires an argument. See vagusctl --help"),
@@ -369,8 +373,8 @@ def test_a_server_that_is_no_controller(ctl: Command) -> None:
         thread.start()
         try:
             url = f"http://127.0.0.1:{server.server_port}"
-            assert "is it a vagus controller" in failed(ctl("status", VAGUS_URL=url), 1)
-            assert "answered 500 Internal Server Error: is it a vagus controller" in failed(
+            assert "is this a vagus controller" in failed(ctl("status", VAGUS_URL=url), 1)
+            assert "returned 500 Internal Server Error: is this a vagus controller" in failed(
                 ctl("nodes", VAGUS_URL=url), 1
             )
         finally:
@@ -386,7 +390,7 @@ def test_an_old_controller_and_one_that_sends_elsewhere(ctl: Command) -> None:
             if moved:
                 self.send_header("Location", "https://vagus.example.org/api/v1/fleet")
             self.end_headers()
-            self.wfile.write(b'{"detail": "nothing is served here; /api/v1/openapi.json lists what is"}')
+            self.wfile.write(b'{"detail": "nothing is served here; see /api/v1/openapi.json for the available routes"}')
 
         def log_message(self, *_: object) -> None:
             pass
@@ -396,7 +400,7 @@ def test_an_old_controller_and_one_that_sends_elsewhere(ctl: Command) -> None:
         thread.start()
         try:
             url = f"http://127.0.0.1:{server.server_port}"
-            assert "does not know /api/v1/drills: is it older than this vagusctl" in failed(
+            assert "has no route /api/v1/drills: is it older than this vagusctl" in failed(
                 ctl("drills", VAGUS_URL=url), 1
             )
             assert "redirects to https://vagus.example.org" in failed(ctl("status", VAGUS_URL=url), 1)
@@ -485,13 +489,13 @@ def test_a_viewers_token_looks_and_commands_nothing(running: Running, ctl: Comma
 
 def test_the_token(ctl: Command, tmp_path: Path) -> None:
     assert wording.UNKNOWN_TOKEN in failed(ctl("status", VAGUS_TOKEN="another-token-altogether"), 4)
-    assert "not one word" in failed(ctl("status", VAGUS_TOKEN="zwei wörter"), 4)
+    assert "contains spaces or non-ASCII" in failed(ctl("status", VAGUS_TOKEN="zwei wörter"), 4)
     file = tmp_path / "token"
     assert f"no token: {file}: does not exist" in failed(ctl("--token-file", str(file), "status"), 4)
     file.write_text(TOKEN + "\n")
     assert ctl("--token-file", str(file), "status", VAGUS_TOKEN="another-token-altogether").returncode == 0
     file.write_bytes(b"z\xfcrich\n")
-    assert "line 1 is not UTF-8 text" in failed(ctl("--token-file", str(file), "status"), 4)
+    assert "line 1 is not valid UTF-8" in failed(ctl("--token-file", str(file), "status"), 4)
 
 
 # --- watching -------------------------------------------------------------------------------------------------------

@@ -41,4 +41,4 @@ def test_a_token_works_until_it_is_revoked(running: Running, ctl: Command) -> No
     assert wording.TOKEN_FORBIDDEN in failed(ctl("tokens", "create", "more", VAGUS_TOKEN=secret), 4)
     assert ctl("tokens", "revoke", token["id"]).stdout == f"token {token['id']} revoked\n"
     assert httpx.get(f"{running.url}/api/v1/fleet", headers=headers).status_code == 401
-    assert "--expires: a duration is like" in failed(ctl("tokens", "create", "x", "--expires", "soon"), 2)
+    assert "--expires: expected a duration such as" in failed(ctl("tokens", "create", "x", "--expires", "soon"), 2)

@@ -59,18 +59,26 @@ HTML = b"Content-Type: text/html\r\nContent-Length: 14\r\n\r\n<html>Hi</html"
 @pytest.mark.parametrize(
     ("answer", "code", "words"),
     [
-        (b"HTTP/1.1 200 OK\r\n" + HTML, 1, "answered with text/html, not with JSON: is it a vagus controller"),
-        (b"HTTP/1.1 502 Bad Gateway\r\n" + HTML, 3, "answered 502 Bad Gateway: the controller behind it does not run"),
-        (b"HTTP/1.1 500 Oh\r\n" + HTML, 1, "answered 500 Oh: is it a vagus controller"),
+        (b"HTTP/1.1 200 OK\r\n" + HTML, 1, "returned text/html instead of JSON: is this a vagus controller"),
+        (
+            b"HTTP/1.1 502 Bad Gateway\r\n" + HTML,
+            3,
+            "returned 502 Bad Gateway: the controller behind it is down or not responding",
+        ),
+        (b"HTTP/1.1 500 Oh\r\n" + HTML, 1, "returned 500 Oh: is this a vagus controller"),
         (
             b"HTTP/1.1 302 Found\r\nLocation: https://sso.example.org/\r\n\r\n",
             1,
             "redirects to https://sso.example.org/",
         ),
-        (b'HTTP/1.1 200 OK\r\nContent-Length: 900\r\n\r\n{"fleet": "ho', 3, "broke off its answer"),
-        (b'HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n{"fleet": "ho', 1, "not with JSON"),
-        (b"SSH-2.0-OpenSSH_9.2\r\n", 3, "broke off its answer"),
-        (b"", 3, "broke off its answer"),
+        (
+            b'HTTP/1.1 200 OK\r\nContent-Length: 900\r\n\r\n{"fleet": "ho',
+            3,
+            "closed the connection during the response",
+        ),
+        (b'HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n{"fleet": "ho', 1, " instead of JSON"),
+        (b"SSH-2.0-OpenSSH_9.2\r\n", 3, "closed the connection during the response"),
+        (b"", 3, "closed the connection during the response"),
     ],
     ids=["page", "bad gateway", "failure", "redirect", "half", "half, closed", "no HTTP", "nothing"],
 )
@@ -82,7 +90,7 @@ def test_another_answer_than_a_controllers(arguments: tuple[str, ...], answer: b
 
 def test_watch_and_a_page_that_is_no_stream() -> None:
     with answering(b"HTTP/1.1 200 OK\r\n" + HTML) as url:
-        assert "not with a stream" in sentence(run(url, "watch"), 1)
+        assert " instead of an event stream" in sentence(run(url, "watch"), 1)
 
 
 def test_ctrl_c_while_a_server_hangs() -> None:
@@ -117,7 +125,7 @@ def test_help_and_version_everywhere() -> None:
     assert (asked.returncode, asked.stdout) == (0, f"vagusctl {__version__}\n")
     whole = run("", "-h", COLUMNS="80")
     assert whole.returncode == 0
-    assert "Exit status: 0 done" in whole.stdout
+    assert "Exit status: 0 success" in whole.stdout
     for command in (["status"], ["pause"], ["notify"], ["notify", "test"]):
         short = run("", *command, "-h")
         assert short.returncode == 0
@@ -145,18 +153,22 @@ def test_two_nodes_are_a_pair(running: Running) -> None:
 @pytest.mark.parametrize(
     ("arguments", "code", "words"),
     [
-        (("pause", "--fleet", "--for", "1000d"), 2, "a pause lasts 1 s to 30 days, not '1000d'"),
-        (("pause", "--fleet", "--for", "0s"), 2, "a pause lasts 1 s to 30 days, not '0s'"),
-        (("pause", "--fleet", "--for", "-5m"), 2, "a duration is like 45s, 30m, 2h, 1d or 1h30m, not '-5m'"),
-        (("pause", "--fleet", "--for", ""), 2, "a duration is like 45s, 30m, 2h, 1d or 1h30m, not ''"),
-        (("pause", "--fleet", "--for", "٣m"), 2, "a duration is like"),
-        (("pause", "--fleet", "--for", "5m", "--reason", "x" * 1001), 2, "'--reason': it has 1001 characters; 1000"),
+        (("pause", "--fleet", "--for", "1000d"), 2, "a duration of 1 s to 30 days, not '1000d'"),
+        (("pause", "--fleet", "--for", "0s"), 2, "a duration of 1 s to 30 days, not '0s'"),
+        (("pause", "--fleet", "--for", "-5m"), 2, "a duration such as 45s, 30m, 2h, 1d or 1h30m, not '-5m'"),
+        (("pause", "--fleet", "--for", ""), 2, "a duration such as 45s, 30m, 2h, 1d or 1h30m, not ''"),
+        (("pause", "--fleet", "--for", "٣m"), 2, "a duration such as"),
+        (
+            ("pause", "--fleet", "--for", "5m", "--reason", "x" * 1001),
+            2,
+            "'--reason': too long: 1001 characters, the limit is 1000",
+        ),
         (("pause", "--node", "osaka", "--for", "5m"), 1, "no node 'osaka'; did you mean pi-osaka?"),
-        (("note", "12", "x" * 90_000), 2, "'TEXT': it has 90000 characters; 1000 are allowed"),
-        (("events", ""), 2, "'SUBJECT': it is empty"),
+        (("note", "12", "x" * 90_000), 2, "'TEXT': too long: 90000 characters, the limit is 1000"),
+        (("events", ""), 2, "'SUBJECT': must not be empty"),
         (("switchover", "", "--to", "backup"), 1, "pair: must not be empty"),
-        (("switchover", PAIR, "--to", "ü b"), 1, 'path: "ü b" is not a name: 1 to 63 of a-z'),
-        (("failback", ONE), 1, f"{ONE} is a node; a pair is two of them"),
+        (("switchover", PAIR, "--to", "ü b"), 1, 'path: "ü b" is not a valid name: use 1 to 63 characters from a-z'),
+        (("failback", ONE), 1, f"{ONE} is a node, not a pair; write a pair as "),
         (("failback", f"{ONE}--{ONE}"), 1, "no pair"),
         (("notify", "test", ""), 1, "channel: must not be empty"),
     ],

@@ -90,7 +90,7 @@ def test_a_disk_that_turns_read_only(opened: Opener, small_disk: Path) -> None:
     again = opened(Place(small_disk / "vagus.db"))
     second = event(again)
     until(lambda: again.problem != "", "the problem is told")
-    assert "let this user write there" in again.problem
+    assert "give this user write access" in again.problem
     assert second in again.events(Wanted(10))
     assert not saved(again, b"2")
     subprocess.run(["mount", "-o", "remount,rw", small_disk], check=True, timeout=10)

@@ -101,5 +101,5 @@ def test_a_failure_has_its_cause(
 )
 def test_a_wrong_url_is_refused_without_quoting_it(start: str) -> None:
     (mistake,) = mistakes_in(Heartbeat(url=start + SECRET))
-    assert mistake.startswith("url: must be one http")
+    assert mistake.startswith("url: must be a single http")
     assert SECRET not in mistake

@@ -199,8 +199,8 @@ def test_a_controller_that_starts_again_knows_who_has_joined(door: Door) -> None
 
 def test_what_is_no_claim_is_refused_in_words(door: Door) -> None:
     line = door.line("tokyo").replace("-fsSk", "-sSk")
-    assert b"not a claim" in curl(line, "/claim", "--data", "{")[1]
-    assert b"at most" in curl(line, "/claim", "--data", "x" * 20_000)[1]
+    assert b"invalid join request" in curl(line, "/claim", "--data", "{")[1]
+    assert b"is limited to" in curl(line, "/claim", "--data", "x" * 20_000)[1]
 
 
 def test_without_a_release_or_a_table_no_line_is_made(door: Door) -> None:

@@ -92,7 +92,7 @@ def test_systemds_credentials_are_enough_and_an_unchanged_list_is_sent_seldom(pr
         (K3S.replace("client-", "exec-"), "neither a client certificate nor a token"),
         (K3S + "    token: 'a b'", "token with blanks"),
         (K3S + "    client-key-data: é", "not base64"),
-        (K3S.replace("client-kube-proxy.key", "server.key"), "do not belong together"),
+        (K3S.replace("client-kube-proxy.key", "server.key"), "do not match"),
         (K3S.replace("server-ca.crt", "nowhere.crt"), "nowhere.crt"),
         (K3S.replace("server-ca.crt", "a\0b"), "kubeconfig"),
         (K3S + "    tls-server-name: other", "fails TLS"),

@@ -30,7 +30,7 @@ def test_a_name_server_that_hangs_costs_a_moment_and_known_addresses_last(monkey
                 return str(session.getpeername()[0])
 
         for _ in range(2):
-            with pytest.raises(socket.gaierror, match="no name server answers"):
+            with pytest.raises(socket.gaierror, match="no DNS server responds"):
                 reached(0.2)
         assert questions == ["broker.example"]  # once for both
         answers.set()

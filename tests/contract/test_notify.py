@@ -204,8 +204,8 @@ def test_a_url_whose_file_is_another_since_or_gone_is_not_told_and_ends_nothing(
 @pytest.mark.parametrize(
     ("url", "words"),
     [
-        ("hunter2-hunter2", "is no URL"),
-        ("tgrm://hunter2-hunter2/1", "'tgrm' is no service"),
+        ("hunter2-hunter2", "is not a URL"),
+        ("tgrm://hunter2-hunter2/1", "'tgrm' is not a service"),
         ("tgram://hunter2-hunter2", "tgram://{bot_token}"),
         ("json://", "json://{host}"),
     ],

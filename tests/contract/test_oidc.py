@@ -55,7 +55,7 @@ def client(running: Running) -> Iterator[httpx.Client]:
 
 
 def test_an_operator_of_the_provider_commands(running: Running, client: httpx.Client, standin: Standin) -> None:
-    assert "Sign in by 127.0.0.1" in client.get("/login").text
+    assert "Sign in with 127.0.0.1" in client.get("/login").text
     answer = there_and_back(running, client, "/events?subject=a")
     assert (answer.status_code, answer.headers["location"]) == (303, "/events?subject=a")
     assert LEAVING not in client.cookies
@@ -73,7 +73,7 @@ def test_an_operator_of_the_provider_commands(running: Running, client: httpx.Cl
         "ines@example.org",
         "sign-in",
         "user ines@example.org",
-        "by OpenID Connect, from 127.0.0.1",
+        "with OpenID Connect, from 127.0.0.1",
     )
 
 
@@ -94,7 +94,7 @@ def test_who_is_nobody_here_stays_out(
     standin.claims |= claims
     answer = there_and_back(running, client)
     assert answer.status_code == 403
-    assert "neither viewer nor operator" in answer.text
+    assert "have no viewer or operator" in answer.text
     assert COOKIE not in client.cookies
 
 
@@ -172,7 +172,7 @@ def test_what_the_provider_did_not_sign_for_us_now_lets_nobody_in(
     standin.forge = lambda claims: forge(standin, claims)
     answer = there_and_back(running, client)
     assert answer.status_code == 502
-    assert "does not answer as it should" in answer.text
+    assert "did not respond as expected" in answer.text
     assert COOKIE not in client.cookies
     problem(client.get("/api/v1/me"), 401)
 
@@ -184,9 +184,9 @@ def test_an_answer_without_its_beginning_lets_nobody_in(
     left = client.get("/login/oidc")
     back = httpx.get(left.headers["location"]).headers["location"].removeprefix(NAME)
     with httpx.Client(base_url=running.url) as victim:
-        assert "did not begin" in victim.get(back).text
+        assert "did not start in this browser" in victim.get(back).text
         victim.get("/login/oidc")
-        assert "another attempt" in victim.get(back).text
+        assert "another sign-in attempt" in victim.get(back).text
         assert COOKIE not in victim.cookies
     kept = client.cookies[LEAVING]
     assert client.get(back).status_code == 303
@@ -196,8 +196,8 @@ def test_an_answer_without_its_beginning_lets_nobody_in(
     late = json.loads(bytes.fromhex(kept))
     late["at"] -= 601
     cookie = {"Cookie": f"{LEAVING}={json.dumps(late).encode().hex()}"}
-    assert "too long" in client.get(back, headers=cookie).text
-    assert "did not begin" in client.get(back, headers={"Cookie": f"{LEAVING}=zz"}).text
+    assert "timed out" in client.get(back, headers=cookie).text
+    assert "did not start in this browser" in client.get(back, headers={"Cookie": f"{LEAVING}=zz"}).text
 
 
 def test_keys_that_the_provider_changed_are_fetched_anew(
@@ -245,13 +245,13 @@ def test_a_provider_that_is_away_or_calls_itself_otherwise(tmp_path: Path, caplo
     with Running(tmp_path / "vagus.db", **http) as running, httpx.Client(base_url=running.url) as client:
         answer = client.get("/login/oidc")
         assert answer.status_code == 502
-        assert "A password still works" in answer.text
+        assert "You can still sign in with a password" in answer.text
         signed_in(client)
     with Standin() as standin:
         http = settings(standin, tmp_path, issuer=standin.issuer + "/")
         with Running(tmp_path / "vagus.db", **http) as running, httpx.Client(base_url=running.url) as client:
             assert client.get("/login/oidc").status_code == 502
-    assert "write that as http.oidc.issuer" in caplog.text
+    assert "set http.oidc.issuer to that" in caplog.text
 
 
 def test_a_secret_that_others_may_read_is_refused(standin: Standin, running: Running, tmp_path: Path) -> None:

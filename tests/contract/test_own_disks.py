@@ -185,7 +185,7 @@ def test_history_on_a_disk_that_hangs_goes_on_in_memory(
     card.hang(True)
     try:
         event = store.record_event(at=time(), source="a", kind="k", subject="s", text="t", severity=Severity.INFO)
-        assert f"history is {wording.MEMORY_ONLY}: its disk does not answer" in problem_until(True)
+        assert f"history is {wording.MEMORY_ONLY}: the disk is not responding" in problem_until(True)
         assert store.events(Wanted(10)) == [event]
     finally:
         card.hang(False)
@@ -204,7 +204,7 @@ def test_a_controller_starts_without_a_disk_that_hangs(card: Card, folder: Path,
         try:
             controller.start(enter=card.enter)
             watcher.wait_for(lambda seen: b'"online":true' in seen.payload, "controller", 60.0)
-            assert f"{folder}: its disk does not answer; nobody can sign in until it does" in controller.log
+            assert f"{folder}: the disk is not responding; nobody can sign in until it recovers" in controller.log
         finally:
             card.hang(False)
         try:

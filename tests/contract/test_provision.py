@@ -155,10 +155,10 @@ def test_a_new_fleet_key_changes_every_password_and_key(fleet: Fleet, tmp_path: 
 @pytest.mark.parametrize(
     ("arguments", "change", "told"),
     [
-        ((), ("", ""), "name every address at which a node looks for the broker"),
+        ((), ("", ""), "list every address at which nodes reach the broker"),
         (("a,IP:1.2.3.4",), ("", ""), "'a,IP:1.2.3.4' is neither an address nor a host name"),
-        (("10.88.0.2",), ("nodes = [", "# nodes = ["), "nodes: is missing in the settings"),
-        (("10.88.0.2",), ("ca_file = ", "# ca_file = "), "mqtt.ca_file: is missing in the settings"),
+        (("10.88.0.2",), ("nodes = [", "# nodes = ["), "nodes: missing from the settings"),
+        (("10.88.0.2",), ("ca_file = ", "# ca_file = "), "mqtt.ca_file: missing from the settings"),
     ],
 )
 def test_what_is_wrong_is_told_before_anything_is_made(
@@ -189,7 +189,7 @@ def test_the_broker_of_a_playbook_is_left_alone(
     (tmp_path / "broker").mkdir()
     (tmp_path / "broker/acl").write_text("# Written by Ansible (role vagus_broker).\n")
     assert fleet("10.88.0.2") == 1
-    assert "was made by Ansible: change the inventory and run site.yml" in capsys.readouterr().err
+    assert "is managed by Ansible: change the inventory and run site.yml" in capsys.readouterr().err
     assert set(contents(tmp_path)) == {"controller.toml", "broker/acl"}
 
 

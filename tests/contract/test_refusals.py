@@ -116,11 +116,11 @@ def test_pairs_that_nobody_knows(place: Place) -> None:
     body = {"scope": "pair", "target": "x--z"}
     place.refused("drill x--z", "/drills", body, "no pair 'x--z'; did you mean", status=404)
     body = {"path": "backup", "scope": "node", "target": "z"}
-    place.refused("switchover --node z --to backup", "/plans", body, "no node 'z'; there are: a, b, c", status=404)
+    place.refused("switchover --node z --to backup", "/plans", body, "no node 'z'; available: a, b, c", status=404)
 
 
 def test_paths_that_a_node_does_not_offer(place: Place) -> None:
-    words = ("'lte' is not a path between a and b; there are: overlay, backup",)
+    words = ("'lte' is not a path between a and b; available: overlay, backup",)
     place.refused("switchover a--b --to lte", "/switchover", {"pair": "a--b", "path": "lte"}, *words)
     place.refused("switchover a--b a--c --to lte", "/plans", {"path": "lte", "pairs": ["a--b", "a--c"]}, *words)
     place.refused("switchover --fleet --to lte", "/plans", {"path": "lte", "scope": "fleet"}, *words)
@@ -133,7 +133,7 @@ def test_paths_that_a_node_does_not_offer(place: Place) -> None:
 def test_plans_that_do_nothing_or_are_unclear(place: Place) -> None:
     body = {"path": "overlay", "scope": "fleet"}
     place.refused("switchover --fleet --to overlay", "/plans", body, "nothing to move to overlay", "already")
-    place.refused("failback a--b", "/failback", {"pair": "a--b"}, "a--b is on primary, overlay, already")
+    place.refused("failback a--b", "/failback", {"pair": "a--b"}, "a--b is already on primary (overlay)")
     for body in ({"path": "backup"}, {"path": "backup", "pairs": ["a--b"], "scope": "fleet"}):
         answer = place.client.post("/plans", json=body)
         assert answer.status_code == 409
@@ -141,13 +141,13 @@ def test_plans_that_do_nothing_or_are_unclear(place: Place) -> None:
     for body in ({"pairs": ["a--b"]}, {"scope": "fleet"}):
         answer = place.client.post("/plans", json=body | {"path": "backup", "target": "a"})
         assert answer.status_code == 409
-        assert "has no target: leave 'a' out, or plan for that site or node" in answer.json()["detail"]
+        assert "takes no target: omit 'a', or plan for that site or node" in answer.json()["detail"]
     # Nodes without a site are none.
     place.floor.say("c", "presence", build.presence("c", "a", "b", site=""))
     place.floor.run(1)
     for path, asked in (("/plans", {"path": "backup"}), ("/drills", {})):
         answer = place.client.post(path, json={"scope": "site", "target": ""} | asked)
-        assert (answer.status_code, answer.json()["detail"]) == (404, "no site ''; there are: a, b")
+        assert (answer.status_code, answer.json()["detail"]) == (404, "no site ''; available: a, b")
 
 
 def test_a_switchover_to_an_unproven_backup_is_refused_and_forced_with_a_reason_that_the_ledger_keeps(
@@ -161,9 +161,9 @@ def test_a_switchover_to_an_unproven_backup_is_refused_and_forced_with_a_reason_
     plan = {"path": "backup", "scope": "fleet"}
     place.refused("switchover --fleet --to backup", "/plans", plan, "1 of 3 pairs should not move: a--b", "force it")
     force = body | {"force": True}
-    place.refused("switchover a--b --to backup --force", "/switchover", force, "a forced switchover needs a reason")
+    place.refused("switchover a--b --to backup --force", "/switchover", force, "a forced switchover requires a reason")
     force = plan | {"force": True}
-    place.refused("switchover --fleet --to backup --force", "/plans", force, "a forced switchover needs a reason")
+    place.refused("switchover --fleet --to backup --force", "/plans", force, "a forced switchover requires a reason")
     dry = place.ctl("switchover", "--fleet", "--to", "backup", "--dry-run")
     assert dry.returncode == 0
     assert f"it {wording.DRY_RUN_REFUSED}" in dry.stdout
@@ -178,16 +178,16 @@ def test_a_switchover_to_an_unproven_backup_is_refused_and_forced_with_a_reason_
 def test_a_move_of_what_is_on_trial_and_a_plan_beside_another(place: Place) -> None:
     body = {"path": "backup", "scope": "fleet", "reason": "work"}
     assert place.client.post("/plans", json=body).status_code == 202
-    place.refused("failback a--b", "/failback", {"pair": "a--b"}, "a--b is on trial", "ask again in a few seconds")
+    place.refused("failback a--b", "/failback", {"pair": "a--b"}, "a--b is on trial", "try again in a few seconds")
     place.refused(
         "switchover a--c b--c --to backup",
         "/plans",
         {"path": "backup", "pairs": ["a--c", "b--c"]},
         f"{wording.PLAN_UNDER_WAY} (switchover of 3 pairs to backup)",
-        "ask again when it has ended, `vagusctl plans` shows it",
+        "try again when it has finished; see `vagusctl plans`",
     )
     drill = {"scope": "pair", "target": "b--c"}
-    place.refused("drill b--c", "/drills", drill, wording.PLAN_UNDER_WAY, "ask again when it has ended")
+    place.refused("drill b--c", "/drills", drill, wording.PLAN_UNDER_WAY, "try again when it has finished; see")
 
 
 def test_a_drill_during_an_incident(place: Place) -> None:
@@ -196,7 +196,7 @@ def test_a_drill_during_an_incident(place: Place) -> None:
     floor.kill("backup", "a--b")
     floor.run(1)
     place.refused(
-        "drill a--b", "/drills", {"scope": "pair", "target": "a--b"}, "only a proven standby is drilled", "why a--b"
+        "drill a--b", "/drills", {"scope": "pair", "target": "a--b"}, "only a proven standby can be drilled", "why a--b"
     )
     floor.mend()
     floor.kill("overlay", "a--c")
@@ -212,13 +212,13 @@ def test_a_drill_during_an_incident(place: Place) -> None:
     assert place.ctl("resume", "--all").returncode == 0
     floor.now += 60
     floor.brain.tick(floor.now)
-    place.refused("drill --fleet", "/drills", fleet, "lost contact with the fleet", "wait until that is back")
+    place.refused("drill --fleet", "/drills", fleet, "lost contact with the fleet", "wait until contact is restored")
 
 
 def test_pauses_that_contradict_each_other(place: Place) -> None:
     assert place.ctl("pause", "--node", "a", "--for", "2h", "--reason", "new disk").returncode == 0
     shorter = {"scope": "node", "target": "a", "for_s": 60}
-    place.refused("pause --node a --for 1m", "/pauses", shorter, "pause 1 by", "covers node a for ", "end that one")
+    place.refused("pause --node a --for 1m", "/pauses", shorter, "pause 1 by", "covers node a for ", "end that pause")
     answer = place.client.post("/pauses", json={"scope": "fleet", "target": "a", "for_s": 60})
     assert answer.status_code == 409
     assert "must be empty when the scope is the fleet" in answer.json()["detail"]
@@ -233,7 +233,7 @@ def test_pauses_that_contradict_each_other(place: Place) -> None:
         told = place.ctl("pause", "--fleet", "--for", words)
         assert told.returncode == 2, told.stderr
     assert place.ctl("pause", "--fleet", "--for", "1h").returncode == 0, "a wider one is no contradiction"
-    assert "no pause 77; there are: 1, 2" in place.ctl("resume", "77").stderr
+    assert "no pause 77; active pauses: 1, 2" in place.ctl("resume", "77").stderr
 
 
 def test_nothing_to_approve(place: Place) -> None:

@@ -299,7 +299,7 @@ def test_other_files_under_the_same_version_do_not_replace_what_is_active(
     source = copy_of_the_tree(tmp_path / "source", "1.0")
     (source / "agent/vagus_agent/extra.py").write_text("CHANGED = True\n")
     other = build(house(), source, tmp_path, [TARGET], may_compile=False)
-    assert "made of other files (vagus)" in refusal(root, other, *AGENT)
+    assert "installed from different files (vagus)" in refusal(root, other, *AGENT)
     # Where it is not active, it is made anew.
     install(root, releases["2.0"], *AGENT, "--activate")
     assert install(root, other, *AGENT)["changed"] is True

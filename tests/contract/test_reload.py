@@ -155,7 +155,7 @@ def test_what_needs_a_restart_is_told_by_its_name_and_the_rest_counts(nodes: tup
     austin, _ = nodes
     austin.write("probe.port = 5181\n", 'site = "Texas"\n', "steering.table = 5181\n", BERLIN)
     austin.reload()
-    assert f"changed, {wording.NEEDS_RESTART}: probe.port, steering.table" in austin.log
+    assert f"{wording.NEEDS_RESTART}: probe.port, steering.table" in austin.log
     assert f"{wording.RELOADED}; changed: site" in austin.log
     assert "dev overlay0" in austin.routes_to(2)
 

@@ -177,7 +177,7 @@ def test_a_drill_is_asked_for_and_told(operator: Operator, api: dict[str, str]) 
 
 
 def test_a_drill_that_is_refused_or_stopped_fails(operator: Operator, api: dict[str, str]) -> None:
-    operator.refusal = "no drill now: a plan is under way"
+    operator.refusal = "cannot start a drill: a plan is under way"
     assert run("vagus_drill", {"scope": "fleet", **api})["msg"] == operator.refusal
     operator.refusal = ""
     unknown = run("vagus_drill", {"scope": "site", "target": "nowhere", **api})

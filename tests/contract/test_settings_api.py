@@ -51,7 +51,7 @@ def test_a_window_is_added_and_removed(running: Running, api: httpx.Client) -> N
     assert api.delete("/windows/1").status_code == 204
     assert api.get("/windows").json() == []
     gone = api.delete("/windows/1")
-    assert (gone.status_code, gone.json()["detail"][:40]) == (404, "no window 1 that was added here; there a")
+    assert (gone.status_code, gone.json()["detail"][:21]) == (404, "no removable window 1")
     assert [line[:3] for line in running.audited] == [("ines", "settings", "osaka")] * 2
 
 
@@ -59,8 +59,12 @@ def test_a_window_is_added_and_removed(running: Running, api: httpx.Client) -> N
     ("change", "status", "words"),
     [
         ({"at": "sun 9-11pm"}, 409, 'at: "sun 9-11pm": 9-11pm is ambiguous'),
-        ({"reason": " "}, 409, "reason: must not be empty: it is what people read while nothing moves"),
-        ({"scope": "fleet"}, 409, 'target: "osaka" with scope fleet: a window of the fleet has no target'),
+        ({"reason": " "}, 409, "reason: must not be empty: it is shown while the window blocks moves"),
+        (
+            {"scope": "fleet"},
+            409,
+            'target: "osaka" is not allowed with scope fleet: a window for the whole fleet has no target',
+        ),
         ({"target": ""}, 409, "target: is missing: the site that the window covers"),
         ({"target": "osak"}, 404, "no site 'osak'; did you mean osaka?"),
         ({"scope": "node"}, 404, "no node 'osaka'"),
@@ -85,7 +89,7 @@ def test_a_viewer_may_look_and_not_change(running: Running) -> None:
 
 
 def test_the_same_by_vagusctl(ctl: Callable[..., subprocess.CompletedProcess[str]]) -> None:
-    assert "no window; `vagusctl windows add` makes one" in ctl("windows").stdout
+    assert "no windows; add one with `vagusctl windows add`" in ctl("windows").stdout
     day = str(date.today() + timedelta(days=7))
     made = ctl("windows", "add", f"{day} 22:00-02:00", "--node", "pi-osaka", "--reason", "new disk")
     assert made.returncode == 0, made.stderr
@@ -93,7 +97,7 @@ def test_the_same_by_vagusctl(ctl: Callable[..., subprocess.CompletedProcess[str
     assert made.stdout.splitlines()[1].split() == ctl("windows").stdout.splitlines()[1].split() == row
     assert ctl("windows", "remove", "1").stdout == "window 1 removed\n"
     assert json.loads(ctl("windows", "--json").stdout) == []
-    assert f"window {day} 22:00-02:00 UTC of node pi-osaka removed" in ctl("settings", "versions").stdout
+    assert f"window {day} 22:00-02:00 UTC for node pi-osaka removed" in ctl("settings", "versions").stdout
     assert "settings of version 1 restored" in ctl("settings", "restore", "1").stdout
     assert [each["id"] for each in json.loads(ctl("windows", "--json").stdout)] == [1]
     wrong = ctl("windows", "add", "tomorrow", "--reason", "new disk")
@@ -126,12 +130,12 @@ def test_a_channels_url_goes_in_and_never_comes_out(running: Running, api: httpx
 @pytest.mark.parametrize(
     ("change", "words"),
     [
-        ({"url": "nonsense"}, "url: is no URL: it must be an Apprise URL such as tgram://"),
-        ({"url": f"tgram://{SECRET}"}, "url: is no complete URL of tgram"),
+        ({"url": "nonsense"}, "url: is not a URL: expected an Apprise URL such as tgram://"),
+        ({"url": f"tgram://{SECRET}"}, "url: is not a complete tgram"),
         ({"quiet": ["at night"]}, 'quiet[1]: "at night": must be days and hours'),
         ({"severities": []}, "severities: must not be empty"),
         ({"repeat_s": 5}, "repeat_s: must be 0 (never), or between 60 and 604800"),
-        ({"url": "discord://123456/abcdef?template=/etc/hostname"}, "url: names a file on this machine"),
+        ({"url": "discord://123456/abcdef?template=/etc/hostname"}, "url: refers to a local file"),
     ],
 )
 def test_a_wrong_channel_is_told_as_in_the_settings_file(
@@ -192,7 +196,7 @@ def test_thresholds(running: Running, api: httpx.Client, ctl: Callable[..., subp
     assert ctl("thresholds", "set", "--node", "pi-osaka").returncode == 1, "there is nothing left to remove"
     assert "[[thresholds]]\ndisk_used = 0.8\n" in ctl("settings", "export").stdout
     running.settings.reread(replace(FILED, thresholds=(Threshold(disk_used=0.95),)))
-    assert "the settings file has thresholds of the fleet" in api.put("/thresholds", json={"disk_used": 0.8}).text
+    assert "the thresholds for the fleet" in api.put("/thresholds", json={"disk_used": 0.8}).text
 
 
 def test_names_hours_and_numbers_mean_what_was_typed(
@@ -255,7 +259,7 @@ def test_a_window_holds_when_another_controller_takes_over(broker: Mosquitto, tm
         second.ask("windows", "remove", "1")
         first.start()
         until(lambda: not first.windows(), lambda: first.log, every_s=0.2)
-        assert f"{wording.WINDOWS_OF} second taken over" in first.ask("settings", "versions")
+        assert f"{wording.WINDOWS_OF} second" in first.ask("settings", "versions")
         assert "Traceback" not in first.log + second.log
     finally:
         first.stop(crash=True)

@@ -119,14 +119,17 @@ def test_a_user_who_may_make_no_tables_is_told_what_to_do(opened: Opener, base: 
 
 def test_a_database_of_another_encoding_is_refused(opened: Opener, postgresql: PostgreSQL) -> None:
     place = PostgresPlace(postgresql, "encoding 'LATIN1' template template0")
-    assert "its encoding is LATIN1: make one with ENCODING 'UTF8'" in opened(place).problem
+    assert "its encoding is LATIN1: create the database with ENCODING 'UTF8'" in opened(place).problem
     assert place.ask("select count(*) from pg_tables where schemaname = 'public'") == [(0,)]
 
 
 def test_two_controllers_do_not_share_a_database(opened: Opener, base: PostgresPlace) -> None:
     ours = opened(base)
     theirs = opened(base)
-    assert "another vagus-controller has it open, from this machine: each needs a database of its own" in theirs.problem
+    assert (
+        "in use by another vagus-controller, from this machine: each controller needs its own database"
+        in theirs.problem
+    )
     entry, other = event(ours), event(theirs)
     assert saved(ours, b"ours")
     assert not saved(theirs, b"theirs")

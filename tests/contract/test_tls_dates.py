@@ -27,7 +27,7 @@ def refusal(port: int, ca: Path) -> ssl.SSLError:
 def test_an_expired_certificate_names_the_time_by_which_it_is(tmp_path: Path) -> None:
     with server(tmp_path, -1, "IP:127.0.0.1") as port:
         error = refusal(port, tmp_path / "c.pem")
-    assert tls.clock_trouble(error).startswith("the certificate has expired by this machine's clock, which shows 20")
+    assert tls.clock_trouble(error).startswith("the certificate has expired according to this machine's clock (20")
 
 
 def test_a_certificate_of_the_future_means_a_clock_of_the_past() -> None:
@@ -47,5 +47,5 @@ def test_a_stranger_is_no_matter_of_clocks(tmp_path: Path) -> None:
 def test_vagusctl_says_so_too(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with server(tmp_path, -1, "IP:127.0.0.1") as port:
         monkeypatch.setattr(certifi, "where", lambda: str(tmp_path / "c.pem"))
-        with pytest.raises(CtlError, match="has expired by this machine's clock, which shows 20"):
+        with pytest.raises(CtlError, match=r"has expired according to this machine's clock \(20"):
             Client(f"https://127.0.0.1:{port}", "a-token").ask("GET", "/fleet")

@@ -52,10 +52,10 @@ def test_what_cannot_be_used_is_named_with_its_remedy(files: Path, tmp_path: Pat
     openssl("pkey", "-in", key, "-aes128", "-passout", "pass:secret", "-out", locked)
     Path(broken).write_text("-----BEGIN CERTIFICATE-----\nMIIB\n-----END CERTIFICATE-----\n")
     for given, words in {
-        (binary,): f"{binary} holds no PEM text",
-        (broken,): f"{broken} holds no certificate that can be read",
-        (a, b, key): f"{b} and {key} do not belong together",
-        (a, a, locked): f"{locked} is locked by a passphrase",
+        (binary,): f"{binary} is not a PEM file",
+        (broken,): f"{broken} contains no readable certificate",
+        (a, b, key): f"{b} and {key} do not match",
+        (a, a, locked): f"{locked} is protected by a passphrase",
         (a, a, str(tmp_path)): f"{tmp_path} is a directory, not a file",
     }.items():
         with pytest.raises(Unusable) as error:

@@ -82,7 +82,7 @@ class Unmoved:
             assert process.alive, f"{process.name} ended with {process.returncode}:\n{process.tail()}"
         for log, size in self._logs.items():
             fresh = log.read_bytes()[size:].decode(errors="replace")
-            for word in ("Traceback", "mqtt: a message was not taken", "mqtt: unexpected", " failed: "):
+            for word in ("Traceback", "mqtt: failed to process a message", "mqtt: unexpected", " failed: "):
                 lines = [line for line in fresh.splitlines() if word in line]
                 assert not lines, f"{log.parent.name}/{log.name}: an exception escaped: {lines[:3]}"
         assert {name: table(self._lab, name) for name in self._lab.hosts} == self._tables
@@ -163,7 +163,7 @@ def test_garbage_on_every_topic_that_a_node_may_write_is_refused_and_told_in_few
     unmoved.check()
     told = since.events("refused", subject="pi1")
     assert len(told) <= MOST_COMPLAINTS, [one["text"] for one in told]
-    assert all("was not taken" in one["text"] for one in told)
+    assert all("was rejected" in one["text"] for one in told)
     until_well(lab)
 
 
@@ -496,7 +496,7 @@ def test_a_broker_that_refuses_the_password_is_named_and_retried(lab: Lab) -> No
         return str(process.log.read_text()[sizes[process.log] :])
 
     for process, user, file in ((agent, "pi1", agent_password), (brain, "controller", password)):
-        _later(lambda process=process: fresh(process), f"refuses user '{user}'")  # type: ignore[misc]
+        _later(lambda process=process: fresh(process), f"rejected user '{user}'")  # type: ignore[misc]
         assert str(file) in fresh(process)
         assert process.alive
     assert kernel_goes(lab, "pi1", "pi2", "overlay")
@@ -506,11 +506,11 @@ def test_a_broker_that_refuses_the_password_is_named_and_retried(lab: Lab) -> No
     for source, user in (("pi1", "pi1"), ("controller", "controller")):
         until(
             lambda source=source, user=user: [  # type: ignore[misc]
-                one for one in _events(lab) if one["source"] == source and f"refuses user '{user}'" in one["text"]
+                one for one in _events(lab) if one["source"] == source and f"rejected user '{user}'" in one["text"]
             ],
             f"the refusal of {user} is an event",
         )
     for process in (agent, brain):
         assert process.alive
         assert "Traceback" not in fresh(process)
-        assert fresh(process).count("refuses user") <= 6, "the refusal is told too often"
+        assert fresh(process).count("rejected user") <= 6, "the refusal is told too often"

@@ -35,7 +35,7 @@ def test_the_demo_tells_its_story_and_what_it_claims_holds(tmp_path: Path) -> No
     assert claims, done.stdout + done.stderr
     assert [step["claim"] for step in claims if not step["held"]] == [], done.stdout + done.stderr
     assert done.returncode == 0, done.stdout + done.stderr
-    assert f"The page: http://127.0.0.1:{port} " in done.stdout
+    assert f"Web page: http://127.0.0.1:{port} " in done.stdout
 
 
 def test_what_the_demo_started_ends_with_it_however_it_is_ended(tmp_path: Path) -> None:
@@ -60,7 +60,7 @@ def test_what_the_demo_started_ends_with_it_however_it_is_ended(tmp_path: Path) 
             stack.callback(demo.kill)
         for ends, demo in zip(signals, demos, strict=True):
             assert demo.stdout is not None
-            assert any("Ctrl-C ends it." in line for line in demo.stdout)
+            assert any("Press Ctrl-C to stop." in line for line in demo.stdout)
             os.killpg(demo.pid, ends)
             assert demo.wait(30) == 128 + ends
             assert "Traceback" not in (tmp_path / ends.name / "told").read_text()
@@ -96,7 +96,7 @@ def test_without_privileges_or_any_network_this_machine_is_the_fleet() -> None:
         check=False,
     )
     assert done.returncode == 0, done.stdout + done.stderr
-    assert "does not allow networks of our own (Operation not permitted)" in done.stdout
+    assert "network namespaces on this system (Operation not permitted)" in done.stdout
 
 
 def test_without_root_the_demo_is_local() -> None:

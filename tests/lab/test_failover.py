@@ -56,7 +56,7 @@ def test_overlay_dead_everywhere_moves_every_pair_and_every_connection_lives(lab
         for name in names:
             assert since.downs(f"{name}/overlay"), f"no agent's event of {name}"
             assert since.events("link", "down:", f"{name}/overlay"), f"no verdict of {name}"
-            assert since.events("failover", "now by backup", name), f"the end of the move of {name} is not told"
+            assert since.events("failover", "now via backup", name), f"the end of the move of {name} is not told"
 
         _the_same_desired_twice_changes_nothing(lab)
 
@@ -150,7 +150,7 @@ def test_tailscale_riding_the_backup_is_flagged(lab: Lab) -> None:
     fresh = file.with_suffix(".riding")
     fresh.write_text(json.dumps(said))
     fresh.rename(file)
-    told = "pi1 reaches pi2 riding the backup network"
+    told = "pi1 reaches pi2 over the backup network"
     until(lambda: told in verdict(lab, *PAIR, "overlay")["reason"], lambda: f"it is told: {state(lab)}")
     assert verdict(lab, *PAIR, "overlay")["state"] == "riding-backup"
     assert not since.moves(PAIR)

@@ -102,7 +102,7 @@ def epochs(lab: Lab) -> set[int]:
 
 def test_of_two_controllers_with_one_name_one_leads_and_both_complain(lab: Lab) -> None:
     first, since = lab.urls["controller"], Since(lab)
-    complaint = f"another controller calls itself {CONTROLLER} too"
+    complaint = f"another controller is also named {CONTROLLER}:"
     with Watch(lab) as watch, second(lab, CONTROLLER) as twin:
         for url in (first, twin):
             until(lambda url=url: told(lab, url, complaint), f"{url} complains")  # type: ignore[misc]
@@ -138,7 +138,7 @@ def test_a_leader_that_wakes_after_another_took_over_changes_nothing(lab: Lab) -
         finally:
             sleeper.thaw()
         until(lambda: not leads(lab, first), "the old one stands by")
-        assert told(lab, first, f"stands by: second-brain {wording.LEADER}")
+        assert told(lab, first, f"is on standby: second-brain {wording.LEADER}")
         with asking(lab, other):
             holds(lambda: ends_go(lab, "backup", [PAIR]), 6.0, "an old decision was applied")
             until_settled(lab, "backup", [PAIR])
@@ -207,7 +207,7 @@ def test_an_agent_from_an_old_disk_image_is_told_the_newest_and_named(lab: Lab, 
         _power_off(lab, "pi1")
         file.write_text(json.dumps(image))
         lab.boot_host("pi1")
-        until(lambda: since.events("fencing", "older than what it had accepted", "pi1"), "it is told by name")
+        until(lambda: since.events("fencing", "older than its last accepted", "pi1"), "it is told by name")
         until_settled(lab, "overlay", [PAIR])
         until_well(lab)
     assert ("overlay", "backup") not in watch.seen, "the other end followed an old decision"
@@ -223,7 +223,7 @@ def test_an_agent_that_lost_its_state_is_told_the_newest_and_named(lab: Lab) -> 
         _power_off(lab, "pi1")
         shutil.rmtree(lab["pi1"].directory / "agent-state")
         lab.boot_host("pi1")
-        until(lambda: since.events("fencing", "its state on disk is lost", "pi1"), "it is told by name")
+        until(lambda: since.events("fencing", "its saved state is lost", "pi1"), "it is told by name")
         until_settled(lab, "backup", [PAIR])
         until(lambda: node(lab, "pi1")["liveness"]["state"] == "fresh", "it reports again")
     assert watch.apart_s < MOMENT_S

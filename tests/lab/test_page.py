@@ -352,9 +352,7 @@ def test_a_session_that_is_over_is_said_and_who_signs_in_again_is_back_where_he_
     file.write_text(json.dumps(notes))
     lab.start_controller()
     expect(page).to_have_url(f"{url}/login?next=%2Fpairs%2F{NAME}&over=1")
-    expect(page.get_by_role("status")).to_have_text(
-        "Your session is over. Sign in again, and you are back where you were."
-    )
+    expect(page.get_by_role("status")).to_have_text("Your session has expired. Sign in again to continue.")
     sign_in(page, "operator", lab.password)
     expect(page).to_have_url(f"{url}/pairs/{NAME}")
     expect(page.locator("#standing")).to_contain_text("Actual path: pi1 sends by overlay, pi2 sends by overlay.")

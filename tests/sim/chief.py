@@ -311,7 +311,7 @@ class _Outbox:
     def event(self, source: str, kind: str, subject: str, text: str, severity: Severity = Severity.INFO) -> None:
         if source == "controller":
             self._chief.tell(f"{kind} {subject}: {text}")
-        if kind == "pause" and "holds no more" in text:
+        if kind == "pause" and "no longer applies" in text:
             self._chief.lost_pauses()
 
     def notices(self, notices: Iterable[Notice]) -> None: ...

@@ -134,7 +134,7 @@ def test_failures_fill_no_ledger() -> None:
     failures = Failures()
     lines = [line for now in range(600) if (line := failures.add("ines", "10.0.0.5", float(now)))]
     assert lines[0] == "failed as ines from 10.0.0.5"
-    assert lines[1] == "60 failed since the last line, the last as ines from 10.0.0.5"
+    assert lines[1] == "60 failed since the previous entry, most recently as ines from 10.0.0.5"
     assert len(lines) == 10
 
 
@@ -206,27 +206,27 @@ def test_users_are_made_changed_and_removed_with_their_tokens() -> None:
     changed = books.change_user(book, "bob", role="operator", password="$new", serial="2")
     assert changed.known("bob") == User(name="bob", role="operator", password="$new", serial="2", made_at=0)
     assert books.changes(book, changed) == [
-        ("bob", "is operator now, was viewer"),
+        ("bob", "role changed to operator (was viewer)"),
         ("bob", wording.NEW_PASSWORD),
     ]
     left = books.remove_user(book, "bob")
     assert [each.owner for each in left.tokens] == ["ines"]
     assert books.changes(book, left) == [("bob", f"removed, {wording.USER_REMOVED}")]
-    assert books.changes(left, book) == [("bob", "made, as viewer")]
+    assert books.changes(left, book) == [("bob", "created as viewer")]
 
 
 def test_the_last_operator_stays() -> None:
     book = books.add_user(books.add_user(Book(), user("ines")), user("bob", "viewer"))
     with pytest.raises(Refused, match="ines is the last operator"):
         books.remove_user(book, "ines")
-    with pytest.raises(Refused, match="make another one first"):
+    with pytest.raises(Refused, match="add another one first"):
         books.change_user(book, "ines", role="viewer")
     assert books.remove_user(book, "bob").known("ines")
 
 
 @pytest.mark.parametrize("name", ["", "Ines", "-", "1a", "a b", "ines@example.org", "a" * 33, "ïnes", "a\n", "../a"])
 def test_bad_names_of_users(name: str) -> None:
-    with pytest.raises(Refused, match="a user's name is"):
+    with pytest.raises(Refused, match="a username must be"):
         books.add_user(Book(), user(name))
 
 
@@ -248,9 +248,9 @@ def test_passwords(password: str, words: str) -> None:
 
 def test_names_are_there_once() -> None:
     book = books.add_token(books.add_user(Book(), user("ines")), token("ci", ends=100), 0)
-    with pytest.raises(Refused, match="there is a user ines already"):
+    with pytest.raises(Refused, match="user ines already"):
         books.add_user(book, user("ines"))
-    with pytest.raises(Refused, match="you have a token ci already"):
+    with pytest.raises(Refused, match="you already have a token named ci"):
         books.add_token(book, token("ci"), 99)
     # Its time is over.
     assert len(books.add_token(book, token("ci"), 100).tokens) == 1

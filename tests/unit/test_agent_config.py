@@ -104,13 +104,13 @@ def test_a_node_speaks_to_the_broker_under_its_own_name_unless_it_says_another(t
 # Where the sound file (FULL) is changed, to what (None: removed), and what must be told.
 MISTAKES: list[tuple[str, Any, str]] = [
     ("fleet", None, 'fleet: is missing: text "…"'),
-    ("fleet", "Home", 'fleet: "Home" is not a name: 1 to 63 of a-z'),
+    ("fleet", "Home", 'fleet: "Home" is not a valid name: use 1 to 63 characters from a-z'),
     ("node", 7, 'node: must be text "…", not 7'),
-    ("node", "tokyo\n", 'node: "tokyo\\n" is not a name'),
-    ("node", "tokyo--1", 'node: "tokyo--1" is not a name: '),
+    ("node", "tokyo\n", 'node: "tokyo\\n" is not a valid name'),
+    ("node", "tokyo--1", 'node: "tokyo--1" is not a valid name: '),
     ("site", "x" * 65, "site: must be at most 64 printable"),
     ("nodee", "x", "nodee: unknown key: did you mean node?"),
-    ("xyzzy", 1, "xyzzy: unknown key: allowed are addresses, "),
+    ("xyzzy", 1, "xyzzy: unknown key: valid keys are addresses, "),
     ("reflex", "sometimes", 'reflex: must be one of "orphaned", "always", "off", not "sometimes"'),
     ("orphaned_after_s", 0, "orphaned_after_s: must be between 1 and 3600, not 0"),
     ("state_dir", "state", 'state_dir: must be an absolute path, not "state"'),
@@ -129,7 +129,7 @@ MISTAKES: list[tuple[str, Any, str]] = [
     ("paths", [], "paths: must hold at least one table [[paths]]"),
     ("paths", "overlay", 'paths: must be tables [[paths]], not "overlay"'),
     ("paths.0", "overlay", 'paths[1]: must be a table [paths[1]], not "overlay"'),
-    ("paths.1.name", "overlay", 'paths: "overlay" is named twice'),
+    ("paths.1.name", "overlay", 'paths: "overlay" is listed twice'),
     ("paths.1.interface", "tailscale0", "paths: interface tailscale0 serves two paths"),
     ("paths.1.interface", "an-interface-too-long", 'paths[2] "backup".interface: "an-interface-too-long" cannot be'),
     ("paths.1.interface", "a/b", "cannot be an interface"),
@@ -143,12 +143,12 @@ MISTAKES: list[tuple[str, Any, str]] = [
     (
         "paths.1.networks",
         ["10.88.0.2/24"],
-        'networks[1]: "10.88.0.2/24" has bits beyond its prefix length: did you mean',
+        'networks[1]: "10.88.0.2/24" has host bits set: did you mean',
     ),
     ("paths.1.networks", ["10.88.0.0/33"], "networks[1]: must be a network such as"),
     ("paths.1.networks", ["100.64.0.0/16"], "paths: network 100.64.0.0/10 of overlay overlaps 100.64.0.0/16 of backup"),
     ("peers.0.name", "tokyo", 'peers: "tokyo" is this node itself'),
-    ("peers.0.name", "berlin", 'peers: "berlin" is named twice'),
+    ("peers.0.name", "berlin", 'peers: "berlin" is listed twice'),
     ("peers.0.addresses", [], "addresses: must hold at least one service address of this peer"),
     ("peers.0.addresses", ["10.99.0.3"], '"berlin".addresses[1]: 10.99.0.3/32 overlaps 10.99.0.3/32 of austin'),
     ("peers.0.addresses", ["10.99.0.1"], '"austin".addresses[1]: 10.99.0.1/32 overlaps 10.99.0.1/32 of tokyo'),
@@ -167,9 +167,9 @@ MISTAKES: list[tuple[str, Any, str]] = [
     ("peers.0.via.backup", ["10.89.0.2"], "via.backup: 10.89.0.2 is outside the networks of backup (10.88.0.0/24)"),
     ("peers.0.via.backup", ["10.99.0.2"], "via.backup: 10.99.0.2 is the service address itself"),
     ("mqtt", None, "mqtt: is missing: a table"),
-    ("mqtt.brokers", [], "mqtt.brokers: must hold at least one table"),
+    ("mqtt.brokers", [], "mqtt.brokers: needs at least one [[mqtt.brokers]] table"),
     ("mqtt.brokers.0.host", "mqtt://broker", 'mqtt.brokers[1].host: "mqtt://broker" must be an address or a host name'),
-    ("mqtt.brokers.0.host", "10.88.0.2:8883", "without scheme, user, port or [ ]"),
+    ("mqtt.brokers.0.host", "10.88.0.2:8883", "without scheme, user, port or brackets"),
     ("mqtt.brokers.0.host", "broker:8883", 'mqtt.brokers[1].host: "broker:8883" must be an address or a host name'),
     ("mqtt.brokers.0.host", "[fd88::2]", 'mqtt.brokers[1].host: "[fd88::2]" must be an address'),
     ("mqtt.brokers.0.host", "10.88.0.256", 'mqtt.brokers[1].host: "10.88.0.256" must be an address'),
@@ -179,9 +179,9 @@ MISTAKES: list[tuple[str, Any, str]] = [
     ("mqtt.brokers.0.port", 2**80, "mqtt.brokers[1].port: must be "),
     ("mqtt.brokers.0.path", "satellite", 'mqtt.brokers[1].path: there is no path "satellite"'),
     ("mqtt.brokers.0.path", None, "mqtt.brokers[1].path: peer and path go together"),
-    ("mqtt.username", "tokyo\n", 'mqtt.username: must be printable characters, not "tokyo\\n"'),
-    ("mqtt.username", "", "mqtt.username: is missing: password_file is set"),
-    ("mqtt.cert_file", "/etc/c.pem", "mqtt.key_file: is missing: cert_file and key_file go together"),
+    ("mqtt.username", "tokyo\n", 'mqtt.username: must contain only printable characters, not "tokyo\\n"'),
+    ("mqtt.username", "", "mqtt.username: is required when password_file is set"),
+    ("mqtt.cert_file", "/etc/c.pem", "mqtt.key_file: is missing: set both cert_file and key_file"),
     ("mqtt.ca_file", "ca.pem", 'mqtt.ca_file: must be an absolute path, not "ca.pem"'),
     ("mqtt.protocol", "4", 'mqtt.protocol: must be one of "5", "3.1.1", not "4"'),
     ("mqtt.backlog", 0, "mqtt.backlog: must be between 1 and 100000, not 0"),
@@ -213,7 +213,11 @@ MISTAKES: list[tuple[str, Any, str]] = [
     ("report.processes", ["/usr/bin/etcd"], "report.processes[1]:"),
     ("report.interval_s", -2, "report.interval_s: must be between 0.5 and 3600, not -2"),
     ("etcd.endpoint", "http://127.0.0.1:2379", 'etcd.endpoint: "http://127.0.0.1:2379" must be "host:port"'),
-    ("etcd.endpoint", "::1:2379", 'etcd.endpoint: "::1:2379" must be "host:port", an IPv6 address in [ ]'),
+    (
+        "etcd.endpoint",
+        "::1:2379",
+        'etcd.endpoint: "::1:2379" must be "host:port" without a scheme; put an IPv6 address in brackets',
+    ),
     ("etcd.key_file", None, "etcd.key_file: is missing"),
     ("etcd.username", "root", "etcd.password_file: is missing"),
     ("tailscale.path", "tunnel", 'tailscale.path: there is no path "tunnel"'),
@@ -233,7 +237,7 @@ MISTAKES: list[tuple[str, Any, str]] = [
     ("checks.1.http", "http://a:99999/", "must be a URL"),
     ("checks.1.ca_file", "/etc/ca.pem", 'checks[2] "web-berlin".ca_file: is for https only'),
     ("checks.1.status", 99, "status: must be between 100 and 599"),
-    ("checks.1.name", "etcd-austin", 'checks: "etcd-austin" is named twice'),
+    ("checks.1.name", "etcd-austin", 'checks: "etcd-austin" is listed twice'),
     ("roster.networks", [], "roster.networks: must hold the network of the fleet's service addresses"),
     ("roster.networks.0", "0.0.0.0/0", "roster.networks[1]: 0.0.0.0/0 is everything"),
 ]
@@ -316,7 +320,7 @@ def test_more_links_than_a_report_can_tell_are_told(tmp_path: Path) -> None:
 def test_certificates_without_tls_are_told(tmp_path: Path) -> None:
     raw = tomllib.loads(MINIMAL)
     change(raw, "mqtt.ca_file", "/etc/ca.pem")
-    assert "mqtt.brokers: none has tls = true" in mistakes(tmp_path, raw)[0]
+    assert "mqtt.brokers: certificates are set, but no broker has tls = true" in mistakes(tmp_path, raw)[0]
 
 
 def test_a_service_address_inside_its_own_nodes_prefix_is_fine(tmp_path: Path) -> None:
@@ -342,7 +346,7 @@ def test_what_is_not_toml_is_told_with_line_and_column(tmp_path: Path, text: str
 def test_what_is_not_text_is_told_with_its_line(tmp_path: Path) -> None:
     file = tmp_path / "agent.toml"
     file.write_bytes(b'fleet = "home"\nnode = "\xff"\n')
-    with pytest.raises(ConfigError, match="line 2 is not UTF-8"):
+    with pytest.raises(ConfigError, match="line 2 is not valid UTF-8"):
         load(file)
 
 
@@ -398,11 +402,15 @@ def test_the_keys_load(tmp_path: Path, mode: int) -> None:
 @pytest.mark.parametrize(
     ("text", "mode", "told"),
     [
-        (KEYS, 0o644, "holds a key, and its mode is 0644: chmod 0640 "),
-        (KEYS, 0o660, "its mode is 0660"),
+        (KEYS, 0o644, "mode 0644 is too open for a secret: chmod 0640 "),
+        (KEYS, 0o660, "mode 0660 is too open"),
         (f'node = "{NODE_KEY}"\n', 0o600, 'probe: is missing: text "…"'),
-        (f'node = "{NODE_KEY}"\nprobe = "22"\n', 0o600, "probe: a key is 64 hex digits; this has 2"),
-        (f'node = "{"zz" * 32}"\nprobe = "{PROBE_KEY}"\n', 0o600, "node: a key is 64 hex digits; this has other"),
+        (f'node = "{NODE_KEY}"\nprobe = "22"\n', 0o600, "probe: a key must be 64 hex digits; this one has 2"),
+        (
+            f'node = "{"zz" * 32}"\nprobe = "{PROBE_KEY}"\n',
+            0o600,
+            "node: a key must be 64 hex digits; this one contains other",
+        ),
         (f'node = "{NODE_KEY}"\nprobe = "{NODE_KEY}"\n', 0o600, "probe: is the same key as node"),
         (NODE_KEY, 0o600, "not valid TOML"),
     ],
@@ -440,7 +448,7 @@ def test_files_that_are_named_must_be_there_when_asked_for(tmp_path: Path) -> No
 
 def test_check_config_says_that_a_file_is_sound(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["check-config", "--config", str(with_keys(tmp_path, KEYS))]) == 0
-    assert "sound: node tokyo of fleet home, 2 peers, paths overlay, backup" in capsys.readouterr().out
+    assert "valid: node tokyo of fleet home, 2 peers, paths overlay, backup" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize("command", [["check-config"], ["run"], ["doctor"], ["routes", "show"]])

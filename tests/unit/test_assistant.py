@@ -177,7 +177,7 @@ def test_a_broker_that_lets_nothing_through_is_told_and_left_alone(caplog: pytes
         assistant.keep(view)
         assert not assistant.idle
         assistant.keep(view)
-    assert "read and write homeassistant/# in its ACL" in caplog.text
+    assert "read and write homeassistant/# in the broker's ACL" in caplog.text
     assert assistant.idle
     broker.closed = False
     broker.connect(assistant)

@@ -188,8 +188,8 @@ def test_who_stood_still_hears_the_fleet_before_it_decides() -> None:
     floor.event("b", "a")
     floor.brain.tick(floor.now)
     assert floor.word("a", "b").path == "overlay"
-    assert any("stood still for 17 s" in line for line in floor.outbox.events)
-    assert "after standing still" in Snapshot(floor.brain, floor.now).whole().observer.reason
+    assert any("stalled for 17 s" in line for line in floor.outbox.events)
+    assert "after stalling" in Snapshot(floor.brain, floor.now).whole().observer.reason
     floor.run(3)
     assert floor.word("a", "b").path == "backup", "it is still so"
 
@@ -244,12 +244,12 @@ def test_an_old_agent_is_not_sent_back_onto_a_dead_path() -> None:
     floor.run(PATIENCE_S + 2)
     assert floor.pair("a--b").assigned == "backup"
     (entry,) = floor.entries("failover")
-    assert f"its agent {wording.NOT_VERIFIED}" in entry.outcome
+    assert wording.NOT_VERIFIED in entry.outcome
     floor.mend()
     floor.run(HOLD_S + PATIENCE_S + 2)
     (back,) = floor.entries("failback")
     assert floor.steps(back.subject)[-1] == ("overlay", "rolled back")
-    assert f"its agent {wording.NOT_VERIFIED}" in back.outcome
+    assert wording.NOT_VERIFIED in back.outcome
 
 
 def test_a_restarted_brain_resumes_a_trial_under_its_new_epoch() -> None:
@@ -269,7 +269,7 @@ def test_a_restarted_brain_resumes_a_trial_under_its_new_epoch() -> None:
     floor.run(TICK_S)
     assert not floor.word("a", "b").trial
     assert wording.MOVE_DONE in floor.entries("failover")[-1].outcome
-    assert "goes on" in floor.entries("failover")[-1].reason
+    assert "resuming" in floor.entries("failover")[-1].reason
 
 
 def test_a_brain_without_its_disk_takes_over_assignments_trials_and_origins_from_the_retained_desireds() -> None:
@@ -362,7 +362,7 @@ def test_a_plan_of_many_pairs_goes_in_stages_and_its_rehearsal_says_so() -> None
     made = floor.plan("ann", path="backup", scope="fleet", reason="work")
     assert [[step.pair for step in stage.steps] for stage in made.stages] == [["a--b"], ["a--c", "b--c"]]
     assert [step.state for stage in made.stages for step in stage.steps] == ["on trial", "waits", "waits"]
-    with pytest.raises(Refused, match="under way"):
+    with pytest.raises(Refused, match=wording.PLAN_UNDER_WAY):
         floor.plan("bob", path="backup", pairs=("b--c", "a--c"), reason="")
     floor.run(2)
     (view,) = floor.brain.plans.views(floor.now)
@@ -422,9 +422,9 @@ def test_an_urgent_move_does_not_wait_for_a_plan() -> None:
 
 def test_plans_that_make_no_sense_are_refused_with_what_to_do_instead() -> None:
     floor = Floor()
-    with pytest.raises(Refused, match="there are: overlay, backup"):
+    with pytest.raises(Refused, match="available: overlay, backup"):
         floor.plan("ann", path="satellite", pairs=("a--b",))
-    with pytest.raises(Refused, match="there are: overlay, backup"):
+    with pytest.raises(Refused, match="available: overlay, backup"):
         floor.plan("ann", path="satellite", scope="fleet")
     with pytest.raises(KeyError):
         floor.plan("ann", path="backup", pairs=("a--z",))
@@ -450,11 +450,11 @@ def test_an_unproven_path_is_refused_shown_by_the_rehearsal_and_forced_with_a_re
     assert wording.DRY_RUN_REFUSED in dry.stops[0]
     assert {step.pair: step.state for stage in dry.stages for step in stage.steps}["a--c"] == "refused"
     for reason in ("", " "):
-        with pytest.raises(Refused, match="needs a reason"):
+        with pytest.raises(Refused, match="requires a reason"):
             floor.plan("ann", path="backup", scope="fleet", reason=reason, force=True)
         # Whether it is proven may change between the look and the word.
         for pair in ("a--c", "a--b"):
-            with pytest.raises(Refused, match="needs a reason"):
+            with pytest.raises(Refused, match="requires a reason"):
                 floor.commands.switchover(pair, "backup", floor.now, who="ann", reason=reason, force=True)
     entry = floor.commands.switchover("a--c", "backup", floor.now, who="ann", reason="I know", force=True)
     assert entry.who == "ann"

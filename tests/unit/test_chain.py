@@ -188,7 +188,7 @@ def test_two_nodes_alone_cannot_tell_whose_end_it_is() -> None:
     world = IncidentWorld({"x": ("a",), "y": ("b",)})
     world.dead = {(("a", "b"), "overlay")}
     world.run(20.0)
-    assert any("which end fails" in doubt for doubt in world.the_one().doubts)
+    assert any("which end is failing" in doubt for doubt in world.the_one().doubts)
 
 
 def test_what_is_not_decided_by_time_is_said() -> None:
@@ -199,7 +199,7 @@ def test_what_is_not_decided_by_time_is_said() -> None:
     world.run(30.0)
     found = world.the_one()
     assert found.cause.kind == "load"
-    assert any("was first" in doubt for doubt in found.doubts), found.doubts
+    assert any("came first" in doubt for doubt in found.doubts), found.doubts
 
 
 def test_what_was_said_stands_over_a_restart_and_at_the_end() -> None:
@@ -221,7 +221,7 @@ def test_what_was_said_stands_over_a_restart_and_at_the_end() -> None:
     [
         ("127.0.0.1:2379 refused the connection", "why etcd on db-3 stopped"),
         ("no answer from 127.0.0.1:2379 in 2 s", "whether etcd on db-3 is frozen"),
-        (None, "how etcd on db-3 is, since no agent reports it"),
+        (None, "the state of etcd on db-3, because no agent reports it"),
     ],
 )
 def test_a_missing_member_says_what_is_not_known_of_it(reason: str | None, doubt: str) -> None:
@@ -239,7 +239,10 @@ def test_a_missing_member_says_what_is_not_known_of_it(reason: str | None, doubt
     chain = why(Cause("quorum", "fleet"), [found], lambda _: True, lambda _: "12:00:00")
     gone = {"whether": "frozen or starved", "why": "not running"}.get(doubt.partition(" ")[0])
     who = f"db-3 failing (db-3 {gone})" if gone else "db-3 unheard"
-    assert chain == f"etcd quorum at risk: 2 of 3 members read: one more failure loses quorum; {who} since 12:00:00 UTC"
+    assert (
+        chain
+        == f"etcd quorum at risk: 2 of 3 members serve reads: one more failure loses quorum; {who} since 12:00:00 UTC"
+    )
 
 
 @pytest.mark.parametrize(("wall", "words"), [(0.0, "00:00:00"), (86_399.9, "23:59:59"), (-1.0, "23:59:59")])

@@ -134,7 +134,7 @@ def test_a_clock_that_cannot_be_is_told_and_not_followed(file: Path) -> None:
     wrong, right = life.told
     assert "it shows 2069-12-11" in wrong
     assert "43 years ahead" in wrong
-    assert right.startswith("this machine's clock is set: it was 43 years ahead")
+    assert right.startswith("this machine's clock is now correct: it was 43 years ahead")
 
 
 def test_old_rows_go_by_a_clock_that_is_right(file: Path) -> None:

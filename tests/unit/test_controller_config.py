@@ -51,19 +51,27 @@ OIDC = {"issuer": "https://id.example.org", "client_id": "vagus", "operators": [
 JOIN = {"address": "a.example.org", "service_networks": ["10.99.0.0/24"], "backup_networks": ["10.88.0.0/24"]}
 MISTAKES: list[tuple[str, Any, str]] = [
     ("fleet", None, 'fleet: is missing: text "…"'),
-    ("fleet", "a/b", 'fleet: "a/b" is not a name'),
-    ("name", "+", 'name: "+" is not a name'),
-    ("name", "tokyo", 'name: "tokyo" is a node\'s name too, in nodes'),
-    ("nodes", ["a", "a"], 'nodes: "a" is named twice'),
+    ("fleet", "a/b", 'fleet: "a/b" is not a valid name'),
+    ("name", "+", 'name: "+" is not a valid name'),
+    ("name", "tokyo", 'name: "tokyo" is also listed in nodes'),
+    ("nodes", ["a", "a"], 'nodes: "a" is listed twice'),
     ("join", JOIN | {"address": "https://a"}, 'join.address: "https://a" must be an address or a host name'),
-    ("join", JOIN | {"service_networks": []}, "join.service_networks: must hold a network"),
-    ("join", JOIN | {"backup_networks": ["10.99.0.0/25"]}, "join.backup_networks: 10.99.0.0/25 overlaps 10.99.0.0/24"),
-    ("join", JOIN | {"backup_networks": ["10.1.0.0/31"]}, "join.backup_networks: 10.1.0.0/31 has no room for nodes"),
-    ("nodes", ["a", "B"], 'nodes[2]: "B" is not a name'),
+    ("join", JOIN | {"service_networks": []}, "join.service_networks: must list at least one network"),
+    (
+        "join",
+        JOIN | {"backup_networks": ["10.99.0.0/25"]},
+        "join.backup_networks: 10.99.0.0/25 overlaps the service network",
+    ),
+    (
+        "join",
+        JOIN | {"backup_networks": ["10.1.0.0/31"]},
+        "join.backup_networks: 10.1.0.0/31 is too small for any node",
+    ),
+    ("nodes", ["a", "B"], 'nodes[2]: "B" is not a valid name'),
     ("nodes", "tokyo", 'nodes: must be a list [ … ], not "tokyo"'),
     ("fleet_key_file", "fleet.key", 'fleet_key_file: must be an absolute path, not "fleet.key"'),
     ("fleet_key_file", "", "fleet_key_file: must not be empty"),
-    ("mqtt.brokers", [], "mqtt.brokers: must hold at least one table"),
+    ("mqtt.brokers", [], "mqtt.brokers: needs at least one [[mqtt.brokers]] table"),
     ("mqtt.brokers.0.port", 70000, "mqtt.brokers[1].port: must be between 1 and 65535, not 70000"),
     ("mqtt.brokers.0.peer", "a", "mqtt.brokers[1].peer: unknown key: "),
     ("http.port", 0, "http.port: must be between 1 and 65535"),
@@ -73,19 +81,31 @@ MISTAKES: list[tuple[str, Any, str]] = [
     ("http.token_file", "", "http.token_file: must not be empty"),
     ("http.accounts_dir", "accounts", 'http.accounts_dir: must be an absolute path, not "accounts"'),
     ("http.password_file", "password", 'http.password_file: must be an absolute path, not "password"'),
-    ("http.url", "vagus.example.org", "http.url: must be like https://vagus.example.org, without a path, not"),
-    ("http.url", "https://vagus.example.org/", "http.url: must be like https://vagus.example.org, without a path"),
-    ("http.url", "https://vagus.example.org:x", "http.url: must be like https://vagus.example.org"),
+    ("http.url", "vagus.example.org", "http.url: must be a URL without a path, such as https://vagus.example.org, not"),
+    (
+        "http.url",
+        "https://vagus.example.org/",
+        "http.url: must be a URL without a path, such as https://vagus.example.org, ",
+    ),
+    (
+        "http.url",
+        "https://vagus.example.org:x",
+        "http.url: must be a URL without a path, such as https://vagus.example.org",
+    ),
     ("http.proxies", ["10.0.0.1", "proxy"], 'http.proxies[2]: must be an address or a network, not "proxy"'),
     ("http.session_idle_s", 1, "http.session_idle_s: must be between 300 and 3.1536e+07, not 1"),
     ("http.session_s", float("inf"), "http.session_s: must be between 300 and 3.1536e+07, not inf"),
-    ("http.oidc", OIDC | {"issuer": "http://id.example.org"}, "http.oidc.issuer: must be an https URL"),
-    ("http.oidc", OIDC | {"issuer": "id.example.org"}, "http.oidc.issuer: must be an https URL"),
+    (
+        "http.oidc",
+        OIDC | {"issuer": "http://id.example.org"},
+        "http.oidc.issuer: must be the provider's https issuer URL",
+    ),
+    ("http.oidc", OIDC | {"issuer": "id.example.org"}, "http.oidc.issuer: must be the provider's https issuer URL"),
     ("http.oidc", OIDC | {"client_id": ""}, "http.oidc.client_id: must not be empty"),
     ("http.oidc", OIDC | {"client_secret_file": "x"}, "http.oidc.client_secret_file: must be an absolute path"),
-    ("http.oidc", OIDC | {"scopes": ["email"]}, 'http.oidc.scopes: must name "openid"'),
-    ("http.oidc", OIDC | {"operators": []}, "http.oidc.operators: and viewers are empty: nobody could sign in"),
-    ("http.oidc", OIDC | {"operators": ["*"]}, 'http.oidc.operators: "*" would let everybody at the provider move'),
+    ("http.oidc", OIDC | {"scopes": ["email"]}, 'http.oidc.scopes: must include "openid"'),
+    ("http.oidc", OIDC | {"operators": []}, "http.oidc.operators: and viewers are both empty, so nobody could sign in"),
+    ("http.oidc", OIDC | {"operators": ["*"]}, 'http.oidc.operators: "*" would let every user of the provider move'),
     ("http.public_status", {"title": " "}, "http.public_status.title: must not be empty"),
     ("http.public_status", {"title": "x", "uptime_days": 31}, "http.public_status.uptime_days"),
     (
@@ -96,7 +116,7 @@ MISTAKES: list[tuple[str, Any, str]] = [
     (
         "http.public_status",
         STATUS | {"group": [{"name": "a", "nodes": []}]},
-        'http.public_status.group[1] "a".nodes: and sites are empty: name what the group',
+        'http.public_status.group[1] "a".nodes: and sites are both empty: list the group\'s nodes or sites',
     ),
     (
         "http.public_status",
@@ -106,13 +126,13 @@ MISTAKES: list[tuple[str, Any, str]] = [
     (
         "http.public_status",
         STATUS | {"group": [{"name": "a", "sites": ["x"]}, {"name": "a", "sites": ["y"]}]},
-        'http.public_status.group: "a" is named twice',
+        'http.public_status.group: "a" is listed twice',
     ),
-    ("http.oidc", OIDC, "http.url: is missing: with oidc, the provider must know"),
+    ("http.oidc", OIDC, "http.url: is required with oidc: the provider redirects users"),
     ("store.url", "vagus.db", "store.url: must be a URL such as sqlite:////var"),
-    ("store.url", "mysql://localhost/vagus", "store.url: mysql is not supported; allowed are sqlite, postgresql"),
-    ("store.url", "sqlite:///vagus.db", "store.url: must name an absolute path"),
-    ("store.url", "postgresql+asyncpg://h/b", "store.url: postgresql+asyncpg is not supported; write postgresql://"),
+    ("store.url", "mysql://localhost/vagus", "store.url: mysql is not supported; use one of sqlite, postgresql"),
+    ("store.url", "sqlite:///vagus.db", "store.url: must be an absolute path"),
+    ("store.url", "postgresql+asyncpg://h/b", "store.url: postgresql+asyncpg is not supported; use postgresql://"),
     ("store.url", "postgresql://a:port/b", "store.url: must be a URL"),
     ("store.keep_days", 0, "store.keep_days: must be between 0.01 and 36500, not 0"),
     ("store.keep_rows", 1, "store.keep_rows: must be between 1000 and 1e+09, not 1"),
@@ -120,38 +140,42 @@ MISTAKES: list[tuple[str, Any, str]] = [
     ("history.minute_days", 0.1, "history.minute_days: must be between 0.25 and 366, not 0.1"),
     ("history.hour_days", 0.5, "history.hour_days: must be between 1 and 36500, not 0.5"),
     ("history.max_mb", 1, "history.max_mb: must be between 10 and 1e+06, not 1"),
-    ("home_assistant.prefix", "", 'home_assistant.prefix: "" is no MQTT topic'),
-    ("home_assistant.prefix", "home/#", 'home_assistant.prefix: "home/#" is no MQTT topic'),
-    ("home_assistant.prefix", "/home", 'home_assistant.prefix: "/home" is no MQTT topic'),
-    ("home_assistant.prefix", "vagus/1", 'home_assistant.prefix: "vagus/1" is among vagus\'s own topics'),
+    ("home_assistant.prefix", "", 'home_assistant.prefix: "" is not a valid MQTT topic'),
+    ("home_assistant.prefix", "home/#", 'home_assistant.prefix: "home/#" is not a valid MQTT topic'),
+    ("home_assistant.prefix", "/home", 'home_assistant.prefix: "/home" is not a valid MQTT topic'),
+    ("home_assistant.prefix", "vagus/1", 'home_assistant.prefix: "vagus/1" overlaps vagus\'s own topics'),
     ("liveness.blind_share", 1.5, "liveness.blind_share: must be between 0.01 and 1, not 1.5"),
     ("liveness.blind_share", float("nan"), "liveness.blind_share: must be between 0.01 and 1, not nan"),
-    ("liveness.silent_intervals", 2, "liveness.silent_intervals: must be above late_intervals, 2.5"),
-    ("load.exit_per_core", 1.5, "load.exit_per_core: must be below enter_per_core, 1.4"),
+    ("liveness.silent_intervals", 2, "liveness.silent_intervals: must be above late_intervals (2.5"),
+    ("load.exit_per_core", 1.5, "load.exit_per_core: must be below enter_per_core (1.4"),
     ("failover.mode", "manual", 'failover.mode: must be one of "auto", "recommend", not "manual"'),
     ("failover.proven_within_s", 0, "failover.proven_within_s: must be between 0.5 and 300"),
     ("failover.failback_hold", 1, "failover.failback_hold: unknown key: did you mean failback_hold_s?"),
     ("failover.max_moves", -1, "failover.max_moves: must be between 0 and 1e+06, not -1"),
     ("failover.damping.half_life_s", -300, "failover.damping.half_life_s: must be between 1 and 86400, not -300"),
     ("failover.damping.half_life_s", 0, "failover.damping.half_life_s: must be between 1 and 86400, not 0"),
-    ("failover.damping.reuse", 2000, "failover.damping.reuse: must be below suppress, 2000"),
+    ("failover.damping.reuse", 2000, "failover.damping.reuse: must be below suppress (2000"),
     ("failover.damping.longest_s", 60, "failover.damping.longest_s: is too short for a half-life of 300 s"),
     ("failover.damping.longest_hold_s", -1, "failover.damping.longest_hold_s: must be between 0 and 604800"),
     ("failover.quality.mode", "on", 'failover.quality.mode: must be one of "off", "recommend", "auto", not "on"'),
     ("failover.quality.loss_enter", 5, "failover.quality.loss_enter: must be between 0.001 and 1, not 5"),
     ("failover.quality.loss_enter", -0.1, "failover.quality.loss_enter: must be between 0.001 and 1, not -0.1"),
-    ("failover.quality.loss_exit", 0.05, "failover.quality.loss_exit: must be below loss_enter, 0.05"),
-    ("failover.quality.rtt_exit", 3, "failover.quality.rtt_exit: must be below rtt_enter, 2"),
+    ("failover.quality.loss_exit", 0.05, "failover.quality.loss_exit: must be below loss_enter (0.05)"),
+    ("failover.quality.rtt_exit", 3, "failover.quality.rtt_exit: must be below rtt_enter (2)"),
     ("failover.quality.margin", 0, "failover.quality.margin: must be between 0.05 and 0.9, not 0"),
     ("failover.quality.for_s", 1, "failover.quality.for_s: must be between 5 and 3600, not 1"),
     ("failover.quality.most_share", 25, "failover.quality.most_share: must be between 0 and 1, not 25"),
     ("failover.quality.etcd_heartbeat_s", 100, "failover.quality.etcd_heartbeat_s: must be between 0.005 and 60"),
     ("failover.quality.etcd_election_s", 0.3, "failover.quality.etcd_election_s: must be at least 5 times"),
-    ("drill.schedule", "sundays", 'drill.schedule: "sundays" is no cron expression'),
+    ("drill.schedule", "sundays", 'drill.schedule: "sundays" is not a valid cron expression'),
     ("failover.windows", [{"at": "sun 02:00-04:00"}], 'failover.windows[1].reason: is missing: text "…"'),
     ("failover.windows", [WINDOW | {"at": "sunday"}], 'failover.windows[1].at: "sunday": must be days and hours'),
     ("failover.windows", [WINDOW | {"reason": " "}], "failover.windows[1].reason: must not be empty"),
-    ("failover.windows", [WINDOW | {"target": "tokyo"}], 'failover.windows[1].target: "tokyo" with scope fleet'),
+    (
+        "failover.windows",
+        [WINDOW | {"target": "tokyo"}],
+        'failover.windows[1].target: "tokyo" is not allowed with scope fleet',
+    ),
     ("failover.windows", [WINDOW | {"scope": "site"}], "failover.windows[1].target: is missing: the site"),
     (
         "failover.windows",
@@ -159,20 +183,20 @@ MISTAKES: list[tuple[str, Any, str]] = [
         'failover.windows[1].target: "tokio" is not in nodes',
     ),
     ("log_level", "loud", 'log_level: must be one of "debug"'),
-    ("notify.channel", [CHANNEL, CHANNEL], 'notify.channel: "ops" is named twice'),
-    ("notify.channel", [{"name": "ops"}], 'notify.channel[1] "ops".url: give either url or url_file'),
-    ("notify.channel", [CHANNEL | {"url_file": "/x"}], 'notify.channel[1] "ops".url: give either url or url_file'),
+    ("notify.channel", [CHANNEL, CHANNEL], 'notify.channel: "ops" is listed twice'),
+    ("notify.channel", [{"name": "ops"}], 'notify.channel[1] "ops".url: set either url or url_file'),
+    ("notify.channel", [CHANNEL | {"url_file": "/x"}], 'notify.channel[1] "ops".url: set either url or url_file'),
     (
         "notify.channel",
         [CHANNEL | {"url": "hunter2"}],
-        'notify.channel[1] "ops".url: is no URL: it must be an Apprise URL',
+        'notify.channel[1] "ops".url: is not a URL: expected an Apprise URL',
     ),
     (
         "notify.channel",
         [CHANNEL | {"url": "tgrm://x/1"}],
-        "notify.channel[1] \"ops\".url: 'tgrm' is no service that Apprise",
+        "notify.channel[1] \"ops\".url: 'tgrm' is not a service that Apprise",
     ),
-    ("notify.channel", [CHANNEL | {"url": "tgram://x"}], 'notify.channel[1] "ops".url: is no complete URL of tgram'),
+    ("notify.channel", [CHANNEL | {"url": "tgram://x"}], 'notify.channel[1] "ops".url: is not a complete tgram'),
     ("notify.channel", [CHANNEL | {"severities": []}], 'notify.channel[1] "ops".severities: must not be empty'),
     ("notify.channel", [CHANNEL | {"severities": ["bad"]}], 'notify.channel[1] "ops".severities[1]: must be'),
     (
@@ -185,7 +209,11 @@ MISTAKES: list[tuple[str, Any, str]] = [
         [CHANNEL | {"repeat_s": 5}],
         'notify.channel[1] "ops".repeat_s: must be 0 (never), or between 60',
     ),
-    ("notify.channel", [CHANNEL | {"name": "my phone"}], 'notify.channel[1] "my phone".name: "my phone" is not a name'),
+    (
+        "notify.channel",
+        [CHANNEL | {"name": "my phone"}],
+        'notify.channel[1] "my phone".name: "my phone" is not a valid name',
+    ),
 ]
 
 
@@ -266,10 +294,14 @@ def test_the_fleet_key_loads(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("key", "mode", "told"),
     [
-        (KEY.hex(), 0o604, "holds a key, and its mode is 0604: chmod 0640 "),
-        (KEY.hex()[:-2], 0o600, "a key is 64 hex digits; this has 62; `vagus-controller new-key FILE` makes one"),
-        ("ä" * 64, 0o600, "a key is 64 hex digits; this has other characters"),
-        ("", 0o600, "this has 0"),
+        (KEY.hex(), 0o604, "mode 0604 is too open for a secret: chmod 0640 "),
+        (
+            KEY.hex()[:-2],
+            0o600,
+            "a key must be 64 hex digits; this one has 62; create one with `vagus-controller new-key FILE`",
+        ),
+        ("ä" * 64, 0o600, "a key must be 64 hex digits; this one contains other characters"),
+        ("", 0o600, "this one has 0"),
     ],
 )
 def test_a_wrong_fleet_key_is_told(tmp_path: Path, key: str, mode: int, told: str) -> None:
@@ -292,7 +324,7 @@ def test_new_key_makes_a_key_of_its_own_and_never_overwrites(
     assert main(["new-key", str(first)]) == 1
     assert first.read_text() == before
     told = capsys.readouterr()
-    assert f"{first}: exists already" in told.err
+    assert f"{first}: already exists" in told.err
     assert before.strip() not in told.out + told.err
 
 
@@ -329,12 +361,12 @@ def test_node_keys_prints_one_file_a_node(tmp_path: Path, capsys: pytest.Capture
 
 def test_node_keys_of_what_is_no_name_is_told(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["node-keys", "../tokyo", "--config", str(fleet(tmp_path))]) == 2
-    assert "'../tokyo' is not a node's name" in capsys.readouterr().err
+    assert "'../tokyo' is not a valid node name" in capsys.readouterr().err
 
 
 def test_check_config(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["check-config", "--no-files", "--config", str(EXAMPLE)]) == 0
-    assert "sound: controller brain of fleet home, 3 nodes, mode auto" in capsys.readouterr().out
+    assert "valid: controller brain of fleet home, 3 nodes, mode auto" in capsys.readouterr().out
     assert main(["check-config", "--config", str(fleet(tmp_path))]) == 2
     assert "mqtt.ca_file: /etc/vagus/ca.pem: does not exist" in capsys.readouterr().err
 

@@ -186,9 +186,9 @@ HARMLESS = (
     "agent's own lateness",
     "… to … has an obstacle: …",
     "cannot look for what is in the way of traffic: …",
-    "…: old URLs of channels stay: …",
-    "history: … works again; … samples, the oldest ones, were lost meanwhile",
-    "store: … works again; … rows, the oldest ones, were lost meanwhile",
+    "…: cannot delete old channel URLs: …",
+    "history: … works again; the oldest … samples were lost",
+    "store: … works again; the oldest … rows were lost",
 )
 
 

@@ -233,7 +233,7 @@ def test_refused_with_what_to_do_instead(floor: Ground) -> None:
         floor.drill()
     floor.commands.resume(pause.id, floor.now, who="eva")
     floor.commands.switchover("a--c", "backup", floor.now, who="eva", reason="because")
-    with pytest.raises(Refused, match="under way"):
+    with pytest.raises(Refused, match="is running"):
         floor.drill()
     floor.answer()
     floor.run(1)
@@ -244,12 +244,12 @@ def test_refused_with_what_to_do_instead(floor: Ground) -> None:
     floor.run(1)
     floor.dead.add(("a--b", "backup"))
     floor.run(3)
-    with pytest.raises(Refused, match="only a proven standby is drilled"):
+    with pytest.raises(Refused, match="only a proven standby can be drilled"):
         floor.drill()
     with pytest.raises(KeyError):
         floor.drill("pair", "a--nobody")
     floor.drill("pair", "b--c")
-    with pytest.raises(Refused, match=r"drill 1 is under way.*vagusctl drills"):
+    with pytest.raises(Refused, match=r"drill 1 is running.*vagusctl drills"):
         floor.drill("pair", "a--c")
 
 
@@ -371,4 +371,4 @@ def test_what_is_due_and_must_not_be_is_skipped_with_a_line(floor: Ground) -> No
     floor.commands.scheduled_drill(floor.now)
     assert floor.brain.drills.views(floor.now) == ()
     [line] = [entry for entry in floor.outbox.ledger.values() if entry.who == "schedule"]
-    assert "the drill that is due is skipped: no drill now: the fleet is paused by eva" in line.reason
+    assert "scheduled drill skipped: cannot start a drill: the fleet is paused by eva" in line.reason

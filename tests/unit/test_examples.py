@@ -46,7 +46,7 @@ def test_what_is_no_example_is_told_with_those_there_are(program: Program, capsy
     assert program(["example", "../__main__.py"]) == 2
     told = capsys.readouterr()
     assert told.out == ""
-    assert "../__main__.py: no such example; there are " in told.err
+    assert "../__main__.py: no such example; available: " in told.err
 
 
 def test_the_brokers_files_take_what_a_fleet_sets() -> None:

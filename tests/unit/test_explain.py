@@ -99,7 +99,7 @@ def test_it_says_who_must_approve_and_what_it_waits_for() -> None:
     assert "failover.mode is recommend" in checks["approval"].text
     assert checks["plan under way"].result == "pass"
     world.both()
-    assert looked_at(world)["plan under way"].text == "waits for the plan under way: failback of 12 pairs to overlay"
+    assert looked_at(world)["plan under way"].text == "waiting for the running plan: failback of 12 pairs to overlay"
 
 
 STATES = st.sampled_from([UP, DOWN, DEGRADED, SUSPECT, LinkState.UNKNOWN])

@@ -23,7 +23,7 @@ def test_a_release_gets_its_parts_from_the_release(monkeypatch: pytest.MonkeyPat
     (tmp_path / "vagus-release.json").touch()
     monkeypatch.setattr(sys, "prefix", str(tmp_path))
     assert extras.remedy("etcd").endswith("./install-release --release . --parts etcd")
-    assert extras.remedy("postgresql").startswith("releases do not have it")
+    assert extras.remedy("postgresql").startswith("releases do not include it")
 
 
 def test_a_module_of_vagus_that_is_missing_is_no_extra() -> None:

@@ -117,7 +117,7 @@ def test_a_limit_that_nobody_chose_lets_a_large_fleet_leave_and_come_home(nodes:
 
     assert not limit(most - 1).blocks
     assert limit(most).blocks
-    assert "look first" in describe(limit(most))
+    assert "investigate first" in describe(limit(most))
 
 
 def test_failback_after_an_unbroken_hold() -> None:
@@ -290,7 +290,7 @@ def test_a_leader_that_only_the_broker_remembers_is_waited_for_and_then_followed
     change = leadership.tick(200.0 + 2 * TAKEOVER_S, True)
     assert change is not None
     assert change.epoch > 8
-    assert "does not answer" in change.reason
+    assert "is not responding" in change.reason
 
 
 def test_of_two_that_wait_one_leads_first() -> None:

@@ -77,7 +77,7 @@ def test_a_leader_keeps_its_word_where_a_twin_speaks_and_complains() -> None:
     floor.brain.on_message(topic, outbox.retained[topic], floor.now)
     assert outbox.retained[topic] == mine, "agents would take the fleet for orphaned"
     [complaint] = outbox.complaints
-    assert "calls itself" in complaint
+    assert "is also named" in complaint
     assert "s0" in complaint
     assert floor.brain.leadership.leads
 
@@ -155,8 +155,8 @@ def test_an_agent_that_forgot_what_it_had_accepted_is_told_by_name() -> None:
     floor.say("a", "observed", observed(floor, "a", session="three"))
     floor.say("a", "observed", observed(floor, "a", session="four", epoch=term[0] - 1, generation=7))
     lost, older = [event for event in floor.outbox.events if event.startswith("fencing")]
-    assert lost.startswith("fencing a: its state on disk is lost")
-    assert older.startswith("fencing a: its state on disk is older")
+    assert lost.startswith("fencing a: its saved state is lost")
+    assert older.startswith("fencing a: its saved state is older")
 
 
 def test_what_an_agent_did_alone_before_it_heard_us_is_not_taken_over() -> None:

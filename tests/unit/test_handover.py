@@ -202,7 +202,7 @@ def test_a_plan_goes_on_after_two_deaths_with_who_and_why() -> None:
     line = floor.last_plan()
     assert (line.who, line.subject) == ("ann", "fleet")
     assert "new overlay keys" in line.reason
-    assert "goes on after its controller ended" in line.reason
+    assert "resumed after the controller stopped" in line.reason
     assert line.outcome == "done: 3 of 3 pairs moved"
     view = floor.brain.plans.views(floor.now)[0]
     assert (view.state, view.who) == ("done", "ann")
@@ -275,13 +275,13 @@ def test_a_plan_too_large_to_be_told_is_told_to_have_stopped(monkeypatch: pytest
     assert floor.orders().plan is not None
     floor.next_life("bare")
     line = floor.last_plan()
-    assert "stopped, since its controller ended: it had too many pairs" in line.outcome
+    assert "aborted because the controller stopped: it had too many pairs" in line.outcome
     assert "of 3 pairs moved" in line.outcome
     view = floor.brain.plans.views(floor.now)[0]
     assert (view.state, view.what) == ("stopped", "switchover of 3 pairs to backup")
     floor.run(TAKE_UP_S)
     assert floor.pair("a--c").assigned == floor.pair("b--c").assigned == "overlay"
-    assert any("stopped, since its controller ended" in event for event in floor.outbox.events)
+    assert any("aborted because the controller stopped" in event for event in floor.outbox.events)
 
 
 def test_a_path_that_is_gone_meanwhile_is_left_out_and_told() -> None:
@@ -295,7 +295,7 @@ def test_a_path_that_is_gone_meanwhile_is_left_out_and_told() -> None:
     )
     floor.outbox.retained[ORDERS] = seal_orders(newer, orders_key(KEY))
     floor.next_life("bare")
-    assert "a--b has no lte any more" in floor.last_plan().outcome
+    assert "a--b no longer has lte" in floor.last_plan().outcome
     floor.run(TAKE_UP_S)
     assert floor.pair("b--c").assigned == "overlay"
 
@@ -307,7 +307,7 @@ def test_a_pause_ends_a_plan_under_way_before_its_next_stage() -> None:
     floor.run(5)
     assert floor.pair("a--b").assigned == "backup", "what was on trial is brought to its end"
     assert floor.pair("a--c").assigned == floor.pair("b--c").assigned == "overlay"
-    assert "eva paused node c: ask for the rest again" in floor.last_plan().outcome
+    assert "eva paused node c: request the remaining moves again" in floor.last_plan().outcome
     assert "1 of 3 pairs moved" in floor.last_plan().outcome
     floor.plan("ann", path="backup", scope="fleet", reason="I know of the pause")
     floor.run(5)
@@ -323,7 +323,7 @@ def test_nothing_of_a_plan_begins_under_a_pause_after_a_takeover(how: str) -> No
     floor.run(TAKE_UP_S)
     assert floor.pair("a--b").assigned == "backup", "the trial was brought to its end"
     assert floor.pair("a--c").assigned == floor.pair("b--c").assigned == "overlay"
-    assert "the fleet paused by eva: work: ask for the rest again" in floor.last_plan().outcome
+    assert "the fleet paused by eva: work: request the remaining moves again" in floor.last_plan().outcome
 
 
 # --- pauses ----------------------------------------------------------------------------------------------------------
@@ -339,7 +339,7 @@ def test_a_pause_holds_over_a_takeover_and_ends_in_time(how: str, scope: str, ta
     floor.next_life(how)
     [pause] = Snapshot(floor.brain, floor.now).whole().pauses
     assert (pause.scope, pause.target, pause.who, pause.reason) == (scope, target, "eva", "work")
-    [line] = [entry for entry in floor.entries("pause") if "still stands" in entry.reason]
+    [line] = [entry for entry in floor.entries("pause") if "still active" in entry.reason]
     assert line.who == "eva"
     while floor.now < begun + 59:
         floor.run(TICK_S)
@@ -347,7 +347,7 @@ def test_a_pause_holds_over_a_takeover_and_ends_in_time(how: str, scope: str, ta
     assert "paused" in floor.pair("a--b").reason
     floor.run(5)
     assert floor.pair("a--b").assigned == "backup"
-    assert floor.entries("resume")[-1].reason == "the pause is over"
+    assert floor.entries("resume")[-1].reason == "the pause expired"
 
 
 def test_a_pause_that_a_person_ended_does_not_come_back() -> None:
@@ -430,7 +430,7 @@ def test_a_pause_that_no_controller_signed_stops_nothing(where: str) -> None:
     floor.outbox.retained[topics.orders("test", where)] = payload
     floor.next_life("standby")
     assert Snapshot(floor.brain, floor.now).whole().pauses == ()
-    assert any("no controller of this fleet signed" in text for text in floor.outbox.complaints)
+    assert any("were not signed by a controller of this fleet" in text for text in floor.outbox.complaints)
     assert floor.brain.leadership.epoch < 1000
     floor.kill("overlay", "a--b")
     floor.report()
@@ -445,7 +445,7 @@ def test_orders_under_another_controllers_topic_are_none() -> None:
     floor.outbox.retained[topics.orders("test", "other")] = payload
     floor.next_life("standby")
     assert Snapshot(floor.brain, floor.now).whole().pauses == ()
-    assert any("said by brain, not by other" in text for text in floor.outbox.complaints)
+    assert any("issued by brain, not by other" in text for text in floor.outbox.complaints)
 
 
 def test_an_old_pause_that_is_published_again_changes_nothing_and_is_undone() -> None:
@@ -478,10 +478,10 @@ def test_orders_older_than_what_nodes_were_told_count_for_nothing_and_that_is_to
     floor.outbox.retained[ORDERS] = old
     floor.next_life("standby")
     assert Snapshot(floor.brain, floor.now).whole().pauses == ()
-    told = [event for event in floor.outbox.events if "is not taken over: brain said so in epoch" in event]
+    told = [event for event in floor.outbox.events if "was not adopted: brain set it in epoch" in event]
     assert len(told) == 1
     assert floor.outbox.severities[told[0]] is Severity.WARNING
-    assert "nodes were told under newer orders since" in floor.last_plan().outcome
+    assert "nodes have received newer orders since" in floor.last_plan().outcome
 
 
 @pytest.mark.parametrize("how", ["disk", "bare", "standby"])
@@ -494,7 +494,7 @@ def test_a_pause_that_is_over_is_not_taken_from_an_old_message_by_one_that_knows
     floor.outbox.retained[ORDERS] = old
     floor.next_life(how)
     assert Snapshot(floor.brain, floor.now).whole().pauses == ()
-    assert any("is not taken over" in event for event in floor.outbox.events) == (how != "disk")
+    assert any("was not adopted" in event for event in floor.outbox.events) == (how != "disk")
     assert floor.orders().pauses == ()
 
 
@@ -518,7 +518,7 @@ def test_a_plan_that_is_over_is_not_begun_again_from_an_old_message(how: str, en
     floor.run(TAKE_UP_S + 5)
     assert [floor.pair(name).assigned for name in PAIRS] == before
     if how != "disk":
-        assert "nodes were told under newer orders since" in floor.last_plan().outcome
+        assert "nodes have received newer orders since" in floor.last_plan().outcome
         assert floor.last_plan().who == "ann"
 
 
@@ -540,7 +540,7 @@ def test_a_leader_that_meets_another_learns_its_pauses_and_tells_which_of_its_ow
     floor.brain.on_message(topics.controller("test", "zz"), leader, floor.now)
     assert not floor.brain.leadership.leads
     assert [each.who for each in Snapshot(floor.brain, floor.now).whole().pauses] == ["bob"]
-    assert any("by eva holds no more: zz, which leads, has none such" in event for event in floor.outbox.events)
+    assert any("by eva no longer applies: the leader, zz, has no such pause" in event for event in floor.outbox.events)
 
 
 def test_a_pause_that_a_twin_of_the_same_name_does_not_have_is_told_to_be_lost() -> None:
@@ -557,7 +557,10 @@ def test_a_pause_that_a_twin_of_the_same_name_does_not_have_is_told_to_be_lost()
     )
     floor.brain.on_message(topics.controller("test", where), leader, floor.now)
     assert Snapshot(floor.brain, floor.now).whole().pauses == ()
-    assert any(f"by eva holds no more: another {where}, which leads" in event for event in floor.outbox.events)
+    assert any(
+        f"by eva no longer applies: the leader, another {where}, has no such pause" in event
+        for event in floor.outbox.events
+    )
 
 
 def test_a_pause_made_while_the_session_is_away_is_told_when_it_is_back() -> None:
@@ -604,7 +607,7 @@ def test_a_drill_ends_with_its_controller_and_is_told_as_aborted(how: str, after
     assert wording.DRILL_ABORTED in drill.words
     lines = floor.entries("drill")
     assert (lines[-1].subject, lines[-1].who) == ("fleet", "ops")
-    assert lines[-1].outcome == "stopped: its controller ended; 0 of 3 pairs drilled"
+    assert lines[-1].outcome == "aborted: the controller stopped; 0 of 3 pairs drilled"
     assert [line.outcome for line in lines if line.subject == "a--b"][-1] == "aborted"
     shown = floor.brain.drills.views(floor.now)[0]
     assert (shown.state, shown.who, [pair.state for pair in shown.pairs]) == ("stopped", "ops", ["aborted"])

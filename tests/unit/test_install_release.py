@@ -181,7 +181,7 @@ def test_a_lock_that_was_changed_along_with_its_sum_needs_a_wheel_that_is_listed
     lock = release / f"locks/{TARGET}.txt"
     lock.write_text(lock.read_text().replace(hashlib.sha256(b"vagus 1.0").hexdigest(), SHA))
     seal(release, {str(path.relative_to(release)): path.read_bytes() for path in release.rglob("*.*")})
-    assert "vagus 1.0 that SHA256SUMS does not list" in refusal(
+    assert "vagus 1.0, which SHA256SUMS does not list" in refusal(
         capsys, "--release", release, "--root", tmp_path / "root"
     )
 
@@ -213,7 +213,7 @@ def test_another_c_library_is_refused(tmp_path: Path, glibc: tuple[int, ...], wo
 
 def test_a_version_that_is_a_path_is_refused(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     release = make_release(tmp_path / "release", "1.0/../../etc")
-    assert "no version" in refusal(capsys, "--release", release, "--root", tmp_path / "root")
+    assert "not a valid version" in refusal(capsys, "--release", release, "--root", tmp_path / "root")
 
 
 def test_check_tells_what_would_be_and_does_nothing(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -264,7 +264,7 @@ def links(root: Path) -> tuple[str | None, str | None]:
 def test_switching_back_and_forth(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     tree_of(tmp_path, "1.0", "2.0", "3.0")
     where = ("--root", tmp_path)
-    assert "nothing to go back to" in refusal(capsys, "--rollback", *where)
+    assert "no previous release" in refusal(capsys, "--rollback", *where)
     assert answer(capsys, "--activate", "1.0", *where)["previous"] is None
     assert answer(capsys, "--activate", "2.0", *where) == {
         "changed": True,
@@ -290,7 +290,7 @@ def test_a_half_made_release_is_never_active(tmp_path: Path, capsys: pytest.Capt
     tree = tree_of(tmp_path, "1.0")
     tree.activate("1.0")
     tree.path("2.0").mkdir()
-    assert "half-made" in refusal(capsys, "--activate", "2.0", "--root", tmp_path)
+    assert "incomplete" in refusal(capsys, "--activate", "2.0", "--root", tmp_path)
     assert "not installed" in refusal(capsys, "--activate", "3.0", "--root", tmp_path)
     assert links(tmp_path) == ("1.0", None)
     listed = answer(capsys, "--list", "--root", tmp_path)
@@ -342,7 +342,7 @@ def test_keep_removes_half_made_ones_and_the_oldest(tmp_path: Path, capsys: pyte
 def test_what_is_no_link_is_left_alone(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     tree_of(tmp_path, "1.0")
     (tmp_path / "current").mkdir()
-    assert "is not a link" in refusal(capsys, "--activate", "1.0", "--root", tmp_path)
+    assert "is not a symlink" in refusal(capsys, "--activate", "1.0", "--root", tmp_path)
 
 
 def test_two_at_once_do_not_mix(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -355,7 +355,7 @@ def test_two_at_once_do_not_mix(tmp_path: Path, capsys: pytest.CaptureFixture[st
 
 
 class Machine:
-    """A node with an agent of release 1.0, on which 2.0 was activated. 1.0 refuses settings that name a colour."""
+    """A node with an agent of release 1.0, on which 2.0 was activated. 1.0 rejects settings that name a colour."""
 
     def __init__(self, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         self.root = folder / "opt"
@@ -438,7 +438,7 @@ def test_settings_that_no_copy_helps_are_told_with_the_mistake(
     machine.settings.write_text("colour = 1\n")
     (machine.root / "releases/1.0/agent.toml").unlink()
     [note] = answer(capsys, "--rollback")["notes"]
-    assert note.startswith(f"release 1.0 refuses {machine.settings}: probe: unknown key colour. Correct it")
+    assert note.startswith(f"release 1.0 rejects {machine.settings}: probe: unknown key colour. Fix the file")
     assert machine.settings.read_text() == "colour = 1\n"
 
 

@@ -86,7 +86,7 @@ def test_the_example_is_sound() -> None:
         ),
         pytest.param(
             {"tokyo": {"vagus_node_name": "Tokyo/1"}},
-            "tokyo: vagus_node_name: 'Tokyo/1' cannot be a node's name: 1 to 63 of a-z",
+            "tokyo: vagus_node_name: 'Tokyo/1' cannot be a node's name: 1 to 63 characters from a-z",
             id="a name that MQTT cannot carry",
         ),
         pytest.param(

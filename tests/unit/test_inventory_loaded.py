@@ -187,7 +187,7 @@ def test_all_mistakes_are_told_at_once_whatever_they_are(tmp_path: Path) -> None
     for start in (
         "inventory: the group vagus_controllers is empty: it needs at least one host",
         "Tokyo_1: vagus_backup_port: must be a whole number, not 'wireguard'",
-        "Tokyo_1: its name in the inventory: 'Tokyo_1' cannot be a node's name: 1 to 63 of a-z",
+        "Tokyo_1: its name in the inventory: 'Tokyo_1' cannot be a node's name: 1 to 63 characters from a-z",
         "Tokyo_1: agent.toml: prob: unknown key: did you mean probe?",
         "austin: vagus_service_addresses: must be a list [ … ], not {'a': 1}",
         "austin: vagus_site: ",

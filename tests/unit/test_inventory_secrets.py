@@ -90,14 +90,14 @@ def test_the_same_secrets_make_the_same_password_file() -> None:
 @pytest.mark.parametrize(
     ("wrong", "told"),
     [
-        ({"fleet_key": "abc"}, "fleet_key: a key is 64 hex digits; this has"),
+        ({"fleet_key": "abc"}, "fleet_key: a key must be 64 hex digits; this one contains"),
         ({"passwords": ["x"]}, "passwords: must be a table of user: password"),
         ({"passwords": {"tokyo": ""}}, "passwords.tokyo: is empty"),
         ({"wireguard": {"tokyo": "short"}}, "wireguard.tokyo: is not a WireGuard key"),
         ({"wireguard": ["x"]}, "wireguard: must be a table of node: key"),
         ({"broker": {"key": "x"}}, "broker: must hold key and certificate"),
         ({"fleetkey": "x"}, "fleetkey: there is no such secret; known are fleet_key"),
-        ({"next": {"fleet_key": "zz"}}, "next.fleet_key: a key is 64 hex digits"),
+        ({"next": {"fleet_key": "zz"}}, "next.fleet_key: a key must be 64 hex digits"),
         ({"next": ["x"]}, "next: must be a table"),
     ],
 )

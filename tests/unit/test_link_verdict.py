@@ -124,7 +124,7 @@ def test_no_word_from_the_other_end_in_time_is_down() -> None:
     assert world.verdict().state == "up"
     world.pass_time(1.1)
     assert world.verdict().state == "down"
-    assert "austin-1 had no reply since" in world.verdict().reason
+    assert "austin-1 has had no reply since" in world.verdict().reason
 
 
 def test_an_end_that_only_suspects_does_not_make_it_one_way() -> None:
@@ -158,7 +158,7 @@ def test_an_end_that_goes_on_saying_up_makes_it_one_way() -> None:
     world.both(view(B, "up"), view(A, "down", since_s=2.0))
     verdict = world.verdict()
     assert verdict.state == "one-way"
-    assert "tokyo-1's probes or their replies get lost" in verdict.reason
+    assert "tokyo-1's probes or their replies are lost" in verdict.reason
     world.pass_time(2.0)
     world.both(view(B, "up"), view(A, "down", since_s=4.0))
     assert world.verdict().since == verdict.since
@@ -190,7 +190,7 @@ def test_suspect_is_no_change() -> None:
     [
         (Relay.DERP, "a DERP relay"),
         (Relay.PEER_RELAY, "a peer relay"),
-        (Relay.RIDING_BACKUP, "riding the backup"),
+        (Relay.RIDING_BACKUP, "over the backup"),
     ],
 )
 def test_relayed_by_either_end(relay: Relay, words: str) -> None:
@@ -225,7 +225,7 @@ def test_a_relay_is_no_trouble_while_the_link_recovers() -> None:
 def test_riding_the_backup_names_its_cause_and_counts_as_hindered() -> None:
     world = Watch()
     world.both(view(B, "up", relay=Relay.RIDING_BACKUP, obstacle="CAUSE; REMEDY"), view(A, "up", relay=Relay.DIRECT))
-    assert world.verdict().reason.endswith(f"is not independent of it, because {A}: CAUSE; REMEDY")
+    assert world.verdict().reason.endswith(f"the two paths are not independent, because {A}: CAUSE; REMEDY")
     assert world.links.hindered() == [(A, B)]
 
 
@@ -293,7 +293,7 @@ def test_proven_from_both_ends() -> None:
         (view(A, "suspect", proven_s=0.2), "tokyo-1 sees overlay suspect"),
         (view(A, "unknown"), "tokyo-1 never had a reply from austin-1 over overlay"),
         (view(A, "up", proven_s=None), "tokyo-1 never had a reply from austin-1 over overlay"),
-        (view(A, "up", proven_s=7.0), "tokyo-1 had its last reply over overlay 7.0 s ago, wanted within 5.0 s"),
+        (view(A, "up", proven_s=7.0), "tokyo-1 had its last reply over overlay 7.0 s ago (limit 5.0 s)"),
         (None, "tokyo-1 reports no link to austin-1 over overlay"),
     ],
 )

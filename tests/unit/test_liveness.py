@@ -95,7 +95,7 @@ def test_peers_that_contradict_each_other_prove_nothing() -> None:
         world.report("a", links=(link("c", proven_s=9.0),))
         world.report("b", links=links("c", state="down"))
     assert world.state("c") == "unknown"
-    assert "do not agree" in world.verdict("c").reason
+    assert "disagree" in world.verdict("c").reason
 
 
 def test_a_metered_path_answers_seldom_and_still_counts() -> None:
@@ -113,7 +113,7 @@ def test_without_a_fresh_witness_it_is_unknown() -> None:
     world.run(6.0)
     world.run(12.0, *without("e"), links=())
     assert world.state("e") == "unknown"
-    assert "no fresh peer" in world.verdict("e").reason
+    assert "no reporting peer" in world.verdict("e").reason
 
 
 def test_the_word_of_a_peer_that_is_silent_too_does_not_count() -> None:

@@ -30,7 +30,9 @@ def test_a_pi_at_load_25_is_found_in_seconds() -> None:
     verdict = machine.verdict
     assert verdict is not None
     assert verdict.severity is Severity.WARNING
-    assert verdict.reason == ("load 25.0 on 4 cores (6.2 a core, usual 0.3) for 4.0 s: CPU, tailscaled takes 1.8 cores")
+    assert verdict.reason == (
+        "load 25.0 on 4 cores (6.2 per core, usually 0.3) for 4.0 s: CPU, tailscaled uses 1.8 cores"
+    )
 
 
 def test_it_ends_after_the_condition_does() -> None:
@@ -72,7 +74,7 @@ def test_three_tasks_at_once_are_nothing_on_a_single_core_and_eight_are() -> Non
     assert set(machine.run(60.0, cores=1, runnable=3)) == {"normal"}
     assert machine.run(10.0, cores=1, runnable=8)[-1] == "spike"
     assert machine.verdict is not None
-    assert machine.verdict.reason.startswith("load 8.0 on 1 cores (8.0 a core, usual ")
+    assert machine.verdict.reason.startswith("load 8.0 on 1 cores (8.0 per core, usually ")
 
 
 def test_a_busy_machine_is_as_usual() -> None:
@@ -311,8 +313,8 @@ BUSY = Pressure(some=0.6, full=0.3)
     ("figures", "words"),
     [
         ({}, "CPU"),
-        ({"processes": (Process(name="etcd", count=1, cpu=0.1, rss_bytes=1),)}, "CPU, by processes that are not"),
-        ({"processes": (Process(name="etcd", count=1, cpu=2.5, rss_bytes=1),)}, "CPU, etcd takes 2.5 cores"),
+        ({"processes": (Process(name="etcd", count=1, cpu=0.1, rss_bytes=1),)}, "CPU, from unmonitored processes"),
+        ({"processes": (Process(name="etcd", count=1, cpu=2.5, rss_bytes=1),)}, "CPU, etcd uses 2.5 cores"),
         ({"throttling": Throttling(undervoltage=True)}, "under-voltage"),
         ({"throttling": Throttling(throttled=True), "temperature_c": 85.2}, "the CPU is throttled at 85 °C"),
         ({"psi_io": BUSY, "disk_io": (DiskIo(device="sda", busy=0.2), DiskIo(device="mmcblk0", busy=0.97))}, "mmcblk0"),
@@ -322,12 +324,12 @@ BUSY = Pressure(some=0.6, full=0.3)
             {"disk_io": (DiskIo(device="sda", busy=0.99, await_s=1.44),), "blocked": 30},
             "sda is 99% busy, a request takes 1.4 s",
         ),
-        ({"disk_io": (DiskIo(device="sda", busy=1.0),), "blocked": 30}, "sda is 100% busy and finishes nothing"),
+        ({"disk_io": (DiskIo(device="sda", busy=1.0),), "blocked": 30}, "sda is 100% busy and completes no requests"),
         (
             {"runnable": 1, "blocked": 23, "disk_io": (DiskIo(device="sda", busy=0.02),)},
-            "that no disk here explains: 23 tasks",
+            "that no local disk explains: 23 tasks",
         ),
-        ({"busiest": (Process(name="ffmpeg", count=4, cpu=3.4, rss_bytes=1),)}, "CPU, ffmpeg takes 3.4 cores"),
+        ({"busiest": (Process(name="ffmpeg", count=4, cpu=3.4, rss_bytes=1),)}, "CPU, ffmpeg uses 3.4 cores"),
         ({"psi_memory": BUSY}, "memory pressure"),
         ({"memory_bytes": 4 << 30, "memory_available_bytes": 50 << 20}, "memory pressure"),
         ({"cpu_steal": 0.35}, "the host takes 35%"),
@@ -362,8 +364,8 @@ def test_heat_that_came_of_the_spike_is_told_last_and_heat_that_was_there_first(
         for machine in (after, before)
         if machine is after or machine.run(20.0, runnable=25, processes=k3s, throttling=hot)
     ]
-    assert causes[0] == "CPU, k3s takes 3.5 cores; the CPU is throttled"
-    assert causes[1] == "the CPU is throttled; CPU, k3s takes 3.5 cores"
+    assert causes[0] == "CPU, k3s uses 3.5 cores; the CPU is throttled"
+    assert causes[1] == "the CPU is throttled; CPU, k3s uses 3.5 cores"
 
 
 def test_a_storm_of_retransmissions_names_the_link() -> None:
@@ -376,7 +378,9 @@ def test_a_storm_of_retransmissions_names_the_link() -> None:
         figures = {"tcp_segments": sent, "tcp_retransmits": again, "links": links}
         verdict = machine.sample(runnable=25 if turn > 20 else 1, **figures)
     cause = verdict.reason.split(": ", 1)[1]
-    assert cause.startswith("TCP sends 300 segments a second again, the link to tokyo-1 over overlay is relayed (derp)")
+    assert cause.startswith(
+        "TCP retransmits 300 segments per second, the link to tokyo-1 over overlay is relayed (derp)"
+    )
 
 
 def test_some_retransmissions_of_many_segments_are_no_storm() -> None:
@@ -409,7 +413,7 @@ def test_tasks_that_hang_for_no_disk_are_found_by_load1_alone() -> None:
     assert set(states[:60]) == {"normal"}
     assert "spike" in states[60:80]
     assert machine.verdict is not None
-    assert "no disk here explains" in machine.verdict.reason
+    assert "no local disk explains" in machine.verdict.reason
 
 
 def test_impaired_links_are_a_hint() -> None:

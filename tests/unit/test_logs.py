@@ -54,7 +54,7 @@ def test_a_journal_that_hangs_stops_nobody_and_hears_what_it_missed() -> None:
         handler.emit(record(logging.INFO, "back"))
         lines = (heard + journal.recv(1 << 20)).decode().splitlines()
     assert lines[-1] == "<6>back"
-    assert lines[-2] == f"<4>vagus: {10_000 - took} log lines are missing here: the journal did not take them"
+    assert lines[-2] == f"<4>vagus: {10_000 - took} log lines dropped: the journal did not accept them"
 
 
 def test_only_the_journals_own_stream_is_the_journal(tmp_path: Path) -> None:

@@ -128,11 +128,16 @@ def test_heat_is_an_incident_when_it_lasts_and_a_restart_does_not_end_it() -> No
 @pytest.mark.parametrize(
     ("wifi", "held", "node", "words"),
     [
-        ({"a"}, {("a", "b"): (8, 8)}, "a", "packets to b are held for up to 2.0 s on all paths"),
-        ({"b"}, {("a", "b"): (8, 1)}, "b", "its Wi-Fi; use a cable, or try iw dev wlan0 set power_save off"),
-        ({"a"}, {("a", "b"): (8, 8), ("a", "c"): (1, 5)}, "a", "packets to b, c are held"),
-        (set(), {("a", "b"): (8, 8), ("a", "c"): (8, 8)}, "a", "or an upload that fills the line"),
-        ({"a", "b", "c"}, {("a", "b"): (8, 8), ("b", "c"): (8, 8)}, "b", "packets to a, c are held"),
+        ({"a"}, {("a", "b"): (8, 8)}, "a", "packets to b are delayed by up to 2.0 s on all paths"),
+        (
+            {"b"},
+            {("a", "b"): (8, 1)},
+            "b",
+            " Wi-Fi is the likely cause; use a cable, or try iw dev wlan0 set power_save off",
+        ),
+        ({"a"}, {("a", "b"): (8, 8), ("a", "c"): (1, 5)}, "a", "packets to b, c are delayed by"),
+        (set(), {("a", "b"): (8, 8), ("a", "c"): (8, 8)}, "a", "or for an upload that saturates the uplink"),
+        ({"a", "b", "c"}, {("a", "b"): (8, 8), ("b", "c"): (8, 8)}, "b", "packets to a, c are delayed by"),
     ],
 )
 def test_a_network_that_holds_packets_is_one_finding_of_one_node(

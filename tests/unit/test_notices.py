@@ -58,7 +58,7 @@ def test_what_vagus_has_handled_is_a_warning_and_waits_for_the_morning() -> None
     desk.world.dead.add((("austin-1", "berlin-1"), "backup"))
     notices = desk.run(60)
     assert {(notice.channel, notice.severity) for notice in notices} == {("day", Severity.WARNING)}
-    impact = "Impact: no traffic is lost, but a path to fail over to is missing"
+    impact = "Impact: no traffic is lost, but there is no path to fail over to"
     assert [notice.text.splitlines()[0] for notice in notices] == [impact] * 2
     desk.world.cut("backup", "tokyo-1")
     lost = [notice for notice in desk.run(60) if notice.channel == "ops"]
@@ -98,7 +98,7 @@ def test_a_cut_that_was_over_before_it_was_told_asks_for_nothing() -> None:
     desk.world.heal()
     notice = desk.run(10)[0]
     assert notice.severity is Severity.WARNING
-    assert notice.text.startswith("Impact: over by now\nvagus: moved 6 pairs to backup\nWhy: ")
+    assert notice.text.startswith("Impact: already resolved\nvagus: moved 6 pairs to backup\nWhy: ")
 
 
 def test_what_comes_back_is_over_after_the_time_that_it_lasted_this_time() -> None:

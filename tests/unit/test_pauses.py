@@ -31,20 +31,20 @@ def test_pauses_cover_end_and_survive_a_restart() -> None:
 @pytest.mark.parametrize(
     ("scope", "target", "for_s", "told"),
     [
-        ("planet", "", 60.0, "is no scope"),
-        ("fleet", "", 0.0, "1 s to 30 days"),
-        ("fleet", "", -1.0, "1 s to 30 days"),
-        ("fleet", "", 1e9, "1 s to 30 days"),
-        ("fleet", "", math.nan, "1 s to 30 days"),
-        ("fleet", "", math.inf, "1 s to 30 days"),
-        ("fleet", "a", 60.0, "leave 'a' out, or pause that site or node"),
-        ("node", "", 60.0, "which node?"),
-        ("site", "", 60.0, "which site?"),
+        ("planet", "", 60.0, "is not a valid scope"),
+        ("fleet", "", 0.0, "1 s and 30 days"),
+        ("fleet", "", -1.0, "1 s and 30 days"),
+        ("fleet", "", 1e9, "1 s and 30 days"),
+        ("fleet", "", math.nan, "1 s and 30 days"),
+        ("fleet", "", math.inf, "1 s and 30 days"),
+        ("fleet", "a", 60.0, "omit 'a', or pause that site or node"),
+        ("node", "", 60.0, "name of the node"),
+        ("site", "", 60.0, "name of the site"),
     ],
 )
 def test_a_pause_without_sense_is_refused_in_words(scope: str, target: str, for_s: float, told: str) -> None:
     pauses = Pauses()
-    with pytest.raises(Refused, match=told.replace("?", r"\?")):
+    with pytest.raises(Refused, match=told):
         pauses.add(World().fleet, scope, target, "", "ann", for_s, 0.0)
     assert pauses.standing == []
 
@@ -59,7 +59,9 @@ def test_a_pause_within_one_that_stands_is_refused_and_a_longer_or_other_one_is_
     world = World()
     pauses = Pauses()
     pauses.add(world.fleet, "node", "a", "works", "ann", 600.0, 0.0)
-    with pytest.raises(Refused, match="pause 1 by ann covers node a for 5 min already: end that one first"):
+    with pytest.raises(
+        Refused, match="pause 1 by ann already covers node a for 5 min: to shorten it, end that pause first"
+    ):
         pauses.add(world.fleet, "node", "a", "more works", "bob", 60.0, 300.0)
     pauses.add(world.fleet, "node", "a", "more works", "bob", 3600.0, 300.0)
     pauses.add(world.fleet, "node", "b", "works", "ann", 60.0, 300.0)
@@ -76,5 +78,5 @@ def test_pauses_are_bounded() -> None:
     pauses = Pauses()
     for longer in range(200):
         pauses.add(world.fleet, "fleet", "", "works", "ann", 60.0 + longer, 0.0)
-    with pytest.raises(Refused, match="stand already: end some"):
+    with pytest.raises(Refused, match="reached: end some"):
         pauses.add(world.fleet, "fleet", "", "works", "ann", 600.0, 0.0)

@@ -27,7 +27,7 @@ OTHER = {"rtt_s": 0.045, "jitter_s": 0.001, "loss_10s": 0.0, "loss_60s": 0.0}
 TROUBLE: dict[str, dict[str, object]] = {
     "loses": {"loss_10s": 0.2, "loss_60s": 0.15},
     "round trip": {"rtt_s": 0.160},
-    "jitters": {"jitter_s": 0.080},
+    "of jitter": {"jitter_s": 0.080},
     "relayed": {"relay": Relay.DERP, "rtt_s": 0.120},
 }
 
@@ -157,7 +157,7 @@ def test_members_move_sooner_by_etcd_s_timers_and_by_default() -> None:
     assert kinds(world.pass_time(9)) == []
     (decision,) = world.pass_time(5)
     assert decision.kind == "failover"
-    assert "etcd members, whose timers bear 100 ms" in decision.reason
+    assert "etcd members, whose timers tolerate 100 ms" in decision.reason
 
 
 @pytest.mark.parametrize(
@@ -311,7 +311,7 @@ def test_few_pairs_in_trouble_move() -> None:
 def test_when_too_many_would_move_on_degraded_evidence_none_does_and_it_says_so() -> None:
     decided, pairs = fleet_in_trouble(0.6)
     assert {decision.kind for decision in decided} == {"hold"}
-    assert f"of {pairs} pairs moved, or would, for poor quality alone" in decided[-1].reason
+    assert f"of {pairs} pairs moved or would move for poor quality alone" in decided[-1].reason
     assert decided[-1].guard == "degraded share"
 
 

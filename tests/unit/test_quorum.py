@@ -213,7 +213,7 @@ def test_too_few_views_are_unknown_and_never_healthy() -> None:
     world.etcd("db-1")
     verdict = world.verdict()
     assert (verdict.state, verdict.severity) == ("unknown", Severity.UNKNOWN)
-    assert "a read works through db-1" in verdict.reason
+    assert "reads work through db-1" in verdict.reason
     assert world.view().margin is None
     world.etcd("db-2")
     world.report("db-3")
@@ -261,7 +261,7 @@ def test_a_frozen_members_old_answer_does_not_count() -> None:
     world.etcd("db-3", age_s=9.0)
     verdict = world.verdict()
     assert verdict.state == "at-risk"
-    assert any("its last answer is 9.0 s old" in line for line in verdict.evidence)
+    assert any("its last response is 9.0 s old" in line for line in verdict.evidence)
 
 
 def test_a_read_not_tried_yet_is_no_failure() -> None:
@@ -381,7 +381,7 @@ def test_agents_that_never_heard_their_member_know_of_no_loss(told: Etcd, severi
         assert (verdict.state, verdict.severity) == ("unknown", severity)
     assert told.reason in " ".join(verdict.evidence)
     if told is UNASKED:
-        assert f"cannot be asked: {told.reason}" in verdict.reason
+        assert f"cannot be queried: {told.reason}" in verdict.reason
 
 
 @pytest.mark.parametrize("size", [1, 3])
@@ -425,7 +425,7 @@ def test_members_that_cannot_be_asked_are_no_failures_beside_those_that_read() -
     world.report("db-3", etcd=UNASKED)
     verdict = world.verdict()
     assert (verdict.state, verdict.severity) == ("unknown", Severity.UNKNOWN)
-    assert verdict.reason.startswith("2 of 3 members read; db-3 cannot be asked: etcd3 cannot be imported")
+    assert verdict.reason.startswith("2 of 3 members serve reads; db-3 cannot be queried: etcd3 cannot be imported")
     assert world.quorum.missing() == frozenset()
     world = cluster(5)
     world.report("db-3", etcd=UNASKED)
@@ -630,14 +630,14 @@ def test_churning_by_a_slow_disk_or_by_nothing_that_is_seen() -> None:
     slow = {"db-2": system(disk_io=(DiskIo(device="mmcblk0", await_s=0.4),))}
     verdict = churn(world, links=trips(world, ""))
     assert verdict.facts.unexplained
-    assert "etcd's own log would" in verdict.reason
+    assert "check etcd's log" in verdict.reason
     for _ in range(3):
         world.pass_time(2.0)
         for name in DB:
             told = {"etcd": member(name, *world.peers(name), term=6), "system": slow.get(name)}
             world.report(name, links=trips(world, "")(name), **told)
         verdict = world.verdict()
-    assert "db-2: its disk mmcblk0 takes 400 ms for a request" in verdict.reason
+    assert "db-2: its disk mmcblk0 takes 400 ms per request" in verdict.reason
 
 
 def test_a_dead_link_between_members_is_not_called_relayed() -> None:
@@ -667,11 +667,11 @@ def test_lost_says_who_is_missing_and_by_which_path_it_is_reached(size: int) -> 
     verdict = world.verdict()
     assert verdict.state == "lost"
     lines = "\n".join(verdict.evidence)
-    assert f"{gone[0]}: no peer reaches its node by overlay or by backup" in lines
-    assert f"{gone[-1]}: peers reach its node by backup, not by overlay" in lines
+    assert f"{gone[0]}: no peer reaches its node via overlay or backup" in lines
+    assert f"{gone[-1]}: peers reach its node via backup, but not via overlay" in lines
     if size == 3:
-        assert f"{gone[0]}: missing, no peer reaches its node by overlay or by backup" in verdict.reason
-        assert f"{gone[-1]}: frozen, starved, or unable to join, peers reach its node by backup" in verdict.reason
+        assert f"{gone[0]}: missing, no peer reaches its node via overlay or backup" in verdict.reason
+        assert f"{gone[-1]}: frozen, short of CPU, or unable to join, peers reach its node via backup" in verdict.reason
 
 
 def test_a_metered_path_answers_seldom_and_still_reaches_a_member() -> None:
@@ -682,7 +682,7 @@ def test_a_metered_path_answers_seldom_and_still_reaches_a_member() -> None:
         ways = (link("db-3", "overlay", "down"), link("db-3", "backup", proven_s=9.0))
         world.etcd(name, links=ways)
     world.silent_etcd("db-3", "no answer in 2 s")
-    assert "db-3: peers reach its node by backup, not by overlay" in world.verdict().evidence
+    assert "db-3: peers reach its node via backup, but not via overlay" in world.verdict().evidence
 
 
 @pytest.mark.parametrize(
@@ -731,7 +731,7 @@ def test_who_joins_and_who_leaves_is_told_once() -> None:
     for name in DB:
         world.report(name, etcd=member(name, *world.peers(name), "db-4"))
     world.verdict()
-    assert world.quorum.take_news() == ["db-4 votes: it was a learner"]
+    assert world.quorum.take_news() == ["db-4 was promoted from learner to voter"]
     world.pass_time(2.0)
     for name in ("db-1", "db-2"):
         world.report(name, etcd=member(name, "db-4", "db-1" if name == "db-2" else "db-2", applied_index=500))
@@ -762,11 +762,11 @@ DAY = 86_400.0
         (Certificate(where="10.1.0.2:2380", expires_s=15 * DAY), Severity.OK, ""),
         (Certificate(where="10.1.0.2:2380", expires_s=13 * DAY), Severity.WARNING, "10.1.0.2:2380 expires in 13 days"),
         (Certificate(where="10.1.0.2:2380", expires_s=1 * DAY), Severity.CRITICAL, "expires in 1 d"),
-        (Certificate(where="10.1.0.2:2380", expires_s=-3 * DAY), Severity.CRITICAL, "has expired, 3 days ago"),
+        (Certificate(where="10.1.0.2:2380", expires_s=-3 * DAY), Severity.CRITICAL, " expired 3 days ago"),
         (
             Certificate(where="x:2380", expires_s=90 * DAY, missing="10.1.0.2"),
             Severity.WARNING,
-            "does not name the service address 10.1.0.2",
+            "does not include the service address 10.1.0.2",
         ),
         (Certificate(where="x:2380"), Severity.OK, ""),
     ],
@@ -829,7 +829,7 @@ def test_a_member_that_began_a_cluster_of_its_own_is_none_of_the_others(known: b
     assert (view.voters, view.margin, view.verdict.state) == (3, 0, "at-risk")
     assert view.verdict.severity is Severity.CRITICAL
     assert view.leader == "db-1"
-    assert "db-3: its etcd is of another cluster (c2)" in view.verdict.reason
+    assert "db-3: its etcd belongs to another cluster (c2)" in view.verdict.reason
     assert view.leader_changes_1h == 0
 
 
@@ -859,7 +859,7 @@ def test_a_cluster_restored_by_most_of_its_nodes_is_believed() -> None:
     of_cluster(world, "db-3", "c1", "db-1", "db-2", **TIMED_OUT)
     view = world.view()
     assert (view.voters, view.verdict.state) == (2, "at-risk")
-    assert "db-3: its etcd is of another cluster (c1)" in view.verdict.reason
+    assert "db-3: its etcd belongs to another cluster (c1)" in view.verdict.reason
 
 
 def test_agents_that_do_not_tell_the_cluster_are_judged_without() -> None:
@@ -921,7 +921,7 @@ def test_a_certificate_that_is_over_is_told_of_a_member_that_nobody_can_ask_any_
     world.report("db-3", etcd=refused)
     verdict = world.verdict()
     assert (verdict.state, verdict.severity) == ("at-risk", Severity.CRITICAL)
-    assert "the certificate of db-3 at 10.1.0.3:2380 has expired" in verdict.reason
+    assert "the certificate of db-3 at 10.1.0.3:2380 expired" in verdict.reason
 
 
 def test_a_learners_certificate_is_looked_at_too() -> None:
@@ -959,7 +959,7 @@ def test_members_that_no_failover_moves_are_named_before_the_day(
     verdict = world.verdict()
     told = f"its members use Tailscale addresses, which cannot fail over {stuck}"
     assert (told in verdict.reason) is bool(stuck), verdict.reason
-    assert any("join again with its service address" in line for line in verdict.evidence) is bool(stuck)
+    assert any("at a time with their service addresses" in line for line in verdict.evidence) is bool(stuck)
     if stuck:
         assert verdict.severity is Severity.WARNING
         for name in names:

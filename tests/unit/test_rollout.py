@@ -405,7 +405,7 @@ def test_a_plan_under_way_is_in_the_way(fleet: Fleet) -> None:
 
 def test_a_drill_is_in_the_way(fleet: Fleet) -> None:
     fleet.brain.drills.ask([("a", "b")], "a--b", fleet.now, who="ann", reason="", automatic=False)
-    assert "a drill is under way: a--b (ann)" in rollout.hindrances(fleet.picture, ["c"])
+    assert "a drill is running: a--b (ann)" in rollout.hindrances(fleet.picture, ["c"])
 
 
 def test_a_node_that_is_not_there_is_in_the_way(fleet: Fleet) -> None:

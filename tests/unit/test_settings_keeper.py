@@ -38,7 +38,7 @@ def test_a_window_counts_at_once_and_after_a_restart(tmp_path: Path) -> None:
     assert kept.config is not None
     add(kept, SUNDAY)
     assert applied[-1].failover.windows == kept.config.failover.windows == (SUNDAY,)
-    words = "maintenance window sun 02:00-04:00 UTC of the fleet added: router firmware"
+    words = "maintenance window sun 02:00-04:00 UTC for the fleet added: router firmware"
     assert ledger == [("ines", "settings", "fleet", words)]
     assert keeper(tmp_path).config == kept.config
     assert stat.S_IMODE((tmp_path / FILE).stat().st_mode) == 0o600
@@ -47,7 +47,7 @@ def test_a_window_counts_at_once_and_after_a_restart(tmp_path: Path) -> None:
 def test_what_the_file_has_is_the_files(tmp_path: Path) -> None:
     filed = replace(FILED, failover=Failover(windows=(SUNDAY,)))
     kept = keeper(tmp_path, filed=filed)
-    with pytest.raises(Refused, match="there is a window sun 02:00-04:00"):
+    with pytest.raises(Refused, match="a window sun 02:00-04:00"):
         add(kept, SUNDAY)
     number = add(kept, TOKYO)
     assert [(each.at, each.id) for each in kept.windows()] == [(SUNDAY.at, None), (TOKYO.at, number)]
@@ -72,7 +72,7 @@ def test_every_change_can_be_undone_and_that_too(tmp_path: Path) -> None:
     assert kept.config == FILED
     assert add(kept, SUNDAY) == 7, "no other window ever had its number"
     assert [(each.number, each.who) for each in kept.versions][:3] == [(1, "ines"), (2, "ines"), (3, "ben")]
-    with pytest.raises(Refused, match="version 7 is what is set now"):
+    with pytest.raises(Refused, match="version 7 is already the current version"):
         asyncio.run(kept.restore(7, who="ines"))
     with pytest.raises(KeyError):
         asyncio.run(kept.restore(99, who="ines"))
@@ -167,7 +167,7 @@ def test_the_windows_of_whoever_leads_are_ours(tmp_path: Path) -> None:
     assert [(each.id, each.reason) for each in standby.windows()] == [(2, "backup")]
     assert keeper(second).config.failover.windows == (TOKYO,)
     asyncio.run(standby.follow("brain-1", leader.window_orders))
-    assert [each.what for each in standby.versions] == [f"{wording.WINDOWS_OF} brain-1 taken over"]
+    assert [each.what for each in standby.versions] == [f"{wording.WINDOWS_OF} brain-1"]
     # It leads now.
     assert add(keeper(second), SUNDAY) == 3
 
@@ -188,4 +188,4 @@ def test_thresholds_match_any_spelling_and_two_spellings_get_a_warning() -> None
     )
     assert Thresholds(both, lambda _node: "Tokyo").of("a") == {"disk_used": 0.9}
     (warning,) = unmatched(replace(FILED, thresholds=both), {"a": "Tokyo"})
-    assert '"tokyo" is there twice' in warning
+    assert '"tokyo" is listed twice' in warning

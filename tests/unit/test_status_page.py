@@ -70,7 +70,7 @@ def test_traffic_on_a_dead_path_is_a_disruption_and_moved_traffic_is_none() -> N
 def test_a_controller_in_doubt_claims_nothing() -> None:
     blind = samples.blind()
     assert standing(blind, members(blind, PI)) is Standing.UNKNOWN
-    assert "Everything works" not in render(CHOSEN, blind, {}, 0.0)
+    assert "All systems operational" not in render(CHOSEN, blind, {}, 0.0)
     assert standing(samples.calm(), ()) is Standing.UNKNOWN
 
 
@@ -88,9 +88,9 @@ def test_it_says_what_was_chosen() -> None:
     text = render(CHOSEN, with_states(pi_osaka="node down"), {"Home": 0.99999, "Rented": None}, 1_700_000_000.0)
     words = re.sub(r"\s+", " ", re.sub(r"<[^>]*>", " ", text))
     assert "Harbour lights" in words
-    assert "Some parts are out" in words
-    assert "Home 99.99 % up, 90 days Partly out" in words
-    assert "Rented Uptime not known yet Working" in words
+    assert "Some systems are down" in words
+    assert "Home 99.99 % up, 90 days Partial outage" in words
+    assert "Rented No uptime data yet Working" in words
     assert "As of 14 November 2023, 22:13 UTC" in words
 
 
@@ -180,7 +180,7 @@ def test_uptime_is_counted_beside_and_then_shown() -> None:
     async def story() -> None:
         operator = Counted()
         made = StatusPage(CHOSEN, operator, Waves(lambda: operator.view))  # type: ignore[arg-type]
-        assert "Uptime not known yet" in made.text(100.0, 1_700_000_000.0)
+        assert "No uptime data yet" in made.text(100.0, 1_700_000_000.0)
         counting = made._counting
         assert counting is not None
         await counting

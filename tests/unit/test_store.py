@@ -297,7 +297,7 @@ def test_a_newer_database_stays_as_it_is_and_another_is_kept_meanwhile(opened: O
     place.ask(f"update schema set version = {SCHEMA_VERSION + 1} returning version")
     untouched = place.content()
     older = opened(place)
-    assert f"schema {SCHEMA_VERSION + 1}, this one knows {SCHEMA_VERSION}" in older.note
+    assert f"schema {SCHEMA_VERSION + 1}, this release supports {SCHEMA_VERSION}" in older.note
     assert (older.problem, older.events(Wanted(10)), older.load_state("controller")) == ("", [], None)
     meanwhile = event(older)
     assert meanwhile.id == before.id + 1

@@ -84,14 +84,14 @@ def test_keys_are_the_same_however_they_were_saved(saved: str, tmp_path: Path) -
 @pytest.mark.parametrize(
     ("data", "words"),
     [
-        (b'a = 1\nsite = "Z\xfcrich"\n', "line 2 is not UTF-8 text: save the file as UTF-8"),
-        (b"a = 1\r\n\0\0\0\0\0", "line 2 holds zero bytes: the file was damaged"),
+        (b'a = 1\nsite = "Z\xfcrich"\n', "line 2 is not valid UTF-8: save the file as UTF-8"),
+        (b"a = 1\r\n\0\0\0\0\0", "line 2 contains NUL bytes: the file is corrupt"),
         (
             "a = 1\nsite = “home”\n".encode(),
-            'line 2, column 8); the line holds the character “left double quotation mark”: type "',
+            'line 2, column 8); the line contains the character “left double quotation mark”: type "',
         ),
         ('site = "home”\n'.encode(), "“right double quotation mark”"),
-        ("\u00a0\u00a0a = 1\n".encode(), "“no-break space”: type a plain blank"),
+        ("\u00a0\u00a0a = 1\n".encode(), "“no-break space”: type a normal space"),
         ("a = 1\n\ufeffb = 2\n".encode(), "“zero width no-break space”"),
         ("a = –1\n".encode(), "“en dash”: type -"),
         (b"#" * text.MAX_BYTES + b"\n", "is larger than 1048576 bytes"),
@@ -120,7 +120,7 @@ def test_a_password_that_a_broker_refuses_may_hold_what_was_not_typed(tmp_path: 
     assert settings.doubt_of(secret(tmp_path / "secret", b"it's right\n")) == ""
     for data in ("it’s wrong\n", "it's\u00a0wrong\n", "its–wrong\n", "its\u200bwrong\n"):
         told = settings.doubt_of(secret(tmp_path / "secret", data.encode()))
-        assert told == ": it has a typographic quote, dash or blank"
+        assert told == ": it contains a typographic quote, dash or space"
 
 
 def test_what_nobody_would_see_is_shown() -> None:
@@ -151,8 +151,8 @@ def test_check_config_reads_what_the_settings_name(tmp_path: Path, capsys: pytes
     assert main(["check-config", "--config", str(tmp_path / "agent.toml")]) == 2
     told = capsys.readouterr().err.splitlines()
     start = f"vagus-agent: {tmp_path}/agent.toml: mqtt"
-    assert told[0].startswith(f"{start}.password_file: {tmp_path}/mqtt-password: line 1 is not UTF-8 text: save ")
-    assert told[1].startswith(f"{start}: {tmp_path}/ca.pem holds no PEM text")
+    assert told[0].startswith(f"{start}.password_file: {tmp_path}/mqtt-password: line 1 is not valid UTF-8: save ")
+    assert told[1].startswith(f"{start}: {tmp_path}/ca.pem is not a PEM file")
     assert len(told) == 2
 
 
@@ -165,9 +165,9 @@ def test_what_is_no_file_gets_a_sentence_at_once(tmp_path: Path) -> None:
     (tmp_path / "round").symlink_to("round")
     expected = {
         tmp_path: "is a directory, not a file",
-        tmp_path / "pipe": "is a pipe that nobody writes to",
-        tmp_path / "dangling": "is a link to /nowhere/at/all, which does not exist",
-        tmp_path / "round": "is a link that leads back to itself",
+        tmp_path / "pipe": "is a pipe with no writer",
+        tmp_path / "dangling": "is a symlink to /nowhere/at/all, which does not exist",
+        tmp_path / "round": "is a symlink loop",
         tmp_path / "nothing": "does not exist",
         Path("/dev/zero"): "is a device, not a file",
     }
@@ -203,4 +203,4 @@ def test_the_shell_may_give_the_settings() -> None:
         timeout=60,
         check=False,
     )
-    assert ": sound: " in done.stdout, done.stderr
+    assert ": valid: " in done.stdout, done.stderr

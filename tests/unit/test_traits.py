@@ -122,7 +122,7 @@ def test_an_agent_that_does_not_count_is_judged_without(wire: Wire) -> None:
 def test_a_link_that_is_dead_one_way_is_one_way(wire: Wire) -> None:
     verdict = wire.pass_for(20, there=1.0, state="down")
     assert verdict.state == "one-way"
-    assert "nothing gets from austin to tokyo" in verdict.reason
+    assert "packets from austin to tokyo" in verdict.reason
     assert wire.pass_for(20, there=1.0, back=1.0, state="down").state == "down"
     assert wire.pass_for(20).state == "up"
 
@@ -133,7 +133,7 @@ def test_tailscale_says_direct_and_no_packet_passes(wire: Wire) -> None:
     wire.says[B] = {"relay": Relay.IDLE}
     verdict = wire.pass_for(20, there=1.0, back=1.0, state="down", since_s=30.0, relay=Relay.DIRECT)
     assert (verdict.state, verdict.severity) == ("direct-but-dead", Severity.CRITICAL)
-    assert "austin's Tailscale calls tokyo direct, and no packet of ours passes" in verdict.reason
+    assert "austin reports tokyo as direct, but no probe gets through" in verdict.reason
     assert wire.links.dead() == [PAIR]
     verdict = wire.pass_for(4, there=1.0, back=1.0, state="down", since_s=40.0, relay=Relay.IDLE)
     assert verdict.state == "down", "it says so no more"
@@ -180,7 +180,7 @@ def test_large_packets_that_get_lost_one_way(wire: Wire) -> None:
 def test_reordering(wire: Wire) -> None:
     verdict = wire.pass_for(40, late=0.2)
     assert verdict.state == "reordering"
-    assert "what austin sends arrives at tokyo" in verdict.reason
+    assert "from austin to tokyo arrive out of order" in verdict.reason
     assert wire.pass_for(60).state == "up"
 
 
@@ -191,7 +191,7 @@ def test_a_peer_that_is_slow_since_it_is_overloaded(wire: Wire) -> None:
     wire.is_so[B] = BUSY
     verdict = wire.pass_for(10, state="degraded", reason="7% of the last minute's probes lost")
     assert verdict.state == "overloaded"
-    assert verdict.reason.startswith("tokyo is slow to answer, since it is overloaded: its own report says load 25")
+    assert verdict.reason.startswith("tokyo responds slowly because it is overloaded: it reports load 25")
     wire.is_so[B] = {}
     assert wire.pass_for(10, state="degraded").state == "degraded"
 

@@ -202,7 +202,7 @@ def test_agents_that_know_no_trials(dead: bool) -> None:
     end = floor.wait(PATIENCE_S)[0]
     assert isinstance(end, Confirm if dead else RollBack)
     words = end.outcome if isinstance(end, Confirm) else end.reason  # type: ignore[union-attr]
-    assert "a: it has applied it" in words
+    assert f"a: {wording.NOT_VERIFIED}" in words
     assert wording.NOT_VERIFIED in words
 
 

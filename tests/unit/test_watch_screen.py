@@ -111,7 +111,7 @@ def test_a_link_says_state_traffic_figures_and_whether_the_standby_is_proven() -
 
 def test_a_controller_that_stands_by_says_so() -> None:
     assert "controller brain-1, mode auto" in shown(picture(bad_hour()))
-    assert "controller brain-2, standby: brain-1 leads" in shown(picture(samples.standby()), 120)
+    assert "controller brain-2, standby: brain-1 is the leader" in shown(picture(samples.standby()), 120)
 
 
 def test_the_worst_comes_first() -> None:
@@ -140,9 +140,9 @@ def test_a_node_says_load_per_core_pressure_heat_and_what_holds_it_back() -> Non
 
 def test_one_failure_from_loss_is_a_warning_that_names_member_and_disk() -> None:
     screen = shown(picture(samples.one_from_loss()))
-    assert "QUORUM ! at risk; 2/3 answer, one failure from loss" in screen
+    assert "QUORUM ! at risk; 2/3 answer, one more failure loses quorum" in screen
     assert "✗ pi-osaka: connection refused" in screen
-    assert "slow disk? pi-lisbon: mmcblk0 is busy 97 %" in screen
+    assert "slow disk? pi-lisbon: mmcblk0 is 97 %" in screen
 
 
 def test_ages_grow_from_when_each_part_came() -> None:
@@ -177,12 +177,12 @@ def test_a_large_fleet_is_grouped_by_site_and_what_does_not_fit_is_counted(width
     screen = shown(picture(fleet), width, height)
     lost = sum(pair.assigned == "backup" for pair in fleet.pairs)
     listed = sum("on backup" in line for line in screen.splitlines())
-    assert f"LINKS 4950, {lost} troubled" in screen
+    assert f"LINKS 4950, {lost} unhealthy" in screen
     assert listed >= 4
-    assert f"and {4950 - listed} more, {lost - listed} of them troubled" in screen
-    [nodes_rest] = [line for line in screen.splitlines() if line.endswith("none troubled")]
+    assert f"and {4950 - listed} more, {lost - listed} of them unhealthy" in screen
+    [nodes_rest] = [line for line in screen.splitlines() if line.endswith("all healthy")]
     nodes = sum("✓ fresh" in line for line in screen.splitlines())
-    assert nodes_rest == f"and {100 - nodes} more, none troubled"
+    assert nodes_rest == f"and {100 - nodes} more, all healthy"
 
 
 def test_the_matrix_of_sites_counts_what_is_impaired() -> None:

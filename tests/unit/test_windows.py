@@ -68,13 +68,13 @@ def test_a_window_is_open_from_its_beginning_for_its_length(days: set[str], firs
     ("at", "told"),
     [
         ("", "days and hours such as"),
-        ("sunny 02:00-04:00", "'sunny' names no days"),
-        ("s 02:00-04:00", "names no days"),
-        ("02:00-04:00", "names no days"),
-        ("01/02/2027 02:00-04:00", "names no days"),
-        ("sat 01:00-02:00, sun 03:00-04:00", "names no days"),
-        ("every other sunday 02:00-04:00", "names no days"),
-        ("mon-xyz 02:00-04:00", "names no days"),
+        ("sunny 02:00-04:00", "'sunny' is not a valid day"),
+        ("s 02:00-04:00", "is not a valid day"),
+        ("02:00-04:00", "has no days"),
+        ("01/02/2027 02:00-04:00", "is not a valid day"),
+        ("sat 01:00-02:00, sun 03:00-04:00", "is not a valid day"),
+        ("every other sunday 02:00-04:00", "is not a valid day"),
+        ("mon-xyz 02:00-04:00", "is not a valid day"),
         *(
             (f"sun {hours}", "ambiguous")
             for hours in ("2-4", "9-11pm", "10pm-6", "10:00-11:00pm", "9:00-5:00", "09:00-5:00")
@@ -84,11 +84,11 @@ def test_a_window_is_open_from_its_beginning_for_its_length(days: set[str], firs
         ("sun 02:00-25:00", "00:00 to 24:00"),
         ("sun 02:60-04:00", "00:00 to 24:00"),
         ("sun 24:00-04:00", "00:00 to 24:00"),
-        ("sun 02:00-02:00", "same minute"),
+        ("sun 02:00-02:00", "same time"),
         ("0 2 * * 0", "days and hours such as"),
-        ("2026-02-29 02:00-04:00", "names no days"),
-        ("2026-13-01 02:00-04:00", "names no days"),
-        ("2026-11-23,sun 02:00-04:00", "names no days"),
+        ("2026-02-29 02:00-04:00", "is not a valid day"),
+        ("2026-13-01 02:00-04:00", "is not a valid day"),
+        ("2026-11-23,sun 02:00-04:00", "is not a valid day"),
     ],
 )
 def test_what_is_no_window_is_told(at: str, told: str) -> None:

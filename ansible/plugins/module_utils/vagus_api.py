@@ -65,7 +65,7 @@ class Api:
 
     def _refusal(self, error: urllib.error.HTTPError) -> str:
         if error.code == 401:
-            return f"the controller at {self._url} does not know this token: vagus_api_token_file names another"
+            return f"{self._url}: the token is invalid or has expired; check vagus_api_token_file"
         try:
             return str(json.loads(error.read())["detail"])
         except (OSError, ValueError, KeyError, TypeError):

@@ -54,10 +54,10 @@ def hindrances(picture: Picture, nodes: list[str]) -> list[str]:
         found.append(f"incident {incident['id']} is open: {incident['title']}")
     for plan in picture["plans"]:
         if plan["state"] == "under way":
-            found.append(f"a plan is under way: {plan['what']} ({plan['who']})")
+            found.append(f"a plan is running: {plan['what']} ({plan['who']})")
     for drill in picture["drills"]:
         if drill["state"] == "under way":
-            found.append(f"a drill is under way: {drill['what']} ({drill['who']})")
+            found.append(f"a drill is running: {drill['what']} ({drill['who']})")
     for pair in fleet["pairs"]:
         if pair["status"] in ("moving", "waiting", "recommended"):
             found.append(f"{pair['name']} is {pair['status']}: {pair['reason']}")

@@ -26,7 +26,7 @@ def hindrances(fleet: Mapping[str, Any], plans: Sequence[Mapping[str, Any]]) -> 
     """
     found = silent(fleet["nodes"], [node["name"] for node in fleet["nodes"]])
     found += [f"a pause is in force ({pause['reason']}) and would be forgotten" for pause in fleet["pauses"]]
-    found += [f"a plan is under way: {plan['what']}" for plan in plans if plan["state"] == "under way"]
+    found += [f"a plan is running: {plan['what']}" for plan in plans if plan["state"] == "under way"]
     for pair in fleet["pairs"]:
         home = pair["paths"][0]["path"] if pair["paths"] else pair["assigned"]
         if pair["status"] != "settled" or pair["assigned"] != home:

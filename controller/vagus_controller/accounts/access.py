@@ -37,8 +37,7 @@ _SAVE_EVERY_S: Final = 600.0
 _RETRY_S: Final = 5.0
 _CONSOLE: Final = "vagus-controller users"
 _ROLLED_BACK: Final = (
-    "Since the rollback to this release only its own users can sign in: "
-    "try operator, or ask whoever runs the controller."
+    "After the rollback, only this release's users can sign in: try operator, or ask your administrator."
 )
 
 
@@ -67,7 +66,7 @@ class Wrong(Exception):
 class TooMany(Exception):
     def __init__(self, wait_s: float) -> None:
         self.wait_s = max(1, round(wait_s + 0.5))
-        super().__init__(f"too many wrong passwords: try again in {self.wait_s} s")
+        super().__init__(f"too many failed sign-ins: try again in {self.wait_s} s")
 
 
 class Audit(Protocol):
@@ -112,8 +111,8 @@ class Access:
         if self._file.newer is None:
             return []
         return [
-            f"{self._file.newer}: written by a newer release. It stays unchanged until you upgrade again; until then "
-            f"users and API tokens are those in {self._file.path}, which begins with the user {books.FIRST_USER}"
+            f"{self._file.newer}: written by a newer release and left unchanged. Until you upgrade again, users and "
+            f"API tokens are stored in {self._file.path}, starting with the user {books.FIRST_USER}"
         ]
 
     # --- life ----------------------------------------------------------------------------------------------------
@@ -124,7 +123,7 @@ class Access:
         try:
             self._sessions.notes = read_notes(self._sessions_file)
         except ConfigError as error:
-            log.warning("%s; nobody is signed in now", error)
+            log.warning("%s; all users were signed out", error)
         try:
             self._take(self._file.read())
         except ConfigError as error:
@@ -139,7 +138,7 @@ class Access:
             # Also where the log is set to tell less.
             log.log(
                 max(logging.WARNING, log.getEffectiveLevel()),
-                "first start: sign in on the page as %s with the password %s, which is told only now",
+                "first start: sign in on the page as %s with the password %s, which is shown only once",
                 books.FIRST_USER,
                 password,
             )
@@ -159,7 +158,9 @@ class Access:
         try:
             self._take(self._file.change(change)[1])
         except OSError as error:
-            self._book_trouble = f"{self._file.path}: cannot be written ({error.strerror}): users last until a restart"
+            self._book_trouble = (
+                f"{self._file.path}: cannot be written ({error.strerror}): users will be lost on restart"
+            )
             log.error("%s", self._book_trouble)
             self._take(self._file.remember(change(self._book)))
 
@@ -198,8 +199,8 @@ class Access:
         except OSError as error:
             self._sessions.changed = True
             if not self._notes_trouble:
-                log.warning("%s: %s: who signs in now must do so again after a restart", path, error.strerror)
-            self._notes_trouble = f"{path}: cannot be written ({error.strerror}): new sessions last until a restart"
+                log.warning("%s: %s: new sessions will be lost on restart", path, error.strerror)
+            self._notes_trouble = f"{path}: cannot be written ({error.strerror}): new sessions will be lost on restart"
         else:
             self._notes_trouble = ""
 
@@ -219,7 +220,7 @@ class Access:
         try:
             self._take(self._file.read())
         except ConfigError as error:
-            self._book_trouble = f"{error}. Until then those users count that were read before"
+            self._book_trouble = f"{error}. Until then the previously loaded users stay valid"
             log.error("%s", self._book_trouble)
             return
         self._book_trouble = ""
@@ -241,7 +242,7 @@ class Access:
         try:
             await self._change(lambda book: books.move(book, by_s, since))
         except Unsaved as error:
-            log.warning("tokens that were made by a wrong clock end when it said: %s", error)
+            log.warning("cannot correct the expiry of tokens created while the clock was wrong: %s", error)
 
     # --- who is it -----------------------------------------------------------------------------------------------
 
@@ -333,7 +334,7 @@ class Access:
         session = Session(user=name, origin=origin, under=under, role=role, made_at=now, used_at=now)
         self._sessions.begin(digest(secret), session)
         self._wake.set()
-        how = "by OpenID Connect" if origin == "oidc" else "by password"
+        how = "with OpenID Connect" if origin == "oidc" else "with a password"
         self._audit(name, "sign-in", f"user {name}", f"{how}, from {address}")
         return secret
 
@@ -420,13 +421,13 @@ class Access:
 
     def _check_password(self, name: str, password: str) -> None:
         if self._password_file and name == books.FIRST_USER:
-            raise Refused(f"the password of {name} is the one in http.password_file: change it there, and restart")
+            raise Refused(f"the password of {name} is set by http.password_file: change it there, and restart")
         if trouble := books.password_trouble(password, name):
             raise Refused(trouble)
 
     async def remove_user(self, by: Identity, name: str) -> None:
         if self._password_file and name == books.FIRST_USER:
-            raise Refused(f"{name} is made by http.password_file: take that out of the configuration first")
+            raise Refused(f"{name} is defined by http.password_file: remove that setting first")
         await self._change(lambda book: books.remove_user(book, name), by.who)
 
     def tokens(self, by: Identity) -> list[tuple[Token, float | None]]:
@@ -441,7 +442,7 @@ class Access:
     async def add_token(self, by: Identity, name: str, role: Role, expires_in_s: float | None) -> tuple[Token, str]:
         """The token, and its secret, which is nowhere kept."""
         if books.least(role, by.role) != role:
-            raise Refused(f"a {by.role} cannot make a token for more than a {by.role} may")
+            raise Refused(f"a {by.role} cannot create a token with more rights than a {by.role}")
         secret, now = books.TOKEN_PREFIX + secrets.token_urlsafe(32), self._now()
         token = Token(
             id=secrets.token_hex(6),
@@ -455,8 +456,8 @@ class Access:
             expires_at=None if expires_in_s is None else now + expires_in_s,
         )
         await self._change(lambda book: books.add_token(book, token, now))
-        until = "until it is revoked" if expires_in_s is None else f"for {expires_in_s / 86400:.3g} days"
-        self._audit(by.who, "accounts", f"token {name}", f"made, as {role}, {until}")
+        until = "until revoked" if expires_in_s is None else f"for {expires_in_s / 86400:.3g} days"
+        self._audit(by.who, "accounts", f"token {name}", f"created as {role}, {until}")
         return token, secret
 
     async def revoke_token(self, by: Identity, token_id: str) -> None:

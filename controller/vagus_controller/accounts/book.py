@@ -80,14 +80,18 @@ def least(one: Role, other: Role) -> Role:
 
 def name_trouble(name: str) -> str:
     """What is wrong with a new user's name; "" when nothing is."""
-    return "" if _NAME.fullmatch(name) else "a user's name is 1 to 32 of a-z 0-9 . _ -, and begins with a letter"
+    return (
+        ""
+        if _NAME.fullmatch(name)
+        else "a username must be 1 to 32 characters from a-z 0-9 . _ -, starting with a letter"
+    )
 
 
 def password_trouble(password: str, user: str) -> str:
     """What is wrong with a new password; "" when nothing is."""
     password = password.strip()  # as it is hashed
     if not MIN_PASSWORD <= len(password) <= MAX_PASSWORD:
-        return f"a password has {MIN_PASSWORD} to {MAX_PASSWORD} characters"
+        return f"a password must have {MIN_PASSWORD} to {MAX_PASSWORD} characters"
     if password.casefold() == user.casefold() or len(set(password)) < 4:
         return "this password is too easy to guess"
     return ""
@@ -97,9 +101,9 @@ def add_user(book: Book, user: User) -> Book:
     if trouble := name_trouble(user.name):
         raise Refused(trouble)
     if book.user(user.name) is not None:
-        raise Refused(f"there is a user {user.name} already")
+        raise Refused(f"user {user.name} already exists")
     if len(book.users) >= MAX_USERS:
-        raise Refused(f"there are {MAX_USERS} users already: remove some, or let an OpenID provider keep them")
+        raise Refused(f"limit of {MAX_USERS} users reached: remove some, or use an OpenID provider")
     return replace(book, users=tuple(sorted((*book.users, user), key=lambda each: each.name)))
 
 
@@ -127,20 +131,20 @@ def remove_user(book: Book, name: str) -> Book:
 
 def _keep_an_operator(book: Book, user: User) -> None:
     if all(each.role == "viewer" for each in book.users if each.name != user.name) and user.role == "operator":
-        raise Refused(f"{user.name} is the last operator: make another one first")
+        raise Refused(f"{user.name} is the last operator: add another one first")
 
 
 def add_token(book: Book, token: Token, now: float) -> Book:
     """Expired ones make room."""
     if not _TOKEN_NAME.fullmatch(token.name):
         raise Refused(
-            "a token's name is 1 to 64 letters, digits, spaces and . _ @ -, and begins with a letter or digit"
+            "a token name must be 1 to 64 letters, digits, spaces or . _ @ -, starting with a letter or digit"
         )
     tokens = [each for each in book.tokens if not is_over(each, now)]
     if any((each.name, each.owner) == (token.name, token.owner) for each in tokens):
-        raise Refused(f"you have a token {token.name} already: revoke it, or take another name")
+        raise Refused(f"you already have a token named {token.name}: revoke it, or choose another name")
     if len(tokens) >= MAX_TOKENS:
-        raise Refused(f"there are {MAX_TOKENS} tokens already: revoke some")
+        raise Refused(f"limit of {MAX_TOKENS} tokens reached: revoke some")
     return replace(book, tokens=(*tokens, token))
 
 
@@ -179,11 +183,11 @@ def changes(old: Book, new: Book) -> list[tuple[str, str]]:
     for user in new.users:
         was = before.pop(user.name, None)
         if was is None:
-            found.append((user.name, f"made, as {user.role}"))
+            found.append((user.name, f"created as {user.role}"))
             continue
         if was.role != user.role:
-            found.append((user.name, f"is {user.role} now, was {was.role}"))
+            found.append((user.name, f"role changed to {user.role} (was {was.role})"))
         if was.serial != user.serial:
-            found.append((user.name, "has a new password; its sessions end"))
-    found += [(name, "removed, with its sessions and tokens") for name in before]
+            found.append((user.name, "password changed; sessions ended"))
+    found += [(name, "removed, including sessions and tokens") for name in before]
     return found

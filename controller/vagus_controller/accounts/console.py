@@ -23,13 +23,13 @@ from vagus_runtime import text
 
 def add_commands(users: argparse.ArgumentParser, shared: argparse.ArgumentParser) -> None:
     commands = users.add_subparsers(dest="what", required=True, title="commands")
-    listing = commands.add_parser("list", parents=[shared], help="users, and API tokens")
-    listing.add_argument("--json", action="store_true", help="print one JSON object; times are epoch seconds")
+    listing = commands.add_parser("list", parents=[shared], help="list users and API tokens")
+    listing.add_argument("--json", action="store_true", help="print one JSON object; times are Unix timestamps")
     for what, words in (
-        ("add", "make a user; the password is asked for, or read from standard input"),
-        ("set-password", "a new password, which ends the user's sessions; asked for, or read from standard input"),
-        ("set-role", "make a viewer an operator, or an operator a viewer"),
-        ("remove", "with the user's sessions and API tokens"),
+        ("add", "add a user; prompts for the password, or reads it from standard input"),
+        ("set-password", "change a password and end the user's sessions; prompts, or reads standard input"),
+        ("set-role", "change a user's role"),
+        ("remove", "remove a user, including sessions and API tokens"),
     ):
         command = commands.add_parser(what, parents=[shared], help=words)
         command.add_argument("name", metavar="NAME")
@@ -51,7 +51,9 @@ def run(http: Http, options: argparse.Namespace, say: Callable[[str], None]) -> 
         return
     if options.what in ("add", "set-password"):
         if http.password_file and options.name == books.FIRST_USER:
-            raise Refused(f"{options.name} has the password in {http.password_file}: change it there, and restart")
+            raise Refused(
+                f"the password of {options.name} is set in {http.password_file}: change it there, and restart"
+            )
         words = books.name_trouble(options.name) or ("" if file.exists() else _too_early(options))
         if words:
             raise Refused(words)
@@ -59,14 +61,14 @@ def run(http: Http, options: argparse.Namespace, say: Callable[[str], None]) -> 
         change, done = _change(options, file)
         file.change(change)
     except KeyError as unknown:
-        raise Refused(f"there is no {unknown.args[0]!r}; `vagus-controller users list` shows who is") from None
+        raise Refused(f"{unknown.args[0]!r} not found; see `vagus-controller users list`") from None
     say(f"{file.path}: {done}")
 
 
 def _too_early(options: argparse.Namespace) -> str:
     """Without the file the daemon makes the first operator at its start; another user would keep it from that."""
     if options.what == "set-password" or options.role == "viewer":
-        return "there are no users yet: start the controller once, or make an operator first, with `add`"
+        return "there are no users yet: start the controller once, or create an operator with `add`"
     return ""
 
 
@@ -77,23 +79,23 @@ def _change(options: argparse.Namespace, file: AccountsFile) -> tuple[Callable[[
     if options.what == "remove":
         return (lambda book: books.remove_user(book, name)), f"{name} removed"
     if options.what == "set-role":
-        return (lambda book: books.change_user(book, name, role=options.role)), f"{name} is {options.role} now"
+        return (lambda book: books.change_user(book, name, role=options.role)), f"{name} is now {options.role}"
     if options.what == "set-password":
         file.read().known(name)
     stored, serial = hash_password(_ask(name)), secrets.token_hex(8)
     if options.what == "set-password":
         return (
             lambda book: books.change_user(book, name, password=stored, serial=serial)
-        ), f"{name} has a new password"
+        ), f"password of {name} changed"
     user = User(name=name, role=options.role, password=stored, serial=serial, made_at=time.time())
-    return (lambda book: books.add_user(book, user)), f"{name} made, as {options.role}"
+    return (lambda book: books.add_user(book, user)), f"{name} created as {options.role}"
 
 
 def _ask(name: str) -> str:
     if sys.stdin.isatty():
-        password = getpass.getpass(f"New password of {name}: ")
+        password = getpass.getpass(f"New password for {name}: ")
         if password != getpass.getpass("Again: "):
-            raise Refused("the two are not the same; nothing was changed")
+            raise Refused("the passwords do not match; nothing was changed")
     else:
         password = _first_line()
     if trouble := books.password_trouble(password, name):
@@ -130,7 +132,7 @@ def _list(book: Book, say: Callable[[str], None]) -> None:
         ends = "until revoked" if token.expires_at is None else f"until {_day(token.expires_at)}"
         say(f"token {token.id:14} {token.role:10} {ends:18} {token.name} (by {token.owner})")
     if not book.users:
-        say("No users yet: the controller makes the first one when it starts.")
+        say("No users yet: the controller creates the first one when it starts.")
 
 
 def _day(at: float) -> str:

@@ -86,6 +86,10 @@ class Failures:
         if now - self._told_at < self._EVERY_S:
             return ""
         last = f"as {account} from {address}"
-        words = f"failed {last}" if self._count == 1 else f"{self._count} failed since the last line, the last {last}"
+        words = (
+            f"failed {last}"
+            if self._count == 1
+            else f"{self._count} failed since the previous entry, most recently {last}"
+        )
         self._count, self._told_at = 0, now
         return words

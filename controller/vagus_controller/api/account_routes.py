@@ -89,7 +89,7 @@ class UserChangeAsk(Ask, frozen=True, kw_only=True):
 
 
 def account_routes(access: Access) -> tuple[HTTPRouteHandler, ...]:
-    @get("/me", sync_to_thread=False, summary="Who asks, and what they may do", tags=["accounts"])
+    @get("/me", sync_to_thread=False, summary="The current user and role", tags=["accounts"])
     def me(request: Asked) -> MeView:
         asks = identity(request)
         return MeView(
@@ -105,7 +105,7 @@ def account_routes(access: Access) -> tuple[HTTPRouteHandler, ...]:
         "/me/password",
         status_code=204,
         opt={"viewer": True},
-        summary="Change one's own password; ends one's other sessions",
+        summary="Change your password and end your other sessions",
         tags=["accounts"],
     )
     async def password(request: Asked, data: RequestBody[PasswordAsk]) -> None:
@@ -113,15 +113,17 @@ def account_routes(access: Access) -> tuple[HTTPRouteHandler, ...]:
         if asks.via != "session" or asks.origin != "password":
             raise HTTPException(
                 status_code=403,
-                detail="only a user who signed in by password has one; `PUT /users/NAME` sets another's",
+                detail="you did not sign in with a password; `PUT /users/NAME` sets another user's password",
             )
         await access.change_own_password(asks, data.old, data.new, address(request))
 
-    @get("/tokens", sync_to_thread=False, summary="One's own API tokens; an operator sees all", tags=["accounts"])
+    @get("/tokens", sync_to_thread=False, summary="Your API tokens; operators see all tokens", tags=["accounts"])
     def tokens(request: Asked) -> list[TokenView]:
         return [_token(token, used_at) for token, used_at in access.tokens(identity(request))]
 
-    @post("/tokens", opt={"viewer": True}, summary="Make an API token; its secret is told once", tags=["accounts"])
+    @post(
+        "/tokens", opt={"viewer": True}, summary="Create an API token; its secret is shown only once", tags=["accounts"]
+    )
     async def make_token(request: Asked, data: RequestBody[TokenAsk]) -> NewTokenView:
         token, secret = await access.add_token(manager(request), data.name, data.role, data.expires_in_s)
         return NewTokenView(token=_token(token, None), secret=secret)
@@ -131,15 +133,15 @@ def account_routes(access: Access) -> tuple[HTTPRouteHandler, ...]:
         try:
             await access.revoke_token(manager(request), token_id)
         except KeyError:
-            raise NotFoundException(detail=f"no token {token_id[:32]!r} of yours; GET /tokens lists them") from None
+            raise NotFoundException(detail=f"you have no token {token_id[:32]!r}; see GET /tokens") from None
 
-    @get("/users", sync_to_thread=False, summary="All users; for operators", tags=["accounts"])
+    @get("/users", sync_to_thread=False, summary="All users (operators only)", tags=["accounts"])
     def users(request: Asked) -> list[UserView]:
         if not sees_accounts(request):
-            raise HTTPException(status_code=403, detail="only an operator may see who else may come in")
+            raise HTTPException(status_code=403, detail="only operators can list users")
         return [_user(user) for user in access.users]
 
-    @post("/users", summary="Make a user", tags=["accounts"])
+    @post("/users", summary="Add a user", tags=["accounts"])
     async def make_user(request: Asked, data: RequestBody[UserAsk]) -> UserView:
         return _user(await access.add_user(manager(request), data.name, data.role, data.password))
 
@@ -167,7 +169,7 @@ def account_routes(access: Access) -> tuple[HTTPRouteHandler, ...]:
 
 
 def _no_user(name: str) -> NotFoundException:
-    return NotFoundException(detail=f"no user {name[:32]!r}; GET /users lists them")
+    return NotFoundException(detail=f"no user {name[:32]!r}; see GET /users")
 
 
 def _user(user: User) -> UserView:

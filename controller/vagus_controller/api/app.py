@@ -110,7 +110,7 @@ def create_app(
         openapi_config=OpenAPIConfig(
             title="vagus controller",
             version=version("vagus"),
-            description="What the controller sees, and what a person may ask of it. Errors are RFC 9457 problems.",
+            description="Monitor and control a vagus fleet. Errors are RFC 9457 problem details.",
             # Only the document: a viewer would load scripts from other hosts.
             path="/api/v1/openapi.json",
             render_plugins=[Document()],

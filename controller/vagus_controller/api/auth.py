@@ -50,7 +50,7 @@ def load_token(file: str) -> str:
         try:
             kept_files.write(path, f"{token}\n".encode())
         except OSError as error:
-            problem = f"{path}: http.token_file cannot be made: {error.strerror}"
+            problem = f"{path}: cannot create http.token_file: {error.strerror}"
             if error.errno not in (errno.ENOSPC, errno.EDQUOT):
                 raise ConfigError([problem]) from None
             logging.getLogger("vagus").error("%s; vagusctl needs it: free some space, then restart", problem)
@@ -59,8 +59,8 @@ def load_token(file: str) -> str:
     if len(token) < MIN_TOKEN or not token.isascii() or not token.isprintable() or " " in token:
         raise ConfigError(
             [
-                f"{path}: a token is one word of {MIN_TOKEN} or more ASCII characters; "
-                "remove the file, and a good one is made at the next start"
+                f"{path}: the token must be at least {MIN_TOKEN} ASCII characters without spaces; remove the file to "
+                "generate a new token at the next start"
             ]
         )
     return token
@@ -183,10 +183,11 @@ class Door:
     def _may_change(self, asks: Identity, headers: Headers, opt: dict[str, Any]) -> None:
         if asks.via == "session" and (PAGE_HEADER not in headers or self._site.is_elsewhere(headers)):
             raise HTTPException(
-                status_code=403, detail=f"a request by session cookie must come from this page, with {PAGE_HEADER}"
+                status_code=403,
+                detail=f"requests with a session cookie must come from this site and include {PAGE_HEADER}",
             )
         if asks.role != "operator" and not opt.get("viewer"):
-            raise HTTPException(status_code=403, detail=f"{asks.who} is a viewer: this needs an operator")
+            raise HTTPException(status_code=403, detail=f"{asks.who} is a viewer: this requires the operator role")
 
 
 async def _refuse(scope: Scope, send: Send) -> None:
@@ -205,7 +206,7 @@ async def _refuse(scope: Scope, send: Send) -> None:
         return
     raise HTTPException(
         status_code=401,
-        detail="who asks? Sign in on the page, or send `Authorization: Bearer TOKEN`: an API token, or the one in the "
-        "controller's http.token_file",
+        detail="authentication required: sign in on the page, or send `Authorization: Bearer TOKEN` with an "
+        "API token or the token in the controller's http.token_file",
         headers={"WWW-Authenticate": "Bearer"},
     )

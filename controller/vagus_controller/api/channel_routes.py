@@ -53,7 +53,7 @@ class ChannelAsk(ChannelChangeAsk, frozen=True, kw_only=True):
 
 
 def channel_routes(operator: Operator, settings: SettingsKeeper) -> tuple[HTTPRouteHandler, ...]:
-    @get("/notifications", sync_to_thread=False, summary="Where people are told of incidents, and whether that works")
+    @get("/notifications", sync_to_thread=False, summary="Notification channels and their delivery status")
     def channels() -> tuple[ChannelView, ...]:
         return tuple(replace(each, in_file=settings.is_filed(each.name)) for each in operator.channels())
 
@@ -62,7 +62,7 @@ def channel_routes(operator: Operator, settings: SettingsKeeper) -> tuple[HTTPRo
         manager(request)
         await settings.add_channel(await _checked(Channel(**_given(data))), who=who_asks(request))
 
-    @put("/notifications/{name:str}", status_code=204, summary="Change a channel that the settings file does not have")
+    @put("/notifications/{name:str}", status_code=204, summary="Change a channel (except those in the settings file)")
     async def change(request: Asked, name: FromPath[str], data: RequestBody[ChannelChangeAsk]) -> None:
         manager(request)
         try:
@@ -74,7 +74,7 @@ def channel_routes(operator: Operator, settings: SettingsKeeper) -> tuple[HTTPRo
             given["url_file"] = ""
         await settings.change_channel(await _checked(replace(before, **given)), who=who_asks(request))
 
-    @delete("/notifications/{name:str}", summary="Remove a channel that the settings file does not have")
+    @delete("/notifications/{name:str}", summary="Remove a channel (except those in the settings file)")
     async def remove(request: Asked, name: FromPath[str]) -> None:
         manager(request)
         try:
@@ -82,7 +82,7 @@ def channel_routes(operator: Operator, settings: SettingsKeeper) -> tuple[HTTPRo
         except KeyError:
             raise _unknown(operator, name) from None
 
-    @post("/notifications/test", status_code=200, summary="Send a test notice, and wait for what comes of it")
+    @post("/notifications/test", status_code=200, summary="Send a test notification and wait for the result")
     async def test_channel(request: Asked, data: RequestBody[TestAsk]) -> NotificationTest:
         try:
             return await operator.test_channel(data.channel, who=who_asks(request))

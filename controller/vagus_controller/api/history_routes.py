@@ -27,17 +27,19 @@ _LEAST_STEP_S: Final = 10
 _LAST: Final = 2**33
 
 Range = Annotated[
-    Literal["1h", "24h", "7d", "30d"] | None, QueryParameter(description="The time up to `until`; or else `since`.")
+    Literal["1h", "24h", "7d", "30d"] | None,
+    QueryParameter(description="Length of the period that ends at `until`; alternative to `since`."),
 ]
-Since = Annotated[float | None, QueryParameter(ge=0, le=_LAST, description="Epoch seconds.")]
-Until = Annotated[float | None, QueryParameter(ge=0, le=_LAST, description="Epoch seconds; now when left out.")]
+Since = Annotated[float | None, QueryParameter(ge=0, le=_LAST, description="Unix timestamp in seconds.")]
+Until = Annotated[float | None, QueryParameter(ge=0, le=_LAST, description="Unix timestamp in seconds (default: now).")]
 Step = Annotated[
-    int | None, QueryParameter(ge=_LEAST_STEP_S, le=_LAST, description="Seconds of a slot; by itself what is kept.")
+    int | None,
+    QueryParameter(ge=_LEAST_STEP_S, le=_LAST, description="Seconds per data point (default: the stored resolution)."),
 ]
-WithLinks = Annotated[bool, QueryParameter(description="Also round trips, jitter and loss of all its links.")]
+WithLinks = Annotated[bool, QueryParameter(description="Include round trip, jitter and loss of the node's links.")]
 Peers = Annotated[
     list[Annotated[str, Meta(max_length=63)]] | None,
-    QueryParameter(max_items=100, description="Links to these peers only: each `peer=NAME` adds one."),
+    QueryParameter(max_items=100, description="Only links to these peers; repeat `peer=NAME` for several."),
 ]
 
 
@@ -45,18 +47,18 @@ def history_routes(operator: Operator, charts: Charts, clock: Callable[[], float
     def asked(range: str | None, since: float | None, until: float | None, step: int | None) -> tuple[int, int, int]:
         """Start, end and step of what is asked for; start and end are whole steps."""
         if range is not None and since is not None:
-            raise HTTPException(status_code=400, detail="range: cannot be together with since; leave one out")
+            raise HTTPException(status_code=400, detail="range: cannot be combined with since; omit one")
         end = clock() if until is None else until
         start = max(end - _RANGES[range or "1h"], 0) if since is None else since
         if start >= end:
-            raise HTTPException(status_code=400, detail="since: must be before until, or before now without it")
+            raise HTTPException(status_code=400, detail="since: must be earlier than until (default: now)")
         step_s = step or charts.best_step(math.floor(start), math.ceil(end))
         first, last = math.floor(start / step_s) * step_s, math.ceil(end / step_s) * step_s
         if (last - first) // step_s > MOST_SLOTS + 1:
             least = math.ceil((end - start) / MOST_SLOTS)
             raise HTTPException(
                 status_code=400,
-                detail=f"step: makes more than {MOST_SLOTS} points; take {least} or more, or a shorter time",
+                detail=f"step: yields more than {MOST_SLOTS} points; use {least} or more, or a shorter period",
             )
         return first, last, step_s
 
@@ -82,7 +84,7 @@ def history_routes(operator: Operator, charts: Charts, clock: Callable[[], float
         a, b = find_pair(operator.snapshot(), pair)
         return await asyncio.to_thread(charts.pair_history, a, b, start, end, step_s)
 
-    @get("/nodes/{name:str}/history", summary="A node's figures over time")
+    @get("/nodes/{name:str}/history", summary="A node's metrics over time")
     async def node_history(
         name: FromPath[str],
         range: Range = None,
@@ -94,7 +96,7 @@ def history_routes(operator: Operator, charts: Charts, clock: Callable[[], float
     ) -> NodeHistory:
         return await of_node(name, asked(range, since, until, step), links, peer)
 
-    @get("/nodes/{name:str}/history.csv", media_type=CSV, summary="The same as a table, for spreadsheets")
+    @get("/nodes/{name:str}/history.csv", media_type=CSV, summary="The same data as CSV")
     async def node_table(
         name: FromPath[str],
         range: Range = None,
@@ -106,13 +108,15 @@ def history_routes(operator: Operator, charts: Charts, clock: Callable[[], float
     ) -> str:
         return chart_csv.of_node(await of_node(name, asked(range, since, until, step), links, peer))
 
-    @get("/links/{pair:str}/history", summary="A pair's paths over time, from both ends, and which one traffic took")
+    @get(
+        "/links/{pair:str}/history", summary="A pair's paths over time, from both ends, and which path carried traffic"
+    )
     async def pair_history(
         pair: FromPath[str], range: Range = None, since: Since = None, until: Until = None, step: Step = None
     ) -> PairHistory:
         return await of_pair(pair, asked(range, since, until, step))
 
-    @get("/links/{pair:str}/history.csv", media_type=CSV, summary="The same as a table, for spreadsheets")
+    @get("/links/{pair:str}/history.csv", media_type=CSV, summary="The same data as CSV")
     async def pair_table(
         pair: FromPath[str], range: Range = None, since: Since = None, until: Until = None, step: Step = None
     ) -> str:

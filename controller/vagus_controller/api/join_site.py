@@ -46,7 +46,7 @@ class Site:
         except Refused as refused:
             status, content = 409, str(refused).encode()
         except OSError as error:
-            log.warning("a new node cannot be served: %s", error)
+            log.warning("cannot serve a joining node: %s", error)
             status, content = 503, b"the controller cannot read a file that this needs: its log says which"
         headers = [(b"content-type", b"application/octet-stream"), (b"content-length", str(len(content)).encode())]
         await send({"type": "http.response.start", "status": status, "headers": headers})
@@ -69,7 +69,7 @@ class Site:
             try:
                 claim = msgspec.json.decode(await _body(receive), type=Claim)
             except msgspec.MsgspecError as error:
-                return 400, f"not a claim: {error}".encode()
+                return 400, f"invalid join request: {error}".encode()
             client, server = scope["client"][0], scope["server"][0]
             here = client.startswith(_LOOPBACK) or client == server
             return 200, self._joiner.claim(secret, claim, client, here=here)
@@ -84,7 +84,7 @@ async def _body(receive: Callable[..., Any]) -> bytes:
             break
         body, more = body + message.get("body", b""), message.get("more_body", False)
         if len(body) > _MAX_BODY:
-            raise Refused(f"a claim has at most {_MAX_BODY} bytes")
+            raise Refused(f"a join request is limited to {_MAX_BODY} bytes")
     return body
 
 

@@ -34,27 +34,29 @@ class Closed:
         return JoiningView(possible=False)
 
     def add(self, name: str, site: str, endpoint: str, *, again: bool, who: str) -> LineView:
-        raise Refused("this controller adds no nodes")
+        raise Refused("adding nodes is not enabled on this controller")
 
     def remove(self, name: str, *, who: str) -> None:
         raise KeyError(name)
 
 
 def joining_routes(gate: Gate) -> tuple[HTTPRouteHandler, ...]:
-    @get("/joining", sync_to_thread=False, summary="Nodes that were added by a line, and lines nobody has used yet")
+    @get("/joining", sync_to_thread=False, summary="Nodes added with a join line, and unused join lines")
     def joining() -> JoiningView:
         return gate.joining()
 
-    @post("/joining", sync_to_thread=False, summary="Make the line that adds a node; it is valid once, for an hour")
+    @post("/joining", sync_to_thread=False, summary="Create a join line for a node; valid once, for an hour")
     def add(request: Asked, data: RequestBody[AddAsk]) -> LineView:
         return gate.add(data.name, data.site, data.endpoint, again=data.again, who=request.state.who)
 
-    @delete("/joining/{name:str}", sync_to_thread=False, summary="Remove a node that was added by a line")
+    @delete("/joining/{name:str}", sync_to_thread=False, summary="Remove a node that was added with a join line")
     def remove(request: Asked, name: FromPath[str]) -> None:
         try:
             gate.remove(name, who=request.state.who)
         except KeyError:
             known = ", ".join(each.name for each in gate.joining().nodes) or "none"
-            raise NotFoundException(detail=f"no node {name} was added by a line; there are: {known}") from None
+            raise NotFoundException(
+                detail=f"no node {name} was added with a join line; joined nodes: {known}"
+            ) from None
 
     return joining, add, remove

@@ -18,7 +18,7 @@ from vagus_controller.api.auth import Asked, Site
 from vagus_controller.api.page import shell
 
 _MAX_FIELD: Final = 300
-_OVER: Final = '<p class="note" role="status">Your session is over. Sign in again, and you are back where you were.</p>'
+_OVER: Final = '<p class="note" role="status">Your session has expired. Sign in again to continue.</p>'
 
 
 def is_ours(path: str) -> bool:
@@ -35,7 +35,7 @@ def form(
     text = shell(
         "login",
         words=f'<p class="trouble" role="alert">{html.escape(trouble)}</p>' if trouble else _OVER if over else "",
-        oidc=f'<a class="button" href="/login/oidc{query}">Sign in by {html.escape(oidc)}</a>' if oidc else "",
+        oidc=f'<a class="button" href="/login/oidc{query}">Sign in with {html.escape(oidc)}</a>' if oidc else "",
         next=html.escape(wanted),
     )
     return Response(text, media_type="text/html", status_code=status_code)
@@ -59,7 +59,7 @@ def login_routes(access: Access, site: Site, session_s: float, oidc: str) -> tup
     def must_be_ours(request: Asked) -> None:
         if site.is_elsewhere(request.headers):
             raise HTTPException(
-                status_code=403, detail="this form was sent by another site's page; open this one and sign in"
+                status_code=403, detail="this form was submitted from another site; open the sign-in page directly"
             )
 
     @get("/login", include_in_schema=False, sync_to_thread=False, opt={"public": True})
@@ -83,7 +83,7 @@ def login_routes(access: Access, site: Site, session_s: float, oidc: str) -> tup
             answer.headers["Retry-After"] = str(error.wait_s)
             return answer
         except Busy:
-            return form("Too many people sign in at once: try again.", 503, oidc=oidc, wanted=wanted)
+            return form("Too many sign-ins at once: try again.", 503, oidc=oidc, wanted=wanted)
         return let_in(access, site, request, secrets, wanted, session_s)
 
     @post("/logout", include_in_schema=False, sync_to_thread=False, opt={"public": True})

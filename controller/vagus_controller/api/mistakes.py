@@ -54,16 +54,16 @@ def _mistake(request: Asked, key: str, message: str) -> str:
     body = _body(request)
     kinds = _kinds(request)
     if key == "data" and message == "'data'":
-        return f"the request has no body; it is an object with {_names(kinds)}"
+        return f"the request has no body; expected an object with {_names(kinds)}"
     if field := _FIELD.match(message):
         name = field[2]
         if field[1] == "missing required":
             return f"{name}: is missing"
         near = difflib.get_close_matches(name, kinds, n=1)
-        return f"{name}: is no field here; " + (f"did you mean {near[0]}?" if near else f"there are {_names(kinds)}")
+        return f"{name}: unknown field; " + (f"did you mean {near[0]}?" if near else f"valid fields: {_names(kinds)}")
     given = _NOTHING if "password" in key else _given(request, body, key)
     but = "" if given is _NOTHING else f", not {_shown(key, given)}"
-    where = "the request's body" if key == "data" else f"{key}:"
+    where = "the request body" if key == "data" else f"{key}:"
     if kind := _KIND.match(message):
         # "null" is what a query cannot say.
         allowed = [_KINDS.get(each, each) for each in kind[1].split(" | ") if each != "null"]
@@ -74,12 +74,14 @@ def _mistake(request: Asked, key: str, message: str) -> str:
     if length := _LENGTH.match(message):
         unit = "characters" if length[1] == "str" else "entries"
         if length[2] == ">=":
-            return f"{where} must not be empty" if length[3] == "1" else f"{where} needs {length[3]} {unit} or more"
+            return (
+                f"{where} must not be empty" if length[3] == "1" else f"{where} must have at least {length[3]} {unit}"
+            )
         many = "" if given is _NOTHING or not hasattr(given, "__len__") else f", not {len(given)}"
-        return f"{where} may have {length[3]} {unit}{many}"
+        return f"{where} must have at most {length[3]} {unit}{many}"
     if message.startswith("Expected `str` matching regex"):
         rule = NAME_RULE if NAME_PATTERN[:12] in message else name_trouble("")
-        return f"{where} {show(given)} is not a name: {rule}"
+        return f"{where} {show(given)} is not a valid name: use {rule}"
     choices = _choices(kinds.get(key))
     if message.startswith("Invalid enum value") and choices:
         return f"{where} must be one of {', '.join(choices)}{but}"

@@ -139,7 +139,7 @@ class Provider:
         url = self.oidc.issuer.rstrip("/") + "/.well-known/openid-configuration"
         found = msgspec.json.decode(await self._get(client, url), type=_Metadata)
         if found.issuer != self.oidc.issuer:
-            raise ValueError(f"it calls itself {found.issuer!r}: write that as http.oidc.issuer")
+            raise ValueError(f"the provider reports its issuer as {found.issuer!r}: set http.oidc.issuer to that")
         self._metadata = (monotonic(), found)
         return found
 
@@ -173,13 +173,13 @@ class Provider:
         try:
             leaving = msgspec.json.decode(bytes.fromhex(kept), type=_Leaving)
         except (ValueError, msgspec.MsgspecError):
-            raise NotLetIn("This browser did not begin to sign in here, or keeps no cookies: try again.") from None
+            raise NotLetIn("The sign-in did not start in this browser, or cookies are blocked: try again.") from None
         if not secrets.compare_digest(leaving.state.encode(), query.get("state", "").encode()):
-            raise NotLetIn("That answer belongs to another attempt: try again.")
+            raise NotLetIn("That response belongs to another sign-in attempt: try again.")
         if not 0 <= self._now() - leaving.at <= _LASTS_S:
-            raise NotLetIn("That took too long: try again.")
+            raise NotLetIn("The sign-in timed out: try again.")
         if "code" not in query:
-            raise NotLetIn(f"{self.name} did not let you in: {query.get('error_description') or query.get('error')}")
+            raise NotLetIn(f"{self.name} denied the sign-in: {query.get('error_description') or query.get('error')}")
         async with self._client() as client:
             metadata = await self._discover(client)
             token = await client.fetch_token(
@@ -195,12 +195,12 @@ class Provider:
         role, name = role_of(self.oidc, claims), name_of(self.oidc, claims)
         if role is None:
             log.warning(
-                "%s is nobody here: http.oidc.claim is %s, theirs %r",
+                "%s has no role: the claim %s (http.oidc.claim) is %r",
                 name,
                 self.oidc.claim,
                 claims.get(self.oidc.claim),
             )
-            raise NotLetIn(f"{self.name} knows you, but here you are neither viewer nor operator.")
+            raise NotLetIn(f"You signed in with {self.name}, but you have no viewer or operator role here.")
         return name, role, leaving.next
 
     async def _checked(
@@ -209,7 +209,7 @@ class Provider:
         """What the provider signed."""
         signed = token.get("id_token")
         if not isinstance(signed, str):
-            raise ValueError("it gave no id_token")
+            raise ValueError("the response has no id_token")
         found: jwt.Token | None = None
         # Keys change: one that is not known is asked for once more.
         for fresh in (False, True):
@@ -241,7 +241,10 @@ def oidc_routes(access: Access, site: Site, provider: Provider, session_s: float
     def trouble(error: Exception) -> Response[str]:
         """The person cannot mend it: the log says what the provider did."""
         log.error("%s: %s", provider.oidc.issuer, error or type(error).__name__)
-        words = f"{provider.name} does not answer as it should; the controller’s log says more. A password still works."
+        words = (
+            f"{provider.name} did not respond as expected; see the controller’s log. You can still sign in with a "
+            "password."
+        )
         return form(words, 502, oidc=provider.name)
 
     @get("/login/oidc", include_in_schema=False, opt={"public": True})

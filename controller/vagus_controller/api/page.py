@@ -99,7 +99,7 @@ def shell(template: str, **words: str) -> str:
 def static(request: Request[object, object, State], version: FromPath[str], name: FromPath[str]) -> Response[bytes]:
     file = assets().files.get(name.strip("/"))
     if file is None:
-        raise NotFoundException(detail="no such file; open the page anew")
+        raise NotFoundException(detail="file not found; reload the page")
     # A page that stayed open over an update still gets its modules, to keep only until then.
     headers = {
         "Cache-Control": "public, max-age=31536000, immutable" if version == assets().version else "no-cache",

@@ -17,17 +17,15 @@ from vagus_controller.api.auth import Asked
 from vagus_controller.names import subject_of
 from vagus_controller.views import Wanted
 
-Limit = Annotated[int, QueryParameter(ge=1, le=1000, description="At most so many, newest first.")]
-Before = Annotated[int | None, QueryParameter(ge=0, le=2**53, description="Only ids below this one: the next page.")]
-Many = Annotated[int | None, QueryParameter(ge=1, le=1000, description="At most so many; all when left out.")]
-After = Annotated[
-    str | None, QueryParameter(max_length=200, description="Only names that come after this one: the next page.")
-]
+Limit = Annotated[int, QueryParameter(ge=1, le=1000, description="Maximum number of results, newest first.")]
+Before = Annotated[int | None, QueryParameter(ge=0, le=2**53, description="For paging: only ids below this one.")]
+Many = Annotated[int | None, QueryParameter(ge=1, le=1000, description="Maximum number of results (default: all).")]
+After = Annotated[str | None, QueryParameter(max_length=200, description="For paging: only names after this one.")]
 Subject = Annotated[
     str | None, QueryParameter(max_length=200, description="A node with its pairs, or a pair with its paths.")
 ]
-Since = Annotated[float | None, QueryParameter(ge=0, description="Not older: epoch seconds.")]
-Until = Annotated[float | None, QueryParameter(ge=0, description="Older than this: epoch seconds.")]
+Since = Annotated[float | None, QueryParameter(ge=0, description="Earliest time, as a Unix timestamp in seconds.")]
+Until = Annotated[float | None, QueryParameter(ge=0, description="Only entries before this Unix timestamp in seconds.")]
 
 
 def _wanted(
@@ -40,7 +38,10 @@ def _wanted(
 Which = NamedDependency[Wanted]
 WANTED: Final = {"wanted": Provide(_wanted, sync_to_thread=False)}
 LINK: Final = ResponseHeader(
-    name="Link", description='rel="next": the next page, when there may be one', required=False, documentation_only=True
+    name="Link",
+    description='rel="next": the next page, if there may be more results',
+    required=False,
+    documentation_only=True,
 )
 
 

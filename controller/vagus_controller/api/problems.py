@@ -24,21 +24,21 @@ log = logging.getLogger("vagus.api")
 
 MAX_BODY: Final = 16 * 1024
 _GENERIC: Final = {
-    404: "nothing is served here; /api/v1/openapi.json lists what is",
-    405: "this method is not served here; /api/v1/openapi.json lists those that are",
+    404: "nothing is served here; see /api/v1/openapi.json for the available routes",
+    405: "method not allowed; see /api/v1/openapi.json for the supported methods",
 }
 # How msgspec's own words begin.
 _NO_JSON: Final = ("JSON is malformed", "Input data was truncated")
 _DESCRIBED: Final = {
-    400: "The request is not as described; `detail` names each field",
+    400: "Invalid request; `detail` names each invalid field",
     401: "No valid token or session",
-    403: "Not for who asks: a viewer, an API token, another site's page",
-    404: "No such thing; `detail` has what there is",
+    403: "Forbidden for viewers, API tokens or cross-site requests",
+    404: "Not found; `detail` lists what exists",
     409: "Refused; `detail` says why, and what to do instead",
     413: "The body is too large",
-    429: "Too many wrong passwords; Retry-After says when",
+    429: "Too many failed sign-ins; see Retry-After",
     500: "A bug",
-    503: "Not now; `detail` says why",
+    503: "Temporarily unavailable; `detail` says why",
 }
 
 
@@ -76,7 +76,7 @@ def _on_refused(_request: Request[Any, Any, Any], error: Refused) -> Response[Pr
 
 
 def _on_wrong(_request: Request[Any, Any, Any], _error: Wrong) -> Response[Problem]:
-    return problem(403, "that is not your password")
+    return problem(403, "wrong password")
 
 
 def _on_too_many(_request: Request[Any, Any, Any], error: TooMany) -> Response[Problem]:
@@ -84,7 +84,7 @@ def _on_too_many(_request: Request[Any, Any, Any], error: TooMany) -> Response[P
 
 
 def _on_busy(_request: Request[Any, Any, Any], _error: Busy) -> Response[Problem]:
-    return problem(503, "too many passwords are being checked: try again", {"Retry-After": "1"})
+    return problem(503, "too many password checks in progress: try again", {"Retry-After": "1"})
 
 
 def _on_unsaved(_request: Request[Any, Any, Any], error: Unsaved) -> Response[Problem]:
@@ -107,10 +107,10 @@ def _on_http_error(request: Request[Any, Any, Any], error: HTTPException) -> Res
     if not detail:
         generic = error.detail == HTTPStatus(error.status_code).phrase
         if error.status_code == 413:
-            return problem(413, f"a request's body has at most {_largest(request)} bytes here", error.headers)
+            return problem(413, f"the request body is limited to {_largest(request)} bytes", error.headers)
         detail = _GENERIC.get(error.status_code, error.detail) if generic else error.detail
         if detail.startswith(_NO_JSON):
-            detail = f"the request's body is not JSON: {detail}"
+            detail = f"the request body is not valid JSON: {detail}"
     return problem(error.status_code, detail, error.headers)
 
 
@@ -124,8 +124,8 @@ def _is_person(request: Request[Any, Any, Any]) -> bool:
 
 
 def _on_bug(request: Request[Any, Any, Any], error: Exception) -> Response[Problem]:
-    log.error("%s %s failed: a bug", request.method, request.url.path, exc_info=error)
-    return problem(500, "a bug in the controller; its log has the details")
+    log.error("%s %s: internal error", request.method, request.url.path, exc_info=error)
+    return problem(500, "internal error; see the controller's log")
 
 
 HANDLERS: Final[ExceptionHandlersMap] = {

@@ -75,7 +75,7 @@ _MAX_PLAN: Final = 2 * _MAX_PAIRS * 140
 Reason = Annotated[str, Meta(max_length=LONGEST_REASON)]
 PairName = Annotated[str, Meta(min_length=1, max_length=130)]
 IncidentId = Annotated[int, PathParameter(ge=0, le=2**53)]
-Show = Annotated[Literal["open", "all"], QueryParameter(description="Those that are open, or also those that were.")]
+Show = Annotated[Literal["open", "all"], QueryParameter(description="Open incidents only, or closed ones too.")]
 
 
 class Ask(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -144,7 +144,7 @@ class Health(View, frozen=True, kw_only=True):
 
 
 def api_routes(operator: Operator, history: History, changes: ChangeFeed) -> tuple[HTTPRouteHandler, ...]:
-    @get("/fleet", sync_to_thread=False, summary="The whole picture")
+    @get("/fleet", sync_to_thread=False, summary="The state of the whole fleet")
     def fleet() -> FleetView:
         return operator.fleet()
 
@@ -158,7 +158,7 @@ def api_routes(operator: Operator, history: History, changes: ChangeFeed) -> tup
         snapshot = operator.snapshot()
         return snapshot.node(find_target(snapshot, "node", name))
 
-    @get("/nodes/{name:str}/agent", sync_to_thread=False, summary="What the agent on a node is set to do")
+    @get("/nodes/{name:str}/agent", sync_to_thread=False, summary="The settings of a node's agent")
     def agent(name: FromPath[str]) -> AgentView:
         try:
             return operator.agent(name_key(name))
@@ -181,7 +181,7 @@ def api_routes(operator: Operator, history: History, changes: ChangeFeed) -> tup
         snapshot = operator.snapshot()
         return snapshot.pair(find_pair(snapshot, pair))
 
-    @get("/quorum", sync_to_thread=False, summary="etcd, from every member's own view")
+    @get("/quorum", sync_to_thread=False, summary="etcd, as each member sees it")
     def quorum() -> QuorumView:
         return operator.snapshot().head.quorum
 
@@ -193,11 +193,11 @@ def api_routes(operator: Operator, history: History, changes: ChangeFeed) -> tup
     def kubernetes() -> KubernetesView:
         return operator.kubernetes()
 
-    @get("/pauses", sync_to_thread=False, summary="Pauses in force")
+    @get("/pauses", sync_to_thread=False, summary="Active pauses")
     def pauses() -> tuple[PauseView, ...]:
         return operator.snapshot().head.pauses
 
-    @get("/events", dependencies=WANTED, response_headers=[LINK], summary="What happened, newest first")
+    @get("/events", dependencies=WANTED, response_headers=[LINK], summary="Events, newest first")
     async def events(request: Asked, wanted: Which) -> Response[list[EventEntry]]:
         return paged(request, await asyncio.to_thread(history.events, wanted), wanted.limit)
 
@@ -205,13 +205,13 @@ def api_routes(operator: Operator, history: History, changes: ChangeFeed) -> tup
         "/ledger",
         dependencies=WANTED,
         response_headers=[LINK],
-        summary="What was decided, also not to act, newest first",
+        summary="Decisions, including decisions not to act, newest first",
     )
     async def ledger(request: Asked, wanted: Which) -> Response[list[LedgerEntry]]:
         wanted = wanted._replace(accounts=sees_accounts(request))
         return paged(request, await asyncio.to_thread(history.ledger, wanted), wanted.limit)
 
-    @get("/why/{subject:path}", summary="Why a node, a pair, a path of a pair, quorum or the fleet is as it is")
+    @get("/why/{subject:path}", summary="Explain the state of a node, pair, link, the quorum or the fleet")
     async def why(subject: FromPath[str]) -> WhyView:
         return await _why(operator, history, subject_of(subject.strip("/ ").lower()))
 
@@ -220,17 +220,17 @@ def api_routes(operator: Operator, history: History, changes: ChangeFeed) -> tup
         name = _pair_name(operator, data.pair)
         return operator.switchover(name, data.path, who=who_asks(request), reason=data.reason, force=data.force)
 
-    @post("/failback", status_code=202, sync_to_thread=False, summary="Move a pair to its first path")
+    @post("/failback", status_code=202, sync_to_thread=False, summary="Fail a pair back to its primary path")
     def failback(request: Asked, data: RequestBody[FailbackAsk]) -> LedgerEntry:
         name = _pair_name(operator, data.pair)
         return operator.failback(name, who=who_asks(request), reason=data.reason)
 
-    @post("/pairs/{pair:str}/approve", status_code=202, sync_to_thread=False, summary="Carry out what is recommended")
+    @post("/pairs/{pair:str}/approve", status_code=202, sync_to_thread=False, summary="Approve the recommended move")
     def approve(request: Asked, pair: FromPath[str], data: RequestBody[ApproveAsk]) -> LedgerEntry:
         name = _pair_name(operator, pair)
         return operator.approve(name, who=who_asks(request), reason=data.reason)
 
-    @get("/plans", sync_to_thread=False, summary="Plans of moves under way, and the last ones, newest first")
+    @get("/plans", sync_to_thread=False, summary="Running and recent plans, newest first")
     def plans() -> tuple[PlanView, ...]:
         return operator.plans()
 
@@ -239,7 +239,7 @@ def api_routes(operator: Operator, history: History, changes: ChangeFeed) -> tup
         status_code=202,
         sync_to_thread=False,
         request_max_body_size=_MAX_PLAN,
-        summary="Move many pairs, canary first; or rehearse it",
+        summary="Move several pairs, canary first, or do a dry run",
     )
     def plan(request: Asked, data: RequestBody[PlansAsk]) -> PlanView:
         snapshot = operator.snapshot()
@@ -255,7 +255,7 @@ def api_routes(operator: Operator, history: History, changes: ChangeFeed) -> tup
         )
         return operator.plan(ask, who=who_asks(request))
 
-    @get("/drills", sync_to_thread=False, summary="The drill under way, and the last ones, newest first")
+    @get("/drills", sync_to_thread=False, summary="Running and recent drills, newest first")
     def drills() -> tuple[DrillView, ...]:
         return operator.drills()
 
@@ -270,7 +270,7 @@ def api_routes(operator: Operator, history: History, changes: ChangeFeed) -> tup
             raise Refused("target: must be empty when the scope is the fleet")
         return operator.drill(DrillAsk(scope=data.scope, target=target, reason=data.reason), who=who_asks(request))
 
-    @post("/pauses", sync_to_thread=False, summary="Stop automatic moves for a while")
+    @post("/pauses", sync_to_thread=False, summary="Pause automatic moves")
     def pause(request: Asked, data: RequestBody[PauseAsk]) -> PauseView:
         if data.scope == "fleet" and data.target:
             raise Refused("target: must be empty when the scope is the fleet")
@@ -283,13 +283,13 @@ def api_routes(operator: Operator, history: History, changes: ChangeFeed) -> tup
             operator.resume(pause_id, who=who_asks(request))
         except KeyError:
             known = ", ".join(str(each.id) for each in operator.snapshot().head.pauses) or "none"
-            raise NotFoundException(detail=f"no pause {pause_id}; there are: {known}") from None
+            raise NotFoundException(detail=f"no pause {pause_id}; active pauses: {known}") from None
 
     @get(
         "/incidents",
         dependencies=WANTED,
         response_headers=[LINK],
-        summary="Incidents, newest first; those that are open come as they are now",
+        summary="Incidents, newest first; open ones with their current state",
     )
     async def incidents(request: Asked, wanted: Which, show: Show = "open") -> Response[list[IncidentView]]:
         live = {each.id: each for each in operator.incidents()}
@@ -313,7 +313,7 @@ def api_routes(operator: Operator, history: History, changes: ChangeFeed) -> tup
         "/incidents/{incident_id:int}/acknowledge",
         status_code=200,
         sync_to_thread=False,
-        summary="Say that somebody is on it",
+        summary="Acknowledge an incident",
     )
     def acknowledge(request: Asked, incident_id: IncidentId) -> IncidentView:
         try:
@@ -321,7 +321,9 @@ def api_routes(operator: Operator, history: History, changes: ChangeFeed) -> tup
         except KeyError:
             raise _no_incident(operator, incident_id) from None
 
-    @post("/incidents/{incident_id:int}/note", status_code=200, sync_to_thread=False, summary="Write a note onto it")
+    @post(
+        "/incidents/{incident_id:int}/note", status_code=200, sync_to_thread=False, summary="Add a note to an incident"
+    )
     def note(request: Asked, incident_id: IncidentId, data: RequestBody[NoteAsk]) -> IncidentView:
         try:
             return operator.note(incident_id, data.text, who=who_asks(request))
@@ -332,7 +334,7 @@ def api_routes(operator: Operator, history: History, changes: ChangeFeed) -> tup
         "/incidents/{incident_id:int}/resolve",
         status_code=200,
         sync_to_thread=False,
-        summary="Say that it is none any more",
+        summary="Resolve an incident",
     )
     def resolve(request: Asked, incident_id: IncidentId, data: RequestBody[ResolveAsk]) -> IncidentView:
         try:
@@ -443,7 +445,7 @@ def find_pair(snapshot: Snapshot, name: str) -> Pair:
     if wanted is not None and wanted in snapshot.pairs:
         return wanted
     if name in snapshot.names:
-        raise NotFoundException(detail=f"{name} is a node; a pair is two of them: {name}--NODE")
+        raise NotFoundException(detail=f"{name} is a node, not a pair; write a pair as {name}--NODE")
     if wanted is not None and wanted[0] != wanted[1] and all(node in snapshot.names for node in wanted):
         raise NotFoundException(detail=f"no pair {name!r}: neither node has the other as a peer")
     raise unknown("pair", name, ["--".join(pair) for pair in snapshot.pairs])
@@ -464,13 +466,13 @@ def unknown(what: str, name: str, known: Any) -> NotFoundException:
         hint = "there are none"
     else:
         shown = names[: max(1, min(10, _HINT_LETTERS // max(map(len, names))))]
-        hint = f"there are: {', '.join(shown)}{', …' if len(names) > len(shown) else ''}"
+        hint = f"available: {', '.join(shown)}{', …' if len(names) > len(shown) else ''}"
     return NotFoundException(detail=f"no {what} {name[:100]!r}; {hint}")
 
 
 def _no_incident(operator: Operator, incident_id: int) -> NotFoundException:
     known = ", ".join(str(each.id) for each in operator.incidents()[:10]) or "none"
-    return NotFoundException(detail=f"no incident {incident_id} that is open or was lately; open are: {known}")
+    return NotFoundException(detail=f"no open or recent incident {incident_id}; open incidents: {known}")
 
 
 def find_target(snapshot: Snapshot, scope: str, typed: str) -> str:

@@ -44,9 +44,9 @@ def listen(what: str, settings: str, host: str, port: int) -> socket.socket:
         return socket.create_server((host, port), family=family, backlog=_BACKLOG)
     except OSError as error:
         remedy = {
-            errno.EADDRINUSE: f"another program listens there; stop it, or set {settings}.port",
+            errno.EADDRINUSE: f"the port is already in use; stop the other program, or set {settings}.port",
             errno.EADDRNOTAVAIL: f"this machine has no such address; set {settings}.host",
-            errno.EACCES: f"this user may not listen there; set {settings}.port above 1023",
+            errno.EACCES: f"permission denied; set {settings}.port above 1023",
         }.get(error.errno or 0, f"{error.strerror or error}; set {settings}.host and {settings}.port")
         raise OSError(error.errno, f"cannot serve {what} on {host}:{port}: {remedy}") from None
 

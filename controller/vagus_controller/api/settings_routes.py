@@ -73,7 +73,7 @@ class RestoreAsk(Ask, frozen=True, kw_only=True):
 
 
 def settings_routes(operator: Operator, settings: SettingsKeeper) -> tuple[HTTPRouteHandler, ...]:
-    @get("/windows", sync_to_thread=False, summary="Maintenance windows, open or not")
+    @get("/windows", sync_to_thread=False, summary="All maintenance windows")
     def windows() -> tuple[WindowView, ...]:
         return settings.windows()
 
@@ -84,18 +84,18 @@ def settings_routes(operator: Operator, settings: SettingsKeeper) -> tuple[HTTPR
         window = replace(canonical_window(window), target=find_target(operator.snapshot(), data.scope, data.target))
         return await settings.add_window(window, who=who_asks(request))
 
-    @delete("/windows/{window_id:int}", summary="Remove a maintenance window that the settings file does not have")
+    @delete("/windows/{window_id:int}", summary="Remove a maintenance window (except those in the settings file)")
     async def remove_window(request: Asked, window_id: FromPath[int]) -> None:
         try:
             await settings.remove_window(window_id, who=who_asks(request))
         except KeyError:
             known = ", ".join(str(each.id) for each in settings.windows() if each.id is not None) or "none"
             raise NotFoundException(
-                detail=f"no window {window_id} that was added here; there are: {known}. Those in the settings file are "
-                "removed there"
+                detail=f"no removable window {window_id}; removable windows: {known}. To remove one that is in the "
+                "settings file, edit that file"
             ) from None
 
-    @get("/thresholds", sync_to_thread=False, summary="From when on nodes and links need attention")
+    @get("/thresholds", sync_to_thread=False, summary="Warning thresholds for nodes and links")
     def thresholds() -> tuple[ThresholdView, ...]:
         return tuple(
             ThresholdView(**asdict(each), in_file=settings.is_filed_for(each.scope, each.target))
@@ -116,7 +116,7 @@ def settings_routes(operator: Operator, settings: SettingsKeeper) -> tuple[HTTPR
         threshold = replace(threshold, target=find_target(operator.snapshot(), data.scope, data.target))
         await settings.set_threshold(threshold, who=who_asks(request))
 
-    @get("/settings/versions", sync_to_thread=False, summary="Changes of what is set here, newest first")
+    @get("/settings/versions", sync_to_thread=False, summary="History of settings changed at runtime, newest first")
     def versions() -> list[VersionView]:
         return _versions(settings)
 
@@ -125,11 +125,11 @@ def settings_routes(operator: Operator, settings: SettingsKeeper) -> tuple[HTTPR
         snapshot = operator.snapshot()
         return unmatched(settings.config, {name: snapshot.node(name).site for name in snapshot.names})
 
-    @get("/settings/toml", sync_to_thread=False, summary="What is set here, as the settings file takes it")
+    @get("/settings/toml", sync_to_thread=False, summary="Settings changed at runtime, as TOML for the settings file")
     def toml() -> TomlView:
         return TomlView(toml=settings.toml)
 
-    @post("/settings/restore", status_code=200, summary="Go back to what an earlier version set")
+    @post("/settings/restore", status_code=200, summary="Restore an earlier version of the settings")
     async def restore(request: Asked, data: RequestBody[RestoreAsk]) -> list[VersionView]:
         try:
             await settings.restore(data.version, who=who_asks(request), authorize=lambda: manager(request))

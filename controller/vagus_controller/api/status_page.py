@@ -48,17 +48,17 @@ class Standing(IntEnum):
 
 _WORDS: Final = {
     Standing.WELL: ("ok", "Working"),
-    Standing.UNKNOWN: ("unknown", "Not known"),
+    Standing.UNKNOWN: ("unknown", "Unknown"),
     Standing.DISRUPTED: ("warning", "Disrupted"),
-    Standing.PARTLY_OUT: ("warning", "Partly out"),
-    Standing.OUT: ("critical", "Out"),
+    Standing.PARTLY_OUT: ("warning", "Partial outage"),
+    Standing.OUT: ("critical", "Down"),
 }
 _OVERALL: Final = {
-    Standing.WELL: "Everything works",
-    Standing.UNKNOWN: "The state of some parts is not known",
+    Standing.WELL: "All systems operational",
+    Standing.UNKNOWN: "The status of some systems is unknown",
     Standing.DISRUPTED: "Some connections are disrupted",
-    Standing.PARTLY_OUT: "Some parts are out",
-    Standing.OUT: "Something is out",
+    Standing.PARTLY_OUT: "Some systems are down",
+    Standing.OUT: "Something is down",
 }
 # Shape and word say it too; the shapes are those of dom.js.
 _SHAPES: Final = {
@@ -128,7 +128,7 @@ def _row(status: PublicStatus, group: StatusGroup, how: Standing, share: float |
     severity, word = _WORDS[how]
     counted = ""
     if status.uptime_days:
-        told = "Uptime not known yet" if share is None else f"{_percent(share)} up, {status.uptime_days} days"
+        told = "No uptime data yet" if share is None else f"{_percent(share)} up, {status.uptime_days} days"
         counted = f'<span class="muted">{told}</span>'
     name = f'<span class="name">{html.escape(group.name)}</span>'
     return f'<li>{name}{counted}<span class="word {severity}">{_icon(severity, 18)}{word}</span></li>'

@@ -49,8 +49,8 @@ class NewToken(Struct):
     secret: str
 
 
-Name = Annotated[str, typer.Argument(metavar="NAME", help="The user, as `users list` shows it.")]
-NewRole = Annotated[Role, typer.Option("--role", help="Viewers read; operators also change.")]
+Name = Annotated[str, typer.Argument(metavar="NAME", help="Username, from `users list`.")]
+NewRole = Annotated[Role, typer.Option("--role", help="Viewers can only read; operators can make changes.")]
 
 users = typer.Typer(invoke_without_command=True, rich_markup_mode=None, context_settings=_OPTIONS)
 tokens = typer.Typer(invoke_without_command=True, rich_markup_mode=None, context_settings=_OPTIONS)
@@ -70,7 +70,7 @@ def users_alone(context: typer.Context) -> None:
 
 @users.command("list")
 def users_list(context: typer.Context, json: Json = False) -> None:
-    """Who may sign in."""
+    """List users."""
     show(json, _client(context).ask("GET", "/users"), list[User], _users)
 
 
@@ -86,7 +86,7 @@ def users_add(context: typer.Context, name: Name, role: NewRole, json: Json = Fa
 
 @users.command("set-role")
 def users_set_role(context: typer.Context, name: Name, role: NewRole, json: Json = False) -> None:
-    """Make a viewer an operator, or an operator a viewer."""
+    """Change a user's role."""
     data = _client(context).ask("PUT", f"/users/{quote(name, safe='')}", {"role": role.value})
     show(json, data, User, lambda console, made: _users(console, [made]))
 
@@ -124,12 +124,14 @@ def tokens_list(context: typer.Context, json: Json = False) -> None:
 @tokens.command("create")
 def tokens_create(
     context: typer.Context,
-    name: Annotated[str, typer.Argument(metavar="NAME", help="What it is for.")],
+    name: Annotated[str, typer.Argument(metavar="NAME", help="A name for the token.")],
     role: NewRole = Role.VIEWER,
-    expires: Annotated[str, typer.Option("--expires", metavar="DURATION", help="Such as 90d; default: never.")] = "",
+    expires: Annotated[
+        str, typer.Option("--expires", metavar="DURATION", help="Lifetime, such as 90d (default: no expiry).")
+    ] = "",
     json: Json = False,
 ) -> None:
-    """Create a token and print it, this once."""
+    """Create a token; it is shown only once."""
     body = {"name": name, "role": role.value, "expires_in_s": seconds_of(expires, "--expires") if expires else None}
     data = _client(context).ask("POST", "/tokens", body)
     typer.echo(data.decode() if json else decode(data, NewToken).secret)
@@ -138,7 +140,7 @@ def tokens_create(
 @tokens.command("revoke")
 def tokens_revoke(
     context: typer.Context,
-    token_id: Annotated[str, typer.Argument(metavar="ID", help="The token, as `tokens list` shows it.")],
+    token_id: Annotated[str, typer.Argument(metavar="ID", help="Token id, from `tokens list`.")],
 ) -> None:
     """Revoke a token: it stops working at once."""
     _client(context).ask("DELETE", f"/tokens/{quote(token_id, safe='')}")
@@ -170,9 +172,9 @@ def _day(at: float) -> str:
 
 
 def _new_password(name: str) -> str:
-    password = secret_line(f"New password of {name}")
+    password = secret_line(f"New password for {name}")
     if sys.stdin.isatty() and password != secret_line("Again"):
-        raise CtlError("the two are not the same; nothing was changed")
+        raise CtlError("the passwords do not match; nothing was changed")
     return password
 
 

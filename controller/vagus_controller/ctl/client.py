@@ -25,7 +25,7 @@ _SILENCE_S: Final = 10.0
 # How the detail of a 404 begins where the path itself is unknown.
 _NOT_SERVED: Final = "nothing is served here"
 
-_NOT_OURS: Final = "is it a vagus controller, or something in between, such as a proxy or a sign-in page?"
+_NOT_OURS: Final = "is this a vagus controller, or is a proxy or sign-in page in the way?"
 # Bad gateway, unavailable, gateway timeout: the controller's own 503 is a problem in JSON.
 _FROM_PROXIES: Final = (502, 503, 504)
 
@@ -60,7 +60,7 @@ class Client:
     def __init__(self, url: str, token: str, timeout_s: float = _TIMEOUT_S) -> None:
         self._url = url
         if not token or not token.isascii() or not token.isprintable() or " " in token:
-            raise CtlError("the token is not one word of ASCII characters: is it the right file?", NOT_ALLOWED)
+            raise CtlError("the token contains spaces or non-ASCII characters: is it the right file?", NOT_ALLOWED)
         try:
             self._http = httpx.Client(
                 base_url=url,
@@ -72,7 +72,7 @@ class Client:
                 verify=not url.startswith("http://"),
             )
         except httpx.InvalidURL as error:
-            raise CtlError(f"{url}: {error}; --url is like http://127.0.0.1:8118", 2) from None
+            raise CtlError(f"{url}: {error}; --url should look like http://127.0.0.1:8118", 2) from None
 
     def ask(self, method: str, path: str, body: dict[str, Any] | None = None, **params: Any) -> bytes:
         """The answer's body, which is JSON or empty. Raises CtlError."""
@@ -88,10 +88,10 @@ class Client:
         except httpx.HTTPError as error:
             raise self._unreachable(error) from None
         except (httpx.InvalidURL, ValueError) as error:
-            raise CtlError(f"{self._url}: {error}; --url is like http://127.0.0.1:8118", 2) from None
+            raise CtlError(f"{self._url}: {error}; --url should look like http://127.0.0.1:8118", 2) from None
         self._check(answer, bytes(content))
         if content and not _is_json(content):
-            raise CtlError(f"{self._url} answered with {_kind(answer)}, not with JSON: {_NOT_OURS}")
+            raise CtlError(f"{self._url} returned {_kind(answer)} instead of JSON: {_NOT_OURS}")
         return bytes(content)
 
     def stream(self, last_id: str) -> Iterator[Message]:
@@ -102,56 +102,55 @@ class Client:
             with self._http.stream("GET", "/api/v1/stream", headers=headers, timeout=timeout) as answer:
                 self._check(answer, b"" if answer.is_success else answer.read())
                 if _kind(answer) != "text/event-stream":
-                    raise CtlError(f"{self._url} answered with {_kind(answer)}, not with a stream: {_NOT_OURS}")
+                    raise CtlError(f"{self._url} returned {_kind(answer)} instead of an event stream: {_NOT_OURS}")
                 yield from _messages(answer.iter_lines())
         except httpx.HTTPError as error:
             raise self._unreachable(error) from None
 
     def _unreachable(self, error: httpx.HTTPError) -> CtlError:
         if isinstance(error, httpx.UnsupportedProtocol):
-            return CtlError(f"{self._url} is no URL; --url is like http://127.0.0.1:8118", 2)
+            return CtlError(f"{self._url} is not a valid URL; --url should look like http://127.0.0.1:8118", 2)
         cause: BaseException | None = error
         while cause is not None and not isinstance(cause, ssl.SSLError):
             cause = cause.__cause__ or cause.__context__
         if cause is not None and (trouble := tls.clock_trouble(cause)):
             return CtlError(f"the controller at {self._url} cannot be reached: {trouble}", UNREACHABLE)
         if isinstance(error, httpx.TimeoutException):
-            words = "does not answer in time"
+            words = "did not respond in time"
         elif isinstance(error, httpx.RemoteProtocolError | httpx.ReadError | httpx.DecodingError):
-            words = f"broke off its answer ({str(error) or type(error).__name__})"
+            words = f"closed the connection during the response ({str(error) or type(error).__name__})"
         else:
             words = f"cannot be reached ({str(error) or type(error).__name__})"
         return CtlError(
-            f"the controller at {self._url} {words}. Does it run (systemctl status vagus-controller)? "
-            "Another address: --url or VAGUS_URL",
+            f"the controller at {self._url} {words}. Is it running (systemctl status vagus-controller)? To use "
+            "another address, set --url or VAGUS_URL",
             UNREACHABLE,
         )
 
     def _check(self, answer: httpx.Response, content: bytes) -> None:
         if answer.status_code == 401:
             raise CtlError(
-                "the controller does not know this token, or it has expired. Take an API token, made on the page "
-                "under Account, or the one in the file that http.token_file names in the controller's configuration: "
-                "give it by --token-file or VAGUS_TOKEN",
+                "the token is invalid or has expired. Use an API token (create one on the page under Account) or the "
+                "token in the controller's http.token_file, and pass it with --token-file or VAGUS_TOKEN",
                 NOT_ALLOWED,
             )
         if answer.is_success:
             return
         if answer.is_redirect:
             place = answer.headers.get("location", "nowhere")
-            raise CtlError(f"{self._url} redirects to {place}: give the controller's own address by --url")
+            raise CtlError(f"{self._url} redirects to {place}: pass the controller's own address with --url")
         try:
             words = msgspec.json.decode(content, type=_Problem).detail
         except msgspec.MsgspecError:
             status = f"{answer.status_code} {answer.reason_phrase}".strip()
             if answer.status_code in _FROM_PROXIES:
-                words = f"a proxy at {self._url} answered {status}: the controller behind it does not run or answer"
+                words = f"a proxy at {self._url} returned {status}: the controller behind it is down or not responding"
                 raise CtlError(words, UNREACHABLE) from None
-            words = f"{self._url} answered {status}: {_NOT_OURS}"
+            words = f"{self._url} returned {status}: {_NOT_OURS}"
         if answer.status_code == 404 and words.startswith(_NOT_SERVED):
             words = (
-                f"the controller at {self._url} does not know {answer.url.path}: is it older than this vagusctl "
-                "(vagusctl status says its version)? Or correct the name"
+                f"the controller at {self._url} has no route {answer.url.path}: is it older than this vagusctl "
+                "(vagusctl status shows its version)? Otherwise check the name"
             )
         raise CtlError(words, NOT_ALLOWED if answer.status_code == 403 else FAILED)
 
@@ -165,7 +164,7 @@ def _is_json(content: bytes | bytearray) -> bool:
 
 
 def _kind(answer: httpx.Response) -> str:
-    kind: str = answer.headers.get("content-type", "something")
+    kind: str = answer.headers.get("content-type", "unknown content")
     return kind.partition(";")[0]
 
 
@@ -174,7 +173,7 @@ def decode(data: bytes | str, kind: type[T]) -> T:
     try:
         return msgspec.json.decode(data, type=kind)
     except msgspec.MsgspecError as error:
-        raise CtlError(f"the answer is not as expected ({error}): is it a vagus controller of this version?") from None
+        raise CtlError(f"unexpected response ({error}): is this a vagus controller of the same version?") from None
 
 
 def _messages(lines: Iterator[str]) -> Iterator[Message]:

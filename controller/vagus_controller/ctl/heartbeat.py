@@ -15,7 +15,7 @@ from vagus_controller.ctl.output import Json, seconds_of, show
 from vagus_controller.views import HeartbeatView
 
 _NOTES: Final = {
-    "off": "no heartbeat; `vagusctl heartbeat set` sets one up",
+    "off": "no heartbeat; add one with `vagusctl heartbeat set`",
     "withheld": "the controller is not connected to its MQTT broker",
 }
 
@@ -26,7 +26,7 @@ heartbeat = typer.Typer(rich_markup_mode=None, context_settings={"help_option_na
 def heartbeat_show(context: typer.Context, json: Json = False) -> None:
     """Heartbeat to an outside monitor.
 
-    Alone, it shows the last result.
+    Without a subcommand, shows the last result.
     """
     if context.invoked_subcommand is None:
         show(json, _client(context).ask("GET", "/heartbeat"), HeartbeatView, _table)
@@ -35,7 +35,9 @@ def heartbeat_show(context: typer.Context, json: Json = False) -> None:
 @heartbeat.command("set")
 def heartbeat_set(
     context: typer.Context,
-    every: Annotated[str | None, typer.Option("--every", metavar="DURATION", help="The interval: 30s, 5m.")] = None,
+    every: Annotated[
+        str | None, typer.Option("--every", metavar="DURATION", help="Interval, such as 30s or 5m.")
+    ] = None,
 ) -> None:
     """Set the heartbeat's URL.
 

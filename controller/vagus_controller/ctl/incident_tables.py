@@ -31,7 +31,7 @@ def incidents(console: Console, found: Sequence[IncidentView], about: str | None
 def incident(console: Console, found: IncidentView) -> None:
     """One: what it is, what comes of it, what happened, what people say."""
     console.print(text(f"incident {found.id}, {found.state}: {found.title}", found.severity))
-    came_back = f", came back {found.reopened} times" if found.reopened else ""
+    came_back = f", reopened {found.reopened} times" if found.reopened else ""
     console.print(text(f"since {moment(found.at)} UTC, for {duration(found.duration_s)}{came_back}"))
     for line in causes(found):
         console.print(text(line))
@@ -81,7 +81,7 @@ def channels(console: Console, found: Sequence[ChannelView]) -> None:
         )
         for each in found
     ]
-    table(console, columns, rows, "no channel; `vagusctl notify add` makes one")
+    table(console, columns, rows, "no channels; add one with `vagusctl notify add`")
 
 
 def _state(found: IncidentView) -> Text:

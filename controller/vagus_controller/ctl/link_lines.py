@@ -63,7 +63,7 @@ def links(fleet: FleetView, ages: Mapping[str, float], room: int, width: int, si
     )
     lines = [head((title, *names), layout.widths)]
     if not fleet.pairs:
-        return [*lines, text("no two nodes name each other as peers yet")][:room]
+        return [*lines, text("no pairs yet: no two nodes have each other as peers")][:room]
     room -= 1
     if len(fleet.pairs) > room >= _MATRIX_FROM:
         lines += (sites := _sites(fleet, moods, room // 2, width, signs))
@@ -212,7 +212,7 @@ def _worst_sites(cells: Mapping[tuple[str, str], _Cell], room: int, width: int, 
         lines.append(text(f"{signs.severity[cell.worst]} {words}", cell.worst))
     hidden = len(bad) - len(lines)
     more = f"{plural(hidden, 'more pair')} of sites with impaired links; " if hidden else ""
-    lines.append(text(f"{more}{plural(well, 'pair')} of sites well"))
+    lines.append(text(f"{more}{plural(well, 'pair')} of sites healthy"))
     for line in lines:
         line.truncate(width, overflow="ellipsis")
     return lines

@@ -66,8 +66,8 @@ T = TypeVar("T")
 DEFAULT_URL: Final = "http://127.0.0.1:8118"
 DEFAULT_TOKEN_FILE: Final = Path("/var/lib/vagus-controller/token")
 _EPILOG: Final = (
-    "Exit status: 0 done, 1 refused or failed, 2 wrong command line, 3 no answer from a controller, 4 no token, or one "
-    "that may not do this, 130 ended by Ctrl-C."
+    "Exit status: 0 success, 1 refused or failed, 2 usage error, 3 controller unreachable, 4 missing token or "
+    "permission, 130 interrupted by Ctrl-C."
 )
 _LIMITS: Final = f"{SHORTEST_PAUSE_S:.0f} s to {LONGEST_PAUSE_S / 86_400:.0f} days"
 _HELP: Final = {"help_option_names": ["-h", "--help"]}
@@ -115,21 +115,23 @@ def _called(parameter: typer.CallbackParam) -> str:
 
 def _short(context: typer.Context, parameter: typer.CallbackParam, value: str | None) -> str | None:
     if value is not None and len(value) > LONGEST_REASON and not context.resilient_parsing:
-        words = f"it has {len(value)} characters; {LONGEST_REASON} are allowed"
+        words = f"too long: {len(value)} characters, the limit is {LONGEST_REASON}"
         raise typer.BadParameter(words, context, param_hint=_called(parameter))
     return value
 
 
 def _filled(context: typer.Context, parameter: typer.CallbackParam, value: str | None) -> str | None:
     if value is not None and not value.strip() and not context.resilient_parsing:
-        raise typer.BadParameter("it is empty", context, param_hint=_called(parameter))
+        raise typer.BadParameter("must not be empty", context, param_hint=_called(parameter))
     # A script that was saved on Windows ends its words with a carriage return.
     return _short(context, parameter, value and trimmed(value))
 
 
 def _pair(context: typer.Context, parameter: typer.CallbackParam, value: str) -> str | None:
     if "/" in value and not context.resilient_parsing:
-        raise typer.BadParameter(f"'{value}' is no pair: that is two nodes, as a--b", context, param_hint="'PAIR'")
+        raise typer.BadParameter(
+            f"'{value}' is not a pair: expected two nodes, such as a--b", context, param_hint="'PAIR'"
+        )
     return _filled(context, parameter, value)
 
 
@@ -168,7 +170,7 @@ def main() -> None:
     except Exception as error:
         if isinstance(error, _WRONG_COMMAND_LINE):
             _stop_at(error)
-        _stop(f"a bug in vagusctl: {type(error).__name__}: {error}", 1)
+        _stop(f"internal error in vagusctl: {type(error).__name__}: {error}", 1)
 
 
 def _give_up_output() -> None:
@@ -212,7 +214,7 @@ def _common(
     token_file: Annotated[
         Path | None,
         typer.Option(
-            "--token-file", help=f"The operator's token; VAGUS_TOKEN holds it too. Default: {DEFAULT_TOKEN_FILE}"
+            "--token-file", help=f"File with the API token, unless VAGUS_TOKEN is set. Default: {DEFAULT_TOKEN_FILE}"
         ),
     ] = None,
 ) -> None:
@@ -262,7 +264,7 @@ def kubernetes(context: typer.Context, json: Json = False) -> None:
 def events(
     context: typer.Context,
     subject: Annotated[
-        str | None, typer.Argument(help="Only of a node or pair.", callback=_filled, autocompletion=_names.subjects)
+        str | None, typer.Argument(help="Only for this node or pair.", callback=_filled, autocompletion=_names.subjects)
     ] = None,
     limit: Limit = 30,
     json: Json = False,
@@ -302,14 +304,14 @@ def switchover(
         typer.Argument(metavar="[PAIR]...", help="Two nodes: a--b", autocompletion=_names.pairs),
     ] = None,
     to: Annotated[
-        str, typer.Option("--to", metavar="PATH", help="The path to take.", autocompletion=_names.paths)
+        str, typer.Option("--to", metavar="PATH", help="The path to move to.", autocompletion=_names.paths)
     ] = "",
-    home: Annotated[bool, typer.Option("--home", help="Each pair to its primary path instead.")] = False,
+    home: Annotated[bool, typer.Option("--home", help="Move each pair to its primary path instead.")] = False,
     fleet: Fleet = False,
     site: Site = None,
     node: Node = None,
     reason: Reason = "",
-    force: Annotated[bool, typer.Option("--force", help="Also when PATH is not proven; needs a reason.")] = False,
+    force: Annotated[bool, typer.Option("--force", help="Move even if PATH is not proven; requires a reason.")] = False,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Show what would be done and what would stop it.")] = False,
     json: Json = False,
 ) -> None:
@@ -319,11 +321,11 @@ def switchover(
     verified the path. Pairs on a dead path do not wait.
     """
     if bool(to) == home:
-        raise CtlError("give a destination: --to PATH, or --home", 2)
+        raise CtlError("specify a destination: --to PATH or --home", 2)
     scopes = {"fleet": "" if fleet else None, "site": site, "node": node}
     chosen = [(scope, target) for scope, target in scopes.items() if target is not None]
     if len(chosen) + bool(pairs) != 1:
-        raise CtlError("name pairs, or one of --fleet, --site SITE and --node NODE", 2)
+        raise CtlError("specify pairs, or one of --fleet, --site SITE and --node NODE", 2)
     if pairs and len(pairs) == 2 and not any(map(pair_of, pairs)):
         # Two nodes: a pair that was written without its hyphens.
         pairs = ["--".join(pairs)]
@@ -362,7 +364,7 @@ def drill(
     scopes = {"pair": pair, "site": site, "fleet": "" if fleet else None}
     chosen = [(scope, target) for scope, target in scopes.items() if target is not None]
     if len(chosen) != 1:
-        raise CtlError("name a PAIR, or one of --site SITE and --fleet", 2)
+        raise CtlError("specify a PAIR, --site SITE or --fleet", 2)
     scope, target = chosen[0]
     data = _client(context).ask("POST", "/drills", {"scope": scope, "target": target, "reason": reason})
     show(json, data, DrillView, lambda console, made: tables.drills(console, [made]))
@@ -406,7 +408,7 @@ def pause(
     scopes = {"fleet": "" if fleet else None, "site": site, "node": node}
     chosen = [(scope, target) for scope, target in scopes.items() if target is not None]
     if len(chosen) != 1:
-        raise CtlError("name one of --fleet, --site SITE and --node NODE", 2)
+        raise CtlError("specify one of --fleet, --site SITE and --node NODE", 2)
     scope, target = chosen[0]
     body = {"scope": scope, "target": target, "reason": reason, "for_s": parse_duration(for_)}
     data = _client(context).ask("POST", "/pauses", body)
@@ -418,14 +420,14 @@ def resume(
     context: typer.Context,
     pause_id: Annotated[
         int | None,
-        typer.Argument(metavar="ID", min=1, help="The pause, as `status` shows it.", autocompletion=_names.pauses),
+        typer.Argument(metavar="ID", min=1, help="Pause id, from `status`.", autocompletion=_names.pauses),
     ] = None,
-    every: Annotated[bool, typer.Option("--all", help="Every pause.")] = False,
+    every: Annotated[bool, typer.Option("--all", help="End all pauses.")] = False,
     json: Json = False,
 ) -> None:
     """End a pause."""
     if (pause_id is None) == (not every):
-        raise CtlError("name a pause by its ID, or --all", 2)
+        raise CtlError("specify a pause ID, or --all", 2)
     client = _client(context)
     ids = (
         [pause_id]
@@ -446,9 +448,9 @@ def resume(
 @app.command()
 def incidents(
     context: typer.Context,
-    every: Annotated[bool, typer.Option("--all", help="Closed ones too.")] = False,
+    every: Annotated[bool, typer.Option("--all", help="Include closed incidents.")] = False,
     subject: Annotated[
-        str | None, typer.Argument(help="Only about a node or pair.", callback=_filled, autocompletion=_names.subjects)
+        str | None, typer.Argument(help="Only for this node or pair.", callback=_filled, autocompletion=_names.subjects)
     ] = None,
     limit: Limit = 30,
     json: Json = False,
@@ -460,7 +462,7 @@ def incidents(
 
 Incident = Annotated[
     int,
-    typer.Argument(metavar="ID", min=0, help="The incident, as `incidents` shows it.", autocompletion=_names.incidents),
+    typer.Argument(metavar="ID", min=0, help="Incident id, from `incidents`.", autocompletion=_names.incidents),
 ]
 
 
@@ -481,7 +483,7 @@ def ack(context: typer.Context, incident_id: Incident, json: Json = False) -> No
 def note(
     context: typer.Context,
     incident_id: Incident,
-    text: Annotated[str, typer.Argument(metavar="TEXT", help="What others should know.", callback=_filled)],
+    text: Annotated[str, typer.Argument(metavar="TEXT", help="Text of the note.", callback=_filled)],
     json: Json = False,
 ) -> None:
     """Add a note to an incident."""
@@ -532,14 +534,14 @@ def notify_channels(context: typer.Context, json: Json = False) -> None:
 
 Channel = Annotated[
     str,
-    typer.Argument(metavar="CHANNEL", help="As `notify channels` shows it.", autocompletion=_names.channels),
+    typer.Argument(metavar="CHANNEL", help="Channel name, from `notify channels`.", autocompletion=_names.channels),
 ]
 
 
 @notify.command("add")
 def notify_add(
     context: typer.Context,
-    name: Annotated[str, typer.Argument(metavar="NAME", help="Its name, such as ops.")],
+    name: Annotated[str, typer.Argument(metavar="NAME", help="Channel name, such as ops.")],
     severities: Severities = None,
     kinds: Kinds = None,
     sites: Sites = None,
@@ -561,7 +563,9 @@ def notify_add(
 def notify_change(
     context: typer.Context,
     channel: Channel,
-    url: Annotated[bool, typer.Option("--url", help="Another URL: prompted for, or from standard input.")] = False,
+    url: Annotated[
+        bool, typer.Option("--url", help="Change the URL; prompts for it, or reads standard input.")
+    ] = False,
     severities: Severities = None,
     kinds: Kinds = None,
     sites: Sites = None,
@@ -569,7 +573,7 @@ def notify_change(
     repeat: Repeat = None,
     recovery: Recovery = None,
 ) -> None:
-    """Change a channel. What is not given stays."""
+    """Change a channel. Omitted options are kept."""
     body = channel_body(severities, kinds, sites, quiet, repeat, recovery)
     if url:
         body["url"] = secret_line("URL")
@@ -595,14 +599,14 @@ def notify_test(context: typer.Context, channel: Channel, json: Json = False) ->
     elif found.delivered:
         typer.echo(f"{channel}: {found.detail}")
     if not found.delivered:
-        raise CtlError(f"{channel} did not accept it: {found.detail}")
+        raise CtlError(f"delivery to {channel} failed: {found.detail}")
 
 
 @app.command()
 def watch(
     context: typer.Context,
     json: Json = False,
-    by_line: Annotated[bool, typer.Option("--lines", help="One line at a time, on a terminal too.")] = False,
+    by_line: Annotated[bool, typer.Option("--lines", help="Print line by line, even on a terminal.")] = False,
 ) -> None:
     """The fleet page in a terminal, live, until Ctrl-C.
 
@@ -633,22 +637,20 @@ def _token(file: Path | None) -> str:
         return token
     if file is None and not DEFAULT_TOKEN_FILE.parent.exists():
         raise CtlError(
-            "there is no controller on this machine. For another one, set VAGUS_URL to its address and VAGUS_TOKEN to "
-            "an API token, made on its page under Account. To try vagus here, run vagus-demo",
+            "there is no controller on this machine. To use a remote one, set VAGUS_URL to its address and "
+            "VAGUS_TOKEN to an API token (create one on its page under Account). To try vagus here, run vagus-demo",
             NOT_ALLOWED,
         )
     file = file or DEFAULT_TOKEN_FILE
     try:
         return read_line(file)
     except ConfigError as error:
-        raise CtlError(
-            f"no token: {error}. Name the file with --token-file, set VAGUS_TOKEN, or run as root", NOT_ALLOWED
-        ) from None
+        raise CtlError(f"no token: {error}. Pass --token-file, set VAGUS_TOKEN, or run as root", NOT_ALLOWED) from None
 
 
 def parse_duration(words: str) -> float:
     """Seconds of "2h", "90s", "1h30m", for a pause. Raises CtlError."""
     found = seconds_of(words, "--for")
     if not SHORTEST_PAUSE_S <= found <= LONGEST_PAUSE_S:
-        raise CtlError(f"--for: a pause lasts {_LIMITS}, not '{words[:60]}'", 2)
+        raise CtlError(f"--for: expected a duration of {_LIMITS}, not '{words[:60]}'", 2)
     return found

@@ -62,7 +62,7 @@ def nodes(fleet: FleetView, ages: Mapping[str, float], room: int, width: int, si
 
     lines = [head([title, *titles, "notes"][: len(widths)], widths)]
     if not fleet.nodes:
-        return [*lines, text("no node has spoken yet")][:room]
+        return [*lines, text("no node has reported yet")][:room]
     room -= 1
     found = sorted(fleet.nodes, key=lambda node: (-rank(moods[node.name]), node.name))
     whole = len(found) if len(found) <= room else max(room - 1, 0)
@@ -117,14 +117,14 @@ def _temperature(system: System) -> Text:
 def _notes(node: NodeView, age: float) -> Text:
     found: list[str] = []
     if node.liveness.state != "fresh" and node.report_age_s is not None:
-        found.append(f"heard {duration(node.report_age_s + age)} ago")
+        found.append(f"last seen {duration(node.report_age_s + age)} ago")
     system = node.report.system if node.report is not None else None
     found += _power(system)
     found += [_missing(each) for each in system.unread] if system is not None else []
     found += [each.reason for each in node.verdicts if each.severity is not Severity.OK]
     found += [f"drift: {each}" for each in node.drift]
     if node.report is not None:
-        found += [f"{each.name} fails: {each.reason}" for each in node.report.services if not each.ok]
+        found += [f"{each.name} is failing: {each.reason}" for each in node.report.services if not each.ok]
     return text("; ".join([*found, *relaying(node)]))
 
 

@@ -16,7 +16,7 @@ from vagus_controller.views import AddedView, JoiningView, LineView, NodeView
 # What the inventory has without being told.
 
 nodes = typer.Typer(
-    help="Every node, with its state and load; add or remove one.",
+    help="List nodes with their state and load; add or remove a node.",
     invoke_without_command=True,
     rich_markup_mode=None,
     context_settings={"help_option_names": ["-h", "--help"]},
@@ -30,7 +30,7 @@ def _client(context: typer.Context) -> Client:
 
 @nodes.callback()
 def nodes_list(context: typer.Context, json: Json = False) -> None:
-    """Every node, with its state and load; add or remove one."""
+    """List nodes with their state and load; add or remove a node."""
     if context.invoked_subcommand is None:
         show(json, _client(context).ask("GET", "/nodes"), tuple[NodeView, ...], tables.nodes)
 
@@ -38,22 +38,24 @@ def nodes_list(context: typer.Context, json: Json = False) -> None:
 @nodes.command("add")
 def nodes_add(
     context: typer.Context,
-    name: Annotated[str, typer.Argument(metavar="NAME", help="Its name in the fleet.")],
-    site: Annotated[str, typer.Option("--site", help="Where it is, for display and grouping.")] = "",
+    name: Annotated[str, typer.Argument(metavar="NAME", help="Node name.")],
+    site: Annotated[str, typer.Option("--site", help="The node's location, for display and grouping.")] = "",
     endpoint: Annotated[
         str,
         typer.Option(
             "--endpoint",
             metavar="HOST:PORT",
-            help="Its public address, if a router forwards a port to its UDP 51820. Only one node needs one.",
+            help="The node's public address, if a router forwards a port to its UDP 51820. Only one node needs this.",
         ),
     ] = "",
-    again: Annotated[bool, typer.Option("--again", help="The node has a new disk, or is a new machine.")] = False,
+    again: Annotated[
+        bool, typer.Option("--again", help="Add the node again, after replacing its disk or hardware.")
+    ] = False,
     json: Json = False,
 ) -> None:
-    """Print the line that makes a machine a node.
+    """Print the join line for a new node.
 
-    Paste it there. It works once, for an hour.
+    Run it on that machine. It is valid once, for an hour.
     """
     data = _client(context).ask("POST", "/joining", {"name": name, "site": site, "endpoint": endpoint, "again": again})
     typer.echo(data.decode() if json else decode(data, LineView).line)
@@ -62,11 +64,11 @@ def nodes_add(
 @nodes.command("remove")
 def nodes_remove(
     context: typer.Context,
-    name: Annotated[str, typer.Argument(metavar="NAME", help="A node that `nodes add` made.")],
+    name: Annotated[str, typer.Argument(metavar="NAME", help="A node that was added with `nodes add`.")],
 ) -> None:
-    """Remove a node: all others forget it, and its password ends.
+    """Remove a node and revoke its broker password.
 
-    The controller restarts for it, which moves no traffic.
+    The controller restarts to apply this; no traffic moves.
     """
     _client(context).ask("DELETE", f"/joining/{quote(name, safe='')}")
     typer.echo(f"{name} removed")
@@ -75,14 +77,14 @@ def nodes_remove(
 @nodes.command("export")
 def nodes_export(
     context: typer.Context,
-    name: Annotated[str, typer.Argument(metavar="NAME", help="A node that `nodes add` made.")],
+    name: Annotated[str, typer.Argument(metavar="NAME", help="A node that was added with `nodes add`.")],
 ) -> None:
-    """Print a node as an inventory of Ansible."""
+    """Print a node as an Ansible inventory."""
     added = decode(_client(context).ask("GET", "/joining"), JoiningView).nodes
     found = next((each for each in added if each.name == name and each.joined_at is not None), None)
     if found is None:
         known = ", ".join(each.name for each in added if each.joined_at is not None) or "none"
-        raise CtlError(f"{name} is no node that was added by a line and is not in the settings; there are: {known}")
+        raise CtlError(f"{name} was not added with a join line, or is in the settings file; joined nodes: {known}")
     typer.echo(as_inventory(found), nl=False)
 
 
@@ -101,5 +103,5 @@ def as_inventory(node: AddedView) -> str:
     given = {key: value for key, value in values.items() if value not in ("", TUNNEL_PORT)}
     # A text or list of JSON is one of YAML.
     lines = [f"{key}: {codec.dumps(value, ensure_ascii=False)}" for key, value in given.items()]
-    ssh = f"ansible_host: {codec.dumps(host.strip('[]'))}" if host else "# ansible_host: where ssh reaches it"
+    ssh = f"ansible_host: {codec.dumps(host.strip('[]'))}" if host else "# ansible_host: the node's SSH address"
     return f"vagus_nodes:\n  hosts:\n    {node.name}:\n" + "".join(f"      {line}\n" for line in (ssh, *lines))

@@ -37,7 +37,7 @@ def seconds_of(words: str, option: str) -> float:
     """Seconds of "2h", "90s", "1h30m". Raises CtlError."""
     plain = "".join(words.split())
     if not re.fullmatch(r"(\d{1,6}(s|min|m|h|d))+", plain, re.ASCII):
-        raise CtlError(f"{option}: a duration is like 45s, 30m, 2h, 1d or 1h30m, not '{words[:60]}'", 2)
+        raise CtlError(f"{option}: expected a duration such as 45s, 30m, 2h, 1d or 1h30m, not '{words[:60]}'", 2)
     return float(sum(int(count) * _UNITS[unit] for count, unit in re.findall(r"(\d+)(s|min|m|h|d)", plain)))
 
 

@@ -152,8 +152,8 @@ def _margin(found: QuorumView) -> str:
     if found.margin is None:
         return "margin unknown"
     if found.margin < 0 or found.verdict.state == "lost":
-        return "a majority is missing"
-    return "one failure from loss" if found.margin == 0 else f"{found.margin} may fail"
+        return "no majority"
+    return "one more failure loses quorum" if found.margin == 0 else f"{found.margin} may fail"
 
 
 def _member(found: QuorumView, position: int, signs: Signs) -> tuple[str, bool]:
@@ -179,7 +179,7 @@ def _slow(fleet: FleetView) -> list[str]:
         system = systems.get(member.node)
         busy = next((each for each in system.disk_io if (each.busy or 0) >= _BUSY_DISK), None) if system else None
         if busy is not None:
-            found.append(f"slow disk? {member.node}: {busy.device} is busy {(busy.busy or 0) * 100:.0f} %")
+            found.append(f"slow disk? {member.node}: {busy.device} is {(busy.busy or 0) * 100:.0f} % busy")
         elif member.etcd is not None and (member.etcd.read_s or 0) >= _SLOW_READ_S:
             found.append(f"slow disk or link? a read through {member.node} takes {duration(member.etcd.read_s)}")
     return found

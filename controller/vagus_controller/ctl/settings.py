@@ -45,13 +45,15 @@ class Threshold(with_limits(_Scoped), frozen=True, kw_only=True):  # type: ignor
 
 
 windows = typer.Typer(
-    help="Maintenance windows, without automatic moves.", rich_markup_mode=None, context_settings=_OPTIONS
+    help="Maintenance windows, during which automatic moves are blocked.",
+    rich_markup_mode=None,
+    context_settings=_OPTIONS,
 )
 thresholds = typer.Typer(
-    help="From when on nodes and links need attention.", rich_markup_mode=None, context_settings=_OPTIONS
+    help="Warning thresholds for nodes and links.", rich_markup_mode=None, context_settings=_OPTIONS
 )
 settings = typer.Typer(
-    help="Settings made without the settings file.",
+    help="Settings changed on the page or with vagusctl.",
     no_args_is_help=True,
     rich_markup_mode=None,
     context_settings=_OPTIONS,
@@ -72,10 +74,11 @@ Quiet = Annotated[
     list[str] | None, typer.Option("--quiet", help="Quiet hours in UTC: '* 22:00-06:00'; may be repeated, '' for none.")
 ]
 Repeat = Annotated[
-    str | None, typer.Option("--repeat", metavar="DURATION", help="Repeat what stays open: 4h; 0s for never.")
+    str | None,
+    typer.Option("--repeat", metavar="DURATION", help="Reminder interval for open incidents, such as 4h; 0s for none."),
 ]
 Recovery = Annotated[
-    bool | None, typer.Option("--recovery/--no-recovery", help="Also notify when an incident is over.")
+    bool | None, typer.Option("--recovery/--no-recovery", help="Also notify when an incident is resolved.")
 ]
 
 
@@ -111,9 +114,9 @@ def warn_unmatched(context: typer.Context) -> None:
 
 @windows.callback(invoke_without_command=True)
 def windows_list(context: typer.Context, json: Json = False) -> None:
-    """Maintenance windows, without automatic moves.
+    """Maintenance windows, which block automatic moves.
 
-    Alone, it lists them. Those of the settings file are changed there.
+    Without a subcommand, lists them. To change one that is in the settings file, edit that file.
     """
     if context.invoked_subcommand is None:
         show(json, _client(context).ask("GET", "/windows"), tuple[WindowView, ...], tables.windows)
@@ -142,7 +145,7 @@ def windows_add(
 @windows.command("remove")
 def windows_remove(
     context: typer.Context,
-    window_id: Annotated[int, typer.Argument(metavar="ID", min=1, help="The window, as `windows` shows it.")],
+    window_id: Annotated[int, typer.Argument(metavar="ID", min=1, help="Window id, from `windows`.")],
 ) -> None:
     """Remove a window."""
     _client(context).ask("DELETE", f"/windows/{window_id}")
@@ -151,9 +154,9 @@ def windows_remove(
 
 @thresholds.callback(invoke_without_command=True)
 def thresholds_list(context: typer.Context, json: Json = False) -> None:
-    """From when on nodes and links need attention.
+    """Warning thresholds for nodes and links.
 
-    Alone, it lists the thresholds. Those of the settings file are changed there.
+    Without a subcommand, lists them. To change one that is in the settings file, edit that file.
     """
     if context.invoked_subcommand is None:
         show(json, _client(context).ask("GET", "/thresholds"), list[Threshold], _thresholds)
@@ -179,10 +182,10 @@ def _flag(limit: Limit) -> str:
 @thresholds.command("set")
 @_option_per_limit
 def thresholds_set(context: typer.Context, site: Site = None, node: Node = None, **typed: str | None) -> None:
-    """Set thresholds of the fleet, a site or a node.
+    """Set thresholds for the fleet, a site or a node.
 
-    They replace the earlier ones there; without any, these are removed. A node's own count before its site's, and
-    those before the fleet's.
+    Replaces all thresholds of that scope; with no values, removes them. Node thresholds override site thresholds,
+    which override the fleet's.
     """
     body: dict[str, Any] = _scope(site, node)
     for each in LIMITS:
@@ -201,7 +204,7 @@ def settings_versions(context: typer.Context, json: Json = False) -> None:
 
 @settings.command("export")
 def settings_export(context: typer.Context) -> None:
-    """Print them as TOML, to append to the settings file."""
+    """Print these settings as TOML, to append to the settings file."""
     typer.echo(decode(_client(context).ask("GET", "/settings/toml"), Toml).toml, nl=False)
 
 
@@ -210,13 +213,15 @@ def settings_restore(
     context: typer.Context,
     version: Annotated[
         int,
-        typer.Argument(metavar="VERSION", min=0, help="As `settings versions` shows it; 0: the settings file alone."),
+        typer.Argument(
+            metavar="VERSION", min=0, help="Version number, from `settings versions`; 0 keeps only the settings file."
+        ),
     ],
     json: Json = False,
 ) -> None:
     """Restore an earlier version.
 
-    This makes a new version, so it can be undone as well.
+    This creates a new version, so you can undo it.
     """
     data = _client(context).ask("POST", "/settings/restore", {"version": version})
     show(json, data, list[Version], _versions)
@@ -224,7 +229,7 @@ def settings_restore(
 
 def _scope(site: str | None, node: str | None) -> dict[str, str]:
     if site is not None and node is not None:
-        raise CtlError("name one of --site SITE and --node NODE, or neither for the whole fleet", 2)
+        raise CtlError("specify either --site SITE or --node NODE; omit both for the whole fleet", 2)
     scope = "site" if site is not None else "node" if node is not None else "fleet"
     return {"scope": scope, "target": site or node or ""}
 
@@ -244,10 +249,10 @@ def _thresholds(console: Console, found: list[Threshold]) -> None:
         )
         for each in found
     ]
-    tables.table(console, columns, rows, "no thresholds; `vagusctl thresholds set` sets some")
+    tables.table(console, columns, rows, "no thresholds; add one with `vagusctl thresholds set`")
 
 
 def _versions(console: Console, found: list[Version]) -> None:
     columns = (Column("version"), Column("time (UTC)", 2), Column("by", 1), Column("change", wraps=True))
     rows = [(str(each.number), tables.moment(each.at), each.who, each.what) for each in found]
-    tables.table(console, columns, rows, "nothing was set here or on the page yet")
+    tables.table(console, columns, rows, "no settings have been changed on the page or with vagusctl")

@@ -55,14 +55,14 @@ def plural(count: int, one: str) -> str:
 def counted(what: str, moods: Sequence[Severity]) -> str:
     """The title of a section: how many there are, and how many of them need somebody."""
     bad = sum(map(troubled, moods))
-    return f"{what} {len(moods)}, {bad} troubled" if bad else f"{what} {len(moods)}"
+    return f"{what} {len(moods)}, {bad} unhealthy" if bad else f"{what} {len(moods)}"
 
 
 def rest(moods: Iterable[Severity]) -> Text:
     """The line for what had no room."""
     hidden = list(moods)
     bad = sum(map(troubled, hidden))
-    words = f"and {len(hidden)} more, {bad} of them troubled" if bad else f"and {len(hidden)} more, none troubled"
+    words = f"and {len(hidden)} more, {bad} of them unhealthy" if bad else f"and {len(hidden)} more, all healthy"
     return text(words, worst(hidden) if bad else None)
 
 

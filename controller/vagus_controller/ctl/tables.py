@@ -107,7 +107,7 @@ def status(console: Console, fleet: FleetView) -> None:
         )
     )
     if not fleet.leads:
-        console.print(text(f"this controller is on standby and decides nothing: {fleet.standing}", Severity.INFO))
+        console.print(text(f"this controller is on standby and makes no decisions: {fleet.standing}", Severity.INFO))
     for pause in fleet.pauses:
         words = f"{_covers(pause)} paused by {pause.who} ({pause.reason or 'no reason given'})"
         left = f"{duration(pause.expires_s)} left, `vagusctl resume {pause.id}` ends it"
@@ -198,7 +198,7 @@ def links(console: Console, found: Sequence[PairView], *, told: bool = False) ->
         *(Column("standby", 3), Column("traffic"), Column("status")),
     )
     rows = [_link_row(pair, path) for pair in found for path in pair.paths]
-    table(console, columns, rows, "no two nodes name each other as peers yet")
+    table(console, columns, rows, "no pairs yet: no two nodes have each other as peers")
     for pair in found:
         if pair.reason and (pair.status, pair.origin) != ("settled", "default"):
             console.print(text(f"{pair.name}: {pair.reason}"))
@@ -305,7 +305,7 @@ def pauses(console: Console, found: Sequence[PauseView]) -> None:
         (str(each.id), f"{each.scope} {each.target}".strip(), duration(each.expires_s), each.who, each.reason)
         for each in found
     ]
-    table(console, columns, rows, "no pause")
+    table(console, columns, rows, "no pauses")
 
 
 def windows(console: Console, found: Sequence[WindowView]) -> None:
@@ -320,7 +320,7 @@ def windows(console: Console, found: Sequence[WindowView]) -> None:
         )
         for each in found
     ]
-    table(console, columns, rows, "no window; `vagusctl windows add` makes one")
+    table(console, columns, rows, "no windows; add one with `vagusctl windows add`")
 
 
 _PLAN_STYLES: Final = {
@@ -381,7 +381,7 @@ def plans(console: Console, found: Sequence[PlanView]) -> None:
         rows.append(
             (str(each.id), began, each.who, each.what, state, f"{done} of {len(steps)}", each.reason, each.outcome)
         )
-    table(console, columns, rows, "no plan yet")
+    table(console, columns, rows, "no plans yet")
 
 
 _DRILL_STYLES: Final = {"ok": Severity.OK, "aborted": Severity.WARNING, "skipped": Severity.WARNING}
@@ -400,7 +400,7 @@ def drills(console: Console, found: Sequence[DrillView]) -> None:
         for each in found
         for one in each.pairs
     ]
-    table(console, columns, rows, "no drill since this controller started; `vagusctl drill` starts one")
+    table(console, columns, rows, "no drills since this controller started; start one with `vagusctl drill`")
     for each in found:
         if each.outcome:
             console.print(text(f"drill {each.id} {each.outcome}", Severity.WARNING))
@@ -423,7 +423,7 @@ def checks(console: Console, found: Sequence[CheckView]) -> None:
 
 
 def why(console: Console, found: WhyView) -> None:
-    verdicts(console, found.verdicts, "no finding")
+    verdicts(console, found.verdicts, "no findings")
     for incident in found.incidents:
         console.print(text(f"incident {incident.id}: {incident.title}", incident.severity))
         for line in causes(incident):
@@ -444,7 +444,7 @@ def why(console: Console, found: WhyView) -> None:
 
 def causes(incident: IncidentView) -> list[str]:
     """What came of what, and what is not known."""
-    return [f"why: {incident.why}"] * bool(incident.why) + [f"not known: {doubt}" for doubt in incident.doubts]
+    return [f"why: {incident.why}"] * bool(incident.why) + [f"unknown: {doubt}" for doubt in incident.doubts]
 
 
 def event_line(entry: EventEntry) -> Text:

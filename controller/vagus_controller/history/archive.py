@@ -255,7 +255,7 @@ class Archive:
         except (SQLAlchemyError, sqlite3.Error) as error:
             self._failed(error)
         except Exception as error:
-            log.exception("history: a bug; charts stay in memory")
+            log.exception("history: internal error; keeping charts in memory")
             self._failed(error)
 
     def _sample(self) -> None:
@@ -538,7 +538,7 @@ class Archive:
             try:
                 yield rollup.decode(zlib.decompress(data))
             except (zlib.error, msgspec.MsgspecError) as error:
-                log.warning("history: a row of %s is damaged and left out: %s", self._database.name, error)
+                log.warning("history: skipping a corrupt row of %s: %s", self._database.name, error)
 
     # --- trouble -------------------------------------------------------------------------------------------------
 
@@ -551,9 +551,7 @@ class Archive:
         if self._problem:
             with self._lock:
                 lost, self._lost, self._problem = self._lost, 0, ""
-            log.warning(
-                "history: %s works again; %d samples, the oldest ones, were lost meanwhile", self._database.name, lost
-            )
+            log.warning("history: %s works again; the oldest %d samples were lost", self._database.name, lost)
 
 
 def beside(store_url: str) -> URL:

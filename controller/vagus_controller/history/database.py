@@ -81,8 +81,8 @@ class Database:
         if not self._newer:
             return ""
         return (
-            f"{self._given_name}: written by a newer release (schema {self._newer}, this one knows {self._version}). "
-            f"It stays unchanged until you upgrade again; until then {what} kept in {self.name}"
+            f"{self._given_name}: written by a newer release (schema {self._newer}, this release supports "
+            f"{self._version}) and left unchanged. Until you upgrade again, {what} kept in {self.name}"
         )
 
     @contextmanager
@@ -162,7 +162,7 @@ class Database:
         found = connection.scalar(sa.select(sa.func.max(self._version_of.c.version)))
         if found is not None and found > self._version:
             # It was locked a moment ago, or another program migrated it just now.
-            raise Unfit(f"a newer release has just changed it to schema {found}")
+            raise Unfit(f"a newer release has just migrated it to schema {found}")
         self._tables.create_all(connection)
         if found is None:
             connection.execute(sa.insert(self._version_of).values(version=self._version))
@@ -171,7 +171,7 @@ class Database:
         """Raises Unfit for a PostgreSQL database that another controller keeps, or that cannot hold every text."""
         encoding = connection.scalar(sa.text("select current_setting('server_encoding')"))
         if encoding != "UTF8":
-            raise Unfit(f"its encoding is {encoding}: make one with ENCODING 'UTF8' TEMPLATE template0")
+            raise Unfit(f"its encoding is {encoding}: create the database with ENCODING 'UTF8' TEMPLATE template0")
         found = connection.execute(
             sa.text(
                 "select coalesce(host(client_addr), 'this machine') from pg_stat_activity"
@@ -181,7 +181,7 @@ class Database:
             {"kind": self._kind, "ours": self._client},
         ).scalar()
         if found is not None:
-            raise Unfit(f"another vagus-controller has it open, from {found}: each needs a database of its own")
+            raise Unfit(f"in use by another vagus-controller, from {found}: each controller needs its own database")
 
     def insert(self, table: sa.Table) -> sqlite.Insert | postgresql.Insert:
         if self.is_sqlite:
@@ -240,7 +240,7 @@ class Database:
 
     def hanging(self, what: str) -> str:
         """As `trouble`, of a disk that does not answer; "" while it does."""
-        problem = "kept in memory only: its disk does not answer; check dmesg there, it goes on by itself"
+        problem = "kept in memory only: the disk is not responding; check dmesg, saving resumes automatically"
         return f"{self.name}: {what} {problem}" if self.hangs else ""
 
     def trouble(self, what: str, error: Exception, log: logging.Logger) -> str:
@@ -257,16 +257,16 @@ class Database:
 
 def _remedy(words: str) -> str:
     if "full" in words:
-        return "make room on its disk, it goes on by itself"
+        return "free some disk space; saving resumes automatically"
     if "readonly" in words or "read-only" in words:
-        return "let this user write there, or mount the disk writable; it goes on by itself"
+        return "give this user write access, or remount the disk read-write; saving resumes automatically"
     if "not a database" in words or "malformed" in words:
-        return "the file is damaged: move it and its -wal and -shm away, and a new one is made"
+        return "the file is damaged: move it away with its -wal and -shm files, and vagus creates a new one"
     if "unable to open" in words:
-        return "make its directory, and let this user write there"
+        return "create its directory, and give this user write access"
     if "permission denied" in words or "no schema has been selected" in words:
-        return "make this user the owner of the database; it goes on by itself"
-    return "it is tried again every few seconds"
+        return "make this user the owner of the database; saving resumes automatically"
+    return "retrying every few seconds"
 
 
 def _set_up_sqlite(connection: Any, _record: Any) -> None:

@@ -61,7 +61,7 @@ class EventLog:
         fresh = {name: kinds for name, kinds in self._complained.items() if now - max(kinds.values()) < _COMPLAIN_S}
         self._complained = {**fresh, who: told}
         if len(told) == _MOST_COMPLAINTS:
-            text += "; more about this sender is not told for a minute"
+            text += "; suppressing further messages about this sender for a minute"
         self.event("controller", kind, who, text, Severity.WARNING)
 
     def decision(

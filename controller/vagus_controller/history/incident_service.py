@@ -69,7 +69,7 @@ class IncidentService:
         except msgspec.MsgspecError as error:
             damage = str(error)
         if damage:
-            log.error("the saved incidents are damaged (%s): those that last are opened anew", damage)
+            log.error("the saved incidents are corrupt (%s): ongoing ones will be reopened", damage)
             return
         self._notices.restore(saved.notices, self.incidents.every(now), now)
         self._messenger.send(saved.unsent)
@@ -139,7 +139,7 @@ class IncidentService:
             async with asyncio.timeout(_TEST_S):
                 found = await future
         except TimeoutError:
-            found = NotificationTest(channel=channel, delivered=False, detail=f"no word of it for {_TEST_S:.0f} s")
+            found = NotificationTest(channel=channel, delivered=False, detail=f"no response within {_TEST_S:.0f} s")
         outcome = "delivered" if found.delivered else f"failed: {found.detail}"
         self._event_log.decision(who, "test", channel, "a test notification", outcome=outcome)
         return found
@@ -164,7 +164,7 @@ class IncidentService:
     def _sent(self, notice: Notice) -> None:
         """Messenger's; in one of its threads."""
         assert self._loop is not None
-        text = f"{notice.channel} was told: {notice.title}"
+        text = f"notified {notice.channel}: {notice.title}"
         try:
             self._loop.call_soon_threadsafe(self.incidents.remark, notice.incident, text, self._clock())
         except RuntimeError:

@@ -327,7 +327,7 @@ class Store:
                 # sqlite3's own: what is asked of its cursor directly, SQLAlchemy does not translate.
                 self._failed(error)
             except Exception as error:
-                log.exception("store: a bug; history stays in memory")
+                log.exception("store: internal error; keeping history in memory")
                 self._failed(error)
             if stopping:
                 return
@@ -496,6 +496,6 @@ class Store:
             lost = sum(journal.lost for journal in self._journals)
             for journal in self._journals:
                 journal.lost = 0
-        log.warning("store: %s works again; %d rows, the oldest ones, were lost meanwhile", self._database.name, lost)
+        log.warning("store: %s works again; the oldest %d rows were lost", self._database.name, lost)
         with self._lock:
             self._problem = ""

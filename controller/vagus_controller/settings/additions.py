@@ -102,10 +102,10 @@ def scope_of(threshold: Threshold) -> tuple[str, str]:
 def add_window(window: Window, filed: Config) -> Change:
     def change(before: Additions, number: int) -> Additions:
         if window in (*filed.failover.windows, *before.windows.values()):
-            raise Refused(f"there is a window {window.at} of {covered(window)} with this reason already")
+            raise Refused(f"a window {window.at} for {covered(window)} with this reason already exists")
         if len(before.windows) >= _MOST_WINDOWS:
             raise Refused(
-                f"there are {_MOST_WINDOWS} windows already: remove some, or let one cover a site or the fleet"
+                f"limit of {_MOST_WINDOWS} windows reached: remove some, or use one window for a site or the fleet"
             )
         # Those of another leader have its ids.
         window_id = max(number, max(before.windows, default=0) + 1)
@@ -144,9 +144,9 @@ def remove_window(window_id: int) -> Change:
 def add_channel(channel: Channel) -> Change:
     def change(before: Additions, _number: int) -> Additions:
         if any(each.name == channel.name for each in before.channels):
-            raise Refused(f"there is a channel {channel.name} already: change that one, or take another name")
+            raise Refused(f"channel {channel.name} already exists: change it, or choose another name")
         if len(before.channels) >= _MOST_CHANNELS:
-            raise Refused(f"there are {_MOST_CHANNELS} channels already: remove some")
+            raise Refused(f"limit of {_MOST_CHANNELS} channels reached: remove some")
         return replace(before, channels=(*before.channels, channel))
 
     return change
@@ -183,7 +183,10 @@ def remove_threshold(scope: str, target: str) -> Change:
     def change(before: Additions, _number: int) -> Additions:
         others = tuple(each for each in before.thresholds if scope_of(each) != (scope, name_key(target)))
         if others == before.thresholds:
-            raise Refused(f"{f'{scope} {target}' if target else 'the fleet'} has no thresholds: give one")
+            raise Refused(
+                f"{f'{scope} {target}' if target else 'the fleet'} has no thresholds to remove: specify a value to "
+                "set one"
+            )
         return replace(before, thresholds=others)
 
     return change

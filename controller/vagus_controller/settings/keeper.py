@@ -83,7 +83,7 @@ class SettingsKeeper:
         self._standing = standing
         self._changing = asyncio.Lock()
         self._versions = Versions()
-        self._trouble = f"{self._path}: its disk does not answer. Until it does, only the settings file counts"
+        self._trouble = f"{self._path}: the disk is not responding. Until it recovers, only the settings file applies"
 
     def read(self) -> None:
         """What is there. Blocks."""
@@ -92,7 +92,7 @@ class SettingsKeeper:
             if path.exists():
                 versions = read(path, Versions, VERSION)
         except ConfigError as error:
-            trouble = f"{error}. Until then only the settings file counts"
+            trouble = f"{error}. Until then only the settings file applies"
             log.error("%s", trouble)
         self._path, self._versions, self._trouble = path, versions, trouble
         if not trouble and path.name == FILE:
@@ -109,7 +109,8 @@ class SettingsKeeper:
             return []
         newer = self._path.with_name(FILE)
         return [
-            f"{newer}: written by a newer release. Until you upgrade again, {self._path} has the settings of the page"
+            f"{newer}: written by a newer release. Until you upgrade again, settings from the page are stored in "
+            f"{self._path}"
         ]
 
     @property
@@ -141,7 +142,7 @@ class SettingsKeeper:
 
         def change(before: Additions, _number: int) -> Additions:
             if found == before:
-                raise Refused(f"version {number} is what is set now")
+                raise Refused(f"version {number} is already the current version")
             if (found.channels, found.heartbeat) != (before.channels, before.heartbeat):
                 authorize()
             if found.windows != before.windows:
@@ -183,7 +184,7 @@ class SettingsKeeper:
     async def add_channel(self, channel: Channel, *, who: str) -> None:
         """`channel`: with its URL."""
         if self.is_filed(channel.name):
-            raise Refused(f"there is a channel {channel.name} in the settings file: take another name")
+            raise Refused(f"channel {channel.name} already exists in the settings file: choose another name")
         kept = await self._hide_url(channel.name, channel)
         await self._change(add_channel(kept), f"notification channel {channel.name} added", channel.name, who)
 
@@ -233,7 +234,7 @@ class SettingsKeeper:
                 if str(file) not in kept:
                     file.unlink()
         except OSError as error:
-            log.warning("%s: old URLs of channels stay: %s", self._urls, error.strerror)
+            log.warning("%s: cannot delete old channel URLs: %s", self._urls, error.strerror)
 
     # --- thresholds ----------------------------------------------------------------------------------------------
 
@@ -246,18 +247,18 @@ class SettingsKeeper:
             return
         given = threshold.limits
         words = ", ".join(f"{key} {value:g}" for key, value in given.items())
-        what = f"thresholds of {covered(threshold)} set: {words}"
+        what = f"thresholds for {covered(threshold)} set: {words}"
         await self._change(set_threshold(threshold), what, threshold.target or "fleet", who)
 
     async def remove_threshold(self, scope: str, target: str, *, who: str) -> None:
         self._must_be_ours(scope, target)
-        what = f"thresholds of {f'{scope} {target}' if target else 'the fleet'} removed"
+        what = f"thresholds for {f'{scope} {target}' if target else 'the fleet'} removed"
         await self._change(remove_threshold(scope, target), what, target or "fleet", who)
 
     def _must_be_ours(self, scope: str, target: str) -> None:
         if self.is_filed_for(scope, target):
             of = f"{scope} {target}" if target else "the fleet"
-            raise Refused(f"the settings file has thresholds of {of}: change them there")
+            raise Refused(f"the thresholds for {of} are in the settings file: change them there")
 
     # --- maintenance windows: those of the controller that leads, wherever it dies ----------------------------------
 
@@ -272,14 +273,14 @@ class SettingsKeeper:
             return
         try:
             await self._change(
-                of_another(orders), f"maintenance windows of {controller} taken over", "fleet", controller
+                of_another(orders), f"maintenance windows adopted from {controller}", "fleet", controller
             )
         except Unsaved as error:
             log.error("%s", error)
 
     def _must_lead(self) -> None:
         if why := self._standing():
-            raise Refused(f"this controller does not lead ({why}): ask the one that does")
+            raise Refused(f"this controller is not the leader ({why}): use the leading controller")
 
     def windows(self) -> tuple[WindowView, ...]:
         """Those of the file first."""
@@ -290,7 +291,7 @@ class SettingsKeeper:
 
     async def add_window(self, window: Window, *, who: str) -> WindowView:
         self._must_lead()
-        words = f"maintenance window {window.at} UTC of {covered(window)} added: {window.reason}"
+        words = f"maintenance window {window.at} UTC for {covered(window)} added: {window.reason}"
         await self._change(add_window(window, self.filed), words, window.target or "fleet", who)
         made = {each: number for number, each in self._versions.now.windows.items()}
         return _shown(window, made[window], self._clock())
@@ -299,7 +300,7 @@ class SettingsKeeper:
         """Raises KeyError for one that was not made here."""
         self._must_lead()
         window = self._versions.now.windows[window_id]
-        words = f"maintenance window {window.at} UTC of {covered(window)} removed"
+        words = f"maintenance window {window.at} UTC for {covered(window)} removed"
         await self._change(remove_window(window_id), words, window.target or "fleet", who)
 
 

@@ -14,7 +14,7 @@ def unmatched(config: Config, sites: Mapping[str, str]) -> list[str]:
     known = {"node": set(sites), "site": set(map(name_key, sites.values()))}
     last = {scope_of(each): each for each in config.thresholds}
     overridden = [
-        f'thresholds: {each.scope} "{each.target}" is there twice, and only the last counts; merge them'
+        f'thresholds: {each.scope} "{each.target}" is listed twice, and only the last entry applies; merge them'
         for each in config.thresholds
         if each is not last[scope_of(each)]
     ]

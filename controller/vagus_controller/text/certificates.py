@@ -9,7 +9,7 @@ from vagus_controller.core.detect.facts.certificates import Expiring, Stage
 from vagus_controller.durations import seconds
 from vagus_controller.text.phrases import count
 
-VALID: Final = "no certificate of the MQTT connections expires soon"
+VALID: Final = "no MQTT certificate expires soon"
 
 _DAY_S: Final = 86_400.0
 # (service, role) → name and remedy
@@ -32,7 +32,7 @@ _CERTIFICATES: Final = {
     ),
     ("etcd", "ca"): (
         "etcd's CA certificate on {node} ({where})",
-        "renew etcd's CA certificate, then restart etcd and vagus-agent on one member after the other",
+        "renew etcd's CA certificate, then restart etcd and vagus-agent one member at a time",
     ),
     ("etcd", "client"): (
         "the etcd client certificate of {node} ({where})",
@@ -47,9 +47,9 @@ def describe(found: Expiring) -> str:
         case Stage.EXPIRING:
             return f"{name} expires in {_days(found.left_s)}"
         case Stage.EXPIRED:
-            return f"{name} has expired, {_days(-found.left_s)} ago"
+            return f"{name} expired {_days(-found.left_s)} ago"
         case Stage.WRONG_CLOCK:
-            return f"{name} has expired by that node's clock, {_days(-found.left_s)} ago: the clock is probably wrong"
+            return f"{name} expired {_days(-found.left_s)} ago according to that node's clock, which is probably wrong"
 
 
 def brief(found: Expiring) -> str:
@@ -57,7 +57,9 @@ def brief(found: Expiring) -> str:
     name, _ = _texts(found)
     if found.stage is Stage.EXPIRING:
         return f"{name} expires within {count(math.ceil(found.left_s / _DAY_S), 'day')}"
-    return f"{name} has expired" + (" by a clock that is probably wrong" if found.stage is Stage.WRONG_CLOCK else "")
+    return f"{name} has expired" + (
+        " according to a clock that is probably wrong" if found.stage is Stage.WRONG_CLOCK else ""
+    )
 
 
 def remedy(found: Expiring) -> str:

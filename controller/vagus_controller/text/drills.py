@@ -25,22 +25,22 @@ from vagus_controller.records import Refused
 from vagus_controller.text import guards, link, pauses, plans, policy
 from vagus_controller.text.phrases import some
 
-DUE: Final = "it is due"
+DUE: Final = "scheduled"
 WAY_BACK: Final = "back from a drill"
-NEW_TERM: Final = "the controller's lead began anew"
-ORPHANED: Final = "its controller stopped during it: back on primary"
-CONTROLLER_ENDED: Final = "stopped: its controller ended"
+NEW_TERM: Final = "the controller started a new leadership term"
+ORPHANED: Final = "the controller stopped during the drill: back on primary"
+CONTROLLER_ENDED: Final = "aborted: the controller stopped"
 
 
 def describe(facts: NoDrill | Unfit) -> str:
     """What stands in the way, and what to do."""
     match facts:
         case OtherDrill(number, what):
-            return f"drill {number} is under way ({what}): ask again when it is over, see `vagusctl drills`"
+            return f"drill {number} is running ({what}): try again when it has finished; see `vagusctl drills`"
         case PlanSummary():
-            return f"a plan is under way ({plans.describe(facts)}): ask again when it has ended, see `vagusctl plans`"
+            return f"a plan is running ({plans.describe(facts)}): try again when it has finished; see `vagusctl plans`"
         case Blind(controller):
-            return f"{guards.BLIND} ({controller.reason}): wait until that is back"
+            return f"{guards.BLIND} ({controller.reason}): wait until contact is restored"
         case WeakQuorum(quorum):
             return f"etcd quorum is {quorum.state} ({quorum.reason}): fix that first, see `vagusctl why quorum`"
         case Pause():
@@ -51,13 +51,13 @@ def describe(facts: NoDrill | Unfit) -> str:
             return f"{'; '.join(some(ailing, 3))}: fix that first, see `vagusctl incidents`"
         case OnBackup(pairs):
             names = ", ".join(some(["--".join(pair) for pair in pairs], 3))
-            return f"on backup already: {names}: fail them back first, see `vagusctl status`"
+            return f"already on backup: {names}: fail them back first, see `vagusctl status`"
         case OnePath():
-            return "there is no second path that both ends name"
+            return "no second path is configured at both ends"
         case Guard():
             return guards.describe(facts)
         case Unproven(path, standby):
-            advice = "only a proven standby is drilled" if standby else "fix that first"
+            advice = "only a proven standby can be drilled" if standby else "fix that first"
             return f"{policy.limitation(path)}: {advice}, see `vagusctl why {'--'.join(path.link.pair)}`"
         case Judgement():
             return link.first_sign(facts)
@@ -65,13 +65,13 @@ def describe(facts: NoDrill | Unfit) -> str:
 
 def refused(facts: NoDrill | dict[Pair, Unfit]) -> str:
     if not isinstance(facts, dict):
-        return f"no drill now: {describe(facts)}"
+        return f"cannot start a drill: {describe(facts)}"
     lines = [f"{'--'.join(pair)}: {describe(each)}" for pair, each in facts.items()]
-    return f"no drill now: {'; '.join(some(lines, 3)) or 'there is no pair'}"
+    return f"cannot start a drill: {'; '.join(some(lines, 3)) or 'there is no pair'}"
 
 
 def skipped(refusal: Refused) -> str:
-    return f"the drill that is due is skipped: {refusal}"
+    return f"scheduled drill skipped: {refusal}"
 
 
 def series(pairs: int, reason: str) -> str:

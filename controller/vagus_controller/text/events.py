@@ -9,7 +9,7 @@ from vagus_controller.core.moves.assignments import Term
 from vagus_protocol.codec import Rejected
 from vagus_protocol.messages import ControllerPresence, Event, Observed
 
-STOPS: Final = "this controller stops"
+STOPS: Final = "controller stopping"
 
 
 def broker(reason: str, *, connected: bool) -> str:
@@ -17,11 +17,11 @@ def broker(reason: str, *, connected: bool) -> str:
 
 
 def slept(for_s: float) -> str:
-    return f"stood still for {for_s:.0f} s (stopped, or starved): it waits for new reports before it decides"
+    return f"stalled for {for_s:.0f} s (suspended, or short of CPU): waiting for new reports before making decisions"
 
 
 def leadership(change: Change) -> str:
-    return (f"leads under epoch {change.epoch}" if change.leads else "stands by") + f": {change.reason}"
+    return (f"is the leader in epoch {change.epoch}" if change.leads else "is on standby") + f": {change.reason}"
 
 
 def of_agent(event: Event) -> str:
@@ -33,28 +33,28 @@ def refused(observed: Observed) -> str:
 
 
 def went_back(had: Term, has: Term) -> str:
-    lost = "lost" if has == (0, 0) else "older than what it had accepted, as from an old disk image"
+    lost = "lost" if has == (0, 0) else "older than its last accepted state, as after restoring an old disk image"
     return (
-        f"its state on disk is {lost}: it went back from epoch {had[0]} generation {had[1]} to epoch {has[0]} "
-        f"generation {has[1]}, and gets the newest again"
+        f"its saved state is {lost}: it went back from epoch {had[0]} generation {had[1]} to epoch {has[0]} "
+        f"generation {has[1]}; resending the latest assignments"
     )
 
 
 def unsigned_card(node: str, card: Rejected) -> str:
-    return f"a card of {node} that it did not sign: {card.reason}"
+    return f"a card for {node} has an invalid signature: {card.reason}"
 
 
 def unsigned_desired(node: str, desired: Rejected) -> str:
-    return f"a desired for {node} that no controller of this fleet signed: {desired.reason}"
+    return f"assignments for {node} were not signed by a controller of this fleet: {desired.reason}"
 
 
 def same_name(other: ControllerPresence) -> str:
     return (
-        f"another controller calls itself {other.controller} too: give each its own `name` "
-        f"(its session is {other.session})"
+        f"another controller is also named {other.controller}: give each a unique `name` (its session is "
+        f"{other.session})"
     )
 
 
 def rejected(who: str, what: str, message: object) -> str:
-    why = message.reason if isinstance(message, Rejected) else "it names another sender than its topic"
-    return f"{what} from {who} was not taken: {why}"
+    why = message.reason if isinstance(message, Rejected) else "its sender does not match its topic"
+    return f"{what} from {who} was rejected: {why}"

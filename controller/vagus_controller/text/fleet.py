@@ -23,7 +23,7 @@ from vagus_controller.text.liveness import duplicates
 from vagus_controller.text.phrases import count
 
 _ARRIVALS: Final = {
-    Arrival.JOINED: "{} reports for the first time",
+    Arrival.JOINED: "{} reported for the first time",
     Arrival.REFUSED: "refused: {} is not in this controller's `nodes`; add it there, or stop its agent",
     Arrival.RESTARTED: "the agent restarted",
 }
@@ -32,7 +32,7 @@ _FLAWS: Final = {
     Flaw.NO_ADDRESS: "{!r} is not an IP address",
     Flaw.SCOPED: "{!r} names an interface, which means nothing on another node",
     Flaw.UNREACHABLE: "other nodes cannot reach {}",
-    Flaw.NO_ENDPOINT: "expected HOST:PORT with a port from 1 to 65535, and an IPv6 address in [ ]",
+    Flaw.NO_ENDPOINT: "expected HOST:PORT with a port from 1 to 65535, and an IPv6 address in brackets",
     Flaw.NO_HOST_NAME: "{!r} is not a host name",
     Flaw.BAD_KEY: "its WireGuard key on path {} is not 32 bytes in base64",
 }
@@ -41,24 +41,24 @@ _FLAWS: Final = {
 def describe(subject: str, news: News) -> str:
     match news:
         case Session(connected, reason):
-            what = "connected to the broker" if connected else "the controller's broker session is gone"
+            what = "connected to the broker" if connected else "the controller lost its broker session"
             return f"{what}: {reason}"
         case Gap(before, after):
-            return f"{count(after - before - 1, 'report')} lost on the way (sequence {before} to {after})"
+            return f"{count(after - before - 1, 'report')} lost in transit (sequence {before} to {after})"
         case Dropped(events):
-            return f"the agent dropped {events} events from its full backlog"
+            return f"the agent dropped {events} events because its backlog was full"
         case Offline(reason):
-            return f"offline: {reason or 'said goodbye'}"
+            return f"offline: {reason or 'clean shutdown'}"
         case Reboot(clean):
             return "the machine rebooted" if clean else "the machine rebooted unexpectedly"
         case TwoAgents(sessions, two_machines):
             which = f"sessions {' and '.join(sessions)}; {duplicates(two_machines)}"
-            return f"two agents report as {subject} ({which}): give one of them another name"
+            return f"two agents report as {subject} ({which}): rename one of them"
     return _ARRIVALS[news].format(subject)
 
 
 def woke(slept_s: float) -> str:
-    return f"after standing still for {slept_s:.0f} s"
+    return f"after stalling for {slept_s:.0f} s"
 
 
 def invalid(error: Invalid) -> str:

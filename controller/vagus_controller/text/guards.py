@@ -21,8 +21,8 @@ APPROVAL: Final = {
 }
 _NOTHING_FOUND: Final = {
     Name.OPT_OUT: "both nodes allow automatic moves",
-    Name.PAUSE: "none covers either node",
-    Name.WINDOW: "none covers either node now",
+    Name.PAUSE: "no pause covers either node",
+    Name.WINDOW: "no open window covers either node",
     Name.PLAN: "none",
 }
 
@@ -37,24 +37,24 @@ def describe(guard: Guard) -> str:
         case OptOut() if blocks:
             return f"{brief(guard)} (automatic = false in its agent.toml)"
         case OptOut():
-            return f"{brief(guard)}, but an agent made this one alone, and that is failed back"
+            return f"{brief(guard)}, but this fails back a move that an agent made on its own"
         case Pause():
             return pauses.describe(facts)
         case Window():
             return maintenance(facts)
         case ClockNotSet():
-            return "the clock is not set, so no window is honoured"
+            return "the clock is not set, so maintenance windows are ignored"
         case Moves(made, most, window_s):
             within = f"automatic moves in {seconds(window_s)}"
-            return f"{made} {within}, the limit: look first" if blocks else f"{made} of {most} {within}"
+            return f"{made} {within}, which is the limit: investigate first" if blocks else f"{made} of {most} {within}"
         case Share(degraded, most, pairs):
-            limit = f"more than {most}: that looks like one cause, look first" if blocks else f"of {most} at most"
-            return f"{degraded} of {pairs} pairs moved, or would, for poor quality alone, {limit}"
+            limit = f"more than {most}: this suggests a common cause, investigate first" if blocks else f"limit {most}"
+            return f"{degraded} of {pairs} pairs moved or would move for poor quality alone, {limit}"
         case Flapping():
             return _flapping(facts, blocks)
         case PlanSummary() | CoolDown():
             plan = plans.describe(facts)
-            return f"waits for the plan under way: {plan}" if blocks else f"{plan}, and this is urgent"
+            return f"waiting for the running plan: {plan}" if blocks else f"{plan}, and this is urgent"
 
 
 def brief(guard: Guard) -> str:
@@ -69,7 +69,7 @@ def brief(guard: Guard) -> str:
         case Share():
             return "too many pairs are degraded at once"
         case Flapping(flaps):
-            return f"damped for {seconds(flaps.left_s)} more: its paths flap"
+            return f"damped for another {seconds(flaps.left_s)}: its paths are flapping"
     return describe(guard)
 
 
@@ -77,9 +77,13 @@ def _flapping(facts: Flapping, blocks: bool) -> str:
     penalty, left_s, settings = facts.flaps
     if penalty is None:
         return "no penalty"
-    figures = f"a penalty of {penalty:.0f} for moves and failures of primary"
+    figures = f"penalty {penalty:.0f} from moves and primary failures"
     if not left_s:
         return f"{figures}, damped above {settings.suppress:.0f}"
-    damped = f"damped: {figures}; it moves again in {seconds(left_s)}, below {settings.reuse:.0f}"
-    exempt = "no pair stays on a dead path" if facts.urgent else "no member stays on an impaired path without quorum"
+    damped = f"damped: {figures}; it can move again in {seconds(left_s)}, once below {settings.reuse:.0f}"
+    exempt = (
+        "damping never keeps a pair on a dead path"
+        if facts.urgent
+        else "damping never keeps an etcd member on an impaired path while quorum is lost"
+    )
     return damped if blocks else f"{damped}; but {exempt}"

@@ -36,7 +36,7 @@ _LINK_WORDS: Final = {
     "degraded": "is degraded",
     "relayed": "is relayed",
     "riding-backup": "runs over the backup network",
-    "overloaded": "is slow, since one end is overloaded",
+    "overloaded": "is slow because one end is overloaded",
     "reordering": "reorders packets",
     "slow": "is slower than usual",
     "one-way-loss": "loses packets one way",
@@ -169,7 +169,7 @@ def name(cause: Cause, state: str, many: int, first: Trouble | None) -> str:
     if cause.kind == "load":
         if cause.scope == "node":
             return f"load spike on {cause.target}"
-        where = f"at site {cause.target}" if cause.scope == "site" else "all over the fleet"
+        where = f"at site {cause.target}" if cause.scope == "site" else "across the fleet"
         return f"load spikes {where}" + (f", on {count(many, 'node')}" if many else "")
     if cause.kind == "machine" and cause.scope == "fleet":
         return f"controller {first.key[1] if first is not None else ''} cannot save its history"
@@ -349,19 +349,19 @@ def doubts(fleet: Fleet, cause: Cause, troubles: list[Trouble], is_cause: Callab
     ):
         found.append(_which_end(fleet, cause))
     elif cause.kind == "link" and cause.scope in ("sites", "apart"):
-        found.append("what fails between them: no node lost all of its links. Capture the tunnels' packets there")
+        found.append("what is failing between them: no node lost all of its links. Capture the tunnel traffic there")
     elif cause.kind == "liveness" and first.state == "node down":
         what = "they have" if cause.scope == "site" else "it has"
         found.append(
-            f"whether {what} no power, no network, or a frozen system: no path answers. Check the console, or the boot "
-            "ID after the return"
+            f"whether {what} no power, no network, or a frozen system: no path responds. Check the console, or the "
+            "boot ID after recovery"
         )
     elif cause.kind == "controller":
         found.append("whether the nodes or this controller lost the network. Compare with another controller")
     elif isinstance(first.facts, LoadFacts) and first.facts.kinds == ("cpu",):
-        found.append(f"which process it is. Add those that matter to `report.processes` of {first.key[1]}")
+        found.append(f"which process is responsible. Add the likely ones to `report.processes` on {first.key[1]}")
     elif isinstance(first.facts, QuorumFacts) and first.facts.unexplained:
-        found.append("why the leader changes: links, disks and load of its members are fine. Check etcd's log")
+        found.append("why the leader keeps changing: the members' links, disks and load are fine. Check etcd's log")
     elif isinstance(first.facts, QuorumFacts):
         found += _why_missing(first.facts)
     others = {
@@ -370,7 +370,7 @@ def doubts(fleet: Fleet, cause: Cause, troubles: list[Trouble], is_cause: Callab
     for each in others.values():
         if cause.kind in ("load", "link") and abs(each.began - first.began) < _SAME_MOMENT_S:
             found.append(
-                f"whether {each.key[0]} or {cause.kind} was first: both began within {_SAME_MOMENT_S:.0f} s. Compare "
+                f"whether {each.key[0]} or {cause.kind} came first: both began within {_SAME_MOMENT_S:.0f} s. Compare "
                 "the machines' logs"
             )
     return tuple(each for each in found if each)
@@ -382,9 +382,11 @@ def _which_end(fleet: Fleet, cause: Cause) -> str:
     well = {node: _works(fleet, node, path, pair) for node in pair}
     known = [node for node in pair if well[node] is not None]
     if len(known) == 2 and all(well[node] for node in pair):
-        return f"what fails between them: both reach other nodes over {path}. Capture the tunnel's packets at both ends"
+        return (
+            f"what is failing between them: both reach other nodes over {path}. Capture the tunnel traffic at both ends"
+        )
     if not known:
-        return f"which end fails: neither has another node to reach over {path}. Capture packets at both ends"
+        return f"which end is failing: neither has another peer on {path}. Capture packets at both ends"
     return ""
 
 
@@ -392,11 +394,12 @@ def _why_missing(facts: QuorumFacts) -> list[str]:
     """Of members that are missing, and nothing else is wrong with their nodes."""
     found = [f"why etcd on {each} stopped. Check its log there" for each in facts.stopped]
     found += [
-        f"whether etcd on {each} is frozen, waits for its disk or gets no CPU. Check it there" for each in facts.stuck
+        f"whether etcd on {each} is frozen, waiting for its disk or short of CPU. Check that node"
+        for each in facts.stuck
     ]
     if facts.unheard:
         who = ", ".join(facts.unheard)
-        found.append(f"how etcd on {who} is, since no agent reports it. Run `etcdctl endpoint status` there")
+        found.append(f"the state of etcd on {who}, because no agent reports it. Run `etcdctl endpoint status` there")
     return found
 
 

@@ -13,14 +13,14 @@ PLAN_TOO_LARGE: Final = "it had too many pairs to hand over"
 
 _GROUNDS: Final = {
     Why.STARTING: "starting",
-    Why.OTHER_LEADS: "{who} leads under epoch {theirs}",
-    Why.OUTRANKED: "{who} leads under epoch {theirs}, this one had {ours}",
-    Why.FENCED: "agents follow epoch {theirs}, this one had {ours}",
-    Why.VACANT: "no other controller leads",
-    Why.LEADER_SILENT: "{who} led under epoch {theirs}, and does not answer",
-    Why.COLLISION: "{who} took the lead under epoch {theirs} too",
-    Why.ORPHANED_EPOCH: "agents had accepted epoch {theirs}, and no controller leads under it",
-    Why.SHARED_EPOCH: "{who} follows another decision under epoch {theirs}",
+    Why.OTHER_LEADS: "{who} is the leader in epoch {theirs}",
+    Why.OUTRANKED: "{who} is the leader in epoch {theirs}; this controller had epoch {ours}",
+    Why.FENCED: "agents follow epoch {theirs}; this controller had epoch {ours}",
+    Why.VACANT: "there is no other leader",
+    Why.LEADER_SILENT: "{who} was the leader in epoch {theirs}, and is not responding",
+    Why.COLLISION: "{who} also became leader in epoch {theirs}",
+    Why.ORPHANED_EPOCH: "agents had accepted epoch {theirs}, which has no leader",
+    Why.SHARED_EPOCH: "{who} follows a different decision in epoch {theirs}",
 }
 
 
@@ -29,27 +29,29 @@ def describe(grounds: Grounds) -> str:
 
 
 def wrong_author(author: str, topic_owner: str) -> str:
-    return f"Orders: said by {author}, not by {topic_owner}"
+    return f"Orders: issued by {author}, not by {topic_owner}"
 
 
 def unsigned_orders(controller: str, reason: str) -> str:
-    return f"orders of {controller} that no controller of this fleet signed: {reason}"
+    return f"orders from {controller} were not signed by a controller of this fleet: {reason}"
 
 
 def outdated(author: str, epoch: int) -> str:
-    return f"{author} said so in epoch {epoch}, and nodes were told under newer orders since"
+    return f"{author} set it in epoch {epoch}, and nodes have received newer orders since"
 
 
 def pause_kept(pause: Pause, now: float) -> str:
-    return f"still stands: {pause.reason or 'no reason given'}, for {seconds(pause.until - now)} more"
+    return f"still active: {pause.reason or 'no reason given'}, for another {seconds(pause.until - now)}"
 
 
 def pause_overruled(pause: Pause, leader: str, *, same_name: bool) -> str:
-    return f"{_pause(pause)} holds no more: {'another ' if same_name else ''}{leader}, which leads, has none such"
+    return (
+        f"{_pause(pause)} no longer applies: the leader, {'another ' if same_name else ''}{leader}, has no such pause"
+    )
 
 
 def pause_outdated(pause: Pause, author: str, epoch: int) -> str:
-    return f"{_pause(pause)} is not taken over: {outdated(author, epoch)}"
+    return f"{_pause(pause)} was not adopted: {outdated(author, epoch)}"
 
 
 def _pause(pause: Pause) -> str:

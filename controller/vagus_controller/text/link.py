@@ -25,27 +25,27 @@ from vagus_protocol.messages import Link, LinkState, Relay
 from vagus_protocol.usability import Usability
 
 _THROUGH: Final = {Relay.DERP: "through a DERP relay", Relay.PEER_RELAY: "through a peer relay"}
-_RIDING: Final = {Relay.RIDING_BACKUP: "riding the backup network, so it is not independent of it"}
+_RIDING: Final = {Relay.RIDING_BACKUP: "over the backup network, so the two paths are not independent"}
 _WITNESS: Final = {
     Witness.AGREES: "{other} agrees",
-    Witness.AGREES_BY_PROBE: "{node} hears the same from {other}",
+    Witness.AGREES_BY_PROBE: "{node} has the same report from {other}",
     Witness.SILENT: "{other} is silent",
     Witness.NEVER_ANSWERED: "{other} never had a reply",
-    Witness.AWAITED: "waiting for {other}'s word",
-    Witness.NO_REPLY_SINCE: "{other} had no reply since",
+    Witness.AWAITED: "waiting for {other} to confirm",
+    Witness.NO_REPLY_SINCE: "{other} has had no reply since",
     Witness.SUSPECTS: "{other} suspects it",
     Witness.SEES_LOSS: "{other} sees it {state}{because}",
-    Witness.GETS_REPLIES: "{other} sees it {state}: {node}'s probes or their replies get lost, {other}'s do not; "
-    "look for a filter on one side",
+    Witness.GETS_REPLIES: "{other} sees it {state}: {node}'s probes or their replies are lost, "
+    "but {other}'s are not; look for a packet filter on one side",
 }
 _LACK: Final = {
     Lack.NEVER_REPORTED: "{node} never reported",
     Lack.OFFLINE: "{node} is offline",
     Lack.NO_LINK: "{node} reports no link to {peer} over {path}",
-    Lack.SILENT: "{node} is silent for {age}",
+    Lack.SILENT: "{node} has been silent for {age}",
     Lack.NOT_UP: "{node} sees {path} {state}",
     Lack.NO_REPLY: "{node} never had a reply from {peer} over {path}",
-    Lack.OLD_REPLY: "{node} had its last reply over {path} {age} ago, wanted within {limit}",
+    Lack.OLD_REPLY: "{node} had its last reply over {path} {age} ago (limit {limit})",
 }
 # After the path's name.
 FAILURE: Final = {
@@ -98,7 +98,7 @@ def failure(link: Judgement) -> tuple[str, ...]:
     reports = {node: f"{node}: {seen.link.reason}" for node, _, seen in _heard(link)}
     if witness is Witness.AGREES:
         return "is down at both ends", *reports.values()
-    where = "at both ends" if witness is Witness.AGREES_BY_PROBE else f"as {link.pair[end]} sees it"
+    where = "at both ends" if witness is Witness.AGREES_BY_PROBE else f"according to {link.pair[end]}"
     return f"is down {where}", reports[link.pair[end]], _witness(link, link.outage)
 
 
@@ -116,13 +116,13 @@ def impairments(figures: Figures, kinds: Iterable[Impairment]) -> str:
     """To follow the path's name."""
     if (now := figures.reading) is None:
         return "has not been measured"
-    trip = f"takes {ms(now.rtt_s)} for a round trip"
+    trip = f"has a round trip of {ms(now.rtt_s)}"
     words = {
         Impairment.LOSS: f"loses {now.loss_60s:.1%} in 60 s",
         Impairment.SLOW: f"{trip}, usually {ms(now.baseline_s or 0.0)}",
-        Impairment.JITTER: f"jitters by {ms(now.jitter_s)}",
+        Impairment.JITTER: f"has {ms(now.jitter_s)} of jitter",
         Impairment.RELAYED: "is relayed",
-        Impairment.ETCD_TIMERS: f"{trip} between etcd members, whose timers bear {ms(figures.etcd_limit_s or 0.0)}",
+        Impairment.ETCD_TIMERS: f"{trip} between etcd members, whose timers tolerate {ms(figures.etcd_limit_s or 0.0)}",
     }
     return " and ".join(words[kind] for kind in kinds)
 
@@ -152,10 +152,10 @@ def _outage(link: Judgement, outage: Outage) -> tuple[str, str]:
         return f"{loss}; {reason}", loss
     if both and link.figures.hearing_end is not None:
         hearing, deaf = _names(link, link.figures.hearing_end)
-        more = f"{hearing} hears {deaf}, {deaf} hears nothing: nothing gets from {hearing} to {deaf}"
+        more = f"{hearing} receives from {deaf}, but {deaf} receives nothing: packets from {hearing} to {deaf} are lost"
     elif both and link.condition is Condition.DIRECT_BUT_DEAD:
         node, peer = next((node, peer) for node, peer, seen in _heard(link) if seen.link.relay is Relay.DIRECT)
-        more = f"direct but dead: {node}'s Tailscale calls {peer} direct, and no packet of ours passes"
+        more = f"direct but dead: Tailscale on {node} reports {peer} as direct, but no probe gets through"
     else:
         return reason, f"{node} sees it down{_because(seen.link)}"
     return f"{reason}; {more}", more
@@ -183,7 +183,7 @@ def _answering(link: Judgement) -> tuple[str, str]:
             heard = [node for node, _, _ in _heard(link)]
             return "both ends see it up" if len(heard) == 2 else f"{heard[0]} sees it up", ""
         case Condition.SLOW:
-            return f"{slow}, though nothing is lost: another route, or a queue that fills", slow
+            return f"{slow}, with no loss: the route changed, or a queue is filling up", slow
         case Condition.RELAYED if relay and link.severity is Severity.OK:
             causes = [f"it works {_THROUGH[relay]}"]
         case Condition.RELAYED | Condition.RIDING_BACKUP:
@@ -192,14 +192,14 @@ def _answering(link: Judgement) -> tuple[str, str]:
                 f"{a} reaches {b} {how[seen.link.relay]}" for a, b, seen in _heard(link) if seen.link.relay in how
             ]
         case Condition.OVERLOADED if busy := link.overload:
-            late = "" if busy.lag_s is None else f", its agent is {busy.lag_s:.1f} s late"
-            load = f"its own report says load {busy.load:.0f} on {busy.cores} cores{late}"
-            causes = [f"{busy.node} is slow to answer, since it is overloaded: {load}"]
+            late = "" if busy.lag_s is None else f", and its agent lags by {busy.lag_s:.1f} s"
+            load = f"it reports load {busy.load:.0f} on {busy.cores} cores{late}"
+            causes = [f"{busy.node} responds slowly because it is overloaded: {load}"]
         case Condition.ONE_WAY_LOSS:
             causes = [_one_way_loss(link)]
         case Condition.REORDERING if disorder := figures.reordering:
             source, target = _names(link, disorder.source)
-            causes = [f"{disorder.share:.0%} of what {source} sends arrives at {target} after what was sent later"]
+            causes = [f"{disorder.share:.0%} of packets from {source} to {target} arrive out of order"]
         case Condition.OVER_THRESHOLD if figures.excess:
             loss, rtt_s = figures.excess
             above = [f"{loss[0]:.1%} lost in 60 s (threshold {loss[1]:.1%})"] if loss else []
@@ -220,14 +220,14 @@ def _defect(link: Judgement, defect: Defect) -> tuple[str, str]:
             for a, b, end in _heard(link)
             if end.link.blocked_ports
         )
-        brief = f"a firewall lets no new connection through {ports}"
+        brief = f"a firewall blocks new connections {ports}"
         return f"probes pass, but {brief}", brief
     lasted = seconds((seen.link.large_lost_s or 0.0) + link.at - seen.at)
     return (
-        f"packets as large as traffic's do not get from {node} to {peer}, small ones do, for {lasted}: "
-        f"an MTU black hole; lower the MTU of {node}'s interface for {link.path} "
-        "(`mtu` in [paths.tunnel] for vagus' own; 1280 passes where an uplink takes 1400 bytes), or let ICMP pass",
-        "packets as large as traffic's get lost",
+        f"full-size packets from {node} to {peer} are lost while small ones pass, for {lasted}: an MTU black hole; "
+        f"lower the MTU of {node}'s interface for {link.path} (`mtu` in [paths.tunnel] for vagus's own tunnel; 1280 "
+        "fits a 1400-byte uplink), or allow ICMP",
+        "full-size packets are lost",
     )
 
 

@@ -23,19 +23,20 @@ def describe(state: State, detail: Detail, observer: Verdict) -> tuple[str, tupl
     """A node's reason and evidence."""
     match detail:
         case Duplicate(node, two_machines):
-            return f"two agents report as {node}, {duplicates(two_machines)}: give one of them another name", ()
+            return f"two agents report as {node}, {duplicates(two_machines)}: rename one of them", ()
         case Rebooted(away_s):
-            causes = "power, watchdog, or a kernel that stopped"
-            return f"its machine rebooted unexpectedly, and was away for {seconds(away_s)}: {causes}", ()
+            causes = "power loss, watchdog, or kernel crash"
+            return f"the machine rebooted unexpectedly, and was down for {seconds(away_s)}: {causes}", ()
         case Cloned(others):
             return (
-                f"{', '.join(others)} on another machine has the same /etc/machine-id: a cloned SD card; give one of "
-                "them a new one (systemd-machine-id-setup, after removing the file) and new SSH host keys"
+                f"{', '.join(others)} on another machine has the same /etc/machine-id, probably from a cloned SD "
+                "card; give one of them a new ID (remove the file, then run systemd-machine-id-setup) and new SSH "
+                "host keys"
             ), ()
         case Overdue():
             views = [f"{each.name}: {'; '.join(map(_sighting, each.paths))}" for each in detail.witnesses]
             return _overdue(state, detail, observer), some(views)
-    return "its agent was stopped" if state is State.OFFLINE else "reports in time", ()
+    return "its agent was stopped" if state is State.OFFLINE else "reports on time", ()
 
 
 def duplicates(two_machines: bool) -> str:
@@ -60,13 +61,13 @@ def _overdue(state: State, found: Overdue, observer: Verdict) -> str:
         case State.DOWN, _:
             return f"silent, and no peer reaches it on any path: {last}"
         case State.UNKNOWN, _:
-            return f"silent, and {'its peers do not agree' if found.witnesses else 'no fresh peer probes it'}: {last}"
+            return f"silent, and {'its peers disagree' if found.witnesses else 'no reporting peer probes it'}: {last}"
     return last
 
 
 def _sighting(seen: Sighting) -> str:
     answered = "" if seen.answered_s is None else f", answered {seconds(seen.answered_s)} ago"
-    return f"{seen.path} {seen.state.value}{', not asked since' if seen.stale else answered}"
+    return f"{seen.path} {seen.state.value}{', not probed since' if seen.stale else answered}"
 
 
 def describe_observer(found: Observer) -> tuple[str, tuple[str, ...]]:
@@ -78,12 +79,12 @@ def describe_observer(found: Observer) -> tuple[str, tuple[str, ...]]:
         case Contact.DISCONNECTED:
             reason = f"no broker session for {seconds(found.lasted_s)}: {cause}"
         case Contact.SETTLING:
-            reason = f"listens for {seconds(found.lasted_s)} ({cause}); the nodes' reports are on their way"
+            reason = f"listening for {seconds(found.lasted_s)} ({cause}); waiting for the nodes' reports"
         case Contact.MASS_SILENCE:
-            cause = cause or "more likely our own uplink than all of them"
-            reason = f"{len(found.silent)} of {found.total} nodes fell silent at once: {cause}"
+            cause = cause or "this controller's uplink is the likely cause"
+            reason = f"{len(found.silent)} of {found.total} nodes went silent at once: {cause}"
         case Contact.CONNECTED:
-            reason = "connected to the broker, and nodes report"
+            reason = "connected to the broker and receiving reports"
     return reason, some([f"silent: {name}" for name in found.silent])
 
 

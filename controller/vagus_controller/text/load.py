@@ -10,15 +10,15 @@ from vagus_controller.durations import duration, seconds
 from vagus_controller.text.phrases import some
 from vagus_protocol.messages import Link, Relay, System
 
-UNKNOWN: Final = {"stopped": "its agent was stopped", "no-figures": "reports carry no system figures"}
+UNKNOWN: Final = {"stopped": "its agent was stopped", "no-figures": "its reports contain no system metrics"}
 
 
 def normal(level: float, usual: float) -> str:
-    return f"{level:.1f} tasks a core, usual {usual:.1f}"
+    return f"{level:.1f} tasks per core, usually {usual:.1f}"
 
 
 def spike(level: float, usual: float, cores: int, lasted_s: float, found: Iterable[Finding]) -> str:
-    load = f"load {level * cores:.1f} on {cores} cores ({level:.1f} a core, usual {usual:.1f})"
+    load = f"load {level * cores:.1f} on {cores} cores ({level:.1f} per core, usually {usual:.1f})"
     return f"{load} for {seconds(lasted_s)}: {'; '.join(map(describe, found))}"
 
 
@@ -30,23 +30,23 @@ def describe(found: Finding) -> str:
         case "throttled":
             return "the CPU is throttled" + ("" if value is None else f" at {value:.0f} °C")
         case "memory":
-            return "memory pressure" + ("" if value is None else f", {value:.0%} of it is left")
+            return "memory pressure" + ("" if value is None else f", {value:.0%} available")
         case "io":
             return f"I/O{_disk(found)}"
         case "blocked":
-            what = "a network file system or a driver that does not answer"
-            return f"I/O that no disk here explains: {value:.0f} tasks are blocked ({what})"
+            what = "an unresponsive network file system or driver"
+            return f"I/O that no local disk explains: {value:.0f} tasks are blocked ({what})"
         case "steal":
             return f"the host takes {value:.0%} of the CPU (steal)"
         case "retransmits":
-            return f"TCP sends {value:.0f} segments a second again" + (f", {_link(found.link)}" if found.link else "")
+            return f"TCP retransmits {value:.0f} segments per second" + (f", {_link(found.link)}" if found.link else "")
         case "process":
             if not found.cores:
-                return f"CPU, at first by {' and '.join(found.takers)}"
+                return f"CPU, initially from {' and '.join(found.takers)}"
             shares = zip(found.takers, found.cores, strict=True)
-            return "CPU, " + ", ".join(f"{name} takes {cores:.1f} cores" for name, cores in shares)
+            return "CPU, " + ", ".join(f"{name} uses {cores:.1f} cores" for name, cores in shares)
         case "cpu":
-            return "CPU, by processes that are not watched" if value else "CPU"
+            return "CPU, from unmonitored processes" if value else "CPU"
 
 
 def evidence(system: System, impaired: Iterable[Link]) -> tuple[str, ...]:
@@ -66,7 +66,7 @@ def _disk(found: Finding) -> str:
     if disk is None or not disk.busy:
         return ""
     latency = "" if disk.await_s is None else f", a request takes {duration(disk.await_s)}"
-    return f", {disk.device} is {disk.busy:.0%} busy{' and finishes nothing' if found.stuck else latency}"
+    return f", {disk.device} is {disk.busy:.0%} busy{' and completes no requests' if found.stuck else latency}"
 
 
 def _link(link: Link) -> str:

@@ -21,7 +21,7 @@ _DISK: Final = {
     "EDQUOT": ("its quota is used up", "free some space there"),
     "EIO": ("its disk reports errors", "check dmesg there, and replace the disk"),
     "EACCES": ("the agent has no permission", "make the agent's user the owner of the directory"),
-    "hangs": ("its disk does not answer", "check dmesg there, and the disk's cable or server"),
+    "hangs": ("its disk is not responding", "check dmesg there, and the disk's cable or server"),
 }
 
 
@@ -35,12 +35,12 @@ def _problem(problem: Problem) -> str:
             cause, remedy = _DISK.get(problem.cause, (problem.cause, "see the agent's log"))
             return f"{problem.what} cannot be written: {cause}; {remedy}"
         case Unread():
-            return f"{problem.what} does not answer: check dmesg there, and the device's cable or server"
+            return f"{problem.what} is not responding: check dmesg there, and the device's cable or server"
         case Undervoltage():
-            return "too little voltage: replace the power supply or its cable"
+            return "under-voltage: replace the power supply or its cable"
         case Throttled(celsius):
             heat = f" ({celsius:.0f} °C)" if celsius else ""
-            return f"heat slows down its CPU{heat}: improve its cooling"
+            return f"the CPU is thermally throttled{heat}: improve its cooling"
         case Hot(celsius, threshold):
             return f"{celsius:.0f} °C (threshold {threshold:.0f} °C): improve its cooling"
         case High(sensor, value, threshold):
@@ -50,7 +50,7 @@ def _problem(problem: Problem) -> str:
             return f"{mount} is {used:.0%} full (threshold {threshold:.0%}): free some space there"
         case Stalled(peers, longest_s, wifi):
             names = ", ".join(some(list(peers), 3))
-            held = f"packets to {names} are held for up to {seconds(longest_s)} on all paths, and not lost"
+            held = f"packets to {names} are delayed by up to {seconds(longest_s)} on all paths, without loss"
             if wifi:
-                return f"{held}: its Wi-Fi; use a cable, or try iw dev {wifi} set power_save off"
-            return f"{held}: look for Wi-Fi, or an upload that fills the line, at either end"
+                return f"{held}: Wi-Fi is the likely cause; use a cable, or try iw dev {wifi} set power_save off"
+            return f"{held}: check both ends for Wi-Fi, or for an upload that saturates the uplink"

@@ -48,7 +48,8 @@ def describe(
             "vagus": view.did or "no automatic action",
             "To do": remedy(view),
             "Why": view.why,
-            "Note": "if this spike recurs, you are notified only if it does harm or lasts far longer" * view.harmless,
+            "Note": "if this spike recurs, you are notified only if it has an impact or lasts much longer"
+            * view.harmless,
         }
     lines = [f"{label}: {part}" for label, part in parts.items() if part]
     if what != "over":
@@ -63,7 +64,7 @@ def summary(incidents: Sequence[IncidentReport], url: str) -> tuple[str, str]:
     lines = [
         "A notification may have been lost: the leading controller changed, or this channel's queue was full.",
         *some([f"Incident {each.id}: {each.title}" for each in incidents]),
-        f"Everything {'else ' * bool(incidents)}that was reported earlier is over.",
+        f"Everything {'else ' * bool(incidents)}that was reported earlier is resolved.",
         *[url] * bool(url),
     ]
     return f"summary: {count(len(incidents), 'open incident')}", "\n".join(lines)
@@ -86,7 +87,7 @@ def impact(view: IncidentReport) -> str:
     """What does not work now, the worst first."""
     bad = list(view.faults.values())
     if not bad:
-        return "over by now"
+        return "already resolved"
     found = []
     if view.quorum_lost:
         found.append("etcd accepts no writes")
@@ -114,17 +115,17 @@ def impact(view: IncidentReport) -> str:
     if view.cause.kind == "link":
         useless = any(each.grade != "impaired" for each in links)
         if useless and not any(each.in_use and each.state != "riding-backup" for each in links):
-            return "no traffic is lost, but a path to fail over to is missing"
+            return "no traffic is lost, but there is no path to fail over to"
         unproven = any(each.in_use and each.state == "unproven" for each in links)
         return "traffic uses a path that is not proven" if unproven else "connections may be slow"
     if any(each.kind == "certificate" for each in bad):
         return "no new connection can be made with an expired certificate"
     if silent := _subjects(bad, "liveness", "unknown"):
-        return f"the state of {some_of(silent)} is not known"
+        return f"the state of {some_of(silent)} is unknown"
     if _subjects(bad, "quorum", "unknown"):
         return "etcd may accept no writes"
     if _subjects(bad, "quorum", "healthy"):
-        return "etcd has a problem that does not end by itself"
+        return "etcd has a problem that will not clear by itself"
     return {
         "load": "services there may be slow",
         "quorum": "etcd works, but may not survive another failure",

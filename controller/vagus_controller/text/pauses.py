@@ -10,8 +10,8 @@ from vagus_controller.records import SHORTEST_PAUSE_S
 if TYPE_CHECKING:
     from vagus_controller.core.failover.pauses import Pause
 
-BAD_DURATION: Final = f"a pause lasts {SHORTEST_PAUSE_S:.0f} s to 30 days"
-OVER: Final = "the pause is over"
+BAD_DURATION: Final = f"a pause must last between {SHORTEST_PAUSE_S:.0f} s and 30 days"
+OVER: Final = "the pause expired"
 
 
 def covers(pause: Pause) -> str:
@@ -27,7 +27,7 @@ def begun(pause: Pause, for_s: float) -> str:
 
 
 def ended(pause: Pause) -> str:
-    return f"ends the pause of {pause.who} ({pause.reason})"
+    return f"ends the pause set by {pause.who} ({pause.reason})"
 
 
 def stops_drill(pause: Pause) -> str:
@@ -36,25 +36,25 @@ def stops_drill(pause: Pause) -> str:
 
 def stops_plan(pause: Pause, *, inherited: bool = False) -> str:
     if inherited:
-        return f"{describe(pause)}: ask for the rest again when that is over"
-    return f"{stops_drill(pause)}: ask for the rest again when it shall go on"
+        return f"{describe(pause)}: request the remaining moves again after the pause"
+    return f"{stops_drill(pause)}: request the remaining moves again when you are ready"
 
 
 def bad_scope(scope: str, target: str) -> str:
     match scope:
         case "fleet":
-            return f"a pause of the fleet covers everything: leave {target!r} out, or pause that site or node"
+            return f"a fleet pause takes no target: omit {target!r}, or pause that site or node"
         case "site" | "node":
-            return f"which {scope}? A pause of a {scope} needs its name"
-    return f"{scope!r} is no scope; a pause covers the fleet, a site or a node"
+            return f"specify the name of the {scope} to pause"
+    return f"{scope!r} is not a valid scope: use fleet, site or node"
 
 
 def covered_already(known: Pause, now: float) -> str:
     return (
-        f"pause {known.id} by {known.who} covers {covers(known)} for {seconds(known.until - now)} already: "
-        "end that one first, if it shall be shorter"
+        f"pause {known.id} by {known.who} already covers {covers(known)} for {seconds(known.until - now)}: to shorten "
+        "it, end that pause first"
     )
 
 
 def too_many(most: int) -> str:
-    return f"{most} pauses stand already: end some, or pause their site or the fleet instead"
+    return f"limit of {most} pauses reached: end some, or pause a whole site or the fleet instead"

@@ -13,19 +13,19 @@ from vagus_controller.text.phrases import some
 from vagus_protocol.messages import PlanOrder
 
 ON_TRIAL: Final = "on trial at both ends"
-MOVED_OTHERWISE: Final = "it was moved otherwise"
+MOVED_OTHERWISE: Final = "another move superseded it"
 WAS_A_DRILL: Final = "it was a drill"
 _GONE: Final = {
-    Gone.PAIR: "is not known here",
-    Gone.PATH: "has no {path} any more",
-    Gone.MOVED: "is moved otherwise",
+    Gone.PAIR: "is unknown",
+    Gone.PATH: "no longer has {path}",
+    Gone.MOVED: "was moved by another decision",
     Gone.ON_TRIAL: "is on trial for {path}",
 }
 
 
 def describe(plan: PlanSummary | CoolDown) -> str:
     if isinstance(plan, CoolDown):
-        return f"the last was stopped {plan.stopped}; the next begins in {seconds(plan.left_s)}"
+        return f"the last one was stopped {plan.stopped}; the next starts in {seconds(plan.left_s)}"
     whom = "--".join(plan.pair) if plan.pairs == 1 else f"{plan.pairs} pairs"
     return f"{' and '.join(sorted(plan.kinds))} of {whom} to {' or '.join(sorted(plan.paths))}"
 
@@ -36,10 +36,12 @@ def outcome(step: Decision, facts: Outcome | None) -> str:
         case Verified(nodes, after_s):
             after = f"after {after_s * 1000:.0f} ms"
             if silent := [node for node in step.pair if node not in nodes]:
-                return f"done at {nodes[0]} {after}; {silent[0]} is silent, and gets the decision when it is back"
+                return (
+                    f"done at {nodes[0]} {after}; {silent[0]} is silent, and will get the decision when it reconnects"
+                )
             return f"done at both ends {after}"
         case Tolerated(failure, after_s):
-            return f"confirmed after {after_s * 1000:.0f} ms, since {step.was} is dead: {outcome(step, failure)}"
+            return f"confirmed after {after_s * 1000:.0f} ms because {step.was} is dead: {outcome(step, failure)}"
         case Failed(answers, lasted_s):
             return "; ".join(_answer(each, step.path, lasted_s) for each in answers)
         case Unreachable():
@@ -52,8 +54,8 @@ def _answer(answer: Answer, path: str, lasted_s: float) -> str:
     node, state, reason, checks = answer
     return {
         "": f"{node} has not answered for {lasted_s:.0f} s",
-        "applied": f"{node}: it has applied it, and its agent does not verify: is it older?",
-        "verified": f"{node}: {', '.join(checks)} failed over {path}, and did not before",
+        "applied": f"{node}: applied but not verified: is its agent an older version?",
+        "verified": f"{node}: {', '.join(checks)} failed over {path}, but passed before the move",
         "reverted": f"{node}: rolled back by its agent: {reason}",
         "refused": f"{node}: refused it: {reason}",
     }.get(state, f"{node}: {reason or state}")
@@ -64,11 +66,11 @@ def along_with(step: Decision, failure: Outcome) -> str:
 
 
 def no_way_back(step: Decision, cancelled: str = "") -> str:
-    return f"confirmed, since {step.was} is dead" + (f" ({cancelled})" if cancelled else "")
+    return f"confirmed because {step.was} is dead" + (f" ({cancelled})" if cancelled else "")
 
 
 def now_by(step: Decision) -> str:
-    return f"now by {step.path}: "
+    return f"now via {step.path}: "
 
 
 def rolled_back(step: Decision, reason: str) -> str:
@@ -76,7 +78,7 @@ def rolled_back(step: Decision, reason: str) -> str:
 
 
 def not_begun(step: Decision, reason: str) -> str:
-    return f"the {step.kind} to {step.path} is not begun: {reason}"
+    return f"the {step.kind} to {step.path} was not started: {reason}"
 
 
 def stopped(when: Literal["before", "in"], stage: int, reason: str, pair: Pair | None = None) -> str:
@@ -92,26 +94,26 @@ def trial_left(reason: str) -> str:
 
 
 def plan_left(reason: str) -> str:
-    return f"since {reason}: the next leader continues it"
+    return f"because {reason}: the next leader continues it"
 
 
 def trial_resumed(intent: Intent) -> str:
-    return f"the trial that was under way goes on: {intent.reason}"
+    return f"resuming the interrupted trial: {intent.reason}"
 
 
 def plan_resumed(order: PlanOrder, moved: int, gone: Sequence[LeftOut]) -> str:
     before = f"{moved} of {order.count} pairs moved before"
-    return f"{order.reason} (goes on after its controller ended; {before}{_left_out(gone)})"
+    return f"{order.reason} (resumed after the controller stopped; {before}{_left_out(gone)})"
 
 
 def nothing_left(gone: Sequence[LeftOut]) -> str:
-    return f"nothing is left to do{_left_out(gone)}"
+    return f"nothing left to do{_left_out(gone)}"
 
 
 def given_up(moved: int, pairs: int, reason: str) -> str:
-    return f"stopped, since its controller ended: {reason}; {moved} of {pairs} pairs moved"
+    return f"aborted because the controller stopped: {reason}; {moved} of {pairs} pairs moved"
 
 
 def _left_out(gone: Sequence[LeftOut]) -> str:
     lines = [f"{'--'.join(pair)} {_GONE[why].format(path=path)}" for pair, why, path in gone]
-    return f"; left out: {'; '.join(some(lines, 3))}" if lines else ""
+    return f"; skipped: {'; '.join(some(lines, 3))}" if lines else ""

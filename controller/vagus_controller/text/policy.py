@@ -19,7 +19,7 @@ def unproven(candidate: Candidate) -> str:
     """Empty for one that is proven."""
     if candidate.backs_off and (trial := candidate.trial) is not None:
         ago, left = seconds(trial.ago_s), seconds(trial.retry_s)
-        return f"it failed its trial {ago} ago: {trial.reason}; tried again in {left}"
+        return f"it failed its trial {ago} ago: {trial.reason}; retrying in {left}"
     return link.unproven(candidate.link)
 
 
@@ -31,7 +31,7 @@ def _trouble(here: Judgement, without_quorum: NoQuorum | None) -> tuple[str, ...
     if without_quorum is None:
         return link.failure(here)
     quorum, lasted_s = without_quorum
-    return f"is {here.condition} and etcd has no quorum for {lasted_s:.1f} s", link.describe(here)[0], quorum.reason
+    return f"is {here.condition} and etcd has had no quorum for {lasted_s:.1f} s", link.describe(here)[0], quorum.reason
 
 
 def escape(here: Judgement, target: Judgement, without_quorum: NoQuorum | None) -> Move:
@@ -53,16 +53,16 @@ def stuck(here: Judgement, others: Iterable[Candidate], without_quorum: NoQuorum
 def relief(here: Judgement, troubles: Iterable[Impairment], target: Judgement) -> Move:
     trouble = link.impairments(here.figures, troubles)
     evidence = tuple(f"{each.path}: {link.reading(each.figures.reading)}" for each in (here, target))
-    return f"{here.path} {trouble}; {target.path} is proven and has been better by the margin", evidence
+    return f"{here.path} {trouble}; {target.path} is proven and has been clearly better", evidence
 
 
 def failback(path: str, good_s: float, comes_before: str) -> str:
-    nearer = f", and comes before {comes_before}" if comes_before else ""
+    nearer = f", and is preferred to {comes_before}" if comes_before else ""
     return f"{path} has been proven from both ends for {seconds(good_s)}{nearer}"
 
 
 def adopted(node: str, peer: str, path: str, left: Judgement) -> Move:
-    reason = f"{node} moved {peer} to {path} by itself: taken over"
+    reason = f"{node} moved {peer} to {path} on its own: adopted"
     if not left.unusable:
         return reason, ()
     failure = link.failure(left)
@@ -71,19 +71,19 @@ def adopted(node: str, peer: str, path: str, left: Judgement) -> Move:
 
 def reverted(node: str, peer: str, taken: Candidate, assigned: Judgement) -> str:
     path = taken.link.path
-    why = "policy is to revert" if taken.proven else f"{path} is not proven ({unproven(taken)})"
-    return f"{node} moved {peer} to {path} by itself: sent back to {assigned.path}, {why}"
+    why = "the policy is to revert" if taken.proven else f"{path} is not proven ({unproven(taken)})"
+    return f"{node} moved {peer} to {path} on its own: reverted to {assigned.path}, {why}"
 
 
 def stranded(node: str, peer: str, taken: Candidate) -> Hold:
     return (
-        f"{node} moved {peer} to {taken.link.path} by itself, and neither path is proven: {unproven(taken)}",
-        "an agent moved it alone and neither path is proven",
+        f"{node} moved {peer} to {taken.link.path} on its own, and neither path is proven: {unproven(taken)}",
+        "an agent moved it on its own, and neither path is proven",
     )
 
 
 def found(node: str, path: str, *, alone: bool) -> str:
-    return f"{node} uses {path} {'by itself' if alone else 'already'}: taken over as it stands"
+    return f"{node} uses {path} {'on its own' if alone else 'already'}: adopted as is"
 
 
 def rolled_back(path: str, reason: str) -> str:
@@ -91,9 +91,9 @@ def rolled_back(path: str, reason: str) -> str:
 
 
 def recommended(wish: Decision) -> Hold:
-    return f"recommends {wish.kind} to {wish.path}: {wish.reason}", "waits for an operator's approval"
+    return f"recommends {wish.kind} to {wish.path}: {wish.reason}", "waiting for an operator's approval"
 
 
 def blocked(wish: Decision, guard: Guard) -> Hold:
-    reason = f"{wish.kind} to {wish.path} blocked: {guards.describe(guard)}; it is wanted since {wish.reason}"
+    reason = f"{wish.kind} to {wish.path} blocked: {guards.describe(guard)}; needed because {wish.reason}"
     return reason, guards.brief(guard)

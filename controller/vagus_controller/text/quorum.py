@@ -37,14 +37,14 @@ from vagus_controller.text.phrases import ms, some
 
 _STATUS: Final = {
     Status.NEW_LEADER: "answers, and its leader has just changed",
-    Status.NO_LEADER: "answers, but knows no leader",
+    Status.NO_LEADER: "answers, but has no leader",
     Status.NO_LEADER_NO_READS: "no leader, and reads fail: {error}",
     Status.READS_FAIL: "reads fail: {error}",
     Status.UNTRIED: "answers, but no read was tried yet",
     Status.GONE: "does not answer: {reason}",
     Status.VACANT: "does not answer: {reason}",
-    Status.UNASKED: "cannot be asked: {reason}",
-    Status.STALE: "its last answer is {age} old",
+    Status.UNASKED: "cannot be queried: {reason}",
+    Status.STALE: "its last response is {age} old",
     Status.OTHER_MEMBER: "its node runs another member",
     Status.NODE_DOWN: "its agent is silent and no peer reaches the node",
     Status.NO_AGENT: "no agent of this fleet reports it",
@@ -55,8 +55,8 @@ _STATUS: Final = {
 }
 _WHY_MISSING: Final[dict[Status | Absence, str]] = {
     "stopped": "not running",
-    "stuck": "frozen, starved, or unable to join",
-    Status.STALE: "frozen, or its agent is",
+    "stuck": "frozen, short of CPU, or unable to join",
+    Status.STALE: "frozen, or its agent is frozen",
     Status.OTHER_MEMBER: "runs another member",
     Status.NODE_DOWN: "missing",
 }
@@ -66,14 +66,14 @@ _ALARMS: Final = {
         " (its disk quota is full: writes are refused)",
         "writes are refused; compact, defragment, then `etcdctl alarm disarm`",
     ),
-    "CORRUPT": (" (its data differ)", "members' data differ; replace the member named"),
+    "CORRUPT": (" (its data is inconsistent)", "the members' data is inconsistent; replace the affected member"),
 }
 _CHANGES: Final = {
     "member": "{name} joined as a member ({member_id})",
     "learner": "{name} joined as a learner ({member_id})",
     "replaced": "{name} was replaced: member {former_id} became {member_id}",
     "removed": "{name} was removed from the cluster (member {member_id})",
-    "promoted": "{name} votes: it was a learner",
+    "promoted": "{name} was promoted from learner to voter",
 }
 _HEALTHY: Final = (Outcome.HEALTHY, Outcome.SINGLE)
 _FAILING: Final = (Outcome.NO_MARGIN, Outcome.LEADERLESS, Outcome.LOST)
@@ -86,9 +86,9 @@ def reason(tally: Tally, voters: Sequence[Voter], causes: Causes, attentions: It
     if missing and tally.outcome in (*_HEALTHY, *_FAILING):
         parts[0] += f" ({'; '.join(some(missing, 4))})"
     elif causes.blamed and (churning or tally.outcome in _FAILING):
-        parts.append(f"{'; '.join(map(_blamed, causes.blamed[:2]))}: more than etcd's timers bear")
+        parts.append(f"{'; '.join(map(_blamed, causes.blamed[:2]))}: more than etcd's timers tolerate")
     elif churning:
-        nothing = "no link, disk or load between its members explains it: etcd's own log would"
+        nothing = "the members' links, disks and load do not explain it: check etcd's log"
         parts.append(next(iter(_machines(causes)), nothing))
     return "; ".join((*parts, *map(describe, attentions)))
 
@@ -97,7 +97,7 @@ def evidence(
     voters: Sequence[Voter], causes: Causes, timers: Timers, notes: Iterable[Note], attentions: Iterable[Attention]
 ) -> tuple[str, ...]:
     limits = (
-        f"etcd's heartbeat of {ms(timers.heartbeat_s)} and election timeout of {ms(timers.election_s)} bear "
+        f"etcd's heartbeat of {ms(timers.heartbeat_s)} and election timeout of {ms(timers.election_s)} tolerate "
         f"{ms(timers.round_trip_s)} and {LOSS:.0%}"
     )
     lines = [f"{voter.name}: {_status(voter)}" for voter in voters]
@@ -132,8 +132,8 @@ def describe(note: Note) -> str:
             return f"alarm {name}{_alarm(name)[0]}"
         case Stranger(node, cluster):
             if cluster is None:
-                return f"{node}: its etcd is not a member of this cluster, and does not count"
-            return f"{node}: its etcd is of another cluster ({cluster}), with data of its own"
+                return f"{node}: its etcd is not a member of this cluster, and is ignored"
+            return f"{node}: its etcd belongs to another cluster ({cluster}), with separate data"
         case Split(term, leader, names):
             return (
                 f"split view: {', '.join(names)} {'follows' if len(names) == 1 else 'follow'} {leader} at term {term}"
@@ -141,7 +141,7 @@ def describe(note: Note) -> str:
         case Unmoved(addresses, _):
             return f"{attention_brief(note)} ({', '.join(some(list(addresses), 3))})"
         case Unnamed(node, where, address):
-            return f"the certificate of {node} at {where} does not name the service address {address}"
+            return f"the certificate of {node} at {where} does not include the service address {address}"
         case Expiring():
             return certificates.describe(note)
         case Impaired(subject, node, link, relayed):
@@ -159,14 +159,13 @@ def remedy(found: Attention | None) -> str:
         case Alarm(name):
             return _alarm(name)[1]
         case Stranger():
-            return "remove the data of the wrong one, and let it join the other"
+            return "delete the data of the wrong cluster, and rejoin its members to the right one"
         case Unmoved():
             return (
-                "make these the service addresses, or let one member after the other join again with its "
-                "service address"
+                "use these as the service addresses, or rejoin the members one at a time with their service addresses"
             )
         case Unnamed(node, _, address):
-            return f"{node}: issue it with {address} among its subject alternative names"
+            return f"{node}: reissue it with {address} as a subject alternative name"
         case Expiring():
             return certificates.remedy(found)
     return ""
@@ -182,7 +181,7 @@ def _alarm(name: str) -> tuple[str, str]:
 
 def _headline(tally: Tally, voters: Sequence[Voter]) -> str:
     total, readers, trouble = len(voters), _names(voters, "reads"), _trouble(voters)
-    read, tail = f"{len(readers)} of {total} members read", f"; {trouble}" if trouble else ""
+    read, tail = f"{len(readers)} of {total} members serve reads", f"; {trouble}" if trouble else ""
     leader, churn = tally.leader or "unknown", tally.churn
     match tally.outcome:
         case Outcome.NO_ETCD:
@@ -190,22 +189,25 @@ def _headline(tally: Tally, voters: Sequence[Voter]) -> str:
         case Outcome.HEALTHY:
             return f"{read}, {tally.margin} more may fail, leader {leader}{tail}"
         case Outcome.SINGLE:
-            return f"the only member reads, and one member tolerates no failure{tail}"
+            return f"the only member serves reads, but a single member tolerates no failure{tail}"
         case Outcome.NO_MARGIN:
             return f"{read}: one more failure loses quorum{tail}"
         case Outcome.LEADERLESS:
-            return f"no leader for {seconds(tally.leaderless_s)}: an election, or quorum is going: {trouble}"
+            return (
+                f"no leader for {seconds(tally.leaderless_s)}: an election is running, or quorum is being lost: "
+                f"{trouble}"
+            )
         case Outcome.CHURNING:
             every = seconds((churn[-1] - churn[0]) / (len(churn) - 1))
             return f"{len(churn)} leader changes in 5 min (one every {every}), now {leader}{tail}"
         case Outcome.LOST:
-            return f"no member of {total} can read, {total // 2 + 1} must agree: {trouble}"
+            return f"none of {total} members serves reads, and {total // 2 + 1} must agree: {trouble}"
         case Outcome.NONE_HEARD:
-            return f"no member of {total} is heard: {trouble}"
+            return f"none of {total} members is reporting: {trouble}"
         case Outcome.FEW_HEARD:
-            return f"only {total - len(_names(voters, 'unheard'))} of {total} members are heard: {trouble}"
+            return f"only {total - len(_names(voters, 'unheard'))} of {total} members are reporting: {trouble}"
         case Outcome.FEW_READ:
-            return f"a read works through {', '.join(readers)}, but most members are unheard{tail}"
+            return f"reads work through {', '.join(readers)}, but most members are not reporting{tail}"
         case Outcome.MARGIN_UNKNOWN:
             return f"{read}; {'; '.join(_excuses(voters))}"
 
@@ -259,11 +261,11 @@ def _machines(causes: Causes) -> list[str]:
 def _starved(found: Starved) -> str:
     match found.by:
         case "disk":
-            return f"{found.node}: its disk {found.device} takes {ms(found.value)} for a request"
+            return f"{found.node}: its disk {found.device} takes {ms(found.value)} per request"
         case "pressure":
-            return f"{found.node}: everything on it waits for its disk, {found.value:.0%} of the time"
+            return f"{found.node}: all tasks wait for the disk {found.value:.0%} of the time"
         case "cpu":
-            return f"{found.node}: {found.value:.0f} tasks wait for each core"
+            return f"{found.node}: {found.value:.0f} tasks are waiting per core"
 
 
 def _why_missing(found: Missing) -> str:
@@ -273,6 +275,6 @@ def _why_missing(found: Missing) -> str:
 
 def _reach(found: Missing) -> str:
     if found.reached:
-        lost = f", not by {' nor by '.join(found.unreached)}" if found.unreached else ""
-        return f"peers reach its node by {' and '.join(found.reached)}{lost}"
-    return f"no peer reaches its node by {' or by '.join(found.unreached)}" if found.unreached else ""
+        lost = f", but not via {' or '.join(found.unreached)}" if found.unreached else ""
+        return f"peers reach its node via {' and '.join(found.reached)}{lost}"
+    return f"no peer reaches its node via {' or '.join(found.unreached)}" if found.unreached else ""

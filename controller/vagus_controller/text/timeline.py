@@ -14,15 +14,15 @@ NOT_REPORTED: Final = "not reported again since the restart"
 _ENDINGS: Final = {
     Ending.DRILL_PASSED: "it passed its drill",
     Ending.UNSTUCK: "it can fail over, or no longer needs to",
-    Ending.UNCONFIGURED: "not configured any more",
+    Ending.UNCONFIGURED: "no longer configured",
 }
 _EVENTS: Final = {
     Event.GREW: "reopened: a new or worse problem was found",
-    Event.RETURNED: "again, {duration} after it was over",
-    Event.OVER: "over: healthy for {duration}",
-    Event.EXPLAINED: "the cause is known now; it was: {detail}",
-    Event.MERGED: "incident {who} is part of it: {detail}",
-    Event.RELEASED: "outlasted the cause, and now tracked separately: {detail}",
+    Event.RETURNED: "recurred {duration} after it cleared",
+    Event.OVER: "resolved: healthy for {duration}",
+    Event.EXPLAINED: "cause identified; previously: {detail}",
+    Event.MERGED: "merged incident {who} into this one: {detail}",
+    Event.RELEASED: "outlasted its cause, now tracked separately: {detail}",
     Event.ACKNOWLEDGED: "acknowledged by {who}",
     Event.RESOLVED: "resolved by {who}: {detail}",
 }
@@ -62,4 +62,4 @@ def response(did: Response) -> str:
 
 def not_open(incident: int, state: str, merged_into: int | None) -> str:
     into = f" into incident {merged_into}" if merged_into is not None else ""
-    return f"incident {incident} is {state}{into}: nothing is left to do about it"
+    return f"incident {incident} is {state}{into}: no further action is possible"

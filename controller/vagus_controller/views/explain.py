@@ -41,7 +41,7 @@ def explain(failover: Failover, fleet: Fleet, situation: Situation, pair: Pair, 
     for path in paths:
         checks += _path(failover, fleet, situation, paths[path], intent, now)
     if len(paths) < 2:
-        checks.append(_info("next move", "there is no other path that both ends name"))
+        checks.append(_info("next move", "no other path is configured at both ends"))
         return tuple(checks)
     return (*checks, *_wish(failover, fleet, situation, pair, intent, now))
 
@@ -64,7 +64,7 @@ def _path(
     yield _check(f"{path} alive", "; ".join(failure(link)) if link.unusable else "", "not down at both ends")
     if trial is not None:
         times = "its last trial" if trial.failures == 1 else f"its last {trial.failures} trials"
-        when = f"tried again in {seconds(trial.retry_s)}" if trial.retry_s else "it may be tried again"
+        when = f"retrying in {seconds(trial.retry_s)}" if trial.retry_s else "it can be retried"
         yield _info(f"{path} trials", f"failed {times}, {seconds(trial.ago_s)} ago: {trial.reason}; {when}")
     quality = failover.quality
     if quality.mode(situation.members.issuperset(pair)) == "off":
@@ -74,11 +74,11 @@ def _path(
         yield _info(f"{path} quality", figures)
         return
     wrong = impairments(link.figures, quality.unease(pair, path))
-    passed = f"{wrong}, not for long enough to count; {figures}" if wrong else figures
+    passed = f"{wrong}, but not for long enough to act; {figures}" if wrong else figures
     yield _check(f"{path} quality", f"{wrong}; {figures}" if quality.troubles(pair, path) else "", passed)
     if path != intent.path and quality.unease(pair, intent.path):
         block = _not_better(failover, link, failover.links.judge(fleet, pair, intent.path, now))
-        yield _check(f"{path} better", block, f"than {intent.path}, by the margin and for long enough")
+        yield _check(f"{path} better", block, f"than {intent.path}, by the required margin and for long enough")
 
 
 def _not_better(failover: Failover, link: Judgement, here: Judgement) -> str:
@@ -96,7 +96,7 @@ def _not_better(failover: Failover, link: Judgement, here: Judgement) -> str:
 def _failback(failover: Failover, paths: Paths, here: Judgement, intent: Intent) -> Iterator[str]:
     """How far the pair is on its way to the first path, or to the next best."""
     if intent.origin == "operator" and intent.path != next(iter(paths)):
-        yield f"an operator switched it to {intent.path}: fail it back by hand"
+        yield f"an operator switched it to {intent.path}: fail it back manually"
     for path in preferred(list(paths), intent):
         home = paths[path]
         match failover.failback_blocker(home, here):
@@ -110,7 +110,9 @@ def _failback(failover: Failover, paths: Paths, here: Judgement, intent: Intent)
             case None:
                 good_s = failover.good_for_s(here.pair, path, here.at) or 0.0
                 hold_s, usual = failover.damping.hold_s(here.pair), failover.settings.failback_hold_s
-                longer = f", more than {seconds(usual)} since the last failback did not last" if hold_s > usual else ""
+                longer = (
+                    f", more than {seconds(usual)} because the last failback did not hold" if hold_s > usual else ""
+                )
                 yield f"{path} has been good for {seconds(good_s)} of {seconds(hold_s)}{longer}"
                 return
         yield f"{path} is not good enough to fail back to: {why}"
@@ -128,14 +130,14 @@ def _wish(
     if failback:
         yield _info("failback", failback)
     if wish is None:
-        yield _info("next move", f"none, it stays on {intent.path}; what would block one that is not urgent:")
+        yield _info("next move", f"none, it stays on {intent.path}; these would block a non-urgent move:")
     elif wish.kind == "hold":
         yield _check("next move", wish.reason, "")
     else:
         urgent = ", urgent" if wish.urgent else ""
         yield _info("next move", f"{wish.kind} to {wish.path}{urgent}: {wish.reason}")
     if pair in situation.planned and (wish is None or not wish.urgent):
-        yield _info("plan", "it waits in a later stage of the plan under way")
+        yield _info("plan", "it is queued in a later stage of the running plan")
     context = failover.context(fleet, situation, now)
     for guard in guards(context, pair, wish):
         yield _guard(guard)
