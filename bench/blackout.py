@@ -1,4 +1,4 @@
-"""How long a UDP stream (one datagram in 5 ms) is silent when Tailscale dies between two nodes, and at the failback.
+"""How long a UDP stream (one datagram in 5 ms) is silent when Tailscale dies between two nodes.
 
 Five nodes of the reference fleet, with etcd: a1 sends to its neighbour on the LAN, to the VPS, to another home, and to
 one behind carrier-grade NAT. Each pair is cut by itself, silently and behind tailscaled, so that DERP is no way round.
@@ -8,6 +8,7 @@ The yardstick is FRR (BGP, BFD 100 ms × 3) on the same tunnels. The first run b
 from __future__ import annotations
 
 import argparse
+import os
 import random
 import sys
 import time
@@ -55,34 +56,33 @@ _TITLES: Final = {
     "frr-load": "FRR, load 25 on the sender",
 }
 
-# peer → seconds of silence of each cut, and of each failback
-Silences = dict[str, tuple[list[float], list[float]]]
+# peer → seconds of silence of each cut
+Silences = dict[str, list[float]]
 During = Callable[[], AbstractContextManager[object]]
 
 
 def measure(
     lab: Lab, cuts: int, rng: random.Random, home: Callable[[], bool], during: During = nullcontext
 ) -> Silences:
-    found: Silences = {peer: ([], []) for peer in PEERS}
-    with ExitStack() as stack:
-        streams = {peer: stack.enter_context(UdpStream(lab, SENDER, peer)) for peer in PEERS}
-        time.sleep(5.0)
+    """A trickle keeps every pair in use. Four fast streams at once would starve the two cores that all hosts share."""
+    found: Silences = {peer: [] for peer in PEERS}
+    with ExitStack() as trickles:
+        for peer in PEERS:
+            trickles.enter_context(UdpStream(lab, SENDER, peer, interval_s=0.1))
+        time.sleep(8.0)
         for number in range(cuts):
             until(home, _HOME, _SETTLE_S)
-            mended = {}
-            for peer, stream in streams.items():
-                time.sleep(0.3 + 0.25 * rng.random())
-                with during():
-                    cut = lab.cut("overlay", SENDER, peer)
-                    time.sleep(_CUT_S)
-                    found[peer][0].append(stream.gap(cut, cut + _CUT_S - 0.05).seconds)
-                mended[peer] = lab.mend("overlay", SENDER, peer)
-            until(home, _HOME, _SETTLE_S)
-            time.sleep(0.3)
-            for peer, stream in streams.items():
-                found[peer][1].append(stream.gap(mended[peer] + 0.3).seconds)
-            shown = ", ".join(table.milliseconds(out[-1]) for out, _ in found.values())
-            print(f"  cut {number + 1}/{cuts}: {shown}", file=sys.stderr, flush=True)
+            for peer, silences in found.items():
+                with UdpStream(lab, SENDER, peer) as stream:
+                    time.sleep(0.3 + 0.25 * rng.random())
+                    with during():
+                        cut = lab.cut("overlay", SENDER, peer)
+                        time.sleep(_CUT_S)
+                        silences.append(stream.gap(cut).seconds)
+                lab.mend("overlay", SENDER, peer)
+            shown = ", ".join(table.milliseconds(each[-1]) for each in found.values())
+            print(f"  cut {number + 1}/{cuts}: {shown} (load {os.getloadavg()[0]:.1f})", file=sys.stderr, flush=True)
+        until(home, _HOME, _SETTLE_S)
     return found
 
 
@@ -127,9 +127,8 @@ def replace_by_frr(lab: Lab) -> None:
 
 def show(measured: dict[str, Silences]) -> None:
     columns = ["", *(f"{trip} ms" for trip in PEERS.values())]
-    for index, title in enumerate(("silence after a cut", "silence at the failback")):
-        rows = [[_TITLES[row], *(_cell(each[index]) for each in found.values())] for row, found in measured.items()]
-        table.show(f"{title}, by round trip: median (worst)", columns, rows)
+    rows = [[_TITLES[row], *map(_cell, found.values())] for row, found in measured.items()]
+    table.show("silence after a cut, by round trip: median (worst)", columns, rows)
 
 
 def _cell(silences: list[float]) -> str:
