@@ -117,7 +117,7 @@ def test_json_of_history(running: Running, ctl: Command) -> None:
 def test_tables_fit_the_terminal(running: Running, ctl: Command, columns: str) -> None:
     running.operator.view = samples.bad_hour()
     running.event("pi-1", "a long story, " * 20)
-    for command in ("status", "nodes", "links", "quorum", "events"):
+    for command in ("status", "nodes", "links", "quorum", "events", "survival", "kubernetes"):
         lines = ctl(command, COLUMNS=columns).stdout.splitlines()
         assert lines
         assert max(map(len, lines)) <= int(columns), command
@@ -162,7 +162,7 @@ def test_hostile_text_is_text(running: Running, ctl: Command) -> None:
     running.event("pi-1", hostile)
     events = ctl("events").stdout
     assert "[bold]red[/bold]" in events
-    for command in ("status", "nodes", "links", "quorum", "events"):
+    for command in ("status", "nodes", "links", "quorum", "events", "survival", "kubernetes"):
         result = ctl(command)
         assert result.returncode == 0, result.stderr
         assert not set("\x1b\x07\x9b\u202e") & set(result.stdout)

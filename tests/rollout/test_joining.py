@@ -21,7 +21,8 @@ from playwright.sync_api import Page, expect
 import etcd_cluster
 import manual
 from browser.chromium import chromium
-from hosts import Hosts, Place, booted
+from contract.tls_server import issue
+from hosts import BootedHost, Hosts, Place, booted
 from lab.harness.hosts import INTERNET
 from lab.harness.routers import CARRIER_GRADE, RouterSpec
 from patience import PATIENCE_S
@@ -161,6 +162,20 @@ def page(person: Person) -> Iterator[Page]:
         yield page
 
 
+def leave_k3s_files(host: BootedHost) -> None:
+    """What a k3s server leaves on its disk, for root alone."""
+    host.write("/var/lib/rancher/k3s/server/token", "", "0600")
+    folder = "/var/lib/rancher/k3s/agent"
+    issue(host.directory, "server-ca", 1, ca=True)
+    issue(host.directory, "client-kube-proxy", 1, "server-ca")
+    files = {"certificate-authority": "server-ca.crt", "client-certificate": "client-kube-proxy.crt"}
+    files["client-key"] = "client-kube-proxy.key"
+    for name in files.values():
+        host.write(f"{folder}/{name}", (host.directory / name).read_text(), "0600")
+    named = "".join(f"{key}: {folder}/{name}\n" for key, name in files.items())
+    host.write(f"{folder}/kubeproxy.kubeconfig", f"server: https://127.0.0.1:6443\n{named}", "0600")
+
+
 def test_a_controller_is_one_command(person: Person) -> None:
     assert "operator with the password" in person.follow("install.md", "Set up the controller")
     # As after an upgrade.
@@ -170,6 +185,8 @@ def test_a_controller_is_one_command(person: Person) -> None:
 
 def test_three_machines_become_nodes(person: Person, page: Page) -> None:
     """Each by a line of the page alone, and every path proven when it ends."""
+    leave_k3s_files(person.hosts["austin"])
+    person.hosts["berlin"].ssh("mkdir -p /var/lib/rancher/k3s/server")
     for number, name in enumerate(NODES):
         page.get_by_role("button", name="Add node").click()
         dialog = page.get_by_role("dialog")
@@ -186,6 +203,18 @@ def test_three_machines_become_nodes(person: Person, page: Page) -> None:
     assert person.pairs() == dict.fromkeys(("austin--berlin", "austin--tokyo", "berlin--tokyo"), True)
     pairs = json.loads(person.hosts["austin"].ssh("vagusctl links --json").stdout)
     assert transports(pairs)["berlin--tokyo"] == "relayed"
+
+
+def test_the_hardened_agent_gets_k3s_credentials_and_starts_without_them(person: Person) -> None:
+    """No API server runs here: that the agent tries to connect shows that it has loaded them."""
+
+    def errors() -> list[str]:
+        return json.loads(person.hosts["austin"].ssh("vagusctl kubernetes --json").stdout)["errors"]
+
+    person.until(lambda: len(errors()) == 2)
+    austin, berlin = errors()
+    assert "127.0.0.1:6443 cannot be reached" in austin
+    assert "did not exist when the agent started" in berlin
 
 
 def test_traffic_leaves_a_dead_overlay_by_itself_and_the_person_is_notified(person: Person, page: Page) -> None:
