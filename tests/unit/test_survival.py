@@ -164,11 +164,12 @@ def test_pods_can_be_lost_while_their_hosts_survive(risk: str, code: str, left: 
     assert homes.scenario("b").answer == "yes"
 
 
-@pytest.mark.parametrize("state", ["down", "no-route", "unknown"])
-def test_pods_count_only_if_both_ends_have_proven_them(state: str) -> None:
+@pytest.mark.parametrize(("state", "answer"), [("down", "partly"), ("no-route", "partly"), ("unknown", "unknown")])
+def test_pods_count_only_if_both_ends_have_proven_them(state: str, answer: str) -> None:
     homes = Homes()
     homes.pod_states["b1", "a1"] = state
-    assert homes.run().scenario("c").lost_pod_pairs == ("a1--b1",)
+    found = homes.run().scenario("c")
+    assert (found.answer, found.pods.left, found.lost_pod_pairs) == (answer, 5, ("a1--b1",))
 
 
 def test_what_the_fleet_does_not_report_is_missing_and_not_zero() -> None:

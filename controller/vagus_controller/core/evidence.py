@@ -22,6 +22,7 @@ def gather(brain: Brain, now: float, broker: str) -> survival.Evidence:
     fleet = brain.fleet
     context = brain.failover.context(fleet, brain.situation(now), now)
     relaying: dict[str, set[str]] = {name: {path for _, path in brain.links.relayed_by(name)} for name in fleet.nodes}
+    held = {name for name in fleet.nodes if context.settings.mode != "auto" or blocker(context, (name, name))}
     pairs = [pair for pair in fleet.pairs() if all(name in fleet.nodes for name in pair)]
     pods = {name: _pod_links(state) for name, state in fleet.nodes.items()}
     broker_node = _broker_node(fleet)
@@ -33,7 +34,7 @@ def gather(brain: Brain, now: float, broker: str) -> survival.Evidence:
         broker_node = controllers[0]
     return survival.Evidence(
         nodes={name: _node(brain, state, relaying[name], now) for name, state in fleet.nodes.items()},
-        pairs={pair: _connection(brain, context, pair, pods) for pair in pairs},
+        pairs={pair: _connection(brain, pair, pods, held, now) for pair in pairs},
         members=tuple(_members(brain, now)),
         broker=broker_node,
         controllers=tuple(controllers),
@@ -64,8 +65,8 @@ def _node(brain: Brain, state: NodeState, relaying: Collection[str], now: float)
 
 
 def _pod_links(state: NodeState) -> dict[str, list[PodLink]] | None:
-    """By peer; None without a pod network."""
-    if state.report is None or not state.report.pods:
+    """By peer; None without a pod network of a kind that the agent knows."""
+    if state.report is None or all(network.backend == "unknown" for network in state.report.pods):
         return None
     found: dict[str, list[PodLink]] = {}
     for network in state.report.pods:
@@ -74,11 +75,18 @@ def _pod_links(state: NodeState) -> dict[str, list[PodLink]] | None:
     return found
 
 
+def _pod_state(ends: list[list[PodLink]]) -> survival.PodState:
+    states = {link.state for end in ends for link in end}
+    if states & {"down", "no-route"}:
+        return "down"
+    return "up" if states == {"up"} and all(ends) else "unknown"
+
+
 def _connection(
-    brain: Brain, context: Context, pair: Pair, pods: dict[str, dict[str, list[PodLink]] | None]
+    brain: Brain, pair: Pair, pods: dict[str, dict[str, list[PodLink]] | None], held: set[str], now: float
 ) -> survival.Connection:
     fleet = brain.fleet
-    candidates = brain.failover.candidates(fleet, pair, context.now).values()
+    candidates = brain.failover.candidates(fleet, pair, now).values()
     relays = {each.link.path: frozenset(each.link.connection.relays) & fleet.nodes.keys() for each in candidates}
     links = []
     for each in candidates:
@@ -88,12 +96,12 @@ def _connection(
             path=each.link.path, proven=each.proven, unusable=each.link.unusable, relays=frozenset().union(*through)
         )
         links.append(link)
-    ends = [known.get(peer, ()) for name, peer in (pair, pair[::-1]) if (known := pods[name]) is not None]
+    ends = [known.get(peer, []) for name, peer in (pair, pair[::-1]) if (known := pods[name]) is not None]
     return survival.Connection(
         links=tuple(links),
         in_use=brain.failover.intent(fleet, pair).path,
-        held=context.settings.mode != "auto" or blocker(context, pair) is not None,
-        pods=all(end and all(link.state == "up" for link in end) for end in ends) if len(ends) == 2 else None,
+        held=not held.isdisjoint(pair),
+        pods=_pod_state(ends) if len(ends) == 2 else None,
     )
 
 

@@ -17,6 +17,7 @@ from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.core.fleet.pair import ordered
 
 Answer = Literal["yes", "partly", "no", "unknown"]
+PodState = Literal["up", "down", "unknown"]
 
 # When the primary path fails, these risks cut pods off; the last one only resets their connections to other nodes.
 _CUT_PODS: Final = ("pods-not-steered", "pods-not-routed", "vxlan-bound")
@@ -48,13 +49,12 @@ class Link(Struct, frozen=True, kw_only=True):
 
 
 class Connection(Struct, frozen=True, kw_only=True):
-    """A pair. `held`: the controller would not move it. `pods`: whether packets have proven its pod network; None
-    if it has none that its agents know."""
+    """A pair. `held`: the controller would not move it. `pods` None: it has no pod network that its agents know."""
 
     links: tuple[Link, ...]
     in_use: str
     held: bool = False
-    pods: bool | None = None
+    pods: PodState | None = None
 
 
 class Member(Struct, frozen=True, kw_only=True):
@@ -96,6 +96,7 @@ class Cause(StrEnum):
     RELAY = "relay"
     HELD = "held"
     REFLEX_OFF = "reflex-off"
+    PODS_DOWN = "pods-down"
     PODS_UNPROVEN = "pods-unproven"
     PODS_UNPROTECTED = "pods-unprotected"
     NODE_ADDRESS = "node-address"
@@ -145,12 +146,14 @@ class Outcome(Struct, frozen=True, kw_only=True):
     @property
     def answer(self) -> Answer:
         quorum = True if self.quorum is None else self.quorum.kept
-        dark = 0 < self.pairs == len(self.lost) or (self.pod_pairs and not self.pod_pairs_left)
+        # Pods that never answered may only ignore pings.
+        unproven = sum(each.cause is Cause.PODS_UNPROVEN for each in self.pods_lost.values())
+        dark = 0 < self.pairs == len(self.lost) or (self.pod_pairs and not self.pod_pairs_left + unproven)
         if quorum is False or self.api_server_lost or dark or not self.nodes_left:
             return "no"
-        if self.lost or self.pods_lost or self.pods_reset:
+        if self.lost or len(self.pods_lost) > unproven or self.pods_reset:
             return "partly"
-        return "yes" if quorum else "unknown"
+        return "yes" if quorum and not unproven else "unknown"
 
 
 def failures(evidence: Evidence) -> list[Failure]:
@@ -267,7 +270,8 @@ class _After:
             return Loss(Cause.NODE_ADDRESS)
         if risk := next((each for each in _CUT_PODS if self.risks(pair, each)), None):
             return Loss(Cause.PODS_UNPROTECTED, risk)
-        return None if self._evidence.pairs[pair].pods else Loss(Cause.PODS_UNPROVEN)
+        state = self._evidence.pairs[pair].pods
+        return None if state == "up" else Loss(Cause.PODS_DOWN if state == "down" else Cause.PODS_UNPROVEN)
 
     def risks(self, pair: Pair, risk: str) -> bool:
         """Whether an end has that pod risk, and the pair's primary path fails."""

@@ -13,7 +13,7 @@ VERDICT: Final = {"yes": "Survives", "partly": "Partly", "no": "Fails", "unknown
 NO_PAIRS: Final = "Unknown: the fleet needs two nodes that report."
 BLIND: Final = "Unknown: the controller has lost contact with the fleet."
 RECOMMEND: Final = "each move needs approval"
-NO_PODS: Final = "Pods are not counted: no agent has found a flannel pod network."
+NO_PODS: Final = "Pods are not counted: no two agents have found flannel's vxlan or WireGuard, or --vpn-auth."
 NO_ETCD: Final = "Quorum is not counted: no agent monitors an etcd member."
 LABELLED_ETCD: Final = "No agent monitors etcd, so its members are taken from the labels of the Kubernetes Nodes."
 BROKER_OUTSIDE: Final = "The broker and the controller are assumed to survive wherever they run outside the fleet."
@@ -56,7 +56,7 @@ def summary(answer: Answer, subjects: Sequence[str]) -> str:
         "yes": "Yes. The rest of the fleet would keep working after any one of these failures.",
         "partly": f"Partly. Some traffic would stop with the loss of {names}.",
         "no": f"No. The fleet would not survive the loss of {names}.",
-        "unknown": f"Unknown. vagus cannot tell whether quorum would survive the loss of {names}.",
+        "unknown": f"Unknown. vagus cannot tell what would remain after the loss of {names}.",
     }[answer]
 
 
@@ -99,8 +99,9 @@ def loss(found: Loss, pairs: Sequence[Pair], detail: str, node: str) -> Advice:
         case Cause.REFLEX_OFF:
             text = f"{lost}: {found.subject} does not fail over without the controller."
             return Advice(text, f'Set `reflex = "orphaned"` in agent.toml on {found.subject}.')
-        case Cause.PODS_UNPROVEN:
-            text = f"The pod network of {_names(pairs)} is not proven now."
+        case Cause.PODS_DOWN | Cause.PODS_UNPROVEN:
+            state = "is down already" if found.cause is Cause.PODS_DOWN else "has not answered yet"
+            text = f"The pod network of {_names(pairs)} {state}."
             return Advice(text, f"Run `vagus-agent doctor` on {' and '.join(pairs[0])}.")
         case Cause.PODS_UNPROTECTED:
             return Advice(f"{pods}: {_POD_RISKS[found.subject]}.", _DOCTOR.format(node=node))

@@ -8,6 +8,8 @@ import { drawSoon } from './store.js';
 import { Table } from './table.js';
 
 const EVERY_MS = 5000;
+// A large fleet's answer costs the controller more: wait so many times as long as it took.
+const REST = 20;
 
 /** @param {string} id */
 const place = (id) => /** @type {HTMLElement} */ (document.getElementById(id));
@@ -18,10 +20,12 @@ let survival = null;
 let kubernetes = null;
 let trouble = '';
 let loading = false;
+let due = 0;
 
 async function load() {
   if (loading || document.hidden) return;
   loading = true;
+  const began = performance.now();
   try {
     [survival, kubernetes] = await Promise.all([call('GET', '/survival'), call('GET', '/kubernetes')]);
     trouble = '';
@@ -29,6 +33,7 @@ async function load() {
     trouble = /** @type {Error} */ (error).message;
   }
   loading = false;
+  due = began + (trouble ? 0 : Math.min(REST * (performance.now() - began), 60_000));
   drawSoon();
 }
 
@@ -95,6 +100,6 @@ function draw() {
   nodes.show(cluster.nodes);
 }
 
-setInterval(load, EVERY_MS);
+setInterval(() => performance.now() >= due && load(), EVERY_MS);
 document.addEventListener('visibilitychange', load);
 page({ draw, opened: load, title: null });
