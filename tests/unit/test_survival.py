@@ -123,6 +123,11 @@ def test_moves_that_need_approval_do_not_count() -> None:
     assert Homes(mode="recommend").run().scenario("overlay").pairs.left == 0
 
 
+@pytest.mark.parametrize(("most", "left"), [(9, 0), (10, 10)])
+def test_the_limit_of_moves_must_allow_all_pairs_to_move(most: int, left: int) -> None:
+    assert Homes(max_moves=most).run().scenario("overlay").pairs.left == left
+
+
 def test_an_agent_that_loses_its_broker_needs_its_reflex() -> None:
     homes = Homes()
     homes.presences["a2"] = {"reflex": "off"}

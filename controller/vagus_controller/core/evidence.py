@@ -11,7 +11,7 @@ from vagus_controller.core.detect.facts.liveness import State
 from vagus_controller.core.detect.judgement import Condition
 from vagus_controller.core.detect.kubernetes import unprotected
 from vagus_controller.core.detect.members import hosts, is_tailscales
-from vagus_controller.core.failover.guards import Context, Guard, Name, guards
+from vagus_controller.core.failover.guards import holds, most_moves
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.fleet.node import NodeState
 from vagus_protocol.messages import PodLink
@@ -22,7 +22,7 @@ def gather(brain: Brain, now: float, broker: str) -> survival.Evidence:
     fleet = brain.fleet
     context = brain.failover.context(fleet, brain.situation(now), now)
     relaying: dict[str, set[str]] = {name: {path for _, path in brain.links.relayed_by(name)} for name in fleet.nodes}
-    held = {name for name in fleet.nodes if context.settings.mode != "auto" or blocker(context, (name, name))}
+    held = {name for name in fleet.nodes if context.settings.mode != "auto" or holds(context, name)}
     pairs = [pair for pair in fleet.pairs() if all(name in fleet.nodes for name in pair)]
     pods = {name: _pod_links(state) for name, state in fleet.nodes.items()}
     broker_node = _broker_node(fleet)
@@ -38,6 +38,7 @@ def gather(brain: Brain, now: float, broker: str) -> survival.Evidence:
         members=tuple(_members(brain, now)),
         broker=broker_node,
         controllers=tuple(controllers),
+        moves_left=max(most_moves(context) - context.moves, 0),
     )
 
 
@@ -103,11 +104,6 @@ def _connection(
         held=not held.isdisjoint(pair),
         pods=_pod_state(ends) if len(ends) == 2 else None,
     )
-
-
-def blocker(context: Context, pair: Pair) -> Guard | None:
-    """The guard that would keep the pair on a dead path. Flap damping never does."""
-    return next((each for each in guards(context, pair, None) if each.blocks and each.name is not Name.FLAPS), None)
 
 
 def _members(brain: Brain, now: float) -> Iterator[survival.Member]:

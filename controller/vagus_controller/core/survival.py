@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from enum import StrEnum
+from math import inf
 from typing import Final, Literal, NamedTuple
 
 from msgspec import Struct
@@ -67,13 +68,15 @@ class Member(Struct, frozen=True, kw_only=True):
 
 
 class Evidence(Struct, frozen=True, kw_only=True):
-    """`controllers`: the node of each running controller, and `broker` that of the broker; "" outside the fleet."""
+    """`controllers`: the node of each running controller, and `broker` that of the broker; "" outside the fleet.
+    `moves_left`: until the limit of automatic moves."""
 
     nodes: Mapping[str, Node]
     pairs: Mapping[Pair, Connection]
     members: tuple[Member, ...] = ()
     broker: str = ""
     controllers: tuple[str, ...] = ("",)
+    moves_left: float = inf
 
 
 class Failure(NamedTuple):
@@ -95,6 +98,7 @@ class Cause(StrEnum):
     UNPROVEN = "unproven"
     RELAY = "relay"
     HELD = "held"
+    LIMIT = "limit-of-moves"
     REFLEX_OFF = "reflex-off"
     PODS_DOWN = "pods-down"
     PODS_UNPROVEN = "pods-unproven"
@@ -177,6 +181,9 @@ def predict(evidence: Evidence, failure: Failure) -> Outcome:
     after = _After(evidence, failure)
     pairs = {pair: each for pair, each in evidence.pairs.items() if after.down.isdisjoint(pair)}
     lost = {pair: loss for pair in pairs if (loss := after.loss(pair))}
+    if len(after.moves) > evidence.moves_left:
+        # Nobody can tell which of them would move first.
+        lost |= dict.fromkeys(after.moves, Loss(Cause.LIMIT))
     with_pods = [pair for pair, each in pairs.items() if each.pods is not None or after.loses_node_address(pair)]
     connected = [pair for pair in with_pods if pair not in lost]
     pods_lost = {pair: loss for pair in connected if (loss := after.pod_loss(pair))}
@@ -198,11 +205,12 @@ def predict(evidence: Evidence, failure: Failure) -> Outcome:
 
 
 class _After:
-    """The fleet after the failure."""
+    """The fleet after the failure. `loss` collects in `moves` the pairs that only a controller would move."""
 
     def __init__(self, evidence: Evidence, failure: Failure) -> None:
         self._evidence = evidence
         self._failure = failure
+        self.moves: list[Pair] = []
         nodes = evidence.nodes
         self.down = failure.nodes | {name for name, node in nodes.items() if not node.reports}
         self._relays = {name: node.relays for name, node in nodes.items() if node.relays and name not in self.down}
@@ -253,6 +261,8 @@ class _After:
                 return Loss(Cause.HELD)
             if reflex == "off" and len(led) < 2:
                 return Loss(Cause.REFLEX_OFF, name)
+        if any(self._evidence.nodes[name].reflex != "always" for name in led):
+            self.moves.append(pair)
         return None
 
     def loses_standby(self, pair: Pair) -> bool:

@@ -96,6 +96,9 @@ def loss(found: Loss, pairs: Sequence[Pair], detail: str, node: str) -> Advice:
         case Cause.HELD:
             remedy = 'End the pause or window, or allow automatic moves (`mode = "auto"`, `automatic = true`).'
             return Advice(f"{lost}: failover is blocked ({detail}).", remedy)
+        case Cause.LIMIT:
+            text = f"{count(len(pairs), 'pair')} would have to move, more than the limit of automatic moves allows."
+            return Advice(text, "Raise `failover.max_moves` in controller.toml.")
         case Cause.REFLEX_OFF:
             text = f"{lost}: {found.subject} does not fail over without the controller."
             return Advice(text, f'Set `reflex = "orphaned"` in agent.toml on {found.subject}.')

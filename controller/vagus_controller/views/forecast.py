@@ -36,10 +36,10 @@ class Forecast:
         self._monitors_etcd = bool(brain.quorum.findings.voters)
         self._without_agent = [node.name for name, node in brain.cluster.nodes.items() if name not in fleet.nodes]
         self._details: dict[tuple[Pair, Loss], str] = {}
-        context = failover.context(fleet, brain.situation(now), now)
+        situation = brain.situation(now)
         for pair, connection in self._evidence.pairs.items():
             if connection.held:
-                guard = evidence.blocker(context, pair)
+                guard = failover.forbidden(fleet, situation, pair, now)
                 self._details[pair, Loss(Cause.HELD)] = guards.brief(guard) if guard else text.RECOMMEND
             if not all(link.proven for link in connection.links):
                 for path, candidate in failover.candidates(fleet, pair, now).items():
