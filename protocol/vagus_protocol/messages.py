@@ -397,6 +397,8 @@ class PodNetwork(Message, frozen=True, kw_only=True):
     backend: Text
     risks: tuple[Text, ...] = ()
     links: tuple[PodLink, ...] = ()
+    # Subnets that flannel routes to machines that are not peers.
+    other_subnets: tuple[Text, ...] = ()
 
 
 # The most Nodes that a report lists, and how often it repeats a list that has not changed.

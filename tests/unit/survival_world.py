@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from msgspec.structs import replace
+
 from unit import fleet_builders as build
 from unit.brain_world import KEY, Outbox
 from vagus_controller.config import Failover
@@ -36,6 +38,7 @@ class Homes:
         # (node, peer) → the state of its pod link, if that is not up
         self.pod_states: dict[tuple[str, str], str] = {}
         self.pod_risks: dict[str, tuple[str, ...]] = {}
+        self.other_subnets: dict[str, tuple[str, ...]] = {}
         # What a1 reads.
         self.nodes = {name: self.node(name) for name in sites}
         self.error = ""
@@ -84,6 +87,7 @@ class Homes:
             for peer in peers
         )
         risks = self.pod_risks.get(name, ())
+        network = PodNetwork(network="10.42.0.0/16", subnet=self.subnet(name), backend="vxlan", risks=risks)
         read = Kubernetes(error=self.error) if self.error else Kubernetes(nodes=tuple(self.nodes.values()))
         report = {
             "links": tuple(
@@ -94,9 +98,7 @@ class Homes:
             "etcd": build.member(name, *(set(self.members) - {name})) if name in self.members else None,
             "tailscale": Tailscale(backend_state="Running"),
             "broker": "10.88.0.1:8883",
-            "pods": (
-                PodNetwork(network="10.42.0.0/16", subnet=self.subnet(name), backend="vxlan", risks=risks, links=pods),
-            ),
+            "pods": (replace(network, links=pods, other_subnets=self.other_subnets.get(name, ())),),
             "kubernetes": read if name == "a1" and (self.nodes or self.error) else None,
         }
         self._seq += 1

@@ -14,7 +14,7 @@ from vagus_controller.core.commands import Commands
 from vagus_controller.ctl import survival_tables
 from vagus_protocol import topics
 from vagus_protocol.codec import encode
-from vagus_protocol.messages import ControllerPresence, KubernetesNode
+from vagus_protocol.messages import ControllerPresence, KubernetesNode, PodNetwork
 
 
 def risks(homes: Homes, name: str) -> dict[str, tuple[str, ...]]:
@@ -272,9 +272,31 @@ def test_pod_routes_that_are_lost_or_left_over_count_once_they_last() -> None:
     assert differences(homes.run(40)) == {name: ["stale-route"] for name in ("a1", "a2", "b1", "c1")}
 
 
+def test_routes_to_machines_outside_the_fleet_and_routes_that_the_agent_never_saw() -> None:
+    homes = Homes()
+    homes.nodes["nas"] = KubernetesNode(name="nas", ready=True, pod_networks=("10.42.8.0/24",))
+    homes.other_subnets = {"a1": ("10.42.8.0/24",), "a2": ("10.42.8.0/24", "10.42.9.0/24")}
+    homes.reports["b1"] = {"pods": (PodNetwork(network="10.42.0.0/16", subnet=homes.subnet("b1"), backend="vxlan"),)}
+    assert {(each.kind, each.node, each.subjects) for each in homes.run(40).brain.cluster.differences} == {
+        ("no-agent", "nas", ()),
+        ("stale-route", "a2", ("10.42.9.0/24",)),
+        ("missing-route", "b1", ("a1", "a2", "c1", "vps")),
+    }
+
+
+@pytest.mark.parametrize("reads_nodes", [True, False])
+def test_pods_that_are_cut_off_are_reported(reads_nodes: bool) -> None:
+    homes = Homes()
+    homes.nodes = homes.nodes if reads_nodes else {}
+    assert not homes.run().brain.cluster.differences
+    homes.pod_states["b1", "a1"] = "down"
+    assert homes.run().brain.cluster.differences == [("pods-unreachable", "b1", ("a1",))]
+
+
 @pytest.mark.parametrize("how", ["error", "silence"])
 def test_an_old_list_is_shown_as_old_and_not_compared(how: str) -> None:
     homes = troubled()
+    homes.pod_states.clear()
     if how == "error":
         homes.error = "the API server does not answer"
     else:

@@ -268,8 +268,7 @@ class Brain:
             self.load.on_report(node, report, now)
             self.machines.on_report(node, report, now)
             self.certificates.observe(node, report.certificates, now)
-            if report.kubernetes is not None:
-                self.cluster.observe(node, report.kubernetes, now)
+            self.cluster.observe(report, now)
 
     def _on_event(self, node: str, payload: bytes, now: float) -> None:
         event = decode(payload, Event)

@@ -20,11 +20,11 @@ _WORDS: Final = {
         "Run `vagusctl why {node}` to see which paths are down.",
     ),
     Kind.PODS_UNREACHABLE: (
-        "Pods on {node} cannot reach those on {subjects}, although Kubernetes says Ready",
-        "Run `vagus-agent doctor` at both ends.",
+        "Pods on {node} cannot reach those on {subjects}",
+        "Run `vagus-agent doctor` on {node}.",
     ),
     Kind.MISSING_ROUTE: (
-        "{node} has lost its route to the pods on {subjects}, although Kubernetes says Ready",
+        "{node} has lost its route to the pods on {subjects}",
         "Restart k3s or flannel on {node} to restore its routes.",
     ),
     Kind.NOT_READY: (
@@ -48,6 +48,14 @@ _DOWN: Final = (
     "{node} is Ready in Kubernetes, but no node can reach it",
     "Check its power and internet connection. Kubernetes needs about a minute to notice, and keeps sending it traffic.",
 )
+# A node's state, for the kinds that the fleet's headline shows. It has an unreachable node already.
+LABEL: Final = {
+    Kind.PODS_UNREACHABLE: "Pods cut off",
+    Kind.MISSING_ROUTE: "Pods cut off",
+    Kind.NOT_READY: "NotReady",
+    Kind.STALE_ROUTE: "Stale route",
+    Kind.UNPROTECTED: "Unprotected",
+}
 _SEEN: Final = {"": "no agent", "fresh": "reachable", "late": "reachable", "offline": "agent stopped"}
 
 
@@ -85,7 +93,7 @@ def unreadable(nodes: int) -> str:
     return "The cluster's Nodes cannot be read" + ("; this is the last known list." if nodes else ".")
 
 
-def headline(differences: Sequence[Difference]) -> str:
-    """`differences`: the worst first."""
-    more = f" (and {count(len(differences) - 1, 'more problem')} in Kubernetes)" if len(differences) > 1 else ""
-    return describe(differences[0]) + more
+def headline(same: Sequence[Difference]) -> str:
+    """Of differences of one kind."""
+    more = f" (likewise {count(len(same) - 1, 'more node')})" if len(same) > 1 else ""
+    return describe(same[0]) + more

@@ -1,9 +1,11 @@
-"""What Kubernetes says of its Nodes, held against what packets say. One cluster per fleet."""
+"""What Kubernetes says of its Nodes, held against what packets say. One cluster per fleet.
+
+A broken pod network is reported also while nobody can read the Nodes: the API server may be its first victim.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from ipaddress import ip_network
 from typing import Final, NamedTuple
 
 from vagus_controller.core.detect.facts.kubernetes import Difference, Kind
@@ -12,7 +14,7 @@ from vagus_controller.core.detect.link import Links
 from vagus_controller.core.detect.members import is_tailscales
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.fleet.fleet import Fleet
-from vagus_protocol.messages import KUBERNETES_REPEAT_S, Kubernetes, KubernetesNode
+from vagus_protocol.messages import KUBERNETES_REPEAT_S, Kubernetes, KubernetesNode, PodNetwork, Report
 
 _EVERY_S: Final = 2.0
 # A difference counts after this long, since a failover takes a moment. A Node that comes or goes is noticed at the
@@ -29,27 +31,30 @@ class _Heard(NamedTuple):
 
 
 class Cluster:
-    """`nodes`: as `reader` read them last, by the name of their agent or, without one, their own. They stay when nobody
+    """`nodes`: as they were read last, by the name of their agent or, without one, their own. They stay when nobody
     can read them any more; `current` is then false, and `errors` has each agent's reason."""
 
     def __init__(self) -> None:
         self.nodes: dict[str, KubernetesNode] = {}
-        self.reader = ""
         self.current = False
         self.errors: dict[str, str] = {}
         self.differences: list[Difference] = []
         self._heard: dict[str, _Heard] = {}
+        self._pods: dict[str, tuple[PodNetwork, ...]] = {}
         self._since: dict[_Key, float] = {}
         self._due = 0.0
 
-    def observe(self, node: str, said: Kubernetes, now: float) -> None:
-        self._heard[node] = _Heard(said, now)
+    def observe(self, report: Report, now: float) -> None:
+        if report.kubernetes is not None:
+            self._heard[report.node] = _Heard(report.kubernetes, now)
+        if report.pods or report.node in self._pods:
+            self._pods[report.node] = report.pods
 
     def evaluate(
         self, fleet: Fleet, liveness: Mapping[str, Verdict], links: Links, now: float
     ) -> list[tuple[Difference, bool]]:
         """The differences that began (True) or ended since the last call."""
-        if not self._heard or now < self._due:
+        if not (self._heard or self._pods) or now < self._due:
             return []
         self._due = now + _EVERY_S
         fresh = {
@@ -61,11 +66,12 @@ class Cluster:
         self.errors = {name: said.error for name, said in fresh.items() if said.error}
         reader = next((name for name, said in fresh.items() if not said.error), None)
         self.current = reader is not None
-        if reader is None:
-            self.differences, self._since = [], {}
-            return []
-        self.reader, self.nodes = reader, _by_agent(fleet, fresh[reader].nodes)
-        found = [*self._compare(fleet, liveness, _cut_pairs(fleet, links, now)), *self._compare_pods(fleet, now)]
+        cut = _cut_pairs(fleet, links, now)
+        found: list[Difference] = []
+        if reader is not None:
+            self.nodes = _by_agent(fleet, fresh[reader].nodes)
+            found += self._compare(fleet, liveness, cut)
+        found += self._compare_pods(fleet, cut, now)
         self._since = {_key(each): self._since.get(_key(each), now) for each in found}
         before = {_key(each): each for each in self.differences}
         self.differences = [
@@ -90,18 +96,28 @@ class Cluster:
             if addresses := unprotected(fleet, name, node):
                 yield Difference(Kind.UNPROTECTED, name, addresses)
 
-    def _compare_pods(self, fleet: Fleet, now: float) -> Iterator[Difference]:
-        owned = {_canonical(each) for node in self.nodes.values() for each in node.pod_networks}
-        ready = {name for name, node in self.nodes.items() if node.ready}
-        reporting = {name for name in self.nodes if name in fleet.nodes and fleet.is_fresh(fleet.nodes[name], now)}
+    def _compare_pods(self, fleet: Fleet, cut: Mapping[str, list[str]], now: float) -> Iterator[Difference]:
+        nodes = self.nodes if self.current else {}
+        owned = {each for node in nodes.values() for each in node.pod_networks}
+        reporting = {name for name in self._pods if fleet.is_fresh(fleet.nodes[name], now)}
+        ready = {name for name in reporting if not nodes or (name in nodes and nodes[name].ready)}
         for name in sorted(reporting):
-            report = fleet.nodes[name].report
-            links = [link for network in (report.pods if report else ()) for link in network.links]
-            routed = [link for link in links if link.state != "no-route"]
+            networks = self._pods[name]
+            links = [link for network in networks for link in network.links]
+            routed = {link.subnet for link in links if link.state != "no-route"}
+            routed.update(*(network.other_subnets for network in networks))
+            missing = {link.peer for link in links if link.state == "no-route"}
+            if nodes and name in ready and any(network.backend in ("vxlan", "wireguard") for network in networks):
+                # Also routes that were lost before the agent could learn them.
+                peers = {peer for pair in fleet.pairs_of(name) for peer in pair if peer != name} & ready
+                missing |= {
+                    peer for peer in peers if nodes[peer].pod_networks and routed.isdisjoint(nodes[peer].pod_networks)
+                }
+            down = {link.peer for link in links if link.state == "down"}.difference(cut.get(name, ()))
             found = {
-                Kind.PODS_UNREACHABLE: {each.peer for each in links if each.state == "down"} & ready & reporting,
-                Kind.MISSING_ROUTE: {each.peer for each in links if each.state == "no-route"} & ready,
-                Kind.STALE_ROUTE: {each.subnet for each in routed if owned and _canonical(each.subnet) not in owned},
+                Kind.PODS_UNREACHABLE: down & ready,
+                Kind.MISSING_ROUTE: missing & ready,
+                Kind.STALE_ROUTE: routed - owned if owned else set(),
             }
             yield from (Difference(kind, name, tuple(sorted(each))) for kind, each in found.items() if each)
 
@@ -149,10 +165,3 @@ def _in_use(fleet: Fleet, pair: tuple[str, str]) -> set[str]:
     """The paths that the ends' kernels use."""
     observed = ((fleet.nodes[name].observed, peer) for name, peer in (pair, pair[::-1]))
     return {each.paths.get(peer, "") for each, peer in observed if each is not None} - {""}
-
-
-def _canonical(network: str) -> str:
-    try:
-        return str(ip_network(network, strict=False))
-    except ValueError:
-        return network
