@@ -73,6 +73,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
             from vagus_agent.membership import with_roster
 
             config = with_roster(config)
+        from vagus_agent.cluster.service import with_pods
+
+        config = with_pods(config)
         if options.command == "doctor":
             from vagus_agent import doctor
 

@@ -139,6 +139,23 @@ class Steering(Section, frozen=True, kw_only=True):
     flush_conntrack: bool = False
 
 
+class Cluster(Section, frozen=True, kw_only=True):
+    """What the agent may change outside its routing table, so that a running cluster survives a failover."""
+
+    # A rule in Tailscale's firewall that leaves the backup's packets from 100.64.0.0/10 to the host's own firewall.
+    admit_backup: bool = False
+    # Bind flannel's vxlan device to lo: bound to tailscale0, it is deleted whenever tailscaled stops.
+    rebind_vxlan: bool = False
+    # An nftables table that gives pods' connections to peers this node's address on every path.
+    snat_pods: bool = False
+    # A routing rule that keeps Tailscale's own packets out of the pod network.
+    keep_tailscale_out: bool = False
+    # Move the peers' pod subnets along with them, where Tailscale routes these (k3s' --vpn-auth).
+    route_pods: bool = False
+    # Where flannel writes subnet.env; "": ignore pod networks.
+    flannel_dir: str = "/run/flannel"
+
+
 class Etcd(Section, frozen=True, kw_only=True):
     endpoint: str = "127.0.0.1:2379"
     ca_file: str = ""
@@ -214,6 +231,7 @@ class Config(Section, frozen=True, kw_only=True):
     on_stop: Literal["keep", "clear"] = "keep"
     probe: Probe = Probe()
     steering: Steering = Steering()
+    cluster: Cluster = Cluster()
     report: Report = Report()
     etcd: Etcd | None = None
     tailscale: Tailscale | None = None

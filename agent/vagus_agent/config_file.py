@@ -19,6 +19,7 @@ from vagus_agent.config import (
     Address,
     Broker,
     Check,
+    Cluster,
     Config,
     Etcd,
     Kubernetes,
@@ -279,6 +280,10 @@ def _check_steering(steering: Steering, say: Say) -> None:
         say("flush_conntrack", "follows the agent's own moves: it needs enabled = true")
 
 
+def _check_cluster(cluster: Cluster, say: Say) -> None:
+    checks.check_absolute(cluster.flannel_dir, "flannel_dir", say)
+
+
 def _check_etcd(etcd: Etcd, say: Say) -> None:
     check_host_port(etcd.endpoint, "endpoint", say)
     checks.check_certificate_pair(etcd.cert_file, etcd.key_file, say)
@@ -358,6 +363,7 @@ _CHECKS: dict[type, settings.Check] = {
     Mqtt: _check_mqtt,
     Probe: _check_probe,
     Steering: _check_steering,
+    Cluster: _check_cluster,
     Etcd: _check_etcd,
     Tailscale: _check_tailscale,
     Kubernetes: _check_kubernetes,

@@ -24,7 +24,8 @@ from typing import Final
 import msgspec
 
 from vagus_agent import status
-from vagus_agent.config import METERED_REPORT_FACTOR, Address, Config, Network
+from vagus_agent.cluster.service import ClusterService
+from vagus_agent.config import METERED_REPORT_FACTOR, Address, Config, Network, Peer
 from vagus_agent.config_file import ConfigError, Keys, load, load_keys
 from vagus_agent.conntrack_flush import ConntrackFlush
 from vagus_agent.core import reload, report
@@ -32,6 +33,7 @@ from vagus_agent.core.clocks import Clocks
 from vagus_agent.core.complaints import Complaints
 from vagus_agent.core.conduct import Conduct
 from vagus_agent.core.link import Change, Link
+from vagus_agent.core.obstacles import Status
 from vagus_agent.core.pace import Watch
 from vagus_agent.core.prober import Gap, Prober, Proof, starved
 from vagus_agent.core.tailscale import Connection
@@ -92,6 +94,10 @@ def run(file: Path, config: Config, keys: Keys) -> int:
         return 1
 
 
+def _without_prefixes(config: Config) -> list[Peer]:
+    return [msgspec.structs.replace(peer, prefixes=()) for peer in config.peers]
+
+
 class Agent:
     def __init__(self, file: Path, config: Config, keys: Keys) -> None:
         self.config = config
@@ -122,6 +128,9 @@ class Agent:
         self._stop = asyncio.Event()
         self._reread = asyncio.Event()
         self._roster_news = asyncio.Event()
+        self._cluster = ClusterService(
+            config, self._roster_news.set, partial(self._complain, "cluster", EventKind.STEERING)
+        )
 
     async def run(self) -> int:
         loop = self._loop = asyncio.get_running_loop()
@@ -132,7 +141,9 @@ class Agent:
         if not await self._addresses_there():
             return 0
         await self._membership.start()
-        self.config = self._membership.join(self.config)
+        await self._cluster.start()
+        self.config = self._joined(self.config)
+        self._cluster.reconfigure(self.config)
         now = monotonic()
         self._prober = Prober(self.config, self.keys.probe, secrets.randbits(64), now, random.random())
         self._system = SystemProbe(self.config.report, interfaces=[path.interface for path in self.config.paths])
@@ -254,14 +265,16 @@ class Agent:
             self._certificates.run(),
             self._obstacles.run(),
             self._ports.run(lambda: etcd.latest(monotonic()) if etcd is not None else None),
-            status.serve(self.config, lambda: self._ports.add_to(self._obstacles.answer_doctor())),
+            status.serve(self.config, self._answer_doctor),
             self._watch_loop(),
             self._wireguard.run(),
+            self._cluster.run(lambda: self._carriers),
+            self._roster_loop(),
         ]
         if self.config.steering.flush_conntrack:
             loops.append(self._flush.run())
         if self.config.roster is not None:
-            loops += [self._membership.run(self._introduce), self._roster_loop()]
+            loops.append(self._membership.run(self._introduce))
         if self.config.tailscale is not None:
             loops.append(self._tailscale_loop(TailscaleProbe(self.config.tailscale, self._other_networks())))
         tasks = [asyncio.ensure_future(loop) for loop in loops]
@@ -370,6 +383,7 @@ class Agent:
 
     def _on_network_event(self) -> None:
         self._restorer.wake()
+        self._cluster.wake()
         self._obstacles.look_again()
 
     def _on_restored(self, restored: list[str]) -> None:
@@ -540,6 +554,7 @@ class Agent:
             stalls=self._prober.stalls(now),
             relayed=self._wireguard.relayed,
             certificates=tuple(map(reported, self._certificates.expiring())),
+            pods=self._cluster.report(now),
         )
 
     def _tell_unread(self, system: System) -> None:
@@ -575,8 +590,9 @@ class Agent:
         while True:
             before = self._tailscale
             peers = {peer.name: peer.addresses for peer in self.config.peers}
-            self._tailscale, relays, carried = await probe.read(peers)
+            self._tailscale, relays, carried = await probe.read(peers, self._cluster.kept_out)
             self._traffic.carries(settings.path, carried, monotonic())
+            self._cluster.see_tailscale({peer: relay.subnets for peer, relay in relays.items()})
             await self._look_for_traffic()
             self._relays = {(peer, settings.path): relay for peer, relay in relays.items()}
             if before is not None and (before.backend_state, before.error) != (
@@ -608,7 +624,7 @@ class Agent:
                 self._tell(EventKind.AGENT, text, logging.ERROR)
             else:
                 async with self._changing:
-                    plan = reload.plan(self.config, self._membership.join(config))
+                    plan = reload.plan(self.config, self._joined(config))
                     if "peers" not in plan.waiting:
                         self._own_peers = config.peers
                     if plan.changed:
@@ -621,20 +637,30 @@ class Agent:
             self._notifier.ready()
 
     async def _roster_loop(self) -> None:
-        """Peers come and go as the fleet's roster says, and nothing else changes."""
+        """Peers come and go as the fleet's roster says, and their pod subnets with them. Nothing else changes."""
         while True:
             await self._roster_news.wait()
             self._roster_news.clear()
             async with self._changing:
                 before = {peer.name for peer in self.config.peers}
-                config = self._membership.join(msgspec.structs.replace(self.config, peers=self._own_peers))
+                config = self._joined(msgspec.structs.replace(self.config, peers=self._own_peers))
                 if config == self.config:
                     continue
+                pods_only = _without_prefixes(config) == _without_prefixes(self.config)
                 await self._take(config)
+            if pods_only:
+                continue
             now = {peer.name for peer in config.peers}
             changes = [f"{name} is new" for name in sorted(now - before)]
             changes += [f"{name} is no peer any more" for name in sorted(before - now)]
             self._tell(EventKind.AGENT, f"the fleet's roster changed: {', '.join(changes) or 'addresses of peers'}")
+
+    def _joined(self, config: Config) -> Config:
+        """`config`, which has the file's own peers, with those of the roster and with all their pod subnets."""
+        return self._cluster.join(self._membership.join(config))
+
+    def _answer_doctor(self) -> Status:
+        return replace(self._ports.add_to(self._obstacles.answer_doctor()), pods=self._cluster.report(monotonic()))
 
     def _read_again(self) -> tuple[Config, Keys]:
         config = load(self._file, files=True)
@@ -662,6 +688,7 @@ class Agent:
         self._ports.reconfigure(config)
         self._keep_tunnels()
         self._flush.reconfigure(config)
+        self._cluster.reconfigure(config)
         self._introduce()
         self._sockets.reconfigure(config)
         self._on_outcome(outcome)

@@ -14,6 +14,7 @@ from typing import Final, Literal
 import msgspec
 
 from vagus_agent import broker_check, config_file, status
+from vagus_agent.cluster import findings as pod_findings
 from vagus_agent.config import Config, Etcd, Peer
 from vagus_agent.core import ladder, obstacles, pace, volume
 from vagus_agent.core.obstacles import Facts, Obstacle, Status
@@ -89,7 +90,7 @@ async def examine(config: Config) -> list[Finding]:
         await kernel.close()
     findings += _traffic(config, facts)
     findings += [*_tunnels(config, facts), *_tailscale(config, facts), *_apart(config, facts)]
-    return [*findings, *_cgnat(config, facts), *_managed(config, facts), *standbys(config, agent)]
+    return [*findings, *_cgnat(config, facts), *_managed(config, facts), *pods(config, agent), *standbys(config, agent)]
 
 
 async def _ask_agent(config: Config) -> Status | None:
@@ -116,6 +117,15 @@ async def brokers(config: Config) -> list[Finding]:
         else Finding("note" if spare and not bad.lasting else "problem", "broker", bad.cause, bad.remedy, bad.code)
         for broker, bad in results.items()
     ]
+
+
+def pods(config: Config, agent: Status | None) -> Iterator[Finding]:
+    for network in agent.pods if agent is not None else ():
+        yield from _problems(pod_findings.problems(config, network))
+        for each in pod_findings.notes(network):
+            yield Finding("note", each.subject, each.text, each.remedy, each.code)
+        if proven := [link.peer for link in network.links if link.state == "up"]:
+            yield Finding("ok", f"pods {network.network}", f"{network.backend}: proven to {', '.join(proven)}")
 
 
 def standbys(config: Config, agent: Status | None) -> Iterator[Finding]:
@@ -429,7 +439,9 @@ def _cgnat(config: Config, facts: Facts) -> Iterator[Finding]:
         text = f"cannot read the firewall: does Tailscale drop {obstacles.CGNAT} on other interfaces?"
         yield Finding("problem", "cgnat", text, "install nftables, run as root")
         return
-    found = [each for path in config.paths for peer in config.peers for each in obstacles.cgnat(peer, path, facts)]
+    found = [
+        each for path in config.paths for peer in config.peers for each in obstacles.cgnat(config, peer, path, facts)
+    ]
     yield from _problems(found[:1])
     if not found:
-        yield Finding("ok", "cgnat", f"no firewall rule drops {obstacles.CGNAT} on other interfaces")
+        yield Finding("ok", "cgnat", f"no firewall rule drops {obstacles.CGNAT} on other interfaces that vagus uses")

@@ -10,6 +10,7 @@ from typing import Literal
 
 import msgspec
 
+from vagus_agent.cluster import changes
 from vagus_agent.config import Config
 from vagus_agent.core import ladder
 from vagus_agent.core.ladder import OVERRIDE_METRIC, Route
@@ -64,7 +65,7 @@ def show(config: Config, *, json: bool = False) -> int:
 
 
 def clear(config: Config, overrides_only: bool, *, json: bool = False) -> int:
-    """Remove our routes and rules, or the overrides only, and print what was removed; 1 when that fails."""
+    """Remove our routes and rules and what `[cluster]` changed, or the overrides only; 1 when that fails."""
     return _with_kernel(config, lambda kernel: _clear(config, kernel, overrides_only, json))
 
 
@@ -80,16 +81,32 @@ async def wanted_now(config: Config, kernel: Kernel) -> ladder.Wanted:
 async def _show(config: Config, kernel: Kernel, json: bool) -> None:
     routes = await _routes(config, kernel)
     rules = await _rules(config, kernel)
+    outside, unread = [], ""
+    try:
+        outside = changes.listed(config)
+    except OSError as error:
+        unread = f"changes outside the table cannot be read ({error.strerror}): run it with sudo"
     if json:
-        _say(msgspec.json.encode({"node": config.node, "rules": rules, "routes": routes}).decode())
+        shown = {"node": config.node, "rules": rules, "routes": routes, "host": None if unread else outside}
+        _say(msgspec.json.encode(shown).decode())
         return
     for rule in rules:
         note = {"ok": "", "missing": "   MISSING", "left-over": "   left over"}[rule.state]
         _say(f"{rule.rule}{note}")
     _say("")
-    rows = [_row(route) for route in routes]
-    widths = [max(map(len, column)) for column in zip(_HEADINGS, *rows, strict=True)]
-    for row in (_HEADINGS, *rows):
+    _table(_HEADINGS, [_row(route) for route in routes])
+    _say("")
+    if unread:
+        _say(unread)
+    else:
+        notes = {"ok": "", "missing": "MISSING", "left-over": "left over"}
+        headings = f"OUTSIDE TABLE {config.steering.table}", "SETTING", "NOTE"
+        _table(headings, [(line.change, line.setting, notes[line.state]) for line in outside])
+
+
+def _table(headings: tuple[str, ...], rows: list[tuple[str, ...]]) -> None:
+    widths = [max(map(len, column)) for column in zip(headings, *rows, strict=True)]
+    for row in (headings, *rows):
         _say("  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip())
 
 
@@ -158,6 +175,10 @@ def _row(line: RouteLine) -> tuple[str, ...]:
 
 async def _clear(config: Config, kernel: Kernel, overrides_only: bool, json: bool) -> None:
     removed = await clear_kernel(kernel, config, overrides_only)
+    try:
+        removed += [] if overrides_only else changes.clear(config)
+    except OSError as error:
+        raise SteeringError(f"cannot undo the changes of [cluster]: {error.strerror}") from error
     if json:
         _say(msgspec.json.encode({"node": config.node, "removed": [str(each) for each in removed]}).decode())
         return

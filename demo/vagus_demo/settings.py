@@ -49,6 +49,9 @@ addresses = {json.dumps(addresses)}
 keys_file = {_text(directory / "keys.toml")}
 state_dir = {_text(directory / "state")}
 
+[cluster]
+flannel_dir = ""
+
 [mqtt]
 protocol = "3.1.1"
 brokers = [{servers}]

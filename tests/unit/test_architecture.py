@@ -261,7 +261,9 @@ _DECIDING = (
 )
 _SHOWING = (*_DECIDING, "vagus_controller.views")
 _WIREGUARD = tuple(f"vagus_agent.wireguard.{name}" for name in ("endpoints", "peers", "mesh"))
+_CLUSTER = tuple(f"vagus_agent.cluster.{name}" for name in ("pods", "plan", "proof", "findings"))
 PURE_PACKAGES = {
+    **dict.fromkeys(_CLUSTER, ("vagus_protocol", "vagus_agent.config", "vagus_agent.core", *_CLUSTER)),
     "vagus_agent.ports.proof": ("vagus_protocol",),
     "vagus_agent.ports.firewall": ("vagus_protocol",),
     "vagus_agent.ports.findings": ("vagus_protocol", "vagus_agent.core"),

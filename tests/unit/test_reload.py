@@ -13,6 +13,7 @@ import wording
 from unit.agent_world import A, Word, World
 from vagus_agent.config import (
     Check,
+    Cluster,
     Config,
     Etcd,
     Kubernetes,
@@ -44,6 +45,7 @@ C = Peer(name="c", addresses=(ip_address("10.99.0.3"),))
 
 # What is another in the file, by the name it is told under.
 AT_ONCE: dict[str, dict[str, Any]] = {
+    "cluster": {"cluster": Cluster(snat_pods=True)},
     "site": {"site": "Osaka"},
     "peers": {"peers": (*RUNNING.peers, C)},
     "reflex": {"reflex": "always"},

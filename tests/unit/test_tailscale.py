@@ -105,6 +105,19 @@ def test_transport_and_relay(fields: dict[str, Any], transport: str, relayed_by:
     assert (found.transport, found.relayed_by) == (transport, relayed_by)
 
 
+def test_an_endpoint_in_a_pod_network_that_tailscale_is_kept_out_of_is_no_direct_path() -> None:
+    """As a direct path, its end would be a fall to DERP: an incident, and no failback."""
+    through_pods = status(peer(CurAddr="10.42.2.0:41641", Active=True, LastHandshake=JUST_NOW))
+    assert interpret(through_pods, PEERS, BACKUP, WALL, [ip_network("10.42.0.0/16")])[1]["pi-2"].relay is Relay.DERP
+
+
+def test_a_peers_subnets_are_those_that_the_tailnet_allows() -> None:
+    allowed = ["100.64.0.2/32", "10.118.0.2/32", "10.42.2.0/24", "0.0.0.0/0"]
+    assert interpret(status(peer(AllowedIPs=allowed)), PEERS, BACKUP, WALL)[1]["pi-2"].subnets == (
+        ip_network("10.42.2.0/24"),
+    )
+
+
 def test_a_session_ends_with_wireguards_own_limit() -> None:
     answer = status(peer(Active=True, LastHandshake="2026-11-21T12:00:00Z"))
     assert interpret(answer, PEERS, (), WALL + SESSION_S - 1)[1]["pi-2"].relay is Relay.DERP

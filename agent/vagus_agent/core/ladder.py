@@ -87,8 +87,9 @@ class Rule:
     protocol: int = 0
     selector: str = ""
     action: str = "lookup"
-    # Two parts of the selector: its `to`, and whether it has suppress_prefixlength.
+    # Parts of the selector: its `to`, its `ipproto`, and whether it has suppress_prefixlength.
     destination: str = field(default="", compare=False)
+    ip_protocol: int = field(default=0, compare=False)
     suppresses: bool = field(default=False, compare=False)
 
     @property

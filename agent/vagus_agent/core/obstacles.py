@@ -17,7 +17,7 @@ from vagus_agent.config import Address, Config, Network, Path, Peer
 from vagus_agent.core import ladder
 from vagus_agent.core.ladder import Rule
 from vagus_agent.core.link import Link
-from vagus_agent.core.tailscale import Own, unadvertised, unapproved
+from vagus_agent.core.tailscale import Own, is_tailscales, not_given, unadvertised, unapproved
 from vagus_protocol import messages
 from vagus_protocol.messages import LinkState, Transport
 
@@ -102,6 +102,7 @@ class Status:
     port_notes: tuple[Obstacle, ...] = ()
     # peer whose route check fails → the path that should carry it
     lost: Mapping[str, str] = field(default_factory=dict)
+    pods: tuple[messages.PodNetwork, ...] = ()
 
     @property
     def answering(self) -> frozenset[str]:
@@ -165,7 +166,7 @@ def of_link(config: Config, peer: Peer, path: Path, facts: Facts) -> list[Obstac
         *overlaid(config, path, facts),
         *expiring(config, path, facts),
         *address(config, path, facts),
-        *cgnat(peer, path, facts),
+        *cgnat(config, peer, path, facts),
         *reverse_path(peer, path, facts),
         *faults(config, path, facts, peer),
         *allowed(config, peer, path, facts),
@@ -312,7 +313,13 @@ def overlaid(config: Config, path: Path, facts: Facts) -> Iterator[Obstacle]:
             text,
             "approve it in the admin console (Edit route settings) or in headscale",
         )
-    if not own.accepts:
+    if foreign := not_given(own, networks):
+        text = f"{' and '.join(map(ladder.shown, foreign))} is not this node's address in Tailscale: see tailscale ip"
+        remedy = "correct `addresses` here and at its peers, or add the node again (vagusctl nodes add --again)"
+        yield Obstacle("tailscale-address-differs", "tailscale", text, remedy)
+    # Tailscale's own addresses need no route.
+    routed = [*networks, *(each for peer in config.peers for each in ladder.destinations(peer))]
+    if not own.accepts and not all(map(is_tailscales, routed)):
         text = "Tailscale ignores the routes to other nodes' service addresses"
         yield Obstacle("routes-not-accepted", "tailscale", text, "tailscale set --accept-routes")
 
@@ -371,14 +378,18 @@ def _cgnat_address(peer: Peer) -> Address | None:
     return next((one for one in peer.addresses if one.version == 4 and one in CGNAT), None)
 
 
-def cgnat(peer: Peer, path: Path, facts: Facts) -> Iterator[Obstacle]:
+def cgnat(config: Config, peer: Peer, path: Path, facts: Facts) -> Iterator[Obstacle]:
     theirs = _cgnat_address(peer)
-    if theirs is not None and any(drops_on(line, path.interface) for line in facts.firewall or ()):
+    first = next((line for line in facts.firewall or () if drops_on(line, path.interface)), None)
+    if theirs is not None and first is not None and not _PASSES.search(first):
+        remedy = "set admit_backup = true under [cluster] and reload vagus-agent, or "
+        if config.cluster.admit_backup:
+            remedy = "cluster.admit_backup needs a running agent and iptables-nft; with iptables-legacy "
         yield Obstacle(
             "cgnat-dropped",
             "cgnat",
             f"Tailscale's firewall drops {theirs} (and all of {CGNAT}) on every interface but its own",
-            "set node attribute disable-linux-cgnat-drop-rule (Tailscale 1.98), or --netfilter-mode=nodivert",
+            f"{remedy}set node attribute disable-linux-cgnat-drop-rule (Tailscale 1.98)",
         )
 
 
@@ -389,6 +400,7 @@ _OUTGOING: Final = re.compile(r"(^|\s)(-o|oifname)\s")
 
 
 _CHAIN: Final = "ts-input"
+_PASSES: Final = re.compile(r"\b(return|accept)\b", re.IGNORECASE)
 
 
 def bears_on_cgnat(line: str) -> bool:
@@ -397,10 +409,11 @@ def bears_on_cgnat(line: str) -> bool:
 
 
 def standing_drops(lines: Iterable[str]) -> tuple[str, ...]:
-    """The rules that drop CGNAT, on whatever interface, of one tool's output. Tailscale's chain counts only while
-    something jumps to it: with --netfilter-mode=nodivert it is there, and nothing does."""
+    """The rules that drop CGNAT, on whatever interface, of one tool's output, and the exceptions in front of
+    Tailscale's. Its chain counts only while something jumps to it: with --netfilter-mode=nodivert nothing does."""
     inside: list[str] = []
     others: list[str] = []
+    passing: list[str] = []
     diverted, chain = False, ""
     for line in lines:
         words = line.split()
@@ -409,12 +422,15 @@ def standing_drops(lines: Iterable[str]) -> tuple[str, ...]:
         if any(verb in words and _CHAIN in words[words.index(verb) :] for verb in ("-j", "-g", "jump", "goto")):
             diverted = True
         elif str(CGNAT) in line and "drop" in line.lower() and not _OUTGOING.search(line):
+            inside += passing if chain == _CHAIN else ()
             (inside if chain == _CHAIN else others).append(line)
+        elif str(CGNAT) in line and chain == _CHAIN and _PASSES.search(line):
+            passing.append(line)
     return (*others, *(inside if diverted else ()))
 
 
 def drops_on(line: str, device: str) -> bool:
-    """Whether a rule that drops CGNAT does so on `device`."""
+    """Whether a rule about CGNAT applies on `device`."""
     found = _INCOMING.search(line)
     if found is None:
         return True

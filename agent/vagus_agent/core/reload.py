@@ -14,6 +14,7 @@ S = TypeVar("S", bound=Struct)
 # Everything else is what sockets, tables and sessions were opened by.
 _LIVE: Final = frozenset(
     {"site", "peers", "reflex", "orphaned_after_s", "automatic", "on_stop", "report", "checks", "log_level"}
+    | {"cluster"}
 )
 _LIVE_OF_PROBE: Final = frozenset(
     {

@@ -154,6 +154,7 @@ def _shortened(report: Report) -> Iterator[Report]:
     report = replace(report, services=tuple(replace(service, reason="") for service in report.services))
     yield (report := _with_links(report, reason="", obstacle=""))
     yield (report := replace(report, relayed=()))
+    yield (report := replace(report, pods=tuple(replace(each, links=()) for each in report.pods)))
     yield (report := _with_links(report, relayed_by=""))
     yield (report := _with_links(report, transport=""))
     yield _with_links(report, sent=0, heard=0, reordered=0, obstacles=())

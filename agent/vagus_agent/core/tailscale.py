@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from ipaddress import ip_network
 from typing import Final
 
@@ -33,11 +33,19 @@ class Connection:
     relay: Relay | None = None
     transport: str = ""
     relayed_by: str = ""
+    # The networks behind the peer that the tailnet has approved.
+    subnets: tuple[Network, ...] = field(default=(), compare=False)
 
 
 def is_tailscales(network: Network) -> bool:
     """Whether Tailscale gave the address itself: it needs no route, and stays on Tailscale."""
     return _covered(network, _OWN)
+
+
+def not_given(own: Own, networks: Iterable[Network]) -> list[Network]:
+    """Those of `networks` that look like Tailscale's own addresses, and are not this node's."""
+    known = any(map(is_tailscales, own.allowed))
+    return [each for each in networks if known and is_tailscales(each) and not _covered(each, own.allowed)]
 
 
 def unadvertised(own: Own, networks: Iterable[Network]) -> list[Network]:

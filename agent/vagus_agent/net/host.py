@@ -8,7 +8,7 @@ import socket
 import struct
 from collections.abc import Callable
 from contextlib import suppress
-from ipaddress import IPv4Interface, IPv6Interface, ip_address, ip_interface
+from ipaddress import IPv4Interface, IPv6Interface, ip_address, ip_interface, ip_network
 from typing import Final, NamedTuple
 
 from vagus_agent.config import Network
@@ -25,7 +25,7 @@ _NEW_ADDRESS, _DELETE_ADDRESS, _GET_ADDRESS = 20, 21, 22
 _NEW_RULE, _DELETE_RULE, _GET_RULE = 32, 33, 34
 _NAME, _MTU, _LINK_INFO, _KIND, _UP = 3, 4, 18, 1, 1
 _ADDRESS, _LOCAL, _NO_DAD = 1, 2, 2
-_TO, _PRIORITY, _MARK, _MASK, _PROHIBIT = 1, 6, 10, 16, 8
+_TO, _PRIORITY, _MARK, _MASK, _PROTOCOL, _IP_PROTOCOL, _PROHIBIT = 1, 6, 10, 16, 21, 22, 8
 _LINK_HEAD: Final = struct.Struct("=4xiII")
 _ADDRESS_HEAD: Final = struct.Struct("=BBBxI")
 _RULE_HEAD: Final = struct.Struct("=BB5xB4x")
@@ -98,9 +98,9 @@ def _address(command: int, flags: int, index: int, address: Assigned) -> None:
     _ask(command, ACK | flags, head, attribute(_LOCAL, address.packed), attribute(_ADDRESS, address.packed))
 
 
-def has_keep_out(network: Network) -> bool:
+def has_keep_out(network: Network, protocol: int = 0) -> bool:
     """Whether the rule stands that keeps Tailscale's own packets out of the network."""
-    head, wanted = _keep_out(network)
+    head, wanted = _keep_out(network, protocol)
     return any(
         _RULE_HEAD.unpack_from(reply) == _RULE_HEAD.unpack(head)
         and set(attributes(wanted)) <= set(attributes(reply[_RULE_HEAD.size :]))
@@ -108,20 +108,35 @@ def has_keep_out(network: Network) -> bool:
     )
 
 
-def add_keep_out(network: Network) -> None:
+def keep_outs(protocol: int) -> frozenset[Network]:
+    """The networks of the keep-out rules that were added with this protocol number."""
+    found = set()
+    for reply in _ask(_GET_RULE, DUMP, bytes(_RULE_HEAD.size)):
+        _, length, action = _RULE_HEAD.unpack_from(reply)
+        rule = dict(attributes(reply[_RULE_HEAD.size :]))
+        ours = action, rule.get(_PRIORITY), rule.get(_PROTOCOL)
+        if ours == (_PROHIBIT, _U32.pack(KEEP_OUT_PRIORITY), bytes([protocol])) and _TO in rule:
+            found.add(ip_network((rule[_TO], length), strict=False))
+    return frozenset(found)
+
+
+def add_keep_out(network: Network, protocol: int = 0) -> None:
     with suppress(FileExistsError):
-        _ask(_NEW_RULE, ACK | CREATE | EXCLUSIVE, *_keep_out(network))
+        _ask(_NEW_RULE, ACK | CREATE | EXCLUSIVE, *_keep_out(network, protocol))
 
 
-def remove_keep_out(network: Network) -> None:
-    while has_keep_out(network):
-        _ask(_DELETE_RULE, ACK, *_keep_out(network))
+def remove_keep_out(network: Network, protocol: int = 0) -> None:
+    while has_keep_out(network, protocol):
+        _ask(_DELETE_RULE, ACK, *_keep_out(network, protocol))
 
 
-def _keep_out(network: Network) -> tuple[bytes, bytes]:
+def _keep_out(network: Network, protocol: int) -> tuple[bytes, bytes]:
     numbers = {_PRIORITY: KEEP_OUT_PRIORITY, _MARK: _TAILSCALE_MARK, _MASK: _TAILSCALE_MASK}
     body = b"".join(attribute(kind, _U32.pack(value)) for kind, value in numbers.items())
     head = _RULE_HEAD.pack(_FAMILIES[network.version], network.prefixlen, _PROHIBIT)
+    if protocol:
+        # A pod network's. Only UDP: tailscaled may need TCP to a pod, for `tailscale serve` or a headscale there.
+        body += attribute(_PROTOCOL, bytes([protocol])) + attribute(_IP_PROTOCOL, bytes([socket.IPPROTO_UDP]))
     return head, body + attribute(_TO, network.network_address.packed)
 
 

@@ -444,6 +444,7 @@ def _rule(message: Any, family: int) -> Rule:
         selector=" ".join(selector),
         action=_RULE_ACTIONS.get(message["action"], f"action {message['action']}"),
         destination=f"{attributes['FRA_DST']}/{message['dst_len']}" if "FRA_DST" in attributes else "",
+        ip_protocol=attributes.get("FRA_IP_PROTO", 0),
         suppresses=suppresses,
     )
 
@@ -459,6 +460,8 @@ def _rule_request(rule: Rule) -> dict[str, Any]:
         request |= {"fwmark": rule.mark, "fwmask": rule.mask}
     if rule.destination:
         request["dst"] = rule.destination
+    if rule.ip_protocol:
+        request["ip_proto"] = rule.ip_protocol
     if rule.action == "prohibit":
         request["action"] = rule.action
     if rule.inverted:

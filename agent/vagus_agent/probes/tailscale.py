@@ -10,6 +10,7 @@ import asyncio
 import time
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from datetime import datetime
 from ipaddress import ip_address, ip_network
 from typing import Final
@@ -80,7 +81,7 @@ class TailscaleProbe:
         self._other_networks = [network for networks in other_networks.values() for network in networks]
 
     async def read(
-        self, peers: Mapping[str, Sequence[Address]]
+        self, peers: Mapping[str, Sequence[Address]], blocked: Sequence[Network] = ()
     ) -> tuple[Tailscale, dict[str, Connection], dict[str, int]]:
         """The backend; how it carries each of `peers` (name → service addresses) that it knows, and how many bytes so
         far.
@@ -99,7 +100,7 @@ class TailscaleProbe:
             return _failed(f"{path}: {error.strerror or error}")
         except http.HttpError as error:
             return _failed(f"{path} {error}")
-        return interpret(answer, peers, self._other_networks, time.time())
+        return interpret(answer, peers, self._other_networks, time.time(), blocked)
 
 
 async def own(tailscale: config.Tailscale) -> Own | None:
@@ -130,11 +131,16 @@ async def _get(path: str, what: str) -> bytes:
 
 
 def interpret(
-    status_json: bytes, peers: Mapping[str, Sequence[Address]], other_networks: Sequence[Network], wall: float
+    status_json: bytes,
+    peers: Mapping[str, Sequence[Address]],
+    other_networks: Sequence[Network],
+    wall: float,
+    blocked: Sequence[Network] = (),
 ) -> tuple[Tailscale, dict[str, Connection], dict[str, int]]:
     """Tailscale's status in our words, how it carries each of `peers` that it knows, and how many bytes so far.
 
     `wall` (seconds since 1970) is of the clock that tailscaled on this node uses too: it makes its dates durations.
+    `blocked`: networks that Tailscale is kept out of. An endpoint there is left over, and was never a direct path.
     A malformed answer gives `error`, never an exception.
     """
     try:
@@ -155,7 +161,11 @@ def interpret(
         for name, addresses in peers.items():
             carrier = next((peer for address in addresses if (peer := routes.to(address)) is not None), None)
             if carrier is not None:
-                connections[name] = _connection(carrier, other_networks, lans, wall)
+                if (endpoint := _address(carrier.cur_addr)) and any(endpoint in network for network in blocked):
+                    carrier.cur_addr = ""
+                connections[name] = replace(
+                    _connection(carrier, other_networks, lans, wall), subnets=routes.subnets(carrier)
+                )
                 carried[name] = carrier.rx_bytes + carrier.tx_bytes
     return told, connections, carried
 
@@ -214,6 +224,9 @@ class _Routes:
                     with suppress(ValueError):
                         self._networks.append((ip_network(text, strict=False), peer))
         self._networks.sort(key=lambda route: -route[0].prefixlen)
+
+    def subnets(self, peer: _Peer) -> tuple[Network, ...]:
+        return tuple(network for network, owner in self._networks if owner is peer)
 
     def to(self, address: Address) -> _Peer | None:
         host = self._hosts.get(str(address))

@@ -11,7 +11,6 @@ Every call blocks for a moment, and raises OSError.
 
 from __future__ import annotations
 
-import errno
 import socket
 import struct
 from collections.abc import Iterator, Sequence
@@ -20,16 +19,12 @@ from ipaddress import IPv4Address
 from typing import Final
 
 from vagus_agent.config import Network
+from vagus_agent.net import nftables as nft
 from vagus_agent.wireguard import netlink
 from vagus_agent.wireguard.endpoints import Aliases
-from vagus_agent.wireguard.netlink import ACK, APPEND, CREATE, attribute, attributes, nested
+from vagus_agent.wireguard.netlink import ACK, CREATE, attribute, nested
 
-# linux/netfilter/nf_tables.h. Attributes are written by their number, in the order of each enum there.
-_SUBSYSTEM, _BEGIN, _END, _NETDEV = 10, 16, 17, 5
-_NEW_TABLE, _DELETE_TABLE, _NEW_CHAIN, _NEW_RULE, _GET_RULE = 0, 2, 3, 6, 7
-_VERDICT, _REGISTER = 0, 1
-_DROP, _GOTO = 0, -4
-_NETWORK_HEADER, _META_PROTOCOL, _EQUAL = 1, 1, 0
+_META_PROTOCOL: Final = 1
 # Offsets in the IPv4 header.
 _PROTOCOL, _SOURCE, _DESTINATION = 9, 12, 16
 # One in the base chain, and the last of each other chain.
@@ -43,100 +38,53 @@ def table(interface: str) -> str:
 def install(interface: str, aliases: Aliases, members: Sequence[IPv4Address]) -> None:
     """Replaces the table in one transaction."""
     name = attribute(1, table(interface))
-    hook = nested(4, _u32(1, 0), _u32(2, 0), attribute(3, interface))
-    _commit(
-        *((command, name) for command in (_NEW_TABLE, _DELETE_TABLE, _NEW_TABLE)),
-        (_NEW_CHAIN, name + attribute(3, "ingress") + hook + attribute(7, "filter")),
-        *((_NEW_CHAIN, name + attribute(3, chain)) for chain in ("senders", "receivers")),
+    hook = nested(4, nft.u32(1, 0), nft.u32(2, 0), attribute(3, interface))
+    nft.commit(
+        nft.NETDEV,
+        *nft.emptied(table(interface)),
+        (nft.NEW_CHAIN, name + attribute(3, "ingress") + hook + attribute(7, "filter")),
+        *((nft.NEW_CHAIN, name + attribute(3, chain)) for chain in ("senders", "receivers")),
         *(
-            (_NEW_RULE, name + attribute(2, chain) + nested(4, rule))
+            (nft.NEW_RULE, nft.rule(table(interface), chain, rule))
             for chain, rule in _rules(socket.if_nametoindex(interface), aliases, members)
         ),
     )
 
 
 def remove(interface: str) -> None:
-    try:
-        _commit((_DELETE_TABLE, attribute(1, table(interface))))
-    except OSError as error:
-        # It is gone, or this kernel could never have it.
-        if error.errno not in (errno.ENOENT, errno.EOPNOTSUPP, errno.EPROTONOSUPPORT, errno.EAFNOSUPPORT):
-            raise
+    nft.remove_table(nft.NETDEV, table(interface))
 
 
 def counters(interface: str, members: int) -> list[int] | None:
     """Bytes from each member, in the order of `install`. None: rules are missing, as after `nft flush ruleset`."""
-    rules = netlink.request(netlink.NETFILTER, _message(_GET_RULE, netlink.DUMP, attribute(1, table(interface))))
-    found = []
-    for rule in rules:
-        for _, expression in attributes(dict(attributes(rule[4:])).get(4, b"")):
-            if expression.startswith(attribute(1, "counter")):
-                found.append(int.from_bytes(dict(attributes(dict(attributes(expression))[2]))[1]))
+    rules = nft.rules(nft.NETDEV, table(interface))
+    found = [int.from_bytes(counter[1]) for rule in rules for counter in nft.parts(rule, "counter")]
     return found if (len(rules), len(found)) == (2 * members + _FIXED_RULES, members) else None
 
 
 def _rules(index: int, aliases: Aliases, members: Sequence[IPv4Address]) -> Iterator[tuple[str, bytes]]:
-    ipv4 = _expression("meta", _u32(1, _REGISTER), _u32(2, _META_PROTOCOL)) + _equals(b"\x08\x00")
+    ipv4 = nft.meta(_META_PROTOCOL) + nft.equals(b"\x08\x00")
     udp = _match(_PROTOCOL, bytes([socket.IPPROTO_UDP]))
-    forward = _load(struct.pack("=I", index)) + _expression("fwd", _u32(1, _REGISTER))
-    yield "ingress", ipv4 + _match(_DESTINATION, aliases.network.network_address.packed[:2]) + _goto("senders")
+    forward = nft.load(struct.pack("=I", index)) + nft.expression("fwd", nft.u32(1, nft.REGISTER))
+    to_alias = _match(_DESTINATION, aliases.network.network_address.packed[:2])
+    yield "ingress", ipv4 + to_alias + nft.verdict(nft.GOTO, "senders")
     for member in members:
         alias = aliases.of(member)
         assert alias is not None
-        rewrite = _expression("counter") + _set(_SOURCE, alias.packed) + _goto("receivers")
+        rewrite = nft.expression("counter") + _set(_SOURCE, alias.packed) + nft.verdict(nft.GOTO, "receivers")
         yield "senders", ipv4 + _match(_SOURCE, member.packed) + udp + rewrite
         yield "receivers", ipv4 + _match(_DESTINATION, alias.packed) + _set(_DESTINATION, member.packed) + forward
     for chain in ("senders", "receivers"):
-        yield chain, _verdict(_u32(1, _DROP))
+        yield chain, nft.verdict(nft.DROP)
 
 
 def _match(offset: int, value: bytes) -> bytes:
-    return _expression("payload", _u32(1, _REGISTER), _field(offset, value)) + _equals(value)
+    return nft.payload(offset, len(value)) + nft.equals(value)
 
 
 def _set(offset: int, value: bytes) -> bytes:
-    return _load(value) + _expression("payload", _field(offset, value), _u32(5, _REGISTER))
-
-
-def _field(offset: int, value: bytes) -> bytes:
-    return _u32(2, _NETWORK_HEADER) + _u32(3, offset) + _u32(4, len(value))
-
-
-def _equals(value: bytes) -> bytes:
-    return _expression("cmp", _u32(1, _REGISTER), _u32(2, _EQUAL), nested(3, attribute(1, value)))
-
-
-def _load(value: bytes) -> bytes:
-    return _expression("immediate", _u32(1, _REGISTER), nested(2, attribute(1, value)))
-
-
-def _goto(chain: str) -> bytes:
-    return _verdict(_u32(1, _GOTO), attribute(2, chain))
-
-
-def _verdict(*parts: bytes) -> bytes:
-    return _expression("immediate", _u32(1, _VERDICT), nested(2, nested(2, *parts)))
-
-
-def _expression(name: str, *parts: bytes) -> bytes:
-    return nested(1, attribute(1, name), nested(2, *parts))
-
-
-def _u32(kind: int, value: int) -> bytes:
-    return attribute(kind, value.to_bytes(4, signed=True))
-
-
-def _message(command: int, flags: int, body: bytes) -> bytes:
-    return netlink.message(_SUBSYSTEM << 8 | command, flags, bytes([_NETDEV, 0, 0, 0]), body)
-
-
-def _commit(*steps: tuple[int, bytes]) -> None:
-    begin, end = (netlink.message(kind, 0, _SUBSYSTEM.to_bytes(4)) for kind in (_BEGIN, _END))
-    messages = (
-        _message(command, (0 if command == _DELETE_TABLE else CREATE | APPEND) | ACK * (turn == len(steps)), body)
-        for turn, (command, body) in enumerate(steps, 1)
-    )
-    netlink.request(netlink.NETFILTER, begin, *messages, end)
+    field = nft.u32(2, nft.NETWORK_HEADER), nft.u32(3, offset), nft.u32(4, len(value))
+    return nft.load(value) + nft.expression("payload", *field, nft.u32(5, nft.REGISTER))
 
 
 # --- the route to a relay: linux/rtnetlink.h -------------------------------------------------------------------------

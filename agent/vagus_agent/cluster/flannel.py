@@ -1,0 +1,134 @@
+"""Reads flannel's files and devices, and binds its vxlan device to another interface. Every call blocks for a moment,
+and raises OSError."""
+
+from __future__ import annotations
+
+import socket
+import struct
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import replace
+from ipaddress import ip_address, ip_network
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from vagus_agent.cluster import pods
+from vagus_agent.cluster.pods import Device, PodNetwork
+from vagus_agent.config import Address, Network
+from vagus_agent.net import facts, host
+from vagus_agent.wireguard import device as wireguard
+from vagus_agent.wireguard import netlink
+from vagus_agent.wireguard.netlink import ACK, DUMP, attribute, attributes, nested
+
+# linux/rtnetlink.h, if_link.h, neighbour.h
+_NEW_LINK, _GET_LINK, _GET_NEIGHBOUR = 16, 18, 30
+_NAME, _LINK_INFO, _ALIAS, _KIND, _DATA = 3, 18, 20, 1, 2
+_VXLAN_LINK, _VXLAN_LOCAL, _VXLAN_LOCAL6 = 3, 4, 17
+_DESTINATION, _MAC = 1, 2
+_AF_BRIDGE: Final = 7
+_LINK_HEAD: Final = struct.Struct("=4xi8x")
+_NEIGHBOUR_HEAD: Final = struct.Struct("=B3xi4x")
+_U32: Final = struct.Struct("=I")
+# The alias of a device that we bound to lo; the interface that it was bound to follows. Undoing it needs no file.
+_REBOUND: Final = "vagus moved it from "
+_DEVICES: Final = "flannel"
+_MOST_BYTES: Final = 4096
+
+
+class _Vxlan(NamedTuple):
+    number: int
+    lower: int
+    local: Address | None
+    alias: str
+
+
+def networks(directory: str) -> tuple[PodNetwork, ...]:
+    """Those of every flannel that has written its subnet file there."""
+    found: dict[Network, PodNetwork] = {}
+    for file in sorted(Path(directory).glob("*.env")) if directory else ():
+        if file.is_file():
+            with suppress(FileNotFoundError), file.open(errors="replace") as text:
+                found |= {each.network: each for each in pods.parse(text.read(_MOST_BYTES))}
+    places = {own.ip: name for name, own in facts.interfaces(())} if found else {}
+    return tuple(_with_device(each, places) for each in found.values())
+
+
+def _with_device(network: PodNetwork, places: dict[Address, str]) -> PodNetwork:
+    """flannel's device has the subnet's first address, and the pods' bridge its second."""
+    first, second = network.subnet[0], network.subnet[1]
+    if (name := places.get(first, "")).startswith(_DEVICES):
+        if (vxlan := _vxlan(name)) is not None:
+            lower = socket.if_indextoname(vxlan.lower) if vxlan.lower else ""
+            device = Device(name, "vxlan", dict(_vxlan_remotes(vxlan, network.subnet)), vxlan.local, lower)
+            return replace(network, device=device, address=first)
+        if (tunnel := wireguard.read(name)) is not None:
+            remotes = {
+                peer.endpoint.address: subnet
+                for peer in tunnel.peers.values()
+                for subnet in peer.allowed
+                if peer.endpoint is not None and pods.inside(subnet, network.network)
+            }
+            return replace(network, device=Device(name, "wireguard", remotes), address=first)
+    return replace(network, address=second if second in places else None)
+
+
+def _vxlan(name: str) -> _Vxlan | None:
+    if host.link(name) is None:
+        return None
+    [reply] = _ask(_GET_LINK, ACK, _LINK_HEAD.pack(0), attribute(_NAME, name))
+    link = dict(attributes(reply[_LINK_HEAD.size :]))
+    info = dict(attributes(link.get(_LINK_INFO, b"")))
+    if info.get(_KIND) != b"vxlan\0":
+        return None
+    data = dict(attributes(info[_DATA]))
+    local = data.get(_VXLAN_LOCAL) or data.get(_VXLAN_LOCAL6)
+    return _Vxlan(
+        number=_LINK_HEAD.unpack_from(reply)[0],
+        lower=_U32.unpack(data.get(_VXLAN_LINK, bytes(4)))[0],
+        local=ip_address(local) if local else None,
+        alias=link.get(_ALIAS, b"").rstrip(b"\0").decode(errors="replace"),
+    )
+
+
+def _vxlan_remotes(vxlan: _Vxlan, own: Network) -> Iterator[tuple[Address, Network]]:
+    """For each node flannel maps its subnet's first address to a MAC address, and that to the node's address."""
+
+    def by_mac(family: int) -> Iterator[tuple[bytes, Address]]:
+        for reply in _ask(_GET_NEIGHBOUR, DUMP, _NEIGHBOUR_HEAD.pack(family, 0)):
+            if _NEIGHBOUR_HEAD.unpack_from(reply)[1] == vxlan.number:
+                entry = dict(attributes(reply[_NEIGHBOUR_HEAD.size :]))
+                if _MAC in entry and _DESTINATION in entry:
+                    yield entry[_MAC], ip_address(entry[_DESTINATION])
+
+    nodes = dict(by_mac(_AF_BRIDGE))
+    for mac, address in by_mac(socket.AF_INET if own.version == 4 else socket.AF_INET6):
+        if mac in nodes:
+            yield nodes[mac], ip_network((address, own.prefixlen), strict=False)
+
+
+def rebound() -> frozenset[str]:
+    """The devices that we bound to lo."""
+    devices = ((name, _vxlan(name)) for _, name in socket.if_nameindex() if name.startswith(_DEVICES))
+    return frozenset(name for name, each in devices if each and each.alias.startswith(_REBOUND))
+
+
+def rebind(name: str) -> None:
+    """It keeps its MTU, routes and forwarding entries."""
+    if (vxlan := _vxlan(name)) is not None and vxlan.lower != host.LOOPBACK:
+        _bind(vxlan, host.LOOPBACK, _REBOUND + socket.if_indextoname(vxlan.lower))
+
+
+def bind_back(name: str) -> None:
+    """While that interface is missing it stays on lo, until flannel's next start replaces it."""
+    if (vxlan := _vxlan(name)) is not None:
+        before = host.link(vxlan.alias.removeprefix(_REBOUND))
+        _bind(vxlan, before.number if before else vxlan.lower, "")
+
+
+def _bind(vxlan: _Vxlan, lower: int, alias: str) -> None:
+    info = nested(_LINK_INFO, attribute(_KIND, "vxlan"), nested(_DATA, attribute(_VXLAN_LINK, _U32.pack(lower))))
+    _ask(_NEW_LINK, ACK, _LINK_HEAD.pack(vxlan.number), info, attribute(_ALIAS, alias.encode()))
+
+
+def _ask(command: int, flags: int, *parts: bytes) -> list[bytes]:
+    return netlink.request(netlink.ROUTE, netlink.message(command, flags, *parts))

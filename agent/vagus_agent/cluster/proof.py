@@ -1,0 +1,46 @@
+"""When to ping a peer's pod subnet, and what the replies prove."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from math import inf
+from typing import Final, Literal
+
+# The paths' own probes find a cut. This finds a broken pod network on top of a working path, which no move repairs.
+EVERY_S: Final = 30.0
+_RETRY_S, _DOWN_RETRY_S = 1.0, 5.0
+# Pings in a row without a reply: longer than a failover, and than a restart of flannel.
+_MISSES: Final = 8
+
+
+@dataclass(slots=True)
+class Proof:
+    # Whether the kernel sends the ping where pods' packets belong.
+    routed: bool = True
+    # The path that carried the pair at the last ping.
+    path: str = ""
+    sent_at: float = -inf
+    replied_at: float | None = None
+    unanswered: int = 0
+
+    def is_due(self, path: str, now: float) -> bool:
+        if not self.routed or 0 < self.unanswered <= _MISSES:
+            wait_s = _RETRY_S
+        else:
+            wait_s = _DOWN_RETRY_S if self.state == "down" else EVERY_S
+        return path != self.path or now - self.sent_at >= wait_s
+
+    def tried(self, path: str, now: float, *, routed: bool) -> None:
+        self.routed, self.path, self.sent_at = routed, path, now
+        self.unanswered += 1
+
+    def answered(self, now: float) -> None:
+        self.replied_at, self.unanswered = now, 0
+
+    @property
+    def state(self) -> Literal["up", "down", "no-route", "unknown"]:
+        if self.unanswered > _MISSES and not self.routed:
+            return "no-route"
+        if self.replied_at is None:
+            return "unknown"
+        return "down" if self.unanswered > _MISSES else "up"

@@ -1,0 +1,286 @@
+"""The cluster in the running agent: follows Tailscale's chains and flannel, reconciles, and pings the peers' pods."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import logging
+import socket
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+from functools import partial
+from ipaddress import ip_network
+from time import monotonic
+from typing import Final
+
+from vagus_agent.cluster import changes, flannel, plan, pods, snat
+from vagus_agent.cluster.ping import Pinger
+from vagus_agent.cluster.pods import Owner, Owners, PodNetwork
+from vagus_agent.cluster.proof import Proof
+from vagus_agent.config import Address, Cluster, Config, Network
+from vagus_agent.core.tailscale import is_tailscales
+from vagus_agent.state import JsonFile
+from vagus_agent.wireguard import netlink
+from vagus_agent.wireguard.sockets import source_for
+from vagus_protocol import messages
+from vagus_runtime import threads
+
+log = logging.getLogger("vagus")
+
+# Besides the kernel's notices: flannel writes its file and its neighbours without one.
+_SURVEY_EVERY_S: Final = 10.0
+# After a notice; and between surveys, since pods come and go all day.
+_SETTLE_S, _PAUSE_S = 0.2, 1.0
+# Between two looks at Tailscale's chains. The backup is dead from the moment that a starting tailscaled adds its drop.
+_FIREWALL_PAUSE_S: Final = 0.01
+_PING_TICK_S: Final = 1.0
+# A disk that hangs delays the start by this much at most.
+_LOAD_S: Final = 10.0
+# linux/netfilter/nfnetlink.h: the group NFNLGRP_NFTABLES
+_NFTABLES_NOTICES: Final = 1 << 6
+
+
+class _OwnersFile:
+    """The peers' subnets, for a start while Tailscale or flannel's device cannot tell. Blocks."""
+
+    def __init__(self, config: Config) -> None:
+        self._file = JsonFile(config.state_dir, "pod-subnets.json", dict[str, Owner])
+
+    def load(self) -> Owners:
+        try:
+            return {ip_network(subnet): owner for subnet, owner in self._file.load().items()}
+        except ValueError:
+            return {}
+
+    def save(self, owners: Owners) -> None:
+        # The agent's saver reports a disk that takes no writes.
+        with suppress(OSError):
+            self._file.save({str(subnet): owner for subnet, owner in owners.items()})
+
+
+def with_pods(config: Config) -> Config:
+    """`config` with the pod subnets that the running agent routes, for commands beside it."""
+    with suppress(OSError):
+        if config.cluster.route_pods:
+            networks = flannel.networks(config.cluster.flannel_dir)
+            return pods.join(config, pods.routed_by_tailscale(networks, _OwnersFile(config).load()))
+    return config
+
+
+class ClusterService:
+    def __init__(self, config: Config, on_routes: Callable[[], None], complain: Callable[[str], object]) -> None:
+        """`on_routes()`: `join` gives something else now."""
+        self._config, self._on_routes, self._complain = config, on_routes, complain
+        self._file = _OwnersFile(config)
+        self._networks: tuple[PodNetwork, ...] = ()
+        self._owners: Owners = {}
+        self._advertised: Mapping[str, Iterable[Network]] = {}
+        self._risks: dict[Network, tuple[str, ...]] = {}
+        self._proofs: dict[Network, Proof] = {}
+        self._pingers: dict[Address, Pinger] = {}
+        self._survey_due, self._firewall_due, self._save_due = asyncio.Event(), asyncio.Event(), asyncio.Event()
+
+    async def start(self) -> None:
+        """What was known before a restart counts at once: a restart moves nothing."""
+        with suppress(OSError):
+            async with asyncio.timeout(_LOAD_S):
+                self._networks = await threads.run(
+                    "cluster", partial(flannel.networks, self._config.cluster.flannel_dir)
+                )
+                self._owners = await threads.run("cluster", self._file.load)
+
+    def join(self, config: Config) -> Config:
+        return pods.join(config, self._routed)
+
+    def reconfigure(self, config: Config) -> None:
+        """`config`: with all peers and their prefixes."""
+        self._config = config
+        self._survey_due.set()
+        self._firewall_due.set()
+
+    @property
+    def kept_out(self) -> list[Network]:
+        """The pod networks that Tailscale may not use."""
+        return [each.network for each in self._networks if plan.switches(self._config).keep_tailscale_out]
+
+    def wake(self) -> None:
+        self._survey_due.set()
+
+    def see_tailscale(self, advertised: Mapping[str, Iterable[Network]]) -> None:
+        if advertised != self._advertised:
+            self._advertised = advertised
+            self.wake()
+
+    def report(self, now: float) -> tuple[messages.PodNetwork, ...]:
+        def link(subnet: Network, owner: Owner) -> messages.PodLink:
+            proof = self._proofs.get(subnet) or Proof()
+            age_s = None if proof.replied_at is None else round(max(now - proof.replied_at, 0.0), 1)
+            return messages.PodLink(peer=owner.peer, subnet=str(subnet), state=proof.state, proven_s=age_s)
+
+        return tuple(
+            messages.PodNetwork(
+                network=str(each.network),
+                subnet=str(each.subnet),
+                backend=pods.backend(each, self._owners),
+                risks=self._risks.get(each.network, ()),
+                links=tuple(link(*found) for found in pods.subnets_of(each, self._owners).items()),
+            )
+            for each in self._networks
+        )
+
+    async def run(self, carriers: Callable[[], Mapping[str, str]]) -> None:
+        """`carriers()`: peer → the path that carries it."""
+        async with asyncio.TaskGroup() as tasks:
+            for loop in (self._firewall_loop(), self._listen(), self._survey_loop(), self._save_loop()):
+                tasks.create_task(loop)
+            try:
+                while True:
+                    self._ping(carriers() if self._networks else {}, monotonic())
+                    await asyncio.sleep(_PING_TICK_S if self._networks else _SURVEY_EVERY_S)
+            finally:
+                for pinger in self._pingers.values():
+                    pinger.close()
+
+    @property
+    def _routed(self) -> dict[Network, str]:
+        return pods.routed_by_tailscale(self._networks, self._owners)
+
+    # --- Tailscale's firewall --------------------------------------------------------------------------------------
+
+    async def _firewall_loop(self) -> None:
+        while True:
+            self._firewall_due.clear()
+            on = plan.switches(self._config)
+            try:
+                await threads.run("firewall", partial(changes.admit, self._config, on, bool(self._networks)))
+            except OSError as error:
+                self._failed(on, {"admit_backup": error.strerror or str(error)})
+            await asyncio.sleep(_FIREWALL_PAUSE_S)
+            await _wait(self._firewall_due, _SURVEY_EVERY_S if on.admit_backup else None)
+
+    async def _listen(self) -> None:
+        """For changes of nftables, while any setting has a rule there."""
+        loop = asyncio.get_running_loop()
+        while True:
+            on = plan.switches(self._config)
+            try:
+                if on.admit_backup or on.snat_pods:
+                    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, netlink.NETFILTER) as notices:
+                        notices.setblocking(False)
+                        notices.bind((0, _NFTABLES_NOTICES))
+                        self._firewall_due.set()
+                        while True:
+                            notice = await loop.sock_recv(notices, 65536)
+                            if plan.INPUT.encode() in notice or plan.FORWARD.encode() in notice:
+                                self._firewall_due.set()
+                            if snat.TABLE.encode() in notice:
+                                self._survey_due.set()
+                            # kube-proxy's thousands of rules must not keep the probes waiting.
+                            await asyncio.sleep(0)
+            except OSError as error:
+                if error.errno == errno.ENOBUFS:
+                    self._survey_due.set()
+                    continue
+            await asyncio.sleep(_SURVEY_EVERY_S)
+
+    # --- pod networks ----------------------------------------------------------------------------------------------
+
+    async def _survey_loop(self) -> None:
+        # Whether an earlier run, other settings or a failure may have left work behind.
+        unfinished = True
+        while True:
+            self._survey_due.clear()
+            try:
+                unfinished = await self._survey(unfinished)
+            except OSError as error:
+                # flannel replaces its device at every start.
+                if error.errno not in (errno.ENODEV, errno.ENXIO):
+                    self._complain(f"cannot read flannel's pod network: {error}")
+            await asyncio.sleep(_PAUSE_S)
+            await _wait(self._survey_due, _SURVEY_EVERY_S)
+            await asyncio.sleep(_SETTLE_S)
+
+    async def _survey(self, unfinished: bool) -> bool:
+        """Whether something is left to do."""
+        directory = self._config.cluster.flannel_dir
+        networks = await threads.run("cluster", partial(flannel.networks, directory))
+        config, before, routed = self._config, self._networks, self._routed
+        owners = pods.learn(self._owners, networks, config.peers, self._advertised)
+        if owners != self._owners:
+            self._save_due.set()
+        self._networks, self._owners = networks, owners
+        if self._routed != routed:
+            self._on_routes()
+        if bool(networks) != bool(before):
+            self._firewall_due.set()
+        if not (networks or before or unfinished):
+            return False
+        on = plan.switches(config)
+        failed = await threads.run("cluster", partial(changes.protect_pods, config, on, networks, adopt=unfinished))
+        self._failed(on, failed)
+        if networks:
+            self._risks = await threads.run("cluster", partial(_risks, config, networks, owners))
+        return any(getattr(on, setting) for setting in failed)
+
+    def _failed(self, on: Cluster, errors: Mapping[str, str]) -> None:
+        if failures := [f"cluster.{setting}: {why}" for setting, why in errors.items() if getattr(on, setting)]:
+            self._complain(f"cannot apply {'; '.join(failures)}. Run vagus-agent doctor on this node")
+
+    async def _save_loop(self) -> None:
+        while True:
+            await self._save_due.wait()
+            self._save_due.clear()
+            await threads.run("cluster", partial(self._file.save, self._owners))
+
+    # --- proof -----------------------------------------------------------------------------------------------------
+
+    def _ping(self, carriers: Mapping[str, str], now: float) -> None:
+        self._proofs = {subnet: self._proofs.get(subnet) or Proof() for subnet in self._owners}
+        for gone in self._pingers.keys() - {each.address for each in self._networks}:
+            self._pingers.pop(gone).close()
+        for network in self._networks:
+            for subnet, owner in pods.subnets_of(network, self._owners).items():
+                proof, path = self._proofs[subnet], carriers.get(owner.peer, "")
+                if not proof.is_due(path, now):
+                    continue
+                # The other node's bridge, or its end of flannel's tunnel.
+                target = subnet[1] if owner.backend == "tailscale" else subnet[0]
+                routed = self._is_routed(network, owner, target)
+                if routed and network.address is None:
+                    # This node has no pod yet.
+                    self._proofs[subnet] = Proof(path=path, sent_at=now)
+                    continue
+                proof.tried(path, now, routed=routed)
+                if routed and network.address is not None:
+                    self._send(network.address, target)
+
+    def _is_routed(self, network: PodNetwork, owner: Owner, target: Address) -> bool:
+        """The kernel's choice of source address shows the interface. A lost route leads to the default route."""
+        source = source_for(target, 0)
+        if source is None or owner.backend != "tailscale":
+            return source == network.subnet[0]
+        return source in self._config.addresses or is_tailscales(ip_network(source))
+
+    def _send(self, source: Address, target: Address) -> None:
+        try:
+            if source not in self._pingers:
+                self._pingers[source] = Pinger(source, self._on_reply)
+            self._pingers[source].send(target)
+        except OSError as error:
+            log.debug("cannot ping from %s: %s", source, error)
+
+    def _on_reply(self, sender: Address) -> None:
+        for subnet, proof in self._proofs.items():
+            if sender in subnet:
+                proof.answered(monotonic())
+
+
+def _risks(config: Config, networks: Iterable[PodNetwork], owners: Owners) -> dict[Network, tuple[str, ...]]:
+    standing = changes.standing(config)
+    return {each.network: tuple(plan.risks(config, each, owners, standing)) for each in networks}
+
+
+async def _wait(event: asyncio.Event, seconds: float | None) -> None:
+    with suppress(TimeoutError):
+        async with asyncio.timeout(seconds):
+            await event.wait()

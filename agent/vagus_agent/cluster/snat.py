@@ -1,0 +1,165 @@
+"""The nftables table that gives pods' connections to peers this node's address, and the adoption of older ones.
+
+The kernel forgets a masqueraded connection as soon as it leaves by another interface. So each one that is older than
+the table gets a new conntrack entry with the same addresses and ports, which knows of no interface.
+
+Every call blocks for a moment, and raises OSError.
+"""
+
+from __future__ import annotations
+
+import socket
+import struct
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from ipaddress import ip_address
+from typing import Final
+
+from vagus_agent.cluster.plan import SnatRule
+from vagus_agent.net import nftables as nft
+from vagus_agent.wireguard import netlink
+from vagus_agent.wireguard.netlink import ACK, CREATE, DUMP, EXCLUSIVE, attribute, attributes, nested
+
+TABLE: Final = "vagus-pods"
+
+# linux/netfilter.h, nf_tables.h
+_PREROUTING, _OUTPUT, _POSTROUTING = 0, 3, 4
+_META_MARK, _META_FAMILY, _META_PROTOCOL = 3, 15, 16
+_FAMILIES: Final = {4: socket.AF_INET, 6: socket.AF_INET6}
+# Before masquerading (100): the first translation counts. Just after conntrack (-200).
+_SNAT_PRIORITY, _GUARD_PRIORITY = 90, -190
+_GUARDS: Final = {"adopting-in": _PREROUTING, "adopting-out": _OUTPUT}
+_KUBE_MARK: Final = struct.pack("=I", 0x4000)
+_CT_NEW: Final = struct.pack("=I", 8)
+_TCP_FLAGS, _SYN = 13, b"\x02"
+
+
+def standing() -> tuple[str, ...]:
+    return tuple(rule.comment for rule in nft.rules(nft.INET, TABLE))
+
+
+def remove() -> None:
+    """Its connections go on: the kernel keeps a translation for as long as the connection lasts."""
+    nft.remove_table(nft.INET, TABLE)
+
+
+def install(rules: Sequence[SnatRule]) -> None:
+    """Replaces the table in one transaction."""
+    nft.commit(
+        nft.INET,
+        *nft.emptied(TABLE),
+        _base_chain("postrouting", "nat", _POSTROUTING, _SNAT_PRIORITY),
+        (nft.NEW_CHAIN, attribute(1, TABLE) + attribute(3, "translate")),
+        *((nft.NEW_RULE, _rule(rule)) for rule in rules),
+    )
+
+
+def _base_chain(name: str, kind: str, hook: int, priority: int) -> nft.Step:
+    where = nested(4, nft.u32(1, hook), nft.u32(2, priority))
+    return nft.NEW_CHAIN, attribute(1, TABLE) + attribute(3, name) + where + attribute(7, kind)
+
+
+def _rule(rule: SnatRule) -> bytes:
+    family = _FAMILIES[rule.own.version]
+    match = nft.meta(_META_FAMILY) + nft.equals(bytes([family]))
+    if rule.match == "to":
+        match += nft.address_in(rule.network, source=False)
+        return nft.rule(TABLE, "postrouting", match + nft.verdict(nft.GOTO, "translate"), str(rule))
+    if rule.match == "marked":
+        match += nft.meta(_META_MARK) + nft.masked(_KUBE_MARK) + nft.equals(_KUBE_MARK)
+    else:
+        match += nft.address_in(rule.network, source=True, negated=rule.match == "entering")
+        match += nft.address_in(rule.network, source=False, negated=rule.match == "leaving")
+    snat = nft.expression("nat", nft.u32(1, 0), nft.u32(2, family), nft.u32(3, nft.REGISTER))
+    return nft.rule(TABLE, "translate", match + nft.load(rule.own.packed) + snat, str(rule))
+
+
+# --- adoption: linux/netfilter/nfnetlink_conntrack.h, nf_conntrack_common.h, nf_conntrack_tcp.h ----------------------
+
+_NEW, _GET, _DELETE = 0x100, 0x101, 0x102
+_ORIGINAL, _REPLY, _STATUS, _PROTOCOL_INFO, _NAT_SOURCE, _TIMEOUT, _MARK = 1, 2, 3, 4, 6, 7, 8
+_ID, _NAT_DESTINATION, _ZONE, _STATUS_MASK = 12, 13, 18, 26
+_SOURCE_NAT, _CONFIRMED_AND_ASSURED = 0x10, 0x0E
+_ESTABLISHED: Final = b"\x03"
+# Flags and their mask: SACK is permitted; accept any window, since its scale was only in the handshake.
+_LIBERAL: Final = b"\x0a\x0a"
+
+_End = tuple[bytes, bytes]
+
+
+def adopt(rules: Sequence[SnatRule]) -> int:
+    """Renews the entries of TCP connections to these rules' peers that are translated to our address; how many."""
+    swaps = [swap for version in (4, 6) for swap in _swaps([r for r in rules if r.own.version == version])]
+    if not swaps:
+        return 0
+    # A packet that falls between an entry and its successor would get another port, or a reset. TCP sends it again.
+    stray = nft.meta(_META_PROTOCOL) + nft.equals(bytes([socket.IPPROTO_TCP]))
+    stray += nft.expression("ct", nft.u32(1, nft.REGISTER), nft.u32(2, 0)) + nft.masked(_CT_NEW) + nft.equals(_CT_NEW)
+    stray += nft.payload(_TCP_FLAGS, 1, nft.TRANSPORT_HEADER) + nft.masked(_SYN) + nft.equals(b"\0")
+    nft.commit(
+        nft.INET,
+        *(_base_chain(name, "filter", hook, _GUARD_PRIORITY) for name, hook in _GUARDS.items()),
+        *((nft.NEW_RULE, nft.rule(TABLE, name, stray + nft.verdict(nft.DROP))) for name in _GUARDS),
+    )
+    adopted = 0
+    try:
+        for delete, create in swaps:
+            # The connection has ended meanwhile.
+            with suppress(FileNotFoundError, FileExistsError):
+                netlink.request(netlink.NETFILTER, delete, create)
+                adopted += 1
+    finally:
+        nft.commit(nft.INET, *((nft.DELETE_CHAIN, attribute(1, TABLE) + attribute(3, name)) for name in _GUARDS))
+    return adopted
+
+
+def _swaps(rules: Sequence[SnatRule]) -> Iterator[tuple[bytes, bytes]]:
+    """For each connection, the requests that delete its entry and create the new one. `rules`: of one family."""
+    peers = [rule.network for rule in rules if rule.match == "to"]
+    if not peers:
+        return
+    own = rules[0].own
+    head = bytes([_FAMILIES[own.version], 0, 0, 0])
+    translated = nft.u32(_STATUS, _SOURCE_NAT) + nft.u32(_STATUS_MASK, _SOURCE_NAT)
+    for reply in netlink.request(netlink.NETFILTER, netlink.message(_GET, DUMP, head, translated)):
+        entry = dict(attributes(reply[4:]))
+        tcp = dict(attributes(dict(attributes(entry.get(_PROTOCOL_INFO, b""))).get(1, b"")))
+        if tcp.get(1) != _ESTABLISHED or not int.from_bytes(entry[_STATUS]) & _SOURCE_NAT:
+            continue
+        (client, service), (server, seen_as) = _ends(entry[_ORIGINAL]), _ends(entry[_REPLY])
+        if seen_as[0] != own.packed or not any(ip_address(server[0]) in network for network in peers):
+            continue
+        key = nested(_ORIGINAL, entry[_ORIGINAL]) + (attribute(_ZONE, entry[_ZONE]) if _ZONE in entry else b"")
+        successor = (
+            _tuple(_REPLY, service, client),
+            _translation(_NAT_SOURCE, seen_as),
+            _translation(_NAT_DESTINATION, server) if server != service else b"",
+            nft.u32(_STATUS, _CONFIRMED_AND_ASSURED),
+            *(attribute(kind, entry[kind]) for kind in (_TIMEOUT, _MARK) if kind in entry),
+            nested(
+                _PROTOCOL_INFO, nested(1, attribute(1, _ESTABLISHED), attribute(4, _LIBERAL), attribute(5, _LIBERAL))
+            ),
+        )
+        yield (
+            netlink.message(_DELETE, 0, head, key, attribute(_ID, entry[_ID])),
+            netlink.message(_NEW, CREATE | EXCLUSIVE | ACK, head, key, *successor),
+        )
+
+
+def _ends(data: bytes) -> tuple[_End, _End]:
+    """Address and port of a tuple's source and of its destination."""
+    parts = dict(attributes(data))
+    (source, destination), ports = (value for _, value in attributes(parts[1])), dict(attributes(parts[2]))
+    return (source, ports[2]), (destination, ports[3])
+
+
+def _tuple(kind: int, source: _End, destination: _End) -> bytes:
+    first = 1 if len(source[0]) == 4 else 3
+    addresses = nested(1, attribute(first, source[0]), attribute(first + 1, destination[0]))
+    ports = attribute(2, source[1]) + attribute(3, destination[1])
+    return nested(kind, addresses, nested(2, attribute(1, bytes([socket.IPPROTO_TCP])), ports))
+
+
+def _translation(kind: int, to: _End) -> bytes:
+    address, port = to
+    return nested(kind, attribute(1 if len(address) == 4 else 4, address), nested(3, attribute(1, port)))

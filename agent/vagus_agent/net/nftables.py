@@ -1,0 +1,125 @@
+"""nftables by plain netlink: expressions, transactions, and the rules that stand. Calls block, and raise OSError.
+
+Attributes are written by their number, in the order of each enum in linux/netfilter/nf_tables.h.
+"""
+
+from __future__ import annotations
+
+import errno
+from typing import Final, NamedTuple
+
+from vagus_agent.config import Network
+from vagus_agent.wireguard import netlink
+from vagus_agent.wireguard.netlink import ACK, APPEND, CREATE, attribute, attributes, nested
+
+INET, IPV4, NETDEV = 1, 2, 5
+NEW_TABLE, DELETE_TABLE, NEW_CHAIN, DELETE_CHAIN, NEW_RULE, DELETE_RULE = 0, 2, 3, 5, 6, 8
+# A NEW_RULE that goes in front of the rule that it names.
+INSERT_RULE: Final = -NEW_RULE
+DROP, GOTO, RETURN = 0, -4, -5
+REGISTER: Final = 1
+NETWORK_HEADER, TRANSPORT_HEADER = 1, 2
+
+_SUBSYSTEM, _BEGIN, _END, _GET_RULE = 10, 16, 17, 7
+_FLAGS: Final = {DELETE_TABLE: 0, DELETE_CHAIN: 0, DELETE_RULE: 0, INSERT_RULE: CREATE}
+# It is gone, or this kernel could never have it.
+_ABSENT: Final = (errno.ENOENT, errno.EINVAL, errno.EOPNOTSUPP, errno.EPROTONOSUPPORT, errno.EAFNOSUPPORT)
+
+Step = tuple[int, bytes]
+
+
+class Rule(NamedTuple):
+    handle: bytes
+    expressions: bytes
+    comment: str
+
+
+def commit(family: int, *steps: Step) -> None:
+    """All of them, or none."""
+    begin, end = (netlink.message(kind, 0, _SUBSYSTEM.to_bytes(4)) for kind in (_BEGIN, _END))
+    messages = (
+        _message(family, abs(command), _FLAGS.get(command, CREATE | APPEND) | ACK * (turn == len(steps)), body)
+        for turn, (command, body) in enumerate(steps, 1)
+    )
+    netlink.request(netlink.NETFILTER, begin, *messages, end)
+
+
+def emptied(table: str) -> list[Step]:
+    return [(command, attribute(1, table)) for command in (NEW_TABLE, DELETE_TABLE, NEW_TABLE)]
+
+
+def remove_table(family: int, table: str) -> None:
+    try:
+        commit(family, (DELETE_TABLE, attribute(1, table)))
+    except OSError as error:
+        if error.errno not in _ABSENT:
+            raise
+
+
+def rules(family: int, table: str, chain: str = "") -> list[Rule]:
+    """In their order; none where there is no such table or chain."""
+    where = attribute(1, table) + (attribute(2, chain) if chain else b"")
+    try:
+        replies = netlink.request(netlink.NETFILTER, _message(family, _GET_RULE, netlink.DUMP, where))
+    except OSError as error:
+        if error.errno not in _ABSENT:
+            raise
+        return []
+    found = (dict(attributes(reply[4:])) for reply in replies)
+    return [Rule(each[3], each.get(4, b""), each.get(7, b"")[2:-1].decode(errors="replace")) for each in found]
+
+
+def rule(table: str, chain: str, expressions: bytes, comment: str = "") -> bytes:
+    note = attribute(7, bytes([0, len(comment) + 1]) + comment.encode() + b"\0") if comment else b""
+    return attribute(1, table) + attribute(2, chain) + nested(4, expressions) + note
+
+
+def meta(key: int) -> bytes:
+    return expression("meta", u32(1, REGISTER), u32(2, key))
+
+
+def payload(offset: int, length: int, header: int = NETWORK_HEADER) -> bytes:
+    return expression("payload", u32(1, REGISTER), u32(2, header), u32(3, offset), u32(4, length))
+
+
+def masked(mask: bytes) -> bytes:
+    values = nested(4, attribute(1, mask)), nested(5, attribute(1, bytes(len(mask))))
+    return expression("bitwise", u32(1, REGISTER), u32(2, REGISTER), u32(3, len(mask)), *values)
+
+
+def equals(value: bytes, *, negated: bool = False) -> bytes:
+    return expression("cmp", u32(1, REGISTER), u32(2, int(negated)), nested(3, attribute(1, value)))
+
+
+def address_in(network: Network, *, source: bool, negated: bool = False) -> bytes:
+    """Of a packet that is known to be of the network's family."""
+    mask = network.netmask.packed
+    offset = (12 if network.version == 4 else 8) + (0 if source else len(mask))
+    return payload(offset, len(mask)) + masked(mask) + equals(network.network_address.packed, negated=negated)
+
+
+def load(value: bytes) -> bytes:
+    return expression("immediate", u32(1, REGISTER), nested(2, attribute(1, value)))
+
+
+def verdict(code: int, chain: str = "") -> bytes:
+    target = attribute(2, chain) if chain else b""
+    return expression("immediate", u32(1, 0), nested(2, nested(2, u32(1, code), target)))
+
+
+def expression(name: str, *parts: bytes) -> bytes:
+    return nested(1, attribute(1, name), nested(2, *parts))
+
+
+def parts(rule: Rule, name: str) -> list[dict[int, bytes]]:
+    """The attributes of each of its expressions of this name."""
+    found = (dict(attributes(each)) for _, each in attributes(rule.expressions))
+    return [dict(attributes(each.get(2, b""))) for each in found if each[1] == name.encode() + b"\0"]
+
+
+def u32(kind: int, value: int) -> bytes:
+    return attribute(kind, value.to_bytes(4, signed=True))
+
+
+def _message(family: int, command: int, flags: int, body: bytes) -> bytes:
+    return netlink.message(_SUBSYSTEM << 8 | command, flags, bytes([family, 0, 0, 0]), body)

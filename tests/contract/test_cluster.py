@@ -1,0 +1,302 @@
+"""What `[cluster]` changes, against the kernel and iptables: a node with a pod, joined to a peer by two links."""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+import json
+import socket
+import threading
+from collections.abc import Iterator
+from contextlib import ExitStack
+from ipaddress import ip_address, ip_network
+from pathlib import Path
+from typing import NamedTuple
+
+import pytest
+from msgspec.structs import replace
+
+from contract.netns import Netns
+from patience import PATIENCE_S
+from vagus_agent import config as settings
+from vagus_agent.cluster import changes, firewall, flannel, plan
+from vagus_agent.cluster.ping import Pinger
+from vagus_agent.core import obstacles
+from vagus_agent.net import facts
+from vagus_agent.net.netlink import Netlink
+
+OWN, PEER = ("100.64.0.1", "fd7a:115c:a1e0::1"), ("100.64.0.2", "fd7a:115c:a1e0::2")
+SERVICE = ("10.43.0.1", "fd43::1")
+SUBNET_ENV = """\
+FLANNEL_NETWORK=10.42.0.0/16
+FLANNEL_SUBNET=10.42.1.1/24
+FLANNEL_IPV6_NETWORK=fd42::/56
+FLANNEL_IPV6_SUBNET=fd42:0:0:1::1/64
+FLANNEL_MTU=1230
+FLANNEL_IPMASQ=true
+"""
+TAILSCALE = """\
+*filter
+:ts-input -
+:ts-forward -
+-A INPUT -j ts-input
+-A FORWARD -j ts-forward
+-A ts-input -i tailscale0 -j ACCEPT
+-A ts-input -s 100.115.92.0/23 ! -i tailscale0 -j RETURN
+-A ts-input -s 100.64.0.0/10 ! -i tailscale0 -j DROP
+-A ts-forward -s 100.64.0.0/10 -o tailscale0 -j DROP
+COMMIT
+"""
+
+
+class World(NamedTuple):
+    node: Netns
+    peer: Netns
+    pod: Netns
+    config: settings.Config
+
+    def shell(self, script: str) -> str:
+        return self.node.run("sh", "-ec", script)
+
+    def apply(self, on: settings.Cluster = plan.EVERYTHING) -> None:
+        with self.node.inside():
+            networks = flannel.networks(self.config.cluster.flannel_dir)
+            changes.admit(self.config, on, bool(networks))
+            assert changes.protect_pods(self.config, on, networks, adopt=False) == {}
+
+    def route(self, device: str) -> None:
+        for host, own, other, end in ((self.node, OWN, PEER, 2), (self.peer, PEER, OWN, 1)):
+            host.ip(f"route replace {other[0]} dev {device} src {own[0]}")
+            host.ip(f"route replace {other[1]} via fe80::{end} dev {device}")
+
+    def listed(self) -> dict[str, str]:
+        with self.node.inside():
+            return {line.change: line.state for line in changes.listed(self.config)}
+
+
+@pytest.fixture
+def world(tmp_path: Path) -> Iterator[World]:
+    (tmp_path / "subnet.env").write_text(SUBNET_ENV)
+    config = settings.Config(
+        fleet="home",
+        node="a",
+        addresses=tuple(map(ip_address, OWN)),
+        paths=(settings.Path(name="overlay", interface="tailscale0"), settings.Path(name="backup", interface="wg0")),
+        peers=(settings.Peer(name="b", addresses=tuple(map(ip_address, PEER))),),
+        mqtt=settings.Mqtt(brokers=()),
+        keys_file="",
+        cluster=replace(plan.EVERYTHING, flannel_dir=str(tmp_path)),
+    )
+    with ExitStack() as stack:
+        node, peer, pod = namespaces = Netns(), Netns(), Netns()
+        for each in namespaces:
+            stack.callback(each.close)
+            each.sysctl("net.ipv6.conf.default.accept_dad", 0)
+        node.run("sysctl", "-qw", "net.ipv4.ip_forward=1", "net.ipv6.conf.all.forwarding=1")
+        for device in ("tailscale0", "wg0"):
+            node.ip(f"link add {device} mtu 1400 type veth peer name {device} mtu 1400 netns {peer.path}")
+            for host, end in ((node, 1), (peer, 2)):
+                host.ip(f"link set {device} up", f"address add fe80::{end}/64 dev {device}")
+        for host, own in ((node, OWN), (peer, PEER)):
+            host.ip(*(f"address add {address} dev {device}" for address in own for device in ("lo", "tailscale0")))
+        node.ip("address add 10.88.0.1/24 dev wg0", "address add fd88::1/64 dev wg0")
+        node.ip(f"link add cni0 up type veth peer name eth0 netns {pod.path}")
+        node.ip("address add 10.42.1.1/24 dev cni0", "address add fd42:0:0:1::1/64 dev cni0")
+        pod.ip("link set eth0 up", "address add 10.42.1.2/24 dev eth0", "address add fd42:0:0:1::2/64 dev eth0")
+        pod.ip("route add default via 10.42.1.1", "route add default via fd42:0:0:1::1")
+        for tool, pods, service, server in zip(
+            ("iptables", "ip6tables"), ("10.42.0.0/16", "fd42::/56"), SERVICE, PEER, strict=True
+        ):
+            node.run(tool, *f"-t nat -A POSTROUTING -s {pods} ! -d {pods} -j MASQUERADE --random-fully".split())
+            node.run(tool, *f"-t nat -A PREROUTING -d {service} -j DNAT --to {server}".split())
+        made = World(node, peer, pod, config)
+        made.route("tailscale0")
+        yield made
+
+
+def echoes(client: socket.socket, server: socket.socket) -> bool:
+    for sender, receiver in ((server, client), (client, server)):
+        sender.sendall(bytes(5000))
+        assert len(receiver.makefile("rb").read(5000)) == 5000
+    return True
+
+
+@pytest.mark.parametrize("six", [False, True], ids=["IPv4", "IPv6"])
+def test_a_pods_connections_outlive_installation_moves_and_removal(world: World, six: bool) -> None:
+    family = socket.AF_INET6 if six else socket.AF_INET
+    with ExitStack() as stack:
+        listener = stack.enter_context(world.peer.socket(family))
+        listener.bind((PEER[six], 6443))
+        listener.listen()
+
+        def connect(to: str) -> tuple[socket.socket, socket.socket]:
+            client = stack.enter_context(world.pod.socket(family))
+            client.settimeout(PATIENCE_S)
+            client.connect((to, 6443))
+            server, (seen_as, *_) = listener.accept()
+            stack.enter_context(server).settimeout(PATIENCE_S)
+            assert seen_as == OWN[six]
+            return client, server
+
+        older = [connect(SERVICE[six]), connect(PEER[six])]
+        busy, done, rounds = connect(SERVICE[six]), threading.Event(), []
+
+        def keep_busy() -> None:
+            while not done.is_set() and echoes(*busy):
+                pass
+            rounds.append("ended well")
+
+        thread = threading.Thread(target=keep_busy)
+        thread.start()
+        try:
+            world.apply()
+        finally:
+            done.set()
+            thread.join()
+        assert rounds == ["ended well"]
+
+        world.route("wg0")
+        connections = [*older, busy, connect(SERVICE[six])]
+        assert all(echoes(*each) for each in connections)
+        world.route("tailscale0")
+        with world.node.inside():
+            changes.clear(world.config)
+        assert all(echoes(*each) for each in connections)
+        assert "vagus" not in world.shell("nft list ruleset")
+
+
+def test_the_backup_passes_tailscales_drop_and_meets_the_hosts_firewall(world: World) -> None:
+    def arrives() -> bool:
+        """Judged by a second datagram, which Tailscale accepts."""
+        with world.node.socket(socket.AF_INET, socket.SOCK_DGRAM) as receiver:
+            receiver.bind((OWN[0], 7))
+            receiver.settimeout(PATIENCE_S)
+            for device in ("wg0", "tailscale0"):
+                with world.peer.socket(socket.AF_INET, socket.SOCK_DGRAM) as sender:
+                    sender.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, device.encode())
+                    sender.bind((PEER[0], 0))
+                    sender.sendto(device.encode(), (OWN[0], 7))
+            return receiver.recv(20) == b"wg0"
+
+    def dropped() -> bool:
+        with world.node.inside():
+            found = obstacles.Facts(firewall=facts._firewall())
+        return any(obstacles.cgnat(world.config, world.config.peers[0], world.config.paths[1], found))
+
+    world.node.run("sysctl", "-qw", "net.ipv4.conf.all.rp_filter=2")
+    world.shell(f"iptables-restore --noflush <<END\n{TAILSCALE}END")
+    before = world.shell("iptables -S")
+    assert (arrives(), dropped()) == (False, True)
+
+    world.apply()
+    assert (arrives(), dropped()) == (True, False)
+    rule = '-s 100.64.0.0/10 -i wg0 -m comment --comment "vagus: backup" -j RETURN'
+    added = [line for line in world.shell("iptables -S").splitlines() if line not in before]
+    assert sorted(added) == [f"-A ts-forward {rule}", f"-A ts-input {rule}"]
+
+    # As Kubernetes' network policies rewrite the table.
+    world.shell("iptables-save -t filter | iptables-restore")
+    world.apply()
+    assert world.shell("iptables -S").count("vagus") == 2
+
+    world.shell("iptables -P INPUT DROP")
+    assert not arrives()
+    world.shell("iptables -P INPUT ACCEPT")
+
+    world.apply(settings.Cluster())
+    assert world.shell("iptables -S") == before
+
+
+def test_a_chain_that_tailscale_has_emptied_stays_empty(world: World) -> None:
+    """Tailscale could not delete it."""
+    world.shell(f"iptables-restore --noflush <<END\n{TAILSCALE}END")
+    with world.node.inside():
+        chains = firewall.read()
+        world.shell("iptables -F")
+        firewall.reconcile(chains, [plan.Admission("ts-input", "wg0")])
+    assert "vagus" not in world.shell("iptables -S")
+
+
+def test_flannels_devices_outlive_tailscale0_and_go_back_to_it(world: World) -> None:
+    for name, own, peer, subnet, other in (
+        ("flannel.1", OWN[0], PEER[0], "10.42.1.0/32", "10.42.2.0"),
+        ("flannel-v6.1", OWN[1], PEER[1], "fd42:0:0:1::/128", "fd42:0:0:2::"),
+    ):
+        world.shell(
+            f"""ip link add {name} up type vxlan id 1 local {own} dev tailscale0 dstport 8472 nolearning
+            ip address add {subnet} dev {name}
+            ip neighbour add {other} lladdr 02:00:00:00:00:02 dev {name}
+            bridge fdb add 02:00:00:00:00:02 dev {name} dst {peer}"""
+        )
+
+    def devices() -> list[tuple[str, int, str | None]]:
+        shown = json.loads(world.shell("ip -d -json link show type vxlan"))
+        return [(each["linkinfo"]["info_data"]["link"], each["mtu"], each.get("ifalias")) for each in shown]
+
+    before = devices()
+    with world.node.inside():
+        four, six = flannel.networks(world.config.cluster.flannel_dir)
+    assert four.device.remotes == {ip_address(PEER[0]): ip_network("10.42.2.0/24")}
+    assert six.device.remotes == {ip_address(PEER[1]): ip_network("fd42:0:0:2::/64")}
+    assert world.listed()["flannel.1 bound to lo"] == "missing"
+
+    world.apply()
+    assert set(world.listed().values()) == {"ok"}
+    with world.node.inside():
+        removed = changes.clear(world.config)
+    assert len(removed) == 5, removed
+    assert devices() == before
+    assert "5190" not in world.shell("ip rule; ip -6 rule")
+
+    world.apply()
+    world.node.ip("link delete tailscale0")
+    assert [(lower, mtu) for lower, mtu, _ in devices()] == [("lo", mtu) for _, mtu, _ in before]
+
+
+def test_tailscale_may_reach_a_pod_by_tcp_but_not_by_udp(world: World) -> None:
+    world.apply()
+    lookup = "ip route get 10.42.1.2 mark 0x80000 ipproto {} 2>&1 || true"
+    assert "dev cni0" in world.shell(lookup.format("tcp"))
+    assert "Permission denied" in world.shell(lookup.format("udp"))
+
+
+def test_the_rule_can_be_copied_ahead_of_a_vpn(world: World) -> None:
+    async def copy() -> bool:
+        kernel = Netlink(world.config.steering)
+        await kernel.open()
+        try:
+            [rule] = (each for each in await kernel.rules() if each.destination == "10.42.0.0/16")
+            await kernel.add_rule(ahead := dataclasses.replace(rule, priority=100))
+            return ahead in await kernel.rules()
+        finally:
+            await kernel.close()
+
+    world.apply()
+    with world.node.inside():
+        assert asyncio.run(copy())
+
+
+def test_with_every_setting_off_nothing_changes(world: World) -> None:
+    world.shell(f"iptables-restore --noflush <<END\n{TAILSCALE}END")
+    # Somebody's own remedies.
+    world.node.ip("rule add priority 5190 fwmark 0x80000/0xff0000 to 10.42.0.0/16 prohibit")
+    world.node.ip(f"link add flannel.1 type vxlan id 1 local {OWN[0]} dev lo dstport 8472")
+    everything = "nft -s list ruleset; ip rule; ip -d link show flannel.1"
+    before = world.shell(everything)
+    world.apply(settings.Cluster())
+    assert world.shell(everything) == before
+
+
+@pytest.mark.parametrize(("own", "pod"), [("10.42.1.1", "10.42.1.2"), ("fd42:0:0:1::1", "fd42:0:0:1::2")])
+def test_a_ping_is_answered(world: World, own: str, pod: str) -> None:
+    async def ping() -> object:
+        replies = asyncio.Queue()
+        with world.node.inside():
+            pinger = Pinger(ip_address(own), replies.put_nowait)
+        try:
+            pinger.send(ip_address(pod))
+            return await asyncio.wait_for(replies.get(), PATIENCE_S)
+        finally:
+            pinger.close()
+
+    assert asyncio.run(ping()) == ip_address(pod)

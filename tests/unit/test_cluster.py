@@ -1,0 +1,160 @@
+"""The pure parts of the agent's package `cluster`."""
+
+from __future__ import annotations
+
+from dataclasses import replace as but
+from ipaddress import ip_address, ip_network
+
+import pytest
+from msgspec.structs import replace
+
+from vagus_agent import config
+from vagus_agent.cluster import findings, plan, pods
+from vagus_agent.cluster.pods import Device, Owner, PodNetwork
+from vagus_agent.cluster.proof import EVERY_S, Proof
+from vagus_protocol import messages
+
+A, B, C = (ip_address(f"100.64.0.{number}") for number in (1, 2, 3))
+OWN, OF_B, OF_C = (ip_network(f"10.42.{number}.0/24") for number in (1, 2, 3))
+ROUTED = PodNetwork(ip_network("10.42.0.0/16"), OWN)
+VXLAN = but(ROUTED, device=Device("flannel.1", "vxlan", {B: OF_B, C: OF_C}, A, "tailscale0"))
+CONFIG = config.Config(
+    fleet="home",
+    node="a",
+    addresses=(A,),
+    paths=(config.Path(name="overlay", interface="tailscale0"), config.Path(name="backup", interface="wg0")),
+    peers=(config.Peer(name="b", addresses=(B,)), config.Peer(name="c", addresses=(C,))),
+    mqtt=config.Mqtt(brokers=()),
+    keys_file="",
+    tailscale=config.Tailscale(),
+    cluster=plan.EVERYTHING,
+)
+CHAINS = (plan.INPUT, plan.FORWARD)
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("FLANNEL_NETWORK=10.42.0.0/16\nFLANNEL_SUBNET=10.42.1.1/24\nFLANNEL_IPMASQ=true\n", [ROUTED]),
+        ("FLANNEL_NETWORK=10.9.0.0/16,10.42.0.0/16\r\nFLANNEL_SUBNET=10.42.1.1/24", [but(ROUTED, masquerades=False)]),
+        ("FLANNEL_NETWORK=0.0.0.0/0\nFLANNEL_SUBNET=10.42.1.1/24", []),
+        ("FLANNEL_NETWORK=fd42::/16\nFLANNEL_SUBNET=10.42.1.1/24", []),
+        ("FLANNEL_NETWORK=10.42.0.0/16\nFLANNEL_SUBNET=10.42.1.1", []),
+        ("FLANNEL_NETWORK=10.42.0.0/16\nFLANNEL_SUB", []),
+        ("\0\0\0", []),
+    ],
+)
+def test_flannels_file(text: str, expected: list[PodNetwork]) -> None:
+    assert list(pods.parse(text)) == expected
+
+
+def learned(known: pods.Owners, network: PodNetwork, **advertised: list) -> dict:
+    return {subnet: owner.peer for subnet, owner in pods.learn(known, [network], CONFIG.peers, advertised).items()}
+
+
+def test_only_a_nodes_share_of_the_pod_network_is_taken_from_tailscale() -> None:
+    others = [ip_network(text) for text in ("192.168.1.0/24", "10.42.0.0/16", "10.42.3.0/25", "fd42::/64")]
+    assert learned({}, ROUTED, b=[OF_B, *others], c=[OWN], stranger=[OF_C]) == {OF_B: "b"}
+
+
+def test_a_subnet_is_remembered_until_something_else_is_known() -> None:
+    known = {OF_B: Owner("b", "tailscale")}
+    assert learned(known, ROUTED) == {OF_B: "b"}
+    assert learned(known, ROUTED, c=[OF_B]) == {OF_B: "c"}
+    assert learned(known, ROUTED, b=[OF_C]) == {OF_C: "b"}
+    assert pods.learn(known, [], CONFIG.peers, {}) == known
+    assert pods.learn(known, [], CONFIG.peers[1:], {}) == {}
+
+
+def test_a_device_without_entries_has_lost_them_and_one_with_others_has_removed_a_node() -> None:
+    known = pods.learn({}, [VXLAN], CONFIG.peers, {})
+    assert learned(known, but(VXLAN, device=but(VXLAN.device, remotes={}))) == {OF_B: "b", OF_C: "c"}
+    assert learned(known, but(VXLAN, device=but(VXLAN.device, remotes={B: OF_B}))) == {OF_B: "b"}
+    # While the device is missing, its subnets do not become Tailscale's.
+    assert pods.routed_by_tailscale([ROUTED], pods.learn(known, [ROUTED], CONFIG.peers, {})) == {}
+
+
+def test_routed_subnets_become_prefixes_unless_the_settings_have_them() -> None:
+    by_hand = replace(CONFIG, peers=(replace(CONFIG.peers[0], prefixes=(OF_B,)), CONFIG.peers[1]))
+    for start in (CONFIG, by_hand):
+        assert [peer.prefixes for peer in pods.join(start, {OF_B: "b", OF_C: "c"}).peers] == [(OF_B,), (OF_C,)]
+
+
+@pytest.mark.parametrize(
+    "settings", [replace(CONFIG, cluster=config.Cluster()), replace(CONFIG, steering=config.Steering(enabled=False))]
+)
+def test_by_default_and_on_a_node_that_only_watches_nothing_is_changed(settings: config.Config) -> None:
+    assert plan.wanted(settings, plan.switches(settings), [VXLAN], CHAINS) == plan.Changes()
+    assert pods.join(settings, {OF_B: "b"}) == settings
+
+
+def test_the_firewall_is_touched_only_where_it_drops_our_addresses() -> None:
+    def chains(settings: config.Config, has_pods: bool, dropping: tuple[str, ...]) -> list[tuple[str, str]]:
+        return sorted(plan.admissions(settings, plan.EVERYTHING, has_pods, dropping))
+
+    assert chains(CONFIG, True, CHAINS) == [(plan.FORWARD, "wg0"), (plan.INPUT, "wg0")]
+    assert chains(CONFIG, False, CHAINS) == [(plan.INPUT, "wg0")]
+    assert chains(CONFIG, True, ()) == []
+    assert chains(replace(CONFIG, addresses=(ip_address("10.99.0.1"),)), True, CHAINS) == []
+
+
+def test_a_lan_behind_a_peer_is_not_translated() -> None:
+    peer = replace(CONFIG.peers[0], prefixes=(ip_network("192.168.30.0/24"), OF_B))
+    rules = plan.snat_rules(replace(CONFIG, peers=(peer,)), plan.EVERYTHING, [ROUTED])
+    assert [rule.network for rule in rules if rule.match == "to"] == [ip_network(B), OF_B]
+
+
+def test_each_risk_ends_with_its_change() -> None:
+    owners = {OF_B: Owner("b", "tailscale")}
+    assert [*plan.risks(CONFIG, VXLAN, {}, plan.Changes())] == ["vxlan-bound", "pods-masqueraded", "tailscale-in-pods"]
+    assert [*plan.risks(CONFIG, ROUTED, owners, plan.Changes())] == ["pods-masqueraded", "pods-not-routed"]
+    for settings, network in (
+        (CONFIG, but(VXLAN, device=but(VXLAN.device, lower="lo"))),
+        (pods.join(CONFIG, {OF_B: "b"}), ROUTED),
+    ):
+        assert [*plan.risks(settings, network, owners, plan.wanted(settings, plan.EVERYTHING, [network], ()))] == []
+
+
+def test_flannel_on_other_addresses_is_named_and_left_alone() -> None:
+    network = but(VXLAN, device=but(VXLAN.device, local=ip_address("192.168.1.5"), lower="eth0"))
+    wanted = plan.wanted(CONFIG, plan.EVERYTHING, [network], ())
+    assert not wanted.rebound
+    assert [*plan.risks(CONFIG, network, {}, wanted)] == ["pods-not-steered"]
+
+
+def test_the_doctor_names_the_setting_that_is_off() -> None:
+    lost = messages.PodLink(peer="b", subnet=str(OF_B), state="no-route")
+    network = messages.PodNetwork(
+        network="10.42.0.0/16", subnet="", backend="vxlan", risks=("vxlan-bound",), links=(lost,)
+    )
+    bound, no_route = findings.problems(replace(CONFIG, cluster=config.Cluster()), network)
+    assert "rebind_vxlan = true" in bound.remedy
+    assert (no_route.code, "restart k3s" in no_route.remedy) == ("pods-no-route", True)
+
+
+def states(proof: Proof, start: int, seconds: int, *, answers: bool = False, routed: bool = True) -> list[str]:
+    """Each state once."""
+    seen = []
+    for now in range(start, start + seconds):
+        if proof.is_due("overlay", now):
+            proof.tried("overlay", now, routed=routed)
+            if answers:
+                proof.answered(now)
+        seen.append(proof.state)
+    return list(dict.fromkeys(seen))
+
+
+def test_a_subnet_is_down_only_if_it_answered_before() -> None:
+    proof = Proof()
+    assert states(proof, 0, 100) == ["unknown"]
+    assert states(proof, 100, 40, answers=True)[-1] == "up"
+    assert states(proof, 140, 45) == ["up", "down"]
+    assert states(proof, 185, 6, answers=True)[-1] == "up"
+    assert states(proof, 191, 45, routed=False) == ["up", "no-route"]
+
+
+def test_a_proven_subnet_is_pinged_seldom_and_after_each_move() -> None:
+    proof = Proof()
+    states(proof, 0, 1, answers=True)
+    assert not proof.is_due("overlay", EVERY_S - 1)
+    assert proof.is_due("backup", 1)
