@@ -107,6 +107,11 @@ def _parser() -> argparse.ArgumentParser:
     fresh.add_argument("fleet", metavar="FLEET", help="the fleet's name, such as home")
     fresh.add_argument("address", metavar="ADDRESS", help="host name or address at which nodes reach this machine")
     fresh.add_argument(
+        "--keep-addresses",
+        action="store_true",
+        help="protect the nodes' Tailscale addresses and their pods; without it, nodes get service addresses",
+    )
+    fresh.add_argument(
         "--release",
         type=Path,
         default=Path(),
@@ -191,7 +196,14 @@ def _set_up(options: argparse.Namespace) -> int:
     from vagus_controller.set_up import set_up
 
     try:
-        set_up(options.fleet, options.address, options.release.absolute(), options.config, _say)
+        set_up(
+            options.fleet,
+            options.address,
+            options.release.absolute(),
+            options.config,
+            _say,
+            keep=options.keep_addresses,
+        )
     except Refused as error:
         return _fail(str(error), FAILED)
     return 0

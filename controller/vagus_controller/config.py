@@ -283,6 +283,8 @@ class Join(Section, frozen=True, kw_only=True):
     # Of these, each node gets the next free address.
     service_networks: tuple[Network, ...]
     backup_networks: tuple[Network, ...]
+    # Nodes keep their Tailscale addresses, which must be inside service_networks, and protect their pods.
+    keep_addresses: bool = False
     # Where it listens for new machines; by TLS, with the certificate that `provision` makes.
     host: str = "0.0.0.0"
     port: int = 8119

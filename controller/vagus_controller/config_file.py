@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import importlib.util
 import ipaddress
+from ipaddress import ip_network
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -38,6 +39,7 @@ from vagus_controller.config import (
 from vagus_controller.core.failover.damping import ceiling as damping_ceiling
 from vagus_controller.heartbeat import heartbeat_url
 from vagus_controller.hours import parse as parse_hours
+from vagus_controller.joining.settings import TAILSCALE
 from vagus_controller.names import name_key
 from vagus_controller.notify import service_of, url_of
 from vagus_controller.schedule import Schedule
@@ -451,6 +453,10 @@ def _check_join(join: Join, say: Say) -> None:
         for network in networks:
             if network.num_addresses < 4:
                 say(key, f"{network} is too small for any node")
+    if join.keep_addresses and not any(
+        network.overlaps(ip_network(own)) for network in join.service_networks for own in TAILSCALE
+    ):
+        say("keep_addresses", f"needs Tailscale's networks in service_networks: {', '.join(TAILSCALE)}")
     for one in join.service_networks:
         for other in join.backup_networks:
             if one.version == other.version and one.overlaps(other):

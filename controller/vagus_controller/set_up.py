@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import shutil
 import subprocess
@@ -11,6 +12,7 @@ from typing import Final
 
 from vagus_controller import kept_files
 from vagus_controller.config_file import load
+from vagus_controller.joining.settings import TAILSCALE
 from vagus_controller.provision import BROKER, CONTROLLER, provision
 from vagus_controller.records import Refused
 
@@ -38,25 +40,39 @@ tls = true
 # Nodes are added on the page, or by `vagusctl nodes add NAME`.
 [join]
 address = "{address}"
-service_networks = ["10.99.0.0/24", "fd99::/64"]
+{addresses}
 backup_networks = ["10.88.0.0/24", "fd88::/64"]
 """
+_SERVICE_ADDRESSES: Final = 'service_networks = ["10.99.0.0/24", "fd99::/64"]'
+_OWN_ADDRESSES: Final = f"keep_addresses = true\nservice_networks = {json.dumps(TAILSCALE)}"
 
 
-def set_up(fleet: str, address: str, release: Path, settings: Path, say: Callable[[str], None]) -> None:
-    """`address`: where nodes reach this machine; `release`: the folder that they install from. What an earlier try has
-    left is used. Raises Refused, ConfigError and OSError."""
+def set_up(
+    fleet: str, address: str, release: Path, settings: Path, say: Callable[[str], None], *, keep: bool = False
+) -> None:
+    """`address`: where nodes reach this machine; `release`: the folder that they install from; `keep`: nodes keep their
+    Tailscale addresses. What an earlier try has left is used. Raises Refused, ConfigError and OSError."""
     _check(release)
     for user in (BROKER, CONTROLLER):
         if _run(["id", user], check=False) != 0:
             _run(["useradd", "--system", "--no-create-home", "--shell", "/usr/sbin/nologin", user])
     if not settings.exists():
         settings.parent.mkdir(mode=0o755, exist_ok=True)
-        kept_files.write(settings, _SETTINGS.format(fleet=fleet, address=address).encode(), 0o644)
+        text = _SETTINGS.format(fleet=fleet, address=address, addresses=_OWN_ADDRESSES if keep else _SERVICE_ADDRESSES)
+        kept_files.write(settings, text.encode(), 0o644)
         say(f"{settings}: fleet {fleet}, at {address}")
     config = load(settings)
     if config.join is None or (config.fleet, config.join.address) != (fleet, address):
         raise Refused(f"{settings} already exists, with another fleet or address: edit that file instead")
+    if keep and not config.join.keep_addresses:
+        raise Refused(
+            f"{settings} already exists, for a fleet with service addresses. Leave out --keep-addresses or, if no "
+            "node has joined yet, delete that file"
+        )
+    if config.join.keep_addresses:
+        say("nodes keep their Tailscale addresses")
+    else:
+        say("nodes get new service addresses; a cluster that runs on Tailscale's addresses needs --keep-addresses")
     _offer(release, Path(config.join.release))
     say(f"{config.join.release}: the release that new nodes install")
     provision(config, settings.parent, (), say)

@@ -118,6 +118,8 @@ class BootedHost(Host):
         self.router: Router | None = None
         if (place := fleet.places.get(name)) is not None:
             self.service, self.service6 = place.service, place.service6
+            if place.service.startswith("100."):
+                self.overlay, self.overlay6 = self.service, self.service6
             self.prefixes = place.prefixes
             if place.home:
                 self.router = fleet.routers[place.home]

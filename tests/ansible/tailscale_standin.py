@@ -98,9 +98,10 @@ def files(host: Host, peers: Sequence[Host], public: Mapping[str, str]) -> dict[
         tailscale_rules.filter_script(drop=True),
     ]
     down = [tailscale_rules.rules_script("del", True), tailscale_rules.no_filter_script()]
+    own = [host.overlay, host.overlay6]
     state = {
         "backend": "Running",
-        "self": {"HostName": host.name, "TailscaleIPs": [host.overlay, host.overlay6]},
+        "self": {"HostName": host.name, "TailscaleIPs": own, "AllowedIPs": own},
         "peers": [
             {
                 "name": peer.name,

@@ -46,16 +46,23 @@ table inet firewall {
 """
 
 
-def by_line(fleet: Fleet) -> None:
+def by_line(fleet: Fleet, option: str = "") -> None:
     archive = fleet.dir / "release.tar"
     subprocess.run(["tar", "-C", fleet.release.parent, "-cf", archive, fleet.release.name], check=True)
     fleet.vps.copy(archive, "/root/release.tar")
     [step] = manual.steps("install.md", "Set up the controller", ("austin",))
     commands = manual.replaced(step.commands, {"apt-get update\n": "", "austin.example.org": fleet.vps.address})
+    commands = manual.replaced(commands, {" --keep-addresses": option})
     fleet.vps.ssh(f"set -e\nexport DEBIAN_FRONTEND=noninteractive\ntar -xf release.tar\n{commands}", timeout_s=600)
     for host in fleet.nodes:
         host.ssh("DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends curl")
         host.ssh(fleet.vps.ssh(["vagusctl", "nodes", "add", host.name]).stdout, timeout_s=600)
+
+
+def by_line_on_own_addresses(fleet: Fleet) -> None:
+    for host in fleet.nodes:
+        host.service, host.service6 = host.ssh("tailscale ip").stdout.split()
+    by_line(fleet, " --keep-addresses")
 
 
 def by_playbook(fleet: Fleet) -> None:
@@ -68,7 +75,7 @@ def release(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return build_release(tmp_path_factory.mktemp("dist"))
 
 
-@pytest.fixture(scope="module", params=[by_line, by_playbook])
+@pytest.fixture(scope="module", params=[by_line_on_own_addresses, by_line, by_playbook])
 def fleet(request: pytest.FixtureRequest, release: Path) -> Iterator[Fleet]:
     with booted(*PLACES, places=PLACES, homes=HOMES, real_tailscale=True) as hosts:
         for host in hosts.values():

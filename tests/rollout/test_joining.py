@@ -33,9 +33,9 @@ NODES = ("austin", "tokyo", "berlin")
 SITES = {"austin": "Austin", "tokyo": "Tokyo", "berlin": "Berlin"}
 # austin is the VPS. The backup between the two homes has to be relayed.
 HOMES = {"tokyo": RouterSpec(), "berlin": CARRIER_GRADE}
-# Who is added in which order gets which address.
+# Tailscale's own addresses.
 PLACES = {
-    name: Place(f"10.99.0.{number}", f"fd99::{number}", home=name if name in HOMES else "")
+    name: Place(f"100.64.0.{number}", f"fd7a:115c:a1e0::{number}", home=name if name in HOMES else "")
     for number, name in enumerate(NODES, 1)
 }
 
@@ -181,6 +181,7 @@ def test_a_controller_is_one_command(person: Person) -> None:
     # As after an upgrade.
     again = person.hosts["austin"].ssh("cd vagus-* && vagus-controller setup home austin.example.org").stdout
     assert "a new" not in again
+    assert "nodes keep their Tailscale addresses" in again
 
 
 def test_three_machines_become_nodes(person: Person, page: Page) -> None:
@@ -197,7 +198,9 @@ def test_three_machines_become_nodes(person: Person, page: Page) -> None:
         dialog.get_by_role("button", name="Copy and close").click()
         code, shown = person.paste(name, line)
         assert code == 0, shown
-        assert f"is node {name} of fleet home, with the service address {person.hosts[name].service}" in shown
+        assert f"is node {name} of fleet home, with its Tailscale address {person.hosts[name].service}" in shown
+        assert "To do" not in shown
+        assert json.loads(person.hosts[name].ssh("tailscale debug prefs").stdout)["RouteAll"] is False
         if number:
             assert f"Proven: {2 * number} of {2 * number} paths" in shown
     assert person.pairs() == dict.fromkeys(("austin--berlin", "austin--tokyo", "berlin--tokyo"), True)

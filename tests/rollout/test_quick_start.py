@@ -100,8 +100,7 @@ def test_traffic_leaves_a_dead_overlay_by_itself(reader: Reader) -> None:
     austin, berlin = reader.hosts["austin"], reader.hosts["berlin"]
 
     def goes_by(device: str) -> bool:
-        """The traffic to berlin and to the LAN behind it."""
-        ways = f"ip route get {berlin.service} from {austin.service}; ip route get 192.168.30.1"
+        ways = f"ip route get {berlin.service} from {austin.service}; ip route get {berlin.service6}"
         return austin.run(["sh", "-c", ways]).stdout.count(f"dev {device} ") == 2
 
     until(reader, lambda: goes_by("tailscale0"))
@@ -117,10 +116,8 @@ def test_traffic_leaves_a_dead_overlay_by_itself(reader: Reader) -> None:
 def test_nothing_is_left(reader: Reader) -> None:
     reader.computer.follow("Stop or remove vagus")
     for name, host in reader.hosts.items():
-        left = left_behind(reader.before[name], host.snapshot())
-        # Tailscale accepts the routes of others from then on: that may have become somebody's.
-        assert [line for line in left if not line.startswith("files: /var/lib/tailscale/prefs.json ")] == [], name
-        assert json.loads(host.ssh("tailscale debug prefs").stdout)["AdvertiseRoutes"] is None
+        assert left_behind(reader.before[name], host.snapshot()) == [], name
+        assert "vagus" not in host.run(["nft", "list", "ruleset"]).stdout
 
 
 def test_the_page_has_no_other_command(reader: Reader) -> None:

@@ -12,16 +12,18 @@ import yaml
 from vagus_inventory import fleet, variables
 
 REPOSITORY = Path(__file__).parents[2]
-EXAMPLE = REPOSITORY / "ansible/inventory.example"
+SHIPPED = REPOSITORY / "ansible/inventory.example"
+# The same fleet with service addresses and a LAN.
+EXAMPLE = Path(__file__).with_name("inventory")
 KNOWN = variables.declared()
 
 Given = dict[str, dict[str, Any]]
 
 
-def example() -> tuple[dict[str, list[str]], Given]:
+def example(folder: Path = EXAMPLE) -> tuple[dict[str, list[str]], Given]:
     """The example inventory as Ansible would read it: groups, and each host's variables of ours."""
-    hosts = yaml.safe_load((EXAMPLE / "hosts.yml").read_text())
-    shared = yaml.safe_load((EXAMPLE / "group_vars/all.yml").read_text())
+    hosts = yaml.safe_load((folder / "hosts.yml").read_text())
+    shared = yaml.safe_load((folder / "group_vars/all.yml").read_text())
     groups = {group: list(table["hosts"]) for group, table in hosts.items()}
     given: Given = {}
     for table in hosts.values():

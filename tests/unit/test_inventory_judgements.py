@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import base64
+from ipaddress import ip_network
 from typing import Any
 
 import pytest
 
 import wording
-from unit.inventory_samples import sound
-from vagus_inventory import calm, hosts, reload, settings, tailscale
+from unit.inventory_samples import KNOWN, SHIPPED, example, sound
+from vagus_agent.cluster.plan import EVERYTHING
+from vagus_agent.config import Cluster
+from vagus_agent.core.tailscale import is_tailscales
+from vagus_inventory import calm, fleet, hosts, reload, settings, tailscale
 
 RUNNING = {"BackendState": "Running", "Self": {"AllowedIPs": ["100.64.0.1/32", "10.99.0.1/32"]}}
 GOOD = {"AdvertiseRoutes": ["10.99.0.1/32"], "RouteAll": True, "NetfilterMode": 2}
@@ -47,12 +51,33 @@ def test_headscale_keeps_what_is_approved_already() -> None:
     assert "--routes 192.168.1.0/24,10.99.0.1/32`" in told
 
 
-def test_a_service_address_of_tailscales_own_needs_no_route_but_its_firewall_lifted() -> None:
-    told = tailscale.judge(GOOD, RUNNING, ["100.64.0.1/32", "fd7a:115c:a1e0::1/128"], [])
-    assert told["set"] == ["--netfilter-mode=nodivert"]
+def test_a_fleet_on_tailscales_own_addresses_needs_nothing_of_it() -> None:
+    prefs, own = GOOD | {"RouteAll": False}, ["100.64.0.1/32"]
+    assert tailscale.judge(prefs, RUNNING, own, [], ["100.64.0.2"], True) == NOTHING
+    assert tailscale.judge(prefs, RUNNING, own, [], ["192.168.30.0/24"], True)["set"] == ["--accept-routes=true"]
+
+
+def test_another_machines_tailscale_address_is_refused() -> None:
+    [wrong] = tailscale.judge(GOOD, RUNNING, ["100.64.0.9/32"], [])["wrong"]
+    assert "100.64.0.9/32 is not this node's in Tailscale, which is 100.64.0.1" in wrong
+
+
+def test_tailscales_firewall_is_named_and_its_mode_never_changed() -> None:
+    told = tailscale.judge(GOOD, RUNNING, ["100.64.0.1/32"], [])
+    assert told["set"] == []
+    assert "vagus_cluster_manage" in told["person"][0]
     lifted = {"BackendState": "Running", "Self": {"CapMap": {"disable-linux-cgnat-drop-rule": None}}}
     assert tailscale.judge(GOOD, lifted, ["100.64.0.1/32"], []) == NOTHING
     assert tailscale.judge(GOOD | {"NetfilterMode": 1}, RUNNING, ["100.64.0.1/32"], []) == NOTHING
+
+
+def test_the_shipped_inventory_keeps_tailscales_addresses_and_others_change_nothing_unasked() -> None:
+    shipped, problems = fleet.read(*example(SHIPPED), KNOWN)
+    assert problems + settings.mistakes(shipped) == []
+    for node in shipped.nodes:
+        assert all(is_tailscales(ip_network(address)) for address in node.addresses)
+        assert Cluster(**settings.agent(shipped, node)["cluster"]) == EVERYTHING
+    assert "cluster" not in settings.agent(sound(), sound().nodes[0])
 
 
 @pytest.mark.parametrize(

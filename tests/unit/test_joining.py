@@ -12,12 +12,14 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from vagus_agent.cluster.plan import EVERYTHING
+from vagus_agent.config import Cluster
 from vagus_agent.config_file import load
 from vagus_controller.config import Join
 from vagus_controller.ctl.nodes import as_inventory
 from vagus_controller.joining import book, endpoints, registry
 from vagus_controller.joining.registry import VALID_S, Entry, Line, Registry
-from vagus_controller.joining.settings import agent_toml
+from vagus_controller.joining.settings import TAILSCALE, agent_toml, tunnel_port
 from vagus_controller.records import Refused
 from vagus_controller.views import AddedView
 from vagus_runtime.settings import ConfigError
@@ -166,6 +168,49 @@ def test_its_settings_are_sound_and_lead_to_the_broker_over_the_backup_first(tmp
     file.write_text(agent_toml("home", JOIN, austin, austin, tailscale=tailscale))
     assert [each.host for each in load(file).mqtt.brokers] == ["127.0.0.1"]
     assert tomllib.loads(file.read_text())["fleet"] == "home"
+
+
+KEEP = replace(JOIN, service_networks=tuple(map(ip_network, TAILSCALE)), keep_addresses=True)
+
+
+def keeping(before: Registry, secret: str, *own: str, taken: Collection[str] = ()) -> tuple[Registry, Entry]:
+    networks = TAILSCALE, NETWORKS[1]
+    return registry.claim(
+        before, secret, secret, NOW, networks=networks, taken=taken, endpoint="", here=False, kept=own
+    )
+
+
+def test_a_node_keeps_its_tailscale_addresses_and_brings_new_ones_with_a_new_disk() -> None:
+    found, tokyo = keeping(invited("tokyo"), "tokyo", "FD7A:115C:A1E0::7", "192.168.1.5", "junk", "100.70.0.7")
+    assert (tokyo.addresses, tokyo.inner) == (("100.70.0.7", "fd7a:115c:a1e0::7"), ("10.88.0.2",))
+    for address in ("100.70.0.7", "100.70.0.8"):
+        again = registry.invite(found, entry("tokyo", "new"), (), again=True)
+        _, renewed = keeping(again, "new", address, taken=tokyo.addresses)
+        assert (renewed.addresses, renewed.inner) == ((address,), tokyo.inner)
+
+
+@pytest.mark.parametrize(
+    ("own", "words"),
+    [
+        ((), "tailscale up"),
+        (("10.99.0.1", "fd7a:115c:a1e0::7%eth0"), "tailscale up"),
+        (("100.70.0.7",), "another node"),
+    ],
+)
+def test_a_machine_without_a_tailscale_address_of_its_own_is_refused(own: tuple[str, ...], words: str) -> None:
+    found, _ = keeping(invited("austin", "tokyo"), "austin", "100.70.0.7")
+    with pytest.raises(Refused, match=words):
+        keeping(found, "tokyo", *own)
+
+
+def test_only_a_fleet_that_keeps_its_addresses_has_its_cluster_protected(tmp_path: Path) -> None:
+    _, tokyo = keeping(invited("tokyo"), "tokyo", "100.70.0.7")
+    tokyo = replace(tokyo, endpoint="203.0.113.7:51822")
+    for join, expected in ((KEEP, EVERYTHING), (JOIN, Cluster())):
+        text = agent_toml("home", join, tokyo, None, tailscale=True, port=tunnel_port(flannel_wireguard=True))
+        (tmp_path / "agent.toml").write_text(text)
+        config = load(tmp_path / "agent.toml")
+        assert (config.cluster, config.paths[-1].tunnel.port) == (expected, 51822)
 
 
 def test_a_secret_is_kept_as_its_hash_alone() -> None:

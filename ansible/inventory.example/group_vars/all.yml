@@ -5,6 +5,8 @@ vagus_fleet: home
 # Made by scripts/build-release; relative to the playbooks.
 vagus_release_dir: ../dist/vagus-0.3.0
 vagus_backup_networks: [10.88.0.0/24, "fd88::/64"]
+# Lets the backup pass Tailscale's firewall, and protects flannel's pods. docs/k3s.md lists what this changes on a node.
+vagus_cluster_manage: true
 
 # Watch before you trust: the controller says what it would move, and why. Then "auto".
 vagus_controller_settings:
@@ -17,5 +19,5 @@ vagus_controller_settings:
 #     ca_file: /run/credentials/vagus-agent.service/etcd-ca
 #     cert_file: /run/credentials/vagus-agent.service/etcd-cert
 #     key_file: /run/credentials/vagus-agent.service/etcd-key
-# Consent to `tailscale set` on the nodes; without it, site.yml only says what is to be done.
+# Only for vagus_prefixes, or addresses that are not Tailscale's own: consent to `tailscale set` on the nodes.
 # vagus_tailscale_manage: true

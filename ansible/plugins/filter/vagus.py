@@ -27,7 +27,8 @@ def _json(result: Mapping[str, Any]) -> dict[str, Any]:
     return told if isinstance(told, dict) else {}
 
 
-def _tailscale(prefs: Mapping[str, Any], status: Mapping[str, Any], *own: list[str]) -> dict[str, list[str]]:
+def _tailscale(prefs: Mapping[str, Any], status: Mapping[str, Any], node: Mapping[str, Any]) -> dict[str, list[str]]:
+    own = (node[key] for key in ("addresses", "prefixes", "others", "admits_backup"))
     return tailscale.judge(_json(prefs), _json(status), *own)
 
 

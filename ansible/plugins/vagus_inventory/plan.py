@@ -36,11 +36,15 @@ def host_plan(
     plan["ca"] = given_ca or kept.get("ca", {}).get("certificate", "")
     node = fleet.node_on(host.name)
     if node is not None:
+        agent = settings.agent(fleet, node, kept["wireguard"])
+        others = (peer for peer in fleet.nodes if peer is not node)
         plan["node"] = {
             "name": node.name,
             "addresses": [f"{address}/{address.max_prefixlen}" for address in node.addresses],
             "prefixes": [str(prefix) for prefix in node.prefixes],
-            "toml": settings.toml(settings.agent(fleet, node, kept["wireguard"])),
+            "toml": settings.toml(agent),
+            "others": [str(each) for peer in others for each in (*peer.addresses, *peer.prefixes)],
+            "admits_backup": bool(agent.get("cluster", {}).get("admit_backup")),
             "keys": settings.toml(secrets.node_keys(kept, node.name)),
             "password": kept["passwords"][node.name],
             "takes_others": fleet.join is not None,

@@ -14,6 +14,7 @@ import tomli_w
 
 import vagus_agent.config_file
 import vagus_controller.config_file
+from vagus_controller.joining.settings import CLUSTER
 from vagus_controller.settings.targets import unmatched
 from vagus_inventory import secrets, tunnel
 from vagus_inventory.fleet import Address, Fleet, Host, Node
@@ -44,6 +45,8 @@ def agent(fleet: Fleet, node: Node, private_keys: Mapping[str, str] | None = Non
     }
     if host["tailscale"]:
         settings["tailscale"] = {"path": OVERLAY}
+    if host["cluster_manage"]:
+        settings["cluster"] = dict.fromkeys(CLUSTER, True)
     if fleet.join is not None:
         settings["roster"] = {"networks": fleet.join.get("service_networks", [])}
     # Lists in vagus_agent_settings replace ours. The tunnel is added afterwards, so that it survives that.

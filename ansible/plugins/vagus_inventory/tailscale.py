@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from ipaddress import ip_network
 from typing import Any, Final
 
-from vagus_agent.core.tailscale import Own, is_tailscales, unadvertised, unapproved
+from vagus_agent.core.tailscale import Own, is_tailscales, not_given, unadvertised, unapproved
 
 # tailscale's preftype.NetfilterMode.
 _NETFILTER_ON: Final = 2
@@ -14,10 +14,16 @@ _LIFTED: Final = "disable-linux-cgnat-drop-rule"
 
 
 def judge(
-    prefs: Mapping[str, Any], status: Mapping[str, Any], addresses: Sequence[str], prefixes: Sequence[str]
+    prefs: Mapping[str, Any],
+    status: Mapping[str, Any],
+    addresses: Sequence[str],
+    prefixes: Sequence[str],
+    others: Sequence[str] = (),
+    admits_backup: bool = False,
 ) -> dict[str, list[str]]:
     """`prefs`: of `tailscale debug prefs`; `status`: of `tailscale status --json`. `set`: arguments of `tailscale set`
-    that put right what this machine can; `missing`: the same in words; `person`: what only a person can do."""
+    that put right what this machine can; `missing`: the same in words; `person`: what only a person can do;
+    `wrong`, if any: addresses that must not go onto this machine. `others`: the other nodes' addresses and prefixes."""
     state = status.get("BackendState", "")
     if state != "Running":
         words = {
@@ -36,17 +42,16 @@ def judge(
         routes = ",".join(str(network) for network in (*advertised, *lacking))
         arguments.append(f"--advertise-routes={routes}")
         missing.append(f"it does not advertise {_listed(lacking)}")
-    if not prefs.get("RouteAll"):
+    if not prefs.get("RouteAll") and not all(is_tailscales(ip_network(text)) for text in (*addresses, *others)):
         arguments.append("--accept-routes=true")
         missing.append("it does not accept the routes that other nodes advertise")
-    # Since 1.98 a node attribute lifts the drop more gently; whether it is set shows in the node's capabilities.
-    lifted = _LIFTED in ((status.get("Self") or {}).get("CapMap") or {})
+    # Whether the node attribute is set shows in the node's capabilities.
+    lifted = admits_backup or _LIFTED in ((status.get("Self") or {}).get("CapMap") or {})
     dropping = not lifted and prefs.get("NetfilterMode", _NETFILTER_ON) == _NETFILTER_ON
     if dropping and any(network.version == 4 and is_tailscales(network) for network in wanted):
-        arguments.append("--netfilter-mode=nodivert")
-        missing.append(
-            f"its firewall drops 100.64.0.0/10 on the backup; gentler than --netfilter-mode is the node attribute "
-            f"{_LIFTED} in the tailnet policy (Tailscale 1.98)"
+        person.append(
+            "Tailscale's firewall drops 100.64.0.0/10 on the backup: set vagus_cluster_manage: true, or the node "
+            f"attribute {_LIFTED} in the tailnet policy (Tailscale 1.98)"
         )
     if waiting := unapproved(own, wanted):
         # headscale takes the list as the whole: without those that are approved, it would withdraw them.
@@ -61,7 +66,13 @@ def judge(
             f"once it is advertised, approve {_listed(lacking)} in the admin console, in headscale, or by "
             "autoApprovers in the policy"
         )
-    return {"set": arguments, "missing": missing, "person": person}
+    found = {"set": arguments, "missing": missing, "person": person}
+    if foreign := not_given(own, map(ip_network, addresses)):
+        given = ", ".join(str(network[0]) for network in approved if is_tailscales(network))
+        found["wrong"] = [
+            f"vagus_service_addresses: {_listed(foreign)} is not this node's in Tailscale, which is {given}"
+        ]
+    return found
 
 
 def without(prefs: Mapping[str, Any], addresses: Sequence[str], prefixes: Sequence[str]) -> str:

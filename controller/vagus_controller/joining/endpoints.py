@@ -42,7 +42,7 @@ def fault(endpoint: str, join: Join) -> str:
     return ""
 
 
-def guess(join: Join, client: str, addresses: Iterable[str], *, here: bool) -> str:
+def guess(join: Join, client: str, addresses: Iterable[str], *, here: bool, port: int = TUNNEL_PORT) -> str:
     """For a machine that has `addresses` and connects from `client`; "" unless it looks reachable from everywhere.
 
     Every node reaches the controller's own machine (`here`). Any other needs a public IPv4 address: a private one works
@@ -55,7 +55,7 @@ def guess(join: Join, client: str, addresses: Iterable[str], *, here: bool) -> s
         if not seen or seen[0] not in own:
             return ""
         hosts = [str(each) for each in (seen if seen[0].version == 4 else own) if _is_public_ipv4(each)]
-    endpoints = (f"{host}:{TUNNEL_PORT}" for host in hosts)
+    endpoints = (f"{host}:{port}" for host in hosts)
     return next((each for each in endpoints if not fault(each, join)), "")
 
 

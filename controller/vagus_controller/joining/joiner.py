@@ -17,7 +17,7 @@ from vagus_controller.config import Config, Join
 from vagus_controller.history.database import START_S
 from vagus_controller.joining import book, endpoints, registry
 from vagus_controller.joining.registry import VALID_S, Entry, Line
-from vagus_controller.joining.settings import agent_toml
+from vagus_controller.joining.settings import agent_toml, tunnel_port
 from vagus_controller.provision import archive, keys_file
 from vagus_controller.records import Refused
 from vagus_controller.views import AddedView, JoiningView, LineView
@@ -46,6 +46,9 @@ class Claim(Struct, frozen=True, kw_only=True):
     claimant: str
     tailscale: bool = False
     addresses: tuple[str, ...] = ()
+    # Those on tailscale0.
+    tailscale_addresses: tuple[str, ...] = ()
+    flannel_wireguard: bool = False
 
 
 class Progress(NamedTuple):
@@ -189,6 +192,7 @@ class Joiner:
             "fleet": self._config.fleet,
             "digest": digest,
             "version": version,
+            "keep": "yes" if join.keep_addresses else "",
         }
         program = _PROGRAM.read_text().replace(_NO_PARAMETERS, f"PARAMETERS = {json.dumps(parameters)}")
         return _SCRIPT.format(program=program)
@@ -206,6 +210,7 @@ class Joiner:
         """Uses up the line; what belongs into the machine's /etc/vagus, as a tar archive. `client`: its address as we
         see it; `here`: it is this machine."""
         join, key = self._settings, self._key
+        port = tunnel_port(flannel_wireguard=claim.flannel_wireguard)
         found, entry = registry.claim(
             self._registry,
             secret,
@@ -213,15 +218,17 @@ class Joiner:
             self._clock(),
             networks=([*map(str, join.service_networks)], [*map(str, join.backup_networks)]),
             taken=self._around.addresses(),
-            endpoint=endpoints.guess(join, client, claim.addresses, here=here),
+            endpoint=endpoints.guess(join, client, claim.addresses, here=here, port=port),
             here=here,
+            kept=claim.tailscale_addresses if join.keep_addresses else None,
         )
         if found is not self._registry:
             # On disk before it is answered: two machines never get one name.
             self._save(found)
             self._tell(entry.who, "add node", entry.name, f"joined from {client}")
         beside = next((each for each in found.nodes if each.here), None)
-        settings = agent_toml(self._config.fleet, join, entry, beside, tailscale=claim.tailscale)
+        tailscale = claim.tailscale or join.keep_addresses
+        settings = agent_toml(self._config.fleet, join, entry, beside, tailscale=tailscale, port=port)
         own = {"keys.toml": keys_file(key, entry.name), "mqtt-password": broker_password(key, entry.name) + "\n"}
         return archive(own, Path(self._config.mqtt.ca_file).read_text(), int(self._clock()), settings)
 

@@ -28,7 +28,7 @@ import urllib.error
 import urllib.request
 from base64 import b64encode
 
-# Replaced by the controller: url, ca, node, fleet, and of the release version and digest
+# Replaced by the controller: url, ca, node, fleet, keep (addresses), and of the release version and digest
 PARAMETERS: dict[str, str] = {}
 
 SETTINGS = "/etc/vagus/agent.toml"
@@ -63,7 +63,7 @@ def main() -> int:
         addresses = start()
         # Keys, settings and units must survive a power cut.
         os.sync()
-        notes = lead_tailscale(addresses)
+        notes = [*([] if keeps_addresses() else lead_tailscale(addresses)), *firewall_notes()]
         say("5/5  Waiting until the controller hears this node")
         state = wait()
     except Trouble as trouble:
@@ -73,14 +73,21 @@ def main() -> int:
         sys.stderr.write(f"vagus: {error}\nvagus: fix that, then run the same line again\n")
         return 1
     say("")
-    say(f"This machine is node {node} of fleet {fleet}, with the service address {' and '.join(addresses)}.")
+    kind = "its Tailscale" if keeps_addresses() else "the service"
+    say(f"This machine is node {node} of fleet {fleet}, with {kind} address {' and '.join(addresses)}.")
     if state["others"]:
         say(f"Proven: {state['proven']} of {state['paths']} paths to the other nodes ({state['others']}).")
     for note in notes:
         say(f"To do: {note}")
     say("Its settings are in /etc/vagus/agent.toml. `vagus-agent doctor` shows what is in the way of a failover.")
+    if keeps_addresses():
+        say("`vagus-agent routes show` lists what vagus changes in Tailscale's firewall and for flannel's pods.")
     say(f"To undo this: `vagusctl nodes remove {node}` on the controller, then see docs/maintenance.md#uninstall.")
     return 0
+
+
+def keeps_addresses() -> bool:
+    return bool(PARAMETERS.get("keep"))
 
 
 def look() -> None:
@@ -89,6 +96,11 @@ def look() -> None:
         raise Trouble("nothing was changed: this needs root: curl … | sudo sh")
     if not os.path.isdir("/run/systemd/system"):
         raise Trouble("nothing was changed: this machine does not run systemd; see docs/install.md#install-by-hand")
+    if keeps_addresses() and not tailscale_addresses():
+        raise Trouble(
+            "nothing was changed: this fleet protects the nodes' Tailscale addresses, and tailscale0 has none here. "
+            "Install Tailscale, run `tailscale up`, then run the same line again"
+        )
     if os.path.exists(SETTINGS):
         # Only the same line again, or a newer one for the same node, goes on.
         with open(SETTINGS, encoding="utf-8") as file:
@@ -181,7 +193,13 @@ def make_key() -> str:
 
 def claim(claimant: str) -> None:
     """Uses up the line: keys, password and settings come back."""
-    body = {"claimant": claimant, "tailscale": shutil.which("tailscale") is not None, "addresses": own_addresses()}
+    body = {
+        "claimant": claimant,
+        "tailscale": shutil.which("tailscale") is not None,
+        "addresses": own_addresses(),
+        "tailscale_addresses": tailscale_addresses(),
+        "flannel_wireguard": has_flannel_wireguard(),
+    }
     with tarfile.open(fileobj=io.BytesIO(ask("claim", json.dumps(body).encode()))) as archive:
         for member in archive.getmembers():
             inside = (member.name + "/").startswith("etc/vagus/") and ".." not in member.name
@@ -192,9 +210,34 @@ def claim(claimant: str) -> None:
         archive.extractall("/")
 
 
-def own_addresses() -> list[str]:
-    shown = subprocess.run(["ip", "-json", "address"], stdout=subprocess.PIPE, check=False).stdout
-    return [str(address["local"]) for device in json.loads(shown or b"[]") for address in device["addr_info"]]
+def own_addresses(*selector: str) -> list[str]:
+    shown = subprocess.run(["ip", "-json", "address", "show", *selector], capture_output=True, check=False).stdout
+    found = (address for device in json.loads(shown or b"[]") for address in device.get("addr_info", ()))
+    return [str(address["local"]) for address in found if "local" in address]
+
+
+def tailscale_addresses() -> list[str]:
+    return own_addresses("dev", "tailscale0", "scope", "global")
+
+
+def has_flannel_wireguard() -> bool:
+    return any(os.path.exists(f"/sys/class/net/{name}") for name in ("flannel-wg", "flannel-wg-v6"))
+
+
+def firewall_notes() -> list[str]:
+    import tomllib
+
+    with open(SETTINGS, "rb") as file:
+        backup = tomllib.load(file)["paths"][-1]
+    notes = []
+    if has_flannel_wireguard() and "endpoint" in backup:
+        port = backup["tunnel"].get("port", 51820)
+        notes.append(f"flannel has UDP port 51820, so the backup listens on {port}: let {backup['endpoint']} reach it")
+    if shutil.which("ufw") is not None:
+        status = subprocess.run(["ufw", "status"], capture_output=True, env={**os.environ, "LC_ALL": "C"}, check=False)
+        if b"Status: active" in status.stdout and backup["interface"].encode() not in status.stdout:
+            notes.append(f"let the backup through this machine's firewall: ufw allow in on {backup['interface']}")
+    return notes
 
 
 def start() -> list[str]:
@@ -211,7 +254,12 @@ def start() -> list[str]:
         with open(f"{UNITS}/vagus-agent.service.d/k3s.conf", "w", encoding="utf-8") as file:
             file.write(run([AGENT, "example", "k3s.conf"]))
     run(["systemctl", "daemon-reload"])
-    for unit in (*(f"vagus-address@{address}.service" for address in addresses), "vagus-tunnel.service"):
+    units = [f"vagus-address@{address}.service" for address in addresses]
+    for link in pathlib.Path(UNITS).glob("multi-user.target.wants/vagus-address@*") if keeps_addresses() else ():
+        # Tailscale has given this machine other addresses since, and may give the old ones to another.
+        if link.name not in units:
+            run(["systemctl", "disable", "--now", link.name])
+    for unit in (*units, "vagus-tunnel.service"):
         run(["systemctl", "enable", "--now", unit])
     if os.path.exists("/run/wireguard/wg-vagus.sock"):
         # The kernel has no WireGuard, and wireguard-go listens to root alone.

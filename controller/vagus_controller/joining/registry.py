@@ -13,7 +13,8 @@ from __future__ import annotations
 import hashlib
 import hmac
 from collections.abc import Collection, Sequence
-from ipaddress import ip_network
+from contextlib import suppress
+from ipaddress import ip_address, ip_network
 from typing import Final, Literal
 
 from msgspec import Struct
@@ -134,9 +135,11 @@ def claim(
     taken: Collection[str],
     endpoint: str,
     here: bool,
+    kept: Sequence[str] | None = None,
 ) -> tuple[Registry, Entry]:
     """`claimant`: SHA-256 of the machine's own key. `networks`: of service addresses, and of the backup; `taken`: what
-    others have there. `endpoint`: where its WireGuard seems to be reached, when nobody said."""
+    others have there. `endpoint`: where its WireGuard seems to be reached, when nobody said. `kept`: the machine's own
+    addresses, in a fleet whose nodes keep them."""
     entry = by_secret(registry, secret, now)
     assert entry.line is not None
     line = entry.line
@@ -147,14 +150,35 @@ def claim(
             f"this line was used already, by another machine, which is {entry.name} now. If you do not know that "
             f"machine, throw it out: vagusctl nodes remove {entry.name}"
         )
-    if not entry.addresses:
-        used = {*taken, *(address for each in registry.nodes for address in (*each.addresses, *each.inner))}
+    used = {*taken, *(address for each in registry.nodes for address in (*each.addresses, *each.inner))}
+    if kept is not None:
+        # Tailscale gives a machine with a new disk new addresses.
+        addresses = _own(kept, networks[0], used - set(entry.addresses))
+        entry = replace(entry, addresses=addresses, inner=entry.inner or _free(networks[1], used, 1 if here else 2))
+    elif not entry.addresses:
         addresses = _free((*networks[0], *networks[1]), used, 1 if here else 2)
         entry = replace(entry, addresses=addresses[: len(networks[0])], inner=addresses[len(networks[0]) :])
     entry = replace(
         entry, line=replace(line, claimant=claimant), joined_at=now, here=here, endpoint=entry.endpoint or endpoint
     )
     return _put(registry, entry), entry
+
+
+def _own(texts: Sequence[str], networks: Sequence[str], taken: Collection[str]) -> tuple[str, ...]:
+    """One of each family, IPv4 first."""
+    found: dict[int, str] = {}
+    for text in texts:
+        with suppress(ValueError):
+            if "%" not in text and any(ip_address(text) in ip_network(network) for network in networks):
+                found.setdefault(ip_address(text).version, str(ip_address(text)))
+    if not found:
+        raise Refused(
+            f"this machine has no Tailscale address in {' or '.join(networks)}: run `tailscale up`, then the same "
+            "line again"
+        )
+    if used := [address for address in found.values() if address in taken]:
+        raise Refused(f"another node has the address {used[0]}: remove that node first, with `vagusctl nodes remove`")
+    return tuple(found[version] for version in sorted(found))
 
 
 def _free(networks: Sequence[str], taken: Collection[str], first: int) -> tuple[str, ...]:

@@ -12,10 +12,14 @@ from vagus_controller.joining.registry import Entry
 INTERFACE = "wg-vagus"
 TUNNEL_PORT = 51820
 TAILSCALE = ("100.64.0.0/10", "fd7a:115c:a1e0::/48")
+CLUSTER = ("admit_backup", "rebind_vxlan", "snat_pods", "keep_tailscale_out", "route_pods")
 
 
-def agent_toml(fleet: str, join: Join, entry: Entry, here: Entry | None, *, tailscale: bool) -> str:
-    """`here`: the node on the broker's own machine, when it has joined."""
+def agent_toml(
+    fleet: str, join: Join, entry: Entry, here: Entry | None, *, tailscale: bool, port: int = TUNNEL_PORT
+) -> str:
+    """`here`: the node on the broker's own machine, when it has joined. `port`: where it listens if it has an
+    endpoint."""
     lines = [
         "# Made when this machine joined the fleet, and yours since. For more: vagus-agent example agent.toml",
         f"fleet = {_text(fleet)}",
@@ -30,7 +34,8 @@ def agent_toml(fleet: str, join: Join, entry: Entry, here: Entry | None, *, tail
     lines += [f"networks = {_list(map(str, join.backup_networks))}"]
     lines += [f"endpoint = {_text(entry.endpoint)}"] if entry.endpoint else []
     lines += ["", "[paths.tunnel]", f"addresses = {_list(entry.inner)}", 'key_file = "/etc/vagus/agent/wireguard.key"']
-    lines += [] if entry.endpoint else [f"port = {own_port(entry.inner[0])}"]
+    port = port if entry.endpoint else own_port(entry.inner[0])
+    lines += [f"port = {port}"] if port != TUNNEL_PORT else []
     lines += ["", "# Peers come from the controller.", "[roster]"]
     lines += [f"networks = {_list(map(str, join.service_networks))}"]
     lines += ["", "[mqtt]", 'password_file = "/etc/vagus/agent/mqtt-password"', 'ca_file = "/etc/vagus/ca.pem"']
@@ -41,7 +46,15 @@ def agent_toml(fleet: str, join: Join, entry: Entry, here: Entry | None, *, tail
         lines += ["", "[[mqtt.brokers]]", f"host = {_text(host)}", f"port = {join.broker_port}", "tls = true"]
         lines += [f"peer = {_text(peer)}", 'path = "backup"'] if peer else []
     lines += ["", "[tailscale]"] if tailscale else []
+    if join.keep_addresses:
+        lines += ["", "# What the agent may change outside its routing table; `vagus-agent routes show` lists it."]
+        lines += ["[cluster]", *(f"{setting} = true" for setting in CLUSTER)]
     return "\n".join(lines) + "\n"
+
+
+def tunnel_port(*, flannel_wireguard: bool) -> int:
+    """The listen port of a node with an endpoint. flannel's wireguard-native has 51820 and 51821."""
+    return 51822 if flannel_wireguard else TUNNEL_PORT
 
 
 def own_port(tunnel_address: str) -> int:

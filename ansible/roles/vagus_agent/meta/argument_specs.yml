@@ -16,7 +16,7 @@ argument_specs:
         type: list
         elements: str
         required: true
-        description: The node's own addresses that traffic uses, on `lo`, outside 100.64.0.0/10, such as `[10.99.0.1, "fd99::1"]`.
+        description: The addresses that vagus protects. The node's own in Tailscale (`tailscale ip`), or new ones such as `[10.99.0.1, "fd99::1"]`.
       vagus_service_addresses_manage:
         type: bool
         default: true
@@ -48,8 +48,12 @@ argument_specs:
         type: bool
         default: false
         description: >-
-          Consent to `tailscale set`: advertise service addresses and prefixes, accept routes, and lift the netfilter mode where service
-          addresses are Tailscale's own. False checks and tells only. It never logs in and never touches ACLs.
+          Consent to `tailscale set`: advertise prefixes and addresses that are not Tailscale's own, and accept those of others.
+          False only reports what is missing. It never logs in and never touches ACLs.
+      vagus_cluster_manage:
+        type: bool
+        default: false
+        description: Turns on every setting of the agent's `[cluster]`, which docs/k3s.md lists. `vagus_agent_settings` can turn single ones off.
       vagus_agent_settings:
         type: dict
         default: {}

@@ -18,7 +18,12 @@
 - name: What Tailscale must do for this node is known
   ansible.builtin.set_fact:
     _vagus_agent_tailscale: >-
-      {{ _vagus_agent_prefs | vagus_tailscale(_vagus_agent_status, _vagus_common_plan.node.addresses, _vagus_common_plan.node.prefixes) }}
+      {{ _vagus_agent_prefs | vagus_tailscale(_vagus_agent_status, _vagus_common_plan.node) }}
+
+- name: The addresses to protect are this node's own
+  ansible.builtin.fail:
+    msg: "{{ _vagus_agent_tailscale.wrong | join('; ') }}"
+  when: _vagus_agent_tailscale.wrong is defined
 
 - name: Tailscale is set, by consent
   ansible.builtin.command:
