@@ -5,6 +5,7 @@ Nothing leaves the namespaces: the internet has no uplink, there is no DNS, and 
 
 from __future__ import annotations
 
+import fcntl
 import hashlib
 import json
 import os
@@ -31,26 +32,32 @@ _INTERNET: Final = "198.51.100.254"
 
 def programs() -> Path:
     """The folder with tailscale, tailscaled and control; built when they are not there, which takes some minutes."""
-    own = hashlib.sha256(b"".join(file.read_bytes() for file in sorted((HERE / "control").iterdir()))).hexdigest()
+    return build(HERE / "control", f"tailscale-{VERSION}", "tailscale", "tailscaled")
+
+
+def build(module: Path, label: str = "", *of_tailscale: str) -> Path:
+    """The folder in the cache with the program of one of our Go modules, and with these of Tailscale's."""
+    own = hashlib.sha256(b"".join(file.read_bytes() for file in sorted(module.iterdir()))).hexdigest()
     caches = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
-    cache = caches / "vagus-tests" / f"tailscale-{VERSION}-{own[:12]}"
-    if all((cache / name).exists() for name in ("tailscale", "tailscaled", "control")):
-        return cache
-    go = _go()
+    cache = caches / "vagus-tests" / f"{label or module.name}-{own[:12]}"
     cache.mkdir(parents=True, exist_ok=True)
-    tags = ",".join(f"ts_omit_{part}" for part in _WITHOUT)
-    wanted = [f"tailscale.com/cmd/{name}@{VERSION}" for name in ("tailscale", "tailscaled")]
-    env = {**os.environ, "GOBIN": str(cache)}
-    for command, folder in (
-        ([go, "install", "-tags", tags, *wanted], cache),
-        ([go, "build", "-tags", tags, "-o", str(cache / "control"), "."], HERE / "control"),
-    ):
-        # Tests may run beside it.
-        done = subprocess.run(
-            ["nice", "-n", "19", *command], cwd=folder, env=env, capture_output=True, text=True, check=False
-        )
-        if done.returncode:
-            raise LabError(f"{' '.join(command)}: {done.stderr[-2000:]}")
+    with (cache / "lock").open("w") as lock:
+        # Another test may be building the same.
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if all((cache / name).exists() for name in (module.name, *of_tailscale)):
+            return cache
+        go, tags = _go(), ",".join(f"ts_omit_{part}" for part in _WITHOUT)
+        commands = [([go, "build", "-buildvcs=false", "-tags", tags, "-o", str(cache / module.name), "."], module)]
+        if wanted := [f"tailscale.com/cmd/{name}@{VERSION}" for name in of_tailscale]:
+            commands.insert(0, ([go, "install", "-tags", tags, *wanted], cache))
+        env = {**os.environ, "GOBIN": str(cache)}
+        for command, folder in commands:
+            # Tests may run beside it.
+            done = subprocess.run(
+                ["nice", "-n", "19", *command], cwd=folder, env=env, capture_output=True, text=True, check=False
+            )
+            if done.returncode:
+                raise LabError(f"{' '.join(command)}: {done.stderr[-2000:]}")
     return cache
 
 
@@ -109,14 +116,23 @@ class TailscaleLab(Lab):
             self.internet.delay(host, self.distance_s)
 
     def _join(self, host: Host) -> None:
+        self.start_tailscaled(host)
+        self._log_in(host, "--accept-routes", f"--advertise-routes={host.service}/32,{host.service6}/128")
+
+    def _firewall_mode(self, host: Host) -> str:
+        return "iptables"
+
+    def start_tailscaled(self, host: Host) -> None:
         argv = [str(self._programs / "tailscaled"), f"--statedir={host.directory}/tailscale", "--no-logs-no-support"]
         env = {"TS_NO_LOGS_NO_SUPPORT": "true", "TS_DISABLE_PORTMAPPER": "1", "TS_PANIC_IF_HIT_MAIN_CONTROL": "1"}
+        env["TS_DEBUG_FIREWALL_MODE"] = self._firewall_mode(host)
         socket = "--socket=/run/tailscale/tailscaled.sock"
         host.spawn([*argv, socket, "--port=41641", "--tun=tailscale0"], name="tailscaled", env=env)
         until(lambda: not self.tailscale(host, "status", "--json", check=False).returncode, host.name)
-        routes = f"--advertise-routes={host.service}/32,{host.service6}/128"
+
+    def _log_in(self, host: Host, *options: str) -> None:
         server = f"--login-server=http://{_INTERNET}:8080"
-        self.tailscale(host, "up", server, "--accept-dns=false", f"--hostname={host.name}", "--accept-routes", routes)
+        self.tailscale(host, "up", server, "--accept-dns=false", f"--hostname={host.name}", *options)
         host.overlay, host.overlay6 = self.tailscale(host, "ip").stdout.split()
 
     def tailscale(self, host: Host, *arguments: str, check: bool = True) -> subprocess.CompletedProcess[str]:

@@ -8,7 +8,7 @@
 | c | behind carrier-grade NAT | c1 | c1 to c4 |
 | d | ordinary, with IPv6 | | d1 to d4 |
 
-a1, b1 and c1 are etcd members with k3s' timers. There is no pod network, and the disks are this machine's.
+a1, b1 and c1 are etcd members with k3s' timers. cluster.py adds pods. The disks are this machine's.
 """
 
 from __future__ import annotations
@@ -92,6 +92,10 @@ class ReferenceLab(HomesLab, TailscaleLab):
         self.internet.processes["control"].freeze()
         chain = f"chain input {{ type filter hook input priority -20; udp dport {PORT['overlay']} drop; }}"
         return self._nft(dict.fromkeys(self.hosts.values(), f"table inet outage {{\n{chain}\n}}\n"))
+
+    def tailscale_returns(self) -> float:
+        self.internet.processes["control"].thaw()
+        return self._nft(dict.fromkeys(self.hosts.values(), "table inet outage\ndelete table inet outage\n"))
 
     def proven(self, path: str) -> set[tuple[str, str]]:
         """The pairs for which the controller shows `path` as proven."""

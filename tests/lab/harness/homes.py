@@ -36,6 +36,7 @@ class HomesLab(Lab):
     """`homes`: site → its router. `delays`: public site → its one-way delay to the internet, in seconds."""
 
     interfaces = {**INTERFACE, "backup": joining.INTERFACE}  # noqa: RUF012
+    tunnel_port = joining.TUNNEL_PORT
 
     def __init__(
         self,
@@ -115,7 +116,7 @@ table inet firewall {{
     iifname {{ lo, tailscale0, {backup} }} accept
     udp dport {PORT["overlay"]} accept
     {f"tcp dport {services.MQTT_TLS_PORT} accept" if "broker" in host.roles else ""}
-    {"" if host.site in self.routers else f"udp dport {joining.TUNNEL_PORT} accept"}
+    {"" if host.site in self.routers else f"udp dport {self.tunnel_port} accept"}
   }}
 }}
 END"""
@@ -176,19 +177,24 @@ END"""
             site=host.site,
             addresses=(host.service, host.service6),
             inner=(host.backup, host.backup6),
-            endpoint="" if host.site in self.routers else f"{host.underlay}:{joining.TUNNEL_PORT}",
+            endpoint="" if host.site in self.routers else f"{host.underlay}:{self.tunnel_port}",
             here="broker" in host.roles,
+        )
+
+    def _join_settings(self) -> Join:
+        return Join(
+            address=self.the("broker").underlay,
+            service_networks=tuple(map(ip_network, _SERVICE_NETWORKS)),
+            backup_networks=tuple(map(ip_network, NETWORKS["backup"])),
         )
 
     def agent_settings(self, host: Host, over: services.Settings | None = None) -> dict[str, Any]:
         """What the controller writes for a joining node, with the files moved to the host's directory."""
         broker = self.the("broker")
-        join = Join(
-            address=broker.underlay,
-            service_networks=tuple(map(ip_network, _SERVICE_NETWORKS)),
-            backup_networks=tuple(map(ip_network, NETWORKS["backup"])),
+        entries = self._entry(host), self._entry(broker)
+        text = joining.agent_toml(
+            services.FLEET, self._join_settings(), *entries, tailscale=True, port=self.tunnel_port
         )
-        text = joining.agent_toml(services.FLEET, join, self._entry(host), self._entry(broker), tailscale=True)
         settings = tomllib.loads(text.replace("/etc/vagus/agent", str(host.directory)))
         settings["state_dir"] = str(host.directory / "agent-state")
         settings["mqtt"]["ca_file"] = str(broker.directory / "broker/ca.pem")

@@ -1,0 +1,100 @@
+"""Silence of UDP streams (10 ms) between two hosts and between their pods, under four failures of Tailscale.
+
+On the five-node reference fleet with flannel's three kinds of pod network, from a1 to b1 (80 ms round trip), on
+Tailscale's own addresses. Only the failback hold is shorter than shipped. Each silence is the longest from the failure
+until the pair is back on Tailscale.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import random
+import sys
+import time
+from pathlib import Path
+
+sys.path[:0] = [str(Path(__file__).parents[1] / "tests"), str(Path(__file__).parent)]
+
+import table
+
+from lab.fleet_helpers import CONTROLLER, settled_on, until, until_well
+from lab.harness.hosts import HERE, Host
+from lab.harness.measure import UdpStream
+from lab.harness.namespaces import Process
+from tailscale.cluster import KINDS, ClusterLab, pod_address
+
+A, B = "a1", "b1"
+FAILURES = ("silent cut", "tailscale down", "tailscaled stopped", "tailscaled restarted")
+_INTERVAL_S = 0.01
+_OUTAGE_S = 4.0
+_ALLOWED_S = 0.1
+
+
+class PodStream(UdpStream):
+    def __init__(self, lab: ClusterLab, kind: str) -> None:
+        super().__init__(lab, A, B, interval_s=_INTERVAL_S)
+        self._kind = kind
+        self._addresses = pod_address(kind, lab[A]), pod_address(kind, lab[B])
+
+    def _run(self, host: Host, *args: object) -> Process:
+        argv = ["ip", "netns", "exec", self._kind, sys.executable, "-I", "-S", HERE / "stream.py", *args]
+        self._processes.append(host.spawn([str(each) for each in argv], name=f"{args[0]}-{self._kind}"))
+        return self._processes[-1]
+
+
+def suffer(lab: ClusterLab, failure: str) -> None:
+    host = lab[A]
+    if failure == "silent cut":
+        lab.tailscale_dies()
+    elif failure == "tailscale down":
+        lab.tailscale(host, "down")
+    else:
+        host.processes["tailscaled"].stop()
+    time.sleep(0 if failure == "tailscaled restarted" else _OUTAGE_S)
+    if failure == "silent cut":
+        lab.tailscale_returns()
+    elif failure == "tailscale down":
+        lab.tailscale(host, "up")
+    else:
+        lab.start_tailscaled(host)
+    time.sleep(2)
+    until(lambda: settled_on(lab, "overlay", [(A, B)]), "the failback", every_s=0.5)
+    time.sleep(0.5)
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="bench/pods", description=__doc__)
+    parser.add_argument("--rounds", type=int, default=3, help="of each failure (3)")
+    rounds, rng = parser.parse_args().rounds, random.Random(1)
+    silences: dict[str, list[list[float]]] = {failure: [] for failure in FAILURES}
+    with ClusterLab(controller=CONTROLLER) as lab, contextlib.ExitStack() as stack:
+        lab.start_cluster()
+        lab.install()
+        until_well(lab)
+        streams = [UdpStream(lab, A, B, interval_s=_INTERVAL_S), *(PodStream(lab, kind) for kind in KINDS)]
+        for stream in streams:
+            stack.enter_context(stream)
+        lab.until_pods_are_proven()
+        for failure in FAILURES * rounds:
+            time.sleep(1 + rng.random())
+            began = time.monotonic()
+            suffer(lab, failure)
+            ended = time.monotonic()
+            silences[failure].append([stream.gap(began, ended).seconds for stream in streams])
+            print(f"  {failure}:", *map(table.milliseconds, silences[failure][-1]), file=sys.stderr, flush=True)
+    beyond = {failure: max(max(pods) - hosts for hosts, *pods in each) for failure, each in silences.items()}
+    rows = [
+        [
+            failure,
+            *(table.milliseconds(table.spread(column)["median"]) for column in zip(*each, strict=True)),
+            table.milliseconds(beyond[failure]),
+        ]
+        for failure, each in silences.items()
+    ]
+    table.show(f"Silence, median of {rounds}", ["failure", "hosts", *KINDS, "pods beyond hosts, worst"], rows)
+    return int(max(beyond.values()) > _ALLOWED_S)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

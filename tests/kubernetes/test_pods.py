@@ -1,0 +1,130 @@
+"""vagus under kube-apiserver, kube-proxy and flannel themselves, on the reference fleet, with etcd 3.5 and 3.6."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from kubernetes.apiserver import PORT as API_PORT
+from kubernetes.apiserver import ApiServer
+from kubernetes.programs import programs
+from lab.fleet_helpers import CONTROLLER, pairs, until, until_settled, until_well
+from lab.harness.hosts import Host
+from tailscale.cluster import KINDS, ClusterLab, Flows, node_port, pod_address, service
+from tailscale.fleet import build
+from tailscale.flows import PORT
+
+CLIENT, SERVER, OUTSIDER = "a1", "b1", "a2"
+
+
+class KubernetesLab(ClusterLab):
+    def _start_services(self, host: Host) -> None:
+        """kube-proxy does, once there is an API server."""
+
+    def start_kubernetes(self, proxy_mode: str) -> ApiServer:
+        [kind], there = self.kinds, self[SERVER]
+        api = ApiServer(self, there, "http://127.0.0.1:2379")
+        for name, pod in (("pod", kind), ("host", "")):
+            port = {"port": PORT, "nodePort": node_port(pod, there)}
+            spec = {"type": "NodePort", "clusterIP": service(pod, there), "ports": [port]}
+            api.api("/api/v1/namespaces/default/services", {"metadata": {"name": name}, "spec": spec})
+            endpoints = {
+                "metadata": {"name": name, "labels": {"kubernetes.io/service-name": name}},
+                "addressType": "IPv4",
+                "ports": [{"name": "", "port": PORT}],
+                "endpoints": [{"addresses": [pod_address(pod, there) if pod else there.service]}],
+            }
+            api.api("/apis/discovery.k8s.io/v1/namespaces/default/endpointslices", endpoints)
+        client = self[CLIENT]
+        api.add_node(client.name, client.service, f"10.{KINDS[kind]}.{client.number}.0/24")
+        # These limits belong to the whole machine.
+        untouched = ("conntrack-max-per-core", "conntrack-tcp-timeout-established", "conntrack-tcp-timeout-close-wait")
+        proxy = client.spawn(
+            [
+                str(programs() / "kube-proxy"),
+                f"--kubeconfig={api.kubeconfig('proxy', '/CN=system:kube-proxy')}",
+                f"--hostname-override={client.name}",
+                f"--cluster-cidr=10.{KINDS[kind]}.0.0/16",
+                f"--proxy-mode={proxy_mode}",
+                *(f"--{flag}=0" for flag in (*untouched, "oom-score-adj")),
+            ],
+            name="kube-proxy",
+        )
+        wanted = "10.43.0.1", service(kind, there), service("", there), f"{there.service}"
+        until(lambda: all(each in client.run(["nft", "list", "ruleset"]).stdout for each in wanted), proxy.tail)
+        return api
+
+
+def watch_from_a_pod(lab: KubernetesLab, api: ApiServer) -> Path:
+    """Through the service `kubernetes`. Returns the file that gets the events."""
+    certificate, key = api.certificate("watcher", "/O=system:masters/CN=watcher")
+    curl = ["curl", "-sSN", "--noproxy", "*", "--cacert", api.ca, "--cert", certificate, "--key", key]
+    curl += ["--connect-to", f":{API_PORT}:10.43.0.1:443", f"{api.url}/api/v1/namespaces/default/configmaps?watch=1"]
+    return lab[CLIENT].spawn(["ip", "netns", "exec", lab.kinds[0], *map(str, curl)], name="watch").log
+
+
+@pytest.fixture(params=[("3.5", "vxlan", "iptables"), ("3.6", "tailscale", "nftables")], ids="-".join)
+def cluster(request, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[KubernetesLab, ApiServer, str]]:
+    version, kind, proxy_mode = request.param
+    module = Path(__file__).with_name(f"etcd-{version}")
+    (tmp_path / "etcd").symlink_to(build(module) / module.name)
+    monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
+    with KubernetesLab([kind], controller=CONTROLLER) as lab:
+        lab.start_cluster()
+        yield lab, lab.start_kubernetes(proxy_mode), version
+
+
+def test_a_running_cluster_notices_nothing(cluster: tuple[KubernetesLab, ApiServer, str]) -> None:
+    lab, api, version = cluster
+    flows, events, names = Flows(lab), watch_from_a_pod(lab, api), (f"change-{number}" for number in range(99))
+    flows.open(list(lab.flows(CLIENT, SERVER, OUTSIDER)))
+
+    def all_pass() -> None:
+        flows.all_pass()
+        name = next(names)
+        api.api("/api/v1/namespaces/default/configmaps", {"metadata": {"name": name}})
+        until(lambda: name in events.read_text(), events.read_text)
+
+    all_pass()
+    lab.install()
+    until_well(lab)
+    lab.until_pods_are_proven()
+    until(lambda: lab.api("/api/v1/quorum")["verdict"]["severity"] == "ok", lambda: lab.api("/api/v1/quorum"))
+    members = [report.etcd for report in lab.reports().values() if report.etcd is not None]
+    assert [(each.version[:3], each.read_s is not None) for each in members] == [(version, True)] * 3
+
+    lab.tailscale_dies()
+    until_settled(lab, "backup")
+    all_pass()
+    lab.tailscale_returns()
+    until_well(lab)
+
+    lab[CLIENT].processes["tailscaled"].stop()
+    until_settled(lab, "backup", [pair for pair in pairs(lab) if CLIENT in pair])
+    all_pass()
+    lab.start_tailscaled(lab[CLIENT])
+    until_well(lab)
+    all_pass()
+
+
+def test_a_node_that_boots_without_tailscale_is_reached_and_has_no_pod_network() -> None:
+    with ClusterLab(["vxlan"], controller=CONTROLLER) as lab:
+        lab.start_cluster()
+        lab.install()
+        until_well(lab)
+        lab.kill_host("a2")
+        lab.without_tailscale.add("a2")
+        lab.boot_host("a2")
+        until_settled(lab, "backup", [pair for pair in pairs(lab) if "a2" in pair])
+        for peer in lab.others(lab["a2"]):
+            assert lab["a2"].ping(peer.service).answered
+        with pytest.raises(AssertionError, match="no such network interface"):
+            lab.start_flannel(lab["a2"], "vxlan")
+
+        lab.start_tailscaled(lab["a2"])
+        until_well(lab)
+        lab.start_flannel(lab["a2"], "vxlan")
+        lab.until_pods_are_proven()

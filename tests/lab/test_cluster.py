@@ -1,0 +1,115 @@
+"""vagus comes under a running cluster on Tailscale's own addresses, and goes again: no connection notices.
+
+One story on the reference fleet, with all three kinds of pod network. bench/pods measures the times.
+"""
+
+from __future__ import annotations
+
+import json
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import wording
+from lab.fleet_helpers import CONTROLLER, pairs, until, until_settled, until_well
+from lab.harness import EtcdWatch
+from tailscale.cluster import ClusterLab, Flows
+from vagus_agent.cluster.snat import TABLE
+
+# Client, server, and who uses the client's NodePorts: a pair on a LAN, a direct one and a relayed one.
+WAYS = (("a2", "a1", "vps"), ("a1", "b1", "a2"), ("b1", "c1", "a1"))
+# One in each of Tailscale's firewall modes.
+FAILING = ("a1", "c1")
+
+
+def test_no_connection_breaks_from_installation_to_removal() -> None:
+    with ClusterLab(controller=CONTROLLER) as lab:
+        lab.start_cluster()
+        flows = Flows(lab)
+        flows.open([flow for way in WAYS for flow in lab.flows(*way)])
+        flows.all_pass()
+        before = {name: host_state(lab, name) for name in FAILING}
+
+        lab.install()
+        until_well(lab)
+        pods_are_proven(lab)
+        flows.all_pass()
+
+        with EtcdWatch(lab, interval_s=1.0, timeout_s=10.0) as etcd:
+            survives_four_failures(lab, flows)
+            now = time.monotonic()
+            until(lambda: len({one.member for one in etcd.readings(now) if one.read_s is not None}) == 3, "etcd reads")
+
+        # One node first, while its peers still run vagus.
+        lab.uninstall(lab["a1"])
+        flows.all_pass()
+        with ThreadPoolExecutor() as pool:
+            list(pool.map(lab.uninstall, lab.others(lab["a1"])))
+        flows.all_pass()
+        assert {name: host_state(lab, name) for name in FAILING} == before
+
+
+def survives_four_failures(lab: ClusterLab, flows: Flows) -> None:
+    failing = [lab[name] for name in FAILING]
+    affected = [pair for pair in pairs(lab) if set(pair) & set(FAILING)]
+
+    def fails_back() -> None:
+        until_well(lab)
+        flows.all_pass()
+
+    lab.tailscale_dies()
+    until_settled(lab, "backup")
+    flows.open(list(lab.flows(*WAYS[1])), "opened on backup: ")
+    flows.all_pass()
+    lab.tailscale_returns()
+    fails_back()
+
+    for host in failing:
+        lab.tailscale(host, "down")
+    until_settled(lab, "backup", affected)
+    flows.all_pass()
+    for host in failing:
+        lab.tailscale(host, "up")
+    fails_back()
+
+    # flannel makes a new device, bound to tailscale0 again. That would reset its NodePorts' connections; c1 has none.
+    lab.start_flannel(lab["c1"], "vxlan")
+    until(lambda: " dev lo " in lab["c1"].run(["ip", "-d", "link", "show", "flannel.1"]).stdout, "flannel.1 is on lo")
+    for host in failing:
+        host.processes["tailscaled"].stop()
+    until_settled(lab, "backup", affected)
+    flows.all_pass()
+    for host in failing:
+        lab.start_tailscaled(host)
+    fails_back()
+
+    for host in failing:
+        host.processes["tailscaled"].stop()
+        lab.start_tailscaled(host)
+    flows.all_pass()
+    fails_back()
+    pods_are_proven(lab)
+
+
+def pods_are_proven(lab: ClusterLab) -> None:
+    lab.until_pods_are_proven()
+    for name in FAILING:
+        until(
+            lambda name=name: wording.FIT in lab.vagus_agent(lab[name], "doctor"),
+            lambda name=name: lab.vagus_agent(lab[name], "doctor"),
+        )
+        changes = json.loads(lab.vagus_agent(lab[name], "routes", "show", "--json"))["host"]
+        assert {each["state"] for each in changes} == {"ok"}, changes
+        assert sum(each["setting"].startswith("cluster.") for each in changes) == 7, changes
+
+
+def host_state(lab: ClusterLab, name: str) -> list[object]:
+    def shown(*command: str) -> str:
+        return lab[name].run(list(command)).stdout
+
+    vxlan = json.loads(shown("ip", "-d", "-json", "link", "show", "flannel.1"))[0]
+    firewall = shown("nft", "list", "ruleset")
+    return [
+        shown("sh", "-c", "ip rule; ip -6 rule; ip -brief address show lo"),
+        (vxlan["mtu"], vxlan.get("ifalias"), vxlan["linkinfo"]["info_data"]["link"]),
+        [line for line in firewall.splitlines() if TABLE in line or "vagus:" in line],
+    ]

@@ -1,0 +1,279 @@
+"""The reference fleet with a k3s-shaped cluster that runs before vagus comes, on Tailscale's own addresses.
+
+Every node has three pod networks side by side, each with its own flannel, bridge and pod:
+
+| kind | network | flannel's backend |
+| --- | --- | --- |
+| vxlan | 10.42.0.0/16 | vxlan, bound to tailscale0 |
+| wireguard | 10.44.0.0/16 | extension, with wireguard-go in place of wireguard-native |
+| tailscale | 10.45.0.0/16 | extension, with the command of k3s' --vpn-auth |
+
+Services are iptables rules as kube-proxy writes them; tests/kubernetes has kube-proxy itself. Tailscale's firewall is
+in its nftables mode on a2 and c1, and in its iptables mode on the others.
+"""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Iterable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from ipaddress import ip_network
+from itertools import count
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from msgspec.structs import replace
+
+from lab.fleet_helpers import Wire, until
+from lab.harness.hosts import Host
+from lab.harness.namespaces import Process
+from lab.harness.services import FLEET, command
+from tailscale.fleet import HERE, build
+from tailscale.flows import PORT
+from tailscale.reference import K3S_TIMERS, ReferenceLab
+from vagus_controller.config import Join
+from vagus_controller.joining import settings as joining
+from vagus_protocol import topics
+from vagus_protocol.codec import decode
+from vagus_protocol.messages import Report
+
+KINDS: Final = {"vxlan": 42, "wireguard": 44, "tailscale": 45}
+_MTU: Final = {"vxlan": 1230, "wireguard": 1200, "tailscale": 1280}
+_NFTABLES_MODE: Final = ("a2", "c1")
+_POD_RULES: Final = (("input", "saddr"), ("forward", "saddr"), ("forward", "daddr"))
+# Without vagus, a pair on DERP takes the pod network for a direct path: Tailscale then runs through itself, and stalls.
+_NO_LOOP: Final = (
+    "table ip no-loop { chain out { type filter hook output priority 0; "
+    "ip daddr 10.40.0.0/13 udp sport 41641 drop; }; }"
+)
+_numbers = count()
+
+
+class Flow(NamedTuple):
+    """`pod`: the kind of the client's pod; "" for the host itself."""
+
+    client: str
+    name: str
+    pod: str
+    address: str
+    port: int = PORT
+
+
+def pod_address(kind: str, host: Host) -> str:
+    return f"10.{KINDS[kind]}.{host.number}.2"
+
+
+def service(kind: str, host: Host) -> str:
+    """The cluster IP that leads to the host's pod of this kind; without a kind to the host, as to an API server."""
+    return f"10.43.{KINDS.get(kind, 1)}.{host.number}"
+
+
+def node_port(kind: str, host: Host) -> int:
+    return 30000 + 100 * (KINDS.get(kind, 41) - 40) + host.number
+
+
+class ClusterLab(ReferenceLab):
+    def __init__(self, kinds: Iterable[str] = KINDS, **options: Any) -> None:
+        super().__init__(**options)
+        self.kinds = tuple(kinds)
+        self.tunnel_port = joining.tunnel_port(flannel_wireguard="wireguard" in self.kinds)
+        # Hosts on which tailscaled does not start at boot.
+        self.without_tailscale: set[str] = set()
+        self._flannel = build(HERE / "flannel") / "flannel"
+
+    # --- before vagus ------------------------------------------------------------------------------------------------
+
+    def _network(self, host: Host) -> str:
+        """Without service addresses. The firewall admits the pods, as k3s' manual asks."""
+        lines = [line for line in super()._network(host).splitlines() if " dev lo" not in line]
+        rules = (f"{chain} ip {end} 10.40.0.0/13 accept" for chain, end in _POD_RULES)
+        lines += ["sysctl -qw net.ipv4.ip_forward=1", *(f"nft add rule inet firewall {rule}" for rule in rules)]
+        return "\n".join((*lines, f"nft '{_NO_LOOP}'"))
+
+    def _firewall_mode(self, host: Host) -> str:
+        return "nftables" if host.name in _NFTABLES_MODE else "iptables"
+
+    def _join(self, host: Host) -> None:
+        if host.name in self.without_tailscale:
+            return
+        self.start_tailscaled(host)
+        self._log_in(host)
+        host.service, host.service6 = host.overlay, host.overlay6
+
+    def start_cluster(self) -> None:
+        with ThreadPoolExecutor() as pool:
+            list(pool.map(self._start_node, self.hosts.values()))
+        self.start_etcd(*K3S_TIMERS)
+
+    def _start_node(self, host: Host) -> None:
+        for kind in self.kinds:
+            self.start_flannel(host, kind)
+            subnet, mtu = f"10.{KINDS[kind]}.{host.number}", _MTU[kind]
+            bridge, veth = f"cni{KINDS[kind]}", f"veth{KINDS[kind]}"
+            script = f"""ip netns add {kind}
+                ip link add {bridge} mtu {mtu} up type bridge
+                ip address add {subnet}.1/24 dev {bridge}
+                ip link add {veth} mtu {mtu} master {bridge} up type veth peer name eth0 mtu {mtu} netns {kind}
+                ip -n {kind} address add {subnet}.2/24 dev eth0
+                ip -n {kind} link set eth0 up
+                ip -n {kind} route add default via {subnet}.1"""
+            host.run(["sh", "-ec", script])
+        self._start_services(host)
+        host.python(HERE / "flows.py", "serve", *self.kinds, name="serve")
+        until(lambda: host.listens(PORT), f"the echo server of {host.name}")
+
+    def start_flannel(self, host: Host, kind: str) -> None:
+        """Again, if it runs."""
+        if running := host.processes.get(f"flannel-{kind}"):
+            running.stop()
+        wireguard = f"sh {HERE / 'flannel-wg'}"
+        backends = {
+            "vxlan": {"Type": "vxlan"},
+            "wireguard": {
+                "PreStartupCommand": f"{wireguard} key",
+                "PostStartupCommand": f"{wireguard} up",
+                "SubnetAddCommand": f"{wireguard} peer",
+            },
+            "tailscale": {
+                "PostStartupCommand": f"{self._programs}/tailscale --socket=/run/tailscale/tailscaled.sock"
+                " set --accept-routes --advertise-routes=$SUBNET"
+            },
+        }
+        config = {"Network": f"10.{KINDS[kind]}.0.0/16", "Backend": {"Type": "extension", **backends[kind]}}
+        leases, file = self.dir / f"leases-{kind}", f"/run/flannel/{'subnet' if kind == self.kinds[0] else kind}.env"
+        leases.mkdir(exist_ok=True)
+        host.run(["sh", "-ec", f"mkdir -p /run/flannel; rm -f {file}"])
+        argv = [self._flannel, json.dumps(config), f"10.{KINDS[kind]}.{host.number}.0/24", "tailscale0", leases, file]
+        flannel = host.spawn([str(each) for each in argv], name=f"flannel-{kind}")
+        # Each flannel empties the chains of these names when it starts, and fills them in the background.
+        chains = (("nat", "FLANNEL-POSTRTG", "MASQUERADE"), ("filter", "FLANNEL-FWD", "accept"))
+        filled = [f"nft list chain ip {table} {chain} | grep -qi {rule}" for table, chain, rule in chains]
+        ready = " && ".join((f"test -e {file}", *filled))
+        until(lambda: not flannel.alive or not host.run(["sh", "-c", ready], check=False).returncode, flannel.tail)
+        assert flannel.alive, flannel.tail()
+        for table, chain, _ in chains:
+            host.run(["nft", "rename", "chain", "ip", table, chain, f"{chain}-{next(_numbers)}"])
+
+    def _start_services(self, host: Host) -> None:
+        """What does not come from a pod to a cluster IP is marked for masquerading, as kube-proxy marks it."""
+        rules = [
+            *(f":{chain} -" for chain in ("KUBE-SERVICES", "KUBE-POSTROUTING")),
+            *(f"-A {chain} -j KUBE-SERVICES" for chain in ("PREROUTING", "OUTPUT")),
+            "-I POSTROUTING -j KUBE-POSTROUTING",
+            "-A KUBE-POSTROUTING -m mark ! --mark 0x4000/0x4000 -j RETURN",
+            "-A KUBE-POSTROUTING -j MARK --xor-mark 0x4000",
+            "-A KUBE-POSTROUTING -j MASQUERADE --random-fully",
+            "-A KUBE-SERVICES ! -s 10.40.0.0/13 -d 10.43.0.0/16 -j MARK --or-mark 0x4000",
+            "-A KUBE-SERVICES -p tcp --dport 30000:32767 -m addrtype --dst-type LOCAL -j MARK --or-mark 0x4000",
+        ]
+        for peer in self.hosts.values():
+            for kind in ("", *self.kinds):
+                dnat = f"-j DNAT --to {pod_address(kind, peer) if kind else peer.service}:{PORT}"
+                rules += [
+                    f"-A KUBE-SERVICES -p tcp -d {service(kind, peer)} {dnat}",
+                    f"-A KUBE-SERVICES -p tcp --dport {node_port(kind, peer)} -m addrtype --dst-type LOCAL {dnat}",
+                ]
+        host.run(["iptables-restore", "--noflush"], input="\n".join(("*nat", *rules, "COMMIT\n")))
+
+    def flows(self, client: str, server: str, outsider: str) -> Iterator[Flow]:
+        """Every way from one node to another. `outsider` comes to the client's NodePorts."""
+        there, via = self[server], self[client].service
+        pair = f"{client}>{server}"
+        yield Flow(client, f"{pair} host", "", there.service)
+        yield Flow(client, f"{pair} host IPv6", "", there.service6)
+        yield Flow(client, f"{pair} host to API service", "", service("", there))
+        for kind in self.kinds:
+            yield Flow(client, f"{pair} {kind} pod to pod", kind, pod_address(kind, there))
+            yield Flow(client, f"{pair} {kind} pod to service", kind, service(kind, there))
+            yield Flow(client, f"{pair} {kind} pod to API server", kind, service("", there))
+            yield Flow(client, f"{pair} {kind} host to pod", "", pod_address(kind, there))
+            yield Flow(outsider, f"{outsider}>{pair} {kind} NodePort", "", via, node_port(kind, there))
+
+    # --- vagus -------------------------------------------------------------------------------------------------------
+
+    def _join_settings(self) -> Join:
+        networks = tuple(map(ip_network, joining.TAILSCALE))
+        return replace(super()._join_settings(), service_networks=networks, keep_addresses=True)
+
+    def install(self) -> None:
+        self.start_broker()
+        self.start_controller()
+        self.start_agents()
+        until(lambda: all("10.4" in host.run(["ip", "rule"]).stdout for host in self.hosts.values()), "rule 5190")
+        self._nft(dict.fromkeys(self.hosts.values(), "delete table ip no-loop\n"))
+
+    def _run_agent(self, host: Host) -> Process:
+        """After the units vagus-address@."""
+        for address in (host.service, host.service6):
+            host.run(["ip", "address", "replace", address, "dev", "lo"])
+        return super()._run_agent(host)
+
+    def vagus_agent(self, host: Host, *arguments: str) -> str:
+        argv = [*command("vagus-agent"), *arguments, "--config", str(host.directory / "agent.toml")]
+        done = host.run(argv, check=False)
+        return done.stdout + done.stderr
+
+    def reports(self) -> dict[str, Report]:
+        """Each node's next one."""
+        with Wire(self, "controller", f"{topics.ROOT}/{FLEET}/nodes/+/report") as wire:
+
+            def heard() -> dict[str, Report]:
+                return {each.node: each for each in (decode(one.payload, Report) for one in wire.heard)}
+
+            until(lambda: heard().keys() == self.hosts.keys(), "a report of every node")
+            return heard()
+
+    def until_pods_are_proven(self) -> None:
+        """Each node reports no risk, and a reply from every peer in every pod network."""
+        proven = {kind: ((), ["up"] * (len(self.hosts) - 1)) for kind in self.kinds}
+
+        def unproven() -> dict[str, object]:
+            found = {
+                name: {each.backend: (each.risks, [link.state for link in each.links]) for each in report.pods}
+                for name, report in self.reports().items()
+            }
+            return {name: states for name, states in found.items() if states != proven}
+
+        until(lambda: not unproven(), unproven)
+
+    def uninstall(self, host: Host) -> None:
+        """The manual's steps, without systemd."""
+        host.run(["nft", _NO_LOOP])
+        host.processes["agent"].stop()
+        self.vagus_agent(host, "routes", "clear")
+        self.vagus_agent(host, "tunnel", "down")
+        for address in (f"{host.service}/32", f"{host.service6}/128"):
+            host.run(["ip", "address", "delete", address, "dev", "lo"])
+
+
+class Flows:
+    """Connections that are opened once. They end with their lab."""
+
+    def __init__(self, lab: ClusterLab) -> None:
+        self._lab = lab
+        self._files: list[Path] = []
+        self._names: set[str] = set()
+
+    def open(self, flows: Sequence[Flow], label: str = "") -> None:
+        for client in {flow.client for flow in flows}:
+            own = {f"{label}{flow.name}": flow for flow in flows if flow.client == client}
+            arguments = [f"{name},{flow.pod},{flow.address},{flow.port}" for name, flow in own.items()]
+            file = self._lab[client].directory / f"flows-{next(_numbers)}.json"
+            self._lab[client].python(HERE / "flows.py", "connect", file, *arguments, name=file.stem)
+            self._files.append(file)
+            self._names.update(own)
+
+    def all_pass(self) -> None:
+        """Until every connection has carried data that was sent from now on. None may have ended."""
+        since = time.monotonic()
+
+        def silent() -> list[str]:
+            states = {}
+            for file in filter(Path.exists, self._files):
+                states |= json.loads(file.read_text())
+            ended = {name: state for name, state in states.items() if isinstance(state, str)}
+            assert not ended, ended
+            return sorted(name for name in self._names if states.get(name, 0.0) < since)
+
+        until(lambda: not silent(), lambda: f"silent: {silent()}")
