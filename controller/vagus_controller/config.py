@@ -198,7 +198,7 @@ class Quality(Section, frozen=True, kw_only=True):
 
 
 class Window(Section, frozen=True, kw_only=True):
-    # Nothing moves by itself at these times, UTC: "sun 02:00-04:00", "mon-fri 22:00-06:00", "* 03:00-03:30".
+    # Nothing moves by itself at these times: "sun 02:00-04:00" (UTC), "mon-fri 22:00-06:00 Europe/Berlin".
     at: str
     reason: str
     scope: Literal["fleet", "site", "node"] = "fleet"
@@ -252,7 +252,7 @@ class Channel(Section, frozen=True, kw_only=True):
     severities: tuple[Literal["unknown", "warning", "critical"], ...] = ("warning", "critical")
     kinds: tuple[Literal["controller", "liveness", "link", "load", "quorum", "stuck", "machine"], ...] = ()
     sites: tuple[str, ...] = ()
-    # At these times, UTC, as a window's `at`, only this is told; the rest is told afterwards, if it still lasts.
+    # At these times, as a window's `at`, only this is told; the rest is told afterwards, if it still lasts.
     quiet: tuple[str, ...] = ()
     quiet_severities: tuple[Literal["unknown", "warning", "critical"], ...] = ("critical",)
     # What lasts and nobody has acknowledged is told again each time that so much has passed; 0: never.

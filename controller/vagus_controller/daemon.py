@@ -39,6 +39,7 @@ from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.moves.plans import OPEN
 from vagus_controller.heartbeat import HeartbeatSender
 from vagus_controller.history.archive import Archive
+from vagus_controller.history.availability import Availability, Meter
 from vagus_controller.history.database import READERS, START_S
 from vagus_controller.history.event_log import EventLog
 from vagus_controller.history.incident_service import IncidentService
@@ -75,6 +76,8 @@ log = logging.getLogger("vagus")
 
 ASSISTANT_S: Final = 5.0
 _USUAL_EVERY_S: Final = 600.0
+# systemd's status line: its sentence takes a look at every pair in trouble.
+_STATUS_EVERY_S: Final = 2.0
 # For so long all can hear that a node was removed.
 _LAST_WORDS_S: Final = 3.0
 # After a slow tick, messages get so many times as long. Ticks back to back would judge ever older reports, and roll
@@ -138,6 +141,7 @@ class Controller:
         self._file = file
         self._store = Store(config.store.url, config.store.keep_days, config.store.keep_rows)
         self._archive = Archive(config.store.url, config.history)
+        self._meter, self._availability = Meter(), Availability()
         self._feed = ChangeFeed()
         self.clock = Timekeeper(self._store)
         self._store.clock = self._archive.aged = self.clock.aged
@@ -308,6 +312,7 @@ class Controller:
             settings=self._settings,
             gate=self,
             heartbeat=self._heartbeat,
+            availability=self._availability,
         )
         await serve(app, http)
 
@@ -321,14 +326,18 @@ class Controller:
         damage = self._brain.load.restore(usual, monotonic()) if usual is not None else ""
         if damage:
             log.error("load baselines are corrupt (%s): relearning them", damage)
+        past = self._store.load_state("availability")
+        if damage := self._availability.restore(past) if past is not None else "":
+            log.error("the availability history is corrupt (%s); starting a new one", damage)
 
     def save(self) -> None:
         self._store.keep_state("controller", self._brain.saved(monotonic()))
 
     def _keep_usual(self, now: float) -> None:
-        """Each node's usual load: it changes all the time, so it is kept apart, and rarely."""
+        """Load baselines and availability change all the time, so they are saved apart, and rarely."""
         self._usual_due = now + _USUAL_EVERY_S
         self._store.keep_state("load", self._brain.load.saved(now))
+        self._store.keep_state("availability", self._availability.saved())
 
     async def _settle_loop(self) -> None:
         """After each connect: wait until all retained messages are in, then let the brain speak."""
@@ -346,13 +355,14 @@ class Controller:
             await asyncio.sleep(ASSISTANT_S)
 
     async def _tick_loop(self) -> None:
-        due = monotonic()
+        due = status_due = monotonic()
         while True:
             started = monotonic()
             self._look_at_clock()
             self._look_at_certificates(started)
             self._brain.tick(started, self.clock())
             self._archive.take(self._brain.fleet.nodes, started, self.clock())
+            self._availability.add(self.clock(), self._meter.sample(self._brain, started))
             self.incident_service.tick(monotonic())
             if started >= self._usual_due:
                 self._keep_usual(started)
@@ -362,7 +372,9 @@ class Controller:
                 self._following = asyncio.ensure_future(self._settings.follow(*others))
             self._joiner.tick(started)
             self._tell_troubles()
-            self._notifier.status(summary(self._brain, started)[0])
+            if started >= status_due:
+                status_due = started + _STATUS_EVERY_S
+                self._notifier.status(summary(self._brain, started)[0])
             self._notifier.watchdog()
             self._heartbeat.tick(started, working=self.broker.settled)
             ended = monotonic()

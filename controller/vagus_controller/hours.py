@@ -1,13 +1,17 @@
-"""Days and hours of maintenance windows and quiet hours, as people type them. Always UTC.
+"""Days and hours of maintenance windows and quiet hours, as people type them. In UTC, unless a time zone follows.
 
 The canonical form, which every release reads, is "sun 02:00-04:00", "mon-fri 22:00-06:00" (into the next day),
 "sat,sun 00:00-24:00", "* 03:00-03:30", or once: "2026-12-24 22:00-02:00". Text with two readings is refused.
+With a zone, "sun 02:00-04:00 Europe/Berlin", the hours follow its clocks; releases up to 0.2 do not read that.
 """
 
 from __future__ import annotations
 
 import calendar
 import re
+import zoneinfo
+from datetime import datetime
+from functools import cache
 from typing import Final, NamedTuple
 
 from vagus_controller.names import folded
@@ -27,21 +31,29 @@ _SHAPE: Final = re.compile(
     r"(?: ?\(?(?:utc|gmt|z)\)?)?\.?",
     re.ASCII,
 )
+_ZONE: Final = re.compile(r",? (?:in )?\(?([a-z]+/[a-z_/ -]*[a-z])\)?\.?$", re.ASCII)
 _DATE: Final = re.compile(r"([12]\d{3})-(\d\d?)-(\d\d?)", re.ASCII)
-_EXAMPLES: Final = '"sun 02:00-04:00", "mon-fri 10pm-6am", "daily 03:00-03:30" or "2026-12-24 22:00-02:00", in UTC'
+_EXAMPLES: Final = (
+    '"sun 02:00-04:00", "mon-fri 10pm-6am", "daily 03:00-03:30" or "2026-12-24 22:00-02:00", '
+    "in UTC or followed by a time zone such as Europe/Berlin"
+)
 _RANGE: Final = "hours must be 00:00 to 24:00, or 1 to 12 with am or pm"
 
 
 class Times(NamedTuple):
     """When each span begins and ends, one a day, in minutes: `weekly` since Monday 00:00, where the end may lie in the
-    week after; else since 1970."""
+    week after; else since 1970. `zone`: whose clock they are read on; "" is UTC."""
 
     weekly: bool
     spans: tuple[tuple[int, int], ...]
     canonical: str
+    zone: str = ""
 
     def has(self, minute: int) -> bool:
-        """`minute`: since 1970."""
+        """`minute`: since 1970, in UTC."""
+        if self.zone:
+            local = datetime.fromtimestamp(60 * minute, zoneinfo.ZoneInfo(self.zone))
+            minute = calendar.timegm(local.timetuple()) // 60
         if not self.weekly:
             return any(begin <= minute < end for begin, end in self.spans)
         minute = (minute + _EPOCH_MIN) % _WEEK_MIN
@@ -58,7 +70,8 @@ class _Time(NamedTuple):
 
 def parse(at: str, *, needs_days: bool = False) -> Times:
     """Raises ValueError with cause and remedy. Without `needs_days`, hours alone mean every day."""
-    found = _SHAPE.fullmatch(re.sub(r"\ball day\b", "00:00-24:00", folded(at)))
+    text, zone = _split_zone(folded(at))
+    found = _SHAPE.fullmatch(re.sub(r"\ball day\b", "00:00-24:00", text))
     if found is None:
         raise ValueError(f"must be days and hours such as {_EXAMPLES}")
     first, last = _hours(found["begin"], found["end"])
@@ -71,7 +84,30 @@ def parse(at: str, *, needs_days: bool = False) -> Times:
     begins = sorted({day * _DAY_MIN + first for days in named.values() for day in days})
     days = "*" if "*" in named else ",".join(named)
     canonical = f"{days} {first // 60:02}:{first % 60:02}-{last // 60:02}:{last % 60:02}"
-    return Times(weekly, tuple((begin, begin + length) for begin in begins), canonical)
+    return Times(weekly, tuple((begin, begin + length) for begin in begins), f"{canonical} {zone}".rstrip(), zone)
+
+
+def with_zone(at: str) -> str:
+    """Canonical hours for people: they always name their time zone."""
+    return at if "/" in at else f"{at} UTC"
+
+
+@cache
+def zones() -> dict[str, str]:
+    """The system's time zones, by their names in lower case. Without Etc/GMT+9 and the like: their sign is reversed."""
+    names = (name for name in zoneinfo.available_timezones() if "/" in name and not name.startswith("Etc/"))
+    return {name.lower(): name for name in sorted(names)}
+
+
+def _split_zone(text: str) -> tuple[str, str]:
+    found = _ZONE.search(text)
+    if found is None:
+        return text, ""
+    name = found[1].replace(" ", "_")
+    if name != "etc/utc" and name not in zones():
+        remedy = "`timedatectl list-timezones` lists them" if zones() else "install the package tzdata"
+        raise ValueError(f"unknown time zone {found[1]!r}; {remedy}")
+    return text[: found.start()], zones().get(name, "")
 
 
 def _hours(begin: str, end: str) -> tuple[int, int]:

@@ -16,6 +16,9 @@ SHORTEST_PAUSE_S: Final = 1.0
 LONGEST_PAUSE_S: Final = 30 * 86_400.0
 LONGEST_REASON: Final = 1000
 
+# What a fault is about. "sites": the links between two sites.
+FaultScope = Literal["pair", "node", "site", "sites", "fleet"]
+
 
 class View(Struct, frozen=True, kw_only=True, gc=False):
     """A JSON object of the API. Not traced by the garbage collector: it has no cycles, and a picture has very many."""

@@ -8,7 +8,7 @@ import time
 from functools import cached_property
 from itertools import count
 from pathlib import Path
-from typing import Any, Literal
+from typing import TYPE_CHECKING, Any, Literal
 
 from msgspec.structs import replace
 from playwright.sync_api import BrowserContext, Page
@@ -25,6 +25,7 @@ from vagus_controller.api.stream import ChangeFeed
 from vagus_controller.config import Config
 from vagus_controller.delivery import Messenger
 from vagus_controller.heartbeat import HeartbeatSender
+from vagus_controller.history.availability import Availability
 from vagus_controller.records import (
     DrillAsk,
     DrillView,
@@ -50,6 +51,9 @@ from vagus_controller.views import (
 )
 from vagus_controller.views.survival import KubernetesView, SurvivalView
 from whole import Whole
+
+if TYPE_CHECKING:
+    from browser.reference_fleet import SimulatedFleet
 
 TOKEN = "a-token-for-the-browser-tests"
 
@@ -207,6 +211,7 @@ class Site:
         self.url = f"http://127.0.0.1:{self.port}"
         self._ids = count(1)
         self._told_at = time.monotonic()
+        self.availability = Availability()
         self.waves = Waves(lambda: board.view)
 
     def start(self) -> None:
@@ -237,6 +242,7 @@ class Site:
             settings=self.settings,
             gate=self.gate,
             heartbeat=self._heartbeat,
+            availability=self.availability,
         )
         tasks = [
             asyncio.create_task(serve(app, http)),
@@ -287,6 +293,15 @@ class Site:
             self._loop.call_soon_threadsafe(self._show)
         elif topic != "fleet":
             self._loop.call_soon_threadsafe(self._feed.publish, Change(next(self._ids), topic, data))
+
+    def play(self, fleet: SimulatedFleet) -> None:
+        """Shows what the controller of a simulated fleet knows, in place of the samples."""
+        board = self.board
+        board.ledger_entries = sorted(fleet.ledger.values(), key=lambda entry: -entry.id)
+        board.incident_views = sorted(fleet.incidents(), key=lambda incident: -incident.id)
+        board.event_entries, board.channel_views = [], ()
+        self.availability.restore(fleet.availability.saved())
+        self.tell("fleet", replace(fleet.view(), fleet="homelab"))
 
     def let_in(self, context: BrowserContext) -> None:
         """Signs in as the form does, without drawing it; the browser has the cookies then."""

@@ -23,6 +23,7 @@ from vagus_controller.views import (
     AgentView,
     CheckView,
     EventEntry,
+    FaultView,
     FleetView,
     LinkEnd,
     MemberView,
@@ -286,6 +287,7 @@ def fleet_view(
     *,
     quorum_view: QuorumView,
     pauses: tuple[PauseView, ...] = (),
+    faults: tuple[FaultView, ...] = (),
 ) -> FleetView:
     return FleetView(
         fleet="harbour",
@@ -309,6 +311,7 @@ def fleet_view(
         pairs=pairs,
         quorum=quorum_view,
         pauses=pauses,
+        faults=faults,
     )
 
 
@@ -402,13 +405,26 @@ def bad_hour() -> FleetView:
         relayed_pair(LISBON, VPS),
         moved_pair(OSAKA, VPS, 0.222, 0.235),
     )
+    summary = "The overlay of pi-osaka is down; its 3 pairs moved to the backup 41 s ago, and etcd kept its leader."
+    cut = FaultView(
+        kind="link",
+        severity=Severity.WARNING,
+        title="The overlay of pi-osaka is down",
+        text=summary,
+        advice="Not urgent. Check Tailscale on pi-osaka.",
+        label="On backup",
+        scope="node",
+        targets=(OSAKA,),
+        nodes=(OSAKA,),
+    )
     return fleet_view(
-        "The overlay of pi-osaka is down; its 3 pairs moved to the backup 41 s ago, and etcd kept its leader.",
+        summary,
         Severity.WARNING,
         nodes,
         pairs,
         quorum_view=quorum((BERLIN, LISBON, OSAKA), leader=BERLIN),
         pauses=(PauseView(id=4, scope="site", target="lisbon", reason="router swap", who="ines", expires_s=2_520.0),),
+        faults=(cut,),
     )
 
 
@@ -606,6 +622,20 @@ def hostile() -> FleetView:
         (odd,),
         quorum_view=quorum((HOSTILE,), leader=HOSTILE),
         pauses=(PauseView(id=1, scope="node", target=HOSTILE, reason=HOSTILE, who=HOSTILE, expires_s=60.0),),
+        faults=(
+            FaultView(
+                kind="link",
+                severity=Severity.WARNING,
+                title=HOSTILE,
+                text=HOSTILE,
+                advice=HOSTILE,
+                label=HOSTILE,
+                scope="node",
+                targets=(HOSTILE,),
+                nodes=(HOSTILE,),
+            ),
+        )
+        * 2,
     )
 
 

@@ -61,7 +61,7 @@ def test_a_line_is_made_and_shown_once(page: Page, gate: Open, site: Site, compl
     dialog.get_by_label("Site").fill("Tokyo")
     dialog.get_by_text("Options").click()
     dialog.get_by_label("Public endpoint").fill("tokyo.example.org:51820")
-    dialog.get_by_label("It was a node before").check()
+    dialog.get_by_label("Re-enrol an existing node").check()
     dialog.get_by_role("button", name="Create line").click()
     expect(dialog).to_contain_text("Run this on tokyo")
     expect(dialog.locator(".secret")).to_have_text(LINE)

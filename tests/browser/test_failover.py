@@ -37,7 +37,7 @@ def test_assignments_show_what_is_not_at_home_and_on_demand_the_rest(page: Page,
     expect(page.locator("#on-primary")).to_have_text("2 pairs on primary, 4 not.")
     table = page.get_by_role("table", name="Assignments")
     expect(table.locator("tbody")).to_have_count(4)
-    page.get_by_label("Also pairs on primary").check()
+    page.get_by_label("Include pairs on primary").check()
     expect(table.locator("tbody")).to_have_count(6)
     row = table.locator("tbody", has_text=f"{OSAKA} ↔ {VPS}")
     expect(row).to_contain_text("home after 60 s of proven overlay")

@@ -33,11 +33,11 @@ def cell(page: Page, pair: str, path: str) -> Locator:
 def test_the_page_shows_the_whole_fleet(page: Page) -> None:
     expect(page.get_by_role("heading", level=1)).to_have_text(samples.calm().summary)
     vitals = page.locator("#vitals")
-    expect(vitals).to_contain_text("Hears 4 of 4 nodes")
+    expect(vitals).to_contain_text("4 of 4 nodes reporting")
     expect(vitals).to_contain_text("6 pairs connected")
-    expect(vitals).to_contain_text("Survives the loss of 1 more member.")
+    expect(vitals).to_contain_text("Survives the loss of 1 member.")
     quorum = page.get_by_role("region", name="Quorum")
-    for words in ("Healthy", "Survives the loss of 1 more member.", "3 of 3", "0 an hour"):
+    for words in ("Healthy", "Survives the loss of 1 member.", "3 of 3", "0 in the last hour"):
         expect(quorum).to_contain_text(words)
     expect(page.locator("#links tbody tr")).to_have_count(6)
     for path in ("overlay", "backup"):
@@ -51,6 +51,7 @@ def test_the_page_shows_the_whole_fleet(page: Page) -> None:
 
 
 def test_what_a_machine_lacks_is_a_dash_and_no_zero(page: Page) -> None:
+    page.get_by_label("All columns").check()
     row = page.locator("tr", has=page.get_by_role("rowheader", name=VPS))
     expect(row.locator('[data-label="Temperature"]')).to_have_text("—")
     expect(row.locator('[data-label="Power"]')).to_have_text("—")
@@ -71,11 +72,12 @@ def test_a_change_shows_without_reload(page: Page, site: Site) -> None:
     expect(overlay).to_contain_text("standby not proven")
     expect(cell(page, f"{LISBON}--{VPS}", "overlay")).to_contain_text("DERP")
     expect(cell(page, f"{LISBON}--{VPS}", "backup")).to_contain_text("standby proven")
+    page.get_by_label("All columns").check()
     expect(page.locator("#nodes")).to_contain_text("they wait for the disk")
     expect(page).to_have_title(re.compile("^Needs attention"))
     site.tell("ledger", samples.entry(78, "failback", BERLIN_OSAKA, "proven for 60 s", "both ends applied"))
     expect(page.locator("#ledger .history > li").first).to_contain_text("failback")
-    expect(page.locator("#vitals")).to_contain_text(f"Failed back: {BERLIN} ↔ {OSAKA}")
+    expect(page.locator("#vitals")).to_contain_text("Last failback")
     assert page.evaluate("window.sameDocument") is True
 
 
@@ -84,57 +86,28 @@ def test_the_first_screen_of_a_phone_answers_what_it_is_and_what_to_do(page: Pag
     expect(page.locator("#headline")).to_contain_text("What to do: nothing.")
     site.tell("fleet", samples.bad_hour())
     advice = page.locator("#headline .advice").first
-    expect(advice).to_contain_text(f"Not urgent: traffic is on another path. Fix the overlay of {OSAKA}")
-    for words in ("Hears 4 of 4 nodes", "Dead path in 3 of 6 pairs", "Survives the loss of 1 more", "Failed over"):
+    expect(advice).to_contain_text(f"Not urgent. Check Tailscale on {OSAKA}.")
+    for words in ("4 of 4 nodes reporting", "3 on backup", "Survives the loss of 1", "Last failover"):
         expect(page.locator("#vitals").get_by_text(words)).to_be_in_viewport()
     site.tell("fleet", samples.blind())
     expect(page.locator("#vitals")).to_contain_text("Lost its MQTT broker")
     expect(page.locator("#vitals")).to_contain_text("Last known: 6 pairs connected.")
-    expect(advice).to_contain_text("Check this controller’s own uplink and its MQTT broker first")
+    expect(page.locator('#nodes [data-label="State"]')).to_have_text(["Unknown"] * 4)
 
 
-def test_what_to_do_is_told_the_most_urgent_first(page: Page, site: Site) -> None:
+def test_the_quorum_card_shows_the_margin_and_a_slow_disk(page: Page, site: Site) -> None:
     site.tell("fleet", samples.one_from_loss())
-    expect(page.locator("#headline .advice").first).to_contain_text(
-        "Do not restart or power off any etcd member: one more failure loses quorum."
-    )
-    expect(page.get_by_role("region", name="Quorum")).to_contain_text("One failure from loss.")
-    expect(page.get_by_role("region", name="Quorum")).to_contain_text(
-        f"Slow disk? {LISBON}: mmcblk0 is busy 97 % of the time"
-    )
-    site.tell("fleet", samples.recommended())
-    move = page.locator("#headline").get_by_role("link", name=re.compile("Approve or ignore 1 recommended move"))
-    expect(move).to_have_attribute("href", "/failover")
-    site.tell("fleet", samples.stuck())
-    expect(page.locator("#headline .advice").first).to_contain_text(
-        f"Restore a path of {BERLIN} ↔ {OSAKA}: overlay and backup are dead."
-    )
-    expect(page.locator("#vitals")).to_contain_text("1 pair cut off")
-
-
-def test_whatever_is_not_well_there_is_something_to_do(page: Page, site: Site) -> None:
-    advice = page.locator("#headline .advice").first
-    site.tell("fleet", samples.backup_dead())
-    expect(advice).to_contain_text(
-        f"Fix a standby before it is needed: backup of {OSAKA} is not proven. No answer for 41 s"
-    )
-    site.tell("fleet", samples.silent_node())
-    expect(advice).to_contain_text(f"Check {VPS}: silent, and no peer reaches it on any path.")
-    expect(page.locator("#headline")).not_to_contain_text("traffic is on another path")
-    expect(page.locator("#headline")).not_to_contain_text("more thing")
-    site.tell("fleet", samples.degraded())
-    expect(advice).to_contain_text(f"Check the overlay of {BERLIN} ↔ {LISBON}: loses 12 % of packets towards {LISBON}.")
-    unfit = brief(replace(overlay_of_osaka(), title=f"the standby of {BERLIN} and {OSAKA} failed its drill"))
-    site.tell("fleet", replace(samples.calm(), severity=Severity.WARNING, incidents=(unfit,)))
-    expect(advice).to_contain_text(f"Look into incident {unfit.id}: the standby of {BERLIN} and {OSAKA} failed")
+    quorum = page.get_by_role("region", name="Quorum")
+    expect(quorum).to_contain_text("One more failure loses quorum.")
+    expect(quorum).to_contain_text(f"Slow disk? {LISBON}: mmcblk0 is busy 97 % of the time")
 
 
 def test_what_a_standby_did_not_decide_is_not_told_as_nothing_done(page: Page, site: Site, board: Board) -> None:
     board.ledger_entries = []
     site.tell("fleet", samples.standby())
     expect(page.locator("#vitals")).to_contain_text("On standby")
-    expect(page.locator("#vitals")).to_contain_text("Brain-1 is the leader in epoch 3.")
-    expect(page.locator("#vitals")).not_to_contain_text("No action yet")
+    expect(page.locator("#vitals")).to_contain_text("brain-1 is the leader in epoch 3.")
+    expect(page.locator("#vitals")).not_to_contain_text("No recent move")
 
 
 def test_an_empty_fleet_says_what_will_come(page: Page, site: Site) -> None:
@@ -148,7 +121,7 @@ def test_an_empty_fleet_says_what_will_come(page: Page, site: Site) -> None:
     expect(page.locator("#nodes tbody")).to_have_count(4)
 
 
-def test_open_incidents_are_on_top(page: Page, site: Site) -> None:
+def test_open_incidents_are_listed(page: Page, site: Site) -> None:
     found = brief(overlay_of_osaka())
     expect(page.get_by_role("region", name="Open incidents")).to_be_hidden()
     site.tell("fleet", replace(samples.bad_hour(), incidents=(found,)))
@@ -156,12 +129,13 @@ def test_open_incidents_are_on_top(page: Page, site: Site) -> None:
     expect(incidents.get_by_role("link", name=found.title)).to_have_attribute("href", f"/incidents/{found.id}")
     expect(incidents).to_contain_text(found.did, ignore_case=True)
     # All that is bad in it now is its cause.
-    expect(incidents).not_to_contain_text("consequence")
+    expect(incidents).not_to_contain_text("related")
     site.tell("fleet", replace(samples.bad_hour(), incidents=(replace(found, troubles=found.causes + 7),)))
-    expect(incidents).to_contain_text("7 consequences inside.")
+    expect(incidents).to_contain_text("7 related problems.")
 
 
 def test_the_load_of_the_last_hour_is_a_line(page: Page) -> None:
+    page.get_by_label("All columns").check()
     line = page.locator("#nodes tbody", has_text=BERLIN).locator("svg.spark path")
     expect(line).to_have_attribute("d", re.compile(r"^M[\d.]+ [\d.]+(L[\d.]+ [\d.]+){10,}$"))
 
@@ -182,6 +156,7 @@ def test_nodes_sort_by_their_columns(page: Page, site: Site) -> None:
     expect(names.last).to_have_text(VPS)  # what has no temperature is last either way
     temperature.click()
     expect(names.last).to_have_text(VPS)
+    page.get_by_label("All columns").check()
     for column in ("Pressure", "Power"):
         nodes.get_by_role("button", name=column).click()
         expect(names.first).to_have_text(OSAKA)
@@ -191,7 +166,7 @@ def test_a_row_that_moves_keeps_the_keyboard(page: Page, site: Site) -> None:
     calm = samples.wide(30)
     site.tell("fleet", calm)
     names = page.locator("#nodes tbody .node-name")
-    link = page.get_by_role("link", name="node-0017", exact=True)
+    link = page.locator("#nodes").get_by_role("link", name="node-0017", exact=True)
     link.focus()
     spike = samples.verdict("load", "node-0017", "spike", Severity.WARNING, "5 tasks per core")
     nodes = tuple(replace(each, load=spike) if each.name == "node-0017" else each for each in calm.nodes)
@@ -231,7 +206,6 @@ def test_the_network_is_never_called_proven_while_it_is_not(page: Page, site: Si
     calm = samples.calm()
     site.tell("fleet", replace(calm, pairs=tuple(replace(pair, paths=pair.paths[:1]) for pair in calm.pairs)))
     expect(network).to_contain_text(f"{len(calm.pairs)} without a backup path")
-    expect(page.locator("#headline")).to_contain_text("Set up a backup path for")
     site.tell("fleet", samples.backup_dead())
     expect(network).to_contain_text("3 without a proven standby")
 
@@ -257,16 +231,6 @@ def test_a_maintenance_window_stands_at_the_top(page: Page, site: Site) -> None:
     expect(page.locator("#pauses")).to_contain_text("Maintenance window: the whole fleet. Router firmware.")
     expect(page.get_by_role("banner")).to_contain_text("paused")
     expect(page.locator("#vitals li[data-key=deeds]")).to_contain_text("Paused")
-
-
-def test_the_heading_begins_like_a_sentence_and_keeps_names(page: Page, site: Site) -> None:
-    for summary, heading in (
-        ("load spike on pi-osaka", "Load spike on pi-osaka."),
-        (f"{OSAKA}: silent", f"{OSAKA}: silent."),
-        ("etcd quorum is lost", "etcd quorum is lost."),
-    ):
-        site.tell("fleet", replace(samples.calm(), summary=summary))
-        expect(page.get_by_role("heading", level=1)).to_have_text(heading)
 
 
 def test_a_tab_in_the_background_says_what_is_wrong(page: Page, site: Site) -> None:

@@ -22,7 +22,7 @@ def test_open_ones_come_first_then_those_that_are_past(page: Page, site: Site) -
     now = page.get_by_role("region", name="Open")
     expect(now.get_by_role("listitem")).to_have_count(1)
     expect(now).to_contain_text("Overlay of pi-osaka is dead.")
-    expect(now).to_contain_text("Moved 3 pairs to backup. 1 consequence inside.")
+    expect(now).to_contain_text("Moved 3 pairs to backup. 1 related problem.")
     past = page.get_by_role("region", name="Past")
     expect(past.get_by_role("listitem")).to_have_count(1)
     expect(past).to_contain_text("Load spike on pi-berlin.")
@@ -32,7 +32,7 @@ def test_open_ones_come_first_then_those_that_are_past(page: Page, site: Site) -
 def test_one_that_begins_or_ends_is_seen_without_a_reload(page: Page, site: Site) -> None:
     site.board.incident_views = []
     site.open(page, "/incidents")
-    expect(page.locator("#open")).to_contain_text("No incident is open.")
+    expect(page.locator("#open")).to_contain_text("No open incidents.")
     begun = overlay_of_osaka()
     site.board.incident_views = [begun]
     site.tell("incident", begun)
@@ -40,7 +40,7 @@ def test_one_that_begins_or_ends_is_seen_without_a_reload(page: Page, site: Site
     ended = replace(begun, state="over", ended_at=samples.AT)
     site.board.incident_views = [ended]
     site.tell("incident", ended)
-    expect(page.locator("#open")).to_contain_text("No incident is open.")
+    expect(page.locator("#open")).to_contain_text("No open incidents.")
     expect(page.locator("#past")).to_contain_text("Overlay of pi-osaka is dead.")
 
 
@@ -57,7 +57,7 @@ def test_they_are_filtered_and_paged(page: Page, site: Site) -> None:
     expect(page.get_by_role("button", name="Older incidents")).to_be_hidden()
     page.get_by_label("Node or pair").fill(OSAKA)
     page.get_by_label("Node or pair").press("Enter")
-    expect(page.locator("#past")).to_contain_text(f"No incident is past about {OSAKA}.")
+    expect(page.locator("#past")).to_contain_text(f"No past incidents about {OSAKA}.")
     expect(page.locator("#open li")).to_have_count(1)
     expect(page).to_have_url(f"{site.url}/incidents?subject={OSAKA}")
 
@@ -85,7 +85,7 @@ def test_one_shows_its_cause_and_its_consequences_inside(page: Page, site: Site)
 def test_a_person_acknowledges_writes_a_note_and_resolves(page: Page, site: Site) -> None:
     site.open(page, "/incidents/12")
     page.get_by_role("button", name="Acknowledge").click()
-    expect(page.get_by_role("dialog")).to_contain_text("Everybody sees that you are working on it")
+    expect(page.get_by_role("dialog")).to_contain_text("This shows others that you are working on the incident")
     page.get_by_role("dialog").get_by_role("button", name="Acknowledge").click()
     expect(page.locator("#standing")).to_contain_text("operator is on it")
     expect(page.get_by_role("button", name="Acknowledge")).to_have_count(0)
@@ -132,7 +132,7 @@ def test_a_viewer_reads_and_cannot_act(page: Page, site: Site) -> None:
 def test_one_that_is_not_there_is_said(page: Page, site: Site, complaints: list[str]) -> None:
     site.board.incident_views = []
     site.open(page, "/incidents/4711")
-    expect(page.get_by_role("alert")).to_contain_text("No incident 4711")
+    expect(page.get_by_role("alert")).to_contain_text("No open or recent incident 4711")
     complaints.clear()
 
 
@@ -161,6 +161,6 @@ def test_incidents_of_a_node_are_drawn_into_its_charts(page: Page, site: Site) -
     )
     site.board.incident_views = [incident_samples.spike_of_last_week()]
     site.open(page, f"/nodes/{BERLIN}?range=24h")
-    expect(page.locator("#incidents")).to_contain_text("No incident was about this node in the time shown.")
+    expect(page.locator("#incidents")).to_contain_text("No incidents on this node in this period.")
     page.get_by_text("30 d", exact=True).click()
     expect(page.locator("#incidents")).to_contain_text("Load spike on pi-berlin.")

@@ -27,7 +27,7 @@ def test_a_node_and_its_pairs_are_found_by_their_links(page: Page, fleet: Site) 
     expect(page.get_by_role("heading", level=1)).to_contain_text(ADDRESS)
     # What comes later moves the links below it away from the mouse.
     expect(page.locator("#charts canvas").first).to_be_visible()
-    expect(page.locator("#known")).not_to_contain_text("Asking the controller")
+    expect(page.locator("#known")).not_to_contain_text("Loading…")
     page.locator(f'a[href="/pairs/{PAIR}"]').first.click()
     expect(page.get_by_role("heading", level=1)).to_contain_text(f"{ADDRESS} ↔ {NAME}")
     for path in ("overlay", "backup"):

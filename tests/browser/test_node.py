@@ -68,12 +68,12 @@ def asked(url: str) -> dict[str, str]:
 def test_it_says_how_the_node_is_and_what_to_do(osaka: Page, site: Site) -> None:
     standing = osaka.locator("#standing")
     expect(standing).to_contain_text("Needs attention: load spike, traffic to 3 of 3 peers is on backup.")
-    expect(standing).to_contain_text("What to do: Not urgent: traffic is on another path.")
+    expect(standing).to_contain_text("What to do: Not urgent. Check Tailscale on pi-osaka.")
     expect(standing).to_contain_text("mmcblk0 is busy 97 %")
     expect(osaka.locator("#who")).to_contain_text("10.70.0.1, fd70::1")
     expect(osaka.locator("#who")).to_contain_text("3f1c9a52")
     site.tell("fleet", samples.calm())
-    expect(standing).to_contain_text("All well: its agent reports, traffic to all 3 peers is on primary.")
+    expect(standing).to_contain_text("All well: the agent is reporting, traffic to all 3 peers is on primary.")
     expect(standing).to_contain_text("What to do: nothing.")
 
 
@@ -81,11 +81,11 @@ def test_it_says_that_its_disk_takes_no_writes_and_its_voltage_is_low(osaka: Pag
     site.tell("fleet", node_samples.worn())
     standing = osaka.locator("#standing")
     expect(standing).to_contain_text("Needs attention: unwritable disk")
-    expect(standing).to_contain_text(f"What to do: Fix {OSAKA}: /var/lib/vagus-agent/state.json cannot be written")
+    expect(standing).to_contain_text("/var/lib/vagus-agent/state.json cannot be written")
     expect(standing).to_contain_text("replace the power supply or its cable")
     machine = osaka.locator("#machine")
     expect(machine).to_contain_text("/var/lib/vagus-agent/state.jsonnot writable for 90 s")
-    expect(machine).to_contain_text("Too little voltage")
+    expect(machine).to_contain_text("Undervoltage")
 
 
 def test_each_figure_has_a_chart_and_its_numbers_are_those_of_the_api(osaka: Page, site: Site) -> None:
@@ -151,8 +151,8 @@ def test_what_a_machine_has_not_is_said_to_be_absent(page: Page, site: Site) -> 
 
 
 def test_throttling_is_marked_beside_the_temperature(osaka: Page) -> None:
-    expect(chart(osaka, "Temperature")).to_contain_text(re.compile(r"throttled\s*\d+ % of this time"))
-    expect(chart(osaka, "Temperature")).to_contain_text(re.compile(r"too little voltage\s*\d+ % of this time"))
+    expect(chart(osaka, "Temperature")).to_contain_text(re.compile(r"throttled\s*\d+ % of this period"))
+    expect(chart(osaka, "Temperature")).to_contain_text(re.compile(r"undervoltage\s*\d+ % of this period"))
 
 
 def test_the_keyboard_tells_each_moment_in_all_charts(osaka: Page) -> None:
@@ -259,7 +259,7 @@ def test_history_that_fails_is_said_and_asked_for_again(page: Page, site: Site, 
 
     page.route("**/history?**", answer)
     site.open(page, f"/nodes/{OSAKA}")
-    expect(page.locator("#charts-trouble")).to_have_text("a bug in the controller. Asked again in 15 s.")
+    expect(page.locator("#charts-trouble")).to_have_text("a bug in the controller. Retrying in 15 s.")
     expect(page.locator("#standing")).to_contain_text("All well")
     broken = False
     page.get_by_text("1 h", exact=True).click()
@@ -275,7 +275,7 @@ def test_a_time_before_the_node_was_known_is_said_to_be_empty(page: Page, site: 
 
     page.route("**/history?**", nothing)
     site.open(page, f"/nodes/{OSAKA}")
-    expect(page.locator("#charts-words")).to_contain_text("Nothing was recorded in this time")
+    expect(page.locator("#charts-words")).to_contain_text("No data for this period")
 
 
 def test_what_the_agent_is_set_to_do_and_what_it_does(osaka: Page) -> None:
@@ -286,16 +286,16 @@ def test_what_the_agent_is_set_to_do_and_what_it_does(osaka: Page) -> None:
         "It runs an etcd member.",
         "Applied: epoch 3, generation 12.",
         "No drift",
-        "a probe each 250 ms where traffic is",
+        "probed every 250 ms while in use",
         f"{BERLIN} 10.70.0.2, fd70::2 by overlay, backup",
     ):
         expect(agent).to_contain_text(words)
-    links = osaka.get_by_role("region", name="Links, and the path")
+    links = osaka.get_by_role("region", name="Links to peers")
     row = links.get_by_role("row", name=re.compile(f"^{VPS}"))
     expect(row).to_contain_text("backup")
     expect(row).to_contain_text("6 probes in a row without an answer.")
     expect(row).to_contain_text("Verified on backup")
-    expect(row.get_by_role("link", name="The pair")).to_have_attribute("href", f"/pairs/{OSAKA}--{VPS}")
+    expect(row.get_by_role("link", name="Details")).to_have_attribute("href", f"/pairs/{OSAKA}--{VPS}")
     expect(osaka.locator("#services")).to_contain_text("Longhorn at pi-berlin: connection refused at 10.70.0.1:9500.")
     for words in ("voter", "3.5.16", "112 ms", "2 entries", "Running", "expires in 12 d"):
         expect(osaka.locator("#overlay")).to_contain_text(words)
@@ -346,9 +346,9 @@ def test_nodes_are_compared_in_one_chart(osaka: Page) -> None:
     expect(chart(osaka, "Network traffic per second").locator("tbody tr")).to_have_count(6)
     # The VPS has no sensor.
     expect(chart(osaka, "Temperature").locator("tbody tr")).to_have_count(2)
-    osaka.get_by_role("button", name=f"Compare no longer with {BERLIN}").click()
+    osaka.get_by_role("button", name=f"Stop comparing with {BERLIN}").click()
     expect(load).to_have_count(2)
-    osaka.get_by_role("button", name=f"Compare no longer with {VPS}").click()
+    osaka.get_by_role("button", name=f"Stop comparing with {VPS}").click()
     expect(load).to_have_count(1)
     expect(chart(osaka, "CPU by state").locator("tbody tr")).to_have_count(3)
 
@@ -399,7 +399,7 @@ def test_a_node_with_many_peers_shows_those_that_need_attention_first(page: Page
     site.tell("fleet", samples.large(40, dead=2))
     names = [node.name for node in site.board.view.nodes]
     site.open(page, f"/nodes/{names[0]}")
-    links = page.get_by_role("region", name="Links, and the path")
+    links = page.get_by_role("region", name="Links to peers")
     rows = links.locator("tbody tr:visible")
     expect(rows).to_have_count(20)
     for peer in names[-2:]:

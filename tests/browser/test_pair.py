@@ -35,7 +35,7 @@ def test_a_metered_path_says_what_that_costs(page: Page, site: Site) -> None:
     lte = replace(backup, metered=True, idle_interval_s=5.0)
     site.tell("fleet", replace(fleet, pairs=(replace(pair, paths=(overlay, lte)), *others)))
     site.open(page, f"/pairs/{BERLIN_OSAKA}")
-    words = "Metered: probed every 5.0 s while idle, so a cut is found up to that much later."
+    words = "Metered: probed every 5.0 s while idle, so detecting a cut can take that much longer."
     expect(page.get_by_role("region", name="backup").get_by_text(words)).to_be_visible()
 
 
@@ -56,7 +56,7 @@ def test_a_change_shows_without_reload_and_why_follows(page: Page, site: Site) -
 def test_both_ends_are_drawn_over_time_and_the_way_of_traffic_with_its_shares(page: Page, site: Site) -> None:
     site.open(page, f"/pairs/{BERLIN_OSAKA}?range=1h")
     charts = page.locator("#charts")
-    for title in ("Round trip, by path and end", "Loss, by path and end", "Path of traffic, share of time"):
+    for title in ("Round trip, by path and end", "Loss, by path and end", "Active path, share of time"):
         expect(charts).to_contain_text(title)
     for words in (f"overlay, from {BERLIN}", f"backup, from {OSAKA}", "on primary, directly"):
         expect(charts).to_contain_text(words)
@@ -159,7 +159,7 @@ def test_a_drill_says_what_it_does(page: Page, site: Site, board: Board) -> None
     site.open(page, f"/pairs/{BERLIN_OSAKA}")
     page.get_by_role("button", name="Drill").click()
     dialog = page.get_by_role("dialog")
-    expect(dialog).to_contain_text("out to its standby for about 5 s")
+    expect(dialog).to_contain_text("moves to its standby for about 5 s")
     dialog.get_by_label("Reason").fill("before the holidays")
     dialog.get_by_role("button", name="Start the drill").click()
     expect(dialog).to_be_hidden()

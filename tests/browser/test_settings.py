@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
-from playwright.sync_api import Page, expect
+from playwright.sync_api import Browser, Page, expect
 
 import wording
 from browser.axe import serious
@@ -64,14 +64,34 @@ def test_a_weekly_window_and_a_mistake(page: Page, site: Site, complaints: list[
         form.get_by_text(day, exact=True).click()
     form.get_by_text("Sun", exact=True).click()
     form.get_by_label("From").fill("22:00")
-    form.get_by_label("To").fill("22:00")
+    form.get_by_label("To", exact=True).fill("22:00")
     form.get_by_label("Reason").fill("backup")
     form.get_by_role("button", name="Add window").click()
     expect(form.get_by_role("alert")).to_contain_text("starts and ends at the same time")
     assert complaints.pop().endswith("409 (Conflict)")
-    form.get_by_label("To").fill("00:00")
+    form.get_by_label("To", exact=True).fill("00:00")
     form.get_by_role("button", name="Add window").click()
     expect(page.locator("#windows tbody")).to_contain_text("Mon-wed 22:00-24:00")
+
+
+def test_hours_are_set_in_the_browsers_time_zone_and_drawn_in_the_chosen_one(browser: Browser, site: Site) -> None:
+    # Chromium calls this zone Asia/Calcutta.
+    with browser.new_context(timezone_id="Asia/Kolkata", reduced_motion="reduce") as context:
+        site.let_in(context)
+        page = context.new_page()
+        site.open(page, "/settings")
+        expect(page.locator("main h2").first).to_have_text("Notification channels")
+        form = page.locator("#window-form")
+        expect(form.get_by_label("Time zone")).to_have_value(re.compile("^Asia/(Kolkata|Calcutta)$"))
+        form.get_by_label("Time zone").select_option("Asia/Tokyo")
+        form.get_by_label("Repeats").select_option("weekly")
+        form.get_by_label("Reason").fill("router")
+        form.get_by_role("button", name="Add window").click()
+        expect(page.locator("#windows tbody")).to_contain_text("Sun 02:00-04:00 Asia/Tokyo")
+        days = page.locator("[data-day]")
+        expect(days.nth(6).locator(".bar-of-window")).to_have_attribute("x", re.compile(r"^8\.33"))
+        form.get_by_label("Time zone").select_option("")
+        expect(days.nth(5).locator(".bar-of-window")).to_have_attribute("x", re.compile(r"^70\.83"))
 
 
 @pytest.fixture

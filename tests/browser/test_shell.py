@@ -203,7 +203,7 @@ def test_an_address_with_a_slip_leads_back(page: Page, site: Site, complaints: l
         assert answer.status == 404
         expect(page.get_by_role("heading", level=1)).to_have_text("Page not found")
         assert serious(page) == []
-    page.get_by_role("link", name="To the fleet").click()
+    page.get_by_role("link", name="Back to the fleet").click()
     expect(page).to_have_url(site.url + "/")
     for path, words in (("/nodes/%ff", "There is no node"), ("/pairs/%ff--a", "There is no pair")):
         site.open(page, path)

@@ -45,7 +45,14 @@ def test_a_window_is_added_and_removed(running: Running, api: httpx.Client) -> N
     made = api.post("/windows", json=WINDOW)
     assert made.status_code == 201
     minutes = {"weekly": True, "spans": [[8760, 8880]]}
-    assert made.json() == {**WINDOW, "at": "sun 02:00-04:00", "open": made.json()["open"], "id": 1, **minutes}
+    assert made.json() == {
+        **WINDOW,
+        "at": "sun 02:00-04:00",
+        "open": made.json()["open"],
+        "id": 1,
+        "zone": "",
+        **minutes,
+    }
     assert api.get("/windows").json() == [made.json()]
     assert api.post("/windows", json=WINDOW).status_code == 409
     assert api.delete("/windows/1").status_code == 204

@@ -202,7 +202,7 @@ def test_a_controller_without_its_broker_is_said_with_how_long(lab: Lab, page: P
     finally:
         lab.cut_controller(False)
     expect(told).to_have_count(0)
-    expect(page.locator("#vitals")).to_contain_text("Hears 3 of 3 nodes")
+    expect(page.locator("#vitals")).to_contain_text("3 of 3 nodes reporting")
 
 
 # --- what is clicked here happens there ----------------------------------------------------------------------------

@@ -287,7 +287,8 @@ PURE_PACKAGES = {
         *(f"vagus_controller.history.{name}" for name in ("chart_views", "figures", "rollup")),
     ),
     "vagus_controller.durations": (),
-    "vagus_controller.hours": ("vagus_controller.names",),
+    # The time zone database is a constant table, and `datetime` only converts a given moment.
+    "vagus_controller.hours": ("vagus_controller.names", "datetime", "zoneinfo"),
     "vagus_controller.names": (),
 }
 

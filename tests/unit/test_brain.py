@@ -14,7 +14,7 @@ from unit.brain_world import HOLD_S, KEY, NODES, Floor, Outbox
 from vagus_controller.core.brain import TICK_S, Brain
 from vagus_controller.core.leader.leadership import TAKEOVER_S
 from vagus_controller.core.moves.transaction import PATIENCE_S
-from vagus_controller.records import IncidentBrief, Refused, Severity
+from vagus_controller.records import CauseView, IncidentBrief, Refused, Severity
 from vagus_controller.views.snapshot import Snapshot, summary
 from vagus_protocol import topics
 from vagus_protocol.codec import encode
@@ -534,7 +534,7 @@ class Riding(Floor):
 def test_pairs_whose_paths_fail_together_are_not_called_protected() -> None:
     floor = Riding()
     head = Snapshot(floor.brain, floor.now).head
-    assert "not protected: Tailscale uses the backup network" in head.summary
+    assert head.summary == "Tailscale uses the backup network for the whole fleet; 3 pairs are not protected"
     assert head.severity is Severity.WARNING
 
 
@@ -550,13 +550,17 @@ def test_the_sentence_of_the_fleet_is_not_that_all_is_well_while_an_incident_las
         return shown.summary, shown.severity
 
     assert head(quiet)[0].startswith("All is well")
-    assert head(lasts, quiet) == (lasts.title, lasts.severity)
-    assert head(lasts, lasts)[0] == f"{lasts.title} and 1 more incident"
+    assert head(lasts, quiet) == ("Overlay between a and b is degraded", lasts.severity)
     # What is told with its own words is not told twice, nor worse than it is.
     floor.kill("overlay", "a--b")
     floor.run(5)
-    dead = msgspec.structs.replace(lasts, title="overlay between a and b is dead", severity=Severity.CRITICAL)
-    assert head(dead) == ("a ↔ b has a dead path, traffic uses another", Severity.WARNING)
+    dead = msgspec.structs.replace(
+        lasts,
+        title="overlay between a and b is dead",
+        severity=Severity.CRITICAL,
+        cause=CauseView(kind="link", scope="pair", target="a--b", path="overlay", state="down"),
+    )
+    assert head(dead) == ("The overlay of a ↔ b is down; traffic moved to the backup", Severity.WARNING)
 
 
 def test_a_node_at_load_that_says_goodbye_is_at_load_no_more() -> None:
@@ -567,10 +571,10 @@ def test_a_node_at_load_that_says_goodbye_is_at_load_no_more() -> None:
         floor.seq += 1
         floor.say("a", "report", build.report("a", floor.seq, links=floor.links("a"), system=build.system(runnable=25)))
         floor.brain.tick(floor.now)
-    assert f"{wording.LOAD_SPIKE} a" in Snapshot(floor.brain, floor.now).whole().summary
+    assert [(each.kind, each.nodes) for each in Snapshot(floor.brain, floor.now).head.faults] == [("load", ("a",))]
     floor.say("a", "presence", build.goodbye("a"))
     floor.brain.tick(floor.now)
-    assert "load" not in Snapshot(floor.brain, floor.now).whole().summary
+    assert "load" not in [each.kind for each in Snapshot(floor.brain, floor.now).head.faults]
 
 
 def test_who_comes_new_hears_that_the_leader_lives() -> None:

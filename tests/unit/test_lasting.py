@@ -31,7 +31,7 @@ def test_an_agent_that_never_returns_is_notified_once(restart_after_s: int | Non
     [notice] = pager.notices
     assert notice.severity is Severity.WARNING
     assert "a is offline" in notice.title
-    assert pager.summary == ("a: offline", Severity.WARNING)
+    assert pager.summary == ("a has a stopped agent", Severity.WARNING)
     pager.revive("a")
     pager.run(90)
     assert (pager.notices[-1].what, pager.summary[1]) == ("over", Severity.OK)
@@ -47,7 +47,7 @@ def test_a_reboot_is_shown_and_not_notified() -> None:
     pager = Pager()
     pager.stop("a")
     pager.run(90)
-    assert pager.summary == ("a: offline", Severity.INFO)
+    assert pager.summary == ("a has a stopped agent", Severity.INFO)
     pager.revive("a")
     pager.run(120)
     assert not pager.notices

@@ -31,7 +31,7 @@ def test_a_pi_at_load_25_is_found_in_seconds() -> None:
     assert verdict is not None
     assert verdict.severity is Severity.WARNING
     assert verdict.reason == (
-        "load 25.0 on 4 cores (6.2 per core, usually 0.3) for 4.0 s: CPU, tailscaled uses 1.8 cores"
+        "25 tasks running or waiting on 4 cores (usually 1.1) for 4.0 s: CPU, tailscaled uses 1.8 cores"
     )
 
 
@@ -74,7 +74,7 @@ def test_three_tasks_at_once_are_nothing_on_a_single_core_and_eight_are() -> Non
     assert set(machine.run(60.0, cores=1, runnable=3)) == {"normal"}
     assert machine.run(10.0, cores=1, runnable=8)[-1] == "spike"
     assert machine.verdict is not None
-    assert machine.verdict.reason.startswith("load 8.0 on 1 cores (8.0 per core, usually ")
+    assert machine.verdict.reason.startswith("8 tasks running or waiting on 1 core (usually ")
 
 
 def test_a_busy_machine_is_as_usual() -> None:

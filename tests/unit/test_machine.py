@@ -34,7 +34,7 @@ class Warm(Floor):
 
 @pytest.mark.parametrize(
     ("flags", "severity", "words"),
-    [(HOT, Severity.INFO, "thermal throttling on a"), (DIM, Severity.WARNING, "undervoltage on a")],
+    [(HOT, Severity.INFO, "Thermal throttling on a"), (DIM, Severity.WARNING, "Undervoltage on a")],
 )
 def test_all_is_not_well_while_a_node_is_throttled(flags: Throttling, severity: Severity, words: str) -> None:
     floor = Warm()

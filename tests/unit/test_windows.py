@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from unit.pair_world import BLIND, DEGRADED, DOWN, PAIR, SUSPECT, UP, World
+from vagus_controller import hours
 from vagus_controller.config import Quality, Window
 from vagus_controller.core.failover.windows import Windows
 from vagus_controller.hours import parse
@@ -246,3 +247,31 @@ def test_nothing_moves_while_it_is_forbidden(
         world.say(node, overlay, backup, peer_overlay=heard)
         moves = {decision.kind for decision in world.wishes() if decision.moves}
         assert moves <= ({"adopt", "revert"} if why == "opted out" and reflex else set())
+
+
+@pytest.mark.parametrize(
+    ("at", "utc", "inside"),
+    [
+        ("sun 02:00-04:00 Europe/Berlin", "2026-01-04 01:00", True),
+        ("sun 02:00-04:00 Europe/Berlin", "2026-01-04 00:59", False),
+        ("sun 02:00-04:00 Europe/Berlin", "2026-07-05 00:00", True),
+        ("sun 02:00-04:00 Europe/Berlin", "2026-07-05 02:00", False),
+        # The clocks go back, and 02:30 comes twice.
+        ("sun 02:00-03:00 Europe/Berlin", "2026-10-25 00:30", True),
+        ("sun 02:00-03:00 Europe/Berlin", "2026-10-25 01:30", True),
+        ("mon 08:00-09:00 Asia/Tokyo", "2026-01-04 23:30", True),
+        ("2026-12-24 22:00-02:00 America/Chicago", "2026-12-25 07:59", True),
+        ("2026-12-24 22:00-02:00 America/Chicago", "2026-12-24 23:00", False),
+    ],
+)
+def test_hours_in_a_time_zone_follow_its_clocks(at, utc, inside) -> None:
+    minute = int(datetime.fromisoformat(utc).replace(tzinfo=UTC).timestamp()) // 60
+    assert hours.parse(at).has(minute) is inside
+
+
+def test_time_zones_as_people_type_them() -> None:
+    for typed in ("10pm-6am america/new york", "22:00-06:00 (America/New_York)", "22:00-06:00 in America/New_York."):
+        assert hours.parse(typed).canonical == "* 22:00-06:00 America/New_York"
+    assert hours.parse("22:00-06:00 Etc/UTC").canonical == "* 22:00-06:00"
+    with pytest.raises(ValueError, match="unknown time zone 'europe/atlantis'"):
+        hours.parse("22:00-06:00 Europe/Atlantis")

@@ -36,6 +36,7 @@ from vagus_controller.api.status_page import status_routes
 from vagus_controller.api.stream import ChangeFeed
 from vagus_controller.config import Http
 from vagus_controller.heartbeat import HeartbeatSender
+from vagus_controller.history.availability import Availability
 from vagus_controller.history.chart_views import Charts
 from vagus_controller.settings.keeper import SettingsKeeper
 from vagus_controller.views import Gate, History, Operator
@@ -72,6 +73,7 @@ def create_app(
     settings: SettingsKeeper,
     gate: Gate | None = None,
     heartbeat: HeartbeatSender | None = None,
+    availability: Availability | None = None,
 ) -> Litestar:
     """The application. `problems` says what keeps the controller from its work, in words, and `notes` what does not and
     should be known: what /healthz shows."""
@@ -84,7 +86,7 @@ def create_app(
                 "/api/v1",
                 route_handlers=documented(
                     api_routes(operator, history, changes),
-                    history_routes(operator, charts, clock),
+                    history_routes(operator, charts, availability or Availability(), clock),
                     account_routes(access),
                     settings_routes(operator, settings),
                     channel_routes(operator, settings),

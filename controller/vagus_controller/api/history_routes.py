@@ -15,8 +15,9 @@ from msgspec import Meta
 
 from vagus_controller.api import chart_csv
 from vagus_controller.api.routes import find_pair, unknown
+from vagus_controller.history.availability import Availability
 from vagus_controller.history.chart_views import Charts, NodeHistory, PairHistory, Sparklines
-from vagus_controller.views import Operator
+from vagus_controller.views import AvailabilityView, Operator
 
 # An answer has at most so many slots.
 MOST_SLOTS: Final = 1500
@@ -43,7 +44,9 @@ Peers = Annotated[
 ]
 
 
-def history_routes(operator: Operator, charts: Charts, clock: Callable[[], float]) -> tuple[HTTPRouteHandler, ...]:
+def history_routes(
+    operator: Operator, charts: Charts, availability: Availability, clock: Callable[[], float]
+) -> tuple[HTTPRouteHandler, ...]:
     def asked(range: str | None, since: float | None, until: float | None, step: int | None) -> tuple[int, int, int]:
         """Start, end and step of what is asked for; start and end are whole steps."""
         if range is not None and since is not None:
@@ -126,4 +129,10 @@ def history_routes(operator: Operator, charts: Charts, clock: Callable[[], float
     async def sparklines() -> Sparklines:
         return await asyncio.to_thread(charts.sparklines)
 
-    return (node_history, node_table, pair_history, pair_table, sparklines)
+    @get("/availability", summary="How long the overlay was down, and how long traffic was")
+    async def outages(
+        range: Annotated[Literal["24h", "30d"], QueryParameter(description="The time up to now.")] = "24h",
+    ) -> AvailabilityView:
+        return availability.view(range, clock())
+
+    return (node_history, node_table, pair_history, pair_table, sparklines, outages)

@@ -15,6 +15,7 @@ from vagus_controller.api.auth import Asked, manager
 from vagus_controller.api.routes import Ask, find_target, unknown, who_asks
 from vagus_controller.config import Section, Threshold, Window, with_limits
 from vagus_controller.config_file import canonical_window, mistakes_in
+from vagus_controller.hours import zones
 from vagus_controller.records import LONGEST_REASON, Refused, View
 from vagus_controller.settings.keeper import SettingsKeeper
 from vagus_controller.settings.targets import unmatched
@@ -76,6 +77,10 @@ def settings_routes(operator: Operator, settings: SettingsKeeper) -> tuple[HTTPR
     @get("/windows", sync_to_thread=False, summary="All maintenance windows")
     def windows() -> tuple[WindowView, ...]:
         return settings.windows()
+
+    @get("/time-zones", sync_to_thread=True, summary="Time zones that windows and quiet hours can name")
+    def time_zones() -> tuple[str, ...]:
+        return tuple(zones().values())
 
     @post("/windows", summary="Add a maintenance window")
     async def add_window(request: Asked, data: RequestBody[WindowAsk]) -> WindowView:
@@ -139,7 +144,7 @@ def settings_routes(operator: Operator, settings: SettingsKeeper) -> tuple[HTTPR
 
     return (
         *(thresholds, set_threshold),
-        *(windows, add_window, remove_window, versions, warnings, toml, restore),
+        *(windows, time_zones, add_window, remove_window, versions, warnings, toml, restore),
     )
 
 

@@ -18,6 +18,7 @@ from vagus_controller.ctl.node_lines import nodes
 from vagus_controller.ctl.picture import Entry, Picture
 from vagus_controller.ctl.signs import GAP, Signs, head, plural, rank
 from vagus_controller.ctl.tables import duration, moment, text
+from vagus_controller.hours import with_zone
 from vagus_controller.records import Severity
 from vagus_controller.views import EventEntry, FleetView, QuorumView
 
@@ -107,7 +108,7 @@ def _pauses(fleet: FleetView, age: float, height: int, signs: Signs) -> list[Tex
         lines.append(text(f"and {plural(left_out, 'more pause')}: vagusctl status"))
     for window in fleet.windows[:most]:
         what = " ".join(filter(None, (window.scope, window.target)))
-        words = f"{signs.severity[Severity.WARNING]} MAINTENANCE  {what}, {window.at} UTC ({window.reason})"
+        words = f"{signs.severity[Severity.WARNING]} MAINTENANCE  {what}, {with_zone(window.at)} ({window.reason})"
         lines.append(text(words, Severity.WARNING))
     return lines
 

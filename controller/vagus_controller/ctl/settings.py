@@ -71,7 +71,10 @@ Kinds = Annotated[
 ]
 Sites = Annotated[list[str] | None, typer.Option("--site", help="Only incidents at this site; may be repeated.")]
 Quiet = Annotated[
-    list[str] | None, typer.Option("--quiet", help="Quiet hours in UTC: '* 22:00-06:00'; may be repeated, '' for none.")
+    list[str] | None,
+    typer.Option(
+        "--quiet", help="Quiet hours: '* 22:00-06:00 Asia/Tokyo' (UTC without a zone). Repeatable; '' for none."
+    ),
 ]
 Repeat = Annotated[
     str | None,
@@ -129,7 +132,8 @@ def windows_add(
     at: Annotated[
         str,
         typer.Argument(
-            metavar="TIMES", help="In UTC: 'sun 02:00-04:00', 'mon-fri 22:00-06:00', '2026-12-24 22:00-02:00'."
+            metavar="TIMES",
+            help="'2026-12-24 22:00-02:00' (UTC), or weekly and in a zone: 'mon-fri 22:00-06:00 Europe/Berlin'.",
         ),
     ],
     reason: Annotated[str, typer.Option("--reason", help="Shown while the window is open.")],

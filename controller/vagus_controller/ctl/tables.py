@@ -12,6 +12,7 @@ from rich.text import Text
 from vagus_controller import durations
 from vagus_controller.ctl import grid
 from vagus_controller.ctl.grid import Column
+from vagus_controller.hours import with_zone
 from vagus_controller.records import DrillView, IncidentView, LastDrill, LedgerEntry, PauseView, PlanView, Severity
 from vagus_controller.views import (
     CheckView,
@@ -113,7 +114,7 @@ def status(console: Console, fleet: FleetView) -> None:
         left = f"{duration(pause.expires_s)} left, `vagusctl resume {pause.id}` ends it"
         console.print(text(f"{words}: {left}", Severity.WARNING))
     for window in fleet.windows:
-        words = f"{_covers(window)} in maintenance ({window.reason or 'no reason given'}): {window.at} UTC"
+        words = f"{_covers(window)} in maintenance ({window.reason or 'no reason given'}): {with_zone(window.at)}"
         console.print(text(words, Severity.WARNING))
     troubled: list[VerdictView] = [fleet.observer, fleet.quorum.verdict]
     for node in fleet.nodes:
@@ -232,7 +233,11 @@ def _link_row(pair: PairView, path: PathView) -> tuple[Text | str, ...]:
 
 def slower(path: PathView, field: str) -> float | None:
     """The figure of the end that has it worse."""
-    values = [getattr(end.link, field) for end in path.ends if end.link is not None]
+    links = [end.link for end in path.ends if end.link is not None]
+    # A dead link has no round trip, though its agents remember the last one.
+    if field == "rtt_s" and any(link.state == "down" for link in links):
+        return None
+    values = [getattr(link, field) for link in links]
     return max((value for value in values if value is not None), default=None)
 
 
@@ -310,7 +315,7 @@ def pauses(console: Console, found: Sequence[PauseView]) -> None:
 
 def windows(console: Console, found: Sequence[WindowView]) -> None:
     columns = (
-        *(Column("id", 1), Column("window (UTC)"), Column("of"), Column("state")),
+        *(Column("id", 1), Column("window (default UTC)"), Column("of"), Column("state")),
         Column("reason", wraps=True),
     )
     rows = [

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from vagus_controller.config import Channel, Config, Heartbeat, Threshold, Window
 from vagus_controller.core.failover.windows import Windows
-from vagus_controller.hours import parse
+from vagus_controller.hours import parse, with_zone
 from vagus_controller.kept_files import Unsaved, own, read, write
 from vagus_controller.names import name_key
 from vagus_controller.records import Refused
@@ -291,7 +291,7 @@ class SettingsKeeper:
 
     async def add_window(self, window: Window, *, who: str) -> WindowView:
         self._must_lead()
-        words = f"maintenance window {window.at} UTC for {covered(window)} added: {window.reason}"
+        words = f"maintenance window {with_zone(window.at)} for {covered(window)} added: {window.reason}"
         await self._change(add_window(window, self.filed), words, window.target or "fleet", who)
         made = {each: number for number, each in self._versions.now.windows.items()}
         return _shown(window, made[window], self._clock())
@@ -300,7 +300,7 @@ class SettingsKeeper:
         """Raises KeyError for one that was not made here."""
         self._must_lead()
         window = self._versions.now.windows[window_id]
-        words = f"maintenance window {window.at} UTC for {covered(window)} removed"
+        words = f"maintenance window {with_zone(window.at)} for {covered(window)} removed"
         await self._change(remove_window(window_id), words, window.target or "fleet", who)
 
 
@@ -315,4 +315,5 @@ def _shown(window: Window, window_id: int | None, wall: float) -> WindowView:
         id=window_id,
         weekly=times.weekly,
         spans=times.spans,
+        zone=times.zone,
     )

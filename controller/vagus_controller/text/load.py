@@ -7,7 +7,7 @@ from typing import Final
 
 from vagus_controller.core.detect.facts.load import Finding
 from vagus_controller.durations import duration, seconds
-from vagus_controller.text.phrases import some
+from vagus_controller.text.phrases import count, some
 from vagus_protocol.messages import Link, Relay, System
 
 UNKNOWN: Final = {"stopped": "its agent was stopped", "no-figures": "its reports contain no system metrics"}
@@ -18,7 +18,8 @@ def normal(level: float, usual: float) -> str:
 
 
 def spike(level: float, usual: float, cores: int, lasted_s: float, found: Iterable[Finding]) -> str:
-    load = f"load {level * cores:.1f} on {cores} cores ({level:.1f} per core, usually {usual:.1f})"
+    # Not "load": that is the load average, which lags a minute behind and stands beside this text.
+    load = f"{level * cores:.0f} tasks running or waiting on {count(cores, 'core')} (usually {usual * cores:.1f})"
     return f"{load} for {seconds(lasted_s)}: {'; '.join(map(describe, found))}"
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from vagus_controller.config import Threshold, Window
+from vagus_controller.hours import with_zone
 
 
 def covered(setting: Window | Threshold) -> str:
@@ -10,8 +11,8 @@ def covered(setting: Window | Threshold) -> str:
 
 
 def maintenance(window: Window) -> str:
-    return f"maintenance of {covered(window)}, {window.at} UTC: {window.reason}"
+    return f"maintenance of {covered(window)}, {with_zone(window.at)}: {window.reason}"
 
 
 def quiet_hours(window: Window | None) -> str:
-    return "" if window is None else f"quiet hours, {window.at} UTC"
+    return "" if window is None else f"quiet hours, {with_zone(window.at)}"

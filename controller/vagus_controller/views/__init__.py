@@ -13,6 +13,7 @@ from msgspec import Struct
 from vagus_controller.records import (
     DrillAsk,
     DrillView,
+    FaultScope,
     IncidentBrief,
     IncidentView,
     LastDrill,
@@ -189,8 +190,9 @@ class QuorumView(View, frozen=True, kw_only=True):
 
 
 class WindowView(View, frozen=True, kw_only=True):
-    """A maintenance window. `at`: its days and hours, in UTC; `open`: it is now; `id`: to remove it by, None: it is in
-    the settings file. `spans`: when it begins and ends, in minutes: `weekly` since Monday, else since 1970."""
+    """A maintenance window. `at`: its days and hours; `open`: it is now; `id`: to remove it by, None: it is in the
+    settings file. `spans`: when it begins and ends, in minutes: `weekly` since Monday, else since 1970; both on the
+    clock of the time zone `zone`, "" for UTC."""
 
     scope: Literal["fleet", "site", "node"]
     target: str
@@ -200,6 +202,7 @@ class WindowView(View, frozen=True, kw_only=True):
     id: int | None = None
     weekly: bool = True
     spans: tuple[tuple[int, int], ...] = ()
+    zone: str = ""
 
 
 class ChannelView(View, frozen=True, kw_only=True):
@@ -249,6 +252,66 @@ class NotificationTest(View, frozen=True, kw_only=True):
     detail: str
 
 
+FaultKind = Literal[
+    "controller",
+    "certificate",
+    "quorum",
+    "liveness",
+    "link",
+    "move",
+    "approval",
+    "single-path",
+    "load",
+    "machine",
+    "drift",
+    "pause",
+    "incident",
+]
+
+
+class FaultView(View, frozen=True, kw_only=True):
+    """One cause with all that it explains. `title`: the cause; `text`: the cause, what vagus did, and what became of
+    etcd; `advice`: what to do, "" for nothing. `targets`: the nodes, sites or pairs of its `scope`, at most 200.
+    `nodes`: those that it is blamed on, and `label` their state in a word or two. `path`, `pairs`: of a fault of links,
+    the path ("": all) and how many pairs; of absent nodes, `pairs` counts those that they relayed. `incident`: the
+    number of its open incident, once there is one."""
+
+    kind: FaultKind
+    severity: Severity
+    title: str
+    text: str
+    advice: str
+    label: str = ""
+    scope: FaultScope = "fleet"
+    targets: tuple[str, ...] = ()
+    nodes: tuple[str, ...] = ()
+    path: str = ""
+    pairs: int = 0
+    since_s: float | None = None
+    incident: int | None = None
+
+
+class AvailabilitySlot(View, frozen=True, kw_only=True):
+    """The time from `at` on, of which the controller heard the fleet for `observed_s`. For so long at least one pair
+    had an unusable primary path (`overlay_down_s`), or its traffic on an unusable path (`traffic_down_s`). Offline
+    nodes count only in `nodes_down_s`. `pairs_moved`: automatic failovers."""
+
+    at: int
+    observed_s: float
+    overlay_down_s: float
+    traffic_down_s: float
+    nodes_down_s: float
+    pairs_moved: int
+
+
+class AvailabilityView(View, frozen=True, kw_only=True):
+    """`slots`: oldest first, each `step_s` long."""
+
+    step_s: int
+    total: AvailabilitySlot
+    slots: tuple[AvailabilitySlot, ...]
+
+
 class FleetView(View, frozen=True, kw_only=True):
     """The whole picture, one object: GET /api/v1/fleet and the first SSE message (there a node's report is without its
     links, which are in `pairs`, and nodes and pairs are as they were told last, `drawn_s` ago)."""
@@ -279,6 +342,8 @@ class FleetView(View, frozen=True, kw_only=True):
     windows: tuple[WindowView, ...] = ()
     # of the MQTT connections: valid, expiring or expired
     certificates: VerdictView | None = None
+    # what is wrong now, one for each cause, the worst first; `summary` has the first three
+    faults: tuple[FaultView, ...] = ()
 
 
 class FleetChange(View, frozen=True, kw_only=True):

@@ -7,15 +7,13 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from vagus_controller.core.brain import Brain
-from vagus_controller.core.detect.judgement import UNUSABLE, Condition
+from vagus_controller.core.detect.judgement import UNUSABLE
 from vagus_controller.core.detect.quorum import Quorum
-from vagus_controller.core.detect.verdict import RANK, Verdict
+from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.failover.decision import Candidate
 from vagus_controller.core.failover.policy import Pair
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.records import IncidentBrief, Severity
-from vagus_controller.text.link import FAILURE
-from vagus_controller.text.phrases import count, some_of
 from vagus_controller.text.policy import unproven
 from vagus_controller.views import (
     AgentView,
@@ -33,6 +31,7 @@ from vagus_controller.views import (
     VerdictView,
     WindowView,
 )
+from vagus_controller.views.faults import faults, headline
 
 
 class Snapshot:
@@ -53,7 +52,8 @@ class Snapshot:
     @property
     def head(self) -> FleetView:
         brain, now = self._brain, self._now
-        text, severity = summary(brain, now, self._at, self._incidents)
+        found = faults(brain, now, self._at, self._incidents)
+        text, severity = headline(brain, found)
         return FleetView(
             fleet=brain.config.fleet,
             controller=brain.config.name,
@@ -72,6 +72,7 @@ class Snapshot:
             quorum=quorum_view(brain.quorum, brain.quorum_verdict, brain.fleet, now),
             pauses=tuple(pause.view(now) for pause in brain.pauses.standing),
             incidents=self._incidents,
+            faults=found,
             leads=brain.leadership.leads,
             standing=brain.leadership.reason,
             windows=tuple(
@@ -136,109 +137,7 @@ def summary(
     brain: Brain, now: float, at: float = 0.0, incidents: tuple[IncidentBrief, ...] = ()
 ) -> tuple[str, Severity]:
     """The fleet's health in one sentence, the worst first, and its severity."""
-    nodes, loads = brain.liveness.verdicts, brain.load.verdicts
-    if brain.observer.state != "connected":
-        return f"This controller lost contact with the fleet: {brain.observer.reason}", brain.observer.severity
-    if not brain.fleet.nodes:
-        return "No node has reported yet", Severity.UNKNOWN
-    parts: list[tuple[Severity, str]] = []
-    quorum = brain.quorum_verdict
-    if quorum.severity in (Severity.WARNING, Severity.CRITICAL, Severity.UNKNOWN):
-        well = quorum.state == "healthy"
-        text = "etcd needs attention" if well else f"etcd quorum is {quorum.state.replace('-', ' ')}"
-        parts.append((quorum.severity, text))
-    # A node that nobody can tell of is not well: "all is well" is a claim.
-    away = [verdict for verdict in nodes.values() if verdict.state not in ("fresh", "late")]
-    for state in dict.fromkeys(verdict.state for verdict in away):
-        same = [verdict for verdict in away if verdict.state == state]
-        worst = max((verdict.severity for verdict in same), key=RANK.index)
-        parts.append((worst, f"{some_of(verdict.subject for verdict in same)}: {state}"))
-    if (certificates := brain.certificates.verdict).severity is not Severity.OK:
-        parts.append((certificates.severity, certificates.facts.brief))
-    impaired = brain.links.dead()
-    moved = sorted(pair for pair, intent in brain.failover.intents.items() if intent.origin != "default")
-    stuck = brain.failover.stuck()
-    defective = _defective(brain, now)
-    for (in_use, what), pairs in defective.items():
-        text = f"{_pairs(pairs)}: {what}" + (", so traffic is lost" if in_use else "")
-        parts.append((Severity.CRITICAL if in_use else Severity.WARNING, text))
-    named = {*impaired, *(pair for pairs in defective.values() for pair in pairs)}
-    if impaired:
-        covered = all(pair in moved and pair not in stuck for pair in impaired)
-        text = f"{_pairs(impaired)} {'has' if len(impaired) == 1 else 'have'} a dead path"
-        parts.append((Severity.WARNING, text + (", traffic uses another" if covered else "")))
-    elif moved:
-        text = f"{_pairs(moved)} {'is' if len(moved) == 1 else 'are'} on backup"
-        parts.append((Severity.INFO, text if brain.links.hindered() else f"{text}, and all paths work"))
-    doubtful = [pair for pair in brain.links.hindered() if pair not in named]
-    if riding := [pair for pair in doubtful if _rides(brain, pair)]:
-        text = (
-            f"{_pairs(riding)} {'is' if len(riding) == 1 else 'are'} not protected: Tailscale uses the backup network"
-        )
-        parts.append((Severity.WARNING, text))
-    if hindered := [pair for pair in doubtful if pair not in riding]:
-        text = f"{_pairs(hindered)} {'has' if len(hindered) == 1 else 'have'} a path that needs attention"
-        parts.append((Severity.WARNING, text))
-    if stuck:
-        waiting = brain.failover.waiting(stuck[0])
-        parts.append(
-            (Severity.CRITICAL, f"{_pairs(stuck)} cannot fail over: {waiting.brief if waiting is not None else ''}")
-        )
-    busy = [name for name, verdict in loads.items() if verdict.severity in (Severity.WARNING, Severity.CRITICAL)]
-    if busy:
-        parts.append((loads[busy[0]].severity, f"load spike on {some_of(busy)}"))
-    ill = [verdict for verdict in brain.machines.verdicts.values() if verdict.severity is not Severity.OK]
-    for state in dict.fromkeys(verdict.state for verdict in ill):
-        same = [verdict for verdict in ill if verdict.state == state]
-        worst = max((verdict.severity for verdict in same), key=RANK.index)
-        parts.append((worst, f"{state.replace('-', ' ')} on {some_of([verdict.subject for verdict in same])}"))
-    bare = [pair for pair in brain.fleet.pairs() if len(brain.fleet.paths_of(pair)) < 2]
-    if bare:
-        parts.append((Severity.INFO, f"{_pairs(bare)} {'has' if len(bare) == 1 else 'have'} no backup path"))
-    if held := _held(brain, at):
-        parts.append((Severity.INFO, f"automatic failover is off for {held}"))
-    lasts = [one for one in incidents if one.troubles]
-    if lasts and all(severity in (Severity.OK, Severity.INFO) for severity, _ in parts):
-        # A path that is degraded, say: what is an open incident is not well, whatever else there is to tell.
-        more = f" and {count(len(lasts) - 1, 'more incident')}" if len(lasts) > 1 else ""
-        parts.append((lasts[0].severity, f"{lasts[0].title}{more}"))
-    if not parts:
-        found = [count(len(brain.fleet.nodes), "node"), count(len(brain.fleet.pairs()), "pair")]
-        if quorum.state != "none":
-            found.append(f"quorum {quorum.state}")
-        return f"All is well: {', '.join(found)}", Severity.OK
-    parts.sort(key=lambda part: -RANK.index(part[0]))
-    return "; ".join(text for _, text in parts[:3]), parts[0][0]
-
-
-def _defective(brain: Brain, now: float) -> dict[tuple[bool, str], list[Pair]]:
-    """(whether traffic uses it, what is wrong) → the pairs with a path that passes probes but not all traffic."""
-    found: dict[tuple[bool, str], list[Pair]] = {}
-    for pair in brain.links.hindered():
-        for path in brain.fleet.paths_of(pair):
-            verdict = brain.links.verdicts.get((pair, path))
-            if verdict is None or verdict.state not in UNUSABLE:
-                continue
-            if defect := brain.links.judge(brain.fleet, pair, path, now).defect:
-                in_use = brain.failover.intent(brain.fleet, pair).path == path
-                found.setdefault((in_use, f"{path} {FAILURE[defect.usability]}"), []).append(pair)
-    return found
-
-
-def _rides(brain: Brain, pair: Pair) -> bool:
-    """Whether the pair's paths would fail together."""
-    found = (brain.links.verdicts.get((pair, path)) for path in brain.fleet.paths_of(pair))
-    return any(verdict is not None and verdict.state == Condition.RIDING_BACKUP for verdict in found)
-
-
-def _held(brain: Brain, at: float) -> str:
-    """Where a person's pause or a maintenance window keeps vagus from moving anything."""
-    pauses = [(one.scope, one.target, "paused") for one in brain.pauses.standing]
-    windows = [(one.scope, one.target, "maintenance") for one in brain.failover.windows.open(at)]
-    covered = [
-        f"{'the fleet' if scope == 'fleet' else f'{scope} {target}'} ({why})" for scope, target, why in pauses + windows
-    ]
-    return some_of(list(dict.fromkeys(covered)))
+    return headline(brain, faults(brain, now, at, incidents))
 
 
 def _node(brain: Brain, name: str, now: float) -> NodeView:
@@ -378,7 +277,3 @@ def _not_looked_at(pair: Pair, path: str) -> VerdictView:
         reason="not looked at yet",
         since_s=0.0,
     )
-
-
-def _pairs(pairs: list[Pair]) -> str:
-    return some_of([f"{a} ↔ {b}" for a, b in pairs])

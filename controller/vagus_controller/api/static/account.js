@@ -80,7 +80,7 @@ const sure = (title, words, confirm, act) => ask({ title, consequence: [words], 
 const user = (name) => `/users/${encodeURIComponent(name)}`;
 const role = (name, to) => () => call('PUT', user(name), { role: to }).then(drawUsers);
 const actions = {
-  revoke: (id) => sure('Revoke this token', 'Programs that use it are refused at once.', 'Revoke', () => call('DELETE', `/tokens/${encodeURIComponent(id)}`).then(drawTokens)),
+  revoke: (id) => sure('Revoke this token', 'Programs that use it lose access immediately.', 'Revoke', () => call('DELETE', `/tokens/${encodeURIComponent(id)}`).then(drawTokens)),
   viewer: (name) => sure(`Make ${name} a viewer`, 'Viewers see everything and cannot change anything. This applies at once.', 'Make viewer', role(name, 'viewer')),
   operator: (name) => sure(`Make ${name} an operator`, 'An operator can move the fleet’s traffic and change users.', 'Make operator', role(name, 'operator')),
   remove: (name) => sure(`Remove ${name}`, 'Their sessions and API tokens end at once.', 'Remove', () => call('DELETE', user(name)).then(drawUsers).then(drawTokens)),

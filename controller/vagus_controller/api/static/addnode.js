@@ -26,7 +26,7 @@ function wanted() {
       'You get a line to paste on the machine. It works once, for an hour.',
       h('label', {}, 'Name, such as tokyo ', name),
       h('label', {}, 'Site, such as Tokyo ', site),
-      h('details', {}, h('summary', {}, 'Options'), h('label', {}, 'Public endpoint, if a router forwards a port to its UDP 51820. Only one node needs one ', endpoint), h('label.check', {}, again, ' It was a node before, and has a new disk or is a new machine')),
+      h('details', {}, h('summary', {}, 'Options'), h('label', {}, 'Public endpoint, if a router forwards a port to its UDP 51820. Only one node needs one ', endpoint), h('label.check', {}, again, ' Re-enrol an existing node (new disk or new machine)')),
     ],
     confirm: 'Create line',
     async act() {
@@ -41,7 +41,7 @@ function told(made) {
   const line = h('code.secret', { tabindex: 0 }, made.line);
   ask({
     title: `Run this on ${made.name}`,
-    consequence: [line, 'The node appears here some seconds later. The line is shown only now.'],
+    consequence: [line, 'The node appears here a few seconds later. This line is shown only once.'],
     confirm: 'Copy and close',
     async act() {
       getSelection().selectAllChildren(line);
@@ -49,7 +49,7 @@ function told(made) {
         await navigator.clipboard.writeText(made.line);
       } catch {
         // Without TLS, browsers have no clipboard for pages.
-        if (!document.execCommand('copy')) throw new Error('This browser does not let the page copy: select the line and copy it.');
+        if (!document.execCommand('copy')) throw new Error('This browser blocks clipboard access. Select the line and copy it.');
       }
     },
   });
@@ -75,7 +75,7 @@ document.addEventListener('click', (event) => {
   ask({
     title: `Remove ${name}`,
     consequence: [
-      'All other nodes forget it within seconds: its traffic leaves vagus’ paths, and its password for the broker ends. Its own files stay.',
+      'Within seconds the other nodes drop it, vagus stops routing its traffic, and its broker password is revoked. Files on the node stay.',
       'The controller restarts for a second, which moves no traffic.',
     ],
     warn: true,

@@ -15,7 +15,7 @@ async function send(method, path, body, signal) {
       signal,
     });
   } catch {
-    throw new ApiError('The controller does not answer. Whether it received this request is not known.');
+    throw new ApiError('No response from the controller. The request may or may not have reached it.');
   }
   if (answer.status === 401) {
     const here = location.pathname + location.search;

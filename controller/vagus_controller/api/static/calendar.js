@@ -1,6 +1,7 @@
-// A week of maintenance windows in UTC: a line a day, a bar a window.
+// A week of maintenance windows: a line a day, a bar a window. Minutes are those on the clock of the zone shown.
 
 import { h } from './dom.js';
+import { inUtc, onClock, withZone } from './zones.js';
 
 const DAY_MIN = 24 * 60;
 const WEEK_MIN = 7 * DAY_MIN;
@@ -10,27 +11,28 @@ const BAR = 22;
 const DAYS = ['Mon', 'Tue', 'Wed', 'Thu', 'Fri', 'Sat', 'Sun'];
 const HOURS = [0, 6, 12, 18];
 
-// The Monday of the week that `at` (epoch seconds) lies in, as minutes since 1970; `weeks` later.
-export const monday = (at, weeks = 0) =>
-  Math.floor((at / 60 - FIRST_MONDAY_MIN) / WEEK_MIN) * WEEK_MIN + FIRST_MONDAY_MIN + weeks * WEEK_MIN;
+// The Monday of the week that the minute `now` lies in, as minutes since 1970; `weeks` later.
+export const monday = (now, weeks = 0) =>
+  Math.floor((now - FIRST_MONDAY_MIN) / WEEK_MIN) * WEEK_MIN + FIRST_MONDAY_MIN + weeks * WEEK_MIN;
 
 const date = (minute) => new Date(minute * 60_000);
 export const dayWords = (minute) => date(minute).toLocaleDateString('en-GB', { day: 'numeric', month: 'short', timeZone: 'UTC' });
 
-// `windows`: see views.WindowView; `now`: epoch seconds.
-export function calendar(windows, begin, now) {
-  const bars = windows.flatMap((window) => spansIn(window, begin).map(([from, to]) => ({ window, from, to })));
+// `windows`: see views.WindowView.
+export function calendar(windows, begin, now, zone) {
+  const bars = windows.flatMap((window) => spansIn(window, begin, zone).map(([from, to]) => ({ window, from, to })));
   const hours = HOURS.map((hour) => h('text', { x: `${(100 * hour) / 24}%`, dx: 4, y: 14 }, `${String(hour).padStart(2, '0')}:00`));
   return [
     h('div.day.hours', { 'data-key': 'hours', 'aria-hidden': 'true' }, h('span'), h('svg', { width: '100%', height: 20 }, hours)),
-    ...DAYS.map((name, index) => day(name, begin + index * DAY_MIN, bars, now / 60)),
+    ...DAYS.map((name, index) => day(name, begin + index * DAY_MIN, bars, now)),
   ];
 }
 
-// A window of the week before may reach into this one.
-function spansIn({ weekly, spans }, begin) {
-  const all = weekly ? spans.flatMap(([from, to]) => [[from + begin, to + begin], [from + begin - WEEK_MIN, to + begin - WEEK_MIN]]) : spans;
-  return all.filter(([from, to]) => to > begin && from < begin + WEEK_MIN);
+// A window of the week before may reach into this one; of another zone, also one of the week after.
+function spansIn({ weekly, spans, zone: own }, begin, zone) {
+  const all = weekly ? [-1, 0, 1].flatMap((week) => spans.map((span) => span.map((minute) => minute + begin + week * WEEK_MIN))) : spans;
+  const shown = own === zone ? all : all.map((span) => span.map((minute) => onClock(inUtc(minute, own), zone)));
+  return shown.filter(([from, to]) => to > begin && from < begin + WEEK_MIN);
 }
 
 function day(name, begin, bars, now) {
@@ -60,7 +62,7 @@ function day(name, begin, bars, now) {
         return h(
           `svg.bar-of-window${window.open ? '.open' : ''}${window.id === null ? '.of-file' : ''}`,
           { x: `${x}%`, y: 2 + lane * BAR, width: `${Math.max(end - x, 0.4)}%`, height: BAR - 3 },
-          h('title', {}, `${window.at} UTC: ${words}`),
+          h('title', {}, `${withZone(window.at)}: ${words}`),
           h('rect', { width: '100%', height: '100%', rx: 4 }),
           h('text', { x: 6, y: 14 }, words),
         );

@@ -6,10 +6,11 @@ import { h, icon, replaceChildren } from './dom.js';
 import { ABSENT, closed, duration, sentence } from './format.js';
 import { complain, distinct, sameName, saved } from './forms.js';
 import { when } from './history.js';
-import { at, dayBoxes, daysOf, here } from './hours.js';
+import { at, dayBoxes, daysOf } from './hours.js';
 import { drawSoon } from './store.js';
 import { Table } from './table.js';
 import { toast } from './toast.js';
+import { withZone } from './zones.js';
 
 const place = (id) => document.getElementById(id);
 const form = place('channel-form');
@@ -34,7 +35,7 @@ const table = new Table(place('channels'), {
   columns: [
     { title: 'Channel', value: (one) => one.name, cell: (one) => [one.name, one.service && h('span.muted.below', {}, one.service)] },
     { title: 'Receives', cell: receives },
-    { title: 'Quiet (UTC)', cell: (one) => (one.quiet_hours.length ? one.quiet_hours.map((hours) => h('div', {}, hours)) : ABSENT) },
+    { title: 'Quiet hours', cell: (one) => (one.quiet_hours.length ? one.quiet_hours.map((hours) => h('div', {}, withZone(hours))) : ABSENT) },
     {
       title: 'State',
       value: (one) => one.state,
@@ -102,12 +103,11 @@ function drawForm() {
   const part = form.querySelector('.quiet-hours');
   part.hidden = !hasQuiet.checked;
   from.disabled = to.disabled = !hasQuiet.checked;
-  const local = here(from.value, to.value);
-  part.querySelector('[data-here]').textContent = keepsQuiet() ? `Now ${changed.quiet_hours.join(', ')} UTC, until you choose other hours here.` : local && `${sentence(local)}.`;
+  part.querySelector('[data-here]').textContent = keepsQuiet() ? `Currently ${changed.quiet_hours.map(withZone).join(', ')}. Change a field to replace that.` : '';
 }
 
 form.addEventListener('input', (event) => {
-  if (days.contains(event.target) || ['from', 'to'].includes(event.target.name)) form.dataset.otherHours = 'yes';
+  if (days.contains(event.target) || ['from', 'to', 'zone'].includes(event.target.name)) form.dataset.otherHours = 'yes';
   drawForm();
 });
 place('new-channel').addEventListener('click', () => open(null));
@@ -116,11 +116,11 @@ form.querySelector('[data-cancel]').addEventListener('click', () => {
 });
 
 function settings() {
-  const { url, repeat, recovery, hasQuiet, from, to, critical } = form.elements;
+  const { url, repeat, recovery, hasQuiet, from, to, zone, critical } = form.elements;
   const found = Object.fromEntries(FIELDS.map((field) => [field, checked(field)]));
   if (url.value.trim()) found.url = url.value.trim();
   if (!hasQuiet.checked) found.quiet = [];
-  else if (!keepsQuiet()) found.quiet = [at(daysOf(days), from.value, to.value)];
+  else if (!keepsQuiet()) found.quiet = [at(daysOf(days), from.value, to.value, zone.value)];
   return { ...found, quiet_severities: critical.checked ? ['critical'] : [], repeat_s: Number(repeat.value), recovery: recovery.checked };
 }
 
@@ -168,7 +168,7 @@ place('channels').addEventListener('click', async (event) => {
   } else if (remove) {
     ask({
       title: `Remove channel ${remove}`,
-      consequence: ['It gets no notification any more. Undo brings it back, with its URL.'],
+      consequence: ['It stops receiving notifications. Undo restores it, including its URL.'],
       confirm: 'Remove',
       async act() {
         await api.removeChannel(remove);

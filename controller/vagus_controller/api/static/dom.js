@@ -2,7 +2,7 @@
 // Data from the network becomes text nodes and attribute values only; there is no way from here to markup.
 
 const SVG = 'http://www.w3.org/2000/svg';
-const SVG_TAGS = new Set(['svg', 'path', 'circle', 'rect', 'line', 'g', 'title', 'text']);
+const SVG_TAGS = new Set(['svg', 'path', 'circle', 'rect', 'line', 'g', 'title', 'text', 'foreignObject']);
 
 // h('p.note', {id: 'x'}, 'text', child, [children]): null, false and undefined children are left out.
 export function h(tag, attributes = {}, ...children) {

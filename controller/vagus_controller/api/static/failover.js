@@ -160,7 +160,7 @@ function carryOut(plan, wanted) {
     consequence: [
       `Traffic of ${plural(count, 'pair')} moves in ${plural(plan.stages.length, 'stage')}. Each pair is verified by both ends with real packets, and goes back if that fails; open connections stay open.`,
       wanted.path ? 'These pairs stay there until an operator fails them back.' : 'Automatic failover then covers these pairs again.',
-      ...(wanted.force ? ['Also where the path is not proven: traffic may be lost.'] : []),
+      ...(wanted.force ? ['This includes paths that are not proven: traffic may be lost.'] : []),
     ],
     warn: wanted.force,
     confirm: wanted.path ? `Move ${plural(count, 'pair')} to ${wanted.path}` : `Fail back ${plural(count, 'pair')}`,
@@ -180,7 +180,7 @@ place('drill').addEventListener('submit', (event) => {
   ask({
     title: `Drill ${scope === 'pair' ? target.replace('--', ' ↔ ') : where({ scope, target })}`,
     consequence: [
-      'One pair at a time: its traffic goes out to the standby for about 5 s, is watched by both ends, and comes back. The gap that it sees is measured.',
+      'One pair at a time moves to its standby for about 5 s and back. Both ends verify the path and measure any gap in traffic.',
       'The drill stops at the first problem, with traffic back on its primary path. It starts only in a healthy fleet.',
     ],
     confirm: 'Start the drill',

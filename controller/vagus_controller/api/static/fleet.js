@@ -3,17 +3,22 @@
 import { offer } from './addnode.js';
 import * as api from './api.js';
 import { redraw, replaceChildren } from './dom.js';
-import { aboutFleet, ledgerList, merged } from './history.js';
+import { drawHeadline } from './headline.js';
+import { aboutFleet, foldedLedger, merged } from './history.js';
 import { drawLinks, MANY_PAIRS } from './links.js';
 import { Nodes } from './nodes.js';
-import { drawHeadline, drawVitals, incidentsBody } from './overview.js';
+import { drawVitals, incidentsBody } from './overview.js';
 import { blockedList, onMoveClick } from './moves.js';
 import { heldList, onPauseClick } from './pauses.js';
 import { drawQuorum } from './quorum.js';
 import { page } from './shell.js';
+import { drawMap } from './sitemap.js';
 import { drawNow, drawSoon, listen } from './store.js';
+import { Strip } from './strip.js';
 
 const LATEST = 8;
+// Enough for one fault of all pairs of 20 nodes.
+const ENTRIES = 200;
 const MOST_ENTRIES = 1000;
 // From so many nodes on there is something to filter.
 const TOOLS_FROM = 8;
@@ -23,19 +28,28 @@ let ledger = [];
 
 const place = (id) => document.getElementById(id);
 const nodes = new Nodes(place('nodes'));
+const strip = new Strip(place('strip'), place('strip-range'));
+
+// In pixels of the usual text size: on a large screen the picture grows with the text.
+const mapWidth = () => Math.round((16 * place('map').clientWidth) / Number.parseFloat(getComputedStyle(document.documentElement).fontSize));
+let width = 0;
+new ResizeObserver(() => {
+  if (width !== mapWidth()) drawSoon();
+  width = mapWidth();
+}).observe(place('map'));
 
 function load() {
   loadHistory();
-  loadSparks();
+  strip.load();
 }
 
 async function loadHistory() {
   const trouble = place('history-trouble');
   try {
-    let found = await api.ledger({ limit: 6 * LATEST });
+    let found = await api.ledger({ limit: ENTRIES });
     // A quiet fleet's newest entries are all of people who signed in.
-    if (found.length === 6 * LATEST && !found.some(aboutFleet)) found = await api.ledger({ limit: MOST_ENTRIES });
-    ledger = merged(ledger, found.filter(aboutFleet), LATEST);
+    if (found.length === ENTRIES && !found.some(aboutFleet)) found = await api.ledger({ limit: MOST_ENTRIES });
+    ledger = merged(ledger, found.filter(aboutFleet), ENTRIES);
     trouble.textContent = '';
   } catch (error) {
     trouble.textContent = error.message;
@@ -48,6 +62,7 @@ async function loadHistory() {
 const SPARKS_EVERY_MS = 60_000;
 
 async function loadSparks() {
+  if (!place('all-columns').checked) return;
   try {
     nodes.lines((await api.sparklines()).nodes);
   } catch {
@@ -58,7 +73,7 @@ async function loadSparks() {
 setInterval(() => !document.hidden && loadSparks(), SPARKS_EVERY_MS);
 
 listen('ledger', (entry) => {
-  if (aboutFleet(entry)) ledger = merged(ledger, [entry], LATEST);
+  if (aboutFleet(entry)) ledger = merged(ledger, [entry], ENTRIES);
 });
 
 function draw(fleet) {
@@ -74,13 +89,24 @@ function draw(fleet) {
   const held = [heldList(fleet), blockedList(fleet)].flat().filter(Boolean);
   place('pauses').hidden = !held.length;
   replaceChildren(place('pauses'), ...held);
-  redraw(place('ledger'), [ledger], () => [ledgerList(ledger)]);
+  redraw(place('ledger'), [ledger], () => [foldedLedger(ledger, LATEST)]);
   nodes.draw(fleet, ui.filter);
+  drawMap(place('map'), fleet, (width ||= mapWidth()));
+  strip.follow(fleet);
 }
 
 const actions = {
   sites({ a, b }) {
     ui.sites = ui.sites && ui.sites[0] === a && ui.sites[1] === b ? null : [a, b];
+  },
+  link({ a, b }) {
+    ui.sites = [a, b];
+    place('links-card').focus({ preventScroll: true });
+    place('links-card').scrollIntoView();
+  },
+  pairs() {
+    ui.all = place('all-pairs').checked = true;
+    place('all-pairs').focus();
   },
 };
 
@@ -102,6 +128,12 @@ place('filter').addEventListener('input', (event) => {
 place('all-pairs').addEventListener('change', (event) => {
   ui.all = event.target.checked;
   drawSoon();
+});
+
+place('all-columns').addEventListener('change', (event) => {
+  nodes.showAll(event.target.checked);
+  loadSparks();
+  drawNow();
 });
 
 offer(place('add-node'));

@@ -75,14 +75,6 @@ export function clock(at, now = new Date()) {
   return when.toDateString() === now.toDateString() ? time : `${when.getDate()} ${MONTHS[when.getMonth()]} ${time}`;
 }
 
-// The controller's sentences have times of day in UTC; here they read as all others. `at`: epoch seconds, near them.
-export function onThisClock(words, at) {
-  return words.replace(/(\d\d):(\d\d):(\d\d) UTC/g, (_, hours, minutes, seconds) => {
-    const time = hours * 3600 + minutes * 60 + Number(seconds);
-    return clock(time + 86400 * Math.round((at - time) / 86400));
-  });
-}
-
 const MONTHS = ['Jan', 'Feb', 'Mar', 'Apr', 'May', 'Jun', 'Jul', 'Aug', 'Sep', 'Oct', 'Nov', 'Dec'];
 
 export function plural(count, one, many = `${one}s`) {
@@ -95,7 +87,9 @@ export function subjectWords(subject) {
   return name.includes('--') ? `${name.replace('--', ' ↔ ')}${path ? ` by ${path}` : ''}` : subject;
 }
 
+// With a capital, except for names such as etcd and tokyo-1.
 export function sentence(words) {
+  if (/^(etcd|[\w.-]*\d)/.test(words)) return words;
   return words ? words[0].toUpperCase() + words.slice(1) : '';
 }
 

@@ -3,7 +3,7 @@
 import * as api from './api.js';
 import { ask } from './dialog.js';
 import { h, icon, replaceChildren } from './dom.js';
-import { closed, duration, sentence } from './format.js';
+import { closed, duration } from './format.js';
 import { complain, saved } from './forms.js';
 import { when } from './history.js';
 import { toast } from './toast.js';
@@ -72,7 +72,7 @@ form.addEventListener('submit', async (event) => {
     url.value = '';
     await test();
   } catch (error) {
-    complain(form, sentence(error.message.replace(/^url:/, 'URL:')));
+    complain(form, error.message);
   }
 });
 

@@ -14,7 +14,7 @@ export const aboutFleet = (entry) => !['sign-in', 'sign-out', 'accounts'].includ
 
 // `about`: whom the list was filtered for, "" for all. An empty list of one name says nothing of the others.
 export function eventsList(entries, about = '') {
-  if (!entries.length) return h('p.empty', {}, about ? `No event about ${subjectWords(about)}.` : 'Nothing has happened yet.');
+  if (!entries.length) return h('p.empty', {}, about ? `No event about ${subjectWords(about)}.` : 'No events yet.');
   return h('ol.history', { 'data-key': 'list' }, entries.map(eventLine));
 }
 
@@ -37,10 +37,26 @@ function eventLine(entry) {
 
 export function ledgerList(entries, about = '') {
   if (!entries.length) return h('p.empty', {}, about ? `No decision about ${subjectWords(about)}.` : 'No decision yet.');
-  return h('ol.history.decisions', { 'data-key': 'list' }, entries.map(ledgerLine));
+  return h('ol.history.decisions', { 'data-key': 'list' }, entries.map((entry) => ledgerLine(entry)));
 }
 
-function ledgerLine(entry) {
+// Decisions within this time, of one kind and by one decider, are one fault's.
+const TOGETHER_S = 15;
+const FOLD_FROM = 4;
+
+// The newest `most` lines, where a run of like decisions is one line.
+export function foldedLedger(entries, most) {
+  const runs = [];
+  for (const entry of entries) {
+    const last = runs.at(-1)?.at(-1);
+    if (last && last.action === entry.action && last.who === entry.who && entry.subject.includes('--') && last.at - entry.at < TOGETHER_S) runs.at(-1).push(entry);
+    else runs.push([entry]);
+  }
+  const lines = runs.flatMap((run) => (run.length < FOLD_FROM ? run.map((entry) => [entry, 0]) : [[run[0], run.length - 1]])).slice(0, most);
+  return lines.length ? h('ol.history.decisions', { 'data-key': 'list' }, lines.map(([entry, more]) => ledgerLine(entry, more))) : ledgerList([]);
+}
+
+function ledgerLine(entry, more = 0) {
   return h(
     'li',
     { 'data-key': entry.id },
@@ -49,7 +65,7 @@ function ledgerLine(entry) {
     h(
       'div',
       {},
-      h('p', {}, h('strong', {}, aboutFleet(entry) ? subjectWords(entry.subject) : entry.subject), ` ${closed(sentence(entry.reason))} `, h('span.muted', {}, `by ${entry.who}`)),
+      h('p', {}, h('strong', {}, aboutFleet(entry) ? subjectWords(entry.subject) : entry.subject, more > 0 && ` and ${more} more`), ` ${closed(sentence(entry.reason))} `, h('span.muted', {}, `by ${entry.who}`)),
       entry.outcome && h('p.muted', {}, closed(sentence(entry.outcome))),
       entry.evidence.length > 0 &&
         h('details.why', {}, h('summary', {}, 'Evidence'), h('ul.evidence', {}, entry.evidence.map((line) => h('li', {}, line)))),
@@ -67,7 +83,7 @@ export function timeline(events, ledger) {
     ...events.map((entry) => [entry.at, 'e', entry.id, eventLine(entry)]),
     ...ledger.map((entry) => [entry.at, 'l', entry.id, ledgerLine(entry)]),
   ].sort(([a], [b]) => b - a);
-  if (!lines.length) return h('p.empty', {}, 'Nothing has happened, and nothing was decided.');
+  if (!lines.length) return h('p.empty', {}, 'No events or decisions yet.');
   return h(
     'ol.history.timeline',
     { 'data-key': 'list' },

@@ -19,17 +19,5 @@ export function daysOf(fieldset) {
   return inRow ? `${chosen[0]}-${chosen.at(-1)}` : chosen.join(',');
 }
 
-// `days`: as above, or a date. Midnight is the end of a day, where it is the end.
-export const at = (days, from, to) => `${days} ${from}-${to === '00:00' ? '24:00' : to}`;
-
-// What the viewer's clock shows at these hours of UTC; "" where it shows UTC.
-export function here(from, to) {
-  const offset = -new Date().getTimezoneOffset();
-  if (offset === 0 || !from || !to) return '';
-  const shifted = (time) => {
-    const [hours, minutes] = time.split(':').map(Number);
-    const minute = (hours * 60 + minutes + offset + 1440) % 1440;
-    return `${String(Math.floor(minute / 60)).padStart(2, '0')}:${String(minute % 60).padStart(2, '0')}`;
-  };
-  return `${shifted(from)}–${shifted(to)} on your clock`;
-}
+// `days`: as above, or a date. Midnight is the end of a day, where it is the end. `zone`: "" for UTC.
+export const at = (days, from, to, zone) => `${days} ${from}-${to === '00:00' ? '24:00' : to} ${zone}`.trim();

@@ -3,7 +3,7 @@
 import * as api from './api.js';
 import { ask } from './dialog.js';
 import { h, icon, replaceChildren } from './dom.js';
-import { closed, known, onThisClock, plural, sentence } from './format.js';
+import { closed, duration, known, plural, sentence } from './format.js';
 import { when } from './history.js';
 import { causesOf, severityOf, standing, subjectLink, troubleList } from './incidentlines.js';
 import { MOODS, page } from './shell.js';
@@ -52,7 +52,7 @@ function draw(fleet) {
   replaceChildren(place('standing'), ...standingBody());
   drawCause(fleet);
   const steps = [...incident.timeline].reverse();
-  replaceChildren(place('timeline'), steps.length ? h('ol.history.decisions', {}, steps.map((step, index) => stepLine(step, steps.length - index, fleet))) : h('p.empty', {}, 'No entry from this time.'));
+  replaceChildren(place('timeline'), steps.length ? h('ol.history.decisions', {}, steps.map((step, index) => stepLine(step, steps.length - index, fleet))) : h('p.empty', {}, 'No entries in this period.'));
   replaceChildren(place('notes'), incident.notes.length ? h('ul.notes', {}, incident.notes.map((note) => h('li', {}, h('p', {}, note.text), h('p.muted.below', {}, `${note.who}, `, when(note.at))))) : h('p.empty', {}, 'No note yet.'));
   place('note-form').hidden = incident.state !== 'open';
 }
@@ -64,7 +64,7 @@ function standingBody() {
   return [
     h('p.state-line', {}, icon(severity, severity, 24), h('span', {}, `${mood}: `, ...standing(incident, heard), back)),
     h('p', {}, 'Began ', when(incident.at), incident.ended_at ? [', ended ', when(incident.ended_at)] : '', `. At its worst: ${known(incident.worst)}.`),
-    incident.why && h('p', {}, h('strong', {}, 'Why: '), closed(onThisClock(incident.why, incident.at))),
+    incident.why && h('p', {}, h('strong', {}, 'Why: '), closed(incident.why), ownClock(incident.at)),
     ...(incident.doubts ?? []).map((doubt) => h('p', {}, h('strong', {}, 'Not known: '), closed(doubt))),
     h('p', {}, h('strong', {}, 'Automatic action: '), closed(incident.did || 'none')),
     incident.acknowledged_by && h('p', {}, h('strong', {}, `${incident.acknowledged_by} is on it`), incident.acknowledged_at ? [', since ', when(incident.acknowledged_at)] : '', '.'),
@@ -118,7 +118,7 @@ const commands = {
   acknowledge() {
     ask({
       title: 'Acknowledge',
-      consequence: ['Everybody sees that you are working on it, and no more notifications are sent. It stays open until its findings clear, or somebody resolves it.'],
+      consequence: ['This shows others that you are working on the incident, and stops its notifications. It stays open until the problem clears or someone resolves it.'],
       confirm: 'Acknowledge',
       act: async () => take(await api.acknowledge(id)),
     });
@@ -135,7 +135,7 @@ const commands = {
   async link() {
     try {
       await navigator.clipboard.writeText(location.href);
-      toast('Link copied. It asks for a sign-in.');
+      toast('Link copied. Opening it requires a sign-in.');
     } catch {
       toast(`Link: ${location.href}`, 'info');
     }
@@ -157,3 +157,9 @@ place('note-form').addEventListener('submit', async (event) => {
 });
 
 page({ draw, opened: load, title: () => (incident ? `#${id} ${incident.title}` : `#${id}`) });
+
+// The controller writes times of day in UTC, and the page shows all others on the viewer's clock.
+function ownClock(at) {
+  const ahead = -new Date(at * 1000).getTimezoneOffset();
+  return ahead !== 0 && h('span.muted', {}, ` Your clock is ${duration(60 * Math.abs(ahead))} ${ahead > 0 ? 'ahead of' : 'behind'} UTC.`);
+}

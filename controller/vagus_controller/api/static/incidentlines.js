@@ -52,7 +52,7 @@ function line(one, heard) {
         when(one.at),
         '  ',
         one.did ? `${closed(sentence(one.did))} ` : 'No automatic action. ',
-        consequences > 0 && `${plural(consequences, 'consequence')} inside. `,
+        consequences > 0 && `${plural(consequences, 'related problem')}. `,
         one.acknowledged_by && one.state === 'open' && `${one.acknowledged_by} is on it.`,
       ),
     ),

@@ -64,8 +64,8 @@ function draw(fleet) {
   place('trouble').hidden = trouble === '';
   const about = subject.value.trim() && ` about ${subject.value.trim()}`;
   const open = all.filter((one) => one.state === 'open').sort((a, b) => rank(b.severity) - rank(a.severity) || b.id - a.id);
-  replaceChildren(place('open'), incidentList(open, `No incident is open${about}.`, heard));
-  replaceChildren(place('past'), incidentList(all.filter((one) => one.state !== 'open'), `No incident is past${about}.`, heard));
+  replaceChildren(place('open'), incidentList(open, `No open incidents${about}.`, heard));
+  replaceChildren(place('past'), incidentList(all.filter((one) => one.state !== 'open'), `No past incidents${about}.`, heard));
   place('older').hidden = !more;
 }
 

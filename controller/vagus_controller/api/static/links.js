@@ -3,8 +3,9 @@
 
 import { since } from './ages.js';
 import { h, icon, redraw, replaceChildren } from './dom.js';
+import { covers } from './faults.js';
 import { ABSENT, closed, duration, known, plural, rank, sentence, share, worst } from './format.js';
-import { figures, matches, mood, moved, needsAttention, pairUrl, pathShape, pathState, senders, standing } from './pairs.js';
+import { figures, matches, mood, moved, needsAttention, pairUrl, pathSeverity, pathShape, pathState, senders, standing } from './pairs.js';
 import { transport, transportLines } from './transports.js';
 
 // Above this many pairs only those that need attention are listed, below a matrix.
@@ -13,16 +14,20 @@ const MOST_ROWS = 30;
 const MOST_SITES = 100;
 const MOST_CELLS = 10_000;
 
-const MOOD_WORDS = { __proto__: null, ok: 'well', info: 'moved', warning: 'needs attention', critical: 'critical', unknown: 'not known' };
+const MOOD_WORDS = { __proto__: null, ok: 'healthy', info: 'moved', warning: 'needs attention', critical: 'critical', unknown: 'unknown' };
 
 // Draws into `place(id)` what is another: count, sites, nodes (of two sites) and pairs.
 // `ui`: {filter: text, sites: null | [site, site], all: bool}
 export function drawLinks(place, fleet, ui) {
   const many = fleet.pairs.length > MANY_PAIRS;
   learnSites(fleet.nodes);
+  // A fault of many pairs is one row, until somebody asks for its pairs.
+  const folded = many && !ui.all && !ui.filter && !ui.sites ? fleet.faults.filter((fault) => fault.scope !== 'pair' && ['link', 'move', 'liveness'].includes(fault.kind)) : [];
+  const explained = (pair) => folded.some((fault) => covers(fault, pair, sitesOf(pair).replace('\n', '--')));
+  replaceChildren(place('links-faults'), ...folded.map(faultRow));
   const wanted = fleet.pairs.filter(
     (pair) =>
-      (!many || ui.all || ui.filter || ui.sites || needsAttention(pair)) &&
+      (!many || ui.all || ui.filter || ui.sites || (needsAttention(pair) && !explained(pair))) &&
       (!ui.sites || sameSites(ui.sites, siteOf(pair.nodes[0]), siteOf(pair.nodes[1]))) &&
       (!ui.filter || matches(ui.filter, ...pair.nodes, ...pair.nodes.map(siteOf))),
   );
@@ -33,15 +38,20 @@ export function drawLinks(place, fleet, ui) {
   redraw(place('links-sites'), [cells && signature(cells), String(ui.sites)], () => [cells && siteMatrix(cells, ui)]);
   const two = ui.sites ?? (ui.filter ? null : onlySite(cells));
   const inner = !many || !two ? [] : ui.sites ? wanted : fleet.pairs;
-  redraw(place('links-nodes'), [String(ui.sites), ...inner.map(seen)], () => (inner.length ? [nodeMatrix(inner, two), ui.sites && chosen(ui.sites)] : []));
+  redraw(place('links-nodes'), [String(ui.sites), ...inner.map(seen)], () => [inner.length > 0 && nodeMatrix(inner, two), ui.sites && chosen(ui.sites)]);
   if (many) wanted.sort((a, b) => rank(mood(b)) - rank(mood(a)));
   const shown = many ? wanted.slice(0, MOST_ROWS) : wanted;
   const left = wanted.length - shown.length;
-  redraw(place('links-pairs'), [many, ui.filter, left, ...shown], () => [
+  redraw(place('links-pairs'), [many, ui.filter, left, folded.length, ...shown], () => [
     shown.length > 0 && pairTable(shown),
     left > 0 && h('p.empty', { 'data-key': 'rest' }, `${plural(left, 'more pair')} not shown: ${place('links-sites').firstChild ? 'choose a cell above, or ' : ''}filter by node or site.`),
-    fleet.pairs.length > 0 && !shown.length && h('p.empty', { 'data-key': 'none' }, ui.filter ? 'No pair matches the filter.' : 'No pair needs attention.'),
+    fleet.pairs.length > 0 && !shown.length && !folded.length && h('p.empty', { 'data-key': 'none' }, ui.filter ? 'No pair matches the filter.' : 'No pair needs attention.'),
   ]);
+}
+
+function faultRow(fault) {
+  const severity = known(fault.severity);
+  return h('p.chosen', {}, icon(severity, severity, 14), h('span.grow', {}, closed(fault.text)), h('button', { type: 'button', 'data-action': 'pairs' }, 'List pairs'));
 }
 
 // Each node's site by its name, and each pair's two sites by its: they hardly ever change, and are asked for at each draw.
@@ -85,7 +95,7 @@ function counted(pairs, shown) {
   const parts = [plural(pairs.length, 'pair')];
   parts.push(troubled ? `${troubled} ${troubled === 1 ? 'needs' : 'need'} attention` : 'none needs attention');
   parts.push(away ? `${away} on backup` : 'all on primary');
-  if (shown < pairs.length) parts.push(`${shown} shown`);
+  if (shown && shown < pairs.length) parts.push(`${shown} shown`);
   return parts.join(' · ');
 }
 
@@ -118,8 +128,7 @@ function pairRow(pair, paths) {
 function pathCell(pair, path, name) {
   if (!path) return h('td', { role: 'cell', 'data-label': name }, h('span.muted', {}, 'none'));
   const { rtt, loss } = figures(path);
-  const { verdict } = path;
-  const severity = known(verdict.severity);
+  const severity = pathSeverity(pair, path);
   const carriers = senders(pair, path.path);
   const carries = carriers.length > 0;
   const facts = [duration(rtt), loss > 0 ? `${share(loss)} loss` : ABSENT, transport(path)];
@@ -144,7 +153,7 @@ function standingCell(pair) {
     'td.standing',
     { role: 'cell', 'data-label': 'Traffic' },
     h('span.status-line', {}, icon(shape, severity, 14), h('span', {}, words)),
-    h('span.muted.below', {}, pair.origin === 'auto' ? 'automatic, ' : pair.origin === 'reflex' ? 'by reflex, ' : pair.origin === 'operator' ? 'by hand, ' : '', 'for ', since(pair.since_s, pair.heard)),
+    h('span.muted.below', {}, pair.origin === 'auto' ? 'automatic, ' : pair.origin === 'reflex' ? 'by the agents, ' : pair.origin === 'operator' ? 'by an operator, ' : '', 'for ', since(pair.since_s, pair.heard)),
     waits && h('span.below.text-warning', {}, closed(sentence(pair.reason))),
   );
 }
@@ -275,6 +284,6 @@ function pairLink(pair) {
   return h(
     `a.cell.${mood(pair)}`,
     { href: pairUrl(pair), 'aria-label': label, title: label },
-    pair.paths.map((path) => h('span.glyph', { 'data-carries': senders(pair, path.path).length ? 'yes' : 'no' }, icon(pathShape(path), known(path.verdict.severity), 12))),
+    pair.paths.map((path) => h('span.glyph', { 'data-carries': senders(pair, path.path).length ? 'yes' : 'no' }, icon(pathShape(path), pathSeverity(pair, path), 12))),
   );
 }

@@ -38,7 +38,7 @@ export function machineBody(node) {
       fact('Cores', told.cores),
       fact('Load, 1 / 5 / 15 min', `${number(told.load1, 2)} / ${number(told.load5, 2)} / ${number(told.load15, 2)}`),
       fact('CPU', states.some(([, value]) => value != null) ? states.map(([name, value]) => `${name} ${share(value)}`).join(', ') : 'not reported'),
-      fact('Some task waits for', pressures.length ? pressures.map(([name, psi]) => `${name} ${share(psi.some)}`).join(', ') : 'not reported: this kernel measures no pressure'),
+      fact('Pressure (PSI)', pressures.length ? pressures.map(([name, psi]) => `${name} ${share(psi.some)}`).join(', ') : 'not reported: this kernel measures no pressure'),
       fact('Temperature', told.temperature_c == null ? 'not reported: no sensor' : celsius(told.temperature_c)),
       SENSORS.filter(({ name }) => told.sensors?.[name] != null).map((sensor) => fact(sensor.title, reading(sensor, told.sensors[sensor.name]))),
       fact('Power and throttling', power(told.throttling)),
@@ -64,15 +64,15 @@ export function machineBody(node) {
   ];
 }
 
-const CAUSES = { __proto__: null, 'not-mounted': 'nothing is mounted there', ENOENT: 'does not exist', EACCES: 'the agent may not read it', EIO: 'input/output error' };
+const CAUSES = { __proto__: null, 'not-mounted': 'nothing is mounted there', ENOENT: 'does not exist', EACCES: 'permission denied', EIO: 'input/output error' };
 
 function missing({ cause, since_s: since }) {
   return cause === 'hangs' ? `has not answered for ${duration(since ?? 0)}` : CAUSES[cause] ?? `cannot be read: ${cause}`;
 }
 
 function power(flags) {
-  if (!flags) return 'not known: nothing on this machine reports it';
-  const names = [['undervoltage', 'too little voltage'], ['throttled', 'throttled'], ['frequency_capped', 'frequency capped'], ['soft_temp_limit', 'soft temperature limit']];
+  if (!flags) return 'unknown: this machine does not report it';
+  const names = [['undervoltage', 'undervoltage'], ['throttled', 'throttled'], ['frequency_capped', 'frequency capped'], ['soft_temp_limit', 'soft temperature limit']];
   const now = names.filter(([flag]) => flags[flag]).map(([, words]) => words);
   const before = names.filter(([flag]) => flags[`${flag}_since_boot`] && !flags[flag]).map(([, words]) => words);
   const unknown = [flags.voltage_known === false && 'voltage', flags.heat_known === false && 'throttling'].filter(Boolean);
@@ -88,7 +88,7 @@ const REFLEXES = {
 };
 
 export function agentBody(node, agent) {
-  if (!agent) return [none('Asking the controller…')];
+  if (!agent) return [none('Loading…')];
   if (!agent.version && !agent.paths.length) return [none('The agent has not reported its settings yet.')];
   const { steering } = agent;
   return [
@@ -100,7 +100,7 @@ export function agentBody(node, agent) {
     h('h3', {}, 'Assignments'),
     steering ? assignments(node, steering) : none('The agent has not reported its assignments yet.'),
     h('h3', {}, 'Paths, primary first'),
-    h('ol.list', {}, agent.paths.map((path) => h('li', { 'data-key': path.name }, h('span.grow', {}, h('strong', {}, path.name), path.metered ? ' metered' : ''), h('span.muted', {}, `a probe each ${duration(path.idle_interval_s)} where traffic is`)))),
+    h('ol.list', {}, agent.paths.map((path) => h('li', { 'data-key': path.name }, h('span.grow', {}, h('strong', {}, path.name), path.metered ? ' metered' : ''), h('span.muted', {}, `probed every ${duration(path.idle_interval_s)} while in use`)))),
     h('h3', {}, plural(agent.peers.length, 'peer')),
     agent.peers.length
       ? h('ul.list', {}, agent.peers.map((peer) => h('li', { 'data-key': peer.name }, h('span', {}, h('strong', {}, peer.name), ` ${peer.addresses.join(', ')} by ${peer.paths.join(', ')}`, peer.prefixes.length ? `; with it ${peer.prefixes.join(', ')}` : ''))))
@@ -113,15 +113,15 @@ function assignments(node, { state, reason }) {
   const words = `${sentence(state)}: epoch ${node.epoch}, generation ${node.generation}`;
   return h('ul.list', {}, [
     h('li', {}, icon(severity, severity, 14), h('span', {}, reason ? `${words}: ${closed(reason)}` : `${words}.`)),
-    node.drift.length ? node.drift.map((line) => h('li', {}, icon('warning', 'warning', 14), h('span', {}, `Drift: ${closed(line)}`))) : h('li', {}, icon('ok', 'ok', 14), h('span', {}, 'No drift: its routes and rules are as they should be.')),
+    node.drift.length ? node.drift.map((line) => h('li', {}, icon('warning', 'warning', 14), h('span', {}, `Drift: ${closed(line)}`))) : h('li', {}, icon('ok', 'ok', 14), h('span', {}, 'No drift: routes and rules match the desired state.')),
   ]);
 }
 
 export function servicesBody(node) {
   const services = node.report?.services ?? [];
-  if (!services.length) return [none('No service is checked here. [[checks]] in the agent’s configuration names those that must answer after a move.')];
+  if (!services.length) return [none('No service checks. Add [[checks]] to the agent’s configuration for services that must answer after a move.')];
   return [
-    h('ul.list', {}, services.map((one) => h('li', { 'data-key': `${one.name} ${one.peer ?? ''}` }, icon(one.ok ? 'ok' : 'down', one.ok ? 'ok' : 'critical', 14), h('span.grow', {}, h('strong', {}, one.name), one.peer ? ` at ${one.peer}` : '', one.ok ? '' : `: ${closed(one.reason || 'no answer')}`), h('span.muted', {}, one.ok ? duration(one.latency_s) : '')))),
+    h('ul.list', {}, services.map((one) => h('li', { 'data-key': `${one.name} ${one.peer ?? ''}` }, icon(one.ok ? 'ok' : 'down', one.ok ? 'ok' : 'warning', 14), h('span.grow', {}, h('strong', {}, one.name), one.peer ? ` at ${one.peer}` : '', one.ok ? '' : `: ${closed(one.reason || 'no answer')}`), h('span.muted', {}, one.ok ? duration(one.latency_s) : '')))),
   ];
 }
 
@@ -132,8 +132,8 @@ export function overlayBody(fleet, node) {
 
 function etcdBody(fleet, node, etcd) {
   if (!etcd) return [none('The agent reports no etcd member.')];
-  if (etcd.absence === 'unasked') return [h('p.note.unknown', {}, icon('unknown', 'unknown', 16), h('span', {}, closed(`State of its member unknown: ${etcd.reason}`)))];
-  if (!etcd.answering) return [h('p.note.critical', {}, icon('critical', 'critical', 16), h('span', {}, closed(`Its member does not answer${etcd.reason ? `: ${etcd.reason}` : ''}`)))];
+  if (etcd.absence === 'unasked') return [h('p.note.unknown', {}, icon('unknown', 'unknown', 16), h('span', {}, closed(`Member state unknown: ${etcd.reason}`)))];
+  if (!etcd.answering) return [h('p.note.critical', {}, icon('critical', 'critical', 16), h('span', {}, closed(`The etcd member does not answer${etcd.reason ? `: ${etcd.reason}` : ''}`)))];
   const learner = etcd.learner ? 'learner' : 'voter';
   const leads = fleet.quorum.leader === node.name;
   return [
@@ -146,7 +146,7 @@ function etcdBody(fleet, node, etcd) {
       fact('Term', number(etcd.term)),
       fact('Linearizable read', etcd.read_s == null ? `failed${etcd.read_error ? `: ${etcd.read_error}` : ''}` : duration(etcd.read_s)),
       fact('Database', bytes(etcd.db_bytes)),
-      fact('Behind the log by', etcd.raft_index != null && etcd.applied_index != null ? plural(etcd.raft_index - etcd.applied_index, 'entry', 'entries') : ABSENT),
+      fact('Apply lag', etcd.raft_index != null && etcd.applied_index != null ? plural(etcd.raft_index - etcd.applied_index, 'entry', 'entries') : ABSENT),
       fact('Asked', since(etcd.age_s ?? 0, node.heard, 'ago')),
       fact('Alarms', etcd.alarms?.length ? h('span.text-critical', {}, etcd.alarms.join(', ')) : 'none'),
     ),

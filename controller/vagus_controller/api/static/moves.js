@@ -3,6 +3,7 @@
 import * as api from './api.js';
 import { ask } from './dialog.js';
 import { h, icon } from './dom.js';
+import { isGone } from './faults.js';
 import { closed, sentence } from './format.js';
 import { blocker, dark, home, pairUrl } from './pairs.js';
 import { covering } from './pauses.js';
@@ -29,13 +30,13 @@ export function blockedList(fleet) {
   const held = [...fleet.pauses, ...(fleet.windows ?? [])];
   const paused = (pair) => pair.nodes.some((name) => covering(held, named(fleet.nodes, name) ?? { name }).length > 0);
   const waits = ({ status }) => status === 'recommended' || status === 'waiting';
-  const blocked = fleet.pairs.filter((pair) => waits(pair) && (dark(pair) || !paused(pair))).sort((a, b) => dark(b) - dark(a));
-  if (!blocked.length) return null;
-  const left = blocked.length - MOST_BLOCKED;
+  const blocked = fleet.pairs.filter((pair) => waits(pair) && (dark(pair) || !paused(pair)) && !pair.nodes.some((name) => isGone(named(fleet.nodes, name)))).sort((a, b) => dark(b) - dark(a));
+  // Many share a cause, which the headline has; the Failover page lists them.
+  if (!blocked.length || blocked.length > MOST_BLOCKED) return null;
   return h(
     'ul.pauses',
     { 'data-key': 'blocked' },
-    blocked.slice(0, MOST_BLOCKED).map((pair) => {
+    blocked.map((pair) => {
       const severity = dark(pair) ? 'critical' : 'warning';
       return h(
         'li',
@@ -45,7 +46,6 @@ export function blockedList(fleet) {
         h('div.actions', { 'data-command': true }, moveButtons(pair)),
       );
     }),
-    left > 0 && h('li', { 'data-key': 'more' }, h('a', { href: '/failover' }, `${left} more`)),
   );
 }
 
@@ -72,7 +72,7 @@ export function askDrill(name) {
   ask({
     title: `Drill ${pair.nodes.join(' ↔ ')}`,
     consequence: [
-      'Traffic of this pair goes out to its standby for about 5 s, is watched by both ends, and comes back. The gap that it sees is measured.',
+      'This pair moves to its standby for about 5 s and back. Both ends verify the path and measure any gap in traffic.',
       'The drill stops at the first problem, with traffic back on its primary path. It starts only in a healthy fleet.',
     ],
     reason: true,

@@ -1,19 +1,20 @@
 // One node: who it is, how it is and what to do, its figures over time, its links, and what its agent is set to do.
 
 import { learn, removeButton } from './addnode.js';
-import { advice } from './advice.js';
 import { agentBody, machineBody, overlayBody, servicesBody } from './machine.js';
 import { since } from './ages.js';
 import * as api from './api.js';
 import { h, icon, replaceChildren } from './dom.js';
-import { closed, duration, known, plural, rank, text, worst } from './format.js';
+import { covers, nodeMark } from './faults.js';
+import { closed, duration, known, plural, text, worst } from './format.js';
+import { link } from './headline.js';
 import { timeline } from './history.js';
 import { incidentList } from './incidentlines.js';
-import { nodeMood, notes } from './nodes.js';
+import { notes } from './nodes.js';
 import { NodeCharts } from './nodecharts.js';
 import { linksBody } from './nodelinks.js';
 import { OverTime, beside, ofNode } from './overtime.js';
-import { dark, dead, moved } from './pairs.js';
+import { dark, moved, needsAttention } from './pairs.js';
 import { covering, heldList, onPauseClick, pauseButton } from './pauses.js';
 import { MOODS, page, subject } from './shell.js';
 import { drawSoon, listen, named, store } from './store.js';
@@ -100,22 +101,23 @@ function say(id, words) {
 // --- how it is -----------------------------------------------------------------------------------------------------------
 
 function standing(fleet, node, pairs) {
-  const severity = worst([nodeMood(node), ...notes(node).map(([one]) => one), linksMood(pairs)]);
-  const todo = advice({ ...fleet, nodes: [node], pairs, pauses: covering(fleet.pauses, node) }).sort((a, b) => rank(b.severity) - rank(a.severity));
-  const said = todo.slice(0, 3);
+  const sites = (pair) => pair.nodes.map((end) => named(fleet.nodes, end)?.site).sort().join('--');
+  const own = fleet.faults.filter(({ nodes }) => nodes.includes(name));
+  const member = fleet.quorum.members.some((one) => one.node === name);
+  const related = fleet.faults.filter(
+    (fault) => !own.includes(fault) && (fault.kind === 'controller' || (member && fault.kind === 'quorum') || pairs.some((pair) => needsAttention(pair) && covers(fault, pair, sites(pair)))),
+  );
+  // A fault that is blamed on another node is that node's mark, not this one's.
+  const severity = worst([nodeMark(fleet, node).severity, ...related.filter((fault) => fault.kind === 'link' && !fault.nodes.length).map((fault) => known(fault.severity))]);
+  const advised = [...own, ...related].filter(({ advice }) => advice).slice(0, 3);
+  // Advice quotes the verdict of a fault's first node.
+  const quoted = advised.filter(({ nodes, kind }) => nodes[0] === name && kind !== 'liveness').map(({ kind }) => kind);
+  const todo = (fault) => h('span', {}, own.includes(fault) ? '' : `${closed(fault.title)} `, fault.advice, link(fault), ' ');
   return [
     h('p.state-line', {}, icon(severity, severity, 24), h('span', {}, `${MOODS[severity]}: ${inWords(node, pairs)}`)),
-    h('p', {}, h('strong', {}, 'What to do: '), said.length ? said.map(({ words, href }) => h('span', {}, href ? h('a', { href }, words) : words, ' ')) : 'nothing.'),
-    // What to do has the worst of them already.
-    h('ul.troubles', {}, notes(node).filter(([, words]) => !said.some((one) => one.words.endsWith(words.slice(1)))).map(([one, words]) => h('li', {}, icon(one, one, 14), h('span', {}, words)))),
+    h('p', {}, h('strong', {}, 'What to do: '), advised.length ? advised.map(todo) : 'nothing.'),
+    h('ul.troubles', {}, notes(node, quoted).map(([one, words]) => h('li', {}, icon(one, one, 14), h('span', {}, words)))),
   ];
-}
-
-// Of its links together: traffic on a dead path, a dead path without traffic, traffic on backup.
-function linksMood(pairs) {
-  if (pairs.some(dark)) return 'critical';
-  if (pairs.some((pair) => pair.paths.some(dead))) return 'warning';
-  return pairs.some(moved) ? 'info' : 'ok';
 }
 
 function inWords(node, pairs) {
@@ -123,8 +125,10 @@ function inWords(node, pairs) {
   const parts = node.liveness.state === 'fresh' ? [] : [node.liveness.state.replaceAll('-', ' ')];
   if (known(node.load.severity) !== 'ok' && node.report) parts.push(`load ${node.load.state}`);
   if (node.machine) parts.push(node.machine.state.replaceAll('-', ' '));
-  if (!parts.length && !away) parts.push('its agent reports');
-  if (pairs.length) parts.push(away ? `traffic to ${away} of ${plural(pairs.length, 'peer')} is on backup` : `traffic to ${pairs.length === 1 ? 'its peer' : `all ${pairs.length} peers`} is on primary`);
+  if (!parts.length && !away) parts.push('the agent is reporting');
+  const lost = pairs.filter(dark).length;
+  if (lost) parts.push(`traffic to ${lost} of ${plural(pairs.length, 'peer')} is down`);
+  else if (pairs.length) parts.push(away ? `traffic to ${away} of ${plural(pairs.length, 'peer')} is on backup` : `traffic to ${pairs.length === 1 ? 'its peer' : `all ${pairs.length} peers`} is on primary`);
   else parts.push('it has no peers');
   return closed(parts.join(', '));
 }
@@ -136,27 +140,27 @@ function who(node) {
     fact('Site', text(node.site)),
     fact('Service addresses', node.addresses.length ? node.addresses.join(', ') : 'not reported yet'),
     fact('Agent', text(node.version)),
-    fact('Machine up for', since(report?.system?.uptime_s, node.heard)),
+    fact('Uptime', since(report?.system?.uptime_s, node.heard)),
     fact('Boot', h('code', { title: agent?.boot_id || null }, agent?.boot_id ? agent.boot_id.slice(0, 8) : '—')),
     fact('Last report', node.report_age_s === null ? 'none yet' : since(node.report_age_s, node.heard, 'ago')),
     fact('Broker', text(node.broker)),
     fact('Reports lost', node.reports_lost ? `${node.reports_lost} in this session` : 'none in this session'),
-    fact('Agent’s own delay', duration(report ? (report.lag_s ?? 0) : null)),
+    fact('Agent lag', duration(report ? (report.lag_s ?? 0) : null)),
   ];
 }
 
 // --- over time -----------------------------------------------------------------------------------------------------------
 
 function drawTime(node) {
-  say('charts-trouble', time.trouble && `${closed(time.trouble)} Asked again in 15 s.`);
+  say('charts-trouble', time.trouble && `${closed(time.trouble)} Retrying in 15 s.`);
   const empty = time.data && !time.data.at.length;
-  place('charts-words').textContent = time.loading ? 'Loading…' : empty ? 'Nothing was recorded in this time: the controller was off, or did not know this node yet.' : '';
+  place('charts-words').textContent = time.loading ? 'Loading…' : empty ? 'No data for this period: the controller was off, or the node had not joined yet.' : '';
   place('charts').classList.toggle('loading', time.loading);
   charts.drawCompared(store.fleet.nodes);
   charts.draw(node);
   const { ledger, events, incidents } = time.past;
-  replaceChildren(place('incidents'), incidentList(incidents, 'No incident was about this node in the time shown.', time.pastHeard));
-  replaceChildren(place('past'), ledger.length || events.length ? timeline(events, ledger) : h('p.empty', {}, 'Nothing happened here in the time shown, and nothing was decided.'));
+  replaceChildren(place('incidents'), incidentList(incidents, 'No incidents on this node in this period.', time.pastHeard));
+  replaceChildren(place('past'), ledger.length || events.length ? timeline(events, ledger) : h('p.empty', {}, 'No events or decisions in this period.'));
   place('all').href = `/events?${new URLSearchParams({ subject: name })}`;
 }
 

@@ -14,8 +14,8 @@ const SHARE = { unit: 'share', format: share };
 // [title, how, [[column, name]…], words where the machine has none]. A column "disk_used" means each of its kind.
 const MACHINE = [
   ['Load per core', { format: (value) => number(value, 2) }, [['load', 'load, 1 min']], 'The agent reports no load.'],
-  ['Pressure (PSI)', { ...SHARE }, [['psi_cpu', 'waits for a core'], ['psi_io', 'waits for a disk'], ['psi_memory', 'waits for memory']], 'This kernel measures no pressure. On a Raspberry Pi, psi=1 on the kernel’s command line turns it on.'],
-  ['CPU by state', { ...SHARE, stack: true }, [['cpu', 'programs and kernel'], ['iowait', 'idle, a disk awaited'], ['steal', 'stolen by the hypervisor']], 'The agent reports no CPU states.'],
+  ['Pressure (PSI)', { ...SHARE }, [['psi_cpu', 'CPU'], ['psi_io', 'I/O'], ['psi_memory', 'memory']], 'This kernel measures no pressure. On a Raspberry Pi, psi=1 on the kernel’s command line turns it on.'],
+  ['CPU by state', { ...SHARE, stack: true }, [['cpu', 'user and system'], ['iowait', 'I/O wait'], ['steal', 'steal']], 'The agent reports no CPU states.'],
   ['Memory', { ...SHARE, top: 1 }, [['memory_used', 'memory in use'], ['swap_used', 'swap in use']], 'The agent reports no memory.'],
   ['Disks', { ...SHARE, top: 1 }, [['disk_used', 'full'], ['disk_busy', 'busy']], 'The agent reports no disk.'],
   ['Network traffic per second', { unit: 'B/s', format: bytes }, [['net_received', 'received'], ['net_sent', 'sent']], 'The agent reports no network traffic.'],
@@ -57,8 +57,8 @@ export class NodeCharts {
     root.append(this.compared);
     for (const [title, how, , absent] of MACHINE) this.#add(title, { ...how, absent });
     root.append(this.choice);
-    this.#add('Round trip, by link', { unit: 's', format: duration, absent: 'No link was measured in this time.' });
-    this.#add('Loss, by link', { ...SHARE, absent: 'No link was measured in this time.' });
+    this.#add('Round trip, by link', { unit: 's', format: duration, absent: 'No link was measured in this period.' });
+    this.#add('Loss, by link', { ...SHARE, absent: 'No link was measured in this period.' });
   }
 
   // Whose links to ask for; null: everybody's. Of many, the worst ones now, or the one that is chosen, as long as what is
@@ -85,7 +85,7 @@ export class NodeCharts {
       this.compared,
       h('label', { for: 'compare' }, 'Compare with'),
       h('select', { id: 'compare', disabled: full }, [['', 'another node'], ...left.map((name) => [name, name])].map(([value, words]) => h('option', { value, 'data-key': value }, words))),
-      this.others.map((other) => h('button', { type: 'button', 'data-other': other, 'data-key': other, 'aria-label': `Compare no longer with ${other}` }, `${other} ×`)),
+      this.others.map((other) => h('button', { type: 'button', 'data-other': other, 'data-key': other, 'aria-label': `Stop comparing with ${other}` }, `${other} ×`)),
     );
   }
 
@@ -181,5 +181,5 @@ function worstOf(links, peers) {
 function throttling(data, known) {
   if (!known) return [];
   const strip = (metric, name) => ({ name, severity: 'warning', mean: data.columns.get(`${metric} `)?.mean ?? null });
-  return [strip('throttled', 'throttled'), strip('undervoltage', 'too little voltage')].filter((one) => one.mean);
+  return [strip('throttled', 'throttled'), strip('undervoltage', 'undervoltage')].filter((one) => one.mean);
 }

@@ -3,7 +3,7 @@
 import { h, icon } from './dom.js';
 import { ABSENT, closed, duration, rank, sentence, share, text } from './format.js';
 import { nodeUrl } from './nodes.js';
-import { home, mood, pairUrl, standing } from './pairs.js';
+import { endSeverity, home, mood, pairUrl, roundTrip, standing } from './pairs.js';
 import { transport } from './transports.js';
 
 const MOST_ROWS = 20;
@@ -11,7 +11,7 @@ const COLUMNS = ['Peer', 'Actual path', 'Assigned path', 'Paths, as this node se
 
 // Of many, those that need attention first, and the rest folded.
 export function linksBody(node, pairs, agent) {
-  if (!pairs.length) return [h('p.empty', {}, 'This node has no peers: neither its agent names one, nor does another name it.')];
+  if (!pairs.length) return [h('p.empty', {}, 'This node has no peers.')];
   if (pairs.length <= MOST_ROWS) return [table(node, pairs, agent)];
   const sorted = [...pairs].sort((a, b) => rank(mood(b)) - rank(mood(a)));
   const rest = sorted.slice(MOST_ROWS);
@@ -41,15 +41,15 @@ function row(node, pair, agent) {
     h('th', { scope: 'row', role: 'rowheader' }, h('a', { href: nodeUrl(peer) }, peer)),
     cell(1, observed ? observed : h('span.warn-text', {}, 'no vagus route'), observed && observed !== pair.assigned && h('span.warn-text.below', {}, 'not the assigned path'), reflex && h('span.muted.below', {}, `moved by the agent itself: ${reflex}`)),
     cell(2, h('span.status-line', {}, icon(shape, severity, 14), pair.assigned), h('span.muted.below', {}, pair.assigned === home(pair) && pair.status === 'settled' ? 'on primary' : words)),
-    cell(3, h('ul.list', {}, pair.paths.map((path) => pathLine(path, end)))),
-    cell(4, trial ? trialWords(trial) : ABSENT, h('a.below', { href: pairUrl(pair) }, 'The pair')),
+    cell(3, h('ul.list', {}, pair.paths.map((path) => pathLine(pair, path, end)))),
+    cell(4, trial ? trialWords(trial) : ABSENT, h('a.below', { href: pairUrl(pair) }, 'Details')),
   );
 }
 
-function pathLine(path, end) {
+function pathLine(pair, path, end) {
   const { link } = path.ends[end];
-  const severity = { up: 'ok', degraded: 'warning', suspect: 'warning', down: 'critical' }[link?.state] ?? 'unknown';
-  const facts = link ? [duration(link.rtt_s), `loss ${share(link.loss_10s)}`, (link.transport || link.relay) && transport(link)].filter(Boolean).join(', ') : 'no report';
+  const severity = endSeverity(pair, link);
+  const facts = link ? [roundTrip(link) != null && duration(link.rtt_s), `loss ${share(link.loss_10s)}`, (link.transport || link.relay) && transport(link)].filter(Boolean).join(', ') : 'no report';
   return h(
     'li',
     { 'data-key': path.path },

@@ -1,50 +1,39 @@
-// The table of nodes: what each machine says of itself, and what is wrong with it in words below its row.
+// The table of nodes: state, load, memory, disk and temperature; on request, all that a machine reports.
 
 import { since } from './ages.js';
 import { h, icon } from './dom.js';
-import { ABSENT, bytes, celsius, closed, known, number, rank, sentence, share, text, worst } from './format.js';
+import { isGone, nodeMark } from './faults.js';
+import { ABSENT, bytes, celsius, closed, known, number, rank, sentence, share, text } from './format.js';
 import { matches } from './pairs.js';
+import { store } from './store.js';
 import { Table } from './table.js';
 
-// Up to so many nodes, each keeps its place; of more, the troubled come first.
-const FEW_NODES = 12;
-
-const moods = new WeakMap();
-
-export function nodeMood(node) {
-  let found = moods.get(node);
-  if (found === undefined) {
-    found = worst([known(node.liveness.severity), known(node.load.severity), known(node.machine?.severity ?? 'ok'), node.drift.length ? 'warning' : 'ok']);
-    moods.set(node, found);
-  }
-  return found;
-}
+// So many nodes fit on a screen, and each keeps its place; of more, the troubled come first.
+const FEW_NODES = 20;
 
 export const nodeUrl = (name) => `/nodes/${encodeURIComponent(name)}`;
 
-const system = (node) => node.report?.system ?? null;
+// The figures of a node that is gone are old.
+const system = (node) => (isGone(node) ? null : node.report?.system ?? null);
 const perCore = (node) => (system(node) ? system(node).load1 / system(node).cores : null);
+const mark = (node) => nodeMark(store.fleet, node);
 
 const COLUMNS = [
-  {
-    title: 'Node',
-    value: (node) => node.name,
-    cell: (node) => [h('a.node-name', { href: nodeUrl(node.name), title: node.addresses.join(', ') }, node.name), node.site && h('span.muted.below', {}, node.site)],
-  },
-  { title: 'State', value: (node) => -rank(nodeMood(node)), cell: alive },
+  { title: 'Node', value: (node) => node.name, cell: named },
+  { title: 'Site', value: (node) => node.site || null, cell: (node) => h('span.muted', {}, text(node.site)) },
+  { title: 'State', value: (node) => -rank(mark(node).severity), cell: state },
   { title: 'Load per core', value: perCore, first: 'desc', cell: load },
-  { title: 'Pressure', value: (node) => greatestPressure(system(node)), first: 'desc', cell: (node) => pressure(system(node)) },
-  {
-    title: 'Temperature',
-    value: (node) => system(node)?.temperature_c ?? null,
-    first: 'desc',
-    cell: (node) => h('span', { class: hot(system(node)?.temperature_c) }, celsius(system(node)?.temperature_c)),
-  },
-  { title: 'Power', value: (node) => throttled(system(node)?.throttling), first: 'desc', cell: (node) => power(system(node)?.throttling) },
   { title: 'Memory', value: (node) => memoryUsed(system(node)), first: 'desc', cell: (node) => memory(system(node)) },
-  { title: 'Disk', value: (node) => fullest(system(node))?.used ?? null, first: 'desc', cell: (node) => disk(system(node)) },
+  { title: 'Disk', value: (node) => fullest(system(node))?.used ?? null, first: 'desc', cell: disk },
+  { title: 'Temperature', value: (node) => system(node)?.temperature_c ?? null, first: 'desc', cell: temperature },
+];
+
+const MORE_COLUMNS = [
+  { title: 'Load, last hour', cell: (node) => (sparks[node.name]?.filter((value) => value !== null).length >= LEAST_SPARK ? spark(sparks[node.name], known(node.load.severity)) : ABSENT) },
+  { title: 'Pressure', value: (node) => greatestPressure(system(node)), first: 'desc', cell: (node) => pressure(system(node)) },
+  { title: 'Power', value: (node) => throttled(system(node)?.throttling), first: 'desc', cell: (node) => power(system(node)?.throttling) },
   {
-    title: 'Up',
+    title: 'Uptime',
     value: (node) => system(node)?.uptime_s ?? null,
     cell: (node) => since(system(node)?.uptime_s, node.heard),
   },
@@ -56,7 +45,20 @@ const COLUMNS = [
 let sparks = {};
 
 export class Nodes {
+  #root;
   #table;
+  // What rows show besides their nodes.
+  #marks = '';
+
+  constructor(root) {
+    this.#root = root;
+    this.showAll(false);
+  }
+
+  showAll(all) {
+    const columns = all ? [...COLUMNS, ...MORE_COLUMNS] : COLUMNS;
+    this.#table = new Table(this.#root, { label: 'Nodes', className: 'nodes', columns, key: (node) => node.name, below: all ? below : null });
+  }
 
   // `nodes` of /sparklines.
   lines(nodes) {
@@ -64,16 +66,38 @@ export class Nodes {
     this.#table.again();
   }
 
-  constructor(root) {
-    this.#table = new Table(root, { label: 'Nodes', className: 'nodes', columns: COLUMNS, key: (node) => node.name, below });
-  }
-
   draw(fleet, filter) {
-    const found = filter ? fleet.nodes.filter((node) => matches(filter, node.name, node.site)) : [...fleet.nodes];
-    if (fleet.nodes.length > FEW_NODES) found.sort((a, b) => rank(nodeMood(b)) - rank(nodeMood(a)));
+    const found = fleet.nodes.filter((node) => matches(filter, node.name, node.site));
+    const places = placesOf(fleet.nodes);
+    const ranks = new Map(found.map((node) => [node, fleet.nodes.length > FEW_NODES ? rank(mark(node).severity) : 0]));
+    found.sort((a, b) => ranks.get(b) - ranks.get(a) || places.get(a.name) - places.get(b.name));
     this.#table.none = filter && fleet.nodes.length ? 'No node or site matches the filter.' : 'No node has reported yet.';
     this.#table.show(found);
+    const marks = JSON.stringify([fleet.observer.state, fleet.quorum.leader, fleet.quorum.members.map(({ node }) => node), fleet.faults.map(({ severity, label, nodes }) => [severity, label, nodes])]);
+    if (marks !== this.#marks) this.#table.again();
+    this.#marks = marks;
   }
+}
+
+const ORDER = new Intl.Collator('en', { numeric: true });
+let order = { of: '', places: null };
+
+// Each node's place by site and name. Collating is slow, so it is done only when these change.
+function placesOf(nodes) {
+  const of = nodes.map(({ site, name }) => `${site}\n${name}`).join('\n');
+  if (of !== order.of || !order.places) {
+    const sorted = [...nodes].sort((a, b) => ORDER.compare(a.site, b.site) || ORDER.compare(a.name, b.name));
+    order = { of, places: new Map(sorted.map(({ name }, index) => [name, index])) };
+  }
+  return order.places;
+}
+
+function named(node) {
+  const { leader, members } = store.fleet.quorum;
+  return [
+    h('a.node-name', { href: nodeUrl(node.name), title: [node.name, ...node.addresses].join(', ') }, node.name),
+    members.some((member) => member.node === node.name) && (node.name === leader ? h('span.tag', { title: 'etcd leader' }, '★ etcd') : h('span.chip', { title: 'etcd member' }, 'etcd')),
+  ];
 }
 
 function below(node) {
@@ -81,25 +105,27 @@ function below(node) {
   return troubles.length ? h('ul.troubles', {}, troubles.map(([severity, line]) => note(severity, line))) : null;
 }
 
-function alive(node) {
-  const severity = known(node.liveness.severity);
-  const late = node.liveness.state !== 'fresh' && node.report_age_s !== null;
-  return [
-    h('span.status-line', {}, icon(severity === 'ok' ? 'up' : severity, severity, 14), sentence(node.liveness.state.replaceAll('-', ' '))),
-    late && h('span.muted.below', {}, since(node.report_age_s, node.heard, 'ago')),
-  ];
+function state(node) {
+  const { severity, label } = mark(node);
+  const remarks = notes(node).map(([, words]) => words).join(' ');
+  return h(
+    'span.status-line',
+    { title: remarks || null },
+    icon(severity === 'ok' ? 'up' : severity, severity, 14),
+    h(severity === 'ok' ? 'span.muted' : `strong.text-${severity}`, {}, label, severity === 'ok' && remarks && ', see notes'),
+  );
 }
 
 const note = (severity, line) => h('li', {}, icon(severity, severity, 14), h('span', {}, line));
 
-// [severity, sentence] per thing that is wrong with the node.
-export function notes(node) {
+// [severity, sentence] per thing that is wrong with the node, except what faults of these `kinds` say already.
+export function notes(node, kinds = []) {
   const found = [];
   for (const verdict of [node.liveness, node.load, node.machine].filter(Boolean)) {
     const severity = known(verdict.severity);
-    if (severity !== 'ok') found.push([severity, closed(sentence(verdict.reason))]);
+    if (severity !== 'ok' && !kinds.includes(verdict.kind)) found.push([severity, closed(sentence(verdict.reason))]);
   }
-  for (const drift of node.drift) found.push(['warning', `Routes differ from what is desired: ${closed(drift)}`]);
+  for (const drift of node.drift) found.push(['warning', `Route drift: ${closed(drift)}`]);
   const tailscale = node.report?.tailscale;
   if (tailscale?.error) found.push(['warning', `Tailscale: ${closed(tailscale.error)}`]);
   else if (tailscale && tailscale.backend_state !== 'Running') found.push(['warning', `Tailscale is ${tailscale.backend_state}.`]);
@@ -110,21 +136,32 @@ export function notes(node) {
   return found;
 }
 
-const FULL_BAR = 3;
+// A figure beside a bar. `filled`: 0 to 1.
+function meter(words, filled, severity, title) {
+  const width = `${(100 * Math.max(0.02, Math.min(1, filled))).toFixed(0)}%`;
+  return h(
+    `span.meter.is-${severity}`,
+    { title },
+    h('span', {}, words),
+    h(`svg.bar.${severity}`, { 'aria-hidden': 'true' }, h('rect', { class: 'track', width: '100%', height: '100%', rx: 3 }), h('rect', { class: 'level', width, height: '100%', rx: 3 })),
+  );
+}
 
+// The bar is full at one task per core.
 function load(node) {
-  const told = system(node);
-  if (!told) return [ABSENT];
-  const severity = known(node.load.severity);
-  return [
-    h(
-      'span.measure',
-      { title: `load ${number(told.load1, 2)} / ${number(told.load5, 2)} / ${number(told.load15, 2)} on ${told.cores} cores` },
-      number(perCore(node), 2),
-      sparks[node.name]?.filter((value) => value !== null).length >= LEAST_SPARK ? spark(sparks[node.name], severity) : bar(perCore(node) / FULL_BAR, severity),
-    ),
-    severity !== 'ok' && h(`span.below.text-${severity}`, {}, node.load.state),
-  ];
+  const figures = system(node);
+  if (!figures) return ABSENT;
+  const title = `Load average ${number(figures.load1, 2)} / ${number(figures.load5, 2)} / ${number(figures.load15, 2)} on ${figures.cores} cores`;
+  return meter(number(perCore(node), perCore(node) < 10 ? 2 : 1), perCore(node), known(node.load.severity), title);
+}
+
+// A figure has the colour of the controller's verdict on it.
+const judged = ({ machine }, ...states) => (states.includes(machine?.state) ? known(machine.severity) : 'ok');
+
+// The bar runs from room temperature to where a Raspberry Pi throttles hard.
+function temperature(node) {
+  const value = system(node)?.temperature_c;
+  return value == null ? ABSENT : meter(celsius(value), (value - 20) / 65, judged(node, 'thermal-throttling', 'high-temperature'), null);
 }
 
 // A new node's few minutes would be a dot at the edge.
@@ -152,16 +189,6 @@ function spark(values, severity) {
   );
 }
 
-function bar(value, severity) {
-  const width = Math.max(0, Math.min(1, value)) * 40;
-  return h(
-    `svg.bar.${severity}`,
-    { viewBox: '0 0 40 4', width: '2.5rem', height: '.25rem', 'aria-hidden': 'true' },
-    h('rect', { class: 'track', width: 40, height: 4, rx: 2 }),
-    h('rect', { class: 'level', width: width.toFixed(1), height: 4, rx: 2 }),
-  );
-}
-
 // Of cores, disks and memory the worst; null where nothing is measured.
 function greatestPressure(system) {
   const told = [system?.psi_cpu, system?.psi_io, system?.psi_memory].filter(Boolean);
@@ -179,10 +206,6 @@ function pressure(system) {
     ),
   ];
 }
-
-const HOT_C = 80; // where a Raspberry Pi 4 begins to slow itself down
-
-const hot = (value) => (value != null && value >= HOT_C ? 'text-warning' : null);
 
 // Slowed down now, earlier, or never; null where no firmware tells.
 function throttled(flags) {
@@ -218,14 +241,12 @@ function memoryUsed(system) {
 function memory(system) {
   const used = memoryUsed(system);
   if (used === null) return [ABSENT];
-  const total = bytes(system.memory_bytes);
-  return [h('span', { title: `${bytes(system.memory_available_bytes)} available of ${total}` }, share(used)), h('span.muted.below', {}, `of ${total}`)];
+  return meter(`${Math.round(100 * used)} %`, used, 'ok', `${bytes(system.memory_available_bytes)} available of ${bytes(system.memory_bytes)}`);
 }
 
 const fullest = (system) => (system?.disks ?? []).reduce((top, one) => (top && top.used >= one.used ? top : one), null);
 
-function disk(system) {
-  const found = fullest(system);
-  if (!found) return [ABSENT];
-  return [h('span', { title: `${bytes(found.free_bytes)} free`, class: found.used >= 0.9 ? 'text-warning' : null }, share(found.used)), h('span.muted.below', {}, found.mount)];
+function disk(node) {
+  const found = fullest(system(node));
+  return found ? meter(`${Math.round(100 * found.used)} %`, found.used, judged(node, 'full-disk'), `${found.mount}: ${bytes(found.free_bytes)} free`) : ABSENT;
 }

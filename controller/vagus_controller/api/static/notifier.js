@@ -23,7 +23,7 @@ box.closest('label').title = able ? '' : 'Browsers allow this only over https, o
 box.addEventListener('change', async () => {
   if (box.checked && (await Notification.requestPermission()) !== 'granted') {
     box.checked = false;
-    toast('This browser blocks notifications of this site. Its site settings allow them.', 'warning');
+    toast('This browser blocks notifications from this site. Allow them in its site settings.', 'warning');
   }
   localStorage.setItem(KEY, box.checked ? 'on' : 'off');
 });

@@ -1,39 +1,13 @@
-// The top of the fleet page, for three in the morning: how it is, whether it is us or the network, whether quorum is safe,
-// what vagus did, and what to do.
+// Below the fleet page's headline: controller, network, quorum and failover in a word each. And the open incidents.
 
-import { advice } from './advice.js';
 import { since } from './ages.js';
 import { h, icon, redraw } from './dom.js';
-import { closed, known, plural, rank, sentence, subjectWords } from './format.js';
+import { isGone } from './faults.js';
+import { closed, known, plural, rank, sentence } from './format.js';
 import { when } from './history.js';
 import { covered, dark, dead, mood, moved } from './pairs.js';
 import { margin } from './quorum.js';
-import { MOODS } from './shell.js';
-
-export function drawHeadline(target, fleet) {
-  const found = advice(fleet, document.body.dataset.joins === 'yes').sort((a, b) => rank(b.severity) - rank(a.severity));
-  const severity = known(fleet.severity);
-  const [lasts] = fleet.incidents;
-  // What is not well is never answered by "nothing".
-  if (!found.length && lasts && rank(severity) > rank('info')) found.push({ severity, words: `Look into incident ${lasts.id}: ${closed(lasts.title)}`, href: `/incidents/${lasts.id}` });
-  redraw(target, [severity, fleet.summary, JSON.stringify(found)], () => [
-    icon(severity, severity, 40),
-    h('div.headline-words', {}, h(`p.mood.${severity}`, {}, MOODS[severity]), h('h1', {}, closed(capital(fleet))), todo(found)),
-  ]);
-}
-
-// The summary as a heading: it may begin with a name, which stays as it is.
-const capital = ({ summary, nodes }) => (summary.startsWith('etcd') || nodes.some(({ name }) => summary.startsWith(name)) ? summary : sentence(summary));
-
-function todo([first, ...others]) {
-  return [
-    h('p.advice', {}, h('strong', {}, 'What to do: '), first ? linked(first) : 'nothing.'),
-    others.length > 0 &&
-      h('details.advice', { 'data-key': 'others' }, h('summary', {}, plural(others.length, 'more thing'), ' to do'), h('ul', {}, others.slice(0, 8).map((one) => h('li', {}, linked(one))))),
-  ];
-}
-
-const linked = ({ words, href }) => (href ? h('a', { href }, words) : words);
+import { named } from './store.js';
 
 const MOST_INCIDENTS = 5;
 
@@ -50,7 +24,7 @@ export function incidentsBody(fleet) {
 function incidentLine(one, fleet) {
   const severity = known(one.severity);
   const count = Math.max(one.troubles - one.causes, 0);
-  const consequences = count > 0 && `${plural(count, 'consequence')} inside.`;
+  const consequences = count > 0 && `${plural(count, 'related problem')}.`;
   return h(
     'li',
     { 'data-key': one.id },
@@ -68,46 +42,50 @@ function incidentLine(one, fleet) {
 export function drawVitals(target, fleet, ledger) {
   const answers = [observer(fleet), ...[network(fleet), quorum(fleet)].map((answer) => (fleet.observer.state === 'blind' ? remembered(answer) : answer))];
   const moving = fleet.pairs.filter((pair) => pair.status === 'moving').length;
-  const blocked = fleet.pairs.filter((pair) => pair.status === 'waiting' && dark(pair)).length;
-  redraw(target, [answers.join('\n'), moving, blocked, fleet.pauses.map(({ id }) => id), fleet.windows, ledger, fleet.leads, fleet.standing], () => [
+  const blocked = fleet.pairs.filter((pair) => pair.status === 'waiting' && dark(pair) && !pair.nodes.some((name) => isGone(named(fleet.nodes, name)))).length;
+  redraw(target, [answers.join('\n'), moving, blocked, fleet.pauses.map(({ id }) => id), fleet.windows, ledger, fleet.leads, fleet.standing, fleet.mode], () => [
     ...answers.map((answer) => vital(...answer)),
     vital(...deeds(fleet, ledger, moving, blocked)),
   ]);
 }
 
 // A controller that hears no node knows only what was.
-const remembered = ([key, title, , word]) => [key, title, 'unknown', 'Not known now', `Last known: ${word}.`];
+const remembered = ([key, title, , word]) => [key, title, 'unknown', 'Unknown', `Last known: ${word}.`];
 
 function vital(key, title, severity, strong, ...words) {
-  return h('li', { 'data-key': key }, icon(severity, severity, 20), h('div', {}, h('p.vital-title', {}, title), h('p.vital-word', {}, strong), h('p.muted', {}, words)));
+  return h('li', { 'data-key': key }, icon(severity, severity, 16), h('div', {}, h('p', {}, h('span.muted', {}, `${title} `), h('strong', {}, strong)), h('p.muted.vital-why', {}, words)));
 }
 
 function observer(fleet) {
   const { observer: seen } = fleet;
   const heard = fleet.nodes.filter((node) => node.liveness.state === 'fresh').length;
-  const word = seen.state === 'blind' ? (fleet.broker ? 'Hears too few nodes' : 'Lost its MQTT broker') : seen.state === 'settling' ? 'Just connected' : `Hears ${heard} of ${plural(fleet.nodes.length, 'node')}`;
-  return ['observer', 'This controller', known(seen.severity), word, closed(sentence(seen.reason))];
+  const word = seen.state === 'blind' ? (fleet.broker ? 'Too few nodes reporting' : 'Lost its MQTT broker') : seen.state === 'settling' ? 'Just connected' : `${heard} of ${plural(fleet.nodes.length, 'node')} reporting`;
+  return ['observer', 'Controller', known(seen.severity), word, seen.state === 'connected' ? 'Connected to its MQTT broker.' : closed(sentence(seen.reason))];
 }
 
-function network({ pairs }) {
+function network({ nodes, pairs: all }) {
+  // The pairs of a node that is gone say nothing about the network.
+  const gone = new Set(nodes.filter(isGone).map(({ name }) => name));
+  const pairs = gone.size ? all.filter((pair) => !pair.nodes.some((node) => gone.has(node))) : all;
+  if (all.length && !pairs.length) return ['network', 'Network', 'unknown', 'Unknown', 'No pair has two running agents.'];
   if (!pairs.length) return ['network', 'Network', 'unknown', 'No pair yet', 'A pair appears when two agents name each other.'];
   const [lost, cut, ill, away, bare, single] = [
     dark,
     (pair) => pair.paths.some(dead),
     (pair) => rank(mood(pair)) > rank('info') && !pair.paths.some(dead),
     moved,
-    (pair) => pair.paths.length > 1 && !dark(pair) && !covered(pair),
+    (pair) => pair.paths.length > 1 && !dark(pair) && !covered(pair) && !moved(pair),
     (pair) => pair.paths.length < 2,
   ].map((is) => pairs.filter(is).length);
   const parts = [];
-  if (lost) parts.push('traffic is on a dead path');
   if (away) parts.push(`${away} on backup`);
   if (ill) parts.push(`${ill} ${ill === 1 ? 'needs' : 'need'} attention`);
   if (bare) parts.push(`${bare} without a proven standby`);
   if (single) parts.push(`${single} without a backup path`);
-  const words = parts.length ? closed(sentence(parts.join(', '))) : 'All on primary, standbys proven.';
+  if (pairs.length < all.length) parts.push(`${all.length - pairs.length} more with a node down`);
+  const words = parts.length ? closed(sentence(parts.join(', '))) : lost ? 'Their traffic is on a dead path.' : 'All on primary, standbys proven.';
   if (lost) return ['network', 'Network', 'critical', `${plural(lost, 'pair')} cut off`, words];
-  if (cut) return ['network', 'Network', 'warning', `Dead path in ${cut} of ${plural(pairs.length, 'pair')}`, words];
+  if (cut) return ['network', 'Network', 'warning', `${plural(pairs.length, 'pair')} connected`, words];
   return ['network', 'Network', ill || bare ? 'warning' : away || single ? 'info' : 'ok', `${plural(pairs.length, 'pair')} connected`, words];
 }
 
@@ -116,7 +94,7 @@ function quorum({ quorum: view }) {
   return ['quorum', 'Quorum', known(view.verdict.severity), sentence(view.verdict.state.replaceAll('-', ' ')), margin(view)];
 }
 
-const DID = { __proto__: null, failover: 'Failed over', failback: 'Failed back', switchover: 'Switched over', hold: 'Left alone', recommend: 'Recommends', adopt: 'Took over', revert: 'Took back', refuse: 'Refused', plan: 'Plan', drill: 'Drill', pause: 'Paused', resume: 'Resumed' };
+const DID = { __proto__: null, failover: 'Last failover', adopt: 'Last failover', failback: 'Last failback', switchover: 'Last switchover', revert: 'Last rollback' };
 
 function deeds(fleet, ledger, moving, blocked) {
   const held = [...fleet.pauses, ...(fleet.windows ?? [])];
@@ -127,9 +105,9 @@ function deeds(fleet, ledger, moving, blocked) {
   if (moving) return ['deeds', 'Failover', 'info', `Moving ${plural(moving, 'pair')}`, h('a', { href: '/failover' }, 'Show progress'), '.', paused];
   if (!fleet.leads) return ['deeds', 'Failover', 'info', 'On standby', `${closed(sentence(fleet.standing))}${paused}`];
   if (off) return ['deeds', 'Failover', blocked ? 'critical' : severity, 'Paused', 'Traffic stays where it is, even on a dead path.'];
-  if (blocked) return ['deeds', 'Failover', 'critical', `${plural(blocked, 'pair')} cannot move`, `Traffic is on a dead path.${paused}`];
-  const [last] = ledger;
-  if (!last) return ['deeds', 'Failover', severity, 'No action yet', `No decision so far.${paused}`];
-  const word = `${DID[last.action] ?? sentence(last.action)}: ${subjectWords(last.subject)}`;
-  return ['deeds', 'Failover', severity, word, when(last.at), ` ${closed(sentence(last.outcome || last.reason))}${paused}`];
+  if (blocked) return ['deeds', 'Failover', 'critical', `${plural(blocked, 'pair')} cannot move`, h('a', { href: '/failover' }, 'Show them'), '.', paused];
+  const word = fleet.mode === 'auto' ? 'Automatic' : 'Needs approval';
+  const last = ledger.find(({ action }) => action in DID);
+  if (!last) return ['deeds', 'Failover', severity, word, `No recent move.${paused}`];
+  return ['deeds', 'Failover', severity, word, `${paused} ${DID[last.action]} `, when(last.at), '.'];
 }

@@ -3,12 +3,12 @@
 import { since } from './ages.js';
 import * as api from './api.js';
 import { h, icon, replaceChildren } from './dom.js';
-import { ABSENT, closed, duration, known, sentence, share, text } from './format.js';
+import { ABSENT, closed, duration, sentence, share, text } from './format.js';
 import { timeline } from './history.js';
 import { moveButtons, onMoveClick } from './moves.js';
 import { OverTime, ofPair } from './overtime.js';
 import { PairCharts } from './paircharts.js';
-import { dark, lastDrill, ORIGINS, pathShape, pathState, senders, standing } from './pairs.js';
+import { dark, endSeverity, lastDrill, ORIGINS, pathSeverity, pathShape, pathState, roundTrip, senders, standing } from './pairs.js';
 import { evidence } from './quorum.js';
 import { page, subject } from './shell.js';
 import { drawSoon, listen, named } from './store.js';
@@ -96,21 +96,19 @@ function standingBody(pair) {
 // --- paths -------------------------------------------------------------------------------------------------------------
 
 const FIGURES = [
-  ['State', (link) => h('span.status-line', {}, icon(link.state, STATE_SEVERITY[link.state] ?? 'unknown', 14), sentence(link.state))],
+  ['State', (link, pair) => h('span.status-line', {}, icon(link.state, endSeverity(pair, link), 14), sentence(link.state))],
   ['Transport', transport],
-  ['Round trip', (link) => duration(link.rtt_s)],
-  ['Jitter', (link) => duration(link.jitter_s)],
+  ['Round trip', (link) => duration(roundTrip(link))],
+  ['Jitter', (link) => duration(link.state === 'down' ? null : link.jitter_s)],
   ['Loss, 10 s', (link) => share(link.loss_10s)],
   ['Loss, 60 s', (link) => share(link.loss_60s)],
-  ['Last answer', (link, pair) => since(link.proven_s, pair.heard, 'ago')],
+  ['Last reply', (link, pair) => since(link.proven_s, pair.heard, 'ago')],
   ['Other end reports', (link) => text(link.peer_state)],
-  ['So since', (link, pair) => since(link.since_s ?? 0, pair.heard)],
+  ['In this state for', (link, pair) => since(link.since_s ?? 0, pair.heard)],
 ];
 
-const STATE_SEVERITY = { __proto__: null, up: 'ok', degraded: 'warning', suspect: 'warning', down: 'critical' };
-
 function pathCard(pair, path) {
-  const severity = known(path.verdict.severity);
+  const severity = pathSeverity(pair, path);
   const carriers = senders(pair, path.path);
   const proof = evidence(path.verdict);
   return h(
@@ -125,7 +123,7 @@ function pathCard(pair, path) {
     h('p.state-line', {}, icon(pathShape(path), severity, 20), h('span', {}, sentence(pathState(path))), h('span.muted.for', {}, 'for ', since(path.verdict.since_s, pair.heard))),
     h('p', {}, closed(sentence(path.verdict.reason))),
     h(`p.note.${path.proven ? 'ok' : 'warning'}`, {}, icon(path.proven ? 'ok' : 'warning', path.proven ? 'ok' : 'warning', 16), h('span', {}, path.proven ? 'Proven from both ends by real packets.' : `Not proven, because ${closed(path.unproven || 'no reason was given')}`)),
-    path.idle_interval_s > 1 && h('p.muted', {}, `${path.metered ? 'Metered: p' : 'P'}robed every ${duration(path.idle_interval_s)} while idle, so a cut is found up to that much later.`),
+    path.idle_interval_s > 1 && h('p.muted', {}, `${path.metered ? 'Metered: p' : 'P'}robed every ${duration(path.idle_interval_s)} while idle, so detecting a cut can take that much longer.`),
     h(
       'table.ends',
       { role: 'table', 'aria-label': `${pair.name} over ${path.path}, both ends` },
@@ -139,17 +137,17 @@ function pathCard(pair, path) {
 }
 
 function drawTime(pair) {
-  place('charts-trouble').textContent = time.trouble && `${closed(time.trouble)} Asked again in 15 s.`;
+  place('charts-trouble').textContent = time.trouble && `${closed(time.trouble)} Retrying in 15 s.`;
   place('charts-trouble').hidden = time.trouble === '';
   const empty = time.data && !time.data.at.length;
-  place('charts-words').textContent = time.loading ? 'Loading…' : empty ? 'Nothing was recorded in this time: the controller was off, or did not know this pair yet.' : '';
+  place('charts-words').textContent = time.loading ? 'Loading…' : empty ? 'No data for this period: the controller was off, or the pair did not exist yet.' : '';
   place('charts').classList.toggle('loading', time.loading);
   charts.draw(pair);
 }
 
 // --- why ---------------------------------------------------------------------------------------------------------------
 
-const CHECKS = { __proto__: null, pass: ['ok', 'ok', 'passes'], block: ['critical', 'critical', 'blocks'], info: ['info', 'info', ''] };
+const CHECKS = { __proto__: null, pass: ['ok', 'ok', 'passes'], block: ['warning', 'warning', 'blocks'], info: ['info', 'info', ''] };
 
 function drawWhy() {
   place('trouble').textContent = trouble;

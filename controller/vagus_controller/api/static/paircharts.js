@@ -4,7 +4,7 @@ import { Chart } from './chart.js';
 import { h, replaceChildren } from './dom.js';
 import { duration, share } from './format.js';
 
-const NONE = 'This pair was not measured in this time.';
+const NONE = 'This pair was not measured in this period.';
 const WAYS = [
   ['direct', 'on primary, directly'],
   ['relayed', 'on primary, through a relay'],
@@ -24,7 +24,7 @@ export class PairCharts {
     };
     this.rtt = add('Round trip, by path and end', { unit: 's', format: duration, absent: NONE });
     this.loss = add('Loss, by path and end', { unit: 'share', format: share, absent: NONE });
-    this.way = add('Path of traffic, share of time', { unit: 'share', format: share, top: 1, stack: true, absent: 'The path of traffic was not recorded in this time.' });
+    this.way = add('Active path, share of time', { unit: 'share', format: share, top: 1, stack: true, absent: 'The active path was not recorded in this period.' });
   }
 
   draw(pair) {
@@ -55,7 +55,7 @@ export class PairCharts {
       pair.nodes.map((node) => {
         const told = WAYS.map(([name, words]) => [mean(data.columns.get(`way ${node} ${name}`)?.mean), words]);
         const known = told.some(([value]) => value !== null);
-        return h('p', { 'data-key': node }, h('strong', {}, `${node} sent `), known ? told.filter(([value]) => value > 0).map(([value, words], at) => [at ? ', ' : '', h('strong', {}, share(value)), ` ${words}`]) : 'by an unknown path in this time', '.');
+        return h('p', { 'data-key': node }, h('strong', {}, `${node} sent `), known ? told.filter(([value]) => value > 0).map(([value, words], at) => [at ? ', ' : '', h('strong', {}, share(value)), ` ${words}`]) : 'by an unknown path in this period', '.');
       }),
     );
   }

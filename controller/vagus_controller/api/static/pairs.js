@@ -8,13 +8,25 @@ export const home = (pair) => pair.paths[0]?.path ?? '';
 
 export const moved = (pair) => pair.assigned !== home(pair) || pair.observed.some((path) => path !== home(pair));
 
+// Red means that traffic is lost. A dead path that carries none is a warning, here as in the headline.
+export const pathSeverity = (pair, path) => (dead(path) && !dark(pair) ? 'warning' : known(path.verdict.severity));
+
+// Of one end's view of a path.
+export function endSeverity(pair, link) {
+  if (link?.state === 'down') return dark(pair) ? 'critical' : 'warning';
+  return { up: 'ok', degraded: 'warning', suspect: 'warning' }[link?.state] ?? 'unknown';
+}
+
+// A dead link has no round trip, though its agent remembers the last one.
+export const roundTrip = (link) => (link.state === 'down' ? null : link.rtt_s);
+
 const moods = new WeakMap();
 
 // The worst severity of anything about the pair.
 export function mood(pair) {
   let found = moods.get(pair);
   if (found === undefined) {
-    const all = pair.paths.map((path) => known(path.verdict.severity));
+    const all = pair.paths.map((path) => pathSeverity(pair, path));
     if (pair.status === 'waiting' || pair.status === 'recommended') all.push('warning');
     if (moved(pair) || pair.status !== 'settled') all.push('info');
     if (dark(pair)) all.push('critical');
@@ -33,7 +45,7 @@ export const senders = (pair, path) => pair.nodes.filter((_, end) => pair.observ
 export function figures(path) {
   const links = path.ends.map((end) => end.link).filter(Boolean);
   const most = (key) => links.reduce((top, link) => (link[key] == null ? top : Math.max(top ?? 0, link[key])), null);
-  return { rtt: most('rtt_s'), loss: most('loss_10s') };
+  return { rtt: links.some(({ state }) => state === 'down') ? null : most('rtt_s'), loss: most('loss_10s') };
 }
 
 // A link that works through a relay looks the same on every network: up, with the relay's shape.
@@ -71,7 +83,8 @@ export const pairUrl = (pair) => `/pairs/${encodeURIComponent(pair.name)}`;
 // Shape, severity and words of how the pair stands.
 export function standing(pair) {
   if (dark(pair)) return ['down', 'critical', 'Cut off'];
-  if (pair.status === 'settled') return pair.assigned === home(pair) ? ['up', 'ok', 'On primary'] : ['relayed', 'info', `On ${pair.assigned}`];
+  const away = pair.paths.some(dead) ? 'warning' : 'info';
+  if (pair.status === 'settled') return pair.assigned === home(pair) ? ['up', 'ok', 'On primary'] : [away, away, `On ${pair.assigned}`];
   return STANDINGS[pair.status] ?? ['unknown', 'unknown', pair.status];
 }
 
@@ -80,15 +93,15 @@ const STANDINGS = {
   moving: ['info', 'info', 'Moving'],
   waiting: ['warning', 'warning', 'Waiting'],
   recommended: ['warning', 'warning', 'Needs approval'],
-  held: ['info', 'info', 'Held by hand'],
+  held: ['info', 'info', 'Moved by operator'],
 };
 
 export const ORIGINS = {
   __proto__: null,
   default: 'as configured',
   auto: 'moved automatically',
-  operator: 'moved by hand',
-  reflex: 'moved by the agents themselves',
+  operator: 'moved by an operator',
+  reflex: 'moved by the agents',
 };
 
 // "Last drill 3 d ago: ok, gap 40 ms."

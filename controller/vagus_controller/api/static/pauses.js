@@ -6,6 +6,7 @@ import { h, icon } from './dom.js';
 import { closed, duration, sentence } from './format.js';
 import { elapsed, named, store } from './store.js';
 import { toast } from './toast.js';
+import { withZone } from './zones.js';
 
 const SCOPES = { __proto__: null, fleet: () => 'The whole fleet', site: (target) => `Site ${target}`, node: (target) => `Node ${target}` };
 // As on the failover console.
@@ -30,7 +31,7 @@ export function heldList(fleet, node = null) {
           'li',
           { 'data-key': `${scope} ${target} ${at}` },
           icon('warning', 'warning', 16),
-          h('p', {}, h('strong', {}, `Maintenance window: ${(SCOPES[scope] ?? ((name) => name))(target).toLowerCase()}. `), reason && `${closed(sentence(reason))} `, h('span.muted', {}, `${at} UTC. Nothing moves automatically until it ends.`)),
+          h('p', {}, h('strong', {}, `Maintenance window: ${(SCOPES[scope] ?? ((name) => name))(target).toLowerCase()}. `), reason && `${closed(sentence(reason))} `, h('span.muted', {}, `${withZone(at)}. Nothing moves automatically until it ends.`)),
           h('a', { href: '/settings', 'data-command': true }, 'Change'),
         ),
       ),

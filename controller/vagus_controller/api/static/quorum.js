@@ -2,6 +2,7 @@
 
 import { since } from './ages.js';
 import { h, icon, redraw } from './dom.js';
+import { isGone } from './faults.js';
 import { closed, duration, known, number, plural, sentence, text } from './format.js';
 import { named } from './store.js';
 
@@ -11,15 +12,15 @@ const BUSY_DISK = 0.9;
 
 // The margin in words: how many more members may fail.
 export function margin(quorum) {
-  if (quorum.margin === null) return 'How many members may fail is not known.';
-  if (quorum.margin < 0 || quorum.verdict.state === 'lost') return 'A majority is missing: etcd takes no writes.';
-  if (quorum.margin === 0) return 'One failure from loss.';
-  return `Survives the loss of ${plural(quorum.margin, 'more member')}.`;
+  if (quorum.margin === null) return 'Failure tolerance is unknown.';
+  if (quorum.margin < 0 || quorum.verdict.state === 'lost') return 'No majority: etcd accepts no writes.';
+  if (quorum.margin === 0) return 'One more failure loses quorum.';
+  return `Survives the loss of ${plural(quorum.margin, 'member')}.`;
 }
 
 export function drawQuorum(target, fleet) {
   const { quorum } = fleet;
-  const members = quorum.members.map(({ node, etcd, age_s: age }) => [node, etcd?.answering, duration(etcd?.read_s), etcd?.read_error, etcd?.alarms, etcd?.reason, age === null ? null : Math.round(quorum.heard / 1000 - age)]);
+  const members = quorum.members.map(({ node, etcd, age_s: age }) => [node, named(fleet.nodes, node)?.liveness.state, etcd?.answering, duration(etcd?.read_s), etcd?.read_error, etcd?.alarms, etcd?.reason, age === null ? null : Math.round(quorum.heard / 1000 - age)]);
   const { since_s: _, ...verdict } = quorum.verdict;
   const slow = slowDisks(fleet);
   redraw(target, [JSON.stringify([verdict, members, slow, quorum.leader, quorum.term, quorum.answering, quorum.voters, quorum.margin, quorum.leader_changes_1h])], () => card(fleet, slow));
@@ -41,11 +42,11 @@ function card(fleet, slow) {
       fact('Leader', text(quorum.leader)),
       fact('Term', number(quorum.term)),
       fact('Answering', `${quorum.answering} of ${quorum.voters}`),
-      fact('Leader changes', `${quorum.leader_changes_1h} an hour`),
+      fact('Leader changes', `${quorum.leader_changes_1h} in the last hour`),
     ),
     h('ul.members', { 'aria-label': 'Members' }, quorum.members.map((member) => memberLine(member, fleet))),
     slow.map((words) => h('p.note.warning', {}, words)),
-    evidence(quorum.verdict),
+    evidence(quorum.verdict) && h('details', { 'data-key': 'evidence' }, h('summary', {}, 'Evidence'), evidence(quorum.verdict)),
   ];
 }
 
@@ -72,28 +73,34 @@ function fact(term, value) {
   return h('div', {}, h('dt', {}, term), h('dd', {}, value));
 }
 
-function memberLine(member, { quorum }) {
+function memberLine(member, fleet) {
+  const { quorum } = fleet;
   const { etcd } = member;
   const leader = member.node === quorum.leader;
-  const [shape, severity] = memberState(etcd);
-  const facts = etcd?.answering
+  const [shape, severity] = memberState(member, fleet);
+  const facts = isGone(named(fleet.nodes, member.node))
+    ? [shape === 'down' ? 'its node is down' : 'its agent is stopped']
+    : etcd?.answering
     ? [
         etcd.read_error ? `read failed: ${etcd.read_error}` : `read ${duration(etcd.read_s)}`,
         etcd.learner ? 'learner' : null,
         ...(etcd.alarms ?? []).map((alarm) => `alarm ${alarm}`),
       ].filter(Boolean)
-    : [etcd ? closed(`${etcd.absence === 'unasked' ? 'not known' : 'not answering'}${etcd.reason ? `: ${etcd.reason}` : ''}`) : 'no report yet'];
+    : [etcd ? `${etcd.absence === 'unasked' ? 'unknown' : 'not answering'}${etcd.reason ? `: ${etcd.reason}` : ''}` : 'no report yet'];
   return h(
     'li',
     { 'data-key': member.node },
     icon(shape, severity, 14),
     h('a.member-name', { href: `/nodes/${encodeURIComponent(member.node)}` }, member.node),
     leader && h('span.tag', {}, 'leader'),
-    h('span.muted.grow', {}, facts.join(' · '), member.age_s !== null && [facts.length ? ' · ' : '', 'heard ', since(member.age_s, quorum.heard, 'age')]),
+    h('span.muted.grow', {}, facts.join(' · '), member.age_s !== null && [facts.length ? ' · ' : '', 'seen ', since(member.age_s, quorum.heard, 'ago')]),
   );
 }
 
-function memberState(etcd) {
+// [shape, severity]. The last report of a node that is gone says nothing about now.
+export function memberState({ node: name, etcd }, fleet) {
+  const node = named(fleet.nodes, name);
+  if (isGone(node)) return node.liveness.state === 'offline' ? ['unknown', 'unknown'] : ['down', 'critical'];
   if (!etcd) return ['unknown', 'unknown'];
   if (!etcd.answering) return ['unasked', 'never'].includes(etcd.absence) ? ['unknown', 'unknown'] : ['down', 'critical'];
   if (etcd.alarms?.length || etcd.read_error) return ['degraded', 'warning'];

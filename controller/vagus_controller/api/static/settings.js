@@ -9,12 +9,13 @@ import { closed, sentence } from './format.js';
 import { asked, complain, drawTargets, saved, where } from './forms.js';
 import { loadHeartbeat } from './heartbeat.js';
 import { when } from './history.js';
-import { at, dayBoxes, daysOf, here } from './hours.js';
+import { at, dayBoxes, daysOf } from './hours.js';
 import { page } from './shell.js';
 import { drawNow, drawSoon, listen, serverTime, store } from './store.js';
 import { Table } from './table.js';
 import { drawThresholds, loadThresholds } from './thresholds.js';
 import { toast } from './toast.js';
+import { inUtc, offerZones, onClock, withZone } from './zones.js';
 
 const place = (id) => document.getElementById(id);
 
@@ -42,23 +43,23 @@ listen('ledger', (entry) => ['settings', 'test'].includes(entry.action) && load(
 
 const author = (one) => (one.id === null ? 'settings file' : 'page or vagusctl');
 
-const hours = ({ at: times }) => sentence(times.replace(/^\*/, 'daily'));
+const hours = ({ at: times }) => sentence(withZone(times).replace(/^\*/, 'daily'));
 
 const windowTable = new Table(place('windows'), {
   label: 'Maintenance windows',
   none: 'No maintenance window.',
   columns: [
-    { title: 'When (UTC)', value: (one) => one.at, cell: hours },
+    { title: 'When', value: (one) => one.at, cell: hours },
     { title: 'Covers', value: (one) => one.scope + one.target, cell: (one) => sentence(where(one)) },
     { title: 'Reason', cell: (one) => one.reason },
-    { title: 'State', value: (one) => !one.open, cell: (one) => (one.open ? h('span.status-line', {}, icon('warning', 'warning', 14), 'open') : isOver(one) ? 'over' : 'not now') },
+    { title: 'State', value: (one) => !one.open, cell: (one) => (one.open ? h('span.status-line', {}, icon('warning', 'warning', 14), 'open') : isOver(one) ? 'ended' : 'scheduled') },
     { title: 'Set in', value: author, cell: author },
     { title: 'Actions', cell: (one) => one.id !== null && h('button', { type: 'button', 'data-remove-window': one.id, 'data-command': true, 'aria-label': `Remove: ${hours(one)}` }, 'Remove') },
   ],
   key: (one) => `${one.id} ${one.at} ${one.scope} ${one.target} ${one.reason}`,
 });
 
-const isOver = ({ weekly, spans }) => !weekly && spans.every(([, end]) => end * 60 <= serverTime());
+const isOver = ({ weekly, spans, zone }) => !weekly && spans.every(([, end]) => inUtc(end, zone) * 60 <= serverTime());
 
 const versionTable = new Table(place('versions'), {
   label: 'Changes',
@@ -82,9 +83,12 @@ const versionTable = new Table(place('versions'), {
 function draw(fleet) {
   place('trouble').textContent = trouble;
   place('trouble').hidden = trouble === '';
-  const begin = monday(serverTime(), week);
+  const zone = form.elements.zone.value;
+  const now = onClock(serverTime() / 60, zone);
+  const begin = monday(now, week);
+  place('zone').textContent = zone || 'UTC';
   place('week').textContent = `${dayWords(begin)} – ${dayWords(begin + 6 * 1440)}`;
-  replaceChildren(place('calendar'), ...calendar(windows, begin, serverTime()));
+  replaceChildren(place('calendar'), ...calendar(windows, begin, now, zone));
   windowTable.show(windows);
   versionTable.show(versions);
   drawChannels(fleet);
@@ -110,10 +114,12 @@ function drawForm() {
   form.querySelector('[data-once]').hidden = !once;
   form.elements.date.disabled = !once;
   days.hidden = once;
-  const local = here(form.elements.from.value, form.elements.to.value);
-  place('offset').textContent = local && `: ${form.elements.from.value}–${form.elements.to.value} is ${local}`;
+  drawSoon();
   if (store.fleet) drawTargets(form, store.fleet);
 }
+
+// Without the list, UTC remains; the banners say what is wrong with the controller.
+offerZones([...document.querySelectorAll('select[name=zone]')]).then(drawSoon, () => {});
 
 form.addEventListener('input', drawForm);
 form.elements.date.value = new Date(Date.now() + 86_400_000).toISOString().slice(0, 10);
@@ -136,7 +142,7 @@ place('calendar').addEventListener('click', (event) => {
 
 form.addEventListener('submit', async (event) => {
   event.preventDefault();
-  const { repeats, date, from, to, reason } = form.elements;
+  const { repeats, date, from, to, zone, reason } = form.elements;
   const chosen = repeats.value === 'once' ? date.value : daysOf(days);
   complain(form, '');
   if (!chosen) {
@@ -144,9 +150,9 @@ form.addEventListener('submit', async (event) => {
     return;
   }
   try {
-    const made = await api.addWindow({ at: at(chosen, from.value, to.value), reason: reason.value.trim(), ...asked(form) });
+    const made = await api.addWindow({ at: at(chosen, from.value, to.value, zone.value), reason: reason.value.trim(), ...asked(form) });
     reason.value = '';
-    toast(`Window added: ${hours(made)} UTC.`);
+    toast(`Window added: ${hours(made)}.`);
     saved();
   } catch (error) {
     complain(form, sentence(error.message));
@@ -161,8 +167,8 @@ document.addEventListener('click', (event) => {
 
 function askRemoveWindow(window) {
   ask({
-    title: `Remove window: ${hours(window)} UTC`,
-    consequence: [window.open ? `The window is open: traffic of ${where(window)} may move automatically as soon as it is removed.` : `Automatic failover of ${where(window)} then goes on at these times too.`],
+    title: `Remove window: ${hours(window)}`,
+    consequence: [window.open ? `The window is open: traffic of ${where(window)} may move automatically as soon as it is removed.` : `Automatic failover of ${where(window)} will also run at these times.`],
     warn: window.open,
     confirm: 'Remove',
     async act() {
@@ -191,7 +197,7 @@ place('export').addEventListener('click', async () => {
   try {
     const toml = await api.settingsToml();
     if (!toml) {
-      toast('Nothing is set here.', 'info');
+      toast('Nothing to export: no settings were made here.', 'info');
       return;
     }
     const url = URL.createObjectURL(new Blob([toml], { type: 'application/toml' }));

@@ -13,7 +13,7 @@ export const MOODS = {
   info: 'For information',
   warning: 'Needs attention',
   critical: 'Critical',
-  unknown: 'Not known',
+  unknown: 'Unknown',
 };
 
 const MODES = {
@@ -74,9 +74,9 @@ export function page({ draw, opened, title }) {
 }
 
 // A tab in the background has only its title and its icon. The fleet's begins with what is wrong, others with their subject.
-function urgent({ severity, summary }) {
+function urgent({ severity, summary, faults }) {
   if (document.body.dataset.page !== 'fleet') return '';
-  return severity === 'critical' || severity === 'warning' ? `${MOODS[severity]}: ${summary.split('; ')[0]} · ` : '';
+  return severity === 'critical' || severity === 'warning' ? `${MOODS[severity]}: ${faults[0]?.title ?? summary} · ` : '';
 }
 
 const MARKS = { __proto__: null, critical: 'mark-critical.svg', warning: 'mark-warning.svg' };
@@ -118,9 +118,9 @@ function drawBanners() {
   } else if (fleet?.observer.state === 'blind') {
     const { observer } = fleet;
     const lost = fleet.broker
-      ? 'The controller hears too little of the fleet. Automatic failover is off.'
+      ? 'Too few nodes reach the controller. Automatic failover is off.'
       : ['Controller lost its MQTT broker', aside(since(observer.since_s, fleet.heard, 'ago')), '. Automatic failover is off.'];
-    const words = `${closed(sentence(observer.reason))} Data of the nodes is old; agents still move their own traffic off dead paths.`;
+    const words = `${closed(sentence(observer.reason))} Node data is stale; agents still move their own traffic off dead paths.`;
     banners.push(banner('blind', 'critical', lost, words));
   } else if (fleet && !fleet.leads) {
     banners.push(banner('standby', 'info', 'This controller is on standby:', `${closed(fleet.standing)} Use the page of the leading controller for commands.`));

@@ -216,6 +216,10 @@ class Quorum:
         news, self._joined.news = self._joined.news, []
         return [text.member_change(each) for each in news]
 
+    @property
+    def leader_changed_at(self) -> float | None:
+        return self._changes[-1] if self._changes else None
+
     def changes_1h(self, now: float) -> int:
         """Leader changes in the last hour."""
         return sum(at > now - _HISTORY_S for at in self._changes)

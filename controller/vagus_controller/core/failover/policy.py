@@ -128,6 +128,10 @@ class Failover:
         """Every pair that must move and cannot; sorted."""
         return sorted(pair for pair, told in self._told.items() if told.urgent)
 
+    def recommended(self) -> list[Pair]:
+        """Every pair whose move waits for approval."""
+        return [pair for pair, told in self._told.items() if told.kind == "recommend"]
+
     def due(self, fleet: Fleet) -> list[Pair]:
         """Pairs that may want to move by time alone: off their first path, waiting, or with a path that is not as
         usual; and some of the others. In turn where they are many."""

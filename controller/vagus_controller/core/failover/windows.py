@@ -1,4 +1,4 @@
-"""Maintenance windows: times, in UTC, in which nothing moves by itself on a node, at a site, or anywhere.
+"""Maintenance windows: times in which nothing moves by itself on a node, at a site, or anywhere.
 
 Here alone the wall clock decides; one that was never set is not asked.
 """

@@ -1,0 +1,57 @@
+// The top of the fleet page: the worst fault with its advice, then one row for each other fault.
+
+import { since } from './ages.js';
+import { h, icon, redraw } from './dom.js';
+import { details } from './faults.js';
+import { closed, known, plural } from './format.js';
+import { MOODS } from './shell.js';
+
+// More rows would push the fleet off the first screen.
+const MOST_ROWS = 2;
+
+/**
+ * @param {HTMLElement} target
+ * @param {Api.FleetView} fleet
+ */
+export function drawHeadline(target, fleet) {
+  const severity = known(fleet.severity);
+  const [first, ...rest] = fleet.faults;
+  // Pauses have rows of their own, with buttons.
+  const others = rest.filter(({ kind }) => kind !== 'pause');
+  const empty = fleet.nodes.length ? '' : firstStep();
+  const signature = JSON.stringify(fleet.faults, (key, value) => (key === 'since_s' && value !== null ? Math.round(fleet.heard / 5000 - value / 5) : value));
+  redraw(target, [severity, fleet.summary, signature, empty], () => [
+    icon(severity, severity, 36),
+    h(
+      'div.headline-words',
+      {},
+      h('h1', { 'aria-live': 'polite' }, closed(first?.text ?? fleet.summary)),
+      h(
+        'p.advice',
+        {},
+        h(`span.mood.${severity}`, {}, Reflect.get(MOODS, severity), first?.since_s != null && [' for ', since(first.since_s, fleet.heard, 'duration')]),
+        h('strong', {}, 'What to do: '),
+        first?.advice || empty || 'nothing.',
+        first && link(first),
+      ),
+      others.length > 0 && rows(others.slice(0, MOST_ROWS)),
+      others.length > MOST_ROWS && h('details.more-faults', { 'data-key': 'more' }, h('summary', {}, plural(others.length - MOST_ROWS, 'more fault')), rows(others.slice(MOST_ROWS))),
+    ),
+  ]);
+}
+
+const firstStep = () =>
+  document.body.dataset.joins === 'yes' ? 'Add your first node: “Add node” gives you a line to paste on it.' : 'Set up an agent on a node; it appears here with its first report.';
+
+/** @param {Api.FaultView} fault */
+export function link(fault) {
+  const more = details(fault);
+  return more && [' ', h('a', { href: more.href }, more.words)];
+}
+
+/** @param {Api.FaultView[]} faults */
+function rows(faults) {
+  const row = (/** @type {Api.FaultView} */ fault) =>
+    h('li', {}, icon(known(fault.severity), known(fault.severity), 16), h('p', {}, h('strong', {}, closed(fault.text)), ` ${fault.advice}`, link(fault)));
+  return h('ul.faults', {}, faults.map(row));
+}

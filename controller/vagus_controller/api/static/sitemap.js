@@ -1,0 +1,209 @@
+// The picture of the fleet: sites with their nodes, and the links between them. Every state has a shape or a line style
+// of its own, so colour is never the only sign.
+
+import { h, icon, redraw } from './dom.js';
+import { nodeMark } from './faults.js';
+import { duration, known, plural, rank } from './format.js';
+import { nodeUrl } from './nodes.js';
+import { memberState } from './quorum.js';
+import { labelPlace, linksOf, MOST_LINKED, NARROW, ring, sitesOf } from './sites.js';
+
+/**
+ * @import {Box, Link, Site, State, Strand} from './sites.js'
+ * @typedef {{name: string, severity: string, label: string, role: string}} Dot
+ * @typedef {{severity: string, words: string}} Note
+ * @typedef {{name: string, severity: string, lan: string, dots: Dot[], notes: Note[]}} Card
+ */
+
+/** @type {Record<State, string>} */
+const WORDS = { direct: 'direct', relayed: 'relayed', backup: 'on backup', impaired: 'impaired', dead: 'dead', unknown: 'unknown' };
+// Pixels, as in fleet.css.
+const [HEIGHT, CARD_HEAD, NOTE, PILL, STRAND] = [384, 34, 17, 22, 6];
+const MOST_NOTES = 3;
+// A fleet of more nodes changes all the time, and takes long to go through.
+const LARGE = 200;
+const LARGE_EVERY_MS = 2000;
+
+let drawnAt = -Infinity;
+
+/**
+ * @param {HTMLElement} target
+ * @param {Api.FleetView} fleet
+ * @param {number} width of the target, in pixels of the usual text size
+ */
+export function drawMap(target, fleet, width) {
+  if (fleet.nodes.length > LARGE && performance.now() - drawnAt < LARGE_EVERY_MS) return;
+  drawnAt = performance.now();
+  const { sites, single } = sitesOf(fleet.nodes);
+  const links = linksOf(fleet, sites);
+  const linked = sites.length > 1 && sites.length <= MOST_LINKED;
+  const cards = sites.map((site) => card(fleet, site, links, linked));
+  const lines = linked ? links.filter(({ a, b }) => a !== b) : [];
+  const signature = JSON.stringify([cards, lines], (key, value) => (key === 'rtt' ? duration(value) : value));
+  redraw(target, [signature, width], () => {
+    if (!sites.length) return [h('p.empty', {}, 'Sites and their links appear here.')];
+    return linked ? [picture(cards, lines, width, single), legend(lines)] : [h('div.site-grid', { tabindex: 0, role: 'group', 'aria-label': 'All sites' }, cards.map(cardBody))];
+  });
+}
+
+/**
+ * @param {Api.FleetView} fleet
+ * @param {Site} site
+ * @param {Link[]} links
+ * @param {boolean} linked whether lines show its links to other sites
+ * @returns {Card}
+ */
+function card(fleet, site, links, linked) {
+  const { quorum } = fleet;
+  const members = quorum.members.filter(({ node }) => site.nodes.some(({ name }) => name === node));
+  const role = (/** @type {string} */ name) => (name === quorum.leader ? 'leader' : members.some(({ node }) => node === name) ? 'member' : '');
+  const dots = site.nodes.map((node) => ({ name: node.name, ...nodeMark(fleet, node), role: role(node.name) }));
+  const fault = fleet.faults.find(({ scope, targets }) => scope === 'site' && targets.includes(site.name));
+  const lan = links.find(({ a, b }) => a === site.name && b === site.name);
+  const marked = dots.filter(({ severity, label }) => severity !== 'ok' && label !== fault?.label).sort((a, b) => rank(b.severity) - rank(a.severity));
+  /** @type {Note[]} */
+  const notes = fault ? [{ severity: known(fault.severity), words: fault.label }] : [];
+  if (marked.length && fleet.observer.state !== 'blind') {
+    const [{ name, severity, label }] = marked;
+    const more = marked.length > 1 ? ` +${marked.length - 1}` : '';
+    notes.push({ severity, words: dots.length === 1 ? label : `${name}${more}: ${label}` });
+  }
+  if (!notes.length) {
+    const own = linked ? [lan] : links.filter(({ a, b }) => a === site.name || b === site.name);
+    const bad = own.flatMap((link) => link?.strands ?? []).filter(({ severity }) => severity !== 'ok' && severity !== 'unknown');
+    const [worst] = bad.sort((a, b) => rank(b.severity) - rank(a.severity));
+    const pairs = bad.reduce((sum, strand) => sum + (strand.state === worst.state ? strand.pairs : 0), 0);
+    // Without lines, the pairs of another site's fault would mark every site.
+    if (worst && (linked || !fleet.faults.some(({ nodes }) => nodes.length))) notes.push({ severity: worst.severity, words: `${plural(pairs, 'pair')} ${WORDS[worst.state]}` });
+  }
+  if (members.length && !fleet.faults.some(({ kind, nodes }) => kind === 'quorum' && nodes.includes(marked[0]?.name))) {
+    const leads = members.some(({ node }) => node === quorum.leader);
+    notes.push({ severity: 'ok', words: leads ? '★ etcd leader' : etcdWords(fleet, members) });
+  }
+  return { name: site.name, severity: fault ? known(fault.severity) : 'ok', lan: lan?.rtt == null ? '' : duration(lan.rtt), dots, notes: notes.slice(0, MOST_NOTES) };
+}
+
+/**
+ * @param {Api.FleetView} fleet
+ * @param {Api.MemberView[]} members of one site
+ */
+function etcdWords(fleet, members) {
+  const down = members.filter((member) => memberState(member, fleet)[0] === 'down').length;
+  if (members.length > 1) return down ? `etcd: ${down} of ${members.length} down` : `${members.length} etcd members`;
+  return down ? 'etcd member down' : 'etcd member';
+}
+
+const isCrowded = (/** @type {Card} */ { dots }) => dots.length > 10;
+
+/** @param {Card} site */
+function cardBody(site) {
+  const dot = (/** @type {Dot} */ { name, severity, label, role }) => {
+    const words = `${name}: ${label}${role && `, etcd ${role}`}`;
+    // The keyboard reaches nodes in the table beside the picture.
+    return h('a.dot', { href: nodeUrl(name), title: words, 'aria-label': words, 'data-etcd': role || null, 'data-key': name, tabindex: -1 }, icon(severity === 'ok' ? 'up' : severity, severity));
+  };
+  return h(
+    `div.site.${site.severity}${isCrowded(site) ? '.crowded' : ''}`,
+    { 'data-key': site.name, 'data-site': site.name },
+    h('p.site-head', {}, h('strong', { title: site.name }, site.name), site.lan && h('span.muted', { title: 'Round trip within the site' }, site.lan)),
+    h('p.dots', {}, site.dots.map(dot), site.dots.length === 1 && site.dots[0].name !== site.name && h('span.site-note.muted', {}, site.dots[0].name)),
+    site.notes.map(({ severity, words }) => h(`p.site-note.${severity === 'ok' ? 'muted' : `text-${severity}`}`, { title: words }, words)),
+  );
+}
+
+/**
+ * @param {Card[]} cards
+ * @param {Link[]} links
+ * @param {number} width
+ * @param {boolean} single whether each card is a node
+ */
+function picture(cards, links, width, single) {
+  const cardWidth = Math.min(144, Math.floor(width * (cards.length > 6 ? 0.27 : 0.33)));
+  const heights = cards.map((site) => {
+    const dot = isCrowded(site) ? 16 : 20;
+    return CARD_HEAD + dot * Math.ceil(site.dots.length / Math.max(1, Math.floor((cardWidth - 16) / dot))) + NOTE * site.notes.length;
+  });
+  const tallest = Math.max(...heights);
+  const levels = Math.ceil(cards.length / 2);
+  const height = Math.round(Math.max([0, 0.65, 1][Math.min(levels, 3) - 1] * HEIGHT * (width < NARROW ? 1.15 : 1), levels * (tallest + PILL + 8) - PILL));
+  const centres = ring(cards.length, width, height, { width: cardWidth, height: tallest });
+  const boxes = new Map(cards.map(({ name }, index) => [name, { ...centres[index], width: cardWidth, height: heights[index] }]));
+  const ends = (/** @type {Link} */ { a, b }) => /** @type {[Box, Box]} */ ([boxes.get(a), boxes.get(b)]);
+  const length = (/** @type {Link} */ link) => Math.hypot(ends(link)[0].x - ends(link)[1].x, ends(link)[0].y - ends(link)[1].y);
+  const taken = [...boxes.values()];
+  // Short lines have the least room for their labels, and choose first.
+  const pills = [...links].sort((a, b) => length(a) - length(b)).map((link) => {
+    const { words, body } = pill(link, single);
+    const box = labelPlace(...ends(link), { width: Math.round(14 + 7 * words), height: PILL }, taken, links.filter((other) => other !== link).map(ends));
+    taken.push(box);
+    return place(box, `${link.a}\n${link.b}`, body);
+  });
+  return h(
+    'svg.map',
+    { viewBox: `0 0 ${width} ${height}`, 'data-peak': cards.length % 2 === 1, role: 'group', 'aria-label': 'Sites and the links between them' },
+    h('g', { 'aria-hidden': 'true' }, links.map((link) => strands(link, ...ends(link)))),
+    h('g', {}, cards.map((site) => place(/** @type {Box} */ (boxes.get(site.name)), site.name, cardBody(site)))),
+    h('g', {}, pills),
+  );
+}
+
+/**
+ * @param {Box} box
+ * @param {string} key
+ * @param {Element} body
+ */
+const place = ({ x, y, width, height }, key, body) => h('foreignObject', { x: Math.round(x - width / 2), y: Math.round(y - height / 2), width, height, 'data-key': key }, body);
+
+/**
+ * One line for each state that the link's pairs are in, side by side.
+ * @param {Link} link
+ * @param {Box} from
+ * @param {Box} to
+ */
+function strands(link, from, to) {
+  const length = Math.hypot(to.x - from.x, to.y - from.y);
+  return link.strands.map((strand, index) => {
+    const aside = (STRAND * (index - (link.strands.length - 1) / 2)) / length;
+    const [dx, dy] = [aside * (from.y - to.y), aside * (to.x - from.x)];
+    return line(strand, `M${(from.x + dx).toFixed(1)} ${(from.y + dy).toFixed(1)}L${(to.x + dx).toFixed(1)} ${(to.y + dy).toFixed(1)}`);
+  });
+}
+
+/**
+ * @param {Omit<Strand, 'pairs'>} strand
+ * @param {string} d
+ */
+const line = ({ state, severity }, d) => h(`g.strand.${state}.is-${severity}`, {}, h('path', { d }), state === 'backup' && h('path.core', { d }));
+
+/**
+ * A link's label, and its width in letters.
+ * @param {Link} link
+ * @param {boolean} single
+ */
+function pill({ a, b, strands: parts, pairs, rtt }, single) {
+  const [worst] = parts;
+  const partlyDead = worst.state === 'dead' && parts.length > 1;
+  const text = partlyDead ? `${worst.pairs} dead` : rtt === null || worst.state === 'dead' ? WORDS[worst.state] : duration(rtt);
+  const counts = parts.map(({ state, pairs: count }) => (pairs > 1 ? `${count} ${WORDS[state]}` : WORDS[state]));
+  const label = `${a} ↔ ${b}: ${counts.join(', ')}${rtt === null ? '' : `; round trip ${duration(rtt)}`}`;
+  const attributes = { title: label, 'aria-label': label, 'data-state': worst.state };
+  const content = [worst.state === 'dead' && icon('down', 'critical', 11), text];
+  const body = single
+    ? h(`a.pill.is-${worst.severity}`, { ...attributes, href: `/pairs/${encodeURIComponent([a, b].sort().join('--'))}` }, content)
+    : h(`button.pill.is-${worst.severity}`, { ...attributes, type: 'button', 'data-action': 'link', 'data-a': a, 'data-b': b }, content);
+  return { words: text.length + (worst.state === 'dead' ? 2 : 0), body };
+}
+
+/** @param {Link[]} links */
+function legend(links) {
+  const shown = links.flatMap((link) => link.strands);
+  /** @type {Omit<Strand, 'pairs'>[]} */
+  const usual = [{ state: 'direct', severity: 'ok' }, { state: 'relayed', severity: 'ok' }, { state: 'backup', severity: 'warning' }, { state: 'dead', severity: 'critical' }];
+  const keys = new Map([...usual, ...shown].map((strand) => [strand.state, strand]));
+  return h(
+    'ul.legend',
+    {},
+    [...keys.values()].map((strand) => h('li', {}, h('svg', { viewBox: '0 0 26 10', width: 26, height: 10, 'aria-hidden': 'true' }, line(strand, 'M1 5H25')), WORDS[strand.state])),
+    h('li', {}, h('span.dot', { 'data-etcd': 'member' }, icon('up', 'ok')), 'etcd'),
+  );
+}

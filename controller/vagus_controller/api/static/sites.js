@@ -1,0 +1,141 @@
+// The fleet as sites and the links between them, and where each stands in the picture. No DOM.
+
+import { isGone } from './faults.js';
+import { rank } from './format.js';
+import { dark, figures, mood, moved } from './pairs.js';
+
+/**
+ * @typedef {'dead' | 'backup' | 'impaired' | 'relayed' | 'direct' | 'unknown'} State
+ * @typedef {{state: State, severity: string, pairs: number}} Strand pairs of a link that are in one state
+ * @typedef {{a: string, b: string, strands: Strand[], pairs: number, rtt: number | null}} Link
+ * @typedef {{name: string, nodes: Api.NodeView[]}} Site
+ * @typedef {{x: number, y: number, width: number, height: number}} Box by its centre
+ */
+
+/** @type {State[]} */
+const WORST_FIRST = ['dead', 'backup', 'impaired', 'relayed', 'direct', 'unknown'];
+// More sites get no lines: nobody could follow them.
+export const MOST_LINKED = 8;
+const NO_SITE = 'no site';
+// Pixels.
+export const NARROW = 480;
+
+/** @type {WeakMap<Api.PairView, {state: State, severity: string, rtt: number | null}>} */
+const states = new WeakMap();
+
+/**
+ * How a pair's traffic travels now.
+ * @param {Api.PairView} pair
+ */
+function stateOf(pair) {
+  let found = states.get(pair);
+  if (!found) {
+    const path = pair.paths.find((each) => each.path === pair.assigned);
+    const severity = mood(pair);
+    /** @type {State} */
+    let state = path?.transport === 'relayed' ? 'relayed' : 'direct';
+    if (dark(pair)) state = 'dead';
+    else if (!path || path.verdict.state === 'unknown') state = 'unknown';
+    else if (moved(pair)) state = 'backup';
+    else if (rank(severity) >= rank('warning')) state = 'impaired';
+    found = { state, severity: state === 'direct' || state === 'relayed' ? 'ok' : severity, rtt: path && state !== 'unknown' ? figures(path).rtt : null };
+    states.set(pair, found);
+  }
+  return found;
+}
+
+/**
+ * Sites by name. A few nodes at one site, or at none, each stand alone, so that their links show.
+ * @param {Api.NodeView[]} nodes
+ * @returns {{sites: Site[], single: boolean}}
+ */
+export function sitesOf(nodes) {
+  const single = nodes.length <= MOST_LINKED && new Set(nodes.map(({ site }) => site)).size === 1;
+  /** @type {Map<string, Site>} */
+  const found = new Map();
+  for (const node of nodes) {
+    const name = single ? node.name : node.site || NO_SITE;
+    const site = found.get(name) ?? { name, nodes: [] };
+    site.nodes.push(node);
+    found.set(name, site);
+  }
+  return { sites: [...found.values()].sort((a, b) => a.name.localeCompare(b.name)), single };
+}
+
+/**
+ * A link for every two sites that have pairs, and for each site with itself. Pairs of a node that is gone count only
+ * where a link has no others: the node has the mark.
+ * @param {Api.FleetView} fleet
+ * @param {Site[]} sites
+ * @returns {Link[]}
+ */
+export function linksOf(fleet, sites) {
+  const places = new Map(sites.flatMap(({ nodes }, index) => nodes.map((node) => [node.name, { index, node }])));
+  const blind = fleet.observer.state === 'blind';
+  /** @type {Map<number, Record<'present' | 'gone', ReturnType<typeof stateOf>[]>>} */
+  const between = new Map();
+  for (const pair of fleet.pairs) {
+    const [a, b] = [places.get(pair.nodes[0]), places.get(pair.nodes[1])];
+    if (!a || !b) continue;
+    const key = Math.min(a.index, b.index) * sites.length + Math.max(a.index, b.index);
+    const found = between.get(key) ?? { present: [], gone: [] };
+    between.set(key, found);
+    const gone = isGone(a.node) || isGone(b.node);
+    // A stopped agent answers no probes, but its routes still carry traffic.
+    const untested = blind || (gone && a.node.liveness.state !== 'node down' && b.node.liveness.state !== 'node down');
+    found[gone ? 'gone' : 'present'].push(untested ? { state: 'unknown', severity: 'unknown', rtt: null } : stateOf(pair));
+  }
+  return [...between].map(([key, { present, gone }]) => {
+    const pairs = present.length ? present : gone;
+    const trips = pairs.flatMap(({ rtt }) => rtt ?? []).sort((a, b) => a - b);
+    const strands = WORST_FIRST.flatMap((state) => {
+      const same = pairs.filter((pair) => pair.state === state);
+      const severity = same.reduce((top, pair) => (rank(pair.severity) > rank(top) ? pair.severity : top), 'ok');
+      return same.length ? { state, severity, pairs: same.length } : [];
+    });
+    return { a: sites[Math.floor(key / sites.length)].name, b: sites[key % sites.length].name, strands, pairs: pairs.length, rtt: trips[trips.length >> 1] ?? null };
+  });
+}
+
+/**
+ * Centres on a ring that is stretched to fill the area.
+ * @param {number} count
+ * @param {number} width
+ * @param {number} height
+ * @param {{width: number, height: number}} box the largest
+ */
+export function ring(count, width, height, box) {
+  // Of an odd number one is on top; an even number stands in rows of two.
+  const start = count % 2 ? 0 : -Math.PI / count;
+  const angles = Array.from({ length: count }, (_, index) => start + (2 * Math.PI * index) / count);
+  const spread = (/** @type {number[]} */ values, /** @type {number} */ size, /** @type {number} */ own) => {
+    const [low, high] = [Math.min(...values), Math.max(...values)];
+    return values.map((value) => Math.round(high - low < 0.01 ? size / 2 : own / 2 + 2 + ((value - low) / (high - low)) * (size - own - 4)));
+  };
+  // Evenly spaced rows leave the lines between neighbours long enough for a label.
+  const ys = spread(angles.map((angle) => Math.round(100 * Math.acos(Math.cos(angle)))), height, box.height);
+  // On a phone the sides move outwards, for the same reason.
+  const xs = angles.map(Math.sin).map((x) => Math.sign(x) * Math.abs(x) ** (width < NARROW ? 0.4 : 0.85));
+  return spread(xs.map((x) => Math.round(100 * x)), width, box.width).map((x, index) => ({ x, y: ys[index] }));
+}
+
+/**
+ * The place on a line, nearest to its middle, where a label covers least of what is `taken`, and of other lines.
+ * @param {Box} from
+ * @param {Box} to
+ * @param {{width: number, height: number}} size
+ * @param {Box[]} taken
+ * @param {[Box, Box][]} lines
+ * @returns {Box}
+ */
+export function labelPlace(from, to, size, taken, lines) {
+  const overlap = (/** @type {Box} */ one) =>
+    taken.reduce((sum, other) => sum + Math.max(0, (one.width + other.width) / 2 + 2 - Math.abs(one.x - other.x)) * Math.max(0, (one.height + other.height) / 2 + 2 - Math.abs(one.y - other.y)), 0);
+  const crosses = (/** @type {Box} */ one, /** @type {[Box, Box]} */ [a, b]) => {
+    const [dx, dy] = [b.x - a.x, b.y - a.y];
+    return Math.abs(dx * (one.y - a.y) - dy * (one.x - a.x)) < (Math.abs(dy) * one.width * 0.7 + Math.abs(dx) * one.height) / 2;
+  };
+  const cost = (/** @type {Box} */ one) => overlap(one) + 30 * lines.filter((line) => crosses(one, line)).length;
+  const places = [0.5, 0.46, 0.54, 0.42, 0.58, 0.38, 0.62, 0.34, 0.66, 0.3, 0.7, 0.26, 0.74, 0.22, 0.78].map((along) => ({ ...size, x: Math.round(from.x + along * (to.x - from.x)), y: Math.round(from.y + along * (to.y - from.y)) }));
+  return places.reduce((best, place) => (cost(place) < cost(best) ? place : best));
+}

@@ -1,0 +1,167 @@
+"""How long the overlay was down, and how long traffic was: measured at each tick, kept for 30 days by the half hour.
+
+An outage counts once, however many pairs it hits. It begins with the last reply over the failed path. Traffic is back
+when the move is decided, provided that both ends have reported it by the next tick; else when they do.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable
+from typing import Final, NamedTuple
+
+import msgspec
+
+from vagus_controller.core.brain import Brain
+from vagus_controller.core.clock import SET_SINCE
+from vagus_controller.core.detect.facts.liveness import State
+from vagus_controller.core.detect.judgement import UNUSABLE
+from vagus_controller.core.fleet.fleet import Pair
+from vagus_controller.views import AvailabilitySlot, AvailabilityView
+from vagus_controller.views.faults import gone_nodes
+
+SLOT_S: Final = 1800
+# range → how many slots it shows, and how long each is
+RANGES: Final = {"24h": (48, SLOT_S), "30d": (60, 24 * SLOT_S)}
+_KEPT_SLOTS: Final = 31 * 48
+# A longer time between two ticks was not observed.
+_LONGEST_TICK_S: Final = 5.0
+# A pair with traffic finds a cut within this. An older last reply is that of an idle pair, which lost nothing.
+_DETECTION_S: Final = 1.0
+
+
+class Sample(NamedTuple):
+    observed_s: float = 0.0
+    overlay_down_s: float = 0.0
+    traffic_down_s: float = 0.0
+    nodes_down_s: float = 0.0
+    pairs_moved: int = 0
+
+
+def _total(samples: Iterable[Sample]) -> Sample:
+    return Sample(*map(sum, zip(Sample(), *samples, strict=True)))
+
+
+class Meter:
+    """Turns the controller's verdicts into samples."""
+
+    def __init__(self) -> None:
+        self._at = -math.inf
+        # until when each kind of outage is counted
+        self._overlay_until = self._traffic_until = 0.0
+        # pairs whose primary path is unusable, whose traffic is on an unusable path, and that vagus has moved
+        self._down: set[Pair] = set()
+        self._dark: set[Pair] = set()
+        self._moved: set[Pair] = set()
+
+    def sample(self, brain: Brain, now: float) -> Sample:
+        """What happened since the last call."""
+        before, self._at = self._at, now
+        intents = brain.failover.intents
+        moved = {pair for pair, each in intents.items() if each.origin in ("auto", "reflex") and not each.drill}
+        newly_moved, self._moved = moved - self._moved, moved
+        if now - before > _LONGEST_TICK_S or brain.observer.state != "connected" or not brain.fleet.nodes:
+            self._overlay_until = self._traffic_until = now
+            return Sample()
+        gone = gone_nodes(brain)
+        failed = {
+            pair: paths
+            for pair in {*brain.links.dead(), *brain.links.hindered()}
+            if gone.isdisjoint(pair) and (paths := _failed_paths(brain, pair, known=pair in self._down))
+        }
+        down = {pair for pair, paths in failed.items() if brain.fleet.paths_of(pair)[0] in paths}
+        dark = {pair for pair, paths in failed.items() if not paths.isdisjoint(_paths_in_use(brain, pair))}
+        began = _began(brain, {pair: failed[pair] for pair in (down - self._down) | (dark - self._dark)}, now)
+        overlay_s = traffic_s = 0.0
+        if down:
+            overlay_s = now - max(self._overlay_until, min(before if self._down else now, began))
+            self._overlay_until = now
+        # A move may be over before a tick sees its pair dark.
+        restored = (self._dark | (down - self._down)) & moved - dark
+        end = now if dark or self._dark - restored else max((intents[pair].since for pair in restored), default=0.0)
+        start = max(self._traffic_until, min(before if self._dark else now, began))
+        if end > start:
+            traffic_s, self._traffic_until = end - start, end
+        self._down, self._dark = down, dark
+        offline = any(brain.liveness.verdicts[node].state == State.DOWN for node in gone)
+        return Sample(now - before, overlay_s, traffic_s, (now - before) * offline, len(newly_moved))
+
+
+def _failed_paths(brain: Brain, pair: Pair, *, known: bool) -> set[str]:
+    """Unusable paths. None while the cause may be a node that lost power: one end has been silent since the failure,
+    and the other has had no reply from it on any path. `known`: the pair has passed this test before."""
+    fleet, paths = brain.fleet, brain.fleet.paths_of(pair)
+    failed = {
+        path: each.since
+        for path in paths
+        if (each := brain.links.verdicts.get((pair, path))) and each.state in UNUSABLE
+    }
+    since = min(failed.values(), default=math.inf)
+    reports = known or all(node in fleet.nodes and (fleet.nodes[node].report_at or 0.0) >= since for node in pair)
+    return set(failed) if reports or any(_last_reply(brain, pair, path) >= since for path in paths) else set()
+
+
+def _last_reply(brain: Brain, pair: Pair, path: str) -> float:
+    ends = (brain.fleet.link(node, peer, path) for node, peer in (pair, pair[::-1]))
+    return max((end.at - end.link.proven_s for end in ends if end and end.link.proven_s is not None), default=-math.inf)
+
+
+def _paths_in_use(brain: Brain, pair: Pair) -> set[str]:
+    """By the kernels of the ends that report; else as assigned."""
+    found = set()
+    for node, peer in (pair, pair[::-1]):
+        state, verdict = brain.fleet.nodes.get(node), brain.liveness.verdicts.get(node)
+        if state is not None and state.observed is not None and verdict is not None and verdict.state == State.FRESH:
+            found.add(state.observed.paths.get(peer, ""))
+    return found - {""} or {brain.failover.intent(brain.fleet, pair).path}
+
+
+def _began(brain: Brain, failed: dict[Pair, set[str]], now: float) -> float:
+    """When these paths failed; `now` if there are none."""
+    links = [(pair, path) for pair, paths in failed.items() for path in paths]
+    detected = min((brain.links.verdicts[link].since for link in links), default=now)
+    replied = max((_last_reply(brain, *link) for link in links), default=now)
+    return min(detected, max(replied, detected - _DETECTION_S))
+
+
+class Availability:
+    """Samples by the half hour of the wall clock."""
+
+    def __init__(self) -> None:
+        self._slots: dict[int, Sample] = {}
+
+    def add(self, at: float, sample: Sample) -> None:
+        if at < SET_SINCE or not sample.observed_s:
+            return
+        slot = int(at // SLOT_S)
+        self._slots[slot] = _total((self._slots.get(slot, Sample()), sample))
+        if len(self._slots) > _KEPT_SLOTS:
+            # The first that was written: it need not be the earliest, after a clock that was ahead.
+            del self._slots[next(iter(self._slots))]
+
+    def view(self, range_: str, at: float) -> AvailabilityView:
+        """The last slot is the one that `at` lies in."""
+        count, step_s = RANGES[range_]
+        per_slot = step_s // SLOT_S
+        first = int(at // SLOT_S) + 1 - count * per_slot
+        totals = {
+            start * SLOT_S: _total(self._slots.get(start + each, Sample()) for each in range(per_slot))
+            for start in range(first, first + count * per_slot, per_slot)
+        }
+        slots = tuple(_slot(start, total) for start, total in totals.items())
+        return AvailabilityView(step_s=step_s, total=_slot(first * SLOT_S, _total(totals.values())), slots=slots)
+
+    def saved(self) -> bytes:
+        return msgspec.json.encode({slot: [round(each, 3) for each in sample] for slot, sample in self._slots.items()})
+
+    def restore(self, saved: bytes) -> str:
+        """Returns "", or what is wrong with `saved`."""
+        try:
+            self._slots = msgspec.json.decode(saved, type=dict[int, Sample])
+        except msgspec.MsgspecError as error:
+            return str(error)
+        return ""
+
+
+def _slot(at: int, sample: Sample) -> AvailabilitySlot:
+    return AvailabilitySlot(at=at, **{name: round(value, 3) for name, value in sample._asdict().items()})

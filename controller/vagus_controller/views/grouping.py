@@ -1,0 +1,85 @@
+"""What a set of troubled pairs has in common: a node, a site, the links between two sites, or the whole fleet."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable
+from functools import cached_property
+from typing import Final, NamedTuple
+
+from vagus_controller.core.fleet.fleet import Pair
+from vagus_controller.core.incidents.scopes import SHARE
+from vagus_controller.records import FaultScope
+
+# Of scopes that explain the same pairs, the first is named.
+_NARROWEST_FIRST: Final[tuple[FaultScope, ...]] = ("node", "site", "sites", "fleet")
+# Each round counts all pairs again; what is left after so many is listed pair by pair.
+_ROUNDS: Final = 12
+
+_Place = tuple[FaultScope, str]
+
+
+class Group(NamedTuple):
+    """`targets`: names of nodes or sites; "x--y" for two sites or a pair; none for the fleet."""
+
+    scope: FaultScope
+    targets: tuple[str, ...]
+    pairs: list[Pair]
+
+
+def pair_by_pair(pairs: list[Pair]) -> Group:
+    return Group("pair", tuple("--".join(pair) for pair in pairs), pairs)
+
+
+class Grouping:
+    """`every`: all pairs that could be in trouble."""
+
+    def __init__(self, every: Callable[[], Iterable[Pair]], site_of: Callable[[str], str]) -> None:
+        self._every = every
+        self._site_of = site_of
+
+    @cached_property
+    def _sizes(self) -> Counter[_Place]:
+        return self._count(self._every())
+
+    @cached_property
+    def _has_sites(self) -> bool:
+        return any(self._site_of(a) != self._site_of(b) for a, b in self._every())
+
+    def groups(self, pairs: Collection[Pair]) -> list[Group]:
+        """At most one group for each scope; every pair is in exactly one."""
+        left = sorted(pairs)
+        found: dict[FaultScope, tuple[list[str], list[Pair]]] = {}
+        for _ in range(_ROUNDS):
+            counts = self._count(left) if len(left) > 1 else {}
+            covered = [place for place, count in counts.items() if count >= max(2, SHARE * self._sizes[place])]
+            if not covered:
+                break
+            scope, target = min(covered, key=lambda each: (-counts[each], _NARROWEST_FIRST.index(each[0]), each[1]))
+            targets, members = found.setdefault(scope, ([], []))
+            targets += [target] if target else []
+            taken = {pair for pair in left if self._contains((scope, target), pair)}
+            members += sorted(taken)
+            left = [pair for pair in left if pair not in taken]
+        shared = [Group(scope, tuple(sorted(targets)), members) for scope, (targets, members) in found.items()]
+        return [*shared, pair_by_pair(left)] if left else shared
+
+    def _count(self, pairs: Iterable[Pair]) -> Counter[_Place]:
+        return Counter(place for pair in pairs for place in self._places(pair))
+
+    def _places(self, pair: Pair) -> list[_Place]:
+        """Only links that leave a site count for it and for the fleet: a LAN may work while the uplink is down."""
+        places: list[_Place] = [("node", node) for node in pair]
+        x, y = sorted(map(self._site_of, pair))
+        if x != y:
+            places += [("site", site) for site in (x, y) if site]
+            places += [("sites", f"{x}--{y}")] if x else []
+        if x != y or not self._has_sites:
+            places.append(("fleet", ""))
+        return places
+
+    def _contains(self, place: _Place, pair: Pair) -> bool:
+        scope, target = place
+        return scope == "fleet" or (
+            target in map(self._site_of, pair) if scope == "site" else place in self._places(pair)
+        )

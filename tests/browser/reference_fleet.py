@@ -1,0 +1,257 @@
+"""The real controller and real agents' logic over a simulated fleet, with shipped settings, in virtual time.
+
+The simulation has no machines, so each report gets the figures of a Pi or a VPS on its way to the controller. Every
+verdict, sentence and outage figure is the controller's own.
+"""
+
+from __future__ import annotations
+
+import math
+import random
+import time
+import zlib
+from collections.abc import Callable, Iterable, Mapping
+from ipaddress import ip_address
+from itertools import combinations
+from typing import Any
+
+from msgspec.structs import replace
+
+from sim import settings
+from sim.broker import Broker
+from sim.chief import Chief
+from sim.engine import Engine
+from sim.etcd import Cluster
+from sim.faults import Faults
+from sim.links import CoarseLinks
+from sim.member import Member
+from sim.network import Network
+from vagus_agent import config as agent
+from vagus_agent.core.tailscale import Connection
+from vagus_controller import config as controller
+from vagus_controller.core.brain import TICK_S
+from vagus_controller.history.availability import Availability, Meter, Sample
+from vagus_controller.records import IncidentView, LedgerEntry
+from vagus_controller.views import FleetView
+from vagus_controller.views.snapshot import Snapshot
+from vagus_protocol.codec import decode, encode
+from vagus_protocol.messages import Disk, Relay, Report, System, Tailscale, Throttling
+
+Sites = Mapping[str, tuple[str, ...]]
+
+
+def homes(**sizes: int) -> Sites:
+    return {site: tuple(f"{site}-{number + 1}" for number in range(size)) for site, size in sizes.items()}
+
+
+REFERENCE: Sites = {"cloud": ("vps",), **homes(austin=5, berlin=4, lima=4, tokyo=4)}
+THREE: Sites = homes(austin=1, berlin=1, tokyo=1)
+HUNDRED: Sites = {"cloud": ("vps",), **homes(austin=20, berlin=20, lima=19, oslo=20, tokyo=20)}
+MEMBERS = ("austin-1", "berlin-1", "tokyo-1")
+# Behind carrier-grade NAT: its pairs with other homes are relayed.
+CGNAT = "lima"
+# Positions in milliseconds of round trip.
+_WHERE = {
+    "cloud": (0, 0),
+    "austin": (-52, 5),
+    "berlin": (42, 10),
+    "lima": (-48, -52),
+    "oslo": (40, 48),
+    "tokyo": (5, 92),
+}
+# An agent has at most 80 peers: a larger fleet is no full mesh.
+_FULL_MESH_UP_TO = 81
+_GIB = 2**30
+
+
+class _Unwatched:
+    """The simulation's witness, where no invariant is checked."""
+
+    def __getattr__(self, name: str) -> Callable[..., None]:
+        return lambda *arguments: None
+
+
+class _Controller(Chief):
+    """`tasks`: node → how many run there, where that is not the usual."""
+
+    def __init__(self, *arguments: Any) -> None:
+        super().__init__(*arguments)
+        self.tasks: dict[str, int] = {}
+
+    def received(self, topic: str, payload: bytes, retained: bool) -> None:
+        if topic.endswith("/report") and isinstance(report := decode(payload, Report), Report):
+            system = _machine(report.node, self.process.now, self.tasks.get(report.node))
+            payload = encode(replace(report, system=system, tailscale=Tailscale(backend_state="Running")))
+        super().received(topic, payload, retained)
+
+
+def _machine(node: str, now: float, tasks: int | None) -> System:
+    own = random.Random(zlib.crc32(node.encode()))
+    pi, server = node != "vps", node in MEMBERS
+    load = tasks or own.uniform(0.3, 1.3) + 0.9 * server + 0.05 * math.sin(now / 20)
+    memory, disk = (4 if pi else 2) * _GIB, own.uniform(0.2, 0.66)
+    return System(
+        cores=4 if pi else 2,
+        load1=round(load, 2),
+        load5=round(load, 2),
+        load15=round(load, 2),
+        runnable=tasks or 1,
+        blocked=0,
+        uptime_s=own.uniform(3, 60) * 86400 + now,
+        memory_bytes=memory,
+        memory_available_bytes=int(memory * (1 - own.uniform(0.22, 0.5) - 0.2 * server)),
+        disks=(Disk(mount="/", used=disk, free_bytes=int(32 * _GIB * (1 - disk))),),
+        temperature_c=round(own.uniform(44, 57) + 7 * server + 14 * bool(tasks), 1) if pi else None,
+        throttling=Throttling() if pi else None,
+    )
+
+
+class SimulatedFleet(Faults):
+    """Starts well. Break it with the methods of `Faults`, then `run`. `history_s`: it starts so long ago."""
+
+    def __init__(self, sites: Sites = REFERENCE, *, history_s: float = 0.0, **failover: Any) -> None:
+        super().__init__()
+        self.sites = sites
+        self._site_of = {node: site for site, nodes in sites.items() for node in nodes}
+        nodes = tuple(self._site_of)
+        rng, nobody = random.Random(1), _Unwatched()
+        self.trace = lambda who, text: None
+        self.engine = Engine()
+        self.network = Network(nodes, settings.PATHS, rng)
+        self.broker = Broker(self.engine, rng, self.trace)
+        links = CoarseLinks(self.engine, self.network, rng)
+        voters = tuple(node for node in MEMBERS if node in nodes)
+        self.etcd = Cluster(self.engine, self.network, voters, lambda a, b: self.members[a].paths()[b], rng)
+        self.members = {
+            node: Member(self.engine, self.broker, links, self._agent(node), self.etcd.facts, rng, nobody, self.trace)
+            for node in nodes
+        }
+        for a, b in combinations(nodes, 2):
+            self._connect(a, b)
+        config = controller.Config(
+            fleet=settings.FLEET,
+            name="controller",
+            mqtt=controller.Mqtt(brokers=(controller.Broker(host="broker"),)),
+            fleet_key_file="",
+            failover=controller.Failover(**failover),
+            # The simulation needs a schedule; this one is due once in four years.
+            drill=controller.Drill(schedule="0 4 29 2 *"),
+        )
+        self.controller = _Controller("controller", self.engine, self.broker, config, rng, nobody, self.trace)
+        self.chiefs = {"controller": self.controller}
+        self.availability, self._meter = Availability(), Meter()
+        self.ledger: dict[int, LedgerEntry] = {}
+        self._wall_ahead = time.time() - history_s
+        self._set_clock()
+        self.controller.start()
+        self._record_ledger()
+        for member in self.members.values():
+            member.start()
+        self.run(20)
+
+    def _peers(self, node: str) -> list[str]:
+        """In a large fleet: the first nodes of every site, and for these all of their own site too."""
+        site_of = self._site_of
+        hubs = {node for nodes in self.sites.values() for node in nodes[:2]}
+        return [
+            peer
+            for peer in site_of
+            if peer != node
+            and (
+                len(site_of) <= _FULL_MESH_UP_TO
+                or {node, peer} <= hubs
+                or (site_of[node] == site_of[peer] and bool({node, peer} & hubs))
+            )
+        ]
+
+    def _agent(self, node: str) -> agent.Config:
+        number = {name: index + 1 for index, name in enumerate(self._site_of)}
+        return agent.Config(
+            fleet=settings.FLEET,
+            node=node,
+            site=self._site_of[node],
+            addresses=(ip_address(f"10.99.0.{number[node]}"),),
+            paths=(agent.Path(name="overlay", interface="tailscale0"), agent.Path(name="backup", interface="wg0")),
+            mqtt=agent.Mqtt(brokers=(agent.Broker(host="broker"),)),
+            keys_file="",
+            peers=tuple(
+                agent.Peer(
+                    name=peer,
+                    addresses=(ip_address(f"10.99.0.{number[peer]}"),),
+                    via={"backup": (ip_address(f"10.8.0.{number[peer]}"),)},
+                )
+                for peer in self._peers(node)
+            ),
+            etcd=agent.Etcd() if node in MEMBERS else None,
+        )
+
+    def _connect(self, a: str, b: str) -> None:
+        x, y = self._site_of[a], self._site_of[b]
+        relayed = x != y and CGNAT in (x, y) and "cloud" not in (x, y)
+        rtt_ms = math.dist(_WHERE[x], _WHERE[y]) * (1.04 if relayed else 1) or 0.6
+        transport = "relayed" if relayed else "lan" if x == y else "direct"
+        connections = {
+            "overlay": Connection(Relay.DERP if relayed else Relay.DIRECT, transport, "DERP sao" * relayed),
+            "backup": Connection(None, transport, "vps" * relayed),
+        }
+        for node, peer in ((a, b), (b, a)):
+            for path, connection in connections.items():
+                self.network.wires[node, peer, path].delay = rtt_ms / 2000 * (1.03 if path == "backup" else 1)
+                self.members[node].relays[peer, path] = connection
+
+    def _record_ledger(self) -> None:
+        assert self.controller.incident_service is not None
+        incidents = self.controller.incident_service.incidents
+        acted = incidents.acted
+
+        def record(entry: LedgerEntry, now: float) -> None:
+            self.ledger[entry.id] = replace(entry, at=self.ledger[entry.id].at if entry.id in self.ledger else self.at)
+            acted(entry, now)
+
+        incidents.acted = record
+
+    def _set_clock(self) -> None:
+        self.controller.set_clock(self.at - self.controller.clocks[1])
+
+    @property
+    def at(self) -> float:
+        return self.engine.now + self._wall_ahead
+
+    def run(self, seconds: float) -> None:
+        for _ in range(round(seconds / TICK_S)):
+            self.engine.events = 0
+            self.engine.run(self.engine.now + TICK_S)
+            self._last = self._meter.sample(self.controller.brain, self.controller.process.now)
+            self.availability.add(self.at, self._last)
+
+    def hold(self, seconds: float) -> None:
+        """Lets time pass on the wall clock while nothing changes: the last sample repeats."""
+        minute = Sample(*(60 / TICK_S * each for each in self._last[:-1]))
+        for _ in range(round(seconds / 60)):
+            self._wall_ahead += 60
+            self.availability.add(self.at, minute)
+        self._set_clock()
+
+    def set_path(self, path: str, nodes: Iterable[str], *, cut: bool) -> None:
+        """The path of every pair with one of these nodes."""
+        for wire in self.network.wires:
+            if wire[2] == path and not set(nodes).isdisjoint(wire[:2]):
+                self.network.change(wire, cut=cut)
+
+    def power_off(self, *nodes: str) -> None:
+        for node in nodes:
+            self.members[node].crash(reboot=True)
+            self.etcd.stopped.add(node)
+        if "vps" in nodes:
+            for node, member in self.members.items():
+                for (peer, path), connection in member.relays.items():
+                    if connection.relayed_by == "vps":
+                        self.network.change((node, peer, path), cut=True)
+
+    def incidents(self) -> list[IncidentView]:
+        return list(self.controller.incident_service.incidents.every(self.controller.process.now))
+
+    def view(self) -> FleetView:
+        brain, now = self.controller.brain, self.controller.process.now
+        briefs = self.controller.incident_service.incidents.briefs(now)
+        return Snapshot(brain, now, at=self.at, broker="127.0.0.1:8883", incidents=briefs).whole()

@@ -1,0 +1,86 @@
+"""Days in the life of a simulated fleet, for tests and screenshots. Each ends about now."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import cache
+
+from browser.reference_fleet import HUNDRED, REFERENCE, THREE, SimulatedFleet, Sites
+
+_HOUR_S = 3600
+
+
+def _after_a_day(sites: Sites, then_s: float) -> SimulatedFleet:
+    """Nine hours ago Berlin lost Tailscale for 40 minutes. `then_s`: how long the scene goes on."""
+    fleet = SimulatedFleet(sites, history_s=24 * _HOUR_S + 40 * 60 + then_s + 170)
+    fleet.hold(15 * _HOUR_S)
+    fleet.set_path("overlay", sites["berlin"], cut=True)
+    fleet.run(10)
+    fleet.hold(40 * 60)
+    fleet.set_path("overlay", sites["berlin"], cut=False)
+    fleet.run(140)
+    fleet.hold(9 * _HOUR_S)
+    return fleet
+
+
+def _quiet_day(sites: Sites, then_s: float) -> SimulatedFleet:
+    fleet = SimulatedFleet(sites, history_s=24 * _HOUR_S + then_s + 20)
+    fleet.hold(24 * _HOUR_S)
+    return fleet
+
+
+Past = Callable[[Sites, float], SimulatedFleet]
+
+
+def well(past: Past = _quiet_day) -> SimulatedFleet:
+    return past(REFERENCE, 0)
+
+
+def node_cut(past: Past = _quiet_day, sites: Sites = REFERENCE) -> SimulatedFleet:
+    fleet = past(sites, 41)
+    fleet.set_path("overlay", ["tokyo-1"], cut=True)
+    fleet.run(41)
+    return fleet
+
+
+def home_offline(past: Past = _quiet_day, then_s: float = 0) -> SimulatedFleet:
+    fleet = past(REFERENCE, 40 + then_s)
+    fleet.power_off(*REFERENCE["tokyo"])
+    fleet.run(40)
+    return fleet
+
+
+def quorum_lost(past: Past = _quiet_day) -> SimulatedFleet:
+    """With Tokyo offline, etcd stops in Berlin."""
+    fleet = home_offline(past, 20)
+    fleet.etcd_stops("berlin-1")
+    fleet.run(20)
+    return fleet
+
+
+def bad_day(past: Past = _quiet_day) -> SimulatedFleet:
+    """Unrelated faults at once."""
+    fleet = past(REFERENCE, 60)
+    fleet.power_off("vps")
+    fleet.set_path("overlay", ["austin-2"], cut=True)
+    fleet.cut("berlin-2", "berlin-3", "overlay")
+    fleet.controller.tasks["berlin-4"] = 25
+    fleet.run(60)
+    return fleet
+
+
+SCENES: dict[str, Callable[[], SimulatedFleet]] = {
+    "well": lambda: well(_after_a_day),
+    "node-cut": lambda: node_cut(_after_a_day),
+    "home-offline": lambda: home_offline(_after_a_day),
+    "quorum-lost": lambda: quorum_lost(_after_a_day),
+    "bad-day": bad_day,
+    "three": lambda: node_cut(sites=THREE),
+    "hundred": lambda: node_cut(sites=HUNDRED),
+}
+
+
+@cache
+def played(scene: Callable[[], SimulatedFleet]) -> SimulatedFleet:
+    """Shared between tests, which must not change it."""
+    return scene()

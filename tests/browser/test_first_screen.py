@@ -1,0 +1,92 @@
+"""The fleet page's first screen, with the real controller over the simulated reference fleet."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+from playwright.sync_api import Page, expect
+
+from browser import scenes
+from browser.axe import serious
+from browser.board import Site
+from browser.scenes import played
+
+
+def show(page: Page, site: Site, scene) -> None:
+    page.set_viewport_size({"width": 1440, "height": 900})
+    site.play(played(scene))
+    site.open(page, "/")
+    expect(page.locator("h1")).to_have_text(
+        f"{next((each.text for each in site.board.view.faults), site.board.view.summary)}."
+    )
+
+
+@pytest.mark.parametrize(
+    ("scene", "states", "links"),
+    [
+        (scenes.well, [], {"direct": 7, "relayed": 3}),
+        (scenes.node_cut, ["On backup"], {"backup": 4, "direct": 4, "relayed": 2}),
+        (scenes.home_offline, ["Down"] * 4, {"dead": 4, "direct": 4, "relayed": 2}),
+        (scenes.quorum_lost, ["etcd down", *["Down"] * 4], {"dead": 4, "direct": 4, "relayed": 2}),
+    ],
+)
+def test_the_whole_fleet_and_what_happened_fit_on_one_screen(page: Page, site: Site, scene, states, links) -> None:
+    show(page, site, scene)
+    expect(page.locator("#nodes tbody")).to_have_count(18)
+    expect(page.locator("#nodes tbody").last).to_be_in_viewport(ratio=0.9)
+    for part in ("#headline", "#map", "#strip .strip-axis"):
+        expect(page.locator(part)).to_be_in_viewport(ratio=0.99)
+    expect(page.locator('#nodes [data-label="State"] strong')).to_have_text(states)
+    expect(page.locator("#map .site .dot")).to_have_count(18)
+    expect(page.locator("#map .site .dot .icon:not(.ok)")).to_have_count(len(states))
+    for state, count in links.items():
+        expect(page.locator(f'#map .pill[data-state="{state}"]')).to_have_count(count)
+    expect(page.locator("#links-pairs tbody tr")).to_have_count(0)
+
+
+def test_a_cut_node_is_one_row_and_one_colour_everywhere(page: Page, site: Site) -> None:
+    show(page, site, scenes.node_cut)
+    expect(page.locator("#headline")).to_contain_text("What to do: Not urgent. Check Tailscale on tokyo-1.")
+    expect(page.locator("#links-faults p")).to_have_count(1)
+    expect(page.locator("#ledger .history > li")).to_have_count(1)
+    expect(page.locator("#ledger")).to_contain_text("and 16 more")
+    expect(page.locator("#map").get_by_text("★ etcd leader")).to_have_count(1)
+    expect(page.locator("#nodes tbody", has_text="tokyo-1").locator(".bar")).to_have_count(4)
+    assert serious(page) == []
+    page.get_by_role("button", name=re.compile("^austin ↔ tokyo: 5 on backup, 15 direct")).focus()
+    page.keyboard.press("Enter")
+    expect(page.locator("#links-card")).to_be_focused()
+    expect(page.locator("#links-pairs tbody tr")).to_have_count(20)
+    expect(page.locator('#links-pairs tr[data-key="austin-1--tokyo-1"] [data-path="overlay"]')).not_to_contain_text(
+        " ms"
+    )
+    expect(page.locator("main .critical")).to_have_count(0)
+    for path in ("/nodes/tokyo-1", "/pairs/austin-1--tokyo-1"):
+        site.open(page, path)
+        expect(page.locator("#standing .state-line .icon")).to_have_class("icon warning")
+        expect(page.locator("main .icon.critical")).to_have_count(0)
+
+
+def test_the_strip_says_how_long_tailscale_was_down_and_how_long_traffic_was(page: Page, site: Site) -> None:
+    show(page, site, scenes.node_cut)
+    strip = page.get_by_role("region", name="What vagus did")
+    expect(strip.locator(".strip-total")).to_have_text([re.compile(r"^4[01] s$"), re.compile(r"^\d{3} ms$"), "0 s"])
+    expect(strip).to_contain_text("17 pairs failed over")
+    beats = strip.get_by_role("img", name=re.compile("^Tailscale down: .*down for"))
+    expect(beats.locator("g")).to_have_count(48)
+    strip.get_by_text("30 d", exact=True).click()
+    expect(beats.locator("g")).to_have_count(60)
+    expect(beats.locator(".is-unknown").first).to_be_attached()
+
+
+def test_several_faults_on_a_dark_phone(page: Page, site: Site) -> None:
+    show(page, site, scenes.bad_day)
+    page.set_viewport_size({"width": 360, "height": 740})
+    page.emulate_media(color_scheme="dark")
+    expect(page.locator("#headline .faults li:visible")).to_have_count(2)
+    page.get_by_text("1 more fault").click()
+    expect(page.locator("#headline").get_by_text("Load spike on berlin-4.")).to_be_visible()
+    expect(page.locator("#map .map")).to_have_attribute("viewBox", re.compile(r"^0 0 3\d\d "))
+    assert page.evaluate("document.documentElement.scrollWidth") <= 360
+    assert serious(page) == []

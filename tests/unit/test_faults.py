@@ -1,0 +1,170 @@
+"""Headline, advice and outage figures of the real controller, over simulated fleets."""
+
+from __future__ import annotations
+
+from itertools import combinations
+
+import pytest
+
+from browser import scenes
+from browser.reference_fleet import REFERENCE, THREE, SimulatedFleet
+from browser.scenes import played
+from vagus_controller.history.availability import SLOT_S, Availability, Sample
+from vagus_controller.records import Severity
+from vagus_controller.views.grouping import Grouping
+
+AT = 1_800_000_000.0
+
+
+def total(fleet: SimulatedFleet):
+    return fleet.availability.view("24h", fleet.at).total
+
+
+def test_a_cut_node_is_one_fault_with_cause_action_and_etcd() -> None:
+    fleet = played(scenes.node_cut)
+    view = fleet.view()
+    assert view.summary == "The overlay of tokyo-1 is down; 17 pairs moved to the backup, and etcd kept its leader"
+    [fault], [incident] = view.faults, view.incidents
+    assert (fault.severity, fault.nodes, fault.label, fault.incident) == (
+        Severity.WARNING,
+        ("tokyo-1",),
+        "On backup",
+        incident.id,
+    )
+    assert fault.advice.startswith("Not urgent. Check Tailscale on tokyo-1.")
+    assert fault.since_s == pytest.approx(41, abs=1)
+    found = total(fleet)
+    assert found.overlay_down_s == pytest.approx(41, abs=1)
+    assert 0.1 < found.traffic_down_s < 1
+    assert (found.pairs_moved, found.nodes_down_s) == (17, 0)
+
+
+def test_a_home_without_power_absorbs_its_links_and_its_member_and_is_no_overlay_outage() -> None:
+    fleet = played(scenes.home_offline)
+    [fault] = fleet.view().faults
+    assert fault.text == "Site tokyo is down (4 nodes); etcd has quorum with 2 of 3 members"
+    assert (fault.severity, fault.scope, fault.nodes) == (Severity.CRITICAL, "site", REFERENCE["tokyo"])
+    assert "Do not restart austin-1 or berlin-1" in fault.advice
+    found = total(fleet)
+    assert (found.overlay_down_s, found.traffic_down_s) == (0, 0)
+    assert 30 < found.nodes_down_s <= 40
+
+
+def test_lost_quorum_comes_first_and_says_what_restores_it() -> None:
+    lost, home = played(scenes.quorum_lost).view().faults
+    assert (lost.kind, lost.severity, lost.nodes, home.targets) == (
+        "quorum",
+        Severity.CRITICAL,
+        ("berlin-1",),
+        ("tokyo",),
+    )
+    assert lost.advice.startswith("Start etcd on berlin-1. etcd accepts no writes until berlin-1 or tokyo-1 is back.")
+
+
+def test_unrelated_faults_stay_apart() -> None:
+    faults = played(scenes.bad_day).view().faults
+    assert [(each.kind, each.targets, each.pairs) for each in faults] == [
+        ("liveness", ("vps",), 48),
+        ("link", ("austin-2",), 16),
+        ("link", ("berlin-2--berlin-3",), 1),
+        ("load", ("berlin-4",), 0),
+    ]
+    assert faults[1].text.endswith("12 pairs moved to the backup, 4 pairs cannot fail over")
+
+
+def test_a_pause_that_costs_quorum_and_what_follows_it() -> None:
+    fleet = SimulatedFleet(THREE)
+    assert fleet.view().faults == ()
+    fleet.controller.command("pause", "fleet")
+    fleet.cut_everywhere("overlay")
+    fleet.run(7)
+    cut, pause = fleet.view().faults
+    assert cut.text == "The overlay is down across the fleet; 3 pairs cannot fail over, and etcd lost quorum"
+    assert (cut.severity, pause.kind) == (Severity.CRITICAL, "pause")
+    assert "paused" in cut.advice
+    fleet.run(30)
+    assert fleet.view().summary.endswith("3 pairs moved to the backup, and etcd elected a new leader")
+    assert total(fleet).traffic_down_s == pytest.approx(8, abs=1)
+    fleet.mend_everywhere("overlay")
+    fleet.run(10)
+    assert [(each.kind, each.severity) for each in fleet.view().faults] == [("move", Severity.INFO)]
+    fleet.run(120)
+    assert fleet.view().severity is Severity.OK
+    assert total(fleet).overlay_down_s == pytest.approx(38, abs=2)
+
+
+def test_the_leader_is_not_called_kept_before_an_election_could_show() -> None:
+    fleet = SimulatedFleet(THREE)
+    fleet.cut("austin-1", "berlin-1", "overlay")
+    fleet.run(3)
+    assert (
+        fleet.view().summary
+        == "The overlay of austin-1 ↔ berlin-1 is down; traffic moved to the backup, and etcd has quorum"
+    )
+
+
+@pytest.mark.parametrize(
+    ("paths", "mode", "severity", "advice", "lost"),
+    [
+        (("backup",), "auto", Severity.WARNING, "Check the backup at both ends.", False),
+        (("overlay", "backup"), "auto", Severity.CRITICAL, "Check the network at both ends.", True),
+        (("overlay",), "recommend", Severity.CRITICAL, "Approve the move on the Failover page.", True),
+    ],
+)
+def test_one_pair(paths, mode, severity, advice, lost) -> None:
+    fleet = SimulatedFleet({**THREE, "lima": ("lima-1",)}, mode=mode)
+    for path in paths:
+        fleet.cut("austin-1", "lima-1", path)
+    fleet.run(15)
+    [fault] = fleet.view().faults
+    assert (fault.severity, fault.targets) == (severity, ("austin-1--lima-1",))
+    assert fault.advice.startswith(advice)
+    assert total(fleet).traffic_down_s == pytest.approx(15 * lost, abs=1)
+
+
+def test_a_controller_without_its_broker_has_one_fault_and_observes_nothing() -> None:
+    fleet = SimulatedFleet(THREE)
+    fleet.broker_stops()
+    fleet.run(5)
+    before = total(fleet)
+    fleet.cut_everywhere("overlay")
+    fleet.run(20)
+    assert [each.kind for each in fleet.view().faults] == ["controller"]
+    assert total(fleet) == before
+
+
+SITE_OF = {node: site for site, nodes in REFERENCE.items() for node in nodes}
+PAIRS = list(combinations(sorted(SITE_OF), 2))
+
+
+@pytest.mark.parametrize(
+    ("troubled", "expected"),
+    [
+        (lambda pair, sites: "vps" in pair, [("node", ("vps",))]),
+        (lambda pair, sites: {"lima-1", "tokyo-2"} & set(pair), [("node", ("lima-1", "tokyo-2"))]),
+        (lambda pair, sites: "lima" in sites and len(sites) == 2, [("site", ("lima",))]),
+        (lambda pair, sites: sites == {"austin", "tokyo"}, [("sites", ("austin--tokyo",))]),
+        (lambda pair, sites: len(sites) == 2, [("fleet", ())]),
+        (
+            lambda pair, sites: "vps" in pair or pair == PAIRS[0],
+            [("node", ("vps",)), ("pair", ("austin-1--austin-2",))],
+        ),
+    ],
+)
+def test_pairs_are_grouped_by_the_narrowest_scope_that_explains_them(troubled, expected) -> None:
+    pairs = [pair for pair in PAIRS if troubled(pair, {SITE_OF[node] for node in pair})]
+    groups = Grouping(lambda: PAIRS, SITE_OF.__getitem__).groups(pairs)
+    assert [(each.scope, each.targets) for each in groups] == expected
+    assert sorted(pair for each in groups for pair in each.pairs) == pairs
+
+
+def test_availability_keeps_a_month_over_a_restart() -> None:
+    before, after = Availability(), Availability()
+    for slot in range(-40 * 48, 1):
+        before.add(AT + slot * SLOT_S, Sample(SLOT_S, 2.0, 0.25, 0.0, 1))
+    assert after.restore(before.saved()) == ""
+    assert after.restore(b"{damaged")
+    day, month = after.view("24h", AT), after.view("30d", AT)
+    assert (day.total.overlay_down_s, day.total.traffic_down_s, day.slots[-1].at) == (96, 12, AT)
+    assert (month.total.observed_s, month.total.pairs_moved) == (30 * 86400, 30 * 48)
+    assert after.view("30d", AT - 32 * 86400).total.observed_s == 0
