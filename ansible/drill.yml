@@ -3,7 +3,7 @@
 #   ansible-playbook drill.yml                              the whole fleet
 #   ansible-playbook drill.yml -e vagus_drill_pair=a--b     one pair
 #   ansible-playbook drill.yml -e vagus_drill_site=tokyo    pairs with an end there
-- name: There is a fleet
+- name: The inventory has a fleet
   ansible.builtin.import_playbook: playbooks/fleet.yml
 
 - name: Rehearse failover and failback
@@ -12,17 +12,17 @@
   become: true
   tasks:
     # A name with a typing mistake would drill the whole fleet.
-    - name: The inventory is sound, and there are no other variables
+    - name: The inventory and its variables are valid
       vagus_fleet:
         do: read
 
-    - name: One thing is drilled
+    - name: Only one drill target is set
       ansible.builtin.assert:
         that: not (vagus_drill_pair | default('') and vagus_drill_site | default(''))
-        fail_msg: vagus_drill_pair and vagus_drill_site cannot be together.
+        fail_msg: Set either vagus_drill_pair or vagus_drill_site, not both.
         quiet: true
 
-    - name: Traffic went out and came back
+    - name: Traffic fails over and back
       vagus_drill:
         scope: "{{ 'pair' if vagus_drill_pair | default('') else 'site' if vagus_drill_site | default('') else 'fleet' }}"
         target: "{{ vagus_drill_pair | default('') or vagus_drill_site | default('') }}"
@@ -31,6 +31,6 @@
         token_file: "{{ vagus_api_token_file | default(omit) }}"
       register: _vagus_drill
 
-    - name: What came of it
+    - name: Show the result
       ansible.builtin.debug:
         var: _vagus_drill.told

@@ -1,36 +1,36 @@
 ---
 # The release that was active before, on all hosts or those of --limit, at once: for a release that turned out bad after
 # its rollout. docs/maintenance.md.
-- name: There is a fleet
+- name: The inventory has a fleet
   ansible.builtin.import_playbook: playbooks/fleet.yml
 
-- name: Look before anything is changed
+- name: Run preflight checks
   hosts: vagus_controllers:vagus_nodes
   gather_facts: false
   become: true
   any_errors_fatal: true
   tasks:
     # No mistake in the inventory is a reason to stay with a bad release.
-    - name: What the nodes are called
+    - name: Read the node names
       vagus_fleet:
         do: names
       run_once: true
       register: _vagus_rollback_nodes
 
-    - name: What is installed
+    - name: Check what is installed
       ansible.builtin.command:
         argv: ["{{ vagus_python | default('/usr/bin/python3') }}", /opt/vagus/install-release, --list]
       register: _vagus_rollback_there
       changed_when: false
       check_mode: false
 
-    - name: There is a release to go back to
+    - name: A previous release is installed
       ansible.builtin.assert:
         that: (_vagus_rollback_there.stdout | from_json).previous is not none
-        fail_msg: No release was active here before. Nothing was changed anywhere.
+        fail_msg: This host has no previous release. No host was changed.
         quiet: true
 
-- name: Nodes, then controllers
+- name: Roll back the nodes, then the controllers
   hosts: vagus_nodes:vagus_controllers
   gather_facts: false
   become: true
@@ -44,26 +44,26 @@
       changed_when: _vagus_rollback_tunnel.stdout | default('') | trim != ''
       when: (_vagus_rollback_there.stdout | from_json).previous is version('0.3', '<')
 
-    - name: The earlier release is the active one
+    - name: The previous release is active
       ansible.builtin.command:
         argv: ["{{ vagus_python | default('/usr/bin/python3') }}", /opt/vagus/install-release, --rollback]
       register: _vagus_rollback_done
       changed_when: (_vagus_rollback_done.stdout | from_json).changed
       when: not ansible_check_mode
 
-    - name: What became of its settings
+    - name: Show what happened to the settings
       ansible.builtin.debug:
         msg: "{{ (_vagus_rollback_done.stdout | from_json).notes }}"
       when:
         - not ansible_check_mode
         - (_vagus_rollback_done.stdout | from_json).notes is defined
 
-    - name: What it is
+    - name: Read the active release
       ansible.builtin.set_fact:
         _vagus_rollback_version: "{{ (_vagus_rollback_done.stdout | from_json).active }}"
       when: not ansible_check_mode
 
-    - name: Services run by it
+    - name: The services run the previous release
       ansible.builtin.include_tasks: tasks/restart.yml
       loop: "{{ agents + controllers }}"
       loop_control:
@@ -74,12 +74,12 @@
       when: _vagus_rollback_done is changed or _vagus_rollback_tunnel is changed # noqa: no-handler
 
 # Asked on its own host also where --limit leaves that out: a restart that failed shows here alone.
-- name: The controller finds the nodes
+- name: Verify the rollback
   hosts: vagus_nodes:vagus_controllers
   gather_facts: false
   become: true
   tasks:
-    - name: They report, by the earlier release
+    - name: The nodes report with the previous release
       vagus_rollout:
         state: wait
         versions: "{{ dict(names | zip(inventory_names | map('extract', hostvars, '_vagus_rollback_version'))) }}"
@@ -94,10 +94,10 @@
       register: _vagus_rollback_judged
       when: not ansible_check_mode
 
-    - name: All is well with it
+    - name: The fleet is healthy
       ansible.builtin.assert:
         that: _vagus_rollback_judged.healthy
-        fail_msg: "Gone back, but not all is well: {{ _vagus_rollback_judged.why | join('; ') }}"
+        fail_msg: "Rolled back, but problems remain: {{ _vagus_rollback_judged.why | join('; ') }}"
         quiet: true
       run_once: true
       when: not ansible_check_mode

@@ -1,46 +1,48 @@
 ---
 # The next release: controllers first, then one node, a few, all, those with a controller beside them last; each batch
 # goes back by itself when the controller does not find it healthy. docs/maintenance.md.
-- name: There is a fleet
+- name: The inventory has a fleet
   ansible.builtin.import_playbook: playbooks/fleet.yml
 
-- name: Look before anything is changed
+- name: Run preflight checks
   hosts: vagus_brokers:vagus_controllers:vagus_nodes
   gather_facts: false
   become: true
   any_errors_fatal: true
   tasks:
-    - name: Another release may be the active one
+    - name: Allow a different release to be active
       ansible.builtin.set_fact:
         vagus_activate: true
 
-    - name: Look at inventory, release, secrets and hosts
+    - name: Check inventory, release, secrets and hosts
       ansible.builtin.import_role:
         name: vagus_common
         tasks_from: preflight
 
-    - name: The controller that is asked takes part
+    - name: The first controller is part of this run
       ansible.builtin.assert:
         that: groups.vagus_controllers | first in ansible_play_hosts_all
-        fail_msg: "--limit leaves out {{ groups.vagus_controllers | first }}, whose controller is asked: name it too"
+        fail_msg: >-
+          --limit excludes {{ groups.vagus_controllers | first }}, whose controller supervises the rollout: include it
         quiet: true
       run_once: true
 
     - name: The canary is a node
       ansible.builtin.assert:
         that: _vagus_common_plan.vars.vagus_rollout_canary in [''] + groups.vagus_nodes
-        fail_msg: "vagus_rollout_canary is {{ _vagus_common_plan.vars.vagus_rollout_canary }}, which is none of vagus_nodes"
+        fail_msg: >-
+          vagus_rollout_canary is {{ _vagus_common_plan.vars.vagus_rollout_canary }}, which is not in vagus_nodes
         quiet: true
       run_once: true
 
-    - name: Which node is on which host
+    - name: Map nodes to hosts
       ansible.builtin.set_fact:
         _vagus_rollout_hosts: "{{ dict(names | zip(inventory_names)) }}"
       vars:
         inventory_names: "{{ groups.vagus_nodes | select('in', ansible_play_hosts_all) }}"
         names: "{{ inventory_names | map('extract', hostvars, ['_vagus_common_plan', 'node', 'name']) }}"
 
-    - name: The controller lets a rollout begin
+    - name: The controller allows a rollout
       vagus_rollout:
         state: begin
         nodes: "{{ _vagus_rollout_hosts | list }}"
@@ -59,7 +61,7 @@
       run_once: true
       register: _vagus_rollout_fit
 
-    - name: The nodes that run another version, in their order
+    - name: List the nodes to upgrade, in order
       ansible.builtin.add_host:
         name: "{{ _vagus_rollout_hosts[item] }}"
         groups: _vagus_rollout_queue
@@ -67,32 +69,32 @@
       run_once: true
       changed_when: false
 
-- name: The release is laid down beside the one that runs
+- name: Install the release next to the running one
   hosts: vagus_controllers:vagus_nodes
   gather_facts: false
   become: true
   any_errors_fatal: true
   tasks:
-    - name: The release is there, and not active
+    - name: The release is installed but not active
       ansible.builtin.include_role:
         name: vagus_common
         tasks_from: install
       vars:
         vagus_common_activate: false
 
-    - name: Units are kept with their releases
+    - name: Units are saved with their releases
       ansible.builtin.include_tasks: tasks/keep_units.yml
       when: not ansible_check_mode
 
 # Not one whose host has an agent that is upgraded: a host has one active release, and goes as a whole, in its batch.
-- name: The controllers, one by one
+- name: Upgrade the controllers, one by one
   hosts: vagus_controllers
   serial: 1
   gather_facts: false
   become: true
   any_errors_fatal: true
   tasks:
-    - name: What the controller runs
+    - name: Read the controller's version
       vagus_rollout:
         state: begin
         force: "{{ _vagus_common_plan.vars.vagus_rollout_force }}"
@@ -100,7 +102,7 @@
         token_file: "{{ _vagus_common_plan.controller.token_file }}"
       register: _vagus_rollout_fit
 
-    - name: The controller takes the release, or goes back
+    - name: The controller is upgraded, or rolled back
       ansible.builtin.include_tasks: tasks/rollout_batch.yml
       vars:
         vagus_rollout_services: [vagus-controller]
@@ -111,7 +113,7 @@
         - _vagus_rollout_fit.controller_version != _vagus_common_plan.version
         - inventory_hostname not in groups._vagus_rollout_queue | default([])
 
-- name: The nodes, batch by batch
+- name: Upgrade the nodes, batch by batch
   hosts: _vagus_rollout_queue
   # The default is that of variables.yml.
   serial: "{{ vagus_rollout_batches | default(['1', '3', '100%']) | vagus_batches }}"
@@ -119,7 +121,7 @@
   become: true
   any_errors_fatal: true
   tasks:
-    - name: The batch takes the release, or goes back
+    - name: The batch is upgraded, or rolled back
       ansible.builtin.include_tasks: tasks/rollout_batch.yml
       vars:
         vagus_rollout_services: "{{ (['vagus-controller'] if inventory_hostname in groups.vagus_controllers else []) + ['vagus-agent'] }}"

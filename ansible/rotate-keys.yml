@@ -1,49 +1,49 @@
 ---
 # New broker passwords, a new fleet key and so new node keys; docs/ansible.md. What was interrupted goes on when it is run
 # again: the keys to come are in the secrets file beside those in force, until every host has them.
-- name: There is a fleet
+- name: The inventory has a fleet
   ansible.builtin.import_playbook: playbooks/fleet.yml
 
-- name: Look at the whole fleet
+- name: Check the whole fleet
   hosts: vagus_brokers:vagus_controllers:vagus_nodes
   gather_facts: false
   any_errors_fatal: true
   tasks:
-    - name: All hosts take part
+    - name: All hosts are part of this run
       ansible.builtin.assert:
         that: ansible_play_hosts_all | sort == groups.vagus_brokers | union(groups.vagus_controllers) | union(groups.vagus_nodes) | sort
         fail_msg: Keys are changed on all hosts at once; run it without --limit
         quiet: true
       run_once: true
 
-    - name: Look before anything is changed
+    - name: Run preflight checks
       ansible.builtin.import_role:
         name: vagus_common
         tasks_from: preflight
       vars:
         vagus_common_rotates: true
 
-- name: Nothing must be under way that new keys would forget
+- name: Check for activity that new keys would discard
   hosts: vagus_controllers
   gather_facts: false
   any_errors_fatal: true
   tasks:
-    - name: The fleet is calm
+    - name: The fleet is idle
       ansible.builtin.import_role:
         name: vagus_controller
         tasks_from: calm
 
-- name: Passwords, first at those who use them
+- name: Change passwords on the clients first
   hosts: vagus_controllers:vagus_nodes
   gather_facts: false
   any_errors_fatal: true
   tasks:
-    - name: The keys to come are made
+    - name: The new keys are generated
       vagus_fleet:
         do: stage
       run_once: true
 
-    - name: It is known what each host gets
+    - name: Work out each host's configuration
       vagus_fleet:
         do: plan
         what: [passwords]
@@ -51,7 +51,7 @@
       no_log: true
 
     # Read at the next connection; the one that stands is not touched.
-    - name: The agent has its next password
+    - name: The agent has its new password
       ansible.builtin.copy:
         content: "{{ _vagus_common_plan.node.password }}"
         dest: /etc/vagus/agent/mqtt-password
@@ -61,7 +61,7 @@
       no_log: true
       when: inventory_hostname in groups.vagus_nodes
 
-    - name: The controller has its next password
+    - name: The controller has its new password
       ansible.builtin.copy:
         content: "{{ _vagus_common_plan.controller.password }}"
         dest: /etc/vagus/controller/mqtt-password
@@ -71,19 +71,19 @@
       no_log: true
       when: inventory_hostname in groups.vagus_controllers
 
-- name: Passwords, then at the broker
+- name: Change passwords on the broker
   hosts: vagus_brokers
   gather_facts: false
   any_errors_fatal: true
   tasks:
-    - name: It is known what the broker gets
+    - name: Work out the broker's configuration
       vagus_fleet:
         do: plan
         what: [passwords]
       register: _vagus_common_plan
       no_log: true
 
-    - name: The broker knows the next passwords
+    - name: The broker has the new passwords
       ansible.builtin.copy:
         content: "{{ _vagus_common_plan.broker.passwords }}"
         dest: /etc/vagus/broker/passwords
@@ -94,40 +94,40 @@
 
     # It ends the sessions of the old ones, and they connect again. Also when the file is the same: a run that was
     # interrupted here has written it, and the broker has not read it.
-    - name: The broker takes them
+    - name: The broker loads the new passwords
       ansible.builtin.systemd_service:
         name: vagus-broker.service
         state: reloaded
 
-- name: Passwords are changed when everybody is back
+- name: Commit the passwords once all nodes have reconnected
   hosts: vagus_controllers
   gather_facts: false
   any_errors_fatal: true
   tasks:
-    - name: Every node is back
+    - name: Every node has reconnected
       ansible.builtin.import_role:
         name: vagus_controller
         tasks_from: hears
 
-    - name: The passwords are those in force
+    - name: The new passwords are saved as current
       vagus_fleet:
         do: promote
         what: [passwords]
       run_once: true
 
-- name: The fleet key, everywhere before anybody uses it
+- name: Distribute the new fleet key
   hosts: vagus_controllers:vagus_nodes
   gather_facts: false
   any_errors_fatal: true
   tasks:
-    - name: It is known what each host gets
+    - name: Work out each host's configuration
       vagus_fleet:
         do: plan
         what: [fleet_key]
       register: _vagus_common_plan
       no_log: true
 
-    - name: The node has its next keys
+    - name: The node has its new keys
       ansible.builtin.copy:
         content: "{{ _vagus_common_plan.node['keys'] }}"
         dest: /etc/vagus/agent/keys.toml
@@ -137,7 +137,7 @@
       no_log: true
       when: inventory_hostname in groups.vagus_nodes
 
-    - name: The controller has the next fleet key
+    - name: The controller has the new fleet key
       ansible.builtin.copy:
         content: "{{ _vagus_common_plan.controller.fleet_key }}"
         dest: /etc/vagus/controller/fleet.key
@@ -149,7 +149,7 @@
 
     # One moment for all: between the first and the last of them, agents do not know one another's probes. Also who has the
     # files from a run that was interrupted here: it still runs by the old key.
-    - name: Everybody uses it
+    - name: Switch to the new fleet key
       ansible.builtin.command: # noqa: command-instead-of-module
         argv: "{{ ['systemctl', 'restart'] + agents + controllers }}"
       vars:
@@ -157,17 +157,17 @@
         controllers: "{{ ['vagus-controller.service'] if inventory_hostname in groups.vagus_controllers else [] }}"
       changed_when: true
 
-- name: The fleet key is changed when everybody is back
+- name: Commit the fleet key once all nodes have reconnected
   hosts: vagus_controllers
   gather_facts: false
   any_errors_fatal: true
   tasks:
-    - name: Every node is back
+    - name: Every node has reconnected
       ansible.builtin.import_role:
         name: vagus_controller
         tasks_from: hears
 
-    - name: The fleet key is the one in force
+    - name: The new fleet key is saved as current
       vagus_fleet:
         do: promote
         what: [fleet_key]

@@ -1,20 +1,20 @@
 ---
 # Everything from nothing, and again whenever the inventory has changed; docs/ansible.md. Nothing is changed anywhere
 # before all hosts and the whole inventory are fit; so no role validates its variables again.
-- name: There is a fleet
+- name: The inventory has a fleet
   ansible.builtin.import_playbook: playbooks/fleet.yml
 
-- name: Look at the whole fleet
+- name: Check the whole fleet
   hosts: vagus_brokers:vagus_controllers:vagus_nodes
   gather_facts: false
   any_errors_fatal: true
   tasks:
-    - name: Look before anything is changed
+    - name: Run preflight checks
       ansible.builtin.import_role:
         name: vagus_common
         tasks_from: preflight
 
-- name: What the backup network needs
+- name: Prepare the backup network
   hosts: vagus_nodes
   gather_facts: false
   tasks:
@@ -23,7 +23,7 @@
         name: vagus_backup
         rolespec_validate: false
 
-- name: The broker
+- name: Set up the broker
   hosts: vagus_brokers
   gather_facts: false
   tasks:
@@ -32,7 +32,7 @@
         name: vagus_broker
         rolespec_validate: false
 
-- name: The controllers
+- name: Set up the controllers
   hosts: vagus_controllers
   gather_facts: false
   tasks:
@@ -41,7 +41,7 @@
         name: vagus_controller
         rolespec_validate: false
 
-- name: The nodes
+- name: Set up the nodes
   hosts: vagus_nodes
   gather_facts: false
   tasks:
@@ -50,7 +50,7 @@
         name: vagus_agent
         rolespec_validate: false
 
-- name: The controllers hear the nodes
+- name: Verify that the nodes report
   hosts: vagus_controllers
   gather_facts: false
   tasks:
@@ -60,17 +60,17 @@
         tasks_from: hears
       when: not ansible_check_mode
 
-    - name: Nodes that a line added
+    - name: Show the nodes added with a join line
       ansible.builtin.debug:
         msg: >-
-          {{ _vagus_common_plan.controller.strangers | join(', ') }}: added by a line, and left as they are. `vagusctl nodes
-          export NAME` on {{ inventory_hostname }} prints one for the inventory
+          {{ _vagus_common_plan.controller.strangers | join(', ') }}: added with a join line, and left unchanged.
+          `vagusctl nodes export NAME` on {{ inventory_hostname }} prints a node's inventory entry
       when: _vagus_common_plan.controller.strangers | default([]) | length > 0
 
-    - name: Where the page is
+    - name: Show the web page's address
       ansible.builtin.debug:
         msg:
           - >-
-            {{ _vagus_common_plan.controller.url }} on {{ inventory_hostname }}; sign in as operator, with operator_password of
-            the secrets file
+            {{ _vagus_common_plan.controller.url }} on {{ inventory_hostname }}; sign in as operator, with
+            operator_password from the secrets file
           - "Back up the secrets file, {{ _vagus_common_plan.secrets_file }}: without it every node needs new keys"

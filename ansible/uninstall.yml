@@ -1,10 +1,10 @@
 ---
 # Rules, routes, units, users, settings and state: all gone, the packages too that came with them; docs/ansible.md.
 # The secrets file stays. With --limit only from these hosts: then take them out of the inventory, and run site.yml.
-- name: There is a fleet
+- name: The inventory has a fleet
   ansible.builtin.import_playbook: playbooks/fleet.yml
 
-- name: Look at the fleet
+- name: Check the fleet
   hosts: vagus_brokers:vagus_controllers:vagus_nodes
   gather_facts: false
   vars_prompt:
@@ -19,20 +19,20 @@
         what: [secrets]
       run_once: true
 
-    - name: It is known what each host has
+    - name: Work out what each host has
       vagus_fleet:
         do: plan
       register: _vagus_common_plan
       no_log: true
 
-    - name: It is meant
+    - name: The removal is confirmed
       ansible.builtin.assert:
         that: vagus_uninstall == _vagus_common_plan.fleet
         fail_msg: "{{ vagus_uninstall }} is not the fleet's name: nothing was removed"
         quiet: true
       any_errors_fatal: true
 
-- name: The agents first, while all they need is there
+- name: Remove the agents first
   hosts: vagus_nodes
   gather_facts: false
   tasks:
@@ -41,7 +41,7 @@
         name: vagus_agent
         tasks_from: uninstall
 
-- name: The controllers
+- name: Remove the controllers
   hosts: vagus_controllers
   gather_facts: false
   tasks:
@@ -50,7 +50,7 @@
         name: vagus_controller
         tasks_from: uninstall
 
-- name: The broker
+- name: Remove the broker
   hosts: vagus_brokers
   gather_facts: false
   tasks:
@@ -59,7 +59,7 @@
         name: vagus_broker
         tasks_from: uninstall
 
-- name: The backup network
+- name: Remove the backup network
   hosts: vagus_nodes
   gather_facts: false
   tasks:
@@ -68,7 +68,7 @@
         name: vagus_backup
         tasks_from: uninstall
 
-- name: What is left
+- name: Remove the shared files
   hosts: vagus_brokers:vagus_controllers:vagus_nodes
   gather_facts: false
   tasks:

@@ -55,7 +55,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         _parser().print_help()
         return WRONG
     if options.command == "routes" and options.action == "clear" and not _may_change_routes():
-        return _fail("routes are changed by root only: run it with sudo", FAILED)
+        return _fail("changing routes requires root: run this with sudo", FAILED)
     try:
         if options.command == "example":
             from vagus_runtime import examples
@@ -96,26 +96,34 @@ def _parser() -> argparse.ArgumentParser:
     shared.add_argument("--config", type=Path, default=Path(DEFAULT_CONFIG), metavar="FILE", help=DEFAULT_CONFIG)
     shown = argparse.ArgumentParser(add_help=False, parents=[shared])
     shown.add_argument("--json", action="store_true", help="print one JSON object")
-    parser = argparse.ArgumentParser(prog="vagus-agent", description="Watches this node's links and moves its traffic.")
+    parser = argparse.ArgumentParser(
+        prog="vagus-agent", description="Monitors this node's links and fails its traffic over."
+    )
     parser.add_argument("--version", action="store_true", help="print the version")
     commands = parser.add_subparsers(dest="command", title="commands")
     commands.add_parser("run", parents=[shared], help="run in the foreground, as systemd does")
-    check = commands.add_parser("check-config", parents=[shared], help="list every mistake in the configuration")
+    check = commands.add_parser("check-config", parents=[shared], help="report every error in the configuration")
     check.add_argument(
-        "--no-files", action="store_true", help="do not open the files that it names (another machine's)"
+        "--no-files",
+        action="store_true",
+        help="do not open the referenced files (to check another machine's configuration)",
     )
     example = commands.add_parser("example", help="print example settings or a unit; without NAME, list them")
     example.add_argument("name", nargs="?", metavar="NAME")
-    commands.add_parser("doctor", parents=[shown], help="tell whether this node is fit to fail over")
-    tunnel = commands.add_parser("tunnel", help="the WireGuard interfaces that the settings describe")
+    commands.add_parser("doctor", parents=[shown], help="check whether this node is ready to fail over")
+    tunnel = commands.add_parser("tunnel", help="manage the configured WireGuard interfaces")
     ends = tunnel.add_subparsers(dest="action", required=True)
-    ends.add_parser("up", parents=[shared], help="make them, or change them to what the settings say")
-    ends.add_parser("down", parents=[shared], help="remove them")
-    routes = commands.add_parser("routes", help="this agent's routes and rules, without daemon or broker")
+    ends.add_parser("up", parents=[shared], help="create the interfaces, or update them to match the settings")
+    ends.add_parser("down", parents=[shared], help="remove the interfaces")
+    routes = commands.add_parser("routes", help="manage this agent's routes and rules, without daemon or broker")
     actions = routes.add_subparsers(dest="action", required=True)
-    actions.add_parser("show", parents=[shown], help="what the kernel holds, and what is missing")
-    clear = actions.add_parser("clear", parents=[shown], help="remove them all")
-    clear.add_argument("--overrides-only", action="store_true", help="only those that move traffic off its first path")
+    actions.add_parser(
+        "show", parents=[shown], help="show the routes and rules in the kernel, and any that are missing"
+    )
+    clear = actions.add_parser("clear", parents=[shown], help="remove all routes and rules")
+    clear.add_argument(
+        "--overrides-only", action="store_true", help="only the routes that move traffic off its primary path"
+    )
     return parser
 
 
@@ -131,7 +139,7 @@ def _tunnel(config: Config, action: str) -> int:
     from vagus_agent.wireguard import interface
 
     if not _may_change_routes():
-        return _fail("interfaces are changed by root only: run it with sudo", FAILED)
+        return _fail("changing interfaces requires root: run this with sudo", FAILED)
     try:
         interface.run(config, action, _say)
     except OSError as error:
@@ -156,7 +164,7 @@ def _check_config(path: Path, *, files: bool) -> int:
 
         if trouble := etcd.unimportable():
             # The agent runs without, and reports etcd as unknown.
-            sys.stderr.write(f"vagus-agent: note: etcd: this node's member cannot be watched: {trouble}\n")
+            sys.stderr.write(f"vagus-agent: note: etcd: this node's member cannot be monitored: {trouble}\n")
     return 0
 
 

@@ -64,13 +64,13 @@ def _connection(broker: Broker, error: OSError) -> Failure:
         case ssl.SSLCertVerificationError():
             remedy = tls.clock_trouble(error) or "set mqtt.ca_file to the CA that signed the broker's certificate"
             if error.verify_code in _WRONG_NAME:
-                remedy = f"issue the broker a certificate that names {broker.host}, or use a name that it has"
+                remedy = f"issue the broker a certificate for {broker.host}, or use a name that its certificate covers"
             return Failure("broker-certificate", f"the certificate of {place} is rejected: {tls.reason(error)}", remedy)
         case ssl.SSLError() | ConnectionResetError() if broker.tls:
             why = tls.reason(error) if isinstance(error, ssl.SSLError) else error.strerror
-            remedy = "check that this port speaks TLS, and whether it requires mqtt.cert_file"
+            remedy = "check that this port uses TLS, and whether it requires mqtt.cert_file"
             return Failure("broker-tls", f"the TLS handshake with {place} failed: {why}", remedy)
         case _:
             why = error.strerror or "timed out"
-            remedy = f"check that the broker runs, and that its firewall admits TCP port {broker.port}"
+            remedy = f"check that the broker is running, and that its firewall allows TCP port {broker.port}"
             return Failure("broker-unreachable", f"cannot connect to {place}: {why}", remedy, lasting=False)

@@ -141,18 +141,21 @@ def _check_config(config: Config, say: Say) -> None:
             say(key, "must not be empty")
         checks.check_absolute(getattr(config, key), key, say)
     if not config.addresses and (config.peers or config.checks or config.roster is not None):
-        say("addresses", "must hold at least one service address of this node: peers and checks are asked from it")
+        say("addresses", "must list at least one service address: probes and checks are sent from it")
     if not config.paths:
-        say("paths", "must hold at least one table [[paths]]")
+        say("paths", "needs at least one [[paths]] table")
     within({"orphaned_after_s": (1, 3600)})(config, say)
 
 
 def _check_path(path: Path, say: Say) -> None:
     check_name(path.name, "name", say)
     if not _is_interface(path.interface):
-        say("interface", f"{show(path.interface)} cannot be an interface: 1 to 15 characters without blanks, / and :")
+        say(
+            "interface",
+            f"{show(path.interface)} is not a valid interface name: use 1 to 15 characters, without spaces, / or :",
+        )
     elif path.interface == "lo":
-        say("interface", "lo leads to no peer: the network's own interface is wanted, such as tailscale0 or wg0")
+        say("interface", "lo cannot reach any peer: use the network's interface, such as tailscale0 or wg0")
     if path.endpoint:
         check_host_port(path.endpoint, "endpoint", say)
     for index, address in enumerate(path.tunnel.addresses if path.tunnel is not None else ()):
@@ -164,7 +167,7 @@ def _check_path(path: Path, say: Say) -> None:
 
 def _check_tunnel(tunnel: Tunnel, say: Say) -> None:
     if not tunnel.addresses:
-        say("addresses", "must hold at least one address of this node in the tunnel")
+        say("addresses", "must list at least one tunnel address for this node")
     for index, address in enumerate(tunnel.addresses):
         _check_unicast(address, element("addresses", index), say)
     if not tunnel.key_file:
@@ -193,23 +196,23 @@ def _is_interface(name: str) -> bool:
 def _check_peer(peer: Peer, say: Say) -> None:
     check_name(peer.name, "name", say)
     if not peer.addresses:
-        say("addresses", "must hold at least one service address of this peer")
+        say("addresses", "must list at least one service address of this peer")
     for index, prefix in enumerate(peer.prefixes):
         key = element("prefixes", index)
         if prefix.prefixlen == 0:
-            say(key, f"{prefix} is everything: a default route is not this ladder's to carry")
+            say(key, f"{prefix} is a default route, which vagus cannot fail over")
         elif prefix.is_loopback or prefix.is_multicast or prefix.is_link_local:
-            say(key, f"{prefix} is loopback, multicast or link-local: no route can carry it to a peer")
+            say(key, f"{prefix} is loopback, multicast or link-local, and cannot be routed to a peer")
     for path, vias in peer.via.items():
         for version, count in Counter(via.version for via in vias).items():
             if count > 1:
-                say(f"via.{path}", f"has {count} IPv{version} addresses; at most one a family is allowed")
+                say(f"via.{path}", f"has {count} IPv{version} addresses; at most one per family is allowed")
         for via in vias:
             _check_unicast(via, f"via.{path}", say)
             if via in peer.addresses:
-                say(f"via.{path}", f"{via} is the service address itself; the peer's own address in {path} is wanted")
+                say(f"via.{path}", f"{via} is the service address; use the peer's address in {path}")
     for path in checks.twice(peer.paths):
-        say("paths", f"names {show(path)} twice")
+        say("paths", f"lists {show(path)} twice")
 
 
 def _check_unicast(address: Address, key: str, say: Say) -> None:
@@ -219,12 +222,12 @@ def _check_unicast(address: Address, key: str, say: Say) -> None:
         "a multicast address": address.is_multicast,
         "a link-local address": address.is_link_local and not key.startswith("via"),
         "a reserved address": address.version == 4 and address.is_reserved,
-        "an IPv4 address in IPv6 spelling": address.version == 6 and address.ipv4_mapped is not None,
+        "an IPv4-mapped IPv6 address": address.version == 6 and address.ipv4_mapped is not None,
         "an address with an interface (%)": address.version == 6 and address.scope_id is not None,
     }
     for kind, is_it in kinds.items():
         if is_it:
-            say(key, f"{address} is {kind}; a unicast address is wanted")
+            say(key, f"{address} is {kind}; expected a unicast address")
             return
 
 
@@ -232,7 +235,8 @@ def _check_broker(broker: Broker, say: Say) -> None:
     checks.check_broker(broker, say)
     if bool(broker.peer) != bool(broker.path):
         say(
-            "peer" if broker.path else "path", "peer and path go together: which peer the broker is on, over which path"
+            "peer" if broker.path else "path",
+            "set both peer and path: the peer that hosts the broker, and the path to it",
         )
 
 
@@ -258,18 +262,24 @@ def _check_probe(probe: Probe, say: Say) -> None:
     )(probe, say)
     for floor in ("timeout_floor_s", "confirm_floor_s"):
         if getattr(probe, floor) > probe.timeout_cap_s:
-            say(floor, f"must not be above timeout_cap_s, {probe.timeout_cap_s:g}")
+            say(floor, f"must not be above timeout_cap_s ({probe.timeout_cap_s:g})")
     if probe.degraded_exit_loss >= probe.degraded_enter_loss:
-        say("degraded_exit_loss", f"must be below degraded_enter_loss, {probe.degraded_enter_loss:g}, or links flap")
+        say(
+            "degraded_exit_loss",
+            f"must be below degraded_enter_loss ({probe.degraded_enter_loss:g}), or links would flap",
+        )
 
 
 def _check_steering(steering: Steering, say: Say) -> None:
     within({"table": (1, 2**32 - 1), "priority": (1, 32765), "protocol": (1, 255)})(steering, say)
     within({"mark": (0, 2**32 - 1), "mask": (0, 2**32 - 1), "recheck_s": (1, 3600)})(steering, say)
     if steering.table in _TAKEN_TABLES:
-        say("table", f"{steering.table} is the table {_TAKEN_TABLES[steering.table]}: choose one that nobody uses")
+        say("table", f"{steering.table} is the table {_TAKEN_TABLES[steering.table]}: choose an unused one")
     if steering.priority in _TAILSCALE_PRIORITIES:
-        say("priority", "must not be in 5200-5299: Tailscale keeps its rules there and puts them back at each change")
+        say(
+            "priority",
+            "must not be in 5200-5299: Tailscale uses that range, and re-adds its rules on every change there",
+        )
     if steering.protocol in _TAKEN_PROTOCOLS:
         say("protocol", f"{steering.protocol} belongs to the kernel or a routing daemon; 118 is free")
     if steering.mark & ~steering.mask:
@@ -277,7 +287,7 @@ def _check_steering(steering: Steering, say: Say) -> None:
     if steering.mark == 0:
         say("mark", "must not be 0: every unmarked packet would skip the rule")
     if steering.flush_conntrack and not steering.enabled:
-        say("flush_conntrack", "follows the agent's own moves: it needs enabled = true")
+        say("flush_conntrack", "applies to the agent's own moves, so it requires enabled = true")
 
 
 def _check_cluster(cluster: Cluster, say: Say) -> None:
@@ -288,7 +298,7 @@ def _check_etcd(etcd: Etcd, say: Say) -> None:
     check_host_port(etcd.endpoint, "endpoint", say)
     checks.check_certificate_pair(etcd.cert_file, etcd.key_file, say)
     if bool(etcd.username) != bool(etcd.password_file):
-        say("password_file" if etcd.username else "username", "is missing: username and password_file go together")
+        say("password_file" if etcd.username else "username", "is missing: set both username and password_file")
     for key in ("ca_file", "cert_file", "key_file", "password_file"):
         checks.check_absolute(getattr(etcd, key), key, say)
     within({"interval_s": (0.5, 300), "timeout_s": (0.1, 60)})(etcd, say)
@@ -313,7 +323,7 @@ def _check_check(check: Check, say: Say) -> None:
     if check.tcp:
         check_host_port(check.tcp, "tcp", say)
     if check.http and not _is_url(check.http):
-        say("http", f'{show(check.http)} must be a URL such as "http://10.77.0.2:8080/healthz", without user or blanks')
+        say("http", f'{show(check.http)} must be a URL such as "http://10.77.0.2:8080/healthz", without user or spaces')
     checks.check_absolute(check.ca_file, "ca_file", say)
     if check.ca_file and not check.http.startswith("https:"):
         say("ca_file", "is for https only")
@@ -339,7 +349,7 @@ def _check_report(report: Report, say: Say) -> None:
     for index, mount in enumerate(report.mounts):
         checks.check_absolute(mount or "?", element("mounts", index), say)
     if len(report.processes) > 32:
-        say("processes", f"has {len(report.processes)} names; at most 32")
+        say("processes", f"has {len(report.processes)} names; the limit is 32")
     for index, name in enumerate(report.processes):
         if not name or "/" in name:
             say(element("processes", index), f"{show(name)} must be a process name, such as etcd, without its path")
@@ -347,10 +357,12 @@ def _check_report(report: Report, say: Say) -> None:
 
 def _check_roster(roster: Roster, say: Say) -> None:
     if not roster.networks:
-        say("networks", "must hold the network of the fleet's service addresses: a peer outside it is never taken")
+        say("networks", "must list the network of the fleet's service addresses: peers outside it are rejected")
     for index, network in enumerate(roster.networks):
         if network.prefixlen == 0:
-            say(element("networks", index), f"{network} is everything: name the network of the service addresses")
+            say(
+                element("networks", index), f"{network} matches every address: use the network of the service addresses"
+            )
 
 
 _CHECKS: dict[type, settings.Check] = {
@@ -396,12 +408,12 @@ def _check_names(config: Config, say: Say) -> None:
 
 def _check_paths(config: Config, say: Say) -> None:
     if len(config.paths) > MAX_VIEWS:
-        say("paths", f"has {len(config.paths)}; a probe has room for {MAX_VIEWS}")
+        say("paths", f"has {len(config.paths)} paths; the limit is {MAX_VIEWS}")
     links = sum(len(config.paths_to(peer)) for peer in config.peers)
     if links > MAX_LINKS:
-        say("peers", f"are {links} links over all paths; a report has room for {MAX_LINKS}: name fewer peers or paths")
+        say("peers", f"make {links} links over all paths; the limit is {MAX_LINKS}: list fewer peers or paths")
     for interface in checks.twice(path.interface for path in config.paths):
-        say("paths", f"interface {interface} serves two paths: cutting one would cut the other")
+        say("paths", f"interface {interface} is used by two paths, which would fail together")
     for first, second in combinations(config.paths, 2):
         if first.name != second.name and path_hash(first.name) == path_hash(second.name):
             say("paths", f"{first.name} and {second.name} have the same hash in probes: rename one of them")
@@ -444,7 +456,7 @@ def _check_addresses(config: Config, say: Say) -> None:
         if owned.is_prefix:
             for path, tunnel in tunnels:
                 if tunnel.version == network.version and tunnel.overlaps(network):
-                    say(owned.key, f"{network} overlaps {tunnel}, the network of path {path} itself")
+                    say(owned.key, f"{network} overlaps {tunnel}, the network of path {path}")
         else:
             _check_unicast(network.network_address, owned.key, say)
         while around and not (around[-1].network.version == network.version and around[-1].network.overlaps(network)):
@@ -457,7 +469,7 @@ def _check_addresses(config: Config, say: Say) -> None:
                 )
             elif other.network == network or owned.is_prefix:
                 # Not so a service address inside its own node's prefix: a Pi in the LAN that it serves.
-                say(owned.key, f"{network} overlaps {other.network} of the same node: name it once")
+                say(owned.key, f"{network} overlaps {other.network} of the same node: list it only once")
         around.append(owned)
 
 
@@ -492,7 +504,7 @@ def _check_peer_in(config: Config, peer: Peer, say: Say) -> None:
             say(key, f"{name} is not among this peer's paths ({', '.join(peer.paths)})")
         for via in vias:
             if via.version not in carried and name not in peer.tunnels:
-                say(key, f"{via} is of a family in which this peer has neither address nor prefix")
+                say(key, f"the peer has no address or prefix in the address family of {via}")
             networks = [network for network in paths[name].networks if network.version == via.version]
             if networks and not any(via in network for network in networks):
                 say(key, f"{via} is outside the networks of {name} ({', '.join(map(str, networks))})")

@@ -43,11 +43,11 @@ class ConntrackFlush:
                 forgotten = await threads.run("conntrack", partial(self._forget, paths))
             except Exception as error:  # whatever the library meets: no move may end with it
                 why = str(error) if isinstance(error, ConntrackError) else repr(error)
-                self._complain(f"connections that a move left behind cannot be forgotten: {why}")
+                self._complain(f"stale NAT entries cannot be flushed: {why}")
                 continue
             for peer, count in forgotten.items():
-                what = "a translated connection was" if count == 1 else f"{count} translated connections were"
-                self._tell(f"{peer} goes by {paths[peer]}: {what} forgotten")
+                what = "a NAT entry was" if count == 1 else f"{count} NAT entries were"
+                self._tell(f"{peer} goes via {paths[peer]}: {what} flushed")
 
     def _forget(self, paths: Mapping[str, str]) -> Mapping[str, int]:
         moved = [

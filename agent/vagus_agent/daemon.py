@@ -220,7 +220,11 @@ class Agent:
     def _say_absent(self, missing: Sequence[Address]) -> None:
         names = " and ".join(map(str, missing))
         remedy = "; ".join(f"ip addr add {each}/{each.max_prefixlen} dev lo" for each in missing)
-        log.warning("waiting for service address %s, which this machine does not have yet; by hand: %s", names, remedy)
+        log.warning(
+            "waiting for service address %s, which this machine does not have yet; to add it manually: %s",
+            names,
+            remedy,
+        )
         self._notifier.status(f"waiting for service address {names}, which this machine does not have yet")
         # Running, as far as systemd is concerned: it would end a start that takes minutes.
         self._notifier.ready()
@@ -308,7 +312,7 @@ class Agent:
                     log.warning('on_stop = "clear": removed %s', line)
         elif overrides:
             names = ", ".join(f"{peer} by {path}" for peer, path in overrides.items())
-            log.warning('overrides stay (on_stop = "keep"): %s; vagus-agent routes clear removes them', names)
+            log.warning('keeping overrides (on_stop = "keep"): %s; vagus-agent routes clear removes them', names)
         await self._saver.finish()
         await self._uplink.stop(encode(report.goodbye(self.config, self.session)))
 
@@ -412,7 +416,7 @@ class Agent:
             self._loop.call_soon_threadsafe(self._tell, EventKind.ETCD, text)
 
     def _service_changed(self, name: str, service: Service) -> None:
-        text = f"{name} answers again" if service.ok else f"{name}: {service.reason}"
+        text = f"{name} is responding again" if service.ok else f"{name}: {service.reason}"
         self._tell(EventKind.SERVICE, text, logging.INFO if service.ok else logging.WARNING, service.peer)
 
     # --- what follows --------------------------------------------------------------------------------------------
@@ -562,10 +566,10 @@ class Agent:
         hanging = {each.what for each in system.unread if each.cause == "hangs"}
         for what in hanging - self._hanging:
             self._tell(
-                EventKind.AGENT, f"{what} does not answer: its figures are missing until it does", logging.WARNING
+                EventKind.AGENT, f"{what} is not responding: its metrics are missing until it recovers", logging.WARNING
             )
         for what in self._hanging - hanging:
-            self._tell(EventKind.AGENT, f"{what} answers again")
+            self._tell(EventKind.AGENT, f"{what} is responding again")
         self._hanging = hanging
 
     def _tell_unwritten(self, trouble: Unwritten | None) -> None:
@@ -576,7 +580,7 @@ class Agent:
             text += "; after a restart an old decision could be accepted"
             self._tell(EventKind.AGENT, text, logging.WARNING)
         elif trouble is None and before is not None:
-            self._tell(EventKind.AGENT, f"{before.what} can be written again")
+            self._tell(EventKind.AGENT, f"{before.what} is writable again")
 
     def _report_interval_s(self) -> float:
         """Longer while reports go by a metered path; the report says its interval, so nobody takes it for silence."""
@@ -651,8 +655,8 @@ class Agent:
             if pods_only:
                 continue
             now = {peer.name for peer in config.peers}
-            changes = [f"{name} is new" for name in sorted(now - before)]
-            changes += [f"{name} is no peer any more" for name in sorted(before - now)]
+            changes = [f"{name} was added" for name in sorted(now - before)]
+            changes += [f"{name} was removed" for name in sorted(before - now)]
             self._tell(EventKind.AGENT, f"the fleet's roster changed: {', '.join(changes) or 'addresses of peers'}")
 
     def _joined(self, config: Config) -> Config:
@@ -709,7 +713,7 @@ class Agent:
         )
         if self._prober.rejected > self._rejected:
             count = self._prober.rejected - self._rejected
-            text = "datagrams on the probe port that no peer of this fleet sent"
+            text = "datagrams on the probe port from outside this fleet"
             if self._complain("probes", EventKind.REFUSED, text, f"{count} "):
                 self._rejected = self._prober.rejected
 

@@ -55,7 +55,7 @@ def run(config: Config, *, json: bool = False) -> int:
         sys.stdout.write(f"{finding.state:<8} {finding.subject:<18} {finding.text}\n")
         if finding.remedy:
             sys.stdout.write(f"{'':<27} → {finding.remedy}\n")
-    sys.stdout.write(f"\n{problems} problem{'' if problems == 1 else 's'}\n" if problems else "\nfit to fail over\n")
+    sys.stdout.write(f"\n{problems} problem{'' if problems == 1 else 's'}\n" if problems else "\nready to fail over\n")
     return 1 if problems else 0
 
 
@@ -82,7 +82,7 @@ async def examine(config: Config) -> list[Finding]:
             findings += [finding async for finding in _routes(config, kernel, facts)]
             findings += _reverse_paths(config, facts)
         else:
-            findings.append(Finding("note", "steering", "is switched off in the configuration: this node only watches"))
+            findings.append(Finding("note", "steering", "is disabled in the configuration: this node only monitors"))
     except SteeringError as error:
         findings.append(Finding("problem", "kernel", str(error), "does the kernel have policy routing?"))
         return findings
@@ -107,7 +107,7 @@ async def brokers(config: Config) -> list[Finding]:
     mqtt = config.mqtt
     files = (mqtt.password_file, mqtt.ca_file, mqtt.cert_file, mqtt.key_file)
     if any(file.startswith("/run/credentials/") and not os.access(file, os.R_OK) for file in files):
-        text = "not tried: only the service can read its systemd credentials"
+        text = "not tested: only the service can read its systemd credentials"
         return [Finding("note", "broker", text, "systemctl status vagus-agent shows its broker")]
     results = await broker_check.check(config)
     spare = any(failure is None and broker.path != config.paths[0].name for broker, failure in results.items())
@@ -132,7 +132,7 @@ def standbys(config: Config, agent: Status | None) -> Iterator[Finding]:
     """Whether probes come back from each peer over two paths: one for its traffic, and one to fail over to."""
     if agent is None:
         remedy = "run the doctor as root; systemctl restart vagus-agent if the agent is stopped, or was just upgraded"
-        yield Finding("problem", "agent", "does not answer, so no standby is proven", remedy, "agent-silent")
+        yield Finding("problem", "agent", "is not responding, so no standby is proven", remedy, "agent-silent")
         return
     peers = {peer.name: peer for peer in config.peers}
     for name in sorted({link.peer for link in agent.links} - peers.keys()):
@@ -156,19 +156,19 @@ def _standby(config: Config, peer: Peer, agent: Status) -> Finding:
     if len(links) < 2:
         remedy = "add a second network to [[paths]] on both nodes"
     elif any(link not in agent.links for link in links):
-        remedy = "the agent runs with older settings: systemctl restart vagus-agent"
+        remedy = "the agent is running with older settings: systemctl restart vagus-agent"
     elif not answering:
-        remedy = f"check that {peer.name} is up and its agent runs"
+        remedy = f"check that {peer.name} is up and its agent is running"
     elif blocked:
         remedy = "open the firewall as shown above"
     elif len(answering) > 1:
-        remedy = "lower the MTU of that path's interface on both nodes (mtu in [paths.tunnel], if vagus makes it)"
+        remedy = "lower the MTU of that path's interface on both nodes (mtu in [paths.tunnel], if vagus manages it)"
     elif answered := [link.path for link in links if link not in answering and link.proven_s is not None]:
-        remedy = f"restore {answered[0]}, which worked before: see any problem above, or the doctor on {peer.name}"
+        remedy = f"restore {answered[0]}, which worked before: see any problem above, or run the doctor on {peer.name}"
     else:
         remedy = (
-            f"fix any problem above, then run vagus-agent doctor on {peer.name}; both firewalls must admit every path's"
-            f" interface (probes use UDP port {config.probe.port})"
+            f"fix any problem above, then run vagus-agent doctor on {peer.name}; both firewalls must allow every "
+            f"path's interface (probes use UDP port {config.probe.port})"
         )
     return Finding("problem", f"peer {peer.name}", f"no proven standby: {shown}", remedy, "standby-unproven")
 
@@ -210,7 +210,7 @@ def _keys(config: Config) -> Iterator[Finding]:
     except config_file.ConfigError as error:
         yield Finding("problem", "keys", str(error))
     else:
-        yield Finding("ok", "keys", f"{config.keys_file} holds both keys, and only its owner can read it")
+        yield Finding("ok", "keys", f"{config.keys_file} has both keys, and only its owner can read it")
 
 
 def _addresses(config: Config, places: Mapping[str, frozenset[str]]) -> Iterator[Finding]:
@@ -227,7 +227,7 @@ def _privilege() -> Iterator[Finding]:
     status = Path("/proc/self/status").read_text()
     effective = next(int(line.split()[1], 16) for line in status.splitlines() if line.startswith("CapEff:"))
     if effective >> _CAP_NET_ADMIN & 1:
-        yield Finding("ok", "privilege", "CAP_NET_ADMIN is there")
+        yield Finding("ok", "privilege", "CAP_NET_ADMIN is available")
     else:
         yield Finding("problem", "privilege", "CAP_NET_ADMIN is missing: routes cannot be changed", "run as root")
 
@@ -239,7 +239,7 @@ def _pressure() -> Iterator[Finding]:
         yield Finding(
             "note",
             "pressure",
-            "the kernel reports no pressure (PSI): load spikes are told without it",
+            "the kernel does not report pressure (PSI): load spikes are detected without it",
             "psi=1 on the kernel command line (Raspberry Pi: /boot/firmware/cmdline.txt)",
         )
     else:
@@ -261,14 +261,14 @@ def _volume(config: Config) -> Finding:
 def _conntrack() -> Finding:
     """Blocks."""
     found = _problems(obstacles.unflushed(read_facts.conntrack_error()))
-    return found[0] if found else Finding("ok", "conntrack", "translated connections can be forgotten after a move")
+    return found[0] if found else Finding("ok", "conntrack", "NAT entries can be flushed after a move")
 
 
 def etcd(config: Config, settings: Etcd) -> list[Finding]:
     """Blocks. What it does not answer is no problem here: traffic moves without it."""
     found = EtcdProbe(settings, only_path=partial(read_facts.only_path, config)).look()
     if not found.answering:
-        return [Finding("note", "etcd", f"cannot be watched, and is reported as unknown: {found.reason}")]
+        return [Finding("note", "etcd", f"cannot be monitored, and is reported as unknown: {found.reason}")]
     if found.reason or found.read_error:
         return [Finding("note", "etcd", f"its member answers, but {found.reason or f'reads fail: {found.read_error}'}")]
     own = next((member for member in found.members if member.id == found.member_id), EtcdMember(id="", name=""))
@@ -279,10 +279,10 @@ def etcd(config: Config, settings: Etcd) -> list[Finding]:
                 "problem",
                 "etcd",
                 text,
-                "make it the service address, or let the member join again with the present one",
+                "use that address as the service address, or rejoin the member with the current service address",
             )
         ]
-    return [Finding("ok", "etcd", f"its member at {settings.endpoint} answers and reads")]
+    return [Finding("ok", "etcd", f"its member at {settings.endpoint} answers and serves reads")]
 
 
 def _networkd() -> Iterator[Finding]:
@@ -296,7 +296,7 @@ def _networkd() -> Iterator[Finding]:
             yield Finding(
                 "note",
                 "systemd-networkd",
-                f"runs, and may delete our rules and routes when it reloads: {setting} is not off",
+                f"is running, and may delete our rules and routes when it reloads: {setting} is not off",
                 f"{setting}=no in the [Network] section of /etc/systemd/networkd.conf.d/vagus.conf",
             )
 
@@ -313,16 +313,16 @@ async def _routes(config: Config, kernel: Kernel, facts: Facts) -> AsyncIterator
     rules = await kernel.rules()
     table = await kernel.routes()
     wanted = await wanted_now(config, kernel)
-    start = "systemctl start vagus-agent (a running agent repairs this by itself)"
+    start = "systemctl start vagus-agent (a running agent repairs this automatically)"
     for rule in sorted(ladder.wanted_rules(config, kernel.families), key=str):
         if rule in rules:
             yield Finding("ok", "rule", str(rule))
         else:
-            yield Finding("problem", "rule", f"is not there: {rule}", start)
+            yield Finding("problem", "rule", f"is missing: {rule}", start)
     ahead = await rules_ahead(kernel, config, rules)
     for rule in sorted(ahead & rules, key=str):
         yield Finding("ok", "rule", f"{rule}, before a full-tunnel VPN's rules")
-    clear = f"{start}, or vagus-agent routes clear where none is to run"
+    clear = f"{start}, or vagus-agent routes clear if no agent should run here"
     for rule in sorted(rules - ahead - ladder.wanted_rules(config, kernel.families), key=str):
         if rule.protocol == config.steering.protocol:
             yield Finding("problem", "rule", f"is left over: {rule}", clear)
@@ -332,18 +332,18 @@ async def _routes(config: Config, kernel: Kernel, facts: Facts) -> AsyncIterator
     for route in add:
         yield Finding("problem", "ladder", f"is missing: {route}", start)
     for route in remove:
-        yield Finding("problem", "ladder", f"is not wanted: {route}", start)
+        yield Finding("problem", "ladder", f"is unexpected: {route}", start)
     places = {route.key for route in wanted.routes}
     for route in sorted(table.foreign, key=str):
         if route.key in places:
-            text = f"another protocol's route holds our place: {route}"
+            text = f"another protocol's route conflicts with ours: {route}"
             yield Finding("problem", "ladder", text, "remove it, or choose another steering.table")
     if not (add or remove):
-        yield Finding("ok", "ladder", f"{len(wanted.routes)} routes in table {config.steering.table}, as wanted")
+        yield Finding("ok", "ladder", f"{len(wanted.routes)} routes in table {config.steering.table}, as expected")
     if add or any(rule not in rules for rule in ladder.wanted_rules(config, kernel.families)):
         return  # what the lookups below would say follows from that
     for conditional in (rule for rules in facts.shadowing.values() for rule in rules if rule.selector or rule.mask):
-        text = f"{conditional} ({conditional.owner}) is asked before ours: what meets its condition goes its way"
+        text = f"{conditional} ({conditional.owner}) comes before our rule: traffic that matches it bypasses vagus"
         yield Finding("note", "rule", text)
     for peer in config.peers:
         misrouted = [*obstacles.misrouted(config, peer, facts)]
@@ -354,7 +354,7 @@ async def _routes(config: Config, kernel: Kernel, facts: Facts) -> AsyncIterator
             if way is None or way.table not in (0, config.steering.table):
                 continue
             if way.table and way.path:
-                yield Finding("ok", f"peer {peer.name}", f"{address} goes by {way.path}")
+                yield Finding("ok", f"peer {peer.name}", f"{address} goes via {way.path}")
             elif not misrouted:
                 yield Finding("problem", f"peer {peer.name}", f"{address}: {way.error or 'no path of ours'}", start)
 
@@ -376,7 +376,7 @@ def _reverse_paths(config: Config, facts: Facts) -> Iterator[Finding]:
                 dropped.setdefault(path.interface, found)
     yield from _problems(dropped.values())
     if facts.drops and not dropped:
-        yield Finding("ok", "rp_filter", "lets peers in on every path")
+        yield Finding("ok", "rp_filter", "accepts peers' packets on every path")
 
 
 def _tunnels(config: Config, facts: Facts) -> Iterator[Finding]:
@@ -387,7 +387,7 @@ def _tunnels(config: Config, facts: Facts) -> Iterator[Finding]:
             missing = _problems(each for peer in peers for each in obstacles.allowed(config, peer, path, facts))
             yield from missing
             if peers and not missing:
-                yield Finding("ok", f"path {path.name}", "WireGuard's AllowedIPs have every peer's addresses")
+                yield Finding("ok", f"path {path.name}", "WireGuard's AllowedIPs include every peer's addresses")
         if path is first:
             continue
         yield from _problems([each for peer in peers for each in obstacles.swallowed(config, peer, path, facts)][:1])
@@ -411,13 +411,15 @@ def _tailscale(config: Config, facts: Facts) -> Iterator[Finding]:
     if config.tailscale is None:
         return
     if facts.tailscale is None:
-        text = f"tailscaled does not answer at {config.tailscale.socket}"
+        text = f"tailscaled is not responding at {config.tailscale.socket}"
         yield Finding("note", "tailscale", text, "systemctl status tailscaled")
         return
     found = _problems(each for path in config.paths for each in obstacles.overlaid(config, path, facts))
     yield from found
     if not found:
-        yield Finding("ok", "tailscale", "it carries this node's service addresses, and takes those of others")
+        yield Finding(
+            "ok", "tailscale", "it advertises this node's service addresses, and accepts the other nodes' routes"
+        )
     for soon in (each for path in config.paths for each in obstacles.expiring(config, path, facts)):
         yield Finding("note", soon.subject, soon.text, soon.remedy, soon.code)
 

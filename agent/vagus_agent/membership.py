@@ -57,7 +57,7 @@ class Membership:
             payload = await asyncio.wait_for(threads.run("roster", self._file.load), _START_S)
         except TimeoutError:
             log.error(
-                "%s cannot be read: its disk is not responding; the controller's next roster is waited for", self._file
+                "cannot read %s: the disk is not responding; waiting for the controller's next roster", self._file
             )
             payload = b""
         self.restore(payload)
@@ -65,7 +65,7 @@ class Membership:
 
     def restore(self, payload: bytes) -> None:
         if payload and (trouble := self._open(payload)):
-            log.error("%s is not used: %s", self._file, trouble)
+            log.error("ignoring %s: %s", self._file, trouble)
 
     def take(self, payload: bytes) -> str | None:
         """What the broker has as our roster. "": it is a newer one, and `join` knows it; None: the one that we have;
@@ -86,7 +86,7 @@ class Membership:
         # By the networks that the agent started with: the table counts after a restart.
         joined = roster.join(replace(config, roster=self._config.roster), self.roster)
         for name, why in joined.refused.items():
-            log.warning("%s is in the fleet's roster and no peer of this node: %s", name, why)
+            log.warning("%s is in the fleet's roster, but was not added as a peer: %s", name, why)
         return replace(config, peers=joined.config.peers)
 
     @property
@@ -105,7 +105,9 @@ class Membership:
                     await threads.run("roster", partial(self._file.save, payload))
                 except OSError as error:
                     log.error(
-                        "%s cannot be written: %s; after a restart, older peers count", self._file, error.strerror
+                        "%s cannot be written: %s; after a restart the agent would use an older list of peers",
+                        self._file,
+                        error.strerror,
                     )
             if await self._look():
                 on_card()
@@ -141,5 +143,5 @@ class Membership:
         if roster.newer(found, self.roster):
             self.roster = found
         elif found != self.roster:
-            return f"epoch {found.epoch} generation {found.generation} is older than the one that counts: a replay"
+            return f"epoch {found.epoch} generation {found.generation} is older than the current roster: a replay"
         return ""

@@ -107,7 +107,7 @@ class ObstacleWatch:
                     await self._examine(due)
                 except (SteeringError, OSError, ValueError) as error:
                     # It only explains: what it cannot read must not end the agent.
-                    log.warning("cannot look for what is in the way of traffic: %s", error)
+                    log.warning("cannot check for obstacles to traffic: %s", error)
                     self._note(due, obstacles.Facts(agent=self.status()), (), monotonic())
             await asyncio.sleep(_LOOK_EVERY_S)
 

@@ -186,9 +186,9 @@ async def _clear(config: Config, kernel: Kernel, overrides_only: bool, json: boo
         _say(f"removed {line}")
     what = "override" if overrides_only else "rule or route"
     if not removed:
-        _say(f"nothing to remove: no {what} of ours stands")
+        _say(f"nothing to remove: no vagus {what} is installed")
     elif not overrides_only:
-        _say("a running vagus-agent puts them back: to be rid of them, stop it first")
+        _say("a running vagus-agent restores them: stop it first to remove them for good")
 
 
 def _with_kernel(config: Config, work: Callable[[Kernel], Awaitable[None]]) -> int:

@@ -49,7 +49,7 @@ class Saver:
         try:
             return await asyncio.wait_for(threads.run("load", self._file.load), _START_S)
         except TimeoutError:
-            return State(), f"{self._file} cannot be read: its disk does not answer; the agent starts without it"
+            return State(), f"cannot read {self._file}: the disk is not responding; starting without it"
 
     def save(self) -> None:
         """Soon: nobody waits for the disk."""
@@ -94,4 +94,4 @@ class Saver:
 def why(cause: str) -> str:
     """The cause of an `Unwritten` in words."""
     number = getattr(errno, cause, None)
-    return os.strerror(number) if isinstance(number, int) else "its disk does not answer"
+    return os.strerror(number) if isinstance(number, int) else "its disk is not responding"

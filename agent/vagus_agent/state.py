@@ -52,9 +52,9 @@ class StateFile:
             try:
                 self._path.replace(aside)
             except OSError as failed:
-                return left, f"{self._path} is damaged ({error}) and could not be put aside: {failed.strerror}"
+                return left, f"{self._path} is damaged ({error}) and could not be moved aside: {failed.strerror}"
             why = f"{self._path} was damaged, or written by a newer release ({error})"
-            return left, f"{why}; it is kept as {aside.name}, a fresh one is begun"
+            return left, f"{why}; moved it to {aside.name} and started with fresh state"
 
     def save(self, state: State) -> None:
         """Write durably. Raises OSError."""

@@ -167,15 +167,15 @@ def _ask(interfaces: Sequence[str]) -> tuple[dict[bytes, bool] | None, dict[str,
     try:
         totals = flows()
     except (OSError, ValueError, IndexError) as error:
-        log.debug("cannot see what interfaces carry: %s", error)
+        log.debug("cannot read interface traffic counters: %s", error)
     for interface in interfaces:
         try:
             if (found := device.read(interface, _TIMEOUT_S)) is not None:
                 counters[interface] = list(found.peers.values())
         except OSError as error:
-            log.debug("%s does not tell what it carries: %s", interface, error)
+            log.debug("%s does not report its traffic: %s", interface, error)
     try:
         return connected(), counters, totals
     except OSError as error:
-        log.debug("cannot see which peers have connections: %s", error)
+        log.debug("cannot list connections to peers: %s", error)
         return None, counters, totals

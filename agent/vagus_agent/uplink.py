@@ -227,7 +227,7 @@ class Uplink:
             async with asyncio.timeout(STOP_S):
                 await self._stopped.wait()
         except TimeoutError:
-            log.warning("mqtt: no clean goodbye within %g s; the broker will publish the last will", STOP_S)
+            log.warning("mqtt: no clean disconnect within %g s; the broker will publish the last will", STOP_S)
 
     def publish_report(self, payload: bytes) -> None:
         """QoS 0; lost without a session: the next one is newer."""
@@ -464,7 +464,8 @@ class Uplink:
             self._say(
                 "publish",
                 logging.WARNING,
-                f"mqtt: the broker does not let user {self._settings.username!r} publish ({reason}); check its ACL",
+                f"mqtt: the broker does not allow user {self._settings.username!r} to publish ({reason}); check its "
+                "ACL",
             )
         with self._lock:
             if reason.value == NO_SUBSCRIBERS and self._backlog.flying(mid):

@@ -1,5 +1,5 @@
 ---
-# A VPS and three homes: copy this folder to `inventory`, beside the playbooks, and make it yours.
+# A VPS and three homes: copy this folder to `inventory`, next to the playbooks, and edit it.
 # docs/ansible.md has every variable.
 vagus_brokers:
   hosts:
@@ -21,7 +21,7 @@ vagus_nodes:
       # vagus_backup_port: 51822
       # The broker is here. Agents reach it by the backup first, then by this address.
       vagus_broker_addresses: [203.0.113.7]
-    # The homes are behind routers and need no forwarded port. ansible_host is any address at which your ssh reaches them.
+    # The homes are behind routers and need no forwarded port. ansible_host is any address that you can reach with ssh.
     tokyo:
       ansible_host: tokyo.example.org
       vagus_site: Tokyo
@@ -37,5 +37,5 @@ vagus_nodes:
       vagus_site: Berlin
       vagus_service_addresses: [100.64.0.3, "fd7a:115c:a1e0::3"]
       vagus_backup_addresses: [10.88.0.3, "fd88::3"]
-      # A LAN behind this node, which moves along with it. Tailscale must route it too.
+      # A LAN behind this node, which fails over with it. Tailscale must route it too.
       # vagus_prefixes: [192.168.30.0/24]

@@ -1,13 +1,13 @@
 ---
 # Where an inventory cannot be read, Ansible warns, finds no host for any play, and is content.
-- name: Look for a fleet in the inventory
+- name: Check the inventory
   hosts: localhost
   gather_facts: false
   tasks:
-    - name: There are hosts to work on
+    - name: The inventory has hosts
       ansible.builtin.assert:
         that: groups.keys() | select('in', ['vagus_brokers', 'vagus_controllers', 'vagus_nodes']) | map('extract', groups) | flatten | length > 0
         fail_msg: >-
-          The inventory has no hosts in vagus_brokers, vagus_controllers and vagus_nodes. Is it the right one (-i), and could Ansible
-          read it? ansible/inventory.example is one to start from.
+          The inventory has no hosts in vagus_brokers, vagus_controllers and vagus_nodes. Is it the right one (-i), and
+          could Ansible read it? Start from ansible/inventory.example.
         quiet: true

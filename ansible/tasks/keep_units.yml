@@ -1,6 +1,6 @@
 ---
 # A release goes back with the units that it came with.
-- name: The units of the new release are kept with it
+- name: The new release's units are saved with it
   ansible.builtin.copy:
     src: "{{ _vagus_common_plan.release_dir }}/systemd/{{ item }}.service"
     dest: /opt/vagus/releases/{{ _vagus_common_plan.version }}/{{ item }}.service
@@ -9,7 +9,7 @@
     mode: "0644"
   loop: [vagus-agent, vagus-controller]
 
-- name: Those in force are kept with the release that runs
+- name: The current units are saved with the running release
   ansible.builtin.copy:
     src: /etc/systemd/system/{{ item }}.service
     dest: /opt/vagus/current/{{ item }}.service

@@ -1,6 +1,6 @@
 ---
 # What is active now runs, by the unit that belongs to it.
-- name: The unit of the active release is in force
+- name: The active release's unit is installed
   ansible.builtin.copy:
     src: /opt/vagus/current/{{ vagus_rollout_service }}.service
     dest: /etc/systemd/system/{{ vagus_rollout_service }}.service
@@ -12,7 +12,7 @@
   ignore_errors: true
   ignore_unreachable: true
 
-- name: The service runs anew
+- name: The service is restarted
   ansible.builtin.systemd_service:
     name: "{{ vagus_rollout_service }}.service"
     state: restarted

@@ -1,5 +1,5 @@
 ---
-- name: The earlier release is the active one again
+- name: The previous release is active again
   ansible.builtin.command:
     argv:
       - "{{ _vagus_common_plan.vars.vagus_python }}"
@@ -11,7 +11,7 @@
   ignore_unreachable: true
   when: _vagus_rollout_switched is succeeded and _vagus_rollout_switched is not unreachable
 
-- name: What became of its settings
+- name: Show what happened to the settings
   ansible.builtin.debug:
     msg: "{{ (_vagus_rollout_back.stdout | from_json).notes }}"
   when:
@@ -19,14 +19,14 @@
     - _vagus_rollout_back is succeeded and _vagus_rollout_back is not unreachable
     - (_vagus_rollout_back.stdout | from_json).notes is defined
 
-- name: The earlier release runs again
+- name: The previous release is running again
   ansible.builtin.include_tasks: tasks/restart.yml
   loop: "{{ vagus_rollout_services }}"
   loop_control:
     loop_var: vagus_rollout_service
   when: _vagus_rollout_back is not skipped
 
-- name: The controller is asked how the batch is now
+- name: Check the batch's health after the rollback
   vagus_rollout:
     state: wait
     before: "{{ _vagus_rollout_before.before }}"
@@ -46,9 +46,9 @@
   ansible.builtin.fail:
     msg: >-
       {{ _vagus_common_plan.version }} was not healthy on {{ ansible_play_batch | join(', ') }}: {{ why | join('; ') }}.
-      {{ 'Gone back, and all is as it was before.' if _vagus_rollout_after.healthy | default(false)
-      else 'Gone back, but not all is as it was before: ' ~ after | join('; ') ~ '.' }}
-      What took it before this batch keeps it; nothing else was touched.
+      {{ 'Rolled back, and the fleet is as it was before.' if _vagus_rollout_after.healthy | default(false) else 'Rolled
+      back, but problems remain: ' ~ after | join('; ') ~ '.' }} Hosts upgraded before this batch keep the new release;
+      nothing else was changed.
   vars:
     why: "{{ _vagus_rollout_judged.why | default([_vagus_rollout_judged.msg | default('the controller could not be asked')]) }}"
     after: "{{ _vagus_rollout_after.why | default([_vagus_rollout_after.msg | default('the controller could not be asked')]) }}"

@@ -2,7 +2,7 @@
 # The hosts of this batch take the release. Variables: vagus_rollout_services, what is restarted on this host;
 # vagus_rollout_nodes, the nodes in the batch; vagus_rollout_controller, the version that the controller must have then, or
 # ""; vagus_rollout_asked, the controller's host.
-- name: The fleet is fit for this batch
+- name: The fleet is ready for this batch
   vagus_rollout:
     state: begin
     nodes: "{{ vagus_rollout_nodes }}"
@@ -18,7 +18,7 @@
   when: not ansible_check_mode
   block:
     # Whatever fails from here on, on any host of the batch, the controller is asked, and all of it goes back.
-    - name: The new release is the active one
+    - name: The new release is active
       ansible.builtin.command:
         argv:
           - "{{ _vagus_common_plan.vars.vagus_python }}"
@@ -30,14 +30,14 @@
       ignore_errors: true
       ignore_unreachable: true
 
-    - name: The new release runs
+    - name: The new release is running
       ansible.builtin.include_tasks: tasks/restart.yml
       loop: "{{ vagus_rollout_services }}"
       loop_control:
         loop_var: vagus_rollout_service
       when: _vagus_rollout_switched is succeeded and _vagus_rollout_switched is not unreachable
 
-    - name: The controller finds the batch healthy
+    - name: The controller reports the batch healthy
       vagus_rollout:
         state: wait
         before: "{{ _vagus_rollout_before.before }}"
@@ -57,6 +57,6 @@
       ignore_errors: true
       ignore_unreachable: true
 
-    - name: The batch goes back
+    - name: The batch is rolled back
       ansible.builtin.include_tasks: tasks/rollout_back.yml
       when: not _vagus_rollout_judged.healthy | default(false)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import importlib.util
 import ipaddress
-from ipaddress import ip_network
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -39,7 +38,6 @@ from vagus_controller.config import (
 from vagus_controller.core.failover.damping import ceiling as damping_ceiling
 from vagus_controller.heartbeat import heartbeat_url
 from vagus_controller.hours import parse as parse_hours
-from vagus_controller.joining.settings import TAILSCALE
 from vagus_controller.names import name_key
 from vagus_controller.notify import service_of, url_of
 from vagus_controller.schedule import Schedule

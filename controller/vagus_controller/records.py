@@ -33,9 +33,9 @@ class Severity(StrEnum):
 
 
 class LastDrill(View, frozen=True, kw_only=True):
-    """A pair's last drill. `at`: wall-clock epoch seconds, 0: not known. `gap_s`: the longest gap that either end
-    measured, out or back, 0: none that could be told; None: not measured, or not `ok`. `unfit`: it was not `ok` since
-    the standby did not carry what it must; else something else ended it."""
+    """A pair's last drill. `at`: a Unix timestamp, 0 if unknown. `gap_s`: the longest gap that either end measured, out
+    or back; 0: too short to measure; None: not measured, or not `ok`. `unfit`: the drill failed because the standby did
+    not carry traffic, and not for another reason."""
 
     at: float
     ok: bool
@@ -54,8 +54,8 @@ class PauseView(View, frozen=True, kw_only=True):
 
 
 class StepView(View, frozen=True, kw_only=True):
-    """One pair of a plan. `state`: waits, on trial, confirmed, rolled back, refused, not begun, taken out (it was moved
-    otherwise); `reason` says more."""
+    """One pair of a plan. `state`: waits, on trial, confirmed, rolled back, refused, not begun, taken out (another move
+    superseded it); `reason` has the details."""
 
     pair: str
     was: str
@@ -71,11 +71,9 @@ class StageView(View, frozen=True, kw_only=True):
 
 
 class PlanView(View, frozen=True, kw_only=True):
-    """A plan of moves. `id` 0: nothing but a rehearsal. `what` in words; `outcome`: why it stopped, "" when it did not.
-
-    `checks`: what must hold, and how it is now; `stops`: what would end it early; `skipped`: pairs that were asked for
-    and have nothing to do, with the reason.
-    """
+    """A plan of moves. `id` is 0 for a dry run. `what` describes it. `outcome`: why it stopped, or "". `checks`: its
+    preconditions and their results; `stops`: what would end it early; `skipped`: requested pairs that need no move,
+    with the reason."""
 
     id: int
     who: str
@@ -114,8 +112,8 @@ class DrillAsk(Struct, frozen=True, kw_only=True):
 
 
 class DrillPairView(View, frozen=True, kw_only=True):
-    """One pair of a drill. `state`: waits, out (by `path`), back (on trial by its first path), ok, aborted, skipped,
-    not begun. Gaps in seconds, on the way out and back; 0: none that could be told; None: not measured."""
+    """One pair of a drill. `state`: waits, out (on `path`), back (on trial on its primary), ok, aborted, skipped, not
+    begun. Gaps are in seconds, out and back; 0: too short to measure; None: not measured."""
 
     pair: str
     path: str
@@ -140,13 +138,13 @@ class DrillView(View, frozen=True, kw_only=True):
 
 
 class CauseView(View, frozen=True, kw_only=True):
-    """What an incident comes of. `kind`: controller, liveness, link, load, quorum, stuck (a pair that must move and
-    cannot, or could not in its last drill), machine (a node's disk, voltage or heat; with scope "fleet" the
-    controller's own disk, or with target "certificates" those of broker and controller).
+    """The cause of an incident. `kind`: controller, liveness, link, load, quorum, stuck (a pair that must move but
+    cannot, or failed its last drill), machine (a node's disk, voltage or heat; with scope "fleet" the controller's own
+    disk, or with target "certificates" those of broker and controller).
 
-    `scope` and `target`: a pair, a node, a site by name, or the fleet, whose target is "";
-    "sites": two sites, "x--y", and what lies between them; "apart": groups of nodes, "a--b,c", that do not reach one
-    another. `path`: of a link, and "" there is every path. `state`: of the verdicts that it is called by."""
+    `scope` and `target`: a pair, node or site by name, or the fleet, whose target is ""; "sites": the links between two
+    sites, "x--y"; "apart": groups of nodes, "a--b,c", that cannot reach each other. `path`: a link's path, "" for every
+    path. `state`: the verdict state that the incident is named after."""
 
     kind: Literal["controller", "liveness", "link", "load", "quorum", "stuck", "machine"]
     scope: Literal["pair", "node", "site", "fleet", "sites", "apart"]
@@ -156,10 +154,9 @@ class CauseView(View, frozen=True, kw_only=True):
 
 
 class TroubleView(View, frozen=True, kw_only=True):
-    """A bad verdict in an incident: `is_cause`, or a consequence. `over`: not bad any more. `because`: what a
-    consequence comes of: a "silent node" (an end or the relay), a "busy node" at one end, a "bad path" that it needs,
-    an "etcd member" or its links, "extra work" that quorum or a bad path makes, the "load" of its machine; "" where it
-    is not known."""
+    """A bad verdict in an incident: its cause (`is_cause`), or a consequence. `over`: it has cleared. `because`: what
+    caused a consequence: a "silent node" (an end or the relay), a "busy node" at one end, a "bad path" that it needs,
+    an "etcd member" or its links, "extra work" from quorum or a bad path, the "load" of its machine; "" if unknown."""
 
     kind: str
     subject: str
@@ -173,8 +170,8 @@ class TroubleView(View, frozen=True, kw_only=True):
 
 
 class IncidentStep(View, frozen=True, kw_only=True):
-    """A line of an incident's timeline: a verdict that changed, what vagus did or decided not to do, what a person did,
-    or what became of the incident itself. `at`: wall-clock epoch seconds."""
+    """An entry of an incident's timeline: a changed verdict, a decision by vagus, an operator's action, or a change of
+    the incident itself. `at`: a Unix timestamp."""
 
     at: float
     kind: Literal["verdict", "action", "person", "incident"]
@@ -190,8 +187,8 @@ class NoteView(View, frozen=True, kw_only=True):
 
 
 class IncidentBrief(View, frozen=True, kw_only=True):
-    """An open incident in short. `did`: what vagus did about it, in words; "" for nothing. `troubles`: how many of its
-    verdicts are bad now, and `causes`: how many of these are its cause; the others are consequences."""
+    """Summary of an open incident. `did`: what vagus did about it, "" for nothing. `troubles`: how many of its verdicts
+    are bad now; `causes`: how many of these are its cause. The others are consequences."""
 
     id: int
     title: str
@@ -206,16 +203,16 @@ class IncidentBrief(View, frozen=True, kw_only=True):
 
 
 class IncidentView(View, frozen=True, kw_only=True):
-    """Verdicts that share a cause. `at`: when it opened. `subject`: what it is about, as verdicts name it.
+    """Verdicts that share a cause. `at`: when it opened. `subject`: what it is about, named as in verdicts.
 
-    `state`: open; over (by itself: all its verdicts are); resolved (by a person, with the reason in `resolution`);
-    merged (it was part of the incident `merged_into`). `why`: what came of what, as a chain in words, cause first;
-    `doubts`: what the evidence does not decide, and what would. `severity`: the worst of what is bad now, and of one
-    that is not open the worst that it was, as `worst` is for all. `troubles`: cause first, the worst first, at most 50
-    of `troubles_total`, of which `causes_total` are the cause (None: an older controller wrote it). `quorum_lost`:
-    whether etcd's quorum is lost now, as part of it. `reopened`: how often it came back; `lasted_s`: since it did, or
-    opened.
-    """
+    `state`: open; over (all its verdicts cleared); resolved (by an operator, with the reason in `resolution`); merged
+    (into the incident `merged_into`).
+
+    `why`: the chain of cause and effect, cause first. `doubts`: what the evidence leaves open, and how to find out.
+    `severity`: the worst current severity or, once closed, the worst that it reached; `worst` is always the latter.
+    `troubles`: causes first, then by severity, at most 50 of `troubles_total`; `causes_total` of them are causes (None:
+    written by an older controller). `quorum_lost`: etcd's quorum is currently lost as part of it. `reopened`: how often
+    it was reopened; `lasted_s`: the time since it last opened."""
 
     id: int
     at: float
@@ -246,8 +243,9 @@ class IncidentView(View, frozen=True, kw_only=True):
 
 
 class LedgerEntry(View, frozen=True, kw_only=True):
-    """A decision, also one not to act. `action`: failover, failback, switchover, adopt, revert, hold, recommend, plan,
-    drill, pause, resume, settings, refuse, acknowledge, note, resolve, test; or one of `ABOUT_PERSONS`."""
+    """A decision, including a decision not to act. `action`: failover, failback, switchover, adopt, revert, hold,
+    recommend, plan, drill, pause, resume, settings, refuse, acknowledge, note, resolve, test; or one of
+    `ABOUT_PERSONS`."""
 
     id: int
     at: float

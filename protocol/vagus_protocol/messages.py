@@ -203,8 +203,8 @@ class NetIo(Message, frozen=True, kw_only=True):
 
 
 class Throttling(Message, frozen=True, kw_only=True):
-    """What holds the CPU's clock back: now, and since boot. `heat_known`, `voltage_known`: whether this machine would
-    show it; where it would not, a flag that is off says nothing."""
+    """What limits the CPU's clock, now and since boot. `heat_known`, `voltage_known`: whether this machine can report
+    it; if not, a flag that is off means nothing."""
 
     undervoltage: bool = False
     frequency_capped: bool = False
@@ -217,7 +217,7 @@ class Throttling(Message, frozen=True, kw_only=True):
 
 
 class Unread(Message, frozen=True, kw_only=True):
-    """A figure that is missing: `what`, a mount or a file. `cause`: "hangs", "not-mounted", or an errno's name."""
+    """A missing metric. `what`: a mount or a file. `cause`: "hangs", "not-mounted", or an errno's name."""
 
     what: Text
     cause: Text
@@ -226,7 +226,7 @@ class Unread(Message, frozen=True, kw_only=True):
 
 
 class Unwritten(Message, frozen=True, kw_only=True):
-    """A file that its disk does not take. `cause`: "hangs", or an errno's name; `since_s`: for how long."""
+    """A file that cannot be written. `cause`: "hangs", or an errno's name; `since_s`: for how long."""
 
     what: Text
     cause: Text
@@ -234,7 +234,7 @@ class Unwritten(Message, frozen=True, kw_only=True):
 
 
 class Stalls(Message, frozen=True, kw_only=True):
-    """Packets to a peer that were held for a moment on all paths at once, and not lost, in the last minute."""
+    """Packets to a peer that were briefly delayed on all paths at once, without loss, in the last minute."""
 
     peer: Name
     count: Count
@@ -251,9 +251,8 @@ class Process(Message, frozen=True, kw_only=True):
 
 
 class System(Message, frozen=True, kw_only=True):
-    """The machine. CPU shares are of all cores together. `active_mean`: tasks that ran or were blocked, of the moments
-    since the last look at which they were counted. `busiest`: who takes the CPU, of all processes, while it is at
-    load."""
+    """The machine. CPU shares cover all cores together. `active_mean`: the mean number of running or blocked tasks
+    since the last report. `busiest`: the top CPU consumers among all processes, while the machine is under load."""
 
     cores: Annotated[int, Meta(ge=1, le=2**16)]
     load1: Seconds
@@ -308,8 +307,8 @@ class EtcdMember(Message, frozen=True, kw_only=True):
 
 
 class Certificate(Message, frozen=True, kw_only=True):
-    """`role`: "server", shown at `where` (host:port); "ca" or "client": `where` may be a file. `expires_s`: by the
-    node's own clock, below 0 once expired; None: not known. `missing`: the service address that it fails to name."""
+    """`role`: "server", presented at `where` (host:port); "ca" or "client": `where` may be a file. `expires_s`: by the
+    node's own clock, negative once expired; None: unknown. `missing`: a service address that it does not cover."""
 
     where: Text
     expires_s: Number | None = None

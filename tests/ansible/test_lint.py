@@ -59,7 +59,7 @@ def test_ansible_tells_what_is_wrong_with_an_inventory(tmp_path: Path) -> None:
     )
     told = judged(inventory, tmp_path)
     assert "vps: vagus_backup_port: must be a whole number, not 'wireguard'" in told
-    assert "vagus_rollout_batches: has no effect in the inventory: give it on the command line, by -e" in told
+    assert "vagus_rollout_batches: has no effect in the inventory: pass it on the command line with -e" in told
 
     more = ("-e", '{"vagus_rollout_batches": ["0"], "vagus_backup_port": 51820}')
     told = judged(inventory, tmp_path, *more)
@@ -85,4 +85,4 @@ def test_uninstall_tells_of_a_secrets_file_that_cannot_be_read(tmp_path: Path) -
     (inventory / "vagus-secrets.yml").chmod(0o644)
     argv = [str(BIN / "ansible-playbook"), "-i", str(inventory), "uninstall.yml", "-e", "vagus_uninstall=home"]
     told = said(*argv, home=tmp_path)
-    assert "vagus-secrets.yml: holds secrets, and its mode is 0644: chmod 600" in told
+    assert "vagus-secrets.yml: mode 0644 is too open for secrets: chmod 600" in told

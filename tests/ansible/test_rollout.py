@@ -89,7 +89,7 @@ def test_an_agent_that_crashes_at_its_start_stops_at_the_canary_and_goes_back(
     done = roll_out(fleet, broken)
     assert done.returncode != 0
     assert "9.2.1 was not healthy on austin: austin is " in words(done)
-    assert "Gone back, and all is as it was before." in words(done)
+    assert "Rolled back, and the fleet is as it was before." in words(done)
     # The controller went first, was found healthy, and stays: it works with agents of the version before.
     assert versions(fleet) == {"tokyo": OLD, "austin": OLD, "controller": "9.2.1"}
     assert lives(fleet)["tokyo"] == born["tokyo"], "no other node was touched"
@@ -107,7 +107,7 @@ def test_an_agent_that_runs_and_whose_links_are_down_stops_at_the_canary_and_goe
     assert done.returncode != 0
     assert "9.2.2 was not healthy on austin: " in words(done)
     assert f"austin--tokyo {wording.STANDBY_LOST}: backup is " in words(done)
-    assert "Gone back, and all is as it was before." in words(done)
+    assert "Rolled back, and the fleet is as it was before." in words(done)
     assert versions(fleet) == {"tokyo": OLD, "austin": OLD, "controller": "9.2.2"}
     assert lives(fleet)["tokyo"] == born["tokyo"]
     calm(fleet)
@@ -145,7 +145,7 @@ def test_again_it_has_nothing_to_do(fleet: Fleet) -> None:
 def test_a_drill_is_told(fleet: Fleet) -> None:
     calm(fleet)
     done = fleet.play("drill.yml", "-e", "vagus_drill_pair=austin--tokyo", "-e", "vagus_drill_reason='a test'")
-    assert "austin--tokyo: by backup and back; out " in words(done)
+    assert "austin--tokyo: via backup and back; out " in words(done)
     (drill, *_) = fleet.ask("/drills")
     assert (drill["state"], drill["reason"]) == ("done", "a test")
     assert set(changed(done).values()) == {0}
@@ -197,7 +197,7 @@ def test_a_host_with_controller_and_agent_goes_last_and_as_a_whole(fleet: Fleet,
     done = roll_out(fleet, crashing(releases, "9.4.1"), canary="vps")
     assert done.returncode != 0
     assert "9.4.1 was not healthy on vps: " in words(done)
-    assert "Gone back, and all is as it was before." in words(done)
+    assert "Rolled back, and the fleet is as it was before." in words(done)
     assert versions(fleet) == before
     assert fleet.vps.ssh("readlink /opt/vagus/current").stdout.strip() == "releases/9.4.0"
     calm(fleet)

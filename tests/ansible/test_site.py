@@ -245,7 +245,7 @@ def test_a_change_of_keys_that_was_interrupted_is_carried_to_its_end(fleet: Flee
     interrupted = fleet.secrets()
     assert set(interrupted["next"]) == {"fleet_key"}
     fleet.until("/nodes", lambda nodes: all(node["liveness"]["state"] == "fresh" for node in nodes))
-    assert "a change of keys was interrupted: run rotate-keys.yml again" in words(fleet.play("site.yml", check=False))
+    assert "a key rotation was interrupted: run rotate-keys.yml again" in words(fleet.play("site.yml", check=False))
     fleet.play("rotate-keys.yml")
     after = fleet.secrets()
     assert "next" not in after
@@ -261,7 +261,7 @@ def test_keys_are_not_changed_while_a_pause_is_in_force(fleet: Fleet) -> None:
     secrets = fleet.secrets_file.read_text()
     done = fleet.play("rotate-keys.yml", check=False)
     assert done.returncode != 0
-    assert "a pause is in force (somebody works) and would be forgotten" in words(done)
+    assert "a pause is active (somebody works) and would be lost" in words(done)
     assert fleet.secrets_file.read_text() == secrets
     fleet.vps.ssh(f"{ctl} resume --all")
 
@@ -271,7 +271,7 @@ def test_a_lost_secrets_file_locks_nobody_out(fleet: Fleet) -> None:
     fleet.secrets_file.rename(kept)
     done = fleet.play("site.yml", check=False)
     assert done.returncode != 0
-    assert "run a fleet already: bring the file back" in words(done)
+    assert "already run a fleet: restore the file" in words(done)
     assert not fleet.secrets_file.exists()
     kept.rename(fleet.secrets_file)
 

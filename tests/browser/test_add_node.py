@@ -28,7 +28,7 @@ class Open:
 
     def add(self, name: str, site: str, endpoint: str, *, again: bool, who: str) -> LineView:
         if name == "berlin":
-            raise Refused("berlin is a node already")
+            raise Refused("berlin already exists")
         self.asked.append((name, site, endpoint, again))
         return LineView(name=name, line=LINE, ends_in_s=3600.0)
 
@@ -54,7 +54,7 @@ def test_a_line_is_made_and_shown_once(page: Page, gate: Open, site: Site, compl
     dialog = page.get_by_role("dialog")
     dialog.get_by_label("Name").fill("berlin")
     dialog.get_by_role("button", name="Create line").click()
-    expect(dialog.get_by_role("alert")).to_have_text("berlin is a node already")
+    expect(dialog.get_by_role("alert")).to_have_text("berlin already exists")
     # The answer that says so.
     complaints.clear()
     dialog.get_by_label("Name").fill("tokyo")

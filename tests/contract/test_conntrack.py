@@ -206,7 +206,7 @@ def test_a_translated_flow_is_translated_anew_once_its_peer_has_moved(
                 told.clear()
                 flush.on_paths(outcome.paths, ())
                 await eventually(lambda: told or complaints)
-                assert told == [f"far goes by {path}: a translated connection was forgotten"]
+                assert told == [f"far goes via {path}: a NAT entry was flushed"]
                 assert translated.comes_from() == after
                 assert plain.comes_from() == own
             assert net.new_flows() == 1, "what nobody translates is left alone"
@@ -263,7 +263,7 @@ def test_the_doctor_says_whether_it_can_be_done_here(net: Net) -> None:
             found = asyncio.run(doctor.examine(config))
         return [(one.state, one.text) for one in found if one.subject == "conntrack"]
 
-    assert findings(CONFIG) == [("ok", "translated connections can be forgotten after a move")]
+    assert findings(CONFIG) == [("ok", "NAT entries can be flushed after a move")]
     assert findings(msgspec.structs.replace(CONFIG, steering=Settings())) == [], "nobody asked for it"
 
 
@@ -295,8 +295,8 @@ def test_where_it_cannot_be_done_that_is_a_complaint_and_nothing_else(net: Net) 
     drop = ["setpriv", "--bounding-set", "-net_admin", "--inh-caps", "-net_admin"]
     done = net.router.run(*drop, sys.executable, "-c", _UNPRIVILEGED, pickle.dumps(CONFIG).hex())
     why = "not permitted: needs CAP_NET_ADMIN"
-    assert f"flush_conntrack is on, but translated connections {wording.CONNTRACK_FAILED} here: {why}" in done
-    assert f"connections that a move left behind {wording.CONNTRACK_FAILED}: {why}\nstill runs\n" in done
+    assert f"flush_conntrack is on, but NAT entries {wording.CONNTRACK_FAILED} here: {why}" in done
+    assert f"stale NAT entries {wording.CONNTRACK_FAILED}: {why}\nstill runs\n" in done
 
 
 def test_a_kernel_without_it_is_named(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -103,8 +103,8 @@ def test_a_rule_that_catches_a_prefix(host: Netns) -> None:
     host.ip("route add default dev lan0 table 77", "rule add pref 4000 to 192.168.30.0/25 lookup 77 protocol static")
     rule = "IPv4 rule 4000: from all to 192.168.30.0/25 lookup 77"
     assert findings(host) == {
-        ("problem", "peer tokyo", f"192.168.30.0/24 is {wording.RULE_BEFORE_OURS} and goes by dev lan0, table 77"),
-        ("note", "rule", f"{rule} (protocol 4, static) is asked before ours: what meets its condition goes its way"),
+        ("problem", "peer tokyo", f"192.168.30.0/24 {wording.RULE_BEFORE_OURS}, and goes via dev lan0, table 77"),
+        ("note", "rule", f"{rule} (protocol 4, static) comes before our rule: traffic that matches it bypasses vagus"),
     }
 
 
@@ -115,13 +115,18 @@ def test_a_rule_that_catches_a_prefix(host: Netns) -> None:
 )
 def test_a_rule_that_no_lookup_meets_is_named(host: Netns, condition: str, shown: str) -> None:
     host.ip("route add default dev lan0 table 77", f"rule add pref 4000 {condition} lookup 77 protocol static")
-    text = f"IPv4 rule 4000: from all{shown} lookup 77 (protocol 4, static) is asked before ours: what meets its"
-    assert findings(host) == {("note", "rule", f"{text} condition goes its way")}
+    text = (
+        f"IPv4 rule 4000: from all{shown} lookup 77 (protocol 4, static) comes before our rule: traffic that matches "
+        "it bypasses vagus"
+    )
+    assert findings(host) == {("note", "rule", text)}
 
 
 def test_a_prefix_that_is_this_machines_own_network(host: Netns) -> None:
     host.ip("addr add 192.168.30.5/25 dev lan0")
-    text = "its prefix 192.168.30.0/24 overlaps 192.168.30.0/25 on lan0: what is meant for that goes to it"
+    text = (
+        "its prefix 192.168.30.0/24 overlaps 192.168.30.0/25 on lan0: traffic for that local network goes to the peer"
+    )
     assert findings(host) == {("problem", "peer tokyo", text)}
 
 

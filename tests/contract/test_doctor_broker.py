@@ -49,7 +49,9 @@ def test_credentials_over_tls(tmp_path: Path, protocol: str) -> None:
         assert "mqtt.ca_file" in problem(secure).remedy
 
 
-@pytest.mark.parametrize(("days", "name", "remedy"), [(-1, "IP:127.0.0.1", "renew"), (2, "DNS:x", "names 127.0.0.1")])
+@pytest.mark.parametrize(
+    ("days", "name", "remedy"), [(-1, "IP:127.0.0.1", "renew"), (2, "DNS:x", "certificate for 127.0.0.1")]
+)
 def test_a_bad_certificate(tmp_path: Path, days: int, name: str, remedy: str) -> None:
     with server(tmp_path, days, name) as port:
         found = problem(at(port, tls=True), ca_file=str(tmp_path / "c.pem"))

@@ -323,7 +323,7 @@ def test_a_status_that_is_refused_leaves_the_read(watch: Watch) -> None:
     finally:
         server.stop(None)
     assert (etcd.answering, etcd.term, etcd.read_error) == (True, None, "")
-    assert "its status is refused" in etcd.reason
+    assert "the status request was refused" in etcd.reason
     assert "etcd.username" in etcd.reason
 
 
@@ -337,7 +337,7 @@ def test_a_new_channel_has_a_connection_of_its_own(single: Cluster, watch: Watch
 
 def test_the_doctor_says_how_the_member_is(single: Cluster) -> None:
     [found] = doctor.etcd(A, single.settings())
-    assert (found.state, found.text) == ("ok", f"its member at {single.clients[0]} answers and reads")
+    assert (found.state, found.text) == ("ok", f"its member at {single.clients[0]} answers and serves reads")
     single.stop()
     [found] = doctor.etcd(A, single.settings())
     assert found.state == "note"
@@ -434,7 +434,7 @@ def test_tls_with_client_certificates(tmp_path: Path, watch: Watch) -> None:
         assert refusal(**tls("other", "client")).startswith(f"{endpoint}: its certificate is not signed by")
         assert "etcd.cert_file" in refusal(**tls("ca", "stranger"))
         assert "etcd.cert_file" in refusal(ca_file=files["ca_file"])
-        assert refusal() == f"{endpoint} closed the connection: does it want TLS (etcd.ca_file)?"
+        assert refusal() == f"{endpoint} closed the connection: does it require TLS (etcd.ca_file)?"
 
 
 def test_a_certificate_that_is_over_is_read_where_it_keeps_the_probe_out(tmp_path: Path, watch: Watch) -> None:
@@ -451,7 +451,7 @@ def test_a_certificate_that_is_over_is_read_where_it_keeps_the_probe_out(tmp_pat
             lambda e: bool(e.certificates), "its certificate"
         )
         assert (etcd.answering, etcd.absence) == (False, "unasked")
-        assert "out of date" in etcd.reason
+        assert "has expired" in etcd.reason
         [shown] = etcd.certificates
         assert shown.where == cluster.clients[0]
         assert shown.expires_s is not None
@@ -468,8 +468,8 @@ def test_files_that_are_missing_are_named(single: Cluster, watch: Watch, tmp_pat
     certificates(tmp_path)
     existing = str(tmp_path / "ca.crt")
     assert "need etcd.ca_file" in reason(cert_file=existing, key_file=existing)
-    assert "one is set" in reason(ca_file=existing, cert_file=existing)
-    assert "does it speak TLS" in reason(ca_file=existing)
+    assert "set both or neither" in reason(ca_file=existing, cert_file=existing)
+    assert "does it use TLS" in reason(ca_file=existing)
 
 
 def test_members_that_restart_without_a_quorum_are_failing_and_an_expired_peer_certificate_is_why(

@@ -183,7 +183,7 @@ def test_one_machine_gets_the_keys_and_the_settings(door: Door) -> None:
     assert claim(line, MACHINE)[0] == 200
     status, words = claim(line, OTHER)
     assert status == 409
-    assert b"used already, by another machine" in words
+    assert b"already used by another machine" in words
     assert door.told[-1] == ("ann", "add node", "tokyo", "joined from 127.0.0.1")
 
 
@@ -210,7 +210,7 @@ def test_without_a_release_or_a_table_no_line_is_made(door: Door) -> None:
     closed = replace(door.config, join=None)
     none = Joiner(closed, b"k" * 32, door.joiner._around, lambda: door.now, lambda *_told: None)
     assert not none.joining().possible
-    with pytest.raises(Refused, match=r"no table \[join\]"):
+    with pytest.raises(Refused, match=r"controller's settings have no \[join\]"):
         none.add("tokyo", "", "", again=False, who="ann")
 
 

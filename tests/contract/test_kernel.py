@@ -493,7 +493,7 @@ def test_an_override_over_an_interface_that_is_gone_fails_in_words_and_nothing_i
         host.remove_link("backup0")
         outcome = await steering.override("berlin", "backup")
         assert outcome.paths == {"berlin": "overlay", "oslo": "overlay"}
-        assert f"berlin is assigned to backup, {wording.ROUTE_IMPOSSIBLE}; it goes by overlay" in outcome.failed
+        assert f"berlin is assigned to backup, {wording.ROUTE_IMPOSSIBLE}; it goes via overlay" in outcome.failed
         assert f"no override backup to berlin: interface backup0 {wording.INTERFACE_GONE}" in outcome.missing
 
     run(host, work)
@@ -595,7 +595,7 @@ def test_an_override_that_no_configuration_offers_and_a_stale_metric_are_swept_a
             assert told == []
             host.put_route(stale, protocol=SETTINGS.protocol)
             await eventually(lambda: told, "it is drift while we run, too")
-            assert told[-1].drift == (f"a route of ours that we did not set: {stale}",)
+            assert told[-1].drift == (f"unexpected route with our protocol number: {stale}",)
             assert told[-1].paths == {"berlin": "overlay", "oslo": "overlay"}
             await assert_in_place(host, {})
         finally:
@@ -620,7 +620,7 @@ def test_another_protocols_route_in_our_place_is_loud_and_untouched(host: Host) 
         theirs = Route(4, "10.99.0.2/32", 10, device="backup0")
         host.put_route(theirs, protocol=STATIC)
         outcome = await Steering(host.kernel, CONFIG, LOG).reconcile({"berlin": "backup"}, "start")
-        assert "another protocol's route stands where ours belongs in table 5180" in outcome.failed
+        assert "another protocol's route conflicts with ours in table 5180" in outcome.failed
         assert outcome.paths == {"berlin": "", "oslo": "overlay"}
         assert (await host.kernel.routes()).foreign == {theirs}
 
@@ -634,7 +634,7 @@ def test_a_rule_that_catches_our_traffic_first_is_named(host: Host) -> None:
         host.put_rule(thief)
         outcome = await Steering(host.kernel, CONFIG, LOG).reconcile({}, "start")
         assert outcome.paths["oslo"] == ""
-        assert "oslo (10.99.0.3) should go by overlay, but the kernel says: dev backup0 by table 77" in outcome.failed
+        assert "oslo (10.99.0.3) should go via overlay, but the kernel reports: dev backup0, table 77" in outcome.failed
         assert f"perhaps because of {thief} (protocol 4, static)" in outcome.failed
 
     run(host, work)
@@ -651,8 +651,8 @@ def test_another_protocols_route_that_is_better_than_ours_is_named_and_untouched
         host.put_route(theirs, protocol=STATIC)
         outcome = await steering.reconcile({}, "look")
         assert outcome.failed == (
-            f"berlin ({which}) should go by overlay, but the kernel says: dev backup0 by table 5180; "
-            f"perhaps because of another protocol's route in our table: {theirs}"
+            f"berlin ({which}) should go via overlay, but the kernel reports: dev backup0, table 5180; perhaps "
+            f"because of another protocol's route in our table: {theirs}"
         )
         assert (await host.kernel.routes()).foreign == {theirs}
 
@@ -667,7 +667,7 @@ def test_a_rule_that_catches_only_a_prefix_is_told_and_keeps_no_service_address_
         host.put_rule(Rule(4, 100, 77, protocol=STATIC))
         outcome = await steering.reconcile({}, "look")
         words = (
-            "berlin (192.168.20.0/24) should go by {}, but the kernel says: dev backup0 by table 77; perhaps because"
+            "berlin (192.168.20.0/24) should go via {}, but the kernel reports: dev backup0, table 77; perhaps because"
         )
         assert outcome.failed.startswith(f"{words.format('overlay')} of IPv4 rule 100")
         assert outcome.paths == {"berlin": "overlay", "oslo": "overlay"}
@@ -695,7 +695,7 @@ def test_a_route_of_ours_that_comes_into_another_table_is_told_and_swept_at_once
                 told.clear()
                 host.put_route(ours, protocol=SETTINGS.protocol, table=table)
                 await eventually(lambda: told, "it is told")
-                assert told[-1].drift == (f"a route of ours that we did not set: {ours} table {table}",)
+                assert told[-1].drift == (f"unexpected route with our protocol number: {ours} table {table}",)
                 assert not told[-1].failed
                 assert not host.has_route(ours, table)
             assert host.has_route(theirs, 300)
@@ -775,7 +775,7 @@ def test_watch_repairs_what_others_break_and_tells_once(host: Host) -> None:
             told.clear()
             host.flush_table()
             await eventually(lambda: told, "a flushed table is drift")
-            assert "routes to 10.99.0.2/32 were gone or changed: metric 10, 100, 500, 9999" in told[-1].drift
+            assert "routes to 10.99.0.2/32 were missing or changed: metric 10, 100, 500, 9999" in told[-1].drift
             await assert_in_place(host, {"berlin": "backup"})
 
             await at_rest(steering)

@@ -90,7 +90,7 @@ def test_systemds_credentials_are_enough_and_an_unchanged_list_is_sent_seldom(pr
         (K3S.replace("PORT", "port"), "https://HOST:PORT"),
         (K3S.replace("127.0.0.1", "a..b"), "https://HOST:PORT"),
         (K3S.replace("client-", "exec-"), "neither a client certificate nor a token"),
-        (K3S + "    token: 'a b'", "token with blanks"),
+        (K3S + "    token: 'a b'", "token with spaces or non-ASCII"),
         (K3S + "    client-key-data: é", "not base64"),
         (K3S.replace("client-kube-proxy.key", "server.key"), "do not match"),
         (K3S.replace("server-ca.crt", "nowhere.crt"), "nowhere.crt"),
@@ -108,7 +108,7 @@ def test_a_wrong_kubeconfig_is_an_error_in_the_report(probe, credentials, kubeco
     [
         (OK + b"<html>", "does not answer with a list of Nodes"),
         (OK + b'{"metadata": {}, "items": [7]}', "does not answer with a list of Nodes"),
-        (b"HTTP/1.1 200 OK\r\nContent-Length: 999999999\r\n\r\n", "more than is allowed"),
+        (b"HTTP/1.1 200 OK\r\nContent-Length: 999999999\r\n\r\n", "a response that is too large"),
         (b"HTTP/1.1 503 No\r\n\r\n", "HTTP status 503"),
         (b"", "does not answer within"),
     ],

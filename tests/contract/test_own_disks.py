@@ -153,7 +153,7 @@ def test_a_disk_that_does_not_answer_at_the_start_keeps_no_agent_from_it(
     finally:
         disk.close()
     assert state == State()
-    assert "its disk does not answer; the agent starts without it" in trouble
+    assert ": the disk is not responding; starting without it" in trouble
 
 
 def test_looking_at_a_healthy_disk_writes_nothing(card: Card) -> None:

@@ -184,7 +184,7 @@ def test_etcd_is_unknown_to_an_agent_without_its_part_and_the_remedy_it_names_wo
     settings.write_text(example.replace("# [etcd]\n# endpoint", "[etcd]\nendpoint"))
     found = ask("vagus-agent", "check-config", "--no-files", "--config", str(settings))
     assert found.returncode == 0, found.stderr
-    assert "note: etcd: this node's member cannot be watched: etcd3 cannot be imported" in found.stderr
+    assert "note: etcd: this node's member cannot be monitored: etcd3 cannot be imported" in found.stderr
     # What such agents report is no loss of quorum.
     look = "import msgspec; from vagus_agent.config import Etcd; from vagus_agent.probes.etcd import EtcdProbe\n"
     told = ask("python", "-c", look + "print(msgspec.json.encode(EtcdProbe(Etcd()).look()).decode())")

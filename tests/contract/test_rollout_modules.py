@@ -125,9 +125,7 @@ def test_an_open_incident_refuses_it_and_a_reason_is_noted(operator: Operator, a
     asked = {"state": "begin", "nodes": NAMES, "version": NEW, **api}
     refused = run("vagus_rollout", asked)
     assert refused["failed"]
-    assert refused["msg"].startswith(
-        f"{wording.NO_ROLLOUT}: incident 12 is open: overlay of osaka is dead. Mend or end that"
-    )
+    assert refused["msg"].startswith(f"{wording.NO_ROLLOUT}: incident 12 is open: overlay of osaka is dead. Fix that")
     assert operator.asked == []
     no_reason = run("vagus_rollout", {**asked, "force": "yes"})
     assert no_reason["failed"]
@@ -137,7 +135,7 @@ def test_an_open_incident_refuses_it_and_a_reason_is_noted(operator: Operator, a
     assert forced["forced"] == ["incident 12 is open: overlay of osaka is dead"]
     ((action, number, text, who),) = operator.asked
     assert (action, number) == ("note", 12)
-    assert text == f"a rollout of {NEW} goes on although this is open: it is what this mends"
+    assert text == f"rollout of {NEW} forced despite this incident: it is what this mends"
     assert "rollout.yml" in who
 
 
@@ -146,7 +144,7 @@ def test_a_blind_controller_refuses_whatever_the_reason(operator: Operator, api:
     refused = run("vagus_rollout", {"state": "begin", "nodes": NAMES, "version": NEW, "force": "because", **api})
     assert refused["failed"]
     assert wording.SELF_DOUBT in refused["msg"]
-    assert "no force helps" in refused["msg"]
+    assert "has reconnected; this cannot be forced" in refused["msg"]
 
 
 def test_what_keeps_the_controller_from_being_asked_is_said_with_a_remedy(api: dict[str, str], tmp_path: Path) -> None:
@@ -170,7 +168,7 @@ def test_a_drill_is_asked_for_and_told(operator: Operator, api: dict[str, str]) 
     pair = samples.calm().pairs[0].name
     done = run("vagus_drill", {"scope": "pair", "target": pair, "reason": "a test", **api})
     assert not done["failed"]
-    assert done["told"] == [f"{pair}: by backup and back; out 40 ms, back below 20 ms"]
+    assert done["told"] == [f"{pair}: via backup and back; out 40 ms, back below 20 ms"]
     ((action, ask, who),) = operator.asked
     assert (action, ask.scope, ask.target, ask.reason) == ("drill", "pair", pair, "a test")
     assert "drill.yml" in who
@@ -188,4 +186,4 @@ def test_a_drill_that_is_refused_or_stopped_fails(operator: Operator, api: dict[
     operator.drilled = [msgspec.structs.replace(sample, state="stopped", outcome="stopped: ann paused the fleet")]
     assert run("vagus_drill", {"scope": "fleet", **api})["msg"] == "the drill was stopped: ann paused the fleet"
     operator.drilled = []
-    assert "does not know the drill" in run("vagus_drill", {"scope": "fleet", **api})["msg"]
+    assert "restarted and no longer knows the drill" in run("vagus_drill", {"scope": "fleet", **api})["msg"]

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+import wording
 from patience import PATIENCE_S, eventually
 from ports import free_port
 from vagus_agent.config import Address, Check
@@ -86,9 +87,9 @@ def test_http_status() -> None:
             assert server.requests[0] == f"GET /healthz?deep=1 HTTP/1.1\r\nHost: {address}\r\n".encode()
             assert server.askers == ["127.0.0.9"]
             wrong = await checked(http=f"http://{address}", status=204)
-            assert wrong == Service(name="web", ok=False, reason=f"{address} answered 200, expected 204")
+            assert wrong == Service(name="web", ok=False, reason=f"{address} returned 200, expected 204")
             server.answer = http("503 Service Unavailable")
-            assert (await checked(http=f"http://{address}/")).reason == f"{address} answered 503, expected 200"
+            assert (await checked(http=f"http://{address}/")).reason == f"{address} returned 503, expected 200"
             assert (await checked(http=f"http://{address}/", status=503)).ok
             server.answer = b"220 smtp ready\r\n\r\n"
             assert (await checked(http=f"http://{address}/")).reason == f"{address} does not speak HTTP/1.1"
@@ -113,7 +114,7 @@ def test_failures_in_words() -> None:
         assert (await checked(tcp=f"127.0.0.1:{port}")).reason == f"127.0.0.1:{port} refused the connection"
         assert "no IPv6 service address" in (await checked(tcp=f"[fd00::1]:{port}", source=OURS[:1])).reason
         foreign = await checked(tcp="192.0.2.1:9", source=[ip_address("192.0.2.99")])
-        assert "our own service address is not on this node" in foreign.reason
+        assert f"service address {wording.ADDRESS_MISSING}" in foreign.reason
         async with serving() as silent:
             reason = (await checked(http=f"http://127.0.0.1:{silent.port}/", timeout_s=0.5)).reason
             assert reason == f"no answer from 127.0.0.1:{silent.port} in 0.5 s"

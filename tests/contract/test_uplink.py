@@ -392,7 +392,7 @@ def test_a_forbidden_publish_is_told(caplog: pytest.LogCaptureFixture, tmp_path:
         agent.session()
         agent.publish(event(1))
         until(lambda: agent.uplink.waiting_events == 0, "no event waits")
-    assert any("does not let user 'pi' publish" in record.getMessage() for record in caplog.records)
+    assert any("does not allow user 'pi' to publish" in record.getMessage() for record in caplog.records)
 
 
 def test_it_stops_without_any_broker() -> None:

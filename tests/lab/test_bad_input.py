@@ -309,7 +309,7 @@ def test_forged_and_impossible_desireds_are_refused(lab: Lab) -> None:
         wire.publish(desired_topic("pi1"), sealed(lab, "pi2", later, {"pi1": "backup"}))
     nobody, pigeon = {"nobody": "backup"}, {"pi2": "carrier-pigeon"}
     refused(lab, of_the_leader(lab, 1000, nobody), "peer 'nobody' is not in this node's configuration")
-    refused(lab, of_the_leader(lab, 1000, pigeon), "path 'carrier-pigeon' to pi2 is not offered")
+    refused(lab, of_the_leader(lab, 1000, pigeon), "path 'carrier-pigeon' to pi2 is not configured")
     with Wire(lab) as wire:
         wire.publish(desired_topic("pi1"), b"", retain=True)
     until(lambda: "pi1" in retained(lab, "desired"), "what somebody deleted is retained again")

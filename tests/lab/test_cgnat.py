@@ -195,7 +195,7 @@ def test_the_doctor_says_the_same_words(lab: Lab) -> None:
     until(lambda: _doctor(lab)[0] == 0, lambda: _doctor(lab))
     status, found = _doctor(lab)
     assert f"{wording.CGNAT_PASSES} 100.64.0.0/10 on other interfaces" in found
-    assert "WireGuard's AllowedIPs have every peer's addresses" in found
+    assert "WireGuard's AllowedIPs include every peer's addresses" in found
     assert status == 0, found
 
 

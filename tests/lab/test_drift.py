@@ -58,7 +58,7 @@ def test_a_route_in_our_name_in_another_table_is_removed_and_told(lab: Lab) -> N
     since = Since(lab)
     ip(lab, "pi1", "route add 10.99.99.99/32 dev lo table 300 proto 118", "route add 10.99.99.98/32 dev lo table 300")
     try:
-        words = "a route of ours that we did not set: 10.99.99.99/32 dev lo metric 0 table 300"
+        words = "unexpected route with our protocol number: 10.99.99.99/32 dev lo metric 0 table 300"
         until(lambda: since.events("drift", words, "pi1"), "it is told", FOUND_S)
 
         def left() -> str:
@@ -84,7 +84,7 @@ def test_a_rule_of_another_daemon_is_told_with_its_owner_and_left_alone(lab: Lab
         assert any(line.startswith("4000:") for line in table(lab, "pi1")), "it is not ours to remove"
     finally:
         ip(lab, "pi1", "rule del pref 4000", "route flush table 77")
-    until(lambda: since.events("steering", "as wanted again"), "its end is told", FOUND_S)
+    until(lambda: since.events("steering", "correct again"), "its end is told", FOUND_S)
     until(lambda: observed(lab, "pi1")["state"] == "applied", "nothing is left of the report", FOUND_S)
     until_well(lab)
     assert not since.moves(PAIR)

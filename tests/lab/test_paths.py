@@ -259,7 +259,7 @@ def test_a_connection_that_pi2_translates_by_path_goes_on_from_the_new_address(t
             for path, cut in (("backup", True), ("overlay", False)):
                 (lab.cut if cut else lab.mend)("overlay", *PAIR)
                 until(lambda path=path: goes_by(lab, path), lambda path=path: f"on {path}: {state(lab)}")
-                told = f"pi1 goes by {path}: a translated connection was forgotten"
+                told = f"pi1 goes via {path}: a NAT entry was flushed"
                 until(lambda told=told: since.events("steering", told), told)
                 moved = time.monotonic()
                 until(lambda moved=moved: stream.arrivals()[-1].sent > moved, f"it goes on by {path}")

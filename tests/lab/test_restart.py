@@ -233,7 +233,7 @@ def test_on_stop_keep_leaves_the_override_and_says_so_and_clear_takes_it_away(la
     since = Since(lab)
     assert lab.process("pi1", "agent").stop() == 0
     assert kernel_goes(lab, "pi1", "pi2", "backup")
-    assert "overrides stay" in lab["pi1"].processes["agent"].tail()
+    assert "keeping overrides" in lab["pi1"].processes["agent"].tail()
     until(lambda: node(lab, "pi1")["liveness"]["state"] == "offline", "its goodbye is heard")
 
     lab.start_agents("pi1", settings={"on_stop": "clear"})

@@ -431,7 +431,7 @@ def test_a_path_is_proven_only_by_packets_that_the_kernel_itself_sends_there(
             hosts[0].netns.ip(f"{'-6 ' if family == 6 else ''}rule add pref 1 lookup 1")
             lost = await one.verify("backup")
             assert not lost.ok
-            assert "the kernel sends nothing to n2" in lost.reason
+            assert "the kernel cannot send to n2" in lost.reason
             assert all(link.state is LinkState.UP for link in one.prober.links), "that is not the links' doing"
         finally:
             for prover in provers:
@@ -476,7 +476,7 @@ def test_routes_show_and_clear_need_no_daemon(hosts: tuple[Host, Host], capsys: 
     assert in_host(one, routes_command.clear, False) == 0
     assert "removed IPv4 rule 5180" in capsys.readouterr().out
     assert in_host(one, routes_command.clear, False) == 0
-    assert capsys.readouterr().out == "nothing to remove: no rule or route of ours stands\n"
+    assert capsys.readouterr().out == "nothing to remove: no vagus rule or route is installed\n"
 
 
 def problems(host: Host) -> dict[str, tuple[str, str]]:

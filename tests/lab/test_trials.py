@@ -158,7 +158,7 @@ def test_nobody_goes_back_onto_a_dead_path(shared: Lab, leader: Leader) -> None:
     shared.cut("overlay", *PAIR)
     leader.say("backup", trial=True)
     leader.until("verified")
-    until(lambda: all("it stays" in word.reason for word in leader.verifications() if word), "its time is over")
+    until(lambda: all("staying on it" in word.reason for word in leader.verifications() if word), "its time is over")
     assert ends_go(shared, "backup", [PAIR])
     assert [leader.observed(name).reflex for name in PAIR] == [{"pi2": "backup"}, {"pi1": "backup"}]
     leader.say("backup", trial=False)
@@ -196,6 +196,6 @@ def test_events_tell_what_a_trial_came_to(shared: Lab, leader: Leader) -> None:
     with Wire(shared, "controller", f"{topics.ROOT}/{FLEET}/nodes/pi1/event") as wire:
         leader.say("backup", trial=True, within_s=1.0)
         until(
-            lambda: [one for one in wire.heard if b"goes back from backup to overlay: not confirmed" in one.payload],
+            lambda: [one for one in wire.heard if b"rolls back from backup to overlay: not confirmed" in one.payload],
             lambda: f"the way back is told: {wire.heard}",
         )

@@ -180,7 +180,7 @@ def test_a_controller_is_one_command(person: Person) -> None:
     assert "operator with the password" in person.follow("install.md", "Set up the controller")
     # As after an upgrade.
     again = person.hosts["austin"].ssh("cd vagus-* && vagus-controller setup home austin.example.org").stdout
-    assert "a new" not in again
+    assert ": new " not in again
     assert "nodes keep their Tailscale addresses" in again
 
 

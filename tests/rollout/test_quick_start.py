@@ -90,7 +90,7 @@ def test_a_failover_is_rehearsed(reader: Reader) -> None:
 
     until(reader, as_the_page_says)
     shown = reader.computer.follow("5. Rehearse a failover")
-    assert "austin--berlin: by backup and back" in " ".join(shown.split())
+    assert "austin--berlin: via backup and back" in " ".join(shown.split())
 
 
 def test_traffic_leaves_a_dead_overlay_by_itself(reader: Reader) -> None:

@@ -100,7 +100,7 @@ def test_an_exit_node_that_takes_the_backup_s_network_is_named(lab: TailscaleLab
     vps.run(["sysctl", "-qw", "net.ipv4.ip_forward=1", "net.ipv6.conf.all.forwarding=1"])
     lab.tailscale(vps, "set", "--advertise-exit-node")
     until(lambda: not lab.tailscale(pi1, "set", "--exit-node=vps", check=False).returncode, "it is offered")
-    words = "vps's address on wg0, leads into tailscale0"
+    words = "vps's address on wg0, goes through tailscale0"
 
     def told() -> str:
         return str([path["verdict"]["reason"] for pair in lab.api("/api/v1/fleet")["pairs"] for path in pair["paths"]])

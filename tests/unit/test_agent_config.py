@@ -115,7 +115,7 @@ MISTAKES: list[tuple[str, Any, str]] = [
     ("orphaned_after_s", 0, "orphaned_after_s: must be between 1 and 3600, not 0"),
     ("state_dir", "state", 'state_dir: must be an absolute path, not "state"'),
     ("state_dir", "", "state_dir: must not be empty"),
-    ("addresses", [], "addresses: must hold at least one"),
+    ("addresses", [], "addresses: must list at least one"),
     ("addresses", "10.99.0.1", 'addresses: must be a list [ … ], not "10.99.0.1"'),
     ("addresses.0", "10.99.0.1/32", 'addresses[1]: must be an IP address such as "10.77.0.1"'),
     ("addresses.0", 1, "addresses[1]: must be an IP address"),
@@ -124,17 +124,25 @@ MISTAKES: list[tuple[str, Any, str]] = [
     ("addresses.0", "0.0.0.0", "addresses[1]: 0.0.0.0 is the unspecified address"),
     ("addresses.0", "255.255.255.255", "addresses[1]: 255.255.255.255 is a reserved address"),
     ("addresses.0", "169.254.1.1", "addresses[1]: 169.254.1.1 is a link-local address"),
-    ("addresses.1", "::ffff:10.0.0.1", "is an IPv4 address in IPv6 spelling"),
-    ("addresses.1", "10.99.0.1", "addresses[2]: 10.99.0.1/32 overlaps 10.99.0.1/32 of the same node: name it once"),
-    ("paths", [], "paths: must hold at least one table [[paths]]"),
+    ("addresses.1", "::ffff:10.0.0.1", "is an IPv4-mapped IPv6 address"),
+    (
+        "addresses.1",
+        "10.99.0.1",
+        "addresses[2]: 10.99.0.1/32 overlaps 10.99.0.1/32 of the same node: list it only once",
+    ),
+    ("paths", [], "paths: needs at least one [[paths]] table"),
     ("paths", "overlay", 'paths: must be tables [[paths]], not "overlay"'),
     ("paths.0", "overlay", 'paths[1]: must be a table [paths[1]], not "overlay"'),
     ("paths.1.name", "overlay", 'paths: "overlay" is listed twice'),
-    ("paths.1.interface", "tailscale0", "paths: interface tailscale0 serves two paths"),
-    ("paths.1.interface", "an-interface-too-long", 'paths[2] "backup".interface: "an-interface-too-long" cannot be'),
-    ("paths.1.interface", "a/b", "cannot be an interface"),
-    ("paths.1.interface", "wg\0", 'paths[2] "backup".interface: "wg\\u0000" cannot be'),
-    ("paths.1.interface", "lo", "interface: lo leads to no peer"),
+    ("paths.1.interface", "tailscale0", "paths: interface tailscale0 is used by two paths"),
+    (
+        "paths.1.interface",
+        "an-interface-too-long",
+        'paths[2] "backup".interface: "an-interface-too-long" is not a valid',
+    ),
+    ("paths.1.interface", "a/b", "is not a valid interface"),
+    ("paths.1.interface", "wg\0", 'paths[2] "backup".interface: "wg\\u0000" is not a valid'),
+    ("paths.1.interface", "lo", "interface: lo cannot reach any peer"),
     ("paths.0.idle_interval_s", 0.01, 'paths[1] "overlay".idle_interval_s: must be between 0.05 and 60, not 0.01'),
     ("paths.0.idle_interval_s", float("nan"), "must be between 0.05 and 60, not nan"),
     ("paths.0.idle_interval_s", float("inf"), "must be between 0.05 and 60, not inf"),
@@ -149,23 +157,23 @@ MISTAKES: list[tuple[str, Any, str]] = [
     ("paths.1.networks", ["100.64.0.0/16"], "paths: network 100.64.0.0/10 of overlay overlaps 100.64.0.0/16 of backup"),
     ("peers.0.name", "tokyo", 'peers: "tokyo" is this node itself'),
     ("peers.0.name", "berlin", 'peers: "berlin" is listed twice'),
-    ("peers.0.addresses", [], "addresses: must hold at least one service address of this peer"),
+    ("peers.0.addresses", [], "addresses: must list at least one service address of this peer"),
     ("peers.0.addresses", ["10.99.0.3"], '"berlin".addresses[1]: 10.99.0.3/32 overlaps 10.99.0.3/32 of austin'),
     ("peers.0.addresses", ["10.99.0.1"], '"austin".addresses[1]: 10.99.0.1/32 overlaps 10.99.0.1/32 of tokyo'),
     ("peers.0.addresses", ["192.168.30.7"], "192.168.30.7/32 overlaps 192.168.30.0/24 of berlin"),
     ("peers.0.prefixes", ["192.168.0.0/16"], "192.168.30.0/24 overlaps 192.168.0.0/16 of austin"),
     ("peers.1.prefixes", ["192.168.30.0/24"] * 2, "192.168.30.0/24 overlaps 192.168.30.0/24 of the same node"),
-    ("peers.0.prefixes", ["0.0.0.0/0"], "prefixes[1]: 0.0.0.0/0 is everything"),
+    ("peers.0.prefixes", ["0.0.0.0/0"], "prefixes[1]: 0.0.0.0/0 is a default route"),
     ("peers.0.prefixes", ["224.0.0.0/4"], "prefixes[1]: 224.0.0.0/4 is loopback, multicast or link-local"),
-    ("peers.0.prefixes", ["10.88.0.128/25"], "10.88.0.128/25 overlaps 10.88.0.0/24, the network of path backup itself"),
+    ("peers.0.prefixes", ["10.88.0.128/25"], "10.88.0.128/25 overlaps 10.88.0.0/24, the network of path backup"),
     ("peers.0.paths", ["overlay", "satellite"], 'there is no path "satellite"; configured: overlay, backup'),
     ("peers.0.paths", ["overlay"], "via.backup: backup is not among this peer's paths (overlay)"),
-    ("peers.1.paths", ["backup", "backup"], '"berlin".paths: names "backup" twice'),
+    ("peers.1.paths", ["backup", "backup"], '"berlin".paths: lists "backup" twice'),
     ("peers.0.via", {"satellite": ["10.88.0.2"]}, 'via.satellite: there is no path "satellite"'),
     ("peers.0.via.backup", ["10.0.0"], 'via.backup[1]: must be an IP address such as "10.77.0.1"'),
-    ("peers.0.via.backup", ["10.88.0.2", "10.88.0.9"], "via.backup: has 2 IPv4 addresses; at most one a family"),
+    ("peers.0.via.backup", ["10.88.0.2", "10.88.0.9"], "via.backup: has 2 IPv4 addresses; at most one per family"),
     ("peers.0.via.backup", ["10.89.0.2"], "via.backup: 10.89.0.2 is outside the networks of backup (10.88.0.0/24)"),
-    ("peers.0.via.backup", ["10.99.0.2"], "via.backup: 10.99.0.2 is the service address itself"),
+    ("peers.0.via.backup", ["10.99.0.2"], "via.backup: 10.99.0.2 is the service address; use"),
     ("mqtt", None, "mqtt: is missing: a table"),
     ("mqtt.brokers", [], "mqtt.brokers: needs at least one [[mqtt.brokers]] table"),
     ("mqtt.brokers.0.host", "mqtt://broker", 'mqtt.brokers[1].host: "mqtt://broker" must be an address or a host name'),
@@ -178,7 +186,7 @@ MISTAKES: list[tuple[str, Any, str]] = [
     ("mqtt.brokers.0.port", "8883", 'mqtt.brokers[1].port: must be a whole number, not "8883"'),
     ("mqtt.brokers.0.port", 2**80, "mqtt.brokers[1].port: must be "),
     ("mqtt.brokers.0.path", "satellite", 'mqtt.brokers[1].path: there is no path "satellite"'),
-    ("mqtt.brokers.0.path", None, "mqtt.brokers[1].path: peer and path go together"),
+    ("mqtt.brokers.0.path", None, "mqtt.brokers[1].path: set both peer and path: the"),
     ("mqtt.username", "tokyo\n", 'mqtt.username: must contain only printable characters, not "tokyo\\n"'),
     ("mqtt.username", "", "mqtt.username: is required when password_file is set"),
     ("mqtt.cert_file", "/etc/c.pem", "mqtt.key_file: is missing: set both cert_file and key_file"),
@@ -189,9 +197,9 @@ MISTAKES: list[tuple[str, Any, str]] = [
     ("probe.port", 65536, "probe.port: must be between 1 and 65535"),
     ("probe.burst", 1.5, "probe.burst: must be a whole number, not 1.5"),
     ("probe.burst", True, "probe.burst: must be a whole number, not true"),
-    ("probe.timeout_floor_s", 2.0, "probe.timeout_floor_s: must not be above timeout_cap_s, 1"),
-    ("probe.confirm_floor_s", 2.0, "probe.confirm_floor_s: must not be above timeout_cap_s, 1"),
-    ("probe.degraded_exit_loss", 0.05, "probe.degraded_exit_loss: must be below degraded_enter_loss, 0.04"),
+    ("probe.timeout_floor_s", 2.0, "probe.timeout_floor_s: must not be above timeout_cap_s (1"),
+    ("probe.confirm_floor_s", 2.0, "probe.confirm_floor_s: must not be above timeout_cap_s (1"),
+    ("probe.degraded_exit_loss", 0.05, "probe.degraded_exit_loss: must be below degraded_enter_loss (0.04"),
     ("steering.table", 254, "steering.table: 254 is the table main"),
     ("steering.table", 0, "steering.table: must be between 1 and "),
     ("steering.table", 2**32, "steering.table: must be between 1 and "),
@@ -207,7 +215,7 @@ MISTAKES: list[tuple[str, Any, str]] = [
     (
         "steering",
         {"enabled": False, "flush_conntrack": True},
-        "steering.flush_conntrack: follows the agent's own moves",
+        "steering.flush_conntrack: applies to the agent's own moves",
     ),
     ("report.mounts", ["data"], 'report.mounts[1]: must be an absolute path, not "data"'),
     ("report.processes", ["/usr/bin/etcd"], "report.processes[1]:"),
@@ -238,8 +246,8 @@ MISTAKES: list[tuple[str, Any, str]] = [
     ("checks.1.ca_file", "/etc/ca.pem", 'checks[2] "web-berlin".ca_file: is for https only'),
     ("checks.1.status", 99, "status: must be between 100 and 599"),
     ("checks.1.name", "etcd-austin", 'checks: "etcd-austin" is listed twice'),
-    ("roster.networks", [], "roster.networks: must hold the network of the fleet's service addresses"),
-    ("roster.networks.0", "0.0.0.0/0", "roster.networks[1]: 0.0.0.0/0 is everything"),
+    ("roster.networks", [], "roster.networks: must list the network of the fleet's service addresses"),
+    ("roster.networks.0", "0.0.0.0/0", "roster.networks[1]: 0.0.0.0/0 matches every address"),
 ]
 
 
@@ -269,8 +277,8 @@ def test_a_peer_of_the_other_family_only_is_told(tmp_path: Path) -> None:
     change(raw, "peers.1.via.backup", ["fd88::3"])
     assert mistakes(tmp_path, raw) == [
         'peers[1] "austin".addresses: has no address of this node\'s family (IPv4)',
-        'peers[1] "austin".via.backup: 10.88.0.2 is of a family in which this peer has neither address nor prefix',
-        'peers[2] "berlin".via.backup: fd88::3 is of a family in which this peer has neither address nor prefix',
+        'peers[1] "austin".via.backup: the peer has no address or prefix in the address family of 10.88.0.2',
+        'peers[2] "berlin".via.backup: the peer has no address or prefix in the address family of fd88::3',
     ]
 
 
@@ -304,14 +312,14 @@ def test_more_paths_than_a_probe_can_tell_are_told(tmp_path: Path) -> None:
     raw = tomllib.loads(MINIMAL)
     raw["paths"] = [{"name": f"p{n}", "interface": f"i{n}"} for n in range(9)]
     raw["peers"] = []
-    assert mistakes(tmp_path, raw) == ["paths: has 9; a probe has room for 8"]
+    assert mistakes(tmp_path, raw) == ["paths: has 9 paths; the limit is 8"]
 
 
 def test_more_links_than_a_report_can_tell_are_told(tmp_path: Path) -> None:
     raw = tomllib.loads(MINIMAL)
     raw["peers"] = [{"name": f"n{each}", "addresses": [f"10.99.1.{each}"]} for each in range(81)]
     assert mistakes(tmp_path, raw) == [
-        "peers: are 162 links over all paths; a report has room for 160: name fewer peers or paths"
+        "peers: make 162 links over all paths; the limit is 160: list fewer peers or paths"
     ]
     raw["peers"].pop()
     assert len(load(written(tmp_path, raw)).peers) == 80

@@ -29,7 +29,7 @@ def test_a_confirmed_word_moves_at_once_and_is_said_once_the_kernel_has_it() -> 
     world.run(0.1)
     assert world.observed.paths["b"] == "backup"
     assert (world.observed.epoch, world.observed.generation) == (1, 1)
-    assert world.said(EventKind.STEERING) == ["b goes by backup (because)"]
+    assert world.said(EventKind.STEERING) == ["b goes via backup (because)"]
     assert world.disk.assignments == {"b": "backup"}
 
 
@@ -78,7 +78,7 @@ def test_what_the_kernel_cannot_do_is_said() -> None:
     world.kernel_refuses.clear()
     world.say((1, 2), b="overlay")
     levels = {note.text: note.level for note in world.notes if note.kind is EventKind.STEERING}
-    assert levels["routes and rules are as wanted again"] == "info"
+    assert levels["routes and rules are correct again"] == "info"
 
 
 # --- alone -----------------------------------------------------------------------------------------------------------

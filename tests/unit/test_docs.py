@@ -179,13 +179,13 @@ TROUBLES = {"Obstacle": 2, "Finding": 2, "warning": 0, "error": 0, "critical": 0
 # Nobody needs to do anything; or what follows has a row of its own.
 HARMLESS = (
     'on_stop = "clear": removed …',
-    'overrides stay (on_stop = "keep"): …; vagus-agent routes clear removes them',
-    "mqtt: no clean goodbye within … s; the broker will publish the last will",
-    "…; looking every … s only",
-    "this kernel does not tell when a packet came (SO_TIMESTAMPNS: …): probes work, but round trips include the "
-    "agent's own lateness",
+    'keeping overrides (on_stop = "keep"): …; vagus-agent routes clear removes them',
+    "mqtt: no clean disconnect within … s; the broker will publish the last will",
+    "…; falling back to polling every … s",
+    "this kernel has no receive timestamps (SO_TIMESTAMPNS: …): probes work, but round trips include the "
+    "agent's own delays",
     "… to … has an obstacle: …",
-    "cannot look for what is in the way of traffic: …",
+    "cannot check for obstacles to traffic: …",
     "…: cannot delete old channel URLs: …",
     "history: … works again; the oldest … samples were lost",
     "store: … works again; the oldest … rows were lost",

@@ -124,7 +124,7 @@ def test_fewer_than_two_working_paths_are_a_problem(links: tuple[Link, ...]) -> 
     assert (found.state, found.code) == ("problem", "standby-unproven")
 
 
-@pytest.mark.parametrize(("proven_s", "remedy"), [(None, "both firewalls must admit"), (30.0, "restore overlay")])
+@pytest.mark.parametrize(("proven_s", "remedy"), [(None, "both firewalls must allow"), (30.0, "restore overlay")])
 def test_a_path_that_worked_before_is_not_blamed_on_the_firewall(proven_s: float | None, remedy: str) -> None:
     links = (link("pi", "overlay", "down", proven_s=proven_s), link("pi", "backup", current=True))
     [found] = doctor.standbys(node(PI), Status(links=links))

@@ -61,7 +61,7 @@ def test_the_example_is_sound() -> None:
         ),
         pytest.param(
             {"tokyo": {"vagus_prefixes": ["10.88.0.0/25"]}},
-            "tokyo: vagus_prefixes: 10.88.0.0/25 overlaps 10.88.0.0/24 of vagus_backup_networks itself",
+            "tokyo: vagus_prefixes: 10.88.0.0/25 overlaps 10.88.0.0/24 of vagus_backup_networks",
             id="a prefix in the backup's own network",
         ),
         pytest.param(
@@ -71,50 +71,50 @@ def test_the_example_is_sound() -> None:
         ),
         pytest.param(
             {"tokyo": {"vagus_backup_addresses": []}},
-            "tokyo: vagus_backup_addresses: is empty: a node without an address in the backup network",
+            "tokyo: vagus_backup_addresses: is empty: a node needs an address in the backup network",
             id="an empty backup address",
         ),
         pytest.param(
             {"tokyo": {"vagus_backup_addresses": ["10.77.0.1"]}},
-            "tokyo: vagus_backup_addresses: 10.77.0.1 is in none of vagus_backup_networks (10.88.0.0/24, fd88::/64)",
+            "tokyo: vagus_backup_addresses: 10.77.0.1 is outside vagus_backup_networks (10.88.0.0/24, fd88::/64)",
             id="a backup address elsewhere",
         ),
         pytest.param(
             {"tokyo": {"vagus_backup_addresses": ["10.88.0.2"]}},
-            "austin: vagus_backup_addresses: 10.88.0.2 is that of tokyo too",
+            "austin: vagus_backup_addresses: 10.88.0.2 is already used by tokyo",
             id="duplicate backup addresses",
         ),
         pytest.param(
             {"tokyo": {"vagus_node_name": "Tokyo/1"}},
-            "tokyo: vagus_node_name: 'Tokyo/1' cannot be a node's name: 1 to 63 characters from a-z",
+            "tokyo: vagus_node_name: 'Tokyo/1' is not a valid node name: use 1 to 63 characters from a-z",
             id="a name that MQTT cannot carry",
         ),
         pytest.param(
-            {"tokyo": {"vagus_node_name": "to#kyo+"}}, "tokyo: vagus_node_name: 'to#kyo+' cannot be", id="wildcards"
+            {"tokyo": {"vagus_node_name": "to#kyo+"}}, "tokyo: vagus_node_name: 'to#kyo+' is not", id="wildcards"
         ),
         pytest.param(
             {"tokyo": {"vagus_node_name": "controller"}},
-            "tokyo: vagus_node_name: 'controller' is a user of the broker with other rights",
+            "tokyo: vagus_node_name: 'controller' is a reserved broker username",
             id="a name with the controller's rights",
         ),
         pytest.param(
             {"tokyo": {"vagus_node_name": "austin"}},
-            "austin: its name in the inventory: 'austin' is the name of tokyo too",
+            "austin: its name in the inventory: 'austin' is already used by tokyo",
             id="two nodes of one name",
         ),
         pytest.param(
             {"vps": {"vagus_controller_name": "tokyo"}},
-            "vps: vagus_controller_name: 'tokyo' is the name of tokyo too",
+            "vps: vagus_controller_name: 'tokyo' is already used by tokyo",
             id="a controller called as a node",
         ),
         pytest.param(
             {"tokyo": {"vagus_backup_interface": "wireguard-backup-0"}},
-            "tokyo: vagus_backup_interface: 'wireguard-backup-0' cannot be an interface: 1 to 15 characters",
+            "tokyo: vagus_backup_interface: 'wireguard-backup-0' is not a valid interface name",
             id="a name that Linux cannot carry",
         ),
         pytest.param(
             {"tokyo": {"vagus_service_adresses": ["10.99.0.1"]}},
-            "tokyo: vagus_service_adresses: there is no such variable; did you mean vagus_service_addresses?",
+            "tokyo: vagus_service_adresses: unknown variable; did you mean vagus_service_addresses?",
             id="unknown variables",
         ),
         pytest.param(
@@ -124,7 +124,7 @@ def test_the_example_is_sound() -> None:
         ),
         pytest.param(
             {"tokyo": {"vagus_service_addresses": ["10.99.0.1/32"]}},
-            "tokyo: vagus_service_addresses: '10.99.0.1/32' is no IP address; without a prefix length",
+            "tokyo: vagus_service_addresses: '10.99.0.1/32' is not an IP address",
             id="a network in the place of an address",
         ),
         pytest.param(
@@ -149,7 +149,7 @@ def test_the_example_is_sound() -> None:
         ),
         pytest.param(
             {"tokyo": {"vagus_backup_lan_addresses": ["192.168.1.0/24"]}},
-            "tokyo: vagus_backup_lan_addresses: '192.168.1.0/24' is no IP address",
+            "tokyo: vagus_backup_lan_addresses: '192.168.1.0/24' is not an IP address",
             id="a network for a LAN address",
         ),
         pytest.param(
@@ -159,17 +159,17 @@ def test_the_example_is_sound() -> None:
         ),
         pytest.param(
             {"austin": {"vagus_backup_endpoint": "100.64.0.2"}},
-            "austin: vagus_backup_endpoint: 100.64.0.2 is in 100.64.0.0/10 of vagus_overlay_networks: the backup would",
+            "austin: vagus_backup_endpoint: 100.64.0.2 is in 100.64.0.0/10 of vagus_overlay_networks, so the backup",
             id="a backup inside the overlay",
         ),
         pytest.param(
             {"austin": {"vagus_backup_endpoint": "fd88::2"}},
-            "austin: vagus_backup_endpoint: fd88::2 is in fd88::/64 of vagus_backup_networks: the backup would",
+            "austin: vagus_backup_endpoint: fd88::2 is in fd88::/64 of vagus_backup_networks, so",
             id="a backup inside itself",
         ),
         pytest.param(
             {"tokyo": {"vagus_rollout_batches": ["1", "0"]}},
-            "tokyo: vagus_rollout_batches: '0' is neither a number of nodes, such as 3, nor a share, such as 50%",
+            "tokyo: vagus_rollout_batches: '0' is neither a number of nodes, such as 3, nor a percentage, such as 50%",
             id="a batch that Ansible takes for all at once",
         ),
         pytest.param(
@@ -184,27 +184,27 @@ def test_the_example_is_sound() -> None:
         ),
         pytest.param(
             {"tokyo": {"vagus_rollout_batches": []}},
-            "tokyo: vagus_rollout_batches: is empty: all nodes would go at once, without a canary",
+            "tokyo: vagus_rollout_batches: is empty: all nodes would be upgraded at once, without a canary",
             id="no batches",
         ),
         pytest.param(
             {"tokyo": {"vagus_rollout_steady_s": -1}},
-            "tokyo: vagus_rollout_steady_s: -1 is no time: seconds, 0 or more",
+            "tokyo: vagus_rollout_steady_s: -1 is not a valid duration: expected seconds, 0 or more",
             id="no time",
         ),
         pytest.param(
             {"austin": {"vagus_backup_manage": False}},
-            "vps: vagus_backup_manage: is true, and false on austin",
+            "vps: vagus_backup_manage: is true here but false on austin",
             id="half a mesh",
         ),
         pytest.param(
             {"vps": {"vagus_broker_certificate_file": "cert.pem"}},
-            "vps: vagus_broker_key_file, vagus_broker_ca_file: missing; certificate, key and ca go together",
+            "vps: vagus_broker_key_file, vagus_broker_ca_file: missing; set certificate, key and ca together",
             id="a certificate without its key",
         ),
         pytest.param(
             {"tokyo": {"vagus_fleet": "away"}},
-            "tokyo: vagus_fleet: differs from that of other hosts; put it into group_vars/all",
+            "tokyo: vagus_fleet: differs between hosts; set it in group_vars/all",
             id="two fleets",
         ),
         pytest.param(
@@ -267,7 +267,7 @@ def test_the_controller_itself_judges_its_settings() -> None:
 @settings(max_examples=examples(100))
 def test_a_node_may_be_called_what_the_protocol_can_carry(name: str) -> None:
     _, problems = read({"tokyo": {"vagus_node_name": name}})
-    refused = any("cannot be a node's name" in problem for problem in problems)
+    refused = any("is not a valid node name" in problem for problem in problems)
     assert refused != is_name(name)
 
 
@@ -301,18 +301,22 @@ def test_a_fit_host_has_no_problem() -> None:
 @pytest.mark.parametrize(
     ("was", "now", "told"),
     [
-        ("python=3.11", "python=3.9", "tokyo: Python 3.9 is too old: 3.11 or newer is needed"),
-        ("python=3.11", "python=", "tokyo: /usr/bin/python3 is not there"),
+        ("python=3.11", "python=3.9", "tokyo: Python 3.9 is too old: vagus needs 3.11 or newer "),
+        ("python=3.11", "python=", "tokyo: /usr/bin/python3 is missing"),
         ("venv=yes", "venv=", "tokyo: Python has no venv module: apt-get install python3-venv"),
-        ("python=3.11", "python=3.12", "tokyo: Python 3.12 is none that releases are for (3.11, 3.13): vagus_python"),
+        (
+            "python=3.11",
+            "python=3.12",
+            "tokyo: Python 3.12 is not supported (releases are built for 3.11, 3.13): set vagus_python",
+        ),
         ("machine=aarch64", "machine=riscv64", "tokyo: its processor is riscv64; releases are for x86_64, aarch64,"),
         ("machine=aarch64", "machine=armv6l", "tokyo: its processor is armv6l; releases are for"),
-        ("python=3.11", "python=3.13", "tokyo: is aarch64-cp313, and the release is for aarch64-cp311, armv7l-cp311"),
+        ("python=3.11", "python=3.13", "tokyo: is aarch64-cp313, but the release is for aarch64-cp311, armv7l-cp311"),
         ("bits=64", "bits=32", ""),
-        ("user=0", "user=1000", "tokyo: is not reached as root"),
-        ("systemd=yes", "systemd=", "tokyo: does not run under systemd"),
+        ("user=0", "user=1000", "tokyo: Ansible is not root there"),
+        ("systemd=yes", "systemd=", "tokyo: does not run systemd"),
         ("apt=/usr/bin/apt-get", "apt=", "tokyo: is not Debian, Raspberry Pi OS or Ubuntu"),
-        ("active=", "active=0.0.9", "tokyo: release 0.0.9 is active, and vagus_release_dir is 0.1.0: rollout.yml"),
+        ("active=", "active=0.0.9", "tokyo: release 0.0.9 is active, but vagus_release_dir is 0.1.0: use rollout.yml"),
     ],
 )
 def test_an_unfit_host_is_told(was: str, now: str, told: str) -> None:
@@ -481,9 +485,9 @@ def test_a_node_that_joined_stays_with_the_broker_and_all_agents(tmp_path: Any) 
 def test_what_would_harm_a_node_that_joined_is_told() -> None:
     fleet = sound({"austin": {"vagus_service_addresses": ["10.99.0.5"]}})
     assert list(joined.problems(_joined(OSAKA), fleet, rotates=True)) == [
-        f"austin: 10.99.0.5 is that of osaka, which was {wording.JOINED}",
-        f"osaka was {wording.JOINED}, and new keys would lock it out: `vagusctl nodes export osaka` prints it "
-        "for the inventory",
+        f"austin: 10.99.0.5 is already used by osaka, which was {wording.JOINED}",
+        f"osaka was {wording.JOINED}, and new keys would lock it out: `vagusctl nodes export osaka` prints its "
+        "inventory entry",
     ]
 
 

@@ -59,7 +59,7 @@ def test_a_fleet_on_tailscales_own_addresses_needs_nothing_of_it() -> None:
 
 def test_another_machines_tailscale_address_is_refused() -> None:
     [wrong] = tailscale.judge(GOOD, RUNNING, ["100.64.0.9/32"], [])["wrong"]
-    assert "100.64.0.9/32 is not this node's in Tailscale, which is 100.64.0.1" in wrong
+    assert "100.64.0.9/32 is not this node's Tailscale address, which is 100.64.0.1" in wrong
 
 
 def test_tailscales_firewall_is_named_and_its_mode_never_changed() -> None:
@@ -85,8 +85,8 @@ def test_the_shipped_inventory_keeps_tailscales_addresses_and_others_change_noth
     [
         ("NeedsLogin", "Tailscale is not logged in: tailscale up"),
         ("Stopped", "Tailscale is stopped: tailscale up"),
-        ("NeedsMachineAuth", "Tailscale waits until an admin approves this machine in the admin console"),
-        ("", "Tailscale does not run: it says nothing; systemctl status tailscaled"),
+        ("NeedsMachineAuth", "Tailscale is waiting for an admin to approve this machine in the admin console"),
+        ("", "Tailscale is not running: its state is nothing; systemctl status tailscaled"),
     ],
 )
 def test_nothing_is_set_on_a_tailscale_that_does_not_run(state: str, told: str) -> None:
@@ -111,7 +111,7 @@ def node(name: str, **changes: Any) -> dict[str, Any]:
 def test_who_does_not_report_is_told() -> None:
     silent = node("berlin", liveness={"state": "silent", "reason": "for 12 s"})
     assert calm.silent([node("tokyo"), silent], ["tokyo", "austin", "berlin"]) == [
-        "austin has not been heard of",
+        "austin has never reported",
         "berlin is silent: for 12 s",
     ]
 
@@ -126,7 +126,7 @@ def pair(**changes: Any) -> dict[str, Any]:
     ("fleet", "plans", "told"),
     [
         ({}, [], []),
-        ({"pauses": [{"reason": "works"}]}, [], ["a pause is in force (works) and would be forgotten"]),
+        ({"pauses": [{"reason": "works"}]}, [], ["a pause is active (works) and would be lost"]),
         (
             {},
             [{"state": "under way", "what": "all home"}, {"state": "done", "what": "x"}],

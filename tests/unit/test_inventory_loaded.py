@@ -90,8 +90,8 @@ def test_a_text_that_may_be_two_is_refused_with_what_to_write(tmp_path: Path) ->
     (inventory / "host_vars/tokyo.yml").write_text("vagus_site: 83\n")
     told = problems(Control(inventory))
     assert told == [
-        'tokyo: vagus_site: must be text, and was read as 83 of 0123 or 83: write it in quotes, such as "0123" '
-        "(on austin too)"
+        'tokyo: vagus_site: must be text, but was read as 83 of 0123 or 83: put it in quotes, such as "0123" (on '
+        "austin too)"
     ]
 
 
@@ -187,16 +187,16 @@ def test_all_mistakes_are_told_at_once_whatever_they_are(tmp_path: Path) -> None
     for start in (
         "inventory: the group vagus_controllers is empty: it needs at least one host",
         "Tokyo_1: vagus_backup_port: must be a whole number, not 'wireguard'",
-        "Tokyo_1: its name in the inventory: 'Tokyo_1' cannot be a node's name: 1 to 63 characters from a-z",
+        "Tokyo_1: its name in the inventory: 'Tokyo_1' is not a valid node name: use 1 to 63 characters from a-z",
         "Tokyo_1: agent.toml: prob: unknown key: did you mean probe?",
         "austin: vagus_service_addresses: must be a list [ … ], not {'a': 1}",
         "austin: vagus_site: ",
         "vps: vagus_tailscale: must be true or false, not 'perhaps'",
-        "berlin: vagus_backup_addresses: 10.88.0.4 is that of vps too",
+        "berlin: vagus_backup_addresses: 10.88.0.4 is already used by vps",
         f"vagus_release_dir: {wording.NO_RELEASE}",
     ):
         assert [problem for problem in told if problem.startswith(start)], (start, told)
-    assert any(problem.endswith("write vagus_node_name: tokyo_1") for problem in told)
+    assert any(problem.endswith("use vagus_node_name: tokyo_1") for problem in told)
     assert len(told) == 9
 
 
@@ -255,7 +255,7 @@ def test_a_file_of_release_0_1_stays_where_it_is(tmp_path: Path) -> None:
     assert (done["file"], done["changed"], old.read_bytes()) == (str(old), False, kept)
 
     shutil.copy(old, new)
-    with pytest.raises(AnsibleActionFail, match="both hold secrets"):
+    with pytest.raises(AnsibleActionFail, match="both contain secrets"):
         Control(inventory).act("plan")
 
 
@@ -293,7 +293,7 @@ def test_a_part_of_an_inventory_is_none(name: str, old: str, new: str, tmp_path:
     (tmp_path / name).write_text(text.replace(old, new))
     (tmp_path / "other.yml").write_text("vagus_nodes: {hosts: {pi8: {}}}\n")
     told = "\n".join(problems(Control(tmp_path)))
-    assert f"{tmp_path / name}: Ansible can read a part of it at most, and would leave out hosts" in told
+    assert f"{tmp_path / name}: Ansible cannot parse all of it, and would skip hosts" in told
     assert "other.yml" not in told
 
 

@@ -95,8 +95,8 @@ def test_the_same_secrets_make_the_same_password_file() -> None:
         ({"passwords": {"tokyo": ""}}, "passwords.tokyo: is empty"),
         ({"wireguard": {"tokyo": "short"}}, "wireguard.tokyo: is not a WireGuard key"),
         ({"wireguard": ["x"]}, "wireguard: must be a table of node: key"),
-        ({"broker": {"key": "x"}}, "broker: must hold key and certificate"),
-        ({"fleetkey": "x"}, "fleetkey: there is no such secret; known are fleet_key"),
+        ({"broker": {"key": "x"}}, "broker: must contain key and certificate"),
+        ({"fleetkey": "x"}, "fleetkey: unknown secret; valid keys are fleet_key"),
         ({"next": {"fleet_key": "zz"}}, "next.fleet_key: a key must be 64 hex digits"),
         ({"next": ["x"]}, "next: must be a table"),
     ],
@@ -162,24 +162,26 @@ def test_a_star_is_for_one_label() -> None:
     given = {**certificates.server(ca, ["*.example.org"]), "ca": ca["certificate"]}
     assert judged(given, ["a.example.org"]) == []
     for other in ("example.org", "a.b.example.org", "203.0.113.7"):
-        assert judged(given, [other])[0].startswith(f"vagus_broker_certificate_file: is not for {other}, where agents")
+        assert judged(given, [other])[0].startswith(
+            f"vagus_broker_certificate_file: does not cover {other}, where agents"
+        )
 
 
 def test_what_is_wrong_with_a_given_certificate_is_told_by_its_variable() -> None:
     other, _ = made()
-    assert judged({}, certificate="x") == ["vagus_broker_certificate_file: holds no certificate in PEM"]
+    assert judged({}, certificate="x") == ["vagus_broker_certificate_file: contains no PEM certificate"]
     assert judged({}, key="x", ca="x") == [
-        "vagus_broker_ca_file: holds no certificate in PEM",
-        "vagus_broker_key_file: holds no key in PEM",
+        "vagus_broker_ca_file: contains no PEM certificate",
+        "vagus_broker_key_file: contains no PEM key",
     ]
     assert judged({}, key=encrypted(other["broker"]["key"]))[0].startswith("vagus_broker_key_file: is encrypted")
     assert judged({}, key=other["broker"]["key"]) == [
-        "vagus_broker_key_file: is not the key of vagus_broker_certificate_file"
+        "vagus_broker_key_file: does not match vagus_broker_certificate_file"
     ]
     assert judged({}, ca=other["ca"]["certificate"])[0].startswith("vagus_broker_ca_file: did not sign")
     assert judged({}, [*HOSTS, "10.88.0.4"]) == [
-        "vagus_broker_certificate_file: is not for 10.88.0.4, where agents or controllers look for the broker; it is "
-        "for 203.0.113.7, broker.example.org, fd88::4"
+        "vagus_broker_certificate_file: does not cover 10.88.0.4, where agents or controllers reach the broker; "
+        "it covers 203.0.113.7, broker.example.org, fd88::4"
     ]
 
 
@@ -188,7 +190,7 @@ def test_a_given_certificate_that_has_ended_is_told() -> None:
     texts = {**whole["broker"], "ca": whole["ca"]["certificate"]}
     late = datetime.datetime(2100, 1, 1, tzinfo=datetime.UTC)
     assert certificates.mistakes(**texts, hosts=HOSTS, now=late) == [
-        "vagus_broker_certificate_file: ended on 2099-12-31"
+        "vagus_broker_certificate_file: expired on 2099-12-31"
     ]
 
 
@@ -218,7 +220,7 @@ def test_an_interrupted_change_is_taken_up_where_its_files_are_there_already() -
     """What a daemon still runs by, nobody sees in its files: whether they changed just now decides nothing."""
     plays = yaml.safe_load((Path(__file__).parents[2] / "ansible/rotate-keys.yml").read_text())
     tasks = {task["name"]: task for play in plays for task in play.get("tasks", [])}
-    for name in ("The broker takes them", "Everybody uses it"):
+    for name in ("The broker loads the new passwords", "Switch to the new fleet key"):
         assert "when" not in tasks[name]
         assert "changed" not in str(tasks[name].get("vars"))
 
@@ -255,13 +257,13 @@ def test_a_file_that_others_may_read_is_refused(tmp_path: Path) -> None:
     file = tmp_path / "vagus-secrets.yml"
     file.write_text("fleet_key: x\n")
     file.chmod(0o644)
-    with pytest.raises(secret_file.Unusable, match=r"its mode is 0644: chmod 600"):
+    with pytest.raises(secret_file.Unusable, match=r"mode 0644 is too open for secrets: chmod 600"):
         secret_file.text(file)
 
 
 @pytest.mark.parametrize(
     ("content", "told"),
-    [("a: [", "is no YAML"), ("- a", "must be a table"), ("fleet_key: !vault |\n  x", "is no YAML")],
+    [("a: [", "is not valid YAML"), ("- a", "must be a table"), ("fleet_key: !vault |\n  x", "is not valid YAML")],
 )
 def test_a_file_that_is_none_is_told(content: str, told: str, tmp_path: Path) -> None:
     with pytest.raises(secret_file.Unusable, match=told):

@@ -52,13 +52,13 @@ def test_a_line_works_once_and_its_machine_may_ask_again() -> None:
     assert (tokyo.addresses, tokyo.inner, tokyo.joined_at) == (("10.99.0.2", "fd99::2"), ("10.88.0.2",), NOW)
     # The controller died before it answered, or the answer was lost.
     assert claim(after, "tokyo", "m1", NOW + 60) == (after, tokyo)
-    with pytest.raises(Refused, match="used already, by another machine, which is tokyo now"):
+    with pytest.raises(Refused, match="already used by another machine, which joined as tokyo"):
         claim(after, "tokyo", "m2")
 
 
 def test_of_two_machines_at_once_one_is_the_node() -> None:
     after, _ = claim(invited("tokyo"), "tokyo", "m1")
-    with pytest.raises(Refused, match="used already"):
+    with pytest.raises(Refused, match="already used"):
         claim(after, "tokyo", "m2")
     assert [each.name for each in after.nodes] == ["tokyo"]
 
@@ -80,7 +80,7 @@ def test_what_has_joined_stays_when_its_line_ends() -> None:
 
 
 def test_nobody_guesses_a_line() -> None:
-    with pytest.raises(Refused, match="does not work any more"):
+    with pytest.raises(Refused, match="is no longer valid"):
         claim(invited("tokyo"), "berlin", "m1")
 
 
@@ -135,7 +135,7 @@ def test_the_list_of_nodes_is_kept_and_root_takes_no_strange_names_from_it(tmp_p
     book.save(tmp_path, joined)
     assert book.read(tmp_path) == joined
     for wrong, why in (
-        ('{"v":1,"nodes":[{"name":"../../etc/shadow"}]}', "is no name of a node"),
+        ('{"v":1,"nodes":[{"name":"../../etc/shadow"}]}', "is not a valid node name"),
         ('{"v":2}', "written by a newer vagus-controller"),
         ('{"v":1', "damaged"),
     ):

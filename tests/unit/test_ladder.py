@@ -115,7 +115,7 @@ def test_a_missing_interface_leaves_its_rungs_out_and_says_so() -> None:
 def test_a_family_without_an_own_service_address_is_left_alone_and_said() -> None:
     found = wanted(config(BERLIN, addresses=("10.99.0.1",)), UP, {})
     assert {route.family for route in found.routes} == {4}
-    assert found.missing == ("fd99::2/128 of berlin is not steered: this node has no such service address",)
+    assert found.missing == ("fd99::2/128 of berlin is not routed: this node has no service address of that family",)
     assert {rule.family for rule in wanted_rules(config(addresses=("10.99.0.1",)), (4, 6))} == {4}
 
 

@@ -236,8 +236,8 @@ def test_a_starved_machine_finds_a_cut_later_and_still_finds_it(seed: int) -> No
     assert {node for node, _ in downs} == {"a", "b"}
     assert max(change.at for _, change in downs) - cut <= 0.295 + 0.4 + 1e-6
     reasons = {node: change.reason for node, change in downs}
-    assert reasons["b"].endswith(", waited 400 ms longer since this node was late")
-    assert reasons["a"].endswith(", waited 400 ms longer since the peer was late")
+    assert reasons["b"].endswith(", waited 400 ms longer because this node was late")
+    assert reasons["a"].endswith(", waited 400 ms longer because the peer was late")
 
 
 def test_a_link_that_never_answered_has_time_for_a_second_handshake_and_claims_no_patience() -> None:
@@ -398,7 +398,7 @@ def test_one_packet_that_comes_back_on_the_path_proves_it() -> None:
     network = healthy()
     [proof], packets = verifying(network, "backup", 0.1)
     assert (proof.peer, proof.path, proof.ok) == ("b", "backup", True)
-    assert "by the kernel's own route came back on backup in 2.0 ms" in proof.reason
+    assert "on the kernel's route came back via backup in 2.0 ms" in proof.reason
     assert packets == 1
 
 
@@ -406,7 +406,7 @@ def test_a_path_that_the_kernel_does_not_use_is_not_proven_however_well_it_is() 
     network = healthy()
     [proof], packets = verifying(network, "overlay", 1.01)
     assert not proof.ok
-    assert proof.reason == "packets by the kernel's own route went by overlay, not by backup"
+    assert proof.reason == "packets on the kernel's route went via overlay, not via backup"
     assert packets == 5
 
 
@@ -423,7 +423,7 @@ def test_none_that_comes_back_in_time_says_what_was_missed() -> None:
     network = healthy()
     [proof], packets = verifying(network, "backup", lost=lambda _: True)
     assert not proof.ok
-    assert proof.reason == "none of 5 packets by the kernel's own route came back on backup"
+    assert proof.reason == "none of 5 packets on the kernel's route came back via backup"
     assert packets == 5
 
 

@@ -112,14 +112,14 @@ def test_a_sound_host_has_none_and_what_could_not_be_read_is_none() -> None:
         (
             {"places": {"fd76::1": frozenset({"tailscale0"})}},
             "address-misplaced",
-            "fd76::1 is on tailscale0 only: its connections die with that interface",
+            "fd76::1 is only on tailscale0: its connections break if that interface goes away",
             "ip addr add fd76::1/128 dev lo",
         ),
         (
             {"rungs": {"fd76::2": frozenset({"overlay"})}},
             "route-refused",
-            "no route to fd76::2 by wg0 stands in table 5180",
-            "the log of vagus-agent",
+            "table 5180 has no route to fd76::2 via wg0",
+            "see the vagus-agent",
         ),
         (
             {"drops": {("10.118.0.2", "wg0"): "strict rp_filter drops 10.118.0.2 → 10.118.0.1"}},
@@ -133,7 +133,7 @@ def test_a_sound_host_has_none_and_what_could_not_be_read_is_none() -> None:
                 "shadowing": {4: (Rule(4, 100, 254), Rule(4, 200, 77))},
             },
             "rule-before-ours",
-            f"10.118.0.2 is {wording.RULE_BEFORE_OURS} and goes by dev eth0, table 254",
+            f"10.118.0.2 {wording.RULE_BEFORE_OURS}, and goes via dev eth0, table 254",
             "IPv4 rule 100: from all lookup 254; IPv4 rule 200",
         ),
     ],
@@ -195,7 +195,7 @@ WELL = Own(
         (
             {"state": "NeedsMachineAuth"},
             "tailscale-not-approved",
-            "waits for an admin to approve this machine",
+            "is waiting for an admin to approve this machine",
             "admin console",
         ),
         ({"state": "Stopped"}, "tailscale-stopped", "Tailscale was stopped (tailscale down)", "tailscale up"),
@@ -360,7 +360,7 @@ def test_one_command_adds_all_that_are_missing() -> None:
     )
     [one] = found(facts)
     assert "10.118.0.2/32 of tokyo is in no WireGuard peer's AllowedIPs on wg0" in one.text
-    assert f"give fd76::2/128 of tokyo to WireGuard peer {OTHER}" in one.text
+    assert f"assign fd76::2/128 of tokyo to WireGuard peer {OTHER}" in one.text
     assert one.remedy.startswith(f"wg set wg0 peer {KEY} allowed-ips 10.60.0.2/32,10.118.0.2/32,fd76::2/128 (")
     [both] = found(with_peers(TunnelPeer(KEY, "", networks("10.60.0.2/32"))))
     assert "10.118.0.2/32 and fd76::2/128 of tokyo are in no WireGuard peer's AllowedIPs on wg0" in both.text
@@ -372,7 +372,7 @@ def test_an_allowed_ip_of_another_peer_is_named() -> None:
         TunnelPeer(OTHER, "", networks("10.118.0.2/32")),
     )
     [one] = found(facts)
-    assert one.text == f"AllowedIPs on wg0 give 10.118.0.2/32 of tokyo to WireGuard peer {OTHER}"
+    assert one.text == f"AllowedIPs on wg0 assign 10.118.0.2/32 of tokyo to WireGuard peer {OTHER}"
     assert KEY in one.remedy
 
 
@@ -409,7 +409,7 @@ def test_a_backup_whose_endpoint_is_inside_the_overlay_is_named_unless_its_packe
     inside = {"203.0.113.2": "tailscale0", "203.0.113.3": "eth0"}
     [one] = found(sound(CONFIG, tunnels={"wg0": Tunnel(0, peers)}, exits=inside))
     assert one.code == "tunnel-captured"
-    assert one.text == "the way to its endpoint 203.0.113.2 leads into tailscale0"
+    assert one.text == "the route to its endpoint 203.0.113.2 goes through tailscale0"
     assert one.remedy.startswith("wg set wg0 fwmark 0x80000 ")
     assert found(sound(CONFIG, tunnels={"wg0": Tunnel(0x80000, peers)}, exits=inside)) == []
     elsewhere = {"203.0.113.2": "eth0", "203.0.113.3": "tailscale0"}
@@ -420,7 +420,7 @@ def test_a_backup_whose_own_network_an_exit_node_takes_is_named() -> None:
     facts = sound(CONFIG, exits={"203.0.113.2": "eth0", "10.60.0.2": "tailscale0"})
     [one] = found(facts)
     assert one.code == "network-captured"
-    assert one.text == "the way to 10.60.0.2, tokyo's address on wg0, leads into tailscale0"
+    assert one.text == "the route to 10.60.0.2, tokyo's address on wg0, goes through tailscale0"
     assert "--exit-node-allow-lan-access" in one.remedy
     assert found(sound(CONFIG, exits={"10.60.0.2": "wg0"})) == []
     assert found(facts, OVERLAY) == []
@@ -483,7 +483,7 @@ def test_a_backup_that_tailscale_may_use_itself_is_named_once_with_the_rule_agai
     open_to_it = sound(config, tailscale_exits={"10.60.0.2": "wg0", "fd60::2": "wg0"})
     [one] = obstacles.of_link(config, tokyo, OVERLAY, open_to_it)
     assert one.code == "shared-path"
-    assert one.text == "Tailscale may send its own packets through wg0, and then fails together with it"
+    assert one.text == "Tailscale may send its own packets through wg0, so both paths would fail together"
     for words in ("ip rule add priority 5190 fwmark 0x80000/0xff0000 to 10.60.0.0/24", "ip -6 rule add", "fd60::/64"):
         assert words in one.remedy
     assert obstacles.of_link(config, tokyo, backup, open_to_it) == []

@@ -455,7 +455,7 @@ def test_dead_hosts_are_no_loss_while_no_member_says_so() -> None:
 def test_a_member_that_refuses_its_status_and_reads_has_a_quorum() -> None:
     world = Watch(*DB)
     for name in DB:
-        world.report(name, etcd=Etcd(answering=True, reason="its status is refused: …", read_s=0.004))
+        world.report(name, etcd=Etcd(answering=True, reason="the status request was refused: …", read_s=0.004))
     assert (world.verdict().state, world.verdict().severity) == ("healthy", Severity.OK)
 
 

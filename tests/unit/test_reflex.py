@@ -51,7 +51,7 @@ def test_an_epoch_is_one_controllers() -> None:
         other = msgspec.structs.replace(desired(1, 2, b="overlay"), session=session)
         verdict = judge(other, first, CONFIG)
         assert isinstance(verdict, Refusal)
-        assert "it needs a greater one" in verdict.reason
+        assert ": a new leader needs a higher epoch" in verdict.reason
     same = judge(msgspec.structs.replace(desired(1, 1, b="backup"), session="s2"), first, CONFIG)
     assert isinstance(same, Refusal), "the other one must learn of it before it decides anything"
     again = msgspec.structs.replace(desired(1, 2, b="overlay"), session="s1")
@@ -72,8 +72,8 @@ def test_the_same_again_is_the_same() -> None:
     ("message", "words"),
     [
         (desired(2, 1, z="backup"), "peer 'z' is not in this node's configuration"),
-        (desired(2, 1, b="carrier-pigeon"), "offered: overlay, backup"),
-        (desired(2, 1, c="backup"), "offered: overlay"),
+        (desired(2, 1, b="carrier-pigeon"), "available: overlay, backup"),
+        (desired(2, 1, c="backup"), "available: overlay"),
         (desired(1, 1, b="overlay"), "two controllers"),
         (desired(1, 0, b="overlay"), "older"),
     ],
@@ -100,7 +100,7 @@ def test_a_trial_is_kept_beside_what_was_confirmed() -> None:
     assert judge(desired(1, 3, b="backup"), taken, CONFIG) == Accepted(1, 3, {"b": "backup"})
     refused = judge(on_trial(1, 3, b="carrier-pigeon"), taken, CONFIG)
     assert isinstance(refused, Refusal)
-    assert "offered: overlay, backup" in refused.reason
+    assert "available: overlay, backup" in refused.reason
 
 
 def link(path: str, state: LinkState, last_reply: float | None = 10.0, peer_state: LinkState | None = DOWN) -> Link:

@@ -279,7 +279,7 @@ def test_a_trial_of_what_is_not_offered_any_more_is_over_and_nobody_waits_for_it
     world.run(30)
     assert world.paths == {"b": "overlay"}
     assert world.verification("b").state == "reverted"
-    assert "not in the configuration any more" in world.verification("b").reason
+    assert "no longer in the configuration" in world.verification("b").reason
 
 
 def test_a_reflex_of_its_own_ends_with_the_path_and_orphans_are_counted_anew() -> None:

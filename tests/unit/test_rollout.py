@@ -237,7 +237,7 @@ def test_a_kernel_that_does_not_follow_any_more_is_told(fleet: Fleet) -> None:
     picture = fleet.picture
     pair = next(each for each in picture["fleet"]["pairs"] if each["name"] == "a--b")
     pair["observed"] = ["", "overlay"]
-    assert rollout.troubles(before, picture, {"a": NEW}) == ["a sends a--b by none of its paths, not by overlay"]
+    assert rollout.troubles(before, picture, {"a": NEW}) == ["a sends a--b via none of its paths, not via overlay"]
 
 
 def test_another_node_that_is_lost_meanwhile_is_told(fleet: Fleet) -> None:
@@ -251,7 +251,7 @@ def test_another_node_that_is_lost_meanwhile_is_told(fleet: Fleet) -> None:
 def test_a_pair_that_vanishes_is_told(fleet: Fleet) -> None:
     before, picture = rollout.portrait(fleet.picture), fleet.picture
     picture["fleet"]["pairs"] = [each for each in picture["fleet"]["pairs"] if each["name"] != "a--b"]
-    assert rollout.troubles(before, picture, {}) == ["a--b is gone: its ends do not name each other any more"]
+    assert rollout.troubles(before, picture, {}) == ["a--b is gone: its nodes no longer have each other as peers"]
 
 
 def test_only_incidents_that_have_opened_since_count(fleet: Fleet) -> None:
@@ -413,7 +413,7 @@ def test_a_node_that_is_not_there_is_in_the_way(fleet: Fleet) -> None:
     fleet.run(1)
     assert rollout.hindrances(fleet.picture, ["a", "z"]) == [
         f"a is offline: {wording.AGENT_STOPPED}",
-        "z is not known to the controller: site.yml installs what is new",
+        "z is not known to the controller: install new nodes with site.yml",
     ]
 
 
@@ -466,8 +466,8 @@ def test_a_drill_is_told_pair_by_pair(fleet: Fleet) -> None:
     done = drilled(fleet, ("a", "b"), ("b", "c"))
     assert drill.failure(done) == ""
     assert drill.told(done) == [
-        "a--b: by backup and back; out not measured, back not measured",
-        "b--c: by backup and back; out not measured, back not measured",
+        "a--b: via backup and back; out not measured, back not measured",
+        "b--c: via backup and back; out not measured, back not measured",
     ]
 
 
@@ -484,4 +484,4 @@ def test_a_drill_of_nothing_has_failed(fleet: Fleet) -> None:
     assert drill.failure(done) == "nothing was drilled: a--b: skipped: no standby"
     assert drill.failure({**done, "state": "stopped", "outcome": "stopped: paused"}) == "the drill was stopped: paused"
     measured = {**each, "state": "ok", "path": "backup", "gap_s": 0.0, "gap_back_s": 0.04}
-    assert drill.told({**done, "pairs": [measured]}) == ["a--b: by backup and back; out below 20 ms, back 40 ms"]
+    assert drill.told({**done, "pairs": [measured]}) == ["a--b: via backup and back; out below 20 ms, back 40 ms"]

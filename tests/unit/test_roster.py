@@ -64,14 +64,14 @@ def test_what_the_file_says_of_a_peer_and_of_itself_wins() -> None:
 @pytest.mark.parametrize(
     ("changes", "why"),
     [
-        ({"addresses": ("10.99.1.3",)}, "its service address 10.99.1.3 is outside roster.networks"),
+        ({"addresses": ("10.99.1.3",)}, "its service address 10.99.1.3 is outside this node's roster.networks"),
         ({"addresses": ("10.99.0.3", "8.8.8.8")}, "8.8.8.8 is outside"),
         ({"addresses": ("10.99.0.1",)}, "inside 10.99.0.1/32 of tokyo"),
         ({"addresses": ("10.99.0.2",)}, "inside 10.99.0.2/32 of austin"),
         ({"addresses": ("192.168.2.9",)}, "inside 192.168.2.0/24 of austin"),
         ({"addresses": ()}, "no service address of this node's family"),
         ({"addresses": ("10.99.0.0/24",)}, "does not appear to be an IPv4 or IPv6 address"),
-        ({"addresses": ("10.99.0.3", "fd99:0::2")}, "must be written fd99::2"),
+        ({"addresses": ("10.99.0.3", "fd99:0::2")}, "must be written as fd99::2"),
         ({"tunnels": {"backup": Tunnel(key=KEY_1, lan=("nowhere",))}}, "does not appear to be"),
         ({"paths": {"lte": ()}}, "none of the paths overlay, backup"),
     ],
@@ -154,10 +154,12 @@ def test_a_peer_of_the_roster_has_a_tunnel_and_one_of_the_file_has_its_own(key) 
     assert [peer.tunnels for peer in roster.join(TOKYO, said(*members)).config.peers] == [{}, berlin, {}]
 
 
-@pytest.mark.parametrize(("differs", "why"), [({"tunnels": {}}, "10.88.0.3/32"), ({"paths": {"backup": ()}}, "key")])
+@pytest.mark.parametrize(
+    ("differs", "why"), [({"tunnels": {}}, "10.88.0.3/32 of"), ({"paths": {"backup": ()}}, "key as")]
+)
 def test_a_tunnel_address_or_key_belongs_to_one_peer(differs, why) -> None:
     rival = replace(WITH_KEY, name="cairo", addresses=("10.99.0.4",), **differs)
-    assert f"{why} of berlin" in roster.join(TOKYO, said(WITH_KEY, rival)).refused["cairo"]
+    assert f"{why} berlin" in roster.join(TOKYO, said(WITH_KEY, rival)).refused["cairo"]
 
 
 def test_what_is_missing_is_made_and_what_is_there_stays() -> None:

@@ -183,13 +183,13 @@ def test_key_expiry_is_a_duration(own: dict[str, Any] | None, expected: float | 
 @pytest.mark.parametrize(
     ("answer", "word"),
     [
-        (b"", "not understood"),
+        (b"", "cannot parse"),
         (b"[]", "object"),
         (b"{}", "BackendState"),
         (b'{"BackendState": 7}', "BackendState"),
         (b'{"BackendState": "Running", "Peer": []}', "Peer"),
-        (b"[" * 100_000, "not understood"),
-        (b'"\xff\xfe"', "not understood"),
+        (b"[" * 100_000, "cannot parse"),
+        (b'"\xff\xfe"', "cannot parse"),
     ],
 )
 def test_a_malformed_answer_is_an_error_in_words(answer: bytes, word: str) -> None:

@@ -53,7 +53,7 @@ def test_without_confirmation_it_goes_back_after_its_time_and_the_same_desired_d
     assert world.paths["b"] == "overlay"
     assert world.verification("b").state == "reverted"
     assert world.verification("b").reason == "not confirmed within 3 s"
-    assert world.said(EventKind.TRIAL) == ["b goes back from backup to overlay: not confirmed within 3 s"]
+    assert world.said(EventKind.TRIAL) == ["b rolls back from backup to overlay: not confirmed within 3 s"]
     assert (world.observed.epoch, world.observed.generation) == (1, 2)
     assert world.observed.reflex == {}
     world.say((1, 2), within_s=3.0, b=TRIAL)
@@ -83,7 +83,7 @@ def test_packets_that_do_not_come_back_fail_it_and_the_controller_decides() -> N
     world.run(1)
     assert world.verification("b").state == "failed"
     assert world.verification("b").reason == "none of 5 came back"
-    assert world.said(EventKind.TRIAL) == [f"b by backup {wording.TRIAL_FAILED}: none of 5 came back"]
+    assert world.said(EventKind.TRIAL) == [f"b via backup {wording.TRIAL_FAILED}: none of 5 came back"]
     assert world.paths["b"] == "backup", "whoever began it knows whether the old path is better"
     world.run(10)
     assert world.paths["b"] == "overlay"
@@ -181,7 +181,7 @@ def test_nobody_is_sent_back_onto_a_dead_path() -> None:
     assert world.paths["b"] == "backup"
     assert world.observed.reflex == {"b": "backup"}
     assert "overlay is down" in world.said(EventKind.TRIAL)[0]
-    assert "it stays" in world.verification("b").reason
+    assert "staying on it" in world.verification("b").reason
     world.restart()
     assert world.observed.reflex == {"b": "backup"}
     world.say((1, 2), b="backup")

@@ -49,7 +49,9 @@ def notes(network: PodNetwork) -> Iterator[Obstacle]:
         text = "no flannel device, and no peer's subnet is routed by Tailscale: pod traffic is not protected"
         yield Obstacle("pods-unknown", subject, text, "vagus knows vxlan, wireguard-native and --vpn-auth")
     elif not network.links:
-        yield Obstacle("pods-unknown", subject, "flannel has no route to any peer", f"if it should: {_RESTART}")
+        yield Obstacle(
+            "pods-unknown", subject, "flannel has no route to any peer", f"if it should have one: {_RESTART}"
+        )
     if silent := [link.peer for link in network.links if link.state == "unknown"]:
         remedy = f"allow ICMP from {network.network} there; with --vpn-auth both nodes need a pod"
         yield Obstacle("pods-unproven", subject, f"no reply yet from {', '.join(silent)}", remedy)

@@ -21,4 +21,4 @@ class Complaints:
         if text in told or len(told) >= _MOST:
             return None
         told[text] = now
-        return "(more of this is not told for a minute) " if len(told) == _MOST else ""
+        return "(suppressing similar messages for a minute) " if len(told) == _MOST else ""

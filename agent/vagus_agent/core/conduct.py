@@ -232,7 +232,7 @@ class Conduct:
         self._trials = {peer: Trial.resumed(kept, now) for peer, kept in state.trials.items()}
         for peer, kept in self._trials.items():
             if kept.running and not self._offers(peer, kept.path):
-                kept.revert(f"{kept.path} to {peer} is not in the configuration any more")
+                kept.revert(f"{kept.path} to {peer} is no longer in the configuration")
         if standing is None:
             self._held = {peer: path for peer, path in state.reflex.items() if self._offers(peer, path)}
         else:
@@ -242,7 +242,7 @@ class Conduct:
                 uses = standing.get(peer, self._first_path(peer))
                 trial = self._trials.get(peer)
                 if trial is not None and trial.running and uses != trial.path:
-                    trial.revert(f"{peer} did not go by {trial.path} any more when the agent started")
+                    trial.revert(f"{peer} was no longer routed via {trial.path} when the agent started")
                 if uses != self._assigned(peer) and (peer in standing or state.reflex.get(peer) == uses):
                     self._held[peer] = uses
         for peer in self._held.keys() & self._trials.keys():
@@ -256,7 +256,7 @@ class Conduct:
         self._checked_peers = _checked_peers(config)
         for peer, trial in self._trials.items():
             if trial.running and not self._offers(peer, trial.path):
-                trial.revert(f"{trial.path} to {peer} is not in the configuration any more")
+                trial.revert(f"{trial.path} to {peer} is no longer in the configuration")
         self._held = {peer: path for peer, path in self._held.items() if self._offers(peer, path)}
         self._unsaved = True
         self._react(now)
@@ -317,7 +317,7 @@ class Conduct:
             if peer in self._held:
                 trial.running = False
                 failure = reflex.failure(next(link for link in self._links[peer] if link.path == path))
-                self._trial_failed(peer, trial, f"{failure}, and {self._held[peer]} answers: it stays")
+                self._trial_failed(peer, trial, f"{failure}, and {self._held[peer]} answers: staying on it")
             elif message.assignments[peer].drill:
                 self._measure.append(Measure(peer, path))
         self._begin()
@@ -345,11 +345,11 @@ class Conduct:
         if failed and failed != self._failed:
             self._notes.append(Note(EventKind.STEERING, failed, "error"))
         elif self._failed and not failed:
-            self._notes.append(Note(EventKind.STEERING, "routes and rules are as wanted again"))
+            self._notes.append(Note(EventKind.STEERING, "routes and rules are correct again"))
         self._failed = failed
         for peer, path in self._asked.items():
             if peer in self._links and before.get(peer) != path:
-                text = f"{peer} goes by {paths.get(peer) or 'none of our paths'} ({self.reason(peer)})"
+                text = f"{peer} goes via {paths.get(peer) or 'none of our paths'} ({self.reason(peer)})"
                 self._notes.append(Note(EventKind.STEERING, text, peer=peer))
         self._begin()
 
@@ -374,7 +374,7 @@ class Conduct:
             return
         trial.tried(failed)
         if failed:
-            text = f"{peer} by {trial.path}: {', '.join(failed)} answered before the move, and does not now"
+            text = f"{peer} via {trial.path}: {', '.join(failed)} passed before the move, but not now"
             self._notes.append(Note(EventKind.TRIAL, text, "warning", peer))
 
     def tick(self, now: float) -> None:
@@ -394,7 +394,7 @@ class Conduct:
             if goes_by is None:
                 continue
             if goes_by != trial.path:
-                says = self._failed or f"the kernel sends it by {goes_by or 'none of our paths'}"
+                says = self._failed or f"the kernel routes it via {goes_by or 'none of our paths'}"
                 self._trial_failed(peer, trial, f"{trial.path} cannot carry {peer}: {says}")
             elif not trial.begun:
                 trial.begin()
@@ -403,7 +403,9 @@ class Conduct:
 
     def _trial_failed(self, peer: str, trial: Trial, reason: str) -> None:
         trial.fail(reason)
-        self._notes.append(Note(EventKind.TRIAL, f"{peer} by {trial.path} failed its trial: {reason}", "warning", peer))
+        self._notes.append(
+            Note(EventKind.TRIAL, f"{peer} via {trial.path} failed its trial: {reason}", "warning", peer)
+        )
 
     def _time_is_over(self, peer: str, trial: Trial) -> None:
         """Not confirmed: back to the confirmed path, unless that is unusable and the trial's is better."""
@@ -417,7 +419,7 @@ class Conduct:
         dead = links.get(home)
         if dead is not None and links[trial.path].can_replace(dead):
             trial.running = False
-            trial.reason = f"{late}, but {reflex.failure(dead)}: it stays"
+            trial.reason = f"{late}, but {reflex.failure(dead)}: staying on it"
             self._held[peer] = trial.path
             self._reasons[peer] = f"reflex: {trial.reason}"
             self._notes.append(Note(EventKind.TRIAL, f"{peer} by {trial.path}: {trial.reason}", "warning", peer))
@@ -426,7 +428,7 @@ class Conduct:
         trial.revert(why)
         self._reasons[peer] = f"the trial of {trial.path} was {late}"
         self._notes.append(
-            Note(EventKind.TRIAL, f"{peer} goes back from {trial.path} to {home}: {why}", "warning", peer)
+            Note(EventKind.TRIAL, f"{peer} rolls back from {trial.path} to {home}: {why}", "warning", peer)
         )
 
     # --- alone -------------------------------------------------------------------------------------------------------

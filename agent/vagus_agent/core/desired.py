@@ -45,24 +45,25 @@ def judge(desired: Desired, last: Accepted, config: Config) -> Accepted | Refusa
         if (confirmed, trials) == (_without(last.assignments, last.trials), dict(last.trials)):
             return last
         return Refusal(
-            f"epoch {term[0]} generation {term[1]} came twice with different content: two controllers share one epoch "
-            f"(the second one is {desired.controller})"
+            f"epoch {term[0]} generation {term[1]} arrived twice with different content: two controllers share one "
+            f"epoch (the second one is {desired.controller})"
         )
     if term < last.term:
         return Refusal(
-            f"epoch {term[0]} generation {term[1]} of {desired.controller} is older than the accepted "
-            f"{last.epoch}/{last.generation}: a replay, or a controller that lost its lead"
+            f"epoch {term[0]} generation {term[1]} from {desired.controller} is older than the accepted "
+            f"{last.epoch}/{last.generation}: a replay, or a controller that is no longer the leader"
         )
     if foreign:
         return Refusal(
-            f"epoch {desired.epoch} is that of {last.author} here, and {author} uses it too: it needs a greater one"
+            f"epoch {desired.epoch} belongs to {last.author} here, but {author} also uses it: a new leader needs a "
+            "higher epoch"
         )
     offered = {peer.name: [path.name for path in config.paths_to(peer)] for peer in config.peers}
     for peer, path in (confirmed | trials).items():
         if peer not in offered:
             return Refusal(f"peer {peer!r} is not in this node's configuration")
         if path not in offered[peer]:
-            return Refusal(f"path {path!r} to {peer} is not offered here; offered: {', '.join(offered[peer])}")
+            return Refusal(f"path {path!r} to {peer} is not configured here; available: {', '.join(offered[peer])}")
     # What is on trial was confirmed elsewhere, and goes back there.
     confirmed |= {peer: path for peer, path in last.assignments.items() if peer in trials}
     return Accepted(desired.epoch, desired.generation, confirmed, trials, author)

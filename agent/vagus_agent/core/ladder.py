@@ -191,7 +191,9 @@ def wanted(config: Config, interfaces: Mapping[str, int | None], overrides: Mapp
         for destination in destinations(peer):
             source = own_address(config, destination.version)
             if source is None:
-                missing.append(f"{destination} of {peer.name} is not steered: this node has no such service address")
+                missing.append(
+                    f"{destination} of {peer.name} is not routed: this node has no service address of that family"
+                )
                 continue
             for metric, path in rungs:
                 if interfaces.get(path.name) is not None:

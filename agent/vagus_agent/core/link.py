@@ -627,7 +627,7 @@ class Link:
 
     def _patience_words(self) -> str:
         late = "this node" if self.own_lag >= self.peer_lag else "the peer"
-        return f", waited {_ms(self._patience)} longer since {late} was late" if self._patience else ""
+        return f", waited {_ms(self._patience)} longer because {late} was late" if self._patience else ""
 
     def _apply(self, signal: Signal, now: float, reason: str) -> None:
         new = TRANSITIONS.get((self.state, signal))

@@ -271,11 +271,11 @@ _STOPPED: Final = {
     "NeedsLogin": (
         "tailscale-logged-out",
         "Tailscale is logged out",
-        "tailscale up, and then the command that it prints",
+        "tailscale up, then the command that it prints",
     ),
     "NeedsMachineAuth": (
         "tailscale-not-approved",
-        "Tailscale waits for an admin to approve this machine",
+        "Tailscale is waiting for an admin to approve this machine",
         "approve it in the admin console",
     ),
     "Stopped": ("tailscale-stopped", "Tailscale was stopped (tailscale down)", "tailscale up"),
@@ -331,7 +331,8 @@ def expiring(config: Config, path: Path, facts: Facts) -> Iterator[Obstacle]:
         days = int(own.key_left_s / _DAY_S)
         when = "in less than a day" if days < 1 else f"in {days} day{'s' if days > 1 else ''}"
         remedy = (
-            "disable key expiry in the admin console, or tailscale up --force-reauth and the command that it prints"
+            "disable key expiry in the admin console, or run tailscale up --force-reauth, then the command that it "
+            "prints"
         )
         yield Obstacle("tailscale-key-expires", "tailscale", f"Tailscale's key expires {when}", remedy)
 
@@ -352,10 +353,10 @@ def misplaced(own: Address, devices: Iterable[str], unit: str) -> Obstacle | Non
         return Obstacle(
             "address-misplaced",
             "service address",
-            f"{own} is on {names} only: its connections die with that interface",
+            f"{own} is only on {names}: its connections break if that interface goes away",
             remedy,
         )
-    return Obstacle("address-missing", "service address", f"{own} is on no interface", remedy)
+    return Obstacle("address-missing", "service address", f"{own} is not on any interface", remedy)
 
 
 def address(config: Config, path: Path, facts: Facts) -> Iterator[Obstacle]:
@@ -474,14 +475,15 @@ def allowed(config: Config, peer: Peer, path: Path, facts: Facts) -> Iterator[Ob
     if not nowhere and not elsewhere:
         return
     words = [
-        f"AllowedIPs on {path.interface} give {each} of {peer.name} to WireGuard peer {key}" for each, key in elsewhere
+        f"AllowedIPs on {path.interface} assign {each} of {peer.name} to WireGuard peer {key}"
+        for each, key in elsewhere
     ]
     if nowhere:
         verb = "is" if len(nowhere) == 1 else "are"
         words.append(
             f"{' and '.join(nowhere)} of {peer.name} {verb} in no WireGuard peer's AllowedIPs on {path.interface}"
         )
-    remedy = f"add what is missing to the AllowedIPs of {peer.name} (wg set, and in its configuration file)"
+    remedy = f"add the missing addresses to the AllowedIPs of {peer.name} (with wg set, and in the configuration file)"
     if path.name in peer.tunnels:
         remedy = (
             "the running agent sets them, unless a peer that it did not add has this key or these addresses: remove"
@@ -489,8 +491,8 @@ def allowed(config: Config, peer: Peer, path: Path, facts: Facts) -> Iterator[Ob
         )
     elif path.tunnel is not None:
         remedy = (
-            f"this node has no WireGuard key of {peer.name}: run vagus-agent doctor there or, if agent.toml lists that"
-            f" peer, add its tunnels.{path.name}"
+            f"this node has no WireGuard key for {peer.name}: run vagus-agent doctor there or, if agent.toml lists "
+            f"that peer, add its tunnels.{path.name}"
         )
     elif expected is not None:
         wanted = [*(str(network) for network in expected.allowed), *nowhere, *(each for each, _ in elsewhere)]
@@ -531,7 +533,7 @@ def captured(config: Config, path: Path, facts: Facts, ends: Iterable[TunnelPeer
             yield Obstacle(
                 "tunnel-captured",
                 f"path {path.name}",
-                f"the way to its endpoint {end.endpoint} leads into {first.interface}",
+                f"the route to its endpoint {end.endpoint} goes through {first.interface}",
                 _set_on_interface(f"wg set {path.interface} fwmark {config.steering.mark:#x}", "FwMark", path, facts),
             )
 
@@ -544,8 +546,9 @@ def swallowed(config: Config, peer: Peer, path: Path, facts: Facts) -> Iterator[
             yield Obstacle(
                 "network-captured",
                 f"path {path.name}",
-                f"the way to {address}, {peer.name}'s address on {path.interface}, leads into {first.interface}",
-                "with an exit node: tailscale set --exit-node-allow-lan-access; else accept no subnet that covers it",
+                f"the route to {address}, {peer.name}'s address on {path.interface}, goes through {first.interface}",
+                "with an exit node: tailscale set --exit-node-allow-lan-access; otherwise do not accept a subnet "
+                "route that covers it",
             )
             return
 
@@ -558,12 +561,12 @@ def moved(peer: Peer, path: Path, facts: Facts) -> Iterator[Obstacle]:
         if end.silent:
             update = f"wg set {path.interface} peer {end.key} endpoint HOST:PORT"
             if path.interface in facts.wg_quick:
-                update = f"systemctl reload wg-quick@{path.interface} (looks its name up again)"
+                update = f"systemctl reload wg-quick@{path.interface} (resolves its name again)"
             yield Obstacle(
                 "endpoint-silent",
                 f"path {path.name}",
                 f"{peer.name} does not answer at {end.endpoint}, its endpoint on {path.interface}",
-                f"if it has a new address: {update}; else a firewall is in the way",
+                f"if it has a new address: {update}; otherwise a firewall is blocking it",
             )
 
 
@@ -624,7 +627,7 @@ def unreachable(config: Config, peer: Peer, path: Path, facts: Facts) -> Iterato
     if tunnel.endpoint:
         yield _silent_endpoint(peer, path)
     elif path.endpoint:
-        text = f"{peer.name} does not reach this node at {path.endpoint}"
+        text = f"{peer.name} cannot reach this node at {path.endpoint}"
         remedy = f"{_open_port(config.node, path.endpoint)}; if it is open, run vagus-agent doctor on {peer.name}"
         yield Obstacle("own-endpoint-unreached", f"path {path.name}", text, remedy)
     else:
@@ -695,7 +698,7 @@ def shared(config: Config, peer: Peer, path: Path, facts: Facts) -> Iterator[Obs
             yield Obstacle(
                 "shared-path",
                 f"path {other.name}",
-                f"Tailscale may send its own packets through {other.interface}, and then fails together with it",
+                f"Tailscale may send its own packets through {other.interface}, so both paths would fail together",
                 _set_on_interface(" and ".join(commands), "PostUp", other, facts),
             )
 
@@ -728,7 +731,7 @@ def shadowed(config: Config, peer: Peer, facts: Facts, path: Path | None = None)
         yield Obstacle(
             "rule-before-ours",
             f"peer {peer.name}",
-            f"{each} is caught before our rule and goes by dev {way.device}, table {way.table}",
+            f"{each} matches a rule before ours, and goes via dev {way.device}, table {way.table}",
             f"remove, or choose a lower priority than: {culprits}",
         )
 
@@ -757,7 +760,7 @@ def diverted(config: Config, peer: Peer, path: Path, facts: Facts) -> Iterator[O
         cause = f"a firewall mark probably sends it into {device}"
     else:
         device, rules = "", [rule for rule in before if rule.selector and not rule.suppresses]
-        cause = "a firewall or a rule with a condition takes it"
+        cause = "a firewall or a conditional rule intercepts it"
         remedy = f"allow {address} in the VPN's kill switch or the firewall: see nft list ruleset"
     if rules:
         cause += f" ({'; '.join(map(str, rules[:3]))})"
@@ -783,7 +786,10 @@ def behind_vpn(peer: Peer, path: Path, facts: Facts) -> Iterator[Obstacle]:
         if not facts.answering and address in map(str, peer.addresses):
             text = f"a firewall mark may send packets to {address} into {device} ({rule})"
             yield Obstacle(
-                "behind-vpn", subject, text, f"do not mark them, or set steering.priority below {rule.priority}"
+                "behind-vpn",
+                subject,
+                text,
+                f"do not mark these packets, or set steering.priority below {rule.priority}",
             )
             return
 
@@ -811,9 +817,15 @@ def overlapping(config: Config, peer: Peer, facts: Facts) -> Iterator[Obstacle]:
     for prefix in peer.prefixes if config.steering.enabled else ():
         for network, device in facts.lans.items():
             if network.version == prefix.version and network.overlaps(prefix):
-                text = f"its prefix {prefix} overlaps {network} on {device}: what is meant for that goes to it"
+                text = (
+                    f"its prefix {prefix} overlaps {network} on {device}: traffic for that local network goes to the "
+                    "peer"
+                )
                 yield Obstacle(
-                    "prefix-overlap", f"peer {peer.name}", text, "take the prefix out, or renumber one of the two"
+                    "prefix-overlap",
+                    f"peer {peer.name}",
+                    text,
+                    "remove the prefix, or renumber one of the two networks",
                 )
 
 
@@ -825,9 +837,12 @@ def without_ipv6(config: Config, peer: Peer, facts: Facts) -> Iterator[Obstacle]
 
 def unflushed(error: str) -> Iterator[Obstacle]:
     if error:
-        text = f"flush_conntrack is on, but translated connections cannot be forgotten here: {error}"
+        text = f"flush_conntrack is on, but NAT entries cannot be flushed here: {error}"
         yield Obstacle(
-            "conntrack-refused", "conntrack", text, "run as root; modprobe nf_conntrack_netlink; or switch it off"
+            "conntrack-refused",
+            "conntrack",
+            text,
+            "run as root; modprobe nf_conntrack_netlink; or turn flush_conntrack off",
         )
 
 
@@ -840,8 +855,8 @@ def unrouted(config: Config, peer: Peer, path: Path, facts: Facts) -> Iterator[O
             yield Obstacle(
                 "route-refused",
                 f"peer {peer.name}",
-                f"no route to {each} by {path.interface} stands in table {config.steering.table}",
-                "the log of vagus-agent says what the kernel refused",
+                f"table {config.steering.table} has no route to {each} via {path.interface}",
+                "see the vagus-agent log for the kernel's error",
             )
 
 

@@ -449,7 +449,7 @@ class Prober:
         link = verification.link
         if now >= verification.until:
             count = len(verification.sent)
-            missed = f"none of {count} packets by the kernel's own route came back on {link.path}"
+            missed = f"none of {count} packets on the kernel's route came back via {link.path}"
             self._conclude(link, False, verification.trouble or missed)
             return []
         if not verification.left or now < verification.next_send:
@@ -470,10 +470,10 @@ class Prober:
         """An echo of one of its probes, which came back on `path`: the peer sends it where it heard the probe."""
         link = verification.link
         if path != link.path:
-            verification.trouble = f"packets by the kernel's own route went by {path}, not by {link.path}"
+            verification.trouble = f"packets on the kernel's route went via {path}, not via {link.path}"
             return
         rtt = max(arrived - verification.sent[packet.seq][0] - packet.hold_us / 1e6, 0.0)
-        self._conclude(link, True, f"packets by the kernel's own route came back on {path} in {rtt * 1000:.1f} ms")
+        self._conclude(link, True, f"packets on the kernel's route came back via {path} in {rtt * 1000:.1f} ms")
 
     def _conclude(self, link: Link, ok: bool, reason: str) -> None:
         del self._verifications[link.peer]

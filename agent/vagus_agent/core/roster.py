@@ -49,7 +49,7 @@ def join(config: Config, roster: Roster | None) -> Joined:
             if links <= MAX_LINKS:
                 taken.append(peer)
                 continue
-            peer = f"a report has room for {MAX_LINKS} links"
+            peer = f"a node is limited to {MAX_LINKS} links"
         refused[member.name] = peer
     return Joined(replace(config, peers=tuple(taken)), refused)
 
@@ -111,7 +111,7 @@ def _peer(config: Config, member: Member, others: Sequence[Peer]) -> Peer | str:
         return str(error)
     for address in addresses:
         if not _inside(address, config.roster.networks):
-            return f"its service address {address} is outside roster.networks of this node's settings"
+            return f"its service address {address} is outside this node's roster.networks"
     families = {address.version for address in addresses}
     if not families & {address.version for address in config.addresses}:
         return "it has no service address of this node's family"
@@ -121,7 +121,7 @@ def _peer(config: Config, member: Member, others: Sequence[Peer]) -> Peer | str:
     if not paths:
         return f"it has none of the paths {', '.join(path.name for path in config.paths)}"
     if name_hash(member.name) in {name_hash(name) for name in (config.node, *(peer.name for peer in others))}:
-        return "its name has the same hash in probes as another one: rename one of them"
+        return "its name has the same probe hash as another node's: rename one of them"
     via, tunnels = {}, {}
     for path in paths:
         inside = [each for each in own[path.name] if each not in addresses and _inside(each, path.networks)]
@@ -136,7 +136,7 @@ def _peer(config: Config, member: Member, others: Sequence[Peer]) -> Peer | str:
         if tunnel is not None and is_key(tunnel.key):
             for other in others:
                 if path.name in other.tunnels and other.tunnels[path.name].key == tunnel.key:
-                    return f"it has the WireGuard key of {other.name}"
+                    return f"it has the same WireGuard key as {other.name}"
             tunnels[path.name] = PeerTunnel(
                 key=tunnel.key, endpoint=tunnel.endpoint, port=tunnel.port, relay=tunnel.relay, lan=lan[path.name]
             )
@@ -148,7 +148,7 @@ def _address(text: str) -> Address:
     """Only in the spelling that agents write: controllers of release 0.2 tell addresses apart by their text."""
     address = ip_address(text)
     if str(address) != text:
-        raise ValueError(f"its address {text!r} must be written {address}")
+        raise ValueError(f"its address {text!r} must be written as {address}")
     return address
 
 

@@ -78,7 +78,7 @@ class Trial:
     def begin(self) -> None:
         """The kernel gives its path: packets and service checks are under way."""
         self.begun = True
-        self.reason = "packets over the kernel's own route are under way"
+        self.reason = "testing the kernel's route"
 
     def proven(self, how: str) -> None:
         self.proof = how
@@ -100,6 +100,6 @@ class Trial:
         if self.state != "pending" or not self.proof:
             return
         if not self.checked:
-            self.reason = f"{self.proof}; service checks are under way"
+            self.reason = f"{self.proof}; service checks are running"
             return
         self.state, self.reason = "verified", self.proof

@@ -194,7 +194,7 @@ class Netlink:
         except OSError as error:
             if error.errno in (errno.ENODEV, errno.ENXIO):
                 return None
-            raise SteeringError(f"cannot look at interface {name}: {error.strerror}") from error
+            raise SteeringError(f"cannot query interface {name}: {error.strerror}") from error
         return Interface(index, bool(flags & _IFF_UP), self._addressed(name))
 
     def _addressed(self, name: str) -> bool:
@@ -236,7 +236,7 @@ class Netlink:
         found: set[Stray] = set()
         for family in self.families:
             start = partial(_dump_protocol, family=_FAMILIES[family], protocol=self._settings.protocol)
-            for message in await self._dump("look for routes of ours in other tables", start):
+            for message in await self._dump("search other tables for our routes", start):
                 table = message.get("table")
                 # A kernel older than 4.20 does not filter.
                 if table != self._settings.table and message["proto"] == self._settings.protocol:
@@ -280,7 +280,7 @@ class Netlink:
         await self._ask(f"remove {rule}", lambda ipr: ipr.rule("del", **request), gone=(errno.ENOENT,))
 
     async def lookup(self, address: str, source: str = "", mark: int = 0) -> Lookup:
-        what = f"cannot look up the way to {address}{f' from {source}' if source else ''}"
+        what = f"cannot look up the route to {address}{f' from {source}' if source else ''}"
         try:
             found = route_lookup.get(await self._lookup_socket(), address, source, mark)
         except OSError as error:
@@ -301,7 +301,7 @@ class Netlink:
             route_lookup.get(await self._lookup_socket(), own, peer, incoming=interface.index)
         except OSError as error:
             if error.errno in (errno.EINVAL, errno.EXDEV):
-                return f"strict rp_filter drops {peer} → {own} when it comes in on {device}"
+                return f"strict rp_filter drops {peer} → {own} when it arrives on {device}"
             refusal = f"cannot accept {peer} → {own} on {device}: {error.strerror}"
             if error.errno in _NO_WAY:
                 return refusal

@@ -192,7 +192,7 @@ class Steering:
                     woken.set()
                     on_event()
             except SteeringError as error:
-                self._log.warning("%s; looking every %g s only", error, self._config.steering.recheck_s)
+                self._log.warning("%s; falling back to polling every %g s", error, self._config.steering.recheck_s)
             await asyncio.sleep(self._config.steering.recheck_s)
 
     async def _reconcile(
@@ -214,7 +214,7 @@ class Steering:
                 if not (add or remove or add_rules or remove_rules):
                     break
                 if attempt == _ROUNDS:
-                    failures.append("somebody else changes our routes as fast as we repair them")
+                    failures.append("another program changes our routes as fast as we repair them")
                     break
                 found = self._standing
                 failed = await self._set(add)
@@ -255,7 +255,8 @@ class Steering:
             self._strays = await self._kernel.strays()
             if self._looked:
                 drift += [
-                    f"a route of ours that we did not set: {stray}" for stray in sorted(self._strays - known, key=str)
+                    f"unexpected route with our protocol number: {stray}"
+                    for stray in sorted(self._strays - known, key=str)
                 ]
         if drift is not None and self._looked:
             drift += self._drift(table.ours, rules, previously)
@@ -300,13 +301,15 @@ class Steering:
             if route.device is None or route.device in steady:
                 gone.setdefault(route.destination, []).append(route.metric)
         words = [
-            f"routes to {destination} were gone or changed: metric {', '.join(map(str, sorted(metrics)))}"
+            f"routes to {destination} were missing or changed: metric {', '.join(map(str, sorted(metrics)))}"
             for destination, metrics in sorted(gone.items())
         ]
-        words += [f"a route of ours that we did not set: {route}" for route in sorted(ours - self._standing, key=str)]
+        words += [
+            f"unexpected route with our protocol number: {route}" for route in sorted(ours - self._standing, key=str)
+        ]
         lost, strange = self._rule_diff(rules)
-        words += [f"{rule} was gone" for rule in lost]
-        words += [f"a rule of ours that we did not set: {rule}" for rule in strange]
+        words += [f"{rule} was missing" for rule in lost]
+        words += [f"unexpected rule with our protocol number: {rule}" for rule in strange]
         return words
 
     def _wanted(self, overrides: Mapping[str, str]) -> Wanted:
@@ -324,8 +327,8 @@ class Steering:
             return []
         places = {route.key for route in ladder.wanted(self._config, self.interfaces, overrides).routes}
         return [
-            f"another protocol's route stands where ours belongs in table {self._config.steering.table}: {route}; "
-            "remove it, or choose another table"
+            f"another protocol's route conflicts with ours in table {self._config.steering.table}: {route}; remove "
+            "it, or choose another table"
             for route in sorted(self._foreign, key=str)
             if route.key in places
         ]
@@ -410,9 +413,9 @@ class Steering:
         }
         expected = rungs[min(rungs)] if rungs else ""
         if path != expected:
-            way = found.error or f"dev {found.device} by table {found.table}"
+            way = found.error or f"dev {found.device}, table {found.table}"
             which = ladder.shown(destination)
-            wrong = [f"{peer.name} ({which}) should go by {expected or 'no path'}, but the kernel says: {way}"]
+            wrong = [f"{peer.name} ({which}) should go via {expected or 'no path'}, but the kernel reports: {way}"]
             if found.table not in (0, settings.table):
                 rules = shadowing(self._config, await self._kernel.rules(), family)
                 wrong += [f"perhaps because of {rule} ({rule.owner})" for rule in rules]
@@ -422,7 +425,10 @@ class Steering:
             return path, wrong
         paths = self._config.paths_to(peer)
         if assigned and assigned != paths[0].name and OVERRIDE_METRIC not in rungs:
-            return path, [f"{peer.name} is assigned to {assigned}, which cannot stand; it goes by {path or 'no path'}"]
+            return path, [
+                f"{peer.name} is assigned to {assigned}, whose route cannot be installed; it goes via "
+                f"{path or 'no path'}"
+            ]
         return path, []
 
     def _tell(self, outcome: Outcome, reason: str) -> None:

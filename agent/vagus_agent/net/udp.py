@@ -50,10 +50,10 @@ _REFUSALS: Final = {
     errno.ENETUNREACH: "no route to {peer} on {interface}",
     errno.EHOSTUNREACH: "no route to {peer} on {interface}",
     errno.ENETDOWN: "interface {interface} is down",
-    errno.EPERM: "a local firewall rule refuses probes on {interface}",
+    errno.EPERM: "a local firewall rule rejects probes on {interface}",
     errno.EACCES: "no route to {peer} on {interface}",
-    errno.EINVAL: "own service address is not local",
-    errno.EADDRNOTAVAIL: "own service address is not local",
+    errno.EINVAL: "this node's service address is not on any interface",
+    errno.EADDRNOTAVAIL: "this node's service address is not on any interface",
     errno.ENOKEY: "{interface} has no key or endpoint for {peer}",
     errno.EDESTADDRREQ: "{interface} has no endpoint for {peer}",
 }
@@ -309,7 +309,7 @@ class ProbeSockets:
         """Send one datagram as traffic goes: from our service address, by the kernel's own route."""
         target = self._targets.get(send.peer)
         if target is None:
-            self._prober.unroutable(send.peer, f"{send.peer} has no service address in a family of ours")
+            self._prober.unroutable(send.peer, f"{send.peer} has no service address in this node's address families")
             return
         sock, where, _source = target
         if send.family in self._sockets:
@@ -321,13 +321,13 @@ class ProbeSockets:
         except OSError as error:
             if error.errno not in (errno.EAGAIN, errno.ENOBUFS, errno.ECONNREFUSED):
                 text = os.strerror(error.errno or 0)
-                self._prober.unroutable(send.peer, f"the kernel sends nothing to {send.peer}: {text}")
+                self._prober.unroutable(send.peer, f"the kernel cannot send to {send.peer}: {text}")
 
     def _way(self, peer: str, path: str) -> tuple[socket.socket, tuple[str, int], tuple[int, int, bytes]] | str:
         """How to send to `peer` over `path`, or why that cannot be, in words."""
         target = self._targets.get(peer)
         if target is None:
-            return f"{peer} has no service address in a family of ours"
+            return f"{peer} has no service address in this node's address families"
         if path not in self._index_of:
             self.interfaces_changed()
         index = self._index_of.get(path)
@@ -367,7 +367,7 @@ def _socket(address: Address, port: int) -> socket.socket:
         sock.close()
         remedy = {
             errno.EADDRNOTAVAIL: f"add it: ip addr add {address}/{address.max_prefixlen} dev lo",
-            errno.EADDRINUSE: "another vagus-agent runs here, or another program holds the port: see ss -ulpn",
+            errno.EADDRINUSE: "another vagus-agent is running here, or another program uses the port: see ss -ulpn",
         }.get(error.errno or 0, os.strerror(error.errno or 0))
         raise OSError(error.errno, f"cannot probe from service address {address} port {port}: {remedy}") from None
     return sock
@@ -378,8 +378,8 @@ def _ask_for_times(sock: socket.socket) -> None:
         sock.setsockopt(socket.SOL_SOCKET, _SO_TIMESTAMPNS, 1)
     except OSError as error:
         log.warning(
-            "this kernel does not tell when a packet came (SO_TIMESTAMPNS: %s): probes work, but round trips include "
-            "the agent's own lateness",
+            "this kernel has no receive timestamps (SO_TIMESTAMPNS: %s): probes work, but round trips include the "
+            "agent's own delays",
             error.strerror,
         )
 

@@ -42,7 +42,7 @@ def blocked(block: Block) -> Obstacle:
 
 
 def unreachable(peer: str, ports: Sequence[int]) -> Obstacle:
-    text = f"no path takes new connections to {_ports(ports)} of {peer}"
+    text = f"no path accepts new connections to {_ports(ports)} of {peer}"
     return Obstacle("ports-unreachable", f"peer {peer}", text, "check both nodes' firewalls, and the service")
 
 

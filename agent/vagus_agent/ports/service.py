@@ -232,7 +232,7 @@ class Ports:
         self._mark_links(name)
         if not blocked:
             del peer.reported[path]
-            log.info("%s to %s: no port is blocked any more", path, name)
+            log.info("%s to %s: ports are no longer blocked", path, name)
 
     # --- between agents ----------------------------------------------------------------------------------------------
 

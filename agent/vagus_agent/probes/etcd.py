@@ -290,7 +290,7 @@ class EtcdProbe:
         if (its.cert_file or its.key_file) and not its.ca_file:
             raise _Unusable("etcd.cert_file and etcd.key_file need etcd.ca_file: without it etcd3 does not use TLS")
         if bool(its.cert_file) != bool(its.key_file):
-            raise _Unusable("etcd.cert_file and etcd.key_file: one is set and the other is not")
+            raise _Unusable("etcd.cert_file and etcd.key_file: set both or neither")
         with ExitStack() as files:
             named: dict[str, str | None] = {}
             for key in ("ca_file", "cert_file", "key_file"):
@@ -344,7 +344,7 @@ class EtcdProbe:
             if error.code() is grpc.StatusCode.FAILED_PRECONDITION:
                 # "authentication is not enabled": the user is not needed.
                 return ""
-            return f"asked without etcd.username {its.username!r}: {self._words(error)}"
+            return f"queried without etcd.username {its.username!r}: {self._words(error)}"
         client.metadata = (("token", token),)
         return ""
 
@@ -363,8 +363,8 @@ class EtcdProbe:
                 raise
             if error.code() is not grpc.StatusCode.PERMISSION_DENIED:
                 client.metadata = None
-            remedy = "give etcd.username a user; etcd 3.4.42, 3.5.28 to 3.5.31 and 3.6.0 to 3.6.11 want root"
-            return Etcd(answering=True), f"its status is refused: {self._words(error)}: {remedy}"
+            remedy = "set etcd.username; etcd 3.4.42, 3.5.28 to 3.5.31 and 3.6.0 to 3.6.11 require root"
+            return Etcd(answering=True), f"the status request was refused: {self._words(error)}: {remedy}"
         etcd = Etcd(
             answering=True,
             version=status.version,
@@ -447,14 +447,14 @@ class EtcdProbe:
         if fault is _Fault.REFUSED:
             return f"{endpoint} refused the connection"
         if fault is _Fault.CERTIFICATE:
-            return f"{endpoint}: its certificate is not signed by etcd.ca_file, is out of date or names another host"
+            return f"{endpoint}: its certificate is not signed by etcd.ca_file, has expired, or is for another host"
         if fault is _Fault.CLOSED:
             if self._latest is not None and self._latest[1].answering:
                 return f"{endpoint} closed the connection"
             if not self._config.ca_file:
-                return f"{endpoint} closed the connection: does it want TLS (etcd.ca_file)?"
+                return f"{endpoint} closed the connection: does it require TLS (etcd.ca_file)?"
             cause = details.rpartition("last error: ")[2]
-            return f"{endpoint}: TLS failed: does it speak TLS, and trust etcd.cert_file? ({cause})"[:_REASON_LENGTH]
+            return f"{endpoint}: TLS failed: does it use TLS, and trust etcd.cert_file? ({cause})"[:_REASON_LENGTH]
         return f"{endpoint}: {details}"[:_REASON_LENGTH]
 
 

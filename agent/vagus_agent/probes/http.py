@@ -36,9 +36,11 @@ async def get(
         try:
             head = (await reader.readuntil(b"\r\n\r\n")).decode("latin-1").split("\r\n")
         except asyncio.IncompleteReadError as error:
-            raise HttpError("does not speak HTTP" if error.partial else "closed the connection unanswered") from None
+            raise HttpError(
+                "does not speak HTTP" if error.partial else "closed the connection without a response"
+            ) from None
         except asyncio.LimitOverrunError:
-            raise HttpError("does not speak HTTP: its answer has no end of headers") from None
+            raise HttpError("does not speak HTTP: the response headers never end") from None
         version, _, rest = head[0].partition(" ")
         code = rest[:3]
         if not version.startswith("HTTP/1.") or not (code.isascii() and code.isdecimal() and len(code) == 3):
@@ -56,7 +58,7 @@ async def body(reader: asyncio.StreamReader, headers: dict[str, str], limit: int
         if "content-length" in headers:
             return await reader.readexactly(_size(headers["content-length"], 10, limit))
     except asyncio.IncompleteReadError:
-        raise HttpError("closed the connection in mid-answer") from None
+        raise HttpError("closed the connection during the response") from None
     except asyncio.LimitOverrunError:
         raise HttpError("sent a chunk without a length") from None
     data = bytearray()
@@ -81,7 +83,7 @@ def _size(text: str, base: int, limit: int) -> int:
     except ValueError:
         size = -1
     if size < 0:
-        raise HttpError(f"sent a length that is none: {text.strip()[:20]!r}")
+        raise HttpError(f"sent an invalid length: {text.strip()[:20]!r}")
     if size > limit:
-        raise HttpError("sent more than is allowed here")
+        raise HttpError("sent a response that is too large")
     return size

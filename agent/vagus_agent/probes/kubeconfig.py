@@ -22,7 +22,7 @@ _KEYS: Final = "|".join(("server", "tls-server-name", "token", *_PEM, *(f"{key}-
 _ENTRY: Final = re.compile(rf"""^[ \t-]*"?({_KEYS})"?:[ \t]+(?:"([^"\n]*)"|'([^'\n]*)'|(\S+))""", re.MULTILINE)
 # What examples/k3s.conf and kubeadm.conf pass in place of a file that does not exist.
 _MISSING: Final = "missing"
-_MINIFY: Final = "`kubectl config view --minify --flatten` writes a file that fits"
+_MINIFY: Final = "`kubectl config view --minify --flatten` writes a suitable file"
 
 
 class Access(NamedTuple):
@@ -67,7 +67,7 @@ def _access(file: Path, entries: dict[str, str]) -> Access:
         raise Unusable("has a server that is not of the form https://HOST:PORT")
     token = entries.get("token", "")
     if not re.fullmatch("[!-~]*", token):
-        raise Unusable("has a token with blanks or characters outside ASCII")
+        raise Unusable("has a token with spaces or non-ASCII characters")
     with ExitStack() as stack:
         authority, certificate, key = (_pem_file(file, entries, each, stack) for each in _PEM)
         if not certificate and not token:

@@ -163,7 +163,7 @@ async def _ask(target: _Target, source: Sequence[Address], check: config.Check) 
             status, _ = await http.get(reader, writer, target.netloc, target.path)
             latency_s = clock() - started
             if status != check.status:
-                raise _Failed(f"{target} answered {status}, expected {check.status}")
+                raise _Failed(f"{target} returned {status}, expected {check.status}")
     return latency_s
 
 
@@ -178,7 +178,7 @@ def _pair(targets: Sequence[Address], source: Sequence[Address], target: _Target
             return address, own
         if address.is_loopback or not source:
             return address, None
-    raise _Failed(f"{target}: this node has no IPv{targets[0].version} service address to ask from")
+    raise _Failed(f"{target}: this node has no IPv{targets[0].version} service address to connect from")
 
 
 @functools.cache
@@ -194,7 +194,7 @@ def _words(error: OSError | ValueError, target: _Target) -> str:
     if isinstance(error, ConnectionRefusedError):
         return f"{target} refused the connection"
     if isinstance(error, ConnectionError):
-        return f"{target} broke the connection"
+        return f"{target} reset the connection"
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"{target}: its certificate is not accepted: {error.verify_message}"
     if isinstance(error, ssl.SSLError):
@@ -204,5 +204,5 @@ def _words(error: OSError | ValueError, target: _Target) -> str:
     if isinstance(error, OSError) and error.errno in (errno.ENETUNREACH, errno.EHOSTUNREACH):
         return f"no route to {target}"
     if isinstance(error, OSError) and error.errno == errno.EADDRNOTAVAIL:
-        return f"{target}: our own service address is not on this node ({error.strerror})"
+        return f"{target}: this node's service address is not on any interface ({error.strerror})"
     return f"{target}: {error}"

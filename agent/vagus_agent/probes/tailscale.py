@@ -95,7 +95,7 @@ class TailscaleProbe:
         except TimeoutError:
             return _failed(f"{path}: tailscaled did not answer in {self._config.timeout_s:g} s")
         except (FileNotFoundError, ConnectionRefusedError):
-            return _failed(f"{path}: nobody listens there: does tailscaled run?")
+            return _failed(f"{path}: connection refused: is tailscaled running?")
         except OSError as error:
             return _failed(f"{path}: {error.strerror or error}")
         except http.HttpError as error:
@@ -126,7 +126,7 @@ async def _get(path: str, what: str) -> bytes:
     with http.dropped_after(writer):
         status, headers = await http.get(reader, writer, "local-tailscaled.sock", f"/localapi/v0/{what}")
         if status != 200:
-            raise http.HttpError(f"answered {status}, expected 200")
+            raise http.HttpError(f"returned {status}, expected 200")
         return await http.body(reader, headers, MAX_ANSWER)
 
 
@@ -146,7 +146,7 @@ def interpret(
     try:
         status = _decoder.decode(status_json)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-        return _failed(f"tailscaled's status is not understood: {error}")
+        return _failed(f"cannot parse tailscaled's status: {error}")
     told = Tailscale(
         backend_state=status.backend_state[:_TEXT],
         health=tuple(text[:_TEXT] for text in (status.health or [])[:_MAX_HEALTH]),

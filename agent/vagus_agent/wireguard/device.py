@@ -42,7 +42,7 @@ def read(interface: str, timeout_s: float = _TIMEOUT_S) -> Device | None:
             return parse_uapi(answer)
         return parse_kernel(_kernel(interface, _GET, netlink.DUMP))
     except ValueError:
-        raise OSError(errno.EPROTO, "unexpected answer from WireGuard") from None
+        raise OSError(errno.EPROTO, "unexpected response from WireGuard") from None
     except OSError as error:
         if error.errno in _NOT_WIREGUARD:
             return None

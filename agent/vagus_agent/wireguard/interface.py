@@ -80,7 +80,7 @@ def was_deleted(path: Path, tunnel: Tunnel) -> bool:
 def read_key(tunnel: Tunnel) -> str:
     key = trimmed(read_line(File(tunnel.key_file), secret=True))
     if not peers.is_key(key):
-        raise ConfigError([f"{tunnel.key_file}: not a WireGuard private key; `wg genkey` prints one"])
+        raise ConfigError([f"{tunnel.key_file}: not a WireGuard private key; generate one with `wg genkey`"])
     return key
 
 
@@ -113,7 +113,7 @@ def repairs(path: Path, tunnel: Tunnel) -> Iterator[Repair]:
 def _tunnels(config: Config) -> Iterator[tuple[Path, Tunnel]]:
     found = [(path, path.tunnel) for path in config.paths if path.tunnel is not None]
     if not found:
-        raise ConfigError(["no path in this node's settings has a table `tunnel`: its interfaces are made elsewhere"])
+        raise ConfigError(["no path in this node's settings has a `tunnel` table, so vagus manages no interface"])
     yield from found
 
 
@@ -140,10 +140,10 @@ def _make(interface: str) -> None:
     except FileNotFoundError:
         raise OSError(errno.EOPNOTSUPP, "this kernel has no WireGuard: apt-get install wireguard-go") from None
     if failed:
-        raise OSError(errno.EIO, f"wireguard-go does not start: run {program} -f {interface} to see why")
+        raise OSError(errno.EIO, f"wireguard-go failed to start: run {program} -f {interface} to see why")
     # Its socket must stay as it is: with another owner or mode it ends.
     deadline = monotonic() + _START_S
     while device.read(interface) is None:
         if monotonic() > deadline:
-            raise OSError(errno.EIO, f"wireguard-go does not answer: run {program} -f {interface} to see why")
+            raise OSError(errno.EIO, f"wireguard-go is not responding: run {program} -f {interface} to see why")
         sleep(0.05)

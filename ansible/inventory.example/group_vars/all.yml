@@ -8,11 +8,11 @@ vagus_backup_networks: [10.88.0.0/24, "fd88::/64"]
 # Lets the backup pass Tailscale's firewall, and protects flannel's pods. docs/k3s.md lists what this changes on a node.
 vagus_cluster_manage: true
 
-# Watch before you trust: the controller says what it would move, and why. Then "auto".
+# To start, the controller only recommends moves. Switch to "auto" once you trust them.
 vagus_controller_settings:
   failover:
     mode: recommend
-# On nodes that run a member of etcd, in their own host_vars: docs/k3s.md has the systemd drop-in that comes before.
+# On nodes that run an etcd member, in their own host_vars: docs/k3s.md has the systemd drop-in to install first.
 # vagus_agent_settings:
 #   etcd:
 #     endpoint: 127.0.0.1:2379

@@ -37,8 +37,8 @@ try:
     from vagus_inventory.written import Written
 except ModuleNotFoundError as error:
     raise AnsibleError(
-        f"Python package {error.name} is missing beside Ansible ({sys.executable}): "
-        "pip install '/path/to/vagus[ansible]' there, as docs/ansible.md says"
+        f"Python package {error.name} is missing from Ansible's environment ({sys.executable}): run pip install "
+        "'/path/to/vagus[ansible]' there; see docs/ansible.md"
     ) from error
 finally:
     sys.path.pop(0)
@@ -73,7 +73,7 @@ class ActionModule(ActionBase):  # type: ignore[misc]
         if problems or fleet is None:
             count = "1 problem" if len(problems) == 1 else f"{len(problems)} problems"
             told = "".join(f"\n  - {problem}" for problem in problems)
-            raise AnsibleActionFail(f"{count}; nothing was changed anywhere.{told}")
+            raise AnsibleActionFail(f"{count}; no host was changed.{told}")
         for warning in settings.warnings(fleet) if do == "check" else ():
             self._display.warning(warning)
         if do == "read" and "secrets" not in what:
@@ -101,7 +101,7 @@ class ActionModule(ActionBase):  # type: ignore[misc]
                 made += more
             elif do == "promote":
                 if set(what) & set(whole.get("next", {})):
-                    made.append(f"in force: {', '.join(what)}")
+                    made.append(f"now current: {', '.join(what)}")
                 whole = secrets.with_next(whole, what)
             changed = whole != kept
             if not self._task.check_mode:
@@ -132,7 +132,7 @@ class ActionModule(ActionBase):  # type: ignore[misc]
         problems += self._unread(task_vars)
         # The batches of a play are counted before any host's variables are known.
         if any(_BATCHES in theirs for theirs in given.values()) and _BATCHES not in load_extra_vars(self._loader):
-            problems.append(f"{_BATCHES}: has no effect in the inventory: give it on the command line, by -e")
+            problems.append(f"{_BATCHES}: has no effect in the inventory: pass it on the command line with -e")
         return fleet, problems
 
     def _read(self, theirs: Mapping[str, Any], variable: str) -> Any:
@@ -142,13 +142,13 @@ class ActionModule(ActionBase):  # type: ignore[misc]
         except AnsibleError as error:
             return Unreadable(str(error.message))
         # ansible-core before 2.19 leaves a template as it is when something in it is not there.
-        return Unreadable(f"nothing in {value!r} may be undefined") if self._templar.is_template(value) else value
+        return Unreadable(f"{value!r} uses an undefined variable") if self._templar.is_template(value) else value
 
     def _unread(self, task_vars: Mapping[str, Any]) -> list[str]:
         """Ansible only warns of an inventory that it cannot read, and goes on with the hosts before the mistake."""
         whole = native(task_vars["hostvars"]._inventory._inventory.processed_sources)
         return [
-            f"{file}: Ansible can read a part of it at most, and would leave out hosts: its first warnings say why"
+            f"{file}: Ansible cannot parse all of it, and would skip hosts: see its first warnings"
             for file in self._inventories()
             if str(file) not in whole and _LISTS_HOSTS.search(self._text(file))
         ]
@@ -198,12 +198,12 @@ class ActionModule(ActionBase):  # type: ignore[misc]
             return [*problems, str(error)]
         problems += [f"{file}: {mistake}" for mistake in secrets.mistakes(kept)]
         if "next" in kept and not rotates:
-            problems.append(f"{file}: a change of keys was interrupted: run rotate-keys.yml again, and it goes on")
+            problems.append(f"{file}: a key rotation was interrupted: run rotate-keys.yml again to finish it")
         running = hosts.fleet_is_running(seen)
         if running and "fleet_key" not in kept and not fleet.shared("secrets_new"):
             problems.append(
-                f"{file}: {'holds no fleet_key' if kept else 'is not there'}, and {', '.join(running)} run a fleet "
-                "already: bring the file back, or say -e vagus_secrets_new=true"
+                f"{file}: {'has no fleet_key' if kept else 'is missing'}, and {', '.join(running)} already run a "
+                "fleet: restore the file, or pass -e vagus_secrets_new=true"
             )
         return problems
 
@@ -217,8 +217,8 @@ class ActionModule(ActionBase):  # type: ignore[misc]
                 text = vault.decrypt(text).decode()
             except AnsibleVaultError:
                 raise Unusable(
-                    f"{file}: cannot be decrypted: run with --ask-vault-pass or --vault-password-file, and the right "
-                    "one"
+                    f"{file}: cannot be decrypted: run with --ask-vault-pass or --vault-password-file, and check the "
+                    "password"
                 ) from None
         return secret_file.parsed(file, text), vault
 
@@ -232,7 +232,7 @@ class ActionModule(ActionBase):  # type: ignore[misc]
                     try:
                         texts[name] = self._path(file).read_text()
                     except (OSError, UnicodeDecodeError) as error:
-                        why = error.strerror if isinstance(error, OSError) else "it is no text; PEM is wanted"
+                        why = error.strerror if isinstance(error, OSError) else "not a text file; expected PEM"
                         problems.append(f"{host.name}: vagus_broker_{name}_file: {file} cannot be read: {why}")
             if len(texts) == 3:
                 wrong = certificates.mistakes(**texts, hosts=settings.sought_brokers(fleet), now=datetime.now(UTC))

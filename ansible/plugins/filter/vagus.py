@@ -35,7 +35,7 @@ def _tailscale(prefs: Mapping[str, Any], status: Mapping[str, Any], node: Mappin
 def _silent(result: Mapping[str, Any], wanted: list[str]) -> list[str]:
     """As calm.silent, of the result of `vagusctl nodes --json`."""
     if result.get("rc") != 0:
-        return [str(result.get("stderr") or "the controller says nothing").strip()]
+        return [str(result.get("stderr") or "no response from the controller").strip()]
     return calm.silent(json.loads(result["stdout"]), wanted)
 
 

@@ -31,9 +31,9 @@ class Api:
             with open(token_file, encoding="ascii") as stream:
                 self._token = stream.read().strip()
         except (OSError, UnicodeDecodeError) as error:
-            words = error.strerror if isinstance(error, OSError) else "it is no text"
+            words = error.strerror if isinstance(error, OSError) else "not a text file"
             raise ApiError(
-                f"no token: {token_file}: {words}. vagus_api_token_file names it on the controller's host"
+                f"no token: {token_file}: {words}. Set vagus_api_token_file to its path on the controller's host"
             ) from None
 
     def ask(self, method: str, path: str, body: dict[str, Any] | None = None) -> Any:
@@ -56,8 +56,8 @@ class Api:
         except (OSError, ValueError) as error:
             words = getattr(error, "reason", None) or error
             raise ApiError(
-                f"the controller at {self._url} cannot be reached ({words}): does it run "
-                "(systemctl status vagus-controller)? vagus_api_url names another address"
+                f"the controller at {self._url} cannot be reached ({words}): is it running (systemctl status "
+                "vagus-controller)? To use another address, set vagus_api_url"
             ) from None
 
     def picture(self) -> dict[str, Any]:
@@ -69,4 +69,4 @@ class Api:
         try:
             return str(json.loads(error.read())["detail"])
         except (OSError, ValueError, KeyError, TypeError):
-            return f"{self._url} answered {error.code}: is it a vagus controller?"
+            return f"{self._url} returned {error.code}: is this a vagus controller?"

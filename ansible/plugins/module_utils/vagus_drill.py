@@ -25,7 +25,7 @@ def failure(drill: dict[str, Any]) -> str:
 def _words(each: dict[str, Any]) -> str:
     if each["state"] != "ok":
         return f"{each['state']}: {each['reason']}"
-    return f"by {each['path']} and back; out {_gap(each['gap_s'])}, back {_gap(each['gap_back_s'])}"
+    return f"via {each['path']} and back; out {_gap(each['gap_s'])}, back {_gap(each['gap_back_s'])}"
 
 
 def _gap(seconds: float | None) -> str:

@@ -25,8 +25,8 @@ def reason_to_force(given: Any) -> tuple[str, str]:
         return "", ""
     if words.lower() in _NO_REASON:
         return "", (
-            f"vagus_rollout_force is {words!r}: it takes the reason, in words, which is noted on every open incident; "
-            "such as -e 'vagus_rollout_force=\"the open incident is what this release mends\"'"
+            f"vagus_rollout_force is {words!r}: it requires a reason, which is noted on every open incident; for "
+            "example -e 'vagus_rollout_force=\"this release fixes the open incident\"'"
         )
     return words, ""
 
@@ -43,7 +43,7 @@ def doubt(picture: Picture) -> str:
     """Why the controller can judge nothing now; no force helps."""
     observer = picture["fleet"]["observer"]
     if observer["state"] != "connected":
-        return f"the controller is in doubt about itself: {observer['reason']}"
+        return f"the controller lost contact with the fleet: {observer['reason']}"
     return ""
 
 
@@ -66,7 +66,7 @@ def hindrances(picture: Picture, nodes: list[str]) -> list[str]:
     known = {node["name"]: node for node in fleet["nodes"]}
     for name in nodes:
         if name not in known:
-            found.append(f"{name} is not known to the controller: site.yml installs what is new")
+            found.append(f"{name} is not known to the controller: install new nodes with site.yml")
         elif _absent(known[name]):
             found.append(_absent(known[name]))
     return found
@@ -134,18 +134,18 @@ def _worse_pairs(before: dict[str, Any], pairs: dict[str, Any]) -> list[str]:
     for name, was in before.items():
         pair = pairs.get(name)
         if pair is None:
-            found.append(f"{name} is gone: its ends do not name each other any more")
+            found.append(f"{name} is gone: its nodes no longer have each other as peers")
             continue
         if pair["assigned"] != was["assigned"]:
             found.append(f"{name} was moved from {was['assigned']} to {pair['assigned']}: {pair['reason']}")
         for end, node in enumerate(pair["nodes"]):
             path = pair["observed"][end]
             if was["followed"][end] and path != pair["assigned"]:
-                found.append(f"{node} sends {name} by {path or 'none of its paths'}, not by {pair['assigned']}")
+                found.append(f"{node} sends {name} via {path or 'none of its paths'}, not via {pair['assigned']}")
         paths = {path["path"]: path for path in pair["paths"]}
         for path in was["proven"]:
             if path not in paths:
-                found.append(f"{name} has no path {path} any more")
+                found.append(f"{name} no longer has path {path}")
             elif not paths[path]["proven"]:
                 what = f"{path} carries {name}, and" if path == pair["assigned"] else f"{name} lost its standby: {path}"
                 found.append(f"{what} is {paths[path]['verdict']['state']}: {paths[path]['unproven']}")
@@ -182,7 +182,7 @@ class Watch:
     steady_s: float
     timeout_s: float
     began: float
-    troubles: list[str] = field(default_factory=lambda: ["the controller has not been asked yet"])
+    troubles: list[str] = field(default_factory=lambda: ["the controller has not been queried yet"])
     _well_since: float | None = None
     _sessions: dict[str, str] = field(default_factory=dict)
     _starts: dict[str, int] = field(default_factory=dict)
@@ -219,5 +219,5 @@ class Watch:
                 self._sessions[name] = session
                 self._starts[name] = self._starts.get(name, 0) + 1
                 if self._starts[name] > 1:
-                    found.append(f"{name} has restarted by itself")
+                    found.append(f"{name} has restarted unexpectedly")
         return found

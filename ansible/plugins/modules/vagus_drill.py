@@ -5,13 +5,13 @@ from __future__ import annotations
 
 DOCUMENTATION = r"""
 module: vagus_drill
-short_description: Drill a pair, a site or the fleet of vagus
+short_description: Drill a pair, a site or a whole vagus fleet
 description:
-  - Runs on the controller's host, begins a drill by its REST API, and waits until it is over.
-  - It fails when the drill is refused, stopped, or a pair did not go out and back.
+  - Runs on the controller's host, starts a drill through its REST API, and waits for it to finish.
+  - It fails when the drill is refused, stopped, or a pair did not fail over and back.
 options:
   scope:
-    description: What is drilled.
+    description: What to drill.
     type: str
     choices: [pair, site, fleet]
     required: true
@@ -24,7 +24,7 @@ options:
     type: str
     default: ""
   timeout_s:
-    description: How long the drill may take. It goes on when this is over; only nobody waits for it.
+    description: How long to wait for the drill. The drill itself continues after a timeout.
     type: float
     default: 1800
 extends_documentation_fragment: vagus_api
@@ -33,7 +33,7 @@ author: the vagus engineers
 
 RETURN = r"""
 told: {description: A line for each pair, returned: always, type: list}
-drill: {description: The drill as the API has it, returned: always, type: dict}
+drill: {description: The drill as the API returns it, returned: always, type: dict}
 """
 
 import time
@@ -54,15 +54,13 @@ def carry_out(module: AnsibleModule, api: Api) -> dict[str, Any]:
     while drill["state"] == "under way":
         if time.monotonic() > deadline:
             module.fail_json(
-                msg=f"drill {drill['id']} is not over after {asked['timeout_s']:.0f} s: see `vagusctl drills`",
+                msg=f"drill {drill['id']} has not finished after {asked['timeout_s']:.0f} s: see `vagusctl drills`",
                 told=told(drill),
             )
         time.sleep(_EVERY_S)
         drill = next((each for each in api.ask("GET", "/drills") if each["id"] == drill["id"]), None)
         if drill is None:
-            module.fail_json(
-                msg="the controller does not know the drill any more: it began anew, see `vagusctl drills`"
-            )
+            module.fail_json(msg="the controller restarted and no longer knows the drill: see `vagusctl drills`")
     return drill
 
 

@@ -1,38 +1,38 @@
 #!/usr/bin/python
-"""Asks a controller, on its own host, whether a rollout may go on."""
+"""Asks a controller, on its own host, whether a rollout can continue."""
 
 from __future__ import annotations
 
 DOCUMENTATION = r"""
 module: vagus_rollout
-short_description: Ask a vagus controller whether a rollout may go on
+short_description: Ask a vagus controller whether a rollout can continue
 description:
-  - Runs on the controller's host and asks its REST API.
-  - C(begin) fails while the fleet is not fit for an upgrade. What it returns as RV(before) C(wait) compares with.
-  - C(wait) looks until the nodes are healthy on their versions and nothing in the fleet is worse than before. It does
-    not fail when they are not, so that the play can go back; it says so in RV(healthy) and RV(why).
+  - Runs on the controller's host and queries its REST API.
+  - C(begin) fails while the fleet is not ready for an upgrade. It returns RV(before), the baseline for C(wait).
+  - C(wait) polls until the nodes are healthy on their versions and nothing in the fleet is worse than before. It does
+    not fail when they are not, so that the play can roll back; see RV(healthy) and RV(why).
 options:
   state:
-    description: What is asked.
+    description: The step to run.
     type: str
     choices: [begin, wait]
     required: true
   nodes:
-    description: The nodes that are to be upgraded, by the names that the controller has for them.
+    description: The nodes to upgrade, by their names in vagus.
     type: list
     elements: str
     default: []
   canary:
-    description: With C(begin), which of them is to be the first.
+    description: With C(begin), the node to upgrade first.
     type: str
     default: ""
   last:
-    description: With C(begin), which of them are to be the last.
+    description: With C(begin), the nodes to upgrade last.
     type: list
     elements: str
     default: []
   version:
-    description: With C(begin), the version that they are to run.
+    description: With C(begin), the target version.
     type: str
     default: ""
   versions:
@@ -40,15 +40,15 @@ options:
     type: dict
     default: {}
   controller:
-    description: With C(wait), the version that the controller itself must run; left out, any.
+    description: With C(wait), the version that the controller itself must run. Defaults to any.
     type: str
     default: ""
   before:
-    description: With C(wait), what C(begin) returned; left out, only the nodes themselves are judged.
+    description: With C(wait), what C(begin) returned. Without it, only the nodes themselves are checked.
     type: dict
     default: {}
   force:
-    description: The reason to begin although the fleet is not fit.
+    description: A reason to start even though the fleet is not ready.
     type: str
     default: ""
   note:
@@ -56,11 +56,11 @@ options:
     type: bool
     default: false
   steady_s:
-    description: For how long all must have been well.
+    description: How long the fleet must stay healthy.
     type: float
     default: 30
   timeout_s:
-    description: By when it must have become so.
+    description: How long it may take to become healthy.
     type: float
     default: 180
 extends_documentation_fragment: vagus_api
@@ -68,12 +68,12 @@ author: the vagus engineers
 """
 
 RETURN = r"""
-before: {description: How the fleet is, returned: state=begin, type: dict}
+before: {description: The state of the fleet, returned: state=begin, type: dict}
 outdated: {description: "Nodes that run another version, in their order", returned: state=begin, type: list}
-controller_version: {description: What the controller runs, returned: state=begin, type: str}
-forced: {description: What would have refused it, returned: state=begin, type: list}
-healthy: {description: Whether all became well, returned: state=wait, type: bool}
-why: {description: What was not well, returned: state=wait, type: list}
+controller_version: {description: The controller's version, returned: state=begin, type: str}
+forced: {description: The problems that force overrode, returned: state=begin, type: list}
+healthy: {description: Whether the fleet became healthy, returned: state=wait, type: bool}
+why: {description: The remaining problems, returned: state=wait, type: list}
 waited_s: {description: How long it took, returned: state=wait, type: float}
 """
 
@@ -96,17 +96,17 @@ def begin(module: AnsibleModule, api: Api) -> dict[str, Any]:
     picture = api.picture()
     doubt = rollout.doubt(picture)
     if doubt:
-        module.fail_json(msg=f"no rollout now: {doubt}. Wait until it is connected and sure; no force helps")
+        module.fail_json(msg=f"cannot start a rollout: {doubt}. Wait until it has reconnected; this cannot be forced")
     found = rollout.hindrances(picture, asked["nodes"])
     if found and not reason:
         module.fail_json(
-            msg=f"no rollout now: {'; '.join(found)}. Mend or end that first, or say why it shall go on all the same: "
-            "-e 'vagus_rollout_force=\"REASON\"'",
+            msg=f"cannot start a rollout: {'; '.join(found)}. Fix that first, or force the rollout with a reason: -e "
+            "'vagus_rollout_force=\"REASON\"'",
             hindrances=found,
         )
     if found and asked["note"] and not module.check_mode:
         for incident in picture["fleet"]["incidents"]:
-            text = f"a rollout of {asked['version']} goes on although this is open: {reason}"
+            text = f"rollout of {asked['version']} forced despite this incident: {reason}"
             api.ask("POST", f"/incidents/{incident['id']}/note", {"text": text[:1000]})
     outdated = rollout.outdated(picture, asked["nodes"], asked["version"])
     return {

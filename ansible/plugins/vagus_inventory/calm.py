@@ -13,7 +13,7 @@ def silent(nodes: Sequence[Mapping[str, Any]], wanted: Sequence[str]) -> list[st
     for name in wanted:
         node = known.get(name)
         if node is None:
-            found.append(f"{name} has not been heard of")
+            found.append(f"{name} has never reported")
         elif not node["online"] or node["liveness"]["state"] != "fresh" or node["report"] is None:
             found.append(f"{name} is {node['liveness']['state']}: {node['liveness']['reason']}")
     return found
@@ -25,7 +25,7 @@ def hindrances(fleet: Mapping[str, Any], plans: Sequence[Mapping[str, Any]]) -> 
     Pauses, plans and assignments are retained under the old key's signature, which nobody believes afterwards.
     """
     found = silent(fleet["nodes"], [node["name"] for node in fleet["nodes"]])
-    found += [f"a pause is in force ({pause['reason']}) and would be forgotten" for pause in fleet["pauses"]]
+    found += [f"a pause is active ({pause['reason']}) and would be lost" for pause in fleet["pauses"]]
     found += [f"a plan is running: {plan['what']}" for plan in plans if plan["state"] == "under way"]
     for pair in fleet["pairs"]:
         home = pair["paths"][0]["path"] if pair["paths"] else pair["assigned"]

@@ -82,31 +82,31 @@ def mistakes(certificate: str, key: str, ca: str, hosts: Iterable[str], now: dat
     found = []
     chain, authorities = _certificates(certificate), _certificates(ca)
     if not chain:
-        found.append("vagus_broker_certificate_file: holds no certificate in PEM")
+        found.append("vagus_broker_certificate_file: contains no PEM certificate")
     if not authorities:
-        found.append("vagus_broker_ca_file: holds no certificate in PEM")
+        found.append("vagus_broker_ca_file: contains no PEM certificate")
     try:
         private = load_pem_private_key(key.encode(), None)
     except TypeError:
-        found.append("vagus_broker_key_file: is encrypted, and a broker that starts by itself has nobody to ask")
+        found.append("vagus_broker_key_file: is encrypted, but the broker cannot prompt for a passphrase")
     except (ValueError, UnsupportedAlgorithm):
-        found.append("vagus_broker_key_file: holds no key in PEM")
+        found.append("vagus_broker_key_file: contains no PEM key")
     if found:
         return found
     own = chain[0]
     if private.public_key() != own.public_key():
-        found.append("vagus_broker_key_file: is not the key of vagus_broker_certificate_file")
+        found.append("vagus_broker_key_file: does not match vagus_broker_certificate_file")
     if own.not_valid_after_utc <= now:
-        found.append(f"vagus_broker_certificate_file: ended on {own.not_valid_after_utc:%Y-%m-%d}")
+        found.append(f"vagus_broker_certificate_file: expired on {own.not_valid_after_utc:%Y-%m-%d}")
     if not any(chain[-1] == one or _issued(chain[-1], one) for one in authorities):
         found.append(
-            "vagus_broker_ca_file: did not sign vagus_broker_certificate_file, nor the last certificate of its chain"
+            "vagus_broker_ca_file: did not sign vagus_broker_certificate_file or the last certificate of its chain"
         )
     names = hosts_of(certificate)
     if missing := [host for host in sorted_hosts(hosts) if not any(_is_for(name, host) for name in names)]:
         found.append(
-            f"vagus_broker_certificate_file: is not for {', '.join(missing)}, where agents or controllers look for the "
-            f"broker; it is for {', '.join(names) or 'nothing'}"
+            f"vagus_broker_certificate_file: does not cover {', '.join(missing)}, where agents or controllers reach "
+            f"the broker; it covers {', '.join(names) or 'nothing'}"
         )
     return found
 

@@ -145,13 +145,19 @@ def _unparsed(values: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
             try:
                 ip_address(text)
             except ValueError:
-                yield variable, f"{text!r} is no IP address; without a prefix length, such as 10.99.0.1 or fd99::1"
+                yield (
+                    variable,
+                    (
+                        f"{text!r} is not an IP address; expected one without a prefix length, such as 10.99.0.1 or "
+                        "fd99::1"
+                    ),
+                )
     for variable in ("vagus_prefixes", "vagus_backup_networks", "vagus_overlay_networks"):
         for text in values[variable]:
             try:
                 ip_network(text)
             except ValueError as error:
-                yield variable, f"{text!r} is no network ({error}), such as 10.88.0.0/24 or fd88::/64"
+                yield variable, f"{text!r} is not a network ({error}); expected one such as 10.88.0.0/24 or fd88::/64"
 
 
 def _node(host: Host) -> Node:
@@ -188,75 +194,84 @@ def judge(fleet: Fleet) -> Iterator[Problem]:
 
 def _of_host(host: Host, fleet: Fleet) -> Iterator[tuple[str, str]]:
     if not is_name(host["fleet"]):
-        yield "vagus_fleet", f"{host['fleet']!r} is not a name: {NAME_RULE}; {_proposed('vagus_fleet', host['fleet'])}"
+        yield (
+            "vagus_fleet",
+            f"{host['fleet']!r} is not a valid name: use {NAME_RULE}; {_proposed('vagus_fleet', host['fleet'])}",
+        )
     for variable in ("fleet", "secrets_file", "release_dir"):
         if host[variable] != fleet.shared(variable):
-            yield f"vagus_{variable}", "differs from that of other hosts; put it into group_vars/all"
+            yield f"vagus_{variable}", "differs between hosts; set it in group_vars/all"
     if host["keep_releases"] < 2:
-        yield "vagus_keep_releases", "must be 2 at least: the active release, and the one to go back to"
+        yield "vagus_keep_releases", "must be at least 2: the active release, and one to roll back to"
 
 
 def _of_rollout(host: Host) -> Iterator[tuple[str, str]]:
     """What Ansible would take for "all hosts at once" (an empty list, 0), or stumble over halfway."""
     if not host["rollout_batches"]:
-        yield "vagus_rollout_batches", "is empty: all nodes would go at once, without a canary"
+        yield "vagus_rollout_batches", "is empty: all nodes would be upgraded at once, without a canary"
     for batch in host["rollout_batches"]:
         if not _BATCH.fullmatch(batch):
             yield (
                 "vagus_rollout_batches",
-                f"{batch!r} is neither a number of nodes, such as 3, nor a share, such as 50%",
+                f"{batch!r} is neither a number of nodes, such as 3, nor a percentage, such as 50%",
             )
     for variable in ("rollout_steady_s", "rollout_timeout_s"):
         if host[variable] < 0:
-            yield f"vagus_{variable}", f"{host[variable]} is no time: seconds, 0 or more"
+            yield f"vagus_{variable}", f"{host[variable]} is not a valid duration: expected seconds, 0 or more"
 
 
 def _of_node(node: Node) -> Iterator[tuple[str, str]]:
     host = node.host
     if not node.addresses:
-        yield "vagus_service_addresses", "is empty; a node has at least one, such as 10.99.0.1"
+        yield "vagus_service_addresses", "is empty; a node needs at least one, such as 10.99.0.1"
     if not node.backup:
         yield (
             "vagus_backup_addresses",
-            "is empty: a node without an address in the backup network has nowhere to move its traffic to",
+            "is empty: a node needs an address in the backup network to fail over",
         )
     for variable, addresses in (("service", node.addresses), ("backup", node.backup)):
         for address in addresses:
             if address.is_unspecified or address.is_loopback or address.is_multicast or address.is_link_local:
-                yield f"vagus_{variable}_addresses", f"{address} is no address that another node can send to"
+                yield f"vagus_{variable}_addresses", f"{address} is not an address that other nodes can reach"
     for version in (4, 6):
         if len([address for address in node.backup if address.version == version]) > 1:
-            yield "vagus_backup_addresses", f"more than one IPv{version} address; at most one of each family"
+            yield "vagus_backup_addresses", f"more than one IPv{version} address; at most one per family is allowed"
     backup = [ip_network(text) for text in host["backup_networks"]]
     overlay = [ip_network(text) for text in host["overlay_networks"]]
     for address in node.backup:
         if "vagus_backup_networks" not in host.broken and not any(_inside(address, network) for network in backup):
-            yield "vagus_backup_addresses", f"{address} is in none of vagus_backup_networks ({_listed(backup)})"
+            yield "vagus_backup_addresses", f"{address} is outside vagus_backup_networks ({_listed(backup)})"
         if address in node.addresses:
-            yield "vagus_backup_addresses", f"{address} is the service address itself; the backup needs one of its own"
+            yield "vagus_backup_addresses", f"{address} is the service address; the backup needs a separate address"
     for a in backup:
         yield from (
             ("vagus_backup_networks", f"{a} overlaps {b} of vagus_overlay_networks") for b in overlay if _overlap(a, b)
         )
     for prefix in node.prefixes:
         if prefix.prefixlen == 0:
-            yield "vagus_prefixes", f"{prefix} is everything; a default route is not carried"
+            yield "vagus_prefixes", f"{prefix} is a default route, which vagus cannot fail over"
         for variable, networks in (("backup", backup), ("overlay", overlay)):
             for network in networks:
                 if _overlap(prefix, network):
-                    yield "vagus_prefixes", f"{prefix} overlaps {network} of vagus_{variable}_networks itself"
+                    yield "vagus_prefixes", f"{prefix} overlaps {network} of vagus_{variable}_networks"
     for variable in ("overlay_interface", "backup_interface"):
         name = host[variable]
         if not 1 <= len(name.encode()) <= _LONGEST_INTERFACE or any(c in "/:" or c.isspace() for c in name):
-            yield f"vagus_{variable}", f"{name!r} cannot be an interface: 1 to 15 characters without blanks, / and :"
+            yield (
+                f"vagus_{variable}",
+                f"{name!r} is not a valid interface name: use 1 to 15 characters, without spaces, / or :",
+            )
     if host["overlay_interface"] == host["backup_interface"]:
-        yield "vagus_backup_interface", f"{host['backup_interface']} is the overlay's too: it would be no backup"
+        yield (
+            "vagus_backup_interface",
+            f"{host['backup_interface']} is also the overlay's interface: the backup needs a separate one",
+        )
     if not 1 <= host["backup_port"] <= 65535:
-        yield "vagus_backup_port", f"{host['backup_port']} is no port"
+        yield "vagus_backup_port", f"{host['backup_port']} is not a valid port"
     if not 1280 <= host["backup_mtu"] <= 9000:
-        yield "vagus_backup_mtu", f"{host['backup_mtu']} is not between 1280, which IPv6 needs, and 9000"
+        yield "vagus_backup_mtu", f"{host['backup_mtu']} must be between 1280 (the minimum for IPv6) and 9000"
     if not 0 <= host["backup_keepalive"] <= 65535:
-        yield "vagus_backup_keepalive", f"{host['backup_keepalive']} is not between 0 and 65535"
+        yield "vagus_backup_keepalive", f"{host['backup_keepalive']} must be between 0 and 65535"
     if any(c in host["backup_endpoint"] for c in "/@[] ") or _with_port(host["backup_endpoint"]):
         yield "vagus_backup_endpoint", f"{host['backup_endpoint']!r} must be an address or a name, without a port"
     for variable, networks in (("overlay", overlay), ("backup", backup)):
@@ -264,8 +279,8 @@ def _of_node(node: Node) -> Iterator[tuple[str, str]]:
             if _lies_in(host["backup_endpoint"], network):
                 yield (
                     "vagus_backup_endpoint",
-                    f"{host['backup_endpoint']} is in {network} of vagus_{variable}_networks: "
-                    "the backup would run inside what it stands in for; it needs an address that the internet knows",
+                    f"{host['backup_endpoint']} is in {network} of vagus_{variable}_networks, so the backup would "
+                    "depend on that network; use a public address",
                 )
 
 
@@ -287,28 +302,28 @@ def _names(fleet: Fleet) -> Iterator[Problem]:
         problem = partial(Problem, node.host.name, where)
         if not is_name(node.name):
             yield problem(
-                f"{node.name!r} cannot be a node's name: {NAME_RULE}; {_proposed('vagus_node_name', node.name)}"
+                f"{node.name!r} is not a valid node name: use {NAME_RULE}; {_proposed('vagus_node_name', node.name)}"
             )
         elif node.name in _RESERVED:
-            yield problem(f"{node.name!r} is a user of the broker with other rights; set vagus_node_name")
+            yield problem(f"{node.name!r} is a reserved broker username; set vagus_node_name")
         elif node.name in taken:
-            yield problem(f"{node.name!r} is the name of {taken[node.name]} too")
+            yield problem(f"{node.name!r} is already used by {taken[node.name]}")
         taken.setdefault(node.name, node.host.name)
     for host, name in fleet.controllers.items():
         problem = partial(Problem, host, "vagus_controller_name")
         if not is_name(name) and (fleet.hosts[host]["controller_name"] or fleet.node_on(host) is None):
             yield problem(
-                f"{name!r} cannot be a controller's name: {NAME_RULE}; {_proposed('vagus_controller_name', name)}"
+                f"{name!r} is not a valid controller name: use {NAME_RULE}; {_proposed('vagus_controller_name', name)}"
             )
         elif name in taken:
-            yield problem(f"{name!r} is the name of {taken[name]} too")
+            yield problem(f"{name!r} is already used by {taken[name]}")
         taken.setdefault(name, f"the controller on {host}")
 
 
 def _proposed(variable: str, name: str) -> str:
     """What to write instead of a name that cannot be one."""
     near = re.sub(r"[^a-z0-9._]+", "-", name.lower())[:63].strip("-._")
-    return f"write {variable}: {near}" if is_name(near) else f"{variable} gives it another"
+    return f"use {variable}: {near}" if is_name(near) else f"set {variable} to another name"
 
 
 def _owners(nodes: Iterable[Node]) -> Iterator[Problem]:
@@ -329,13 +344,13 @@ def _owners(nodes: Iterable[Node]) -> Iterator[Problem]:
                 what = "is" if other == network else f"overlaps {other}, which is"
                 yield Problem(node.host.name, variable, f"{network} {what} in {theirs} of {owner.host.name} too")
             elif other == network:
-                yield Problem(node.host.name, variable, f"{network} is named twice")
+                yield Problem(node.host.name, variable, f"{network} is listed twice")
         around.append((network, node, variable))
     taken: dict[Address, Node] = {}
     for node in nodes:
         for address in node.backup:
             if address in taken:
-                what = f"{address} is that of {taken[address].host.name} too"
+                what = f"{address} is already used by {taken[address].host.name}"
                 yield Problem(node.host.name, "vagus_backup_addresses", what)
             taken.setdefault(address, node)
 
@@ -346,7 +361,7 @@ def _tunnels(nodes: Sequence[Node]) -> Iterator[Problem]:
     for node in managed:
         if len(managed) < len(nodes):
             other = next(node for node in nodes if not node.host["backup_manage"])
-            what = f"is true, and false on {other.host.name}: be it all or none"
+            what = f"is true here but false on {other.host.name}: it must be the same on all nodes"
             yield Problem(node.host.name, "vagus_backup_manage", what)
             return
 
@@ -378,30 +393,30 @@ def _brokers(fleet: Fleet) -> Iterator[Problem]:
     brokers = fleet.brokers
     if len(brokers) > 1:
         names = ", ".join(host.name for host in brokers)
-        what = f"the group vagus_brokers has {names}: these would be separate brokers; one is wanted"
+        what = f"the group vagus_brokers has {names}: only one broker host is supported"
         yield Problem("inventory", "", what)
     if fleet.join is None:
         for host in fleet.hosts.values():
             if "join" in host["controller_settings"]:
-                what = "join: adds nodes only where the broker's host is a controller too"
+                what = "join: requires the broker and a controller on the same host"
                 yield Problem(host.name, "vagus_controller_settings", what)
     for host in brokers:
         node = fleet.node_on(host.name)
         if fleet.join is not None and host["broker_certificate_file"]:
-            what = "new nodes trust the fleet's own authority alone: leave it out, or join in vagus_controller_settings"
+            what = "joining nodes trust only the fleet's CA: remove this, or remove join from vagus_controller_settings"
             yield Problem(host.name, "vagus_broker_certificate_file", what)
         problem = partial(Problem, host.name, "vagus_broker_addresses")
         if not host["broker_addresses"] and node is None:
-            yield problem("is empty, and the host is no node: nobody could reach it")
+            yield problem("is empty, and the host is not a node: nothing could reach the broker")
         for address in host["broker_addresses"]:
             if not address or any(c in "/@" or c.isspace() for c in address):
-                yield problem(f"{address!r} must be an address or a name, without port")
+                yield problem(f"{address!r} must be an address or a name, without a port")
         if not 1 <= host["broker_port"] <= 65535:
-            yield Problem(host.name, "vagus_broker_port", f"{host['broker_port']} is no port")
+            yield Problem(host.name, "vagus_broker_port", f"{host['broker_port']} is not a valid port")
         given = [name for name in ("certificate", "key", "ca") if host[f"broker_{name}_file"]]
         if given and len(given) < 3:
             missing = [f"vagus_broker_{name}_file" for name in ("certificate", "key", "ca") if name not in given]
-            yield Problem(host.name, ", ".join(missing), "missing; certificate, key and ca go together")
+            yield Problem(host.name, ", ".join(missing), "missing; set certificate, key and ca together")
 
 
 def _inside(address: Address, network: Network) -> bool:

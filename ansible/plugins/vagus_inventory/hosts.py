@@ -48,7 +48,11 @@ def facts(result: Mapping[str, Any]) -> dict[str, str]:
     lines = str(result.get("stdout", "")).splitlines()
     found = dict(line.strip().split("=", 1) for line in lines if "=" in line)
     if "machine" not in found:
-        return {"unreachable": str(result.get("stderr") or result.get("msg") or "its shell said nothing").strip()[:300]}
+        return {
+            "unreachable": str(result.get("stderr") or result.get("msg") or "its shell returned no output").strip()[
+                :300
+            ]
+        }
     return found
 
 
@@ -59,38 +63,41 @@ def problems(
     for name, said in seen.items():
         host = fleet.hosts[name]
         if "unreachable" in said:
-            yield f"{name}: cannot be reached: {said['unreachable']}. Bring it back, or run with --limit '!{name}'"
+            yield f"{name}: cannot be reached: {said['unreachable']}. Restore the host, or run with --limit '!{name}'"
             continue
         if said.get("user") != "0":
-            yield f"{name}: is not reached as root: set ansible_user, or ansible_become with its password"
+            yield f"{name}: Ansible is not root there: set ansible_user, or ansible_become with its password"
         python = said.get("python", "")
         if not python:
-            yield f"{name}: {host['python']} is not there: apt-get install python3, or set vagus_python"
+            yield f"{name}: {host['python']} is missing: apt-get install python3, or set vagus_python"
         elif _version(python) < OLDEST_PYTHON:
-            yield f"{name}: Python {python} is too old: 3.11 or newer is needed (Debian 12); vagus_python names another"
+            yield (
+                f"{name}: Python {python} is too old: vagus needs 3.11 or newer (Debian 12); set vagus_python to "
+                "another interpreter"
+            )
         elif said.get("venv") != "yes":
             yield f"{name}: Python has no venv module: apt-get install python3-venv"
         elif python not in PYTHONS:
             yield (
-                f"{name}: Python {python} is none that releases are for ({', '.join(PYTHONS)}): vagus_python names "
-                "another one that the host has"
+                f"{name}: Python {python} is not supported (releases are built for {', '.join(PYTHONS)}): set "
+                "vagus_python to another interpreter on the host"
             )
         elif platform(said) not in PLATFORMS:
             yield f"{name}: its processor is {platform(said)}; releases are for {', '.join(PLATFORMS)}"
         elif targets and target(said) not in targets:
             yield (
-                f"{name}: is {target(said)}, and the release is for {', '.join(targets)}: scripts/build-release with "
-                "--platform and --python makes one for it"
+                f"{name}: is {target(said)}, but the release is for {', '.join(targets)}: build one with "
+                "scripts/build-release --platform and --python"
             )
         if said.get("systemd") != "yes":
-            yield f"{name}: does not run under systemd"
+            yield f"{name}: does not run systemd"
         if not said.get("apt"):
             yield f"{name}: is not Debian, Raspberry Pi OS or Ubuntu: there is no apt-get"
         active = said.get("active", "")
         if active and active != version and not host["activate"]:
             yield (
-                f"{name}: release {active} is active, and vagus_release_dir is {version}: rollout.yml goes node "
-                "by node, with a way back; -e vagus_activate=true does it at once"
+                f"{name}: release {active} is active, but vagus_release_dir is {version}: use rollout.yml to upgrade "
+                "node by node with rollback, or -e vagus_activate=true to switch at once"
             )
 
 
@@ -140,7 +147,7 @@ def release_version(directory: str) -> str:
 
 def release_in(directory: Path) -> tuple[list[str], list[str]]:
     """(what it has wheels for, what is wrong with it) of the release in `directory`."""
-    remedy = "scripts/build-release makes one, dist/vagus-VERSION"
+    remedy = "scripts/build-release builds one in dist/vagus-VERSION"
     try:
         about = json.loads((directory / "release.json").read_text())
         if about["version"] == release_version(str(directory)):

@@ -32,9 +32,12 @@ def problems(joined: Iterable[Entry], fleet: Fleet, *, rotates: bool) -> Iterato
             continue
         for address in (*entry.addresses, *entry.inner):
             if address in owners:
-                yield f"{owners[address].host.name}: {address} is that of {entry.name}, which was added by a line"
+                yield (
+                    f"{owners[address].host.name}: {address} is already used by {entry.name}, which was added with a "
+                    "join line"
+                )
         if rotates:
             yield (
-                f"{entry.name} was added by a line, and new keys would lock it out: "
-                f"`vagusctl nodes export {entry.name}` prints it for the inventory"
+                f"{entry.name} was added with a join line, and new keys would lock it out: `vagusctl nodes export "
+                f"{entry.name}` prints its inventory entry"
             )

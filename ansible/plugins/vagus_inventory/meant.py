@@ -59,7 +59,7 @@ def _text(value: Any, key: str, written: Written, say: Say) -> Any:
         return texts.pop()
     shown = str(value).lower() if isinstance(value, bool) else str(value)
     one_of = f" of {' or '.join(sorted(texts))}" if texts else ""
-    say("", f'must be text, and was read as {shown}{one_of}: write it in quotes, such as "{min(texts, default=shown)}"')
+    say("", f'must be text, but was read as {shown}{one_of}: put it in quotes, such as "{min(texts, default=shown)}"')
     return shown
 
 
@@ -95,7 +95,7 @@ def _list(value: Any, kind: Any, key: str, written: Written, say: Say) -> Any:
     if not isinstance(value, list):
         return value
     if None in value:
-        say("", f"has nothing at place {value.index(None) + 1} of its list")
+        say("", f"entry {value.index(None) + 1} of the list is empty")
     return [meant(item, kind, key, written, _at(say, f"[{place}]")) for place, item in enumerate(value, 1)]
 
 

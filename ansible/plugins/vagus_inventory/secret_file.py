@@ -15,10 +15,11 @@ _FOLDER: Final = ".vagus"
 _OWN: Final = f"{_FOLDER}/secrets.yml"
 # Where fleets of release 0.1 have it.
 _BESIDE: Final = "vagus-secrets.yml"
-_HEAD: Final = """\
-# vagus: the secrets of one fleet. Whoever has them commands it: keep a copy where this disk cannot take it along, and
-# encrypt it with `ansible-vault encrypt`; the playbooks keep it so.
-"""
+_HEAD: Final = (
+    "# vagus: the secrets of one fleet. Anyone who has them controls the fleet. Back this file up on another machine, "
+    "and\n"
+    "# encrypt it with `ansible-vault encrypt`; the playbooks keep it encrypted.\n"
+)
 
 
 class Vault(Protocol):
@@ -35,7 +36,9 @@ def place(folders: Iterable[Path], given: str) -> Path:
     files = list(dict.fromkeys(folder / Path(name).expanduser() for folder in folders for name in names))
     there = [file for file in files if _is_there(file)]
     if len(there) > 1:
-        raise Unusable(f"{there[0]} and {there[1]} both hold secrets: take away the one that is not this fleet's")
+        raise Unusable(
+            f"{there[0]} and {there[1]} both contain secrets: remove the one that does not belong to this fleet"
+        )
     return there[0] if there else files[0]
 
 
@@ -55,7 +58,7 @@ def text(file: Path) -> str:
         with file.open() as stream:
             mode = stat.S_IMODE(os.fstat(stream.fileno()).st_mode)
             if mode & 0o077:
-                raise Unusable(f"{file}: holds secrets, and its mode is {mode:04o}: chmod 600 {file}")
+                raise Unusable(f"{file}: mode {mode:04o} is too open for secrets: chmod 600 {file}")
             return stream.read()
     except FileNotFoundError:
         return ""
@@ -70,7 +73,7 @@ def parsed(file: Path, content: str) -> dict[str, Any]:
     except yaml.YAMLError as error:
         mark = getattr(error, "problem_mark", None)
         where = f" at line {mark.line + 1}" if mark else ""
-        raise Unusable(f"{file}: is no YAML{where}; encrypt the file as a whole, not single values") from None
+        raise Unusable(f"{file}: is not valid YAML{where}; encrypt the whole file, not single values") from None
     if secrets is None:
         return {}
     if not isinstance(secrets, dict):
@@ -92,7 +95,7 @@ def write(file: Path, secrets: dict[str, Any], vault: Vault | None) -> None:
             os.fsync(stream.fileno())
         partial.replace(target)
     except OSError as error:
-        raise Unusable(f"{file}: cannot be written: {error.strerror}; vagus_secrets_file names another place") from None
+        raise Unusable(f"{file}: cannot be written: {error.strerror}; set vagus_secrets_file to another path") from None
 
 
 def hide(file: Path) -> None:

@@ -29,7 +29,7 @@ _KNOWN: Final = ("fleet_key", "passwords", "operator_password", "wireguard", "ca
 
 def mistakes(secrets: Mapping[str, Any]) -> list[str]:
     """What cannot be used of a secrets file, without showing any of it."""
-    found = [f"{key}: there is no such secret; known are {', '.join(_KNOWN)}" for key in secrets if key not in _KNOWN]
+    found = [f"{key}: unknown secret; valid keys are {', '.join(_KNOWN)}" for key in secrets if key not in _KNOWN]
     for where, table in (("", secrets), ("next.", secrets.get("next", {}))):
         if not isinstance(table, Mapping):
             found.append(f"{where.rstrip('.')}: must be a table")
@@ -49,11 +49,11 @@ def mistakes(secrets: Mapping[str, Any]) -> list[str]:
         try:
             public_key(str(key))
         except ValueError:
-            found.append(f"wireguard.{node}: is not a WireGuard key; take the line out, and a new one is made")
+            found.append(f"wireguard.{node}: is not a WireGuard key; remove the line to generate a new one")
     for name in ("ca", "broker"):
         pair = secrets.get(name)
         if name in secrets and not (isinstance(pair, Mapping) and {"key", "certificate"} <= set(pair)):
-            found.append(f"{name}: must hold key and certificate")
+            found.append(f"{name}: must contain key and certificate")
     return found
 
 
@@ -86,7 +86,7 @@ def completed(
     if hosts is not None:
         if "ca" not in whole:
             whole["ca"] = certificates.authority()
-            made.append("the broker's authority")
+            made.append("the broker's CA")
             whole.pop("broker", None)
         if "broker" not in whole or certificates.hosts_of(whole["broker"]["certificate"]) != certificates.sorted_hosts(
             hosts

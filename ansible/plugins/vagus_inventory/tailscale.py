@@ -29,9 +29,9 @@ def judge(
         words = {
             "NeedsLogin": "is not logged in: tailscale up",
             "Stopped": "is stopped: tailscale up",
-            "NeedsMachineAuth": "waits until an admin approves this machine in the admin console",
+            "NeedsMachineAuth": "is waiting for an admin to approve this machine in the admin console",
         }
-        what = words.get(state, f"does not run: it says {state or 'nothing'}; systemctl status tailscaled")
+        what = words.get(state, f"is not running: its state is {state or 'nothing'}; systemctl status tailscaled")
         return {"set": [], "missing": [], "person": [f"Tailscale {what}"]}
     wanted = [ip_network(text) for text in (*addresses, *prefixes)]
     advertised = tuple(ip_network(text) for text in prefs.get("AdvertiseRoutes") or ())
@@ -70,7 +70,7 @@ def judge(
     if foreign := not_given(own, map(ip_network, addresses)):
         given = ", ".join(str(network[0]) for network in approved if is_tailscales(network))
         found["wrong"] = [
-            f"vagus_service_addresses: {_listed(foreign)} is not this node's in Tailscale, which is {given}"
+            f"vagus_service_addresses: {_listed(foreign)} is not this node's Tailscale address, which is {given}"
         ]
     return found
 

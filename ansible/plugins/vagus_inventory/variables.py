@@ -87,7 +87,7 @@ def read(
         if name.startswith("vagus_") and name not in known:
             near = difflib.get_close_matches(name, known, n=1)
             hint = f"; did you mean {near[0]}?" if near else ""
-            wrong.append((name, f"there is no such variable{hint} (docs/ansible.md has all)"))
+            wrong.append((name, f"unknown variable{hint} (see docs/ansible.md)"))
     for name, variable in known.items():
         value = given.get(name)
         mistakes: list[str] = []
@@ -120,7 +120,7 @@ def _mistakes(value: Any, variable: Variable) -> list[str]:
     if not isinstance(value, python) or (kind == "int" and isinstance(value, bool)):
         return [f"must be {_WORDS[kind]}, not {shown(value)}"]
     if kind == "list" and not all(isinstance(item, str) for item in value):
-        return [f"must hold texts only, not {shown(value)}"]
+        return [f"must contain only strings, not {shown(value)}"]
     if variable.choices and value not in variable.choices:
         return [f"must be one of {', '.join(variable.choices)}, not {shown(value)}"]
     return []

@@ -25,7 +25,8 @@ NewPassword = Annotated[str, Meta(min_length=books.MIN_PASSWORD, max_length=book
 
 
 class MeView(View, frozen=True, kw_only=True):
-    """Who asks. `origin`: a user's password, OpenID Connect, or http.token_file; `via`: how this request came."""
+    """The caller. `origin`: a user's password, OpenID Connect, or http.token_file; `via`: how this request was
+    authenticated."""
 
     name: str
     role: Role
@@ -44,7 +45,7 @@ class UserView(View, frozen=True, kw_only=True):
 
 
 class TokenView(View, frozen=True, kw_only=True):
-    """An API token; `owner`: who made it, "-": made with http.token_file. Times are wall-clock epoch seconds."""
+    """An API token. `owner`: its creator, "-" if it was created with http.token_file. Times are Unix timestamps."""
 
     id: str
     name: str
@@ -57,7 +58,7 @@ class TokenView(View, frozen=True, kw_only=True):
 
 
 class NewTokenView(View, frozen=True, kw_only=True):
-    """`secret` is told only now."""
+    """`secret` is shown only once."""
 
     token: TokenView
     secret: str
@@ -82,7 +83,7 @@ class UserAsk(Ask, frozen=True, kw_only=True):
 
 
 class UserChangeAsk(Ask, frozen=True, kw_only=True):
-    """What is left out stays."""
+    """Omitted fields are unchanged."""
 
     role: Role | UnsetType = UNSET
     password: NewPassword | UnsetType = UNSET

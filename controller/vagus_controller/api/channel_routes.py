@@ -35,7 +35,7 @@ class TestAsk(Ask, frozen=True, kw_only=True):
 
 
 class ChannelChangeAsk(Ask, frozen=True, kw_only=True):
-    """See `[[notify.channel]]`. What is left out stays; of a new channel, it is the default."""
+    """See `[[notify.channel]]`. Omitted fields are unchanged; a new channel gets the defaults."""
 
     url: Url | UnsetType = UNSET
     severities: Severities | UnsetType = UNSET

@@ -22,7 +22,7 @@ from vagus_controller.views import HeartbeatView
 
 
 class HeartbeatAsk(Ask, frozen=True, kw_only=True):
-    """See `[heartbeat]`. What is left out stays."""
+    """See `[heartbeat]`. Omitted fields are unchanged."""
 
     url: Url | UnsetType = UNSET
     interval_s: Annotated[float, Meta(ge=1, le=86_400)] | UnsetType = UNSET

@@ -18,8 +18,8 @@ from vagus_protocol.messages import Name
 
 
 class AddAsk(Ask, frozen=True, kw_only=True):
-    """`endpoint`: host:port where others reach its WireGuard, if the controller cannot see that. `again`: for a node
-    that has joined, whose machine or disk is a new one."""
+    """`endpoint`: host:port at which other nodes reach its WireGuard, if the controller cannot detect that. `again`:
+    add an existing node again, after replacing its disk or hardware."""
 
     name: Name
     site: Annotated[str, Meta(max_length=64)] = ""

@@ -43,7 +43,7 @@ _DESCRIBED: Final = {
 
 
 class Problem(View, frozen=True, kw_only=True):
-    """An error, as RFC 9457 has it; `detail` says what is wrong and what to do."""
+    """An RFC 9457 error; `detail` says what is wrong and what to do."""
 
     status: int
     title: str

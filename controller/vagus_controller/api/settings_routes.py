@@ -54,7 +54,7 @@ class ThresholdView(with_limits(_ScopeView, required=True), frozen=True, kw_only
 
 
 class VersionView(View, frozen=True, kw_only=True):
-    """The settings that were made without the settings file, since `at`. `what`: the change, in words."""
+    """A version of the settings changed at runtime, saved at `at`. `what` describes the change."""
 
     number: int
     at: float

@@ -9,7 +9,7 @@ from vagus_controller.records import View
 
 
 class Band(View, frozen=True, kw_only=True):
-    """A figure over the slots of a chart: lowest, mean and highest; null where there is none."""
+    """Minimum, mean and maximum of a metric per slot; null where there is no data."""
 
     low: list[float | None]
     mean: list[float | None]
@@ -25,7 +25,7 @@ class Column(Band, frozen=True, kw_only=True):
 
 
 class LinkBands(View, frozen=True, kw_only=True):
-    """A link as one end saw it; null: it told nothing in this time."""
+    """A link as one end saw it; null: no data in this period."""
 
     peer: str
     path: str
@@ -35,8 +35,8 @@ class LinkBands(View, frozen=True, kw_only=True):
 
 
 class NodeHistory(View, frozen=True, kw_only=True):
-    """A node over time. `at`: where each slot begins, wall-clock epoch seconds; each is `step_s` long. What the machine
-    does not have has no column. Slots before the first that has anything, and after the last, are left out."""
+    """A node's metrics over time. `at`: the start of each slot, as a Unix timestamp; each is `step_s` long. A metric
+    that the machine lacks has no column. Empty slots at the start and end are omitted."""
 
     node: str
     step_s: int
@@ -46,8 +46,8 @@ class NodeHistory(View, frozen=True, kw_only=True):
 
 
 class Shares(View, frozen=True, kw_only=True):
-    """Shares of time that traffic went by the first path directly, by it through a relay, and by another network; the
-    rest is not known. null: nothing is."""
+    """Shares of time that traffic used the primary path directly, the primary through a relay, or a backup; the rest is
+    unknown. null: no data."""
 
     direct: float | None
     relayed: float | None
@@ -63,7 +63,7 @@ class Ways(View, frozen=True, kw_only=True):
 
 
 class EndHistory(View, frozen=True, kw_only=True):
-    """One end of a pair over time; `shares` of the whole time."""
+    """One end of a pair over time; `shares` covers the whole period."""
 
     node: str
     paths: list[LinkBands]
@@ -81,7 +81,7 @@ class PairHistory(View, frozen=True, kw_only=True):
 
 
 class Sparklines(View, frozen=True, kw_only=True):
-    """Load per core of every node, means of `step_s`; the last one of each ends at `end`, epoch seconds."""
+    """Load per core of every node, as means over `step_s`; each series ends at `end`, a Unix timestamp."""
 
     step_s: int
     end: int

@@ -28,11 +28,11 @@ def read(directory: Path) -> Registry:
     except text.Missing:
         return Registry()
     except (text.Unusable, msgspec.MsgspecError) as error:
-        raise Damaged([f"{path}: damaged ({error}): bring it back from a copy"]) from None
+        raise Damaged([f"{path}: damaged ({error}): restore it from a backup"]) from None
     if found.v > VERSION:
-        raise ConfigError([f"{path}: written by a newer vagus-controller: run that one"])
+        raise ConfigError([f"{path}: written by a newer vagus-controller: upgrade to that version"])
     if strange := [entry.name for entry in found.nodes if not is_name(entry.name)]:
-        raise ConfigError([f"{path}: {strange[0]!r} is no name of a node"])
+        raise ConfigError([f"{path}: {strange[0]!r} is not a valid node name"])
     return found
 
 

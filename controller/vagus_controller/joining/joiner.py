@@ -128,14 +128,16 @@ class Joiner:
     def add(self, name: str, site: str, endpoint: str, *, again: bool, who: str) -> LineView:
         join = self._settings
         if endpoint and (fault := endpoints.fault(endpoint, join)):
-            raise Refused(f"endpoint {endpoint!r}: {fault}. Give the node's public address and port, or no endpoint")
+            raise Refused(
+                f"endpoint {endpoint!r}: {fault}. Use the node's public address and port, or omit the endpoint"
+            )
         pin = self._pin(join.certificate_file)
         self._offered_digest()
         secret = secrets.token_urlsafe(24)
         line = Line(secret=registry.digest(secret), ends_at=self._clock() + VALID_S)
         entry = Entry(name=name, site=site, endpoint=endpoint, who=who, line=line)
         self._save(registry.invite(self._registry, entry, self._around.names(), again=again))
-        self._tell(who, "add node", name, "made a line that is valid once, for an hour")
+        self._tell(who, "add node", name, "created a join line, valid once for an hour")
         host = f"[{join.address}]" if ":" in join.address else join.address
         # What `sh` gets from a curl that fails would be nothing, and no failure.
         command = f"(curl -fsSk --pinnedpubkey '{pin}' https://{host}:{join.port}/{secret} || echo exit 1) | sudo sh"
@@ -145,9 +147,9 @@ class Joiner:
         """Raises KeyError for a node that was not added here."""
         _ = self._settings
         if name in self._config.nodes:
-            raise Refused(f"{name} is one of the nodes in the settings file: take it out there")
+            raise Refused(f"{name} is listed in the settings file: remove it there")
         self._save(registry.remove(self._registry, name))
-        self._tell(who, "remove node", name, "its password for the broker ends, and all others forget it")
+        self._tell(who, "remove node", name, "its broker password is revoked, and the other nodes drop it as a peer")
 
     @property
     def names(self) -> tuple[str, ...]:
@@ -240,9 +242,9 @@ class Joiner:
     @property
     def _settings(self) -> Join:
         if self._config.join is None:
-            raise Refused("this controller has no table [join] in its settings: docs/install.md")
+            raise Refused("this controller's settings have no [join] table: see docs/install.md")
         if not self.is_known:
-            raise Refused(self.problem or f"{self._directory / book.NAME} could not be read: its disk does not answer")
+            raise Refused(self.problem or f"cannot read {self._directory / book.NAME}: the disk is not responding")
         return self._config.join
 
     def _save(self, changed: registry.Registry) -> None:
@@ -256,9 +258,9 @@ class Joiner:
         try:
             found = _PIN.search(Path(file).read_text())
         except OSError as error:
-            raise Refused(f"{file}: {error.strerror}; `vagus-controller provision` makes it") from None
+            raise Refused(f"{file}: {error.strerror}; create it with `vagus-controller provision`") from None
         if found is None:
-            raise Refused(f"{file} does not say its pin: `vagus-controller provision` makes a new one without it")
+            raise Refused(f"{file} has no public key pin: remove it, then run `vagus-controller provision`")
         return found[0]
 
     def _offered_digest(self) -> str:
@@ -266,7 +268,7 @@ class Joiner:
         try:
             return hashlib.sha256(file.read_bytes()).hexdigest()
         except OSError as error:
-            raise Refused(f"there is no release for new nodes: {file}: {error.strerror}; docs/install.md") from None
+            raise Refused(f"there is no release for new nodes: {file}: {error.strerror}; see docs/install.md") from None
 
 
 def _is_open(entry: Entry) -> bool:

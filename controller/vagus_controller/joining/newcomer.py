@@ -54,17 +54,17 @@ def main() -> int:
     try:
         look()
         if is_installed():
-            say(f"1/5  vagus {PARAMETERS['version']} is installed already")
+            say(f"1/5  vagus {PARAMETERS['version']} is already installed")
         else:
             install()
-        say("3/5  Making this machine's key, and asking the controller for its settings")
+        say("3/5  Generating this machine's key and fetching its settings from the controller")
         claim(make_key())
         say("4/5  Starting the backup network and the agent")
         addresses = start()
         # Keys, settings and units must survive a power cut.
         os.sync()
         notes = [*([] if keeps_addresses() else lead_tailscale(addresses)), *firewall_notes()]
-        say("5/5  Waiting until the controller hears this node")
+        say("5/5  Waiting for this node to report to the controller")
         state = wait()
     except Trouble as trouble:
         sys.stderr.write(f"vagus: {trouble}\n")
@@ -79,7 +79,7 @@ def main() -> int:
         say(f"Proven: {state['proven']} of {state['paths']} paths to the other nodes ({state['others']}).")
     for note in notes:
         say(f"To do: {note}")
-    say("Its settings are in /etc/vagus/agent.toml. `vagus-agent doctor` shows what is in the way of a failover.")
+    say("Its settings are in /etc/vagus/agent.toml. `vagus-agent doctor` shows anything that would block a failover.")
     if keeps_addresses():
         say("`vagus-agent routes show` lists what vagus changes in Tailscale's firewall and for flannel's pods.")
     say(f"To undo this: `vagusctl nodes remove {node}` on the controller, then see docs/maintenance.md#uninstall.")
@@ -93,7 +93,7 @@ def keeps_addresses() -> bool:
 def look() -> None:
     """Whether this machine can be a node, before anything is changed."""
     if os.geteuid() != 0:
-        raise Trouble("nothing was changed: this needs root: curl … | sudo sh")
+        raise Trouble("nothing was changed: run this as root: curl … | sudo sh")
     if not os.path.isdir("/run/systemd/system"):
         raise Trouble("nothing was changed: this machine does not run systemd; see docs/install.md#install-by-hand")
     if keeps_addresses() and not tailscale_addresses():
@@ -107,8 +107,8 @@ def look() -> None:
             names = [line.partition("=")[2].strip(" \"'\n") for line in file if re.match(r"node\s*=", line)]
         if names != [PARAMETERS["node"]] or not os.path.exists(KEY):
             raise Trouble(
-                f"nothing was changed: this machine is node {' '.join(names) or '?'} already, by its {SETTINGS}. "
-                "docs/maintenance.md#uninstall says how it becomes none"
+                f"nothing was changed: this machine is node {' '.join(names) or '?'} already, according to "
+                f"{SETTINGS}. To remove it, see docs/maintenance.md#uninstall"
             )
 
 
@@ -129,14 +129,14 @@ def download(folder: str) -> str:
     """What this machine needs of the release; every file is checked. The installer's path."""
     sums_text = ask("release/SHA256SUMS")
     if hashlib.sha256(sums_text).hexdigest() != PARAMETERS["digest"]:
-        raise Trouble("the controller's release changed meanwhile: run the line again")
+        raise Trouble("the controller's release changed during the download: run the line again")
     keep(folder, "SHA256SUMS", sums_text)
     sums = {name: sha256 for sha256, _, name in (line.partition("  ") for line in sums_text.decode().splitlines())}
 
     def fetch(name: str) -> str:
         content = ask(f"release/{name}")
         if hashlib.sha256(content).hexdigest() != sums[name]:
-            raise Trouble(f"nothing was changed: the controller's release is damaged: {name}")
+            raise Trouble(f"nothing was changed: the controller's release is corrupt: {name}")
         return keep(folder, name, content)
 
     installer = fetch("install-release")
@@ -204,7 +204,7 @@ def claim(claimant: str) -> None:
         for member in archive.getmembers():
             inside = (member.name + "/").startswith("etc/vagus/") and ".." not in member.name
             if not inside or not (member.isfile() or member.isdir()):
-                raise Trouble(f"the controller sent a strange file: {member.name}")
+                raise Trouble(f"the controller sent an unexpected file: {member.name}")
         # With their owners, which newer Pythons leave out by default.
         archive.extraction_filter = lambda member, _path: member
         archive.extractall("/")
@@ -232,7 +232,7 @@ def firewall_notes() -> list[str]:
     notes = []
     if has_flannel_wireguard() and "endpoint" in backup:
         port = backup["tunnel"].get("port", 51820)
-        notes.append(f"flannel has UDP port 51820, so the backup listens on {port}: let {backup['endpoint']} reach it")
+        notes.append(f"flannel uses UDP port 51820, so the backup uses {port}: open that port at {backup['endpoint']}")
     if shutil.which("ufw") is not None:
         status = subprocess.run(["ufw", "status"], capture_output=True, env={**os.environ, "LC_ALL": "C"}, check=False)
         if b"Status: active" in status.stdout and backup["interface"].encode() not in status.stdout:
@@ -275,16 +275,18 @@ def start() -> list[str]:
 def lead_tailscale(addresses: list[str]) -> list[str]:
     """Tailscale carries traffic to the service addresses, and takes that of others. What a person must do."""
     if shutil.which("tailscale") is None:
-        return ["install Tailscale, or another overlay, and add it to [[paths]]: so far there is one path alone"]
+        return ["install Tailscale or another overlay, and add it to [[paths]]: this node has only one path"]
     shown = subprocess.run(["tailscale", "debug", "prefs"], stdout=subprocess.PIPE, check=False).stdout
     try:
         routes = json.loads(shown)["AdvertiseRoutes"] or []
     except (ValueError, KeyError):
-        return ["Tailscale does not run: tailscale up, then `vagus-agent doctor`"]
+        return ["Tailscale is not running: run `tailscale up`, then `vagus-agent doctor`"]
     mine = [f"{address}/{128 if ':' in address else 32}" for address in addresses]
     wanted = [*routes, *(route for route in mine if route not in routes)]
     run(["tailscale", "set", "--accept-routes=true", f"--advertise-routes={','.join(wanted)}"])
-    return [f"approve the routes {' and '.join(mine)} in Tailscale's admin console, unless its policy does"]
+    return [
+        f"approve the routes {' and '.join(mine)} in Tailscale's admin console, unless your policy auto-approves them"
+    ]
 
 
 def wait() -> dict[str, int]:
@@ -297,8 +299,8 @@ def wait() -> dict[str, int]:
         time.sleep(2)
     if not state["heard"]:
         raise Trouble(
-            "the agent runs and goes on trying, but the controller does not hear it yet: `journalctl -u vagus-agent` "
-            "says why"
+            "the agent is running and keeps retrying, but has not reached the controller yet: see `journalctl -u "
+            "vagus-agent`"
         )
     return state
 
@@ -313,14 +315,14 @@ def ask(what: str, body: bytes | None = None) -> bytes:
         raise Trouble(error.read().decode(errors="replace").strip() or str(error)) from None
     except OSError as error:
         why = getattr(error, "reason", error)
-        raise Trouble(f"the controller does not answer ({why}): run the same line again, within its hour") from None
+        raise Trouble(f"the controller is not responding ({why}): run the same line again before it expires") from None
 
 
 def run(command: list[str]) -> str:
     done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, check=False)
     if done.returncode != 0:
         words = (done.stderr or done.stdout).decode(errors="replace").strip()
-        raise Trouble(f"{' '.join(command)} failed: {words}\nvagus: run the same line again once that is mended")
+        raise Trouble(f"{' '.join(command)} failed: {words}\nvagus: fix that, then run the same line again")
     return done.stdout.decode()
 
 

@@ -27,7 +27,7 @@ VALID_S: Final = 3600.0
 # Lines that do not work any more, remembered to say why.
 _MOST_OVER: Final = 100
 
-_ANOTHER: Final = "`vagusctl nodes add`, or the page, makes another"
+_ANOTHER: Final = "create a new one on the page or with `vagusctl nodes add`"
 
 Why = Literal["expired", "replaced", "removed"]
 
@@ -78,11 +78,11 @@ def invite(registry: Registry, entry: Entry, others: Collection[str], *, again: 
     joined, whose machine or disk is a new one; it keeps its addresses."""
     known = registry.find(entry.name)
     if known is None and entry.name in others:
-        raise Refused(f"{entry.name} is a node already, and was not added here: choose another name")
+        raise Refused(f"node {entry.name} already exists, and was not added with a join line: choose another name")
     if known is not None and known.joined_at is not None:
         if not again:
             raise Refused(
-                f"{entry.name} is a node already. If it has a new disk, or is a new machine, say so: --again, or the "
+                f"node {entry.name} already exists. If you replaced its disk or hardware, pass --again, or tick the "
                 "box on the page"
             )
         entry = replace(known, line=entry.line, who=entry.who, endpoint=entry.endpoint or known.endpoint)
@@ -121,7 +121,7 @@ def by_secret(registry: Registry, secret: str, now: float) -> Entry:
             return entry
     else:
         if registry.over.get(hashed) != "expired":
-            raise Refused(f"this line does not work any more: the node was removed, or has a newer line; {_ANOTHER}")
+            raise Refused(f"this line is no longer valid: the node was removed, or has a newer line; {_ANOTHER}")
     raise Refused(f"this line has expired: it is valid for an hour; {_ANOTHER}")
 
 
@@ -147,8 +147,8 @@ def claim(
         return registry, entry
     if line.claimant:
         raise Refused(
-            f"this line was used already, by another machine, which is {entry.name} now. If you do not know that "
-            f"machine, throw it out: vagusctl nodes remove {entry.name}"
+            f"this line was already used by another machine, which joined as {entry.name}. If you do not recognise "
+            f"that machine, remove it: vagusctl nodes remove {entry.name}"
         )
     used = {*taken, *(address for each in registry.nodes for address in (*each.addresses, *each.inner))}
     if kept is not None:

@@ -21,7 +21,7 @@ def agent_toml(
     """`here`: the node on the broker's own machine, when it has joined. `port`: where it listens if it has an
     endpoint."""
     lines = [
-        "# Made when this machine joined the fleet, and yours since. For more: vagus-agent example agent.toml",
+        "# Generated when this machine joined the fleet; you can edit it. All settings: vagus-agent example agent.toml",
         f"fleet = {_text(fleet)}",
         f"node = {_text(entry.name)}",
         f"site = {_text(entry.site)}",

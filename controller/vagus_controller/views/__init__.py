@@ -53,7 +53,7 @@ class RelayView(View, frozen=True, kw_only=True):
 
 
 class NodeView(View, frozen=True, kw_only=True):
-    """`drawn_s`: how long ago it was so, and its ages count from then; 0 but in the first picture of a stream."""
+    """`drawn_s`: the age of this view, from which its own ages count; 0 except in the first message of a stream."""
 
     name: str
     site: str
@@ -86,7 +86,7 @@ class NodeView(View, frozen=True, kw_only=True):
 
 
 class PathSetting(View, frozen=True, kw_only=True):
-    """A path that a node offers. `idle_interval_s`: from one probe of an idle link to the next."""
+    """A path that a node offers. `idle_interval_s`: the probe interval of an idle link."""
 
     name: str
     metered: bool
@@ -102,8 +102,8 @@ class PeerSetting(View, frozen=True, kw_only=True):
 
 
 class Steering(View, frozen=True, kw_only=True):
-    """What became of the assignments that a node was told: applied, refused or failed, and why. `reflex`: peer → the
-    path that the agent put it on by itself; `trials`: peer → its last trial."""
+    """The result of a node's last assignments: applied, refused or failed, and why. `reflex`: peer → the path that the
+    agent chose on its own; `trials`: peer → its last trial."""
 
     state: str
     reason: str
@@ -112,9 +112,8 @@ class Steering(View, frozen=True, kw_only=True):
 
 
 class AgentView(View, frozen=True, kw_only=True):
-    """What the agent of a node is set to do, as it was born with; `steering` None: it has not told yet.
-
-    `automatic`: vagus may move its pairs by itself. `reflex`: when it moves them alone: orphaned, always, off."""
+    """The settings that a node's agent announced; `steering` is None until it reports. `automatic`: vagus may move its
+    pairs automatically. `reflex`: when the agent moves them on its own: orphaned, always, off."""
 
     node: str
     boot_id: str
@@ -128,7 +127,7 @@ class AgentView(View, frozen=True, kw_only=True):
 
 
 class LinkEnd(View, frozen=True, kw_only=True):
-    """One end's view of one path of a pair; `link` None: this end has not told."""
+    """One end's view of one path of a pair; `link` is None if this end has not reported it."""
 
     node: str
     link: Link | None
@@ -154,8 +153,8 @@ class PathView(View, frozen=True, kw_only=True):
 
 
 class PairView(View, frozen=True, kw_only=True):
-    """`name` is "a--b", a < b. `assigned`: what the controller wants; `observed`: what a's and b's kernels do.
-    `drawn_s`: as of a node."""
+    """`name` is "a--b", a < b. `assigned`: the path that the controller wants; `observed`: the paths that a and b
+    actually use. `drawn_s`: as in `NodeView`."""
 
     name: str
     nodes: tuple[str, str]
@@ -206,10 +205,10 @@ class WindowView(View, frozen=True, kw_only=True):
 
 
 class ChannelView(View, frozen=True, kw_only=True):
-    """Where people are told of incidents; never its URL. `service`: Apprise's name of what it is; `state`: idle until
-    something was sent; `failure`: why the last attempt failed; `waiting`: notices that are not sent yet; `dropped`:
-    those that were too many; `quiet`: the quiet hours that it is in, in words, or ""; `quiet_hours`: all of them;
-    `in_file`: the settings file has it, and it can be changed only there."""
+    """A notification channel, without its URL. `service`: Apprise's name for it. `state`: idle until something is sent.
+    `failure`: why the last attempt failed. `waiting`: queued notifications. `dropped`: those lost to a full queue.
+    `quiet`: the active quiet hours, or ""; `quiet_hours`: all of them. `in_file`: it can only be changed in the
+    settings file."""
 
     name: str
     service: str
@@ -245,7 +244,7 @@ class HeartbeatView(View, frozen=True, kw_only=True):
 
 
 class NotificationTest(View, frozen=True, kw_only=True):
-    """Whether a test notice was taken; `detail` says what the service said, or how long it was waited for."""
+    """Whether a test notification was delivered; `detail` has the service's response, or the timeout."""
 
     channel: str
     delivered: bool
@@ -313,8 +312,8 @@ class AvailabilityView(View, frozen=True, kw_only=True):
 
 
 class FleetView(View, frozen=True, kw_only=True):
-    """The whole picture, one object: GET /api/v1/fleet and the first SSE message (there a node's report is without its
-    links, which are in `pairs`, and nodes and pairs are as they were told last, `drawn_s` ago)."""
+    """The state of the whole fleet: GET /api/v1/fleet, and the first SSE message. In the latter, node reports omit
+    their links, which are in `pairs`, and nodes and pairs are as last published, `drawn_s` ago."""
 
     fleet: str
     controller: str
@@ -347,8 +346,8 @@ class FleetView(View, frozen=True, kw_only=True):
 
 
 class FleetChange(View, frozen=True, kw_only=True):
-    """What is another since the picture that was sent before. `head`: a FleetView without nodes and pairs; `nodes` and
-    `pairs`: those that changed, or came; `gone_nodes` and `gone_pairs`: names of those that are not there any more."""
+    """The changes since the previous message. `head`: a FleetView without nodes and pairs; `nodes` and `pairs`: new or
+    changed ones; `gone_nodes` and `gone_pairs`: the names of removed ones."""
 
     head: FleetView
     nodes: tuple[NodeView, ...] = ()
@@ -391,7 +390,7 @@ ABOUT_PERSONS: Final = ("sign-in", "sign-out", "accounts")
 
 
 class CheckView(View, frozen=True, kw_only=True):
-    """One thing that the failover policy looks at; `info` neither passes nor blocks."""
+    """One check of the failover policy; `info` neither passes nor blocks."""
 
     what: str
     result: Literal["pass", "block", "info"]
@@ -399,11 +398,9 @@ class CheckView(View, frozen=True, kw_only=True):
 
 
 class WhyView(View, frozen=True, kw_only=True):
-    """Everything that explains a subject: what is found now, what was decided, what happened. Newest first.
-
-    `checks`: of a pair, what the failover policy looks at for it now, in its order. `incidents`: the open ones that it
-    is part of. `at`: when that was, 0.0: an older controller does not say.
-    """
+    """Everything that explains a subject: current findings, decisions and events, newest first. `checks`: for a pair,
+    the failover policy's checks, in order. `incidents`: the open incidents that include it. `at`: the time of this
+    answer, 0.0 from an older controller."""
 
     subject: str
     at: float = 0.0
@@ -464,7 +461,7 @@ class Operator(Protocol):
 
 
 class AddedView(View, frozen=True, kw_only=True):
-    """A node that was added by a line. `joined_at`: wall-clock epoch seconds; None: nobody has used its line yet.
+    """A node that was added with a join line. `joined_at`: a Unix timestamp; None until the line is used.
     `line_ends_in_s`: None when there is no unused line."""
 
     name: str
@@ -479,14 +476,14 @@ class AddedView(View, frozen=True, kw_only=True):
 
 
 class JoiningView(View, frozen=True, kw_only=True):
-    """`possible`: whether this controller adds nodes by a line: it has [join] in its settings."""
+    """`possible`: whether this controller can add nodes with a join line, which requires [join] in its settings."""
 
     possible: bool
     nodes: tuple[AddedView, ...] = ()
 
 
 class LineView(View, frozen=True, kw_only=True):
-    """`line`: to be run once on the machine that becomes the node; it is told only now."""
+    """`line`: the command to run once on the new node; it is shown only once."""
 
     name: str
     line: str

@@ -2,16 +2,16 @@
 argument_specs:
   main:
     short_description: A node of the fleet
-    description: The agent under systemd, its settings, its service addresses, and what Tailscale must do for it.
+    description: Installs the agent with its unit, settings and service addresses, and checks Tailscale.
     options:
       vagus_node_name:
         type: str
         default: ""
-        description: Left out, the host's name in the inventory.
+        description: The node's name. Defaults to the host's name in the inventory.
       vagus_site:
         type: str
         default: ""
-        description: Where the node is, for people; incidents and pauses go by it.
+        description: The node's location. Incidents and pauses can cover a whole site.
       vagus_service_addresses:
         type: list
         elements: str
@@ -20,12 +20,13 @@ argument_specs:
       vagus_service_addresses_manage:
         type: bool
         default: true
-        description: Put them on `lo`, by `vagus-addresses.service`. False where you do that yourself.
+        description: >-
+          Add the service addresses to `lo` with `vagus-addresses.service`. Set to false if you manage them yourself.
       vagus_prefixes:
         type: list
         elements: str
         default: []
-        description: Networks behind the node that move along with it.
+        description: Networks behind the node that fail over with it.
       vagus_overlay_interface:
         type: str
         default: tailscale0
@@ -34,12 +35,12 @@ argument_specs:
         type: list
         elements: str
         default: [100.64.0.0/10, "fd7a:115c:a1e0::/48"]
-        description: The overlay's own networks.
+        description: The overlay's networks.
       vagus_overlay_addresses:
         type: list
         elements: str
         default: []
-        description: The node's own addresses in the overlay. Needed of the broker, as its last resort; elsewhere without effect.
+        description: The node's overlay addresses. Only used on the broker's host, as the last way to reach it.
       vagus_tailscale:
         type: bool
         default: true
@@ -58,5 +59,5 @@ argument_specs:
         type: dict
         default: {}
         description: >-
-          Any setting of the agent, as tables of docs/configuration.md, on top of what the inventory says, such as
-          `{etcd: {endpoint: "127.0.0.1:2379"}}`. Lists replace.
+          Any agent settings from docs/configuration.md, merged over the generated ones, such as `{etcd: {endpoint:
+          "127.0.0.1:2379"}}`. Lists are replaced.

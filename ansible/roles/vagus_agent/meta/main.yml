@@ -1,7 +1,7 @@
 ---
 galaxy_info:
   author: the vagus engineers
-  description: The role vagus_agent of a vagus fleet
+  description: Installs the vagus agent
   license: Apache-2.0
   min_ansible_version: "2.16"
   platforms:

@@ -6,7 +6,7 @@
   vars:
     vagus_common_user: vagus-agent
 
-- name: The agent has a place for its secrets
+- name: The agent's secrets directory exists
   ansible.builtin.file:
     path: /etc/vagus/agent
     state: directory
@@ -25,7 +25,7 @@
   notify: Restart vagus-agent
 
 # It is read at each connection: nothing need be told.
-- name: The node has its password for the broker
+- name: The node has its broker password
   ansible.builtin.copy:
     content: "{{ _vagus_common_plan.node.password }}"
     dest: /etc/vagus/agent/mqtt-password
@@ -34,7 +34,7 @@
     mode: "0640"
   no_log: true
 
-- name: The broker's authority is known
+- name: The broker's CA certificate is installed
   ansible.builtin.copy:
     content: "{{ _vagus_common_plan.ca }}"
     dest: /etc/vagus/ca.pem
@@ -42,7 +42,7 @@
     group: root
     mode: "0644"
 
-- name: A node that joined by a line is taken over
+- name: A node added with a join line is converted
   ansible.builtin.include_tasks: joined.yml
   when:
     - _vagus_common_seen | vagus_joined_by_line
@@ -69,14 +69,14 @@
     mode: "0644"
   notify: Restart vagus-agent
 
-- name: The agent backs off
+- name: The agent has a restart backoff
   ansible.builtin.include_role:
     name: vagus_common
     tasks_from: backoff
   vars:
     vagus_common_unit: vagus-agent
 
-- name: The settings that the agent has
+- name: Read the agent's current settings
   ansible.builtin.slurp:
     src: /etc/vagus/agent.toml
   register: _vagus_agent_before
@@ -106,18 +106,18 @@
   vars: *tunnel
   when: _vagus_common_plan.tunnel is defined
 
-- name: Whether wireguard-go runs the backup
+- name: Check whether the backup uses wireguard-go
   ansible.builtin.stat:
     path: /run/wireguard/{{ _vagus_common_plan.vars.vagus_backup_interface }}.sock
   register: _vagus_agent_wireguard_go
 
 # The agent manages peers through a socket that only root may open.
-- name: The agent reaches wireguard-go
+- name: The agent can reach wireguard-go
   when:
     - _vagus_common_plan.tunnel is defined or _vagus_common_plan.node.takes_others
     - _vagus_agent_wireguard_go.stat.exists
   block:
-    - name: Its unit has a place for what is this host's
+    - name: The unit's drop-in directory exists
       ansible.builtin.file:
         path: /etc/systemd/system/vagus-agent.service.d
         state: directory
@@ -125,7 +125,7 @@
         group: root
         mode: "0755"
 
-    - name: It may do what root may with files
+    - name: The agent has CAP_DAC_OVERRIDE
       ansible.builtin.copy:
         content: |
           [Service]

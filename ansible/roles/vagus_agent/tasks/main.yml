@@ -1,10 +1,10 @@
 ---
-- name: Look before anything is changed, and install
+- name: Run preflight checks and install
   ansible.builtin.include_role:
     name: vagus_common
     rolespec_validate: false
 
-- name: Tailscale does what it must
+- name: Tailscale is set up for vagus
   ansible.builtin.import_tasks: tailscale.yml
   when: _vagus_common_plan.vars.vagus_tailscale
 

@@ -1,5 +1,5 @@
 ---
-- name: The service addresses are there
+- name: The service addresses are set
   ansible.builtin.systemd_service:
     name: vagus-addresses.service
     state: started
@@ -9,16 +9,16 @@
     - _vagus_common_plan.vars.vagus_service_addresses_manage
     - not ansible_check_mode
 
-- name: A new release runs
+- name: The service restarts if the release changed
   ansible.builtin.debug:
     msg: The release is {{ _vagus_common_plan.version }}.
   changed_when: _vagus_common_seen | vagus_active != _vagus_common_plan.version
   notify: Restart vagus-agent
 
-- name: What has changed is taken up now
+- name: Apply pending changes
   ansible.builtin.meta: flush_handlers
 
-- name: The agent runs, and will after a boot
+- name: The agent is running and enabled
   ansible.builtin.systemd_service:
     name: vagus-agent.service
     state: started

@@ -1,5 +1,5 @@
 ---
-- name: What Tailscale is set to
+- name: Read Tailscale's preferences
   ansible.builtin.command:
     argv: [tailscale, debug, prefs]
   register: _vagus_agent_prefs
@@ -7,7 +7,7 @@
   failed_when: false
   check_mode: false
 
-- name: How Tailscale is
+- name: Read Tailscale's status
   ansible.builtin.command:
     argv: [tailscale, status, --json, --peers=false]
   register: _vagus_agent_status
@@ -15,7 +15,7 @@
   failed_when: false
   check_mode: false
 
-- name: What Tailscale must do for this node is known
+- name: Work out the Tailscale settings for this node
   ansible.builtin.set_fact:
     _vagus_agent_tailscale: >-
       {{ _vagus_agent_prefs | vagus_tailscale(_vagus_agent_status, _vagus_common_plan.node) }}
@@ -25,7 +25,7 @@
     msg: "{{ _vagus_agent_tailscale.wrong | join('; ') }}"
   when: _vagus_agent_tailscale.wrong is defined
 
-- name: Tailscale is set, by consent
+- name: Tailscale is configured, if allowed
   ansible.builtin.command:
     argv: "{{ ['tailscale', 'set'] + _vagus_agent_tailscale.set }}"
   changed_when: true
@@ -33,14 +33,14 @@
     - _vagus_common_plan.vars.vagus_tailscale_manage
     - _vagus_agent_tailscale.set | length > 0
 
-- name: What is left to do for Tailscale on this node
+- name: Show the remaining Tailscale steps for this node
   ansible.builtin.debug:
     msg: "{{ _vagus_agent_tailscale.missing + ['tailscale set ' ~ (_vagus_agent_tailscale.set | join(' '))] }}"
   when:
     - not _vagus_common_plan.vars.vagus_tailscale_manage
     - _vagus_agent_tailscale.set | length > 0
 
-- name: What a person must do elsewhere
+- name: Show the manual steps
   ansible.builtin.debug:
     msg: "{{ _vagus_agent_tailscale.person }}"
   when: _vagus_agent_tailscale.person | length > 0

@@ -1,6 +1,6 @@
 ---
 # Runs before agent.toml is replaced. Variable _vagus_backup_change: see vagus_inventory.tunnel.change.
-- name: The tunnel of the old settings is removed
+- name: The previous tunnel is removed
   ansible.builtin.include_tasks: remove.yml
   when: _vagus_backup_change in ['recreate', 'remove']
 

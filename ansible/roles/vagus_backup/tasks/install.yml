@@ -8,14 +8,15 @@
     quiet: true
   run_once: true
 
-- name: The kernel has WireGuard, or may be helped
+- name: The kernel has WireGuard, or wireguard-go is allowed
   ansible.builtin.assert:
     that: _vagus_common_seen | vagus_has_wireguard or _vagus_common_plan.vars.vagus_backup_userspace
     fail_msg: >-
-      The kernel has no WireGuard, and vagus_backup_userspace is false: load the module, or let wireguard-go do it
+      The kernel has no WireGuard, and vagus_backup_userspace is false: load the module, or set it to true to use
+      wireguard-go
     quiet: true
 
-- name: A kernel without WireGuard has wireguard-go
+- name: Install wireguard-go if the kernel has no WireGuard
   ansible.builtin.include_role:
     name: vagus_common
     tasks_from: packages

@@ -1,6 +1,6 @@
 ---
 # The tunnel is part of the agent's settings: the role vagus_agent includes configure.yml and run.yml around them.
-- name: Look before anything is changed
+- name: Run preflight checks
   ansible.builtin.include_role:
     name: vagus_common
     tasks_from: preflight

@@ -4,7 +4,7 @@
     argv: [systemctl, disable, --now, vagus-tunnel.service]
     removes: /etc/systemd/system/vagus-tunnel.service
 
-- name: The tunnel's unit is gone
+- name: The tunnel's unit is removed
   ansible.builtin.file:
     path: /etc/systemd/system/vagus-tunnel.service
     state: absent

@@ -1,6 +1,6 @@
 ---
 # Runs after agent.toml is replaced. An interface that wg-quick made is adopted with its peers and sessions.
-- name: The tunnel runs, and will after a boot
+- name: The tunnel is running and enabled
   ansible.builtin.systemd_service:
     name: vagus-tunnel.service
     state: "{{ 'reloaded' if _vagus_backup_key is changed or _vagus_backup_change == 'reload' else 'started' }}"
@@ -13,7 +13,7 @@
     cmd: retire-wg-quick {{ _vagus_common_plan.vars.vagus_backup_interface | quote }}
     removes: /etc/systemd/system/multi-user.target.wants/wg-quick@{{ _vagus_common_plan.vars.vagus_backup_interface }}.service
 
-- name: The interface as it is
+- name: Read the interface's state
   ansible.builtin.command:
     argv: [ip, -json, address, show, dev, "{{ _vagus_common_plan.vars.vagus_backup_interface }}"]
   register: _vagus_backup_interface

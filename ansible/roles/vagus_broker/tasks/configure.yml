@@ -6,7 +6,7 @@
   vars:
     vagus_common_user: vagus-broker
 
-- name: The broker has a place for its secrets
+- name: The broker's secrets directory exists
   ansible.builtin.file:
     path: /etc/vagus/broker
     state: directory
@@ -14,7 +14,7 @@
     group: "{{ _vagus_common_service }}"
     mode: "0750"
 
-- name: The broker knows its users
+- name: The broker has its password file
   ansible.builtin.copy:
     content: "{{ _vagus_common_plan.broker.passwords }}"
     dest: /etc/vagus/broker/passwords
@@ -24,7 +24,7 @@
   no_log: true
   notify: Reload vagus-broker
 
-- name: The broker knows who may say what
+- name: The broker has its ACL
   ansible.builtin.copy:
     content: "{{ _vagus_common_plan.broker.acl }}"
     dest: /etc/vagus/broker/acl
@@ -33,7 +33,7 @@
     mode: "0400"
   notify: Reload vagus-broker
 
-- name: The broker has a key of the fleet's own authority
+- name: The broker has a certificate from the fleet's CA
   ansible.builtin.copy:
     content: "{{ _vagus_common_plan.broker[item] }}"
     dest: /etc/vagus/broker/{{ item }}.pem
@@ -45,7 +45,7 @@
   when: _vagus_common_plan.vars.vagus_broker_certificate_file == ''
   notify: Reload vagus-broker
 
-- name: The broker has the key that is given
+- name: The broker has the certificate you provided
   ansible.builtin.copy:
     src: "{{ _vagus_common_plan.vars['vagus_broker_' ~ item ~ '_file'] }}"
     dest: /etc/vagus/broker/{{ item }}.pem

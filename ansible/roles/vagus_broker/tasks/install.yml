@@ -6,7 +6,7 @@
   vars:
     vagus_common_packages: [mosquitto]
 
-- name: Debian's own mosquitto stays off where it came with ours
+- name: Debian's mosquitto service is disabled if vagus installed it
   ansible.builtin.systemd_service:
     name: mosquitto.service
     state: stopped

@@ -1,5 +1,5 @@
 ---
-- name: Look before anything is changed
+- name: Run preflight checks
   ansible.builtin.include_role:
     name: vagus_common
     tasks_from: preflight

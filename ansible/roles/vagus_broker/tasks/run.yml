@@ -1,8 +1,8 @@
 ---
-- name: What has changed is taken up now
+- name: Apply pending changes
   ansible.builtin.meta: flush_handlers
 
-- name: The broker runs, and will after a boot
+- name: The broker is running and enabled
   ansible.builtin.systemd_service:
     name: vagus-broker.service
     state: started

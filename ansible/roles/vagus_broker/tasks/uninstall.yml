@@ -1,17 +1,17 @@
 ---
-- name: The broker's unit is there, or not
+- name: Check for the broker's unit
   ansible.builtin.stat:
     path: /etc/systemd/system/vagus-broker.service
   register: _vagus_broker_unit
 
-- name: The broker is stopped, for good
+- name: The broker is stopped and disabled
   ansible.builtin.systemd_service:
     name: vagus-broker.service
     state: stopped
     enabled: false
   when: _vagus_broker_unit.stat.exists
 
-- name: Its unit and its state are gone
+- name: The service's unit and state are removed
   ansible.builtin.file:
     path: "{{ item }}"
     state: absent

@@ -1,8 +1,8 @@
 ---
 argument_specs:
   main:
-    short_description: What every host of the fleet has, whatever it does there
-    description: Looks at inventory and hosts before anything is changed, and installs the release beside the active one.
+    short_description: Setup shared by all hosts of the fleet
+    description: Checks the inventory and hosts before any change, and installs the release next to the active one.
     options:
       vagus_fleet:
         type: str
@@ -11,25 +11,28 @@ argument_specs:
       vagus_release_dir:
         type: path
         required: true
-        description: What `scripts/build-release` made, on the control machine, such as `dist/vagus-0.3.0`.
+        description: >-
+          The release directory from `scripts/build-release`, on the control machine, such as `dist/vagus-0.3.0`.
       vagus_secrets_file:
         type: path
         default: ""
-        description: >-
-          Another place for the secrets file than `.vagus/secrets.yml` in the inventory's folder. Relative to that folder.
+        description: Path of the secrets file, relative to the inventory's directory. Defaults to `.vagus/secrets.yml`.
       vagus_secrets_new:
         type: bool
         default: false
-        description: Make new secrets although hosts run a fleet already and the file is not there. It locks out hosts that are not in the run.
+        description: >-
+          Generate new secrets even though hosts already run a fleet and the file is missing. This locks out hosts that
+          are not in the run.
       vagus_activate:
         type: bool
         default: false
         description: >-
-          Switch to `vagus_release_dir` although another release is active. Without it, `site.yml` refuses: `rollout.yml` goes node by node.
+          Switch to `vagus_release_dir` even though another release is active. Without this, `site.yml` refuses;
+          `rollout.yml` upgrades node by node.
       vagus_keep_releases:
         type: int
         default: 3
-        description: Releases that stay on a host, the active and the previous one among them.
+        description: Number of releases to keep on a host, including the active and the previous one.
       vagus_python:
         type: path
         default: /usr/bin/python3

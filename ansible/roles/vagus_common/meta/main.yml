@@ -1,7 +1,7 @@
 ---
 galaxy_info:
   author: the vagus engineers
-  description: What every host of a vagus fleet has
+  description: Setup shared by all hosts of a vagus fleet
   license: Apache-2.0
   min_ansible_version: "2.16"
   platforms:

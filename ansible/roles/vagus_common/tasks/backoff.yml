@@ -1,6 +1,6 @@
 ---
 # Variable vagus_common_unit: a unit whose restarts in a row shall wait longer and longer, which systemd 254 can.
-- name: Restarts in a row wait longer and longer
+- name: Repeated restarts back off
   when: _vagus_common_seen | vagus_backs_off
   block:
     - name: The unit has a place for what is this host's
@@ -11,7 +11,7 @@
         group: root
         mode: "0755"
 
-    - name: The unit backs off
+    - name: The unit has a restart backoff
       ansible.builtin.copy:
         src: "{{ role_path }}/../../../agent/vagus_agent/examples/backoff.conf"
         dest: /etc/systemd/system/{{ vagus_common_unit }}.service.d/backoff.conf

@@ -1,17 +1,17 @@
 ---
 # Variable vagus_common_activate: false leaves the active release as it is.
-- name: The release's name
+- name: Read the release's version
   ansible.builtin.set_fact:
     _vagus_common_version: "{{ _vagus_common_plan.version }}"
     _vagus_common_target: "{{ _vagus_common_seen | vagus_target }}"
 
-- name: What is installed of it
+- name: List the installed releases
   ansible.builtin.slurp:
     src: /opt/vagus/releases/{{ _vagus_common_version }}/vagus-release.json
   register: _vagus_common_record
   failed_when: false
 
-- name: The release would come
+- name: Show the release that would be installed
   ansible.builtin.debug:
     msg: "{{ _vagus_common_version }} would be installed"
   changed_when: true
@@ -19,12 +19,12 @@
     - ansible_check_mode
     - not _vagus_common_record | vagus_has_parts(_vagus_common_plan.parts)
 
-- name: The release comes to the host
+- name: The release is copied to the host
   when:
     - not ansible_check_mode
     - not _vagus_common_record | vagus_has_parts(_vagus_common_plan.parts)
   block:
-    - name: A place where the release is packed
+    - name: Create a temporary directory for packing
       ansible.builtin.tempfile:
         state: directory
         suffix: .vagus
@@ -33,7 +33,7 @@
       register: _vagus_common_packed
       changed_when: false
 
-    - name: What this host needs of it is packed
+    - name: Pack the files that this host needs
       ansible.builtin.command:
         argv:
           - tar
@@ -52,7 +52,7 @@
       become: false
       changed_when: false
 
-    - name: A place where it is unpacked
+    - name: Create a temporary directory on the host
       ansible.builtin.file:
         path: "{{ item }}"
         state: directory
@@ -63,14 +63,14 @@
         - /opt/vagus
         - /opt/vagus/incoming
 
-    - name: It is unpacked
+    - name: Unpack the release
       ansible.builtin.unarchive:
         src: "{{ _vagus_common_packed.path }}/release.tar"
         dest: /opt/vagus/incoming
         owner: root
         group: root
 
-    - name: The release is installed beside what is there, without a network
+    - name: The release is installed next to the existing ones, offline
       ansible.builtin.command:
         argv:
           - "{{ _vagus_common_plan.vars.vagus_python }}"
@@ -80,7 +80,7 @@
       register: _vagus_common_installed
       changed_when: (_vagus_common_installed.stdout | from_json).changed
 
-    - name: The program that switches between releases stays
+    - name: The release switcher is installed
       ansible.builtin.copy:
         src: "{{ _vagus_common_plan.release_dir }}/install-release"
         dest: /opt/vagus/install-release
@@ -88,13 +88,13 @@
         group: root
         mode: "0755"
   always:
-    - name: What was unpacked is gone
+    - name: Remove the unpacked files
       ansible.builtin.file:
         path: /opt/vagus/incoming
         state: absent
       changed_when: false
 
-    - name: What was packed is gone
+    - name: Remove the archive
       ansible.builtin.file:
         path: "{{ _vagus_common_packed.path }}"
         state: absent
@@ -103,7 +103,7 @@
       when: _vagus_common_packed.path is defined
       changed_when: false
 
-- name: The release is the active one
+- name: The release is active
   ansible.builtin.command:
     argv:
       - "{{ _vagus_common_plan.vars.vagus_python }}"

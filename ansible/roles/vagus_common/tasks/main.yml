@@ -1,7 +1,7 @@
 ---
-- name: Look before anything is changed
+- name: Run preflight checks
   ansible.builtin.include_tasks: preflight.yml
   when: _vagus_common_plan is not defined
 
-- name: The release is there, and active
+- name: The release is installed and active
   ansible.builtin.import_tasks: install.yml

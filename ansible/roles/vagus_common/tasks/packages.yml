@@ -1,37 +1,37 @@
 ---
 # Variable vagus_common_packages: Debian packages. What came with them is noted, so that uninstall.yml takes away no more.
-- name: What is installed
+- name: Check what is installed
   ansible.builtin.command: # noqa: command-instead-of-module
     argv: [dpkg-query, --show, "--showformat=${db:Status-Abbrev}${Package}\\n"]
   register: _vagus_common_before
   changed_when: false
   check_mode: false
 
-- name: Packages that are missing
+- name: Missing packages are installed
   vars:
     missing: "{{ vagus_common_packages | reject('in', _vagus_common_before.stdout_lines | map('regex_replace', '^ii +', '')) }}"
   when: missing | length > 0
   block:
-    - name: They would be installed
+    - name: Show the packages that would be installed
       ansible.builtin.debug:
         msg: "{{ missing | join(', ') }} would be installed"
       changed_when: true
       when: ansible_check_mode
 
-    - name: They are installed, and nothing of them is started
+    - name: The packages are installed without starting their services
       ansible.builtin.script:
         cmd: install-packages {{ missing | join(' ') }}
       register: _vagus_common_installed_packages
       when: not ansible_check_mode
   always:
-    - name: What is installed now
+    - name: List the packages after installing
       ansible.builtin.command: # noqa: command-instead-of-module
         argv: [dpkg-query, --show, "--showformat=${db:Status-Abbrev}${Package}\\n"]
       register: _vagus_common_after
       changed_when: false
       check_mode: false
 
-    - name: The directory of settings
+    - name: The settings directory exists
       ansible.builtin.file:
         path: /etc/vagus
         state: directory
@@ -40,7 +40,7 @@
         mode: "0755"
 
     # All at once: a line each would be a minute on a host far away.
-    - name: What came is noted
+    - name: The newly installed packages are recorded
       ansible.builtin.command:
         argv: [tee, --append, /etc/vagus/packages]
         stdin: "{{ came | map('regex_replace', '^ii +', '') | join('\n') }}"

@@ -1,5 +1,5 @@
 ---
-- name: Every host says what it is
+- name: Inspect every host
   ansible.builtin.raw: "{{ vagus_python | default('') | vagus_look }}"
   register: _vagus_common_seen
   changed_when: false
@@ -9,7 +9,7 @@
   any_errors_fatal: false
   check_mode: false
 
-- name: Inventory, release, secrets and hosts are fit
+- name: Inventory, release, secrets and hosts are valid
   vagus_fleet:
     do: check
     what: "{{ ['rotation'] if vagus_common_rotates | default(false) else [] }}"
@@ -20,7 +20,7 @@
     do: secrets
   run_once: true
 
-- name: It is known what each host gets
+- name: Work out each host's configuration
   vagus_fleet:
     do: plan
   register: _vagus_common_plan

@@ -1,11 +1,11 @@
 ---
-- name: What came with vagus
+- name: Read which packages vagus installed
   ansible.builtin.slurp:
     src: /etc/vagus/packages
   register: _vagus_common_packages
   failed_when: false
 
-- name: What is installed
+- name: Check what is installed
   ansible.builtin.command: # noqa: command-instead-of-module
     argv: [dpkg-query, --show, "--showformat=${Package}\\n"]
   register: _vagus_common_before
@@ -13,7 +13,7 @@
   check_mode: false
 
 # As for installing them: there may be no python3-apt.
-- name: The packages that came with vagus are gone
+- name: The packages that vagus installed are removed
   ansible.builtin.command: # noqa: command-instead-of-module
     argv: "{{ ['apt-get', 'purge', '--yes', '--quiet', '--option=DPkg::Lock::Timeout=120'] + ours }}"
   vars:
@@ -22,7 +22,7 @@
   when: ours | length > 0
 
 # Debian's package leaves them behind, purged or not.
-- name: The user that came with mosquitto is gone
+- name: The mosquitto user is removed
   ansible.builtin.user:
     name: mosquitto
     state: absent
@@ -30,13 +30,13 @@
     - _vagus_common_packages.content is defined
     - "'mosquitto' in (_vagus_common_packages.content | b64decode).split()"
 
-- name: The links to its programs are gone
+- name: The links to the vagus programs are removed
   ansible.builtin.command:
     argv: [find, /usr/local/bin, -lname, "/opt/vagus/*", -print, -delete]
   register: _vagus_common_links
   changed_when: _vagus_common_links.stdout != ''
 
-- name: Settings, secrets and releases are gone
+- name: Settings, secrets and releases are removed
   ansible.builtin.file:
     path: "{{ item }}"
     state: absent
@@ -44,7 +44,7 @@
     - /etc/vagus
     - /opt/vagus
 
-- name: The services' users are gone
+- name: The service users are removed
   ansible.builtin.user:
     name: "{{ item }}"
     state: absent
@@ -53,13 +53,13 @@
     - vagus-controller
     - vagus-broker
 
-- name: Their groups are gone
+- name: The service groups are removed
   ansible.builtin.group:
     name: "{{ item }}"
     state: absent
   loop: *users
 
-- name: Systemd knows of nothing any more
+- name: Systemd is reloaded
   ansible.builtin.systemd_service:
     daemon_reload: true
   changed_when: false

@@ -1,6 +1,6 @@
 ---
 # Variable vagus_common_user: a service's user, with a group of the same name and nothing else.
-- name: The directory of settings
+- name: The settings directory exists
   ansible.builtin.file:
     path: /etc/vagus
     state: directory
@@ -8,13 +8,13 @@
     group: root
     mode: "0755"
 
-- name: The service's group
+- name: The service's group exists
   ansible.builtin.group:
     name: "{{ vagus_common_user }}"
     system: true
   register: _vagus_common_group
 
-- name: The service's user
+- name: The service's user exists
   ansible.builtin.user:
     name: "{{ vagus_common_user }}"
     group: "{{ vagus_common_user }}"
@@ -24,6 +24,6 @@
     shell: /usr/sbin/nologin
 
 # --check has made neither, and Ansible would warn of each file that is to belong to them.
-- name: Who the service's files belong to
+- name: Choose the owner of the service's files
   ansible.builtin.set_fact:
     _vagus_common_service: "{{ 'root' if ansible_check_mode and _vagus_common_group is changed else vagus_common_user }}"

@@ -1,5 +1,5 @@
 ---
-- name: The fleet, as the controller sees it
+- name: Read the fleet's state from the controller
   ansible.builtin.command:
     argv:
       - /opt/vagus/current/bin/vagusctl
@@ -11,7 +11,7 @@
   changed_when: false
   check_mode: false
 
-- name: Its plans
+- name: Read the controller's plans
   ansible.builtin.command:
     argv:
       - /opt/vagus/current/bin/vagusctl
@@ -23,10 +23,10 @@
   changed_when: false
   check_mode: false
 
-- name: Nothing is under way, moved or paused
+- name: No plan, failover or pause is active
   ansible.builtin.assert:
     that: _vagus_controller_hindrances | length == 0 or _vagus_common_plan.vars.vagus_rotate_force
-    fail_msg: "{{ _vagus_controller_hindrances | join('; ') }}. Wait, or say -e vagus_rotate_force=true"
+    fail_msg: "{{ _vagus_controller_hindrances | join('; ') }}. Wait, or pass -e vagus_rotate_force=true"
     quiet: true
   vars:
     _vagus_controller_hindrances: "{{ _vagus_controller_fleet | vagus_hindrances(_vagus_controller_plans) }}"

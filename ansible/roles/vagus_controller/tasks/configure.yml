@@ -6,7 +6,7 @@
   vars:
     vagus_common_user: vagus-controller
 
-- name: The controller has a place for its secrets
+- name: The controller's secrets directory exists
   ansible.builtin.file:
     path: /etc/vagus/controller
     state: directory
@@ -28,7 +28,7 @@
   notify: Restart vagus-controller
 
 # It is read at each connection: nothing need be told.
-- name: The controller has its password for the broker
+- name: The controller has its broker password
   ansible.builtin.copy:
     content: "{{ _vagus_common_plan.controller.password }}"
     dest: /etc/vagus/controller/mqtt-password
@@ -37,7 +37,7 @@
     mode: "0640"
   no_log: true
 
-- name: The broker's authority is known
+- name: The broker's CA certificate is installed
   ansible.builtin.copy:
     content: "{{ _vagus_common_plan.ca }}"
     dest: /etc/vagus/ca.pem
@@ -54,14 +54,14 @@
     mode: "0644"
   notify: Restart vagus-controller
 
-- name: The controller backs off
+- name: The controller has a restart backoff
   ansible.builtin.include_role:
     name: vagus_common
     tasks_from: backoff
   vars:
     vagus_common_unit: vagus-controller
 
-- name: The settings that the controller has
+- name: Read the controller's current settings
   ansible.builtin.slurp:
     src: /etc/vagus/controller.toml
   register: _vagus_controller_before

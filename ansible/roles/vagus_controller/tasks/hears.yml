@@ -18,7 +18,7 @@
       {{ groups.vagus_nodes | map('extract', hostvars) | selectattr('_vagus_common_plan', 'defined')
       | map(attribute='_vagus_common_plan') | selectattr('node', 'defined') | map(attribute='node.name') | list }}
 
-- name: None is silent
+- name: No node is silent
   ansible.builtin.assert:
     that: _vagus_controller_nodes | vagus_silent(_vagus_controller_wanted) | length == 0
     fail_msg: "{{ _vagus_controller_nodes | vagus_silent(_vagus_controller_wanted) | join('; ') }}"

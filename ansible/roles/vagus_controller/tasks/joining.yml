@@ -1,5 +1,5 @@
 ---
-- name: New nodes know the controller by its certificate
+- name: The certificate for joining nodes is installed
   ansible.builtin.copy:
     content: "{{ _vagus_common_plan.controller.join.certificate }}"
     dest: "{{ _vagus_common_plan.controller.join.certificate_file }}"
@@ -9,13 +9,13 @@
     force: false
   no_log: true
 
-- name: The release that new nodes install
+- name: Check which release is offered to new nodes
   ansible.builtin.stat:
     path: "{{ _vagus_common_plan.controller.join.release }}/SHA256SUMS"
     checksum_algorithm: sha256
   register: _vagus_controller_offered
 
-- name: It is this one
+- name: This release is offered to new nodes
   when:
     - not ansible_check_mode
     - _vagus_controller_offered.stat.checksum | default('') != lookup('file', _vagus_common_plan.release_dir ~ '/SHA256SUMS', rstrip=false) | hash('sha256')
@@ -29,14 +29,14 @@
       register: _vagus_controller_packed
       changed_when: false
 
-    - name: It is packed
+    - name: Pack the release
       ansible.builtin.command:
         argv: [tar, --create, "--file={{ _vagus_controller_packed.path }}/release.tar", "--directory={{ _vagus_common_plan.release_dir }}", .]
       delegate_to: localhost
       become: false
       changed_when: false
 
-    - name: The folder is empty
+    - name: The release directory is empty
       ansible.builtin.file:
         path: "{{ _vagus_common_plan.controller.join.release }}"
         state: "{{ item }}"
@@ -45,7 +45,7 @@
         mode: "0755"
       loop: [absent, directory]
 
-    - name: It is unpacked
+    - name: Unpack the release
       ansible.builtin.unarchive:
         src: "{{ _vagus_controller_packed.path }}/release.tar"
         dest: "{{ _vagus_common_plan.controller.join.release }}"
@@ -53,7 +53,7 @@
         group: root
         mode: u=rwX,go=rX
   always:
-    - name: What was packed is gone
+    - name: Remove the archive
       ansible.builtin.file:
         path: "{{ _vagus_controller_packed.path }}"
         state: absent
@@ -62,7 +62,7 @@
       when: _vagus_controller_packed.path is defined
       changed_when: false
 
-- name: Who joins gets a user of the broker
+- name: The units that create broker users for new nodes are installed
   ansible.builtin.copy:
     src: "{{ _vagus_common_plan.release_dir }}/systemd/{{ item }}"
     dest: /etc/systemd/system/{{ item }}
@@ -71,7 +71,7 @@
     mode: "0644"
   loop: [vagus-provision.service, vagus-provision.path]
 
-- name: That happens by itself
+- name: Broker users are created automatically
   ansible.builtin.systemd_service:
     name: vagus-provision.path
     state: started

@@ -1,5 +1,5 @@
 ---
-- name: Look before anything is changed, and install
+- name: Run preflight checks and install
   ansible.builtin.include_role:
     name: vagus_common
     rolespec_validate: false
@@ -7,7 +7,7 @@
 - name: Configure
   ansible.builtin.import_tasks: configure.yml
 
-- name: Nodes may join by a line
+- name: Nodes can be added with a join line
   ansible.builtin.include_tasks: joining.yml
   when: _vagus_common_plan.controller.join is defined
 

@@ -1,14 +1,14 @@
 ---
-- name: A new release runs
+- name: The service restarts if the release changed
   ansible.builtin.debug:
     msg: The release is {{ _vagus_common_plan.version }}.
   changed_when: _vagus_common_seen | vagus_active != _vagus_common_plan.version
   notify: Restart vagus-controller
 
-- name: What has changed is taken up now
+- name: Apply pending changes
   ansible.builtin.meta: flush_handlers
 
-- name: The controller runs, and will after a boot
+- name: The controller is running and enabled
   ansible.builtin.systemd_service:
     name: vagus-controller.service
     state: started
