@@ -38,6 +38,7 @@ from vagus_controller.config import (
 from vagus_controller.core.failover.damping import ceiling as damping_ceiling
 from vagus_controller.heartbeat import heartbeat_url
 from vagus_controller.hours import parse as parse_hours
+from vagus_controller.joining.settings import TAILSCALE
 from vagus_controller.names import name_key
 from vagus_controller.notify import service_of, url_of
 from vagus_controller.schedule import Schedule
@@ -452,7 +453,7 @@ def _check_join(join: Join, say: Say) -> None:
             if network.num_addresses < 4:
                 say(key, f"{network} is too small for any node")
     if join.keep_addresses and not any(
-        network.overlaps(ip_network(own)) for network in join.service_networks for own in TAILSCALE
+        network.overlaps(ipaddress.ip_network(own)) for network in join.service_networks for own in TAILSCALE
     ):
         say("keep_addresses", f"needs Tailscale's networks in service_networks: {', '.join(TAILSCALE)}")
     for one in join.service_networks:
