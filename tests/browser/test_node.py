@@ -353,10 +353,11 @@ def test_nodes_are_compared_in_one_chart(osaka: Page) -> None:
     expect(chart(osaka, "CPU by state").locator("tbody tr")).to_have_count(3)
 
 
-def test_dead_paths_make_a_node_that_is_well_itself_a_matter_of_attention(page: Page, site: Site) -> None:
+def test_a_peer_of_a_cut_node_is_well_itself_and_names_the_fault(page: Page, site: Site) -> None:
     site.tell("fleet", samples.bad_hour())
     site.open(page, f"/nodes/{VPS}")
-    expect(page.locator("#standing")).to_contain_text("Needs attention: traffic to 1 of 3 peers is")
+    expect(page.locator("#standing")).to_contain_text("All well: traffic to 1 of 3 peers is on backup.")
+    expect(page.locator("#standing")).to_contain_text(f"The overlay of {OSAKA} is down. Not urgent.")
 
 
 def test_a_pause_of_the_node_asks_for_how_long_and_why_and_stands_there_until_it_is_ended(
