@@ -311,7 +311,7 @@ def test_a_hundred_nodes_are_read_by_site_and_then_by_node(page: Page, site: Sit
     expect(page.locator("#links .count")).to_contain_text("99 shown")
     expect(page.locator("#nodes tbody")).to_have_count(1)
     page.get_by_label("Find a node or site").fill("")
-    page.get_by_role("button", name=re.compile("^austin and berlin: critical, 17 of 289 pairs")).click()
+    page.get_by_role("button", name=re.compile("^austin and berlin: needs attention, 17 of 289 pairs")).click()
     inner = matrix(page, "Nodes by nodes")
     expect(inner.get_by_role("link")).to_have_count(289)
     one = inner.get_by_role("link", name="austin-00 ↔ berlin-16: overlay down; backup up, direct, traffic")
