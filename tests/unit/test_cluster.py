@@ -74,6 +74,11 @@ def test_a_device_without_entries_has_lost_them_and_one_with_others_has_removed_
     assert pods.routed_by_tailscale([ROUTED], pods.learn(known, [ROUTED], CONFIG.peers, {})) == {}
 
 
+def test_subnets_of_machines_that_are_not_peers_are_reported_apart() -> None:
+    assert pods.other_subnets(VXLAN, pods.learn({}, [VXLAN], CONFIG.peers[:1], {})) == [OF_C]
+    assert pods.other_subnets(ROUTED, {}) == []
+
+
 def test_routed_subnets_become_prefixes_unless_the_settings_have_them() -> None:
     by_hand = replace(CONFIG, peers=(replace(CONFIG.peers[0], prefixes=(OF_B,)), CONFIG.peers[1]))
     for start in (CONFIG, by_hand):

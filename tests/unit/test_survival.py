@@ -12,6 +12,7 @@ from unit import fleet_builders as build
 from unit.survival_world import RELAYED, SITES, Homes, troubled
 from vagus_controller.core.commands import Commands
 from vagus_controller.ctl import survival_tables
+from vagus_controller.views.snapshot import Snapshot
 from vagus_protocol import topics
 from vagus_protocol.codec import encode
 from vagus_protocol.messages import ControllerPresence, KubernetesNode, PodNetwork
@@ -291,6 +292,8 @@ def test_pods_that_are_cut_off_are_reported(reads_nodes: bool) -> None:
     assert not homes.run().brain.cluster.differences
     homes.pod_states["b1", "a1"] = "down"
     assert homes.run().brain.cluster.differences == [("pods-unreachable", "b1", ("a1",))]
+    head = Snapshot(homes.brain, homes.now).head
+    assert (head.severity, head.summary) == ("critical", "Pods on b1 cannot reach those on a1")
 
 
 @pytest.mark.parametrize("how", ["error", "silence"])

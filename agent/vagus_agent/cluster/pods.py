@@ -98,6 +98,12 @@ def subnets_of(pods: PodNetwork, owners: Owners) -> dict[Network, Owner]:
     return {subnet: owner for subnet, owner in owners.items() if inside(subnet, pods.network)}
 
 
+def other_subnets(pods: PodNetwork, owners: Owners) -> list[Network]:
+    """Those that flannel routes to machines that are not peers; at most a hundred."""
+    routed = pods.device.remotes.values() if pods.device is not None else ()
+    return sorted({subnet for subnet in routed if subnet not in owners and subnet != pods.subnet}, key=str)[:100]
+
+
 def backend(pods: PodNetwork, owners: Owners) -> Backend:
     if pods.device is not None:
         return pods.device.backend

@@ -124,6 +124,7 @@ class ClusterService:
                 backend=pods.backend(each, self._owners),
                 risks=self._risks.get(each.network, ()),
                 links=tuple(link(*found) for found in pods.subnets_of(each, self._owners).items()),
+                other_subnets=tuple(map(str, pods.other_subnets(each, self._owners))),
             )
             for each in self._networks
         )

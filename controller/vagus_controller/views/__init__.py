@@ -263,6 +263,7 @@ FaultKind = Literal[
     "load",
     "machine",
     "drift",
+    "cluster",
     "pause",
     "incident",
 ]

@@ -17,6 +17,7 @@ from vagus_controller.core.detect.verdict import RANK, LinkFacts, Verdict
 from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.records import FaultScope, IncidentBrief, Severity
 from vagus_controller.text import faults as text
+from vagus_controller.text import kubernetes
 from vagus_controller.text.link import obstacles
 from vagus_controller.views import FaultKind, FaultView
 from vagus_controller.views.grouping import Group, Grouping, pair_by_pair
@@ -59,6 +60,7 @@ def faults(brain: Brain, now: float, at: float = 0.0, incidents: Sequence[Incide
         return ()
     links = _Links(brain, now, at)
     found = [*_absent_nodes(brain, links.lost_relays), *links.faults(), *_machines(brain), *_settings(brain, at)]
+    found += _cluster(brain)
     found = _with_incidents(brain, _with_etcd(brain, _worst_first(found), now), incidents, now)
     return tuple(_view(each, now) for each in _worst_first(found))
 
@@ -161,6 +163,14 @@ def _machines(brain: Brain) -> Iterator[_Fault]:
     }
     if nodes := tuple(sorted(drift)):
         yield _Fault("drift", Severity.WARNING, text.drift(nodes, drift[nodes[0]]), "node", nodes, nodes)
+
+
+def _cluster(brain: Brain) -> Iterator[_Fault]:
+    for kind, label in kubernetes.LABEL.items():
+        if same := [each for each in brain.cluster.differences if each.kind is kind]:
+            nodes = tuple(each.node for each in same)
+            words = text.Words(kubernetes.headline(same), kubernetes.remedy(same[0]).replace("`", ""), label=label)
+            yield _Fault("cluster", same[0].severity, words, "node", nodes, nodes)
 
 
 def _settings(brain: Brain, at: float) -> Iterator[_Fault]:
