@@ -467,17 +467,17 @@ class Link:
         self.ask(now)
         return True
 
-    def missed(self, now: float, *, idle: bool = True) -> bool:
+    def missed(self, now: float, *, idle: bool = True, alarm: bool = False) -> bool:
         """A probe was not answered within `timeout`: late, or lost. Whether the peer should learn of it at once: its
         alarm has become our own suspicion.
 
         On a long path, probes of a burst time out after another has ended it. They start no new one: on a lossy link,
-        each burst would breed several."""
+        each burst would breed several. The probe that carries another link's `alarm` does."""
         self._streak = 0
         if idle and self.state is SUSPECT and self._alarmed and self.was_flawless:
             self._alarmed = False
             return True
-        if self.state in (UP, DEGRADED) and idle:
+        if self.state in (UP, DEGRADED) and (idle or alarm):
             self._suspect(Signal.MISS, now, f"no reply within {_ms(self.timeout)}")
         elif self.state is UNKNOWN and self._burst_deadline is None:
             self._start_burst(now)

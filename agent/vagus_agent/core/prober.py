@@ -80,6 +80,7 @@ class _Outstanding(Struct):
     sent_us: int
     deadline: float
     idle: bool
+    alarm: bool
     missed: bool = False
     # it was given a fresh timeout once, since we were late
     excused: bool = False
@@ -387,7 +388,7 @@ class Prober:
             return []
         probe.missed = True
         probe.deadline = probe.sent + _FORGET_S
-        return self._tell(probe.link, now) if probe.link.missed(now, idle=probe.idle) else []
+        return self._tell(probe.link, now) if probe.link.missed(now, idle=probe.idle, alarm=probe.alarm) else []
 
     def _notice_lag(self, now: float) -> None:
         # Patience that ended may move the end of a burst into the past: nobody waited for that moment.
@@ -694,11 +695,11 @@ class Prober:
                     link.align(moment, now)
                     self.stale = True
 
-    def _probe(self, link: Link, now: float) -> Send:
+    def _probe(self, link: Link, now: float, *, alarm: bool = False) -> Send:
         self._seq = (self._seq + 1) & 0xFFFFFFFF
         idle = not link.in_burst
         sent_us = int(now * 1e6)
-        self._outstanding[self._seq] = _Outstanding(link, now, sent_us, now + link.timeout, idle)
+        self._outstanding[self._seq] = _Outstanding(link, now, sent_us, now + link.timeout, idle, alarm)
         link.sent += 1
         return self._packet(Kind.PROBE, link.peer, link.path, self._seq, sent_us, ANSWERS_WIDE, link.idle_interval)
 
@@ -751,7 +752,7 @@ class Prober:
     def _tell(self, link: Link, now: float) -> list[Send]:
         """A probe over every other path at once: it carries the news, and proves that path while this one is silent."""
         others = self._peers[link.peer].links.values()
-        return [self._probe(other, now) for other in others if other is not link]
+        return [self._probe(other, now, alarm=True) for other in others if other is not link]
 
 
 def _newer(seq: int, last: int | None) -> bool:
