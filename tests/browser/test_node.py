@@ -329,7 +329,7 @@ def test_of_many_peers_the_worst_are_drawn_until_one_is_chosen(page: Page, site:
     rows = chart(page, "Round trip, by link").locator("tbody tr")
     expect(rows).to_have_count(8)
     peer = site.board.view.nodes[7].name
-    page.get_by_label("Links to").select_option(peer)
+    page.get_by_label("Links to", exact=True).select_option(peer)
     expect(rows).to_have_count(2)
     expect(rows.first).to_contain_text(f"{peer} by overlay")
 

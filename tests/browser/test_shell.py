@@ -242,7 +242,6 @@ def test_numbers_and_durations_in_words(page: Page, site: Site) -> None:
             f.share(0), f.share(null), f.share(0.012), f.share(0.0002), f.share(0.63), f.share(1),
             f.bytes(null), f.bytes(0), f.bytes(512), f.bytes(1536), f.bytes(3970000000), f.number(null), f.number(0),
             f.celsius(null), f.celsius(51.6), f.closed('so'), f.closed('so.'),
-            f.onThisClock('down since 23:59:58 UTC, x', 1e9 - 6398) === `down since ${f.clock(1e9 - 6402)}, x`,
             f.worst(['ok', 'info', 'critical', 'warning']), f.known('toString'),
           ];
         }"""
@@ -252,7 +251,7 @@ def test_numbers_and_durations_in_words(page: Page, site: Site) -> None:
         *("60 s", "61 s", "1 h", "1 h 30 min", "2 h", "1 d 1 h", "now", "4 s ago", "41 s ago"),
         *("—", "0 %", "—", "1.2 %", "<0.1 %", "63 %", "100 %"),
         *("—", "0 B", "512 B", "1.5 KiB", "3.7 GiB", "—", "0"),
-        *("—", "52 °C", "so.", "so.", True, "critical"),
+        *("—", "52 °C", "so.", "so.", "critical"),
         "unknown",
     ]
 

@@ -251,7 +251,7 @@ def test_a_release_whose_agent_does_not_load_is_never_active(releases: dict[str,
     said = refusal(root, releases["3.0"], *AGENT, "--activate")
     assert said == "install-release: release 3.0 does not start on this node: ImportError: a part is missing\n"
     assert version_of(root) == "1.0"
-    assert "half-made" in refusal(root, None, "--activate", "3.0")
+    assert "is incomplete" in refusal(root, None, "--activate", "3.0")
 
 
 # What install-release is about to do when it is killed: where in make() or after it.
@@ -282,7 +282,7 @@ sys.exit(module.main(sys.argv[1:]))
         killed = subprocess.run(command, capture_output=True, timeout=300, check=False)
         assert killed.returncode == -signal.SIGKILL
         assert version_of(root) == "1.0"
-        assert "half-made" in refusal(root, None, "--activate", "2.0")
+        assert "is incomplete" in refusal(root, None, "--activate", "2.0")
     assert install(root, releases["2.0"], *AGENT, "--activate") == {
         "changed": True,
         "version": "2.0",
