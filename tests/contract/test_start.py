@@ -104,7 +104,7 @@ def test_it_waits_for_its_addresses_and_begins_as_soon_as_they_are_there(host: N
     agent.hears("READY=1")
     for _ in range(3):
         agent.hears("WATCHDOG=1")
-    agent.logs("by hand: ip addr add 10.99.0.1/32 dev lo; ip addr add fd99::1/128 dev lo")
+    agent.logs("to add it manually: ip addr add 10.99.0.1/32 dev lo; ip addr add fd99::1/128 dev lo")
     assert not agent.steers()
     host.ip("addr add 10.99.0.1/32 dev lo")
     agent.hears("STATUS=waiting for service address fd99::1, which")

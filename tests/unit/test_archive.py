@@ -208,7 +208,7 @@ def test_a_damaged_row_is_left_out(site: Make, caplog: pytest.LogCaptureFixture)
     with caplog.at_level(logging.WARNING, "vagus.history"):
         shown = here.loads(START, START + 180, 60)
     assert shown == [None, 1.0, 1.0]
-    assert "damaged" in caplog.text
+    assert "corrupt" in caplog.text
 
 
 def test_a_newer_file_stays_as_it_is_and_another_is_kept_meanwhile(site: Make) -> None:
