@@ -22,7 +22,7 @@
         fail_msg: Set either vagus_drill_pair or vagus_drill_site, not both.
         quiet: true
 
-    - name: Traffic fails over and back
+    - name: Traffic moves to the backup and back
       vagus_drill:
         scope: "{{ 'pair' if vagus_drill_pair | default('') else 'site' if vagus_drill_site | default('') else 'fleet' }}"
         target: "{{ vagus_drill_pair | default('') or vagus_drill_site | default('') }}"

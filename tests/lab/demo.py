@@ -105,7 +105,7 @@ def tell_story(lab: Lab, story: Story, port: int) -> None:
     lab.start_broker()
     lab.start_agents()
     url = lab.start_controller(port=port)
-    story.tell(f"controller and agents run. The page: {url}  (user operator, password {lab.password})")
+    story.tell(f"controller and agents run. Web page: {url}  (user operator, password {lab.password})")
     lab.wait_routed()
     took = lab.start_etcd()
     story.tell("etcd: three members on their service addresses, default timers", took)
@@ -280,7 +280,7 @@ def _rounded(seconds: float | None) -> float | None:
 
 def play(lab: Lab) -> None:
     """Break and mend by words until `quit`, end of input or a signal."""
-    print(f"\nThe fleet stays up. The page: {lab.urls['controller']}  (user operator, password {lab.password})")
+    print(f"\nThe fleet stays up. Web page: {lab.urls['controller']}  (user operator, password {lab.password})")
     if not sys.stdin.isatty():
         print("No terminal to ask: Ctrl-C or SIGTERM ends it.", flush=True)
         threading.Event().wait()

@@ -78,10 +78,8 @@ class Watch(contextlib.AbstractContextManager["Watch"]):
 
 
 def leads(lab: Lab, url: str) -> bool:
-    """By its own last word on it."""
     with asking(lab, url):
-        words = [one["text"] for one in lab.api("/api/v1/events?limit=1000") if one["kind"] == "leadership"]
-    return bool(words) and str(words[0]).startswith("leads")
+        return bool(lab.api("/api/v1/fleet")["leads"])
 
 
 def move(lab: Lab, path: str) -> None:

@@ -27,7 +27,8 @@ PAIR = ("pi1", "pi2")
 @pytest.fixture(scope="module")
 def shared() -> Iterator[Lab]:
     """A VPS with broker and controller, three Pis with etcd: a test that breaks something mends it."""
-    with running(FOUR_WITH_ETCD, etcd=True) as lab:
+    # As shipped, members leave a relay after 10 s in any case (the last test), which may come before quorum is lost.
+    with running(FOUR_WITH_ETCD, etcd=True, controller={"failover": {"quality": {"members": "recommend"}}}) as lab:
         yield lab
 
 

@@ -146,7 +146,8 @@ def test_a_second_controller_stands_by_and_takes_over_and_keeps_the_lead(lab: La
         # It listens before it has heard who leads, and says so; then it names the leader to whoever asks it to act.
         order = {"pair": pair_name(*PAIR), "path": "backup"}
         until(
-            lambda: "vps-brain leads" in problem(lab, "/api/v1/switchover", order)[1], "the second one names the leader"
+            lambda: "vps-brain is the leader" in problem(lab, "/api/v1/switchover", order)[1],
+            "the second one names the leader",
         )
         assert problem(lab, "/api/v1/switchover", order)[0] == 409
         before = max(epochs(lab))
