@@ -64,6 +64,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
             return 0
         if options.command == "check-config":
             return _check_config(options.config, files=not options.no_files)
+        if options.command in ("upgrade", "rollback"):
+            from vagus_agent.upgrade import commands
+
+            return commands.run(options)
         config = load(options.config, files=options.command == "run")
         if options.command == "run":
             return _run(options.config, config)
@@ -111,6 +115,13 @@ def _parser() -> argparse.ArgumentParser:
     example = commands.add_parser("example", help="print example settings or a unit; without NAME, list them")
     example.add_argument("name", nargs="?", metavar="NAME")
     commands.add_parser("doctor", parents=[shown], help="check whether this node is ready to fail over")
+    upgrade = commands.add_parser("upgrade", parents=[shared], help="install the controller's release, and restart")
+    upgrade.add_argument("--controller", default="", metavar="HOST[:PORT]", help="the brokers' hosts, port 8119")
+    remote = upgrade.add_mutually_exclusive_group()
+    remote.add_argument("--allow-remote", action="store_true", help="let `vagusctl upgrade` do this from now on")
+    remote.add_argument("--deny-remote", action="store_true", help="withdraw that")
+    remote.add_argument("--follow", action="store_true", help="carry out its orders, as vagus-upgrade.service does")
+    commands.add_parser("rollback", help="go back to the release before, and restart")
     tunnel = commands.add_parser("tunnel", help="manage the configured WireGuard interfaces")
     ends = tunnel.add_subparsers(dest="action", required=True)
     ends.add_parser("up", parents=[shared], help="create the interfaces, or update them to match the settings")

@@ -61,6 +61,7 @@ from vagus_controller.settings import reload
 from vagus_controller.settings.keeper import SettingsKeeper
 from vagus_controller.settings.targets import unmatched
 from vagus_controller.timekeeper import Timekeeper, words
+from vagus_controller.upgrades import Upgrades
 from vagus_controller.views import AgentView, ChannelView, CheckView, FleetView, JoiningView, LineView, NotificationTest
 from vagus_controller.views.explain import explain_pair
 from vagus_controller.views.forecast import Forecast
@@ -154,6 +155,8 @@ class Controller:
         session = secrets.token_hex(8)
         around = Surroundings(self._names, self._addresses, self._progress)
         self._joiner = Joiner(config, fleet_key, around, self.clock, self._outbox.decision)
+        release = Path(config.join.release) if config.join is not None else None
+        self._upgrades = Upgrades(release, fleet_key, self._names, self._outbox.decision, monotonic())
         expected = (*config.nodes, *self._joiner.names) if config.nodes and self._joiner.is_known else ()
         self._brain = Brain(
             msgspec.structs.replace(config, nodes=tuple(dict.fromkeys(expected))),
@@ -250,7 +253,7 @@ class Controller:
             asyncio.ensure_future(self._certificates.run()),
         ]
         if self.config.join is not None:
-            tasks.append(asyncio.ensure_future(serve_joining(self._joiner, self.config.join)))
+            tasks.append(asyncio.ensure_future(serve_joining(self._joiner, self.config.join, self._upgrades)))
         stopping = asyncio.ensure_future(self._stop.wait())
         self._notifier.ready()
         http = self.config.http
@@ -313,6 +316,7 @@ class Controller:
             gate=self,
             heartbeat=self._heartbeat,
             availability=self._availability,
+            upgrades=self._upgrades,
         )
         await serve(app, http)
 

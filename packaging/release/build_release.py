@@ -181,6 +181,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     wanted = targets(options.platform or PLATFORMS, options.python or PYTHONS)
     house = Wheelhouse(options.cache, _say)
     try:
+        if lacking := set(options.platform or ()) - {each.platform for each in wanted}:
+            raise Refused(f"{lacking.pop()} has only the Pythons of Debian 12 and 13: --python 3.11 or --python 3.13")
         if options.lock:
             lock_release.write(house, options.source, targets(PLATFORMS, PYTHONS))
         elif options.list:

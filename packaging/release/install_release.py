@@ -6,7 +6,11 @@ ROOT/releases/VERSION   a virtual environment each. RECORD in it is written last
 ROOT/current            leads to the active one; replaced by rename, so at every moment it leads somewhere whole
 ROOT/previous           leads to the one that was active before: where --rollback goes
 ROOT/install-release    this program, for later
+ROOT/parts              the parts of the active release, for while it is made anew and has no RECORD
 /usr/local/bin          has links to the programs, where ROOT is the default one
+
+An environment follows the system's python3. It has a site-packages for each newer Python too, with the packages that
+differ there and a path to all others. So it starts after an upgrade of the system, with no step in between.
 
 Settings and units are no part of a release. Those that one ran with are kept in its folder when another is activated,
 and come back with it as far as it needs them.
@@ -29,7 +33,7 @@ import shutil
 import subprocess
 import sys
 import zipfile
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -45,7 +49,7 @@ PARTS = {
     "controller": "vagus_controller.daemon, vagus_controller.ctl",
     "oidc": "authlib, httpx2",
 }
-SETTINGS, UNITS = "/etc/vagus", "/etc/systemd/system"
+SETTINGS, UNITS, SYSTEMD = "/etc/vagus", "/etc/systemd/system", "/run/systemd/system"
 PROGRAMS = {"vagus-agent": "agent", "vagus-controller": "controller", "vagusctl": "controller"}
 # What of a lock is not installed, but installs.
 TOOL = "pip"
@@ -57,6 +61,14 @@ _SUMS_LINE = re.compile(r"([0-9a-f]{64})  (\S.*)")
 # Byte code beside the sources, and pip's own copies: of the size of what is unpacked.
 _ROOM_FACTOR = 2.5
 _SLOW_S = 1800
+_EXAMPLES = "lib/python*/site-packages/vagus_*/examples"
+# Releases that --upgrade keeps.
+_KEPT = 3
+# SHA-256 of the units of release 0.1, whose wheel has none.
+_FIRST_UNITS = (
+    "eb72486945ba23e0d98bbcb71c03d68ac2156998f6ec22fcfc7441a7045b9764",
+    "291369bc3152f1681ac5da580c321edeba86f7ea672e19b2a18e293c8459d354",
+)
 
 
 class Refused(Exception):
@@ -156,6 +168,30 @@ class Release:
                 self._verify(path)
                 found[each] = self.folder / path
         return found
+
+    def newer_pythons(self, node: Node) -> dict[str, str]:
+        """Python → target, of those that `node` may be upgraded to."""
+        found = (node._replace(python=f"3.{minor}") for minor in range(_minor(node.python) + 1, 100))
+        return {each.python: each.target for each in found if each.target in self.targets}
+
+    def has(self, name: str) -> bool:
+        return (self.folder / name).is_file()
+
+    def missing(self, node: Node, parts: Sequence[str]) -> list[str]:
+        """What `node` needs and the folder lacks. Locks name the wheels, so ask again until nothing is missing."""
+        locks = [f"locks/{target}.txt" for target in (node.target, *self.newer_pythons(node).values())]
+        lines = [each for name in locks if self.has(name) for each in read_lock(_text(self._read(name), name), name)]
+        wheels = {each.sha256 for each in lines if {TOOL, *parts} & set(each.parts)}
+        return [
+            name for name, sha256 in self.sums.items() if (name in locks or sha256 in wheels) and not self.has(name)
+        ]
+
+    def copy(self, folder: Path) -> None:
+        for name in self.sums:
+            (folder / name).parent.mkdir(parents=True, exist_ok=True)
+            (folder / name).write_bytes(self._read(name))
+            (folder / name).chmod(0o755 if name == "install-release" else 0o644)
+        shutil.copyfile(self.folder / "SHA256SUMS", folder / "SHA256SUMS")
 
     def check_node(self, node: Node) -> None:
         if node.target not in self.targets:
@@ -263,7 +299,30 @@ class Tree:
         except (OSError, ValueError, KeyError, TypeError):
             return None
 
-    def write_record(self, version: str, node: Node, parts: Sequence[str], wheels: dict[str, str]) -> None:
+    def parts(self, version: str, asked: Sequence[str]) -> list[str]:
+        """What `version` gets: no part that it has, or the active release has, is ever dropped."""
+        found = {"agent", *asked}
+        for record in (self.record(version), self.record(self.active or "")):
+            found.update(record["parts"] if record is not None else ())
+        if self.record(self.active or "") is None:
+            with contextlib.suppress(FileNotFoundError):
+                found.update((self.root / "parts").read_text(errors="replace").split())
+        return [part for part in PARTS if part in found]
+
+    def shipped(self, version: str) -> dict[str, bytes]:
+        """The units and other examples that came with `version`, by name."""
+        files = self.path(version).glob(f"{_EXAMPLES}/*")
+        return {file.name: file.read_bytes() for file in files if file.is_file()}
+
+    def write_record(
+        self,
+        version: str,
+        node: Node,
+        parts: Sequence[str],
+        wheels: dict[str, str],
+        newer: dict[str, Any] | None = None,
+    ) -> None:
+        """`newer`: the wheels of each newer Python that it is prepared for."""
         serials = [each["serial"] for each in map(self.record, self.present()) if each is not None]
         before = self.record(version)
         record = {
@@ -272,6 +331,7 @@ class Tree:
             "parts": list(parts),
             "serial": before["serial"] if before is not None else max(serials, default=0) + 1,
             "wheels": wheels,
+            "newer": newer or {},
         }
         # All else must be on the disk before the word that it is.
         os.sync()
@@ -351,8 +411,9 @@ class Settings:
             before, now = kept.read_bytes(), file.read_bytes()
             if before == now:
                 continue
-            shipped = self.tree.path(other) / file.name
-            if is_settings or not shipped.is_file() or shipped.read_bytes() != now:
+            copy = self.tree.path(other) / file.name
+            shipped = (self.tree.shipped(other).get(file.name), copy.read_bytes() if copy.is_file() else None)
+            if is_settings or now not in shipped:
                 where = self._aside(file.name, other, now)
                 notes.append(
                     f"restored {file} from release {version} ({why}); the file from {other} is saved as {where}"
@@ -362,7 +423,7 @@ class Settings:
             if not check:
                 _replace(file, before, file.stat())
                 reload = reload or not is_settings
-        if reload and Path("/run/systemd/system").is_dir():
+        if reload and Path(SYSTEMD).is_dir():
             _run(["systemctl", "daemon-reload"], self.tree.root)
         return notes
 
@@ -384,6 +445,126 @@ class Settings:
             number += 1
             at = self.folder / f"{name}.of-{version}.{number}"
         return at
+
+
+class Services:
+    """The units on this machine, and what runs by them. No unit is added, enabled, or started if it was stopped."""
+
+    def __init__(self, tree: Tree, units: Path, say: Callable[[str], None]) -> None:
+        self.tree = tree
+        self.units = units
+        self.say = say
+        self.changed = False
+        self.notes: list[str] = []
+
+    def follow(self, version: str) -> None:
+        """Renews the units, and restarts what does not run `version` yet."""
+        renewed = self._renew(version)
+        self._systemctl("daemon-reload")
+        if "vagus-broker.service" in renewed and self._state("vagus-broker")[0] == "active":
+            self._restart("vagus-broker")
+        if self._is_outdated("vagus-controller", version):
+            self._restart("vagus-controller")
+        agent, tunnel = self._is_outdated("vagus-agent", version), self._state("vagus-tunnel")[0]
+        # A reload keeps the interface and its sessions.
+        if tunnel == "failed" or (agent and tunnel == "active"):
+            self._restart("vagus-tunnel", "restart" if tunnel == "failed" else "reload")
+        if agent:
+            self._restart("vagus-agent")
+        # One that runs may be our caller, and restarts itself.
+        if self._state("vagus-upgrade")[0] == "failed":
+            self._systemctl("restart", "vagus-upgrade")
+
+    def _renew(self, version: str) -> list[str]:
+        """Only a unit that is as some release shipped it: any other was edited."""
+        shipped, renewed = self.tree.shipped(version), []
+        others = [self.tree.shipped(each) for each in self.tree.present() if each != version]
+        for file in sorted([*self.units.glob("vagus-*"), *self.units.glob("vagus-*.d/*.conf")]):
+            if file.name not in shipped or not file.is_file() or file.read_bytes() == shipped[file.name]:
+                continue
+            now, earlier = file.read_bytes(), [each.get(file.name) for each in others]
+            if now in earlier or hashlib.sha256(now).hexdigest() in _FIRST_UNITS:
+                self.say(f"Renewing {file}")
+                _replace(file, shipped[file.name], file.stat())
+                renewed.append(file.name)
+                self.changed = True
+            elif shipped[file.name] not in earlier:
+                new = next(self.tree.path(version).glob(f"{_EXAMPLES}/{file.name}"))
+                self.notes.append(f"{file} was edited, and is left as it is. This release comes with {new}")
+        return renewed
+
+    def _is_outdated(self, unit: str, version: str) -> bool:
+        state, pid = self._state(unit)
+        if state != "active":
+            return state != "inactive"
+        try:
+            # A process maps the compiled modules of its release.
+            maps = Path(f"/proc/{pid}/maps").read_text(errors="replace").splitlines()
+        except OSError:
+            return True
+        own = f"{self.tree.path(version).resolve()}/"
+        return not any(own in line and not line.endswith("(deleted)") for line in maps)
+
+    def _state(self, unit: str) -> tuple[str, str]:
+        lines = self._systemctl("show", "--property=ActiveState,MainPID", unit).stdout.splitlines()
+        shown = {key: value for key, _, value in (line.partition("=") for line in lines)}
+        return shown.get("ActiveState", "inactive"), shown.get("MainPID", "0")
+
+    def _restart(self, unit: str, verb: str = "restart") -> None:
+        self.say(f"{verb.capitalize()}ing {unit}")
+        self.changed = True
+        if self._systemctl(verb, unit).returncode != 0:
+            raise Refused(f"{unit} failed to {verb}: see journalctl -u {unit}")
+
+    def _systemctl(self, *arguments: str) -> subprocess.CompletedProcess[str]:
+        return _run(["systemctl", *arguments], self.tree.root)
+
+
+class Offer:
+    """The release that a controller on this machine offers to its nodes, and beside it the one before."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        self.before = folder.with_name(f"{folder.name}.previous")
+
+    @classmethod
+    def of(cls, settings: Path) -> Offer | None:
+        import tomllib
+
+        try:
+            return cls(Path(tomllib.loads(settings.read_text())["join"].get("release", f"{DEFAULT_ROOT}/offered")))
+        except (OSError, ValueError, KeyError, TypeError, AttributeError):
+            return None
+
+    def put(self, release: Release) -> bool:
+        """Whether that changed anything."""
+        offered = _release_in(self.folder)
+        if offered is not None and offered.sums == release.sums:
+            return False
+        fresh = self.folder.with_name(f".{self.folder.name}.new")
+        shutil.rmtree(fresh, ignore_errors=True)
+        release.copy(fresh)
+        os.sync()
+        if offered is not None and offered.version != release.version:
+            shutil.rmtree(self.before, ignore_errors=True)
+            self.folder.replace(self.before)
+        shutil.rmtree(self.folder, ignore_errors=True)
+        fresh.replace(self.folder)
+        return True
+
+    def follow(self, version: str) -> bool:
+        """Offers `version` again, if it was the one before."""
+        offered, before = _release_in(self.folder), _release_in(self.before)
+        if before is None or before.version != version or (offered is not None and offered.version == version):
+            return False
+        return self.put(before)
+
+
+def _release_in(folder: Path) -> Release | None:
+    try:
+        return Release(folder)
+    except Refused:
+        return None
 
 
 def trouble_of(venv: Path, version: str, parts: Sequence[str]) -> str:
@@ -412,10 +593,13 @@ def make(tree: Tree, version: str, wheels: dict[Requirement, Path], parts: Seque
     import venv
 
     folder = tree.path(version)
+    if version == tree.active:
+        (tree.root / "parts").touch()
+        _replace(tree.root / "parts", " ".join(parts).encode(), (tree.root / "parts").stat())
     if folder.exists():
         tree.clear(version)
     folder.parent.mkdir(parents=True, exist_ok=True)
-    _check_room(folder.parent, wheels)
+    _check_room(folder.parent, wheels.values(), _ROOM_FACTOR)
     try:
         venv.EnvBuilder(symlinks=True).create(folder)
         fill(tree, version, wheels, parts)
@@ -462,14 +646,41 @@ def fill(tree: Tree, version: str, wheels: dict[Requirement, Path], parts: Seque
         raise Refused(f"release {version} does not start on this node: {trouble}")
 
 
+def prepare(venv: Path, python: str, newer: str, wheels: Sequence[Path]) -> None:
+    """The site-packages for Python `newer`: `wheels`, which differ from those for `python`, and a path to the rest."""
+    folder, fresh = venv / f"lib/python{newer}", venv / f"lib/.python{newer}.new"
+    shutil.rmtree(fresh, ignore_errors=True)
+    _check_room(venv, wheels, 1.0)
+    (fresh / "site-packages").mkdir(parents=True)
+    for path in wheels:
+        with zipfile.ZipFile(path) as wheel:
+            wheel.extractall(fresh / "site-packages")
+    (fresh / "site-packages/vagus.pth").write_text("".join(f"{each}\n" for each in _site_packages(venv, python)))
+    shutil.rmtree(folder, ignore_errors=True)
+    fresh.replace(folder)
+
+
+def _site_packages(venv: Path, python: str) -> list[Path]:
+    """Those that `python` may use, its own first."""
+    found = (venv / f"lib/python3.{minor}/site-packages" for minor in range(_minor(python), 0, -1))
+    return [each for each in found if each.is_dir()]
+
+
+def _hashes(wheels: Iterable[Requirement]) -> dict[str, str]:
+    return {each.name: each.sha256 for each in wheels if TOOL not in each.parts}
+
+
 # --- what is asked for -----------------------------------------------------------------------------------------------
 
 
 class Installer:
     """Carries out one command line. `changed` tells whether anything was, or with `check` would be."""
 
-    def __init__(self, tree: Tree, *, check: bool, settings: Settings | None = None) -> None:
+    def __init__(
+        self, tree: Tree, *, check: bool, settings: Settings | None = None, say: Callable[[str], None] = lambda _: None
+    ) -> None:
         self.tree = tree
+        self.say = say
         self.check = check
         self.settings = settings
         self.changed = False
@@ -485,12 +696,23 @@ class Installer:
         release.check_node(node)
         record = tree.record(version)
         before = record or {"parts": [], "wheels": {}, "python": node.python}
-        parts = [part for part in PARTS if part == "agent" or part in parts or part in before["parts"]]
+        parts = tree.parts(version, parts)
         wheels = release.wheels(node.target, parts)
-        wanted = {each.name: each.sha256 for each in wheels if TOOL not in each.parts}
+        wanted = _hashes(wheels)
+        # Release 0.2 brings a node the lock of its own Python alone.
+        newer = {
+            python: release.wheels(target, parts)
+            for python, target in release.newer_pythons(node).items()
+            if release.has(f"locks/{target}.txt")
+        }
+        prepared, was_prepared = {python: _hashes(found) for python, found in newer.items()}, before.get("newer", {})
         sound = record is not None and not trouble_of(tree.path(version), version, before["parts"])
         if sound:
             self._proven.add(version)
+        # The system was upgraded, and the release runs on the Python that it was prepared for.
+        carried = sound and node.python in was_prepared and (tree.path(version) / "bin/python").samefile(sys.executable)
+        if carried:
+            before = {**before, "python": node.python, "wheels": was_prepared[node.python]}
         other = [name for name in wanted if before["wheels"].get(name, wanted[name]) != wanted[name]]
         if sound and version == self.active and before["python"] != node.python:
             raise Refused(
@@ -503,16 +725,24 @@ class Installer:
                 "release a new version"
             )
         whole = sound and before["python"] == node.python and not other
-        if whole and wanted.items() <= before["wheels"].items():
+        complete = wanted.items() <= before["wheels"].items() and prepared.items() <= was_prepared.items()
+        if whole and complete and not carried:
             return
         self.changed = True
         if self.check:
             return
+        self.say(f"Installing vagus {version} ({', '.join(parts)}) for Python {node.python}")
+        folder = tree.path(version)
         if whole:
             fill(tree, version, wheels, parts)
         else:
             make(tree, version, wheels, parts)
-        tree.write_record(version, node, parts, wanted)
+        if carried:
+            sources = map(str, _site_packages(folder, node.python))
+            _run([str(folder / "bin/python"), "-I", "-m", "compileall", "-qq", *sources], folder)
+        for python, found in newer.items():
+            prepare(folder, node.python, python, [path for path in found.values() if path not in wheels.values()])
+        tree.write_record(version, node, parts, wanted, prepared)
         self._proven.add(version)
 
     def activate(self, version: str) -> None:
@@ -523,7 +753,7 @@ class Installer:
         if self.settings is not None and self.active is not None:
             if not self.check:
                 self.settings.keep(self.active)
-            # A newer one's units come by rollout.yml, or by hand.
+            # A newer one's units come by --restart, or by rollout.yml.
             self.notes = self.settings.bring_back(version, self.active, units=False, check=self.check)
         self.active, self.previous = version, self.active or self.previous
         if not self.check:
@@ -542,6 +772,22 @@ class Installer:
             if not self.check:
                 self.tree.roll_back(self.previous)
         return self.previous
+
+    def restart(self, services: Services, *, undo: bool) -> None:
+        """Makes the active release run. With `undo`, one that fails gives way to the one before."""
+        failed = self.active
+        if self.check or failed is None:
+            return
+        try:
+            services.follow(failed)
+        except Refused as refused:
+            if not undo:
+                raise
+            self.say(f"{refused}. Rolling back")
+            services.follow(self.roll_back())
+            raise Refused(f"with release {failed}, {refused}. Rolled back to {self.active}") from None
+        self.changed = self.changed or services.changed
+        self.notes += services.notes
 
     def remove(self, version: str) -> None:
         if version == self.active:
@@ -611,6 +857,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     except OSError as error:
         sys.stderr.write(f"install-release: {error.filename or options.root}: {error.strerror}\n")
         return 1
+    except KeyboardInterrupt:
+        sys.stderr.write("install-release: interrupted; run it again to finish\n")
+        return 130
     sys.stdout.write(json.dumps(answer) + "\n")
     return 0
 
@@ -622,11 +871,19 @@ def carry_out(options: argparse.Namespace) -> dict[str, Any]:
     release = Release(Path(os.path.abspath(options.release)), options.digest) if options.release else None
     if release is not None and options.activate not in (None, True, release.version):
         raise Refused(f"{release.folder} is release {release.version}, not {options.activate}")
-    with _alone(root, read_only=options.check or options.list):
+    if options.restart and not (root == Path(DEFAULT_ROOT) and Path(SYSTEMD).is_dir()):
+        raise Refused(f"--upgrade and --restart need systemd, and vagus in {DEFAULT_ROOT}")
+    say = _say if options.restart else lambda _: None
+    with _alone(root, read_only=options.check or options.list or options.missing):
         tree = Tree(root)
         settings = Settings(tree, Path(SETTINGS), Path(UNITS)) if root == Path(DEFAULT_ROOT) else None
-        installer = Installer(tree, check=options.check, settings=settings)
-        version = options.remove
+        offer = Offer.of(Path(SETTINGS, "controller.toml")) if options.restart else None
+        if release is not None and options.missing:
+            release.check_node(this_node())
+            needed = release.missing(this_node(), tree.parts(release.version, options.parts))
+            return {"missing": needed if offer is None else [name for name in release.sums if not release.has(name)]}
+        installer = Installer(tree, check=options.check, settings=settings, say=say)
+        version, was = options.remove, tree.active
         if release is not None:
             version = release.version
             installer.install(release, options.parts)
@@ -637,10 +894,16 @@ def carry_out(options: argparse.Namespace) -> dict[str, Any]:
             installer.activate(version)
         if options.remove:
             installer.remove(options.remove)
-        if options.keep:
-            installer.keep(options.keep)
         if release is not None or options.activate or options.rollback:
             installer.make_reachable(Path(COMMANDS) if str(root) == DEFAULT_ROOT else None)
+        if options.restart:
+            undo = not options.rollback and was not in (None, installer.active)
+            installer.restart(Services(tree, Path(UNITS), say), undo=undo)
+        if offer is not None and not options.check and (offer.put(release) if release else offer.follow(version)):
+            say(f"{offer.folder}: nodes now get release {version}")
+            installer.changed = True
+        if options.keep:
+            installer.keep(options.keep)
         answer = {
             "changed": installer.changed,
             "version": version,
@@ -675,12 +938,18 @@ def _alone(root: Path, *, read_only: bool) -> Iterator[None]:
         os.close(folder)
 
 
-def _check_room(folder: Path, wheels: dict[Requirement, Path]) -> None:
+def _say(text: str) -> None:
+    # A closed terminal must not stop an upgrade halfway.
+    with contextlib.suppress(OSError):
+        os.write(2, f"{text}\n".encode())
+
+
+def _check_room(folder: Path, wheels: Iterable[Path], factor: float) -> None:
     unpacked = 0
-    for path in wheels.values():
+    for path in wheels:
         with zipfile.ZipFile(path) as wheel:
             unpacked += sum(each.file_size for each in wheel.infolist())
-    needed, free = int(unpacked * _ROOM_FACTOR), shutil.disk_usage(folder).free
+    needed, free = int(unpacked * factor), shutil.disk_usage(folder).free
     if free < needed:
         raise Refused(
             f"{folder} has {free >> 20} MB free, but this release needs {needed >> 20} MB: remove old releases with "
@@ -743,6 +1012,10 @@ def _dotted(version: Sequence[int]) -> str:
     return ".".join(map(str, version))
 
 
+def _minor(python: str) -> int:
+    return int(python.split(".")[1])
+
+
 def _version(text: str) -> str:
     if not _VERSION.fullmatch(text):
         raise argparse.ArgumentTypeError(f"{text!r} is not a valid version (example: 0.1.0)")
@@ -785,8 +1058,18 @@ def _parser() -> argparse.ArgumentParser:
         "--keep", metavar="N", type=_count, help="keep only N releases: the active, the previous and the newest ones"
     )
     parser.add_argument(
-        "--parts", metavar="PART,…", type=_parts, default=list(PARTS), help=f"any of {', '.join(PARTS)} (default: all)"
+        "--parts",
+        metavar="PART,…",
+        type=_parts,
+        help=f"any of {', '.join(PARTS)}, besides those of the active release (default: all)",
     )
+    parser.add_argument("--restart", action="store_true", help="after a switch, renew the units and restart what runs")
+    parser.add_argument(
+        "--upgrade",
+        action="store_true",
+        help=f"with --release: the active release's parts, --activate, --restart, --keep {_KEPT}",
+    )
+    parser.add_argument("--missing", action="store_true", help="with --release: only list the files that DIR lacks")
     parser.add_argument("--digest", metavar="SHA256", default="", help="expected SHA-256 of SHA256SUMS")
     parser.add_argument("--root", metavar="DIR", default=DEFAULT_ROOT, help=DEFAULT_ROOT)
     parser.add_argument(
@@ -798,6 +1081,14 @@ def _parser() -> argparse.ArgumentParser:
 def _options(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser = _parser()
     options = parser.parse_args(arguments)
+    if (options.upgrade or options.missing) and not options.release:
+        parser.error("--upgrade and --missing need --release DIR")
+    if options.upgrade:
+        options.activate, options.restart, options.keep = options.activate or True, True, options.keep or _KEPT
+    if options.parts is None:
+        options.parts = [] if options.upgrade else list(PARTS)
+    if options.restart and not (options.activate or options.rollback):
+        parser.error("--restart goes with --activate or --rollback")
     if options.activate is True and not options.release:
         parser.error("--activate needs a VERSION, or --release DIR")
     if options.activate and (options.rollback or options.remove):

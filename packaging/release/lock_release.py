@@ -15,8 +15,6 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from packaging.markers import Marker
-
 from install_release import PARTS, TOOL, Refused, Requirement
 from wheelhouse import LOCKS, PYTHONS, Target, Wheelhouse, run
 
@@ -39,6 +37,9 @@ class Pin(NamedTuple):
     hashes: tuple[str, ...]
 
     def holds(self, target: Target) -> bool:
+        # Not at the top: a build from the locks needs the standard library alone.
+        from packaging.markers import Marker
+
         return not self.marker or Marker(self.marker).evaluate(environment(target))
 
     @property

@@ -22,7 +22,7 @@ from install_release import Refused, Requirement, read_lock
 
 LOCKS: Final = Path(__file__).parent / "locks"
 PLATFORMS: Final = ("x86_64", "aarch64", "armv7l")
-PYTHONS: Final = ("3.11", "3.13")
+PYTHONS: Final = ("3.11", "3.12", "3.13", "3.14")
 # Debian 12's. Older wheels fit too; a newer one would not load there.
 NEWEST_GLIBC: Final = 36
 _OLDEST_GLIBC: Final = {"x86_64": 5, "aarch64": 17, "armv7l": 17}
@@ -56,7 +56,9 @@ class Target(NamedTuple):
 
 
 def targets(platforms: Iterable[str], pythons: Iterable[str]) -> list[Target]:
-    return [Target(platform, python) for platform in platforms for python in pythons]
+    """Wheels for armv7l are compiled in a Debian, so it has only the Pythons of Debian's releases."""
+    found = (Target(platform, python) for platform in platforms for python in pythons)
+    return [each for each in found if each.platform != "armv7l" or each.python in _GLIBC_OF]
 
 
 def needed_glibc(wheels: Iterable[str], python: str) -> tuple[int, int]:

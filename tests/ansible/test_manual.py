@@ -42,6 +42,7 @@ NOT_RUN = {
 }
 SECTIONS_NOT_RUN = {
     ("install.md", "Set up the controller"): "tests/rollout/test_joining.py runs it",
+    ("install.md", "Set up the controller from a clone"): "test_node_upgrade.py runs it",
     ("install.md", "Add a node"): "tests/rollout/test_joining.py runs it",
     ("install.md", "Install with pip"): "it has placeholders for the repository and the version",
     ("maintenance.md", "Remove a node that joined by a line"): "tests/rollout/test_joining.py runs it",

@@ -21,7 +21,7 @@ from unit.fleet_builders import World
 from vagus_controller.core.detect.quorum import Quorum
 from vagus_controller.records import Severity
 from vagus_protocol.messages import Etcd
-from wheelhouse import Target, Wheelhouse, default_cache, sha256_of
+from wheelhouse import PYTHONS, Target, Wheelhouse, default_cache, sha256_of, targets
 
 REPOSITORY = Path(__file__).parents[2]
 NODE = install_release.this_node()
@@ -317,6 +317,27 @@ def test_an_environment_whose_python_is_gone_is_made_anew(releases: dict[str, Pa
     assert version_of(root) == "1.0"
 
 
+def test_it_is_prepared_for_newer_pythons(root: Path, tmp_path: Path) -> None:
+    """tests/ansible/test_system_upgrade.py starts it on one."""
+    wanted = targets([NODE.platform], PYTHONS[PYTHONS.index(NODE.python) :])
+    release = build(house(), copy_of_the_tree(tmp_path / "source", "1.0"), tmp_path, wanted, may_compile=False)
+    # As a node downloads it: only what the installer asks for.
+    fetched, missing = tmp_path / "fetched", ["SHA256SUMS", "install-release", "release.json"]
+    while missing:
+        for name in missing:
+            (fetched / name).parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy(release / name, fetched / name)
+        missing = install(root, fetched, *AGENT, "--missing")["missing"]
+    assert not list(fetched.glob("wheels/*/grpcio*"))
+    assert install(root, fetched, *AGENT, "--activate") == FIRST
+    assert install(root, fetched, *AGENT)["changed"] is False
+    for target in wanted[1:]:
+        packages = root / f"releases/1.0/lib/python{target.python}/site-packages"
+        assert list(packages.glob(f"msgspec/_core.cpython-{target.python.replace('.', '')}-*.so"))
+        assert not (packages / "vagus_agent").exists()
+        assert Path((packages / "vagus.pth").read_text().splitlines()[0], "vagus_agent").is_dir()
+
+
 def test_the_same_tree_makes_the_same_bytes(releases: dict[str, Path], tmp_path: Path) -> None:
     """Even elsewhere, at another time, under another umask."""
     old = os.umask(0o077)
@@ -336,7 +357,7 @@ def test_it_has_units_and_example_settings(releases: dict[str, Path]) -> None:
         "systemd": {
             *("vagus-agent.service", "vagus-controller.service", "vagus-broker.service", "vagus-address@.service"),
             *("backoff.conf", "k3s.conf", "kubeadm.conf", "wg-endpoints@.service", "vagus-tunnel.service"),
-            *("vagus-provision.path", "vagus-provision.service"),
+            *("vagus-provision.path", "vagus-provision.service", "vagus-upgrade.service"),
         },
         "examples": {"agent.toml", "controller.toml", "mosquitto.conf", "mosquitto.acl", "wg-endpoints"},
     }

@@ -147,8 +147,14 @@ BANS: list[tuple[str, tuple[str, ...], str, tuple[str, ...]]] = [
         "vagus_agent",
         ("subprocess",),
         "a node at load 25 must not fork to save itself; netlink and /proc tell all (facts only explain, rarely; the "
-        "tunnel starts wireguard-go)",
-        ("vagus_agent.net.facts", "vagus_agent.wireguard.interface"),
+        "tunnel starts wireguard-go; an upgrade is a command of its own)",
+        ("vagus_agent.net.facts", "vagus_agent.wireguard.interface", "vagus_agent.upgrade"),
+    ),
+    (
+        "vagus_agent",
+        ("vagus_agent.upgrade",),
+        "it runs as root; the running agent must have no way to install anything",
+        ("vagus_agent.upgrade", "vagus_agent.__main__"),
     ),
     ("vagus_controller", ("etcd3", "grpc", "pyroute2"), "only agents touch etcd and the kernel", ()),
     ("vagus_controller", ("paho",), "one place knows the MQTT library", ("vagus_controller.broker",)),
@@ -289,6 +295,7 @@ PURE_PACKAGES = {
     "vagus_controller.durations": (),
     # The time zone database is a constant table, and `datetime` only converts a given moment.
     "vagus_controller.hours": ("vagus_controller.names", "datetime", "zoneinfo"),
+    "vagus_controller.health_gate": (),
     "vagus_controller.names": (),
 }
 

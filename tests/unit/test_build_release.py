@@ -12,9 +12,10 @@ import pytest
 from packaging.requirements import Requirement as Wish
 from packaging.utils import canonicalize_name
 
-from build_release import compiled_wheel
+from build_release import compiled_wheel, main
 from install_release import PARTS, TOOL, Refused, Requirement, read_lock
 from lock_release import Pin, build_requires, environment, line_of, read_pins
+from userland import SUITES
 from wheelhouse import LOCKS, PLATFORMS, PYTHONS, Target, Wheelhouse, needed_glibc, read, targets
 
 REPOSITORY = Path(__file__).parents[2]
@@ -41,6 +42,12 @@ def test_each_lock_has_what_pyproject_asks_for(target: Target, part: str) -> Non
         pin = pins.get(canonicalize_name(wish.name))
         assert pin is not None, f"{target}: no {wish.name}; run scripts/build-release --lock"
         assert wish.specifier.contains(pin.version), f"{target}: {pin.name} {pin.version} is not {wish.specifier}"
+
+
+def test_armv7l_has_the_pythons_that_can_be_compiled_for(capsys: pytest.CaptureFixture[str]) -> None:
+    assert [target.python for target in ALL if target.platform == "armv7l"] == list(SUITES)
+    assert main(["--platform", "armv7l", "--python", "3.12"]) == 1
+    assert "--python 3.11 or --python 3.13" in capsys.readouterr().err
 
 
 def test_a_fleet_has_one_version_of_everything() -> None:

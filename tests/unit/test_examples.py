@@ -14,7 +14,7 @@ from vagus_controller.__main__ import main as controller
 EXAMPLES = {
     agent: {
         *("agent.toml", "vagus-agent.service", "vagus-address@.service", "backoff.conf", "k3s.conf", "kubeadm.conf"),
-        *("wg-endpoints", "wg-endpoints@.service", "vagus-tunnel.service"),
+        *("wg-endpoints", "wg-endpoints@.service", "vagus-tunnel.service", "vagus-upgrade.service"),
     },
     controller: {
         *("controller.toml", "vagus-controller.service", "vagus-broker.service", "mosquitto.conf", "mosquitto.acl"),

@@ -6,6 +6,7 @@ import ast
 import hashlib
 import json
 import shutil
+import subprocess
 from pathlib import Path
 from typing import Any
 
@@ -234,6 +235,8 @@ def test_check_tells_what_would_be_and_does_nothing(tmp_path: Path, capsys: pyte
         ["--remove", "../x"],
         ["--activate", "../x"],
         ["--release", "x", "--parts", "agent,brain"],
+        ["--upgrade"],
+        ["--release", "x", "--restart"],
     ],
     ids=" ".join,
 )
@@ -483,6 +486,99 @@ def test_wherever_a_rollback_is_cut_it_can_be_run_again(
     assert links(machine.root) == ("1.0", "1.0")
     assert machine.settings.read_text() == "of 1.0\n"
     assert machine.others() == {"agent.toml.of-2.0": "colour = 1\n"}
+
+
+def test_no_part_of_the_active_release_is_dropped(tmp_path: Path) -> None:
+    tree = tree_of(tmp_path, "1.0")
+    tree.write_record("1.0", install_release.this_node(), ["agent", "etcd"], {})
+    tree.activate("1.0")
+    assert tree.parts("2.0", ["controller"]) == ["agent", "etcd", "controller"]
+    # Nor when it is made anew, and that fails.
+    with pytest.raises(FileNotFoundError):
+        install_release.make(tree, "1.0", {None: tmp_path / "gone.whl"}, ["agent", "etcd"])
+    tree.path("1.0").mkdir()
+    assert tree.record("1.0") is None
+    assert tree.parts("1.0", []) == ["agent", "etcd"]
+
+
+class Systemd:
+    """Answers systemctl. `states`: of units; `broken`: the release under which the agent does not start."""
+
+    def __init__(self, machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.states = {"vagus-agent": "active", "vagus-tunnel": "active"}
+        self.broken = ""
+        self.did: list[str] = []
+        self._machine = machine
+        for version in ("1.0", "2.0"):
+            examples = machine.root / f"releases/{version}/lib/python3.11/site-packages/vagus_agent/examples"
+            examples.mkdir(parents=True)
+            for unit in ("agent", "tunnel", "upgrade"):
+                (examples / f"vagus-{unit}.service").write_text(f"of {version}\n")
+        monkeypatch.setattr(install_release, "SYSTEMD", str(machine.root))
+        real = install_release._run
+        monkeypatch.setattr(
+            install_release,
+            "_run",
+            lambda argv, *more: self(*argv[1:]) if argv[0] == "systemctl" else real(argv, *more),
+        )
+
+    def __call__(self, verb: str, *words: str) -> subprocess.CompletedProcess[str]:
+        if verb == "show":
+            return subprocess.CompletedProcess([], 0, f"ActiveState={self.states.get(words[-1], 'inactive')}\n")
+        self.did += [f"{verb} {unit}" for unit in words]
+        fails = words == ("vagus-agent",) and Tree(self._machine.root).active == self.broken
+        return subprocess.CompletedProcess([], int(fails))
+
+
+@pytest.fixture
+def systemd(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> Systemd:
+    return Systemd(machine, monkeypatch)
+
+
+def test_restart_renews_shipped_units_and_leaves_edited_ones(
+    machine: Machine, systemd: Systemd, capsys: pytest.CaptureFixture[str]
+) -> None:
+    tunnel = machine.unit.with_name("vagus-tunnel.service")
+    tunnel.write_text("by hand\n")
+    [note] = answer(capsys, "--activate", "2.0", "--restart")["notes"]
+    assert note.startswith(f"{tunnel} was edited")
+    units = {file.name: file.read_text() for file in machine.unit.parent.iterdir()}
+    # Above all, no vagus-upgrade.service: an upgrade never allows remote upgrades.
+    assert units == {"vagus-agent.service": "of 2.0\n", "vagus-tunnel.service": "by hand\n"}
+    assert systemd.did == ["reload vagus-tunnel", "restart vagus-agent"]
+    answer(capsys, "--rollback", "--restart")
+    assert (machine.unit.read_text(), machine.others()) == ("of 1.0\n", {})
+
+
+@pytest.mark.parametrize(
+    ("state", "did"), [("inactive", []), ("failed", ["restart vagus-tunnel", "restart vagus-agent"])]
+)
+def test_restart_starts_what_has_failed_and_not_what_was_stopped(
+    systemd: Systemd, capsys: pytest.CaptureFixture[str], state: str, did: list[str]
+) -> None:
+    systemd.states = dict.fromkeys(systemd.states, state)
+    answer(capsys, "--activate", "2.0", "--restart")
+    assert systemd.did == did
+
+
+def test_a_release_whose_service_fails_is_rolled_back(
+    machine: Machine, systemd: Systemd, capsys: pytest.CaptureFixture[str]
+) -> None:
+    answer(capsys, "--rollback")
+    systemd.broken = "2.0"
+    assert "vagus-agent failed to restart" in refusal(capsys, "--activate", "2.0", "--restart")
+    assert (links(machine.root)[0], machine.unit.read_text()) == ("1.0", "of 1.0\n")
+    assert systemd.did.count("restart vagus-agent") == 2
+
+
+def test_the_offered_release_follows_upgrade_and_rollback(tmp_path: Path) -> None:
+    offer = install_release.Offer(tmp_path / "offered")
+    first, second = (Release(make_release(tmp_path / version, version)) for version in ("1.0", "2.0"))
+    assert [offer.put(first), offer.put(second), offer.put(second), offer.follow("2.0")] == [True, True, False, False]
+    for version in ("1.0", "2.0"):
+        assert offer.follow(version)
+        assert Release(offer.folder).wheels(TARGET, ["agent"])
+        assert Release(offer.folder).version == version
 
 
 class PowerCut(BaseException):

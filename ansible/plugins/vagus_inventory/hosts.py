@@ -14,7 +14,7 @@ from vagus_inventory.variables import declared
 OLDEST_PYTHON: Final = (3, 11)
 # What scripts/build-release can make a release for.
 PLATFORMS: Final = ("x86_64", "aarch64", "armv7l")
-PYTHONS: Final = ("3.11", "3.13")
+PYTHONS: Final = ("3.11", "3.12", "3.13", "3.14")
 _BACKS_OFF: Final = 254
 # Run by any shell, with nothing installed: a line for each fact. %s: the host's Python.
 _LOOK: Final = (

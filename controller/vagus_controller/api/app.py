@@ -34,11 +34,13 @@ from vagus_controller.api.serving import listen, serve_until_cancelled
 from vagus_controller.api.settings_routes import settings_routes
 from vagus_controller.api.status_page import status_routes
 from vagus_controller.api.stream import ChangeFeed
+from vagus_controller.api.upgrade_routes import upgrade_routes
 from vagus_controller.config import Http
 from vagus_controller.heartbeat import HeartbeatSender
 from vagus_controller.history.availability import Availability
 from vagus_controller.history.chart_views import Charts
 from vagus_controller.settings.keeper import SettingsKeeper
+from vagus_controller.upgrades import Upgrades
 from vagus_controller.views import Gate, History, Operator
 from vagus_runtime import extras
 from vagus_runtime.settings import ConfigError
@@ -74,6 +76,7 @@ def create_app(
     gate: Gate | None = None,
     heartbeat: HeartbeatSender | None = None,
     availability: Availability | None = None,
+    upgrades: Upgrades | None = None,
 ) -> Litestar:
     """The application. `problems` says what keeps the controller from its work, in words, and `notes` what does not and
     should be known: what /healthz shows."""
@@ -92,6 +95,7 @@ def create_app(
                     channel_routes(operator, settings),
                     heartbeat_routes(heartbeat or HeartbeatSender(clock), settings),
                     joining_routes(gate or Closed()),
+                    upgrade_routes(upgrades or Upgrades()),
                 ),
             ),
             *other_routes(operator, changes, problems, notes),

@@ -4,6 +4,8 @@ GET  /SECRET                  the script that the line gives to sh
 GET  /SECRET/release/FILE     a file of the release
 POST /SECRET/claim            uses the line up: the machine's keys and settings
 GET  /SECRET/state            how the new node is doing
+
+Below /upgrade, nodes of the fleet fetch releases and orders: vagus_protocol/upgrades.py.
 """
 
 from __future__ import annotations
@@ -12,6 +14,7 @@ import asyncio
 import logging
 from collections.abc import Callable
 from pathlib import Path
+from time import monotonic
 from typing import Any, Final
 
 import msgspec
@@ -21,6 +24,8 @@ from vagus_controller.api.serving import listen, serve_until_cancelled
 from vagus_controller.config import Join
 from vagus_controller.joining.joiner import Claim, Joiner
 from vagus_controller.records import Refused
+from vagus_controller.upgrades import Upgrades
+from vagus_protocol.upgrades import PATH as UPGRADE
 
 log = logging.getLogger("vagus.joining")
 
@@ -34,8 +39,9 @@ _BLOCK: Final = 1 << 18
 class Site:
     """The ASGI application."""
 
-    def __init__(self, joiner: Joiner) -> None:
+    def __init__(self, joiner: Joiner, upgrades: Upgrades | None = None) -> None:
         self._joiner = joiner
+        self._upgrades = upgrades or Upgrades()
 
     async def __call__(self, scope: Any, receive: Callable[..., Any], send: Callable[..., Any]) -> None:
         if scope["type"] != "http":
@@ -57,6 +63,8 @@ class Site:
 
     async def _answer(self, scope: Any, secret: str, what: str, receive: Callable[..., Any]) -> tuple[int, bytes]:
         method = scope["method"]
+        if secret == UPGRADE:
+            return 200, await self._upgrade(scope, what, receive)
         if method == "GET" and what == "":
             return 200, self._joiner.script(secret).encode()
         if method == "GET" and what.startswith("release/"):
@@ -75,6 +83,16 @@ class Site:
             return 200, self._joiner.claim(secret, claim, client, here=here)
         return 404, b"nothing is served here"
 
+    async def _upgrade(self, scope: Any, what: str, receive: Callable[..., Any]) -> bytes:
+        node, _, rest = what.partition("/")
+        if scope["method"] == "POST":
+            status = self._upgrades.hear(node, await _body(receive), monotonic())
+            return self._upgrades.answer(node, status, await asyncio.to_thread(self._upgrades.offer), monotonic())
+        token, _, name = rest.partition("/")
+        self._upgrades.admit(node, token)
+        authenticated(scope)
+        return await asyncio.to_thread(self._upgrades.file, name)
+
 
 async def _body(receive: Callable[..., Any]) -> bytes:
     body, more = b"", True
@@ -88,7 +106,7 @@ async def _body(receive: Callable[..., Any]) -> bytes:
     return body
 
 
-async def serve_joining(joiner: Joiner, join: Join) -> None:
+async def serve_joining(joiner: Joiner, join: Join, upgrades: Upgrades | None = None) -> None:
     """Serves until it is cancelled; first waits for the certificate, which `vagus-controller provision` makes. Raises
     OSError when it cannot listen."""
     while True:
@@ -96,7 +114,7 @@ async def serve_joining(joiner: Joiner, join: Join) -> None:
             break
         await asyncio.sleep(_LOOK_EVERY_S)
     await serve_until_cancelled(
-        Site(joiner),
+        Site(joiner, upgrades),
         listen("new nodes", "join", join.host, join.port),
         connections=_MAX_CONNECTIONS,
         before_end=lambda: None,

@@ -35,6 +35,7 @@ from vagus_controller.ctl.settings import (
     warn_unmatched,
     windows,
 )
+from vagus_controller.ctl.upgrade import upgrade
 from vagus_controller.names import pair_of
 from vagus_controller.records import (
     LONGEST_PAUSE_S,
@@ -507,6 +508,7 @@ def resolve(
 
 
 notify = typer.Typer(invoke_without_command=True, rich_markup_mode=None, context_settings=_HELP)
+app.command()(upgrade)
 app.add_typer(nodes, name="nodes")
 app.add_typer(notify, name="notify")
 app.add_typer(heartbeat, name="heartbeat")

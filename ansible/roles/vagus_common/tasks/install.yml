@@ -45,7 +45,7 @@
           - install-release
           - release.json
           - SHA256SUMS
-          - locks/{{ _vagus_common_target }}.txt
+          - locks
           - wheels/any
           - wheels/{{ _vagus_common_target | regex_replace('-.*', '') }}
       delegate_to: localhost

@@ -1,0 +1,99 @@
+"""The command lines: `vagus-agent upgrade` and `vagus-agent rollback`."""
+
+from __future__ import annotations
+
+import argparse
+import os
+import shutil
+import subprocess
+import sys
+import time
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from vagus_agent.upgrade import UpgradeError
+from vagus_agent.upgrade.installation import ROOT, Installation
+from vagus_agent.upgrade.remote import Follower
+from vagus_agent.upgrade.source import Source
+
+_UNIT: Final = Path("/etc/systemd/system/vagus-upgrade.service")
+_DROP_IN: Final = _UNIT.with_name(f"{_UNIT.name}.d") / "controller.conf"
+
+
+def run(options: argparse.Namespace) -> int:
+    """Raises ConfigError."""
+    try:
+        _run(options)
+    except UpgradeError as error:
+        sys.stderr.write(f"vagus-agent: {error}\n")
+        return 1
+    except OSError as error:
+        sys.stderr.write(f"vagus-agent: {error}; fix that, then run this again\n")
+        return 1
+    return 0
+
+
+def _run(options: argparse.Namespace) -> None:
+    if os.geteuid() != 0:
+        raise UpgradeError("this needs root: run it with sudo")
+    os.umask(0o022)
+    node = Installation(_say)
+    if options.command == "upgrade" and options.deny_remote:
+        _deny()
+    elif not node.active:
+        raise UpgradeError(f"no release is active in {ROOT}: see docs/install.md#install-a-release")
+    elif options.command == "rollback":
+        node.roll_back()
+        _say(f"This node runs vagus {node.active}.")
+    elif options.follow:
+        Follower(lambda: Source(options.config, options.controller), node, _say, time.monotonic()).run()
+    else:
+        source = Source(options.config, options.controller)
+        try:
+            offer = source.ask()
+        except UpgradeError as error:
+            raise UpgradeError(
+                f"{error}. It needs [join] in its settings; --controller HOST:PORT names another address"
+            ) from None
+        if options.allow_remote:
+            _allow(options.controller)
+        else:
+            node.upgrade(source, offer)
+            _say(f"This node runs vagus {node.active}.")
+
+
+def _allow(controller: str) -> None:
+    shutil.copyfile(Path(__file__).parents[1] / "examples" / _UNIT.name, _UNIT)
+    _DROP_IN.unlink(missing_ok=True)
+    if controller:
+        _DROP_IN.parent.mkdir(exist_ok=True)
+        _DROP_IN.write_text(f"[Service]\nEnvironment=CONTROLLER={controller}\n")
+    _systemctl("daemon-reload")
+    _systemctl("enable", "--quiet", _UNIT.name)
+    _systemctl("restart", _UNIT.name)
+    os.sync()
+    _say("The controller may now install releases on this node, which runs its code as root.")
+    _say("To end that: vagus-agent upgrade --deny-remote")
+
+
+def _deny() -> None:
+    if _UNIT.exists():
+        _systemctl("disable", "--quiet", "--now", _UNIT.name)
+        shutil.rmtree(_DROP_IN.parent, ignore_errors=True)
+        _UNIT.unlink()
+        _systemctl("daemon-reload")
+        os.sync()
+    _say("The controller cannot install releases on this node.")
+
+
+def _systemctl(*arguments: str) -> None:
+    done = subprocess.run(["systemctl", *arguments], capture_output=True, text=True, check=False)
+    if done.returncode != 0:
+        raise UpgradeError(f"systemctl {' '.join(arguments)} failed: {done.stderr.strip()}")
+
+
+def _say(text: str) -> None:
+    # A closed terminal must not stop an upgrade halfway.
+    with suppress(OSError):
+        os.write(1, f"{text}\n".encode())

@@ -1,0 +1,145 @@
+"""The releases in /opt/vagus: downloads one, and lets install-release switch, renew units and restart.
+
+`download` keeps what was downloaded until it is installed, so an interrupted download continues. `trial` names a
+release that is active but not confirmed yet.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import hashlib
+import json
+import os
+import shutil
+import subprocess
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any, Final
+
+from vagus_agent.upgrade import UpgradeError
+from vagus_agent.upgrade.source import Source
+from vagus_protocol.upgrades import Answer, is_older
+
+ROOT: Final = Path("/opt/vagus")
+
+
+class Installation:
+    def __init__(self, say: Callable[[str], None], root: Path = ROOT) -> None:
+        self.say = say
+        self._root = root
+        self._trial = root / "trial"
+
+    @property
+    def active(self) -> str:
+        return self._named_by("current")
+
+    @property
+    def previous(self) -> str:
+        return self._named_by("previous")
+
+    def _named_by(self, link: str) -> str:
+        return (self._root / link).resolve().name if (self._root / link).is_dir() else ""
+
+    @property
+    def on_trial(self) -> bool:
+        return self._trial.is_symlink() and self._trial.readlink().name == self.active
+
+    def keep(self) -> None:
+        """Ends a trial."""
+        if self._trial.is_symlink():
+            self._trial.unlink(missing_ok=True)
+            os.sync()
+
+    def upgrade(self, source: Source, offer: Answer, *, trial: bool = False) -> None:
+        """To the offered release. Raises UpgradeError and OSError."""
+        if not offer.digest:
+            raise UpgradeError("the controller offers no release: see docs/maintenance.md#upgrade")
+        if is_older(offer.version, self.active):
+            raise UpgradeError(
+                f"the controller offers {offer.version}, and this node has {self.active}: upgrade the controller "
+                "first, or go back with `vagus-agent rollback`"
+            )
+        with self._alone():
+            folder = self._download(source, offer)
+            if not trial or offer.version != self.active:
+                self.keep()
+            if trial and offer.version != self.active:
+                # install-release syncs the disk before it switches.
+                self._trial.symlink_to(f"releases/{offer.version}")
+            self._install(folder / "install-release", "--release", folder, "--digest", offer.digest, "--upgrade")
+            shutil.rmtree(folder.parent)
+
+    def roll_back(self) -> None:
+        with self._alone():
+            self._install(self._root / "install-release", "--rollback", "--restart")
+            self.keep()
+
+    def _download(self, source: Source, offer: Answer) -> Path:
+        folder = self._root / "download" / offer.digest
+        for other in set(folder.parent.glob("*")) - {folder}:
+            shutil.rmtree(other, ignore_errors=True)
+
+        def fetch(name: str, sha256: str) -> None:
+            (folder / name).parent.mkdir(parents=True, exist_ok=True)
+            (folder / name).write_bytes(source.fetch(name, sha256))
+
+        self.say(f"Downloading vagus {offer.version} from the controller")
+        fetch("SHA256SUMS", offer.digest)
+        lines = (folder / "SHA256SUMS").read_text(errors="replace").splitlines()
+        sums = {name: sha256 for sha256, _, name in (line.partition("  ") for line in lines)}
+        for file in [each for each in folder.rglob("*") if each.is_file() and each.name != "SHA256SUMS"]:
+            if hashlib.sha256(file.read_bytes()).hexdigest() != sums.get(str(file.relative_to(folder))):
+                file.unlink()
+        missing = ["install-release", "release.json"]
+        # These two, the locks, the wheels.
+        for _ in range(3):
+            for number, name in enumerate(missing, 1):
+                if name.endswith(".whl") and number % 10 == 0:
+                    self.say(f"Downloading file {number} of {len(missing)}")
+                fetch(name, sums.get(name, ""))
+            missing = self._install(folder / "install-release", "--release", folder, "--upgrade", "--missing")[
+                "missing"
+            ]
+        return folder
+
+    def _install(self, program: Path, *arguments: str | Path) -> dict[str, Any]:
+        """Passes on its progress; its answer. By the Python that the active release was made from, which is no
+        environment."""
+        command = [_system_python(self._root), "-I", program, "--root", self._root, *arguments]
+        with subprocess.Popen(
+            command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
+        ) as process:
+            assert process.stdout is not None
+            assert process.stderr is not None
+            failure = ""
+            for line in process.stderr:
+                if failure or line.startswith("install-release: "):
+                    failure += line.removeprefix("install-release: ")
+                else:
+                    self.say(line.rstrip())
+            printed = process.stdout.read()
+        if process.returncode != 0:
+            raise UpgradeError(failure.strip() or f"install-release ended with status {process.returncode}")
+        answer: dict[str, Any] = json.loads(printed)
+        for note in answer.get("notes", ()):
+            self.say(f"Note: {note}")
+        return answer
+
+    @contextmanager
+    def _alone(self) -> Iterator[None]:
+        folder = os.open(self._root / "releases", os.O_RDONLY)
+        try:
+            try:
+                fcntl.flock(folder, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except BlockingIOError:
+                raise UpgradeError("another upgrade is running on this node: wait until it ends") from None
+            yield
+        finally:
+            os.close(folder)
+
+
+def _system_python(root: Path) -> Path:
+    """The link that leads out of the environment, unresolved: /usr/bin/python3 follows an upgrade of the system."""
+    links = (each.readlink() for each in sorted((root / "current/bin").glob("python*")) if each.is_symlink())
+    return next((each for each in links if each.is_absolute()), Path("/usr/bin/python3"))

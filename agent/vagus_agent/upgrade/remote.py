@@ -1,0 +1,114 @@
+"""vagus-upgrade.service: asks the controller for orders, on a node whose owner has allowed that.
+
+An ordered release is on trial until a second order keeps it. Without any order for TRIAL_S the node rolls back by
+itself, so a release that cuts the node off, or a rollout that was interrupted, needs nobody.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
+from pathlib import Path
+from typing import Final
+
+from vagus_agent.upgrade import UpgradeError
+from vagus_agent.upgrade.installation import Installation
+from vagus_agent.upgrade.source import Source
+from vagus_protocol import __version__
+from vagus_protocol.upgrades import MAX_TEXT, TRIAL_S, Answer, Order, State
+from vagus_runtime.settings import ConfigError
+
+_IDLE_S: Final = 10.0
+_BUSY_S: Final = 1.0
+_CONTROLLER: Final = Path("/etc/vagus/controller.toml")
+_EXPIRED: Final = Order(id="expired", action="rollback")
+
+
+def due(order: Order | None, done: str, *, on_trial: bool, silent_s: float) -> Order | None:
+    """What to carry out now. `done`: the id of the last one; `silent_s`: since an order was seen or finished."""
+    if order is not None:
+        return order if order.id != done else None
+    return _EXPIRED if on_trial and silent_s >= TRIAL_S else None
+
+
+class Follower:
+    """`connect` reads the settings anew: keys and brokers may have changed."""
+
+    def __init__(
+        self, connect: Callable[[], Source], node: Installation, log: Callable[[str], None], now: float
+    ) -> None:
+        self._connect = connect
+        self._node = node
+        self._log = log
+        node.say = self._progress
+        self._source: Source | None = None
+        self._worker = ThreadPoolExecutor(1)
+        self._work: tuple[Order, Future[str]] | None = None
+        self._step = self._done = self._error = self._trouble = ""
+        self._ordered_at = now
+
+    def run(self) -> None:
+        """Until another release is active and nothing is pending; systemd then starts that release's follower. So the
+        release that works is the one that supervises a trial."""
+        while (busy := self.turn(time.monotonic())) or self._node.active == __version__:
+            time.sleep(_BUSY_S if busy else _IDLE_S)
+
+    def turn(self, now: float) -> bool:
+        """Whether an order or a trial is pending."""
+        if self._work is not None and self._work[1].done():
+            self._done, self._error, self._step = self._work[0].id, self._work[1].result(), ""
+            self._work, self._ordered_at = None, now
+        answer = self._ask()
+        order = answer.order if answer is not None else None
+        if order is not None:
+            self._ordered_at = now
+        on_trial = self._node.on_trial
+        if self._work is None and not on_trial:
+            # Of a release that never became active, or that somebody has rolled back.
+            self._node.keep()
+        if self._work is None and (todo := due(order, self._done, on_trial=on_trial, silent_s=now - self._ordered_at)):
+            self._log("The release was not confirmed: rolling back" if todo is _EXPIRED else f"Ordered: {todo.action}")
+            self._work = todo, self._worker.submit(self._carry_out, todo, self._source, answer)
+        return order is not None or on_trial or self._work is not None
+
+    def _ask(self) -> Answer | None:
+        state = State(
+            active=self._node.active,
+            previous=self._node.previous,
+            on_trial=self._node.on_trial,
+            controller=_CONTROLLER.exists(),
+            step=self._step[:MAX_TEXT],
+            done=self._done,
+            error=self._error[:MAX_TEXT],
+        )
+        try:
+            self._source = self._source or self._connect()
+            answer = self._source.ask(state)
+        except (UpgradeError, ConfigError) as error:
+            if str(error) != self._trouble:
+                self._log(str(error))
+            self._source, self._trouble = None, str(error)
+            return None
+        self._trouble = ""
+        return answer
+
+    def _carry_out(self, order: Order, source: Source | None, answer: Answer | None) -> str:
+        """Why it failed; "" when it did not."""
+        try:
+            if order.action == "upgrade":
+                assert source is not None
+                assert answer is not None
+                self._node.upgrade(source, answer, trial=True)
+            elif order.action == "keep":
+                self._node.keep()
+            else:
+                self._node.roll_back()
+        except (UpgradeError, OSError) as error:
+            self._log(f"Failed: {error}")
+            return str(error)
+        return ""
+
+    def _progress(self, text: str) -> None:
+        self._step = text
+        self._log(text)

@@ -1,0 +1,100 @@
+"""The controller as a source of releases and orders. Nothing from it counts unless the node's key has signed it."""
+
+from __future__ import annotations
+
+import hashlib
+import http.client
+import secrets
+import ssl
+from pathlib import Path
+from typing import Final
+from urllib.parse import quote, urlsplit
+
+from vagus_agent.config_file import load, load_keys
+from vagus_agent.upgrade import UpgradeError
+from vagus_protocol import upgrades
+from vagus_protocol.codec import Rejected
+from vagus_protocol.upgrades import Answer, State, Status
+from vagus_runtime import tls
+from vagus_runtime.text import Unusable
+
+PORT: Final = 8119
+_TIMEOUT_S: Final = 20.0
+_MAX_ANSWER: Final = 1 << 16
+_MAX_FILE: Final = 1 << 28
+
+
+def address_of(text: str) -> tuple[str, int]:
+    """Of HOST or HOST:PORT. Raises UpgradeError."""
+    try:
+        url = urlsplit(f"//{text}")
+        if url.hostname and url.netloc == text and all(each.isalnum() or each in ".-_:[]" for each in text):
+            return url.hostname, url.port or PORT
+    except ValueError:
+        pass
+    raise UpgradeError(f"--controller {text!r}: expected HOST or HOST:PORT, with an IPv6 address in brackets")
+
+
+class Source:
+    """`controller`: its HOST[:PORT]; left out, the brokers' hosts are tried. Raises ConfigError and UpgradeError."""
+
+    def __init__(self, settings: Path, controller: str = "") -> None:
+        config = load(settings)
+        self._node, self._key = config.node, load_keys(config).node
+        brokers = [(broker.host, PORT) for broker in config.mqtt.brokers]
+        self._addresses = [address_of(controller)] if controller else list(dict.fromkeys(brokers))
+        try:
+            self._tls = tls.context(config.mqtt.ca_file)
+        except Unusable as error:
+            raise UpgradeError(f"mqtt.ca_file: {error}") from None
+        # The certificate has only the public name, and a node may come through the backup. The signature identifies.
+        self._tls.check_hostname = False
+
+    def ask(self, state: State | None = None) -> Answer:
+        failures = []
+        for address in self._addresses:
+            try:
+                answer = self._ask(address, Status(nonce=secrets.token_hex(16), state=state))
+            except UpgradeError as error:
+                failures.append(str(error))
+            else:
+                self._addresses = [address, *(each for each in self._addresses if each != address)]
+                return answer
+        raise UpgradeError(f"no answer from a controller: {'; '.join(failures)}")
+
+    def _ask(self, address: tuple[str, int], status: Status) -> Answer:
+        payload = self._request(address, "", upgrades.seal(status, self._key), _MAX_ANSWER)
+        answer = upgrades.open_sealed(payload, Answer, self._key)
+        if isinstance(answer, Rejected):
+            raise UpgradeError(f"{address[0]}: {answer.reason}")
+        if answer.nonce != status.nonce:
+            raise UpgradeError(f"{address[0]}: the answer belongs to another request")
+        return answer
+
+    def fetch(self, name: str, sha256: str) -> bytes:
+        """A file of the release, from the controller that answered last."""
+        path = f"/{upgrades.download_token(self._key)}/{quote(name)}"
+        content = self._request(self._addresses[0], path, None, _MAX_FILE)
+        if hashlib.sha256(content).hexdigest() != sha256:
+            raise UpgradeError(f"{name} of the controller's release is damaged, or has just changed: try again")
+        return content
+
+    def _request(self, address: tuple[str, int], path: str, body: bytes | None, most: int) -> bytes:
+        where = f"{address[0]} port {address[1]}"
+        connection = http.client.HTTPSConnection(*address, timeout=_TIMEOUT_S, context=self._tls)
+        try:
+            connection.request("GET" if body is None else "POST", f"/{upgrades.PATH}/{self._node}{path}", body)
+            response = connection.getresponse()
+            content = response.read(most)
+        except ssl.SSLError as error:
+            raise UpgradeError(f"{where}: {tls.clock_trouble(error) or tls.reason(error)}") from None
+        except (OSError, http.client.HTTPException, UnicodeError) as error:
+            raise UpgradeError(f"{where}: {getattr(error, 'strerror', None) or error}") from None
+        finally:
+            connection.close()
+        if response.status == 404:
+            raise UpgradeError(f"{where}: this controller is older than 0.3; upgrade it first")
+        if response.status != 200:
+            text = "".join(each for each in content[:300].decode(errors="replace") if each.isprintable())
+            raise UpgradeError(f"{where}: {text}")
+        return content

@@ -1,0 +1,38 @@
+"""/api/v1/upgrades: the offered release, and orders for nodes that allow remote upgrades."""
+
+from __future__ import annotations
+
+import asyncio
+from time import monotonic
+
+from litestar import get, post
+from litestar.handlers import HTTPRouteHandler
+from litestar.params import RequestBody
+
+from vagus_controller.api.auth import Asked
+from vagus_controller.api.routes import Ask
+from vagus_controller.upgrades import Upgrades
+from vagus_controller.views.upgrades import UpgradesView
+from vagus_protocol.messages import Name
+from vagus_protocol.upgrades import Action, Order, Word
+
+
+class OrderAsk(Ask, frozen=True, kw_only=True):
+    """The node carries out each `id` once, and then reports it as `done`. An order lapses after 30 s unless it is
+    repeated. `upgrade` puts the offered release on trial: without `keep`, the node rolls back five minutes later."""
+
+    node: Name
+    id: Word
+    action: Action
+
+
+def upgrade_routes(upgrades: Upgrades) -> tuple[HTTPRouteHandler, ...]:
+    @get("/upgrades", summary="The offered release, and the nodes that allow remote upgrades")
+    async def offered() -> UpgradesView:
+        return upgrades.view(await asyncio.to_thread(upgrades.offer), monotonic())
+
+    @post("/upgrades", status_code=204, sync_to_thread=False, summary="Order a node to upgrade, keep or roll back")
+    def order(request: Asked, data: RequestBody[OrderAsk]) -> None:
+        upgrades.order(data.node, Order(id=data.id, action=data.action), request.state.who, monotonic())
+
+    return offered, order

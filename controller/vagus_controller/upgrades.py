@@ -1,0 +1,113 @@
+"""Offers nodes the release, and passes on orders to those that ask for them (vagus_protocol/upgrades.py).
+
+Nothing is stored. An order lapses unless whoever gave it repeats it, so none outlives the rollout that it belongs to.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import hmac
+import json
+from collections.abc import Callable, Collection
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from vagus_controller.records import Refused
+from vagus_controller.views.upgrades import FollowerView, UpgradesView
+from vagus_protocol import upgrades
+from vagus_protocol.codec import Rejected
+from vagus_protocol.signing import node_key
+from vagus_protocol.upgrades import Answer, Order, State, Status
+
+ORDER_S: Final = 30.0
+HEARD_S: Final = 60.0
+_STRANGER: Final = "this node's key is not one of this fleet, or the controller does not know the node"
+
+
+class Offer(NamedTuple):
+    version: str = ""
+    digest: str = ""
+
+
+class Upgrades:
+    """`release`: its folder, None without [join]. `names`: of the fleet's nodes. `record(who, action, node, reason)`:
+    for the ledger. `offer` and `file` read the disk; `now` is monotonic."""
+
+    def __init__(
+        self,
+        release: Path | None = None,
+        fleet_key: bytes = b"",
+        names: Callable[[], Collection[str]] = tuple,
+        record: Callable[[str, str, str, str], object] = lambda *_: None,
+        now: float = -HEARD_S,
+    ) -> None:
+        self._release = release
+        self._fleet_key = fleet_key
+        self._names = names
+        self._record = record
+        # Each node asks every 10 s.
+        self._complete_at = now + 15.0
+        self._states: dict[str, tuple[State, float]] = {}
+        self._orders: dict[str, tuple[Order, float]] = {}
+
+    def offer(self) -> Offer:
+        if self._release is None:
+            return Offer()
+        try:
+            version = json.loads((self._release / "release.json").read_bytes())["version"]
+            return Offer(str(version), hashlib.sha256((self._release / "SHA256SUMS").read_bytes()).hexdigest())
+        except (OSError, ValueError, KeyError, TypeError):
+            return Offer()
+
+    def file(self, name: str) -> bytes:
+        """Raises Refused and OSError."""
+        assert self._release is not None
+        sums = (self._release / "SHA256SUMS").read_text(errors="replace")
+        if name != "SHA256SUMS" and name not in {line.partition("  ")[2] for line in sums.splitlines()}:
+            raise Refused(f"the release has no file {name}")
+        return (self._release / name).read_bytes()
+
+    # --- what nodes ask -----------------------------------------------------------------------------------------------
+
+    def admit(self, node: str, token: str) -> None:
+        """To download. Raises Refused."""
+        if not hmac.compare_digest(token.encode(errors="replace"), upgrades.download_token(self._key(node)).encode()):
+            raise Refused(_STRANGER)
+
+    def hear(self, node: str, payload: bytes, now: float) -> Status:
+        """Raises Refused."""
+        status = upgrades.open_sealed(payload, Status, self._key(node))
+        if isinstance(status, Rejected):
+            raise Refused(_STRANGER)
+        if status.state is not None:
+            self._states[node] = status.state, now
+        return status
+
+    def answer(self, node: str, status: Status, offer: Offer, now: float) -> bytes:
+        order = self._order(node, now) if status.state is not None else None
+        answer = Answer(nonce=status.nonce, version=offer.version, digest=offer.digest, order=order)
+        return upgrades.seal(answer, self._key(node))
+
+    def _key(self, node: str) -> bytes:
+        if node not in self._names():
+            raise Refused(_STRANGER)
+        return node_key(self._fleet_key, node)
+
+    # --- what operators ask -------------------------------------------------------------------------------------------
+
+    def view(self, offer: Offer, now: float) -> UpgradesView:
+        heard = sorted((name, state) for name, (state, at) in self._states.items() if now - at < HEARD_S)
+        nodes = tuple(FollowerView(name=name, state=state) for name, state in heard)
+        return UpgradesView(version=offer.version, nodes=nodes, complete_in_s=max(self._complete_at - now, 0.0))
+
+    def order(self, node: str, order: Order, who: str, now: float) -> None:
+        """Gives an order, or repeats it. Raises Refused."""
+        if node not in self._states:
+            raise Refused(f"{node} does not ask for orders: `vagus-agent upgrade --allow-remote` on it allows them")
+        if order != self._order(node, now):
+            self._record(who, "upgrade", node, f"ordered: {order.action}; it has {self._states[node][0].active}")
+        self._orders[node] = order, now
+
+    def _order(self, node: str, now: float) -> Order | None:
+        given = self._orders.get(node)
+        return given[0] if given is not None and now - given[1] < ORDER_S else None

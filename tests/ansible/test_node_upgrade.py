@@ -1,0 +1,96 @@
+"""From a clone to a fleet, and through its upgrades without Ansible. One story."""
+
+from __future__ import annotations
+
+import pytest
+
+import manual
+import other_version
+from line_fleet import line_fleet
+from vagus_protocol import __version__ as NOW
+from wheelhouse import LOCKS, default_cache, read
+
+GOOD, BAD = "9.1", "9.2"
+# Its agent starts, and reports, but answers no probe.
+DEAF = ("protocol/vagus_protocol/probe.py", 'b"vgs1"', 'b"vgs9"')
+
+
+@pytest.fixture(scope="module")
+def fleet():
+    with line_fleet() as fleet:
+        yield fleet
+
+
+def offer(fleet, folder, version, *changes):
+    source = other_version.source(folder / "source", version, *changes)
+    fleet.send_release(source, folder / "dist", fleet.on("austin", "python3 -V")[7:11])
+    fleet.on("austin", f"cd vagus-{version} && ./install-release --release . --upgrade")
+
+
+def test_one_command_makes_the_controller_from_a_clone(fleet, tmp_path):
+    """Hosts reach no package index, so austin gets what a build on this machine has fetched."""
+    clone = other_version.source(tmp_path / "clone", NOW)
+    fleet.send_release(clone, tmp_path / "dist")
+    cache = default_cache()
+    hashes = {each.sha256 for lock in LOCKS.glob("x86_64-*") for each in read(lock)}
+    hashes |= {note.read_text() for note in cache.glob("built/*")}
+    files = [cache / "built", *cache.glob("tools-*"), *(cache / "files" / each for each in hashes)]
+    fleet.on("austin", "rm -r vagus-*")
+    fleet.send(cache.parent, *(str(each.relative_to(cache.parent)) for each in files))
+    fleet.send(tmp_path, "clone")
+    fleet.on("austin", "mkdir -p .cache && mv vagus-release .cache")
+    fleet.on("austin", "apt-get install -y -qq --no-install-recommends mosquitto openssl curl </dev/null >/dev/null")
+    [step] = manual.steps("install.md", "Set up the controller from a clone", ("austin",))
+    command = f"cd clone && {step.commands.strip().removesuffix(' --keep-addresses')} --platform x86_64"
+    assert "operator with the password" in fleet.on("austin", command)
+    assert '"changed": false' in fleet.on("austin", command)
+    for name in ("austin", "tokyo"):
+        fleet.join(name)
+    fleet.runs(austin=NOW, tokyo=NOW)
+
+
+def test_a_node_upgrades_with_its_parts_and_rolls_back(fleet, tmp_path):
+    fleet.hosts["austin"].ssh(f"tar -C clone/dist -cf /root/r.tar vagus-{NOW}")
+    fleet.hosts.run(
+        ["scp", "-3q", *fleet.hosts.ssh_options, *(f"root@{h.address}:r.tar" for h in fleet.hosts.values())]
+    )
+    fleet.on("tokyo", "tar -xf r.tar && cd vagus-* && ./install-release --release . --parts etcd")
+    unit = ("agent/vagus_agent/examples/vagus-agent.service", "TasksMax=64", "TasksMax=65")
+    offer(fleet, tmp_path, GOOD, unit)
+    assert "tokyo" in fleet.on("austin", "vagusctl upgrade", fails=True)
+    fleet.runs(austin=GOOD, tokyo=NOW)
+    fleet.on("tokyo", "timeout -s KILL 3 vagus-agent upgrade", fails=True)
+    fleet.until(lambda: fleet.hosts["tokyo"].ssh("vagus-agent upgrade", check=False).returncode == 0)
+    assert fleet.parts("tokyo") == ["agent", "etcd"]
+    assert "65" in fleet.on("tokyo", "systemctl show -p TasksMax vagus-agent")
+    fleet.runs(austin=GOOD, tokyo=GOOD)
+    assert "Restarting" not in fleet.on("tokyo", "vagus-agent upgrade")
+    fleet.on("tokyo", "vagus-agent rollback")
+    assert "64" in fleet.on("tokyo", "systemctl show -p TasksMax vagus-agent")
+    fleet.runs(austin=GOOD, tokyo=NOW)
+
+
+def rollout(fleet, *, fails=False):
+    """Load and disk are this machine's, and may have opened an incident."""
+    return fleet.on("austin", "vagusctl upgrade tokyo --steady 6s --timeout 20s --force 'a test'", fails=fails)
+
+
+def test_the_controller_upgrades_a_node_that_allows_it(fleet):
+    fleet.on("tokyo", "vagus-agent upgrade --allow-remote")
+    fleet.until(lambda: fleet.hosts["austin"].ssh("vagusctl upgrade --dry-run --force x", check=False).returncode == 0)
+    assert f"tokyo is healthy on {GOOD}" in rollout(fleet)
+    fleet.on("tokyo", "test ! -L /opt/vagus/trial")
+    fleet.runs(austin=GOOD, tokyo=GOOD)
+
+
+def test_a_release_that_fails_the_gate_is_rolled_back(fleet, tmp_path):
+    # The controller's host stays a sound node: its agent goes on running the release before.
+    source = other_version.source(tmp_path / "source", BAD, DEAF)
+    fleet.send_release(source, tmp_path / "dist", fleet.on("austin", "python3 -V")[7:11])
+    fleet.on("austin", f"cd vagus-{BAD} && ./install-release --release . --parts agent --activate")
+    fleet.on("austin", f"rm -r /opt/vagus/offered && cp -r vagus-{BAD} /opt/vagus/offered")
+    fleet.on("austin", "systemctl restart vagus-controller")
+    fleet.runs(austin=GOOD, tokyo=GOOD)
+    assert f"{BAD} failed on tokyo, which has {GOOD} now" in rollout(fleet, fails=True)
+    fleet.runs(austin=GOOD, tokyo=GOOD)
+    fleet.on("tokyo", "vagus-agent upgrade --deny-remote; test -z \"$(pgrep -f 'upgrade --follo[w]')\"")

@@ -1,0 +1,142 @@
+"""A node asks its controller for releases and orders, by real TLS."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import subprocess
+import threading
+import time
+
+import pytest
+
+from patience import PATIENCE_S, until
+from ports import answers, free_port
+from vagus_agent.upgrade import UpgradeError
+from vagus_agent.upgrade.installation import Installation
+from vagus_agent.upgrade.source import Source, address_of
+from vagus_controller.api.join_site import serve_joining
+from vagus_controller.config import Join
+from vagus_controller.upgrades import Upgrades
+from vagus_protocol.signing import node_key, probe_key
+from vagus_protocol.upgrades import Answer, Order, State
+
+KEY = b"k" * 32
+ORDER = Order(id="1", action="upgrade")
+SETTINGS = """
+fleet = "home"
+node = "{node}"
+addresses = ["10.99.0.1"]
+keys_file = "{folder}/keys.toml"
+[[paths]]
+name = "backup"
+interface = "wg-vagus"
+networks = ["10.88.0.0/24"]
+[mqtt]
+ca_file = "{authority}"
+[[mqtt.brokers]]
+host = "127.0.0.1"
+tls = true
+"""
+
+
+def certificate(file):
+    key = ("-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-keyout", "-")
+    made = subprocess.run(["openssl", "req", "-x509", *key, "-subj", "/CN=austin"], capture_output=True, check=True)
+    file.write_bytes(made.stdout)
+    return file
+
+
+class Site:
+    def __init__(self, folder):
+        self.folder, self.port = folder, free_port()
+        (folder / "release").mkdir()
+        (folder / "release/release.json").write_text('{"version": "9.9"}')
+        (folder / "release/SHA256SUMS").write_text("00  release.json\n")
+        self.authority = certificate(folder / "join.pem")
+        self.upgrades = Upgrades(folder / "release", KEY, lambda: {"tokyo", "berlin"})
+
+    def source(self, node="tokyo", key_of="", authority=None):
+        keys = self.folder / "keys.toml"
+        keys.write_text(f'node = "{node_key(KEY, key_of or node).hex()}"\nprobe = "{probe_key(KEY).hex()}"\n')
+        keys.chmod(0o600)
+        text = SETTINGS.format(node=node, folder=self.folder, authority=authority or self.authority)
+        (self.folder / "agent.toml").write_text(text)
+        return Source(self.folder / "agent.toml", f"127.0.0.1:{self.port}")
+
+
+@pytest.fixture
+def site(tmp_path):
+    site = Site(tmp_path)
+    where = {"host": "127.0.0.1", "port": site.port, "certificate_file": str(site.authority)}
+    join = Join(address="austin", service_networks=(), backup_networks=(), **where)
+    stop = threading.Event()
+
+    async def serve():
+        task = asyncio.ensure_future(serve_joining(None, join, site.upgrades))
+        await asyncio.to_thread(stop.wait)
+        task.cancel()
+        await asyncio.wait([task])
+
+    thread = threading.Thread(target=lambda: asyncio.run(serve()), daemon=True)
+    thread.start()
+    until(lambda: answers(site.port), "the site answers")
+    yield site
+    stop.set()
+    thread.join(PATIENCE_S)
+
+
+def test_a_node_gets_the_offer_and_only_files_of_the_release(site):
+    source = site.source()
+    offer = source.ask()
+    assert (offer.version, source.fetch("SHA256SUMS", offer.digest)) == ("9.9", b"00  release.json\n")
+    with pytest.raises(UpgradeError, match="damaged"):
+        source.fetch("release.json", "00")
+    with pytest.raises(UpgradeError, match="has no file"):
+        source.fetch("../join.pem", hashlib.sha256(site.authority.read_bytes()).hexdigest())
+
+
+def test_an_order_goes_only_to_its_node_and_only_when_that_asks_for_orders(site):
+    tokyo, berlin = site.source(), site.source("berlin")
+    assert tokyo.ask(State()).order is None
+    site.upgrades.order("tokyo", ORDER, "ann", time.monotonic())
+    assert [tokyo.ask(State()).order, tokyo.ask().order, berlin.ask(State()).order] == [ORDER, None, None]
+
+
+@pytest.mark.parametrize(("node", "key_of"), [("tokyo", "berlin"), ("removed", "removed")])
+def test_another_key_and_an_unknown_node_get_nothing(site, node, key_of):
+    source = site.source(node, key_of)
+    for ask in (source.ask, lambda: source.fetch("SHA256SUMS", "")):
+        with pytest.raises(UpgradeError, match="not one of this fleet"):
+            ask()
+
+
+def test_a_recorded_or_changed_order_is_refused(site, monkeypatch):
+    source, real, recorded = site.source(), site.upgrades.answer, []
+    source.ask(State())
+    site.upgrades.order("tokyo", ORDER, "ann", time.monotonic())
+    monkeypatch.setattr(site.upgrades, "answer", lambda *given: recorded.append(real(*given)) or recorded[0])
+    assert source.ask(State()).order == ORDER
+    with pytest.raises(UpgradeError, match="belongs to another request"):
+        source.ask(State())
+    monkeypatch.setattr(site.upgrades, "answer", lambda *given: real(*given).replace(b"9.9", b"9.8"))
+    with pytest.raises(UpgradeError, match="signature"):
+        source.ask(State())
+
+
+def test_a_server_of_another_authority_is_refused(site):
+    with pytest.raises(UpgradeError, match="certificate"):
+        site.source(authority=certificate(site.folder / "other.pem")).ask()
+
+
+def test_an_older_release_is_not_installed(site):
+    (site.folder / "releases/10.0").mkdir(parents=True)
+    (site.folder / "current").symlink_to("releases/10.0")
+    with pytest.raises(UpgradeError, match="upgrade the controller first"):
+        Installation(print, site.folder).upgrade(site.source(), Answer(nonce="", version="9.9", digest="00"))
+
+
+@pytest.mark.parametrize("text", ["a b", "a:b", "a:99999", "https://a", "a\nExecStart=x", ":1", "fd88::1"])
+def test_a_wrong_address_is_refused(text):
+    with pytest.raises(UpgradeError, match="HOST:PORT"):
+        address_of(text)

@@ -1,0 +1,88 @@
+"""A fleet whose agents stop and start on other versions, as the API shows it."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+
+from unit import fleet_builders as build
+from unit.brain_world import NODES, Floor
+from vagus_controller.records import CauseView, IncidentBrief, Severity
+from vagus_controller.views.snapshot import Snapshot
+
+OLD, NEW = "0.1.0", "0.2.0"
+
+
+class Fleet(Floor):
+    """Three nodes on 0.1.0 under a real brain. `lives`: of each agent; `gone`: agents that do not run."""
+
+    def __init__(self, **failover: Any) -> None:
+        self.lives = dict.fromkeys(NODES, 1)
+        self.versions = dict.fromkeys(NODES, OLD)
+        self.gone: set[str] = set()
+        self.incidents: list[IncidentBrief] = []
+        super().__init__(**failover)
+
+    def say(self, node: str, leaf: Any, message: Any) -> None:
+        changes: dict[str, Any] = {"session": f"{node}-s{self.lives[node]}"}
+        if leaf == "presence" and message.online:
+            changes["version"] = self.versions[node]
+        super().say(node, leaf, msgspec.structs.replace(message, **changes))
+
+    def report(self, *nodes: str) -> None:
+        here = [node for node in nodes or NODES if node not in self.gone]
+        if here:
+            super().report(*here)
+
+    def answer(self, *nodes: str) -> None:
+        super().answer(*(node for node in nodes or NODES if node not in self.gone))
+
+    def stop(self, node: str) -> None:
+        self.gone.add(node)
+        self.say(node, "presence", build.goodbye(node))
+
+    def start(self, saved: bytes = b"", session: str = "s1", node: str = "", version: str = NEW) -> None:
+        if not node:
+            super().start(saved, session)
+            return
+        self.gone.discard(node)
+        self.lives[node] += 1
+        self.versions[node] = version
+        self.say(node, "presence", build.presence(node, *(peer for peer in NODES if peer != node)))
+
+    def upgrade(self, *nodes: str, version: str = NEW, seconds: float = 3.0) -> None:
+        for node in nodes:
+            self.stop(node)
+        self.run(1)
+        for node in nodes:
+            self.start(node=node, version=version)
+        self.run(seconds)
+
+    def opens(self, number: int, title: str) -> None:
+        cause = CauseView(kind="liveness", scope="node", target="c", path="")
+        brief = IncidentBrief(
+            id=number,
+            title=title,
+            severity=Severity.CRITICAL,
+            at=0.0,
+            age_s=9.0,
+            cause=cause,
+            did="",
+            troubles=1,
+            acknowledged_by="",
+        )
+        self.incidents.append(brief)
+
+    @property
+    def picture(self) -> dict[str, Any]:
+        """What the API answers, by its own encoding."""
+        whole = Snapshot(self.brain, self.now).whole()
+        view = msgspec.structs.replace(whole, incidents=tuple(self.incidents), version=OLD)
+        found = {
+            "fleet": view,
+            "plans": self.brain.plans.views(self.now),
+            "drills": self.brain.drills.views(self.now),
+        }
+        decoded: dict[str, Any] = msgspec.json.decode(msgspec.json.encode(found))
+        return decoded
