@@ -113,8 +113,11 @@ def look() -> None:
 
 
 def is_installed() -> bool:
-    """As on the controller's own machine."""
-    return os.path.exists(AGENT) and run([AGENT, "--version"]).split()[-1:] == [PARAMETERS["version"]]
+    """As on the controller's own machine. One that has lost its Python is installed again."""
+    try:
+        return run([AGENT, "--version"]).split()[-1:] == [PARAMETERS["version"]]
+    except (Trouble, OSError):
+        return False
 
 
 def install() -> None:
@@ -152,15 +155,17 @@ def download(folder: str) -> str:
         node = module.this_node()
         release = module.Release(pathlib.Path(folder))
         release.check_node(node)
-        lock = f"locks/{node.target}.txt"
-        fetch(lock)
-        with open(os.path.join(folder, lock), encoding="ascii") as file:
-            needed = {each.sha256 for each in module.read_lock(file.read(), lock) if {"agent", "pip"} & set(each.parts)}
+        if hasattr(release, "missing"):
+            parts = module.Tree(pathlib.Path(module.DEFAULT_ROOT)).parts(release.version, [])
+            while missing := release.missing(node, parts):
+                for name in missing:
+                    fetch(name)
+        else:
+            # The installer of 0.2 cannot tell what it needs.
+            for name in sums:
+                fetch(name)
     except module.Refused as refused:
         raise Trouble(f"nothing was changed: {refused}") from None
-    for name, sha256 in release.sums.items():
-        if sha256 in needed:
-            fetch(name)
     return installer
 
 
