@@ -9,7 +9,7 @@ from functools import cache
 from pathlib import Path
 
 REPOSITORY = Path(__file__).parents[1]
-_ROOTS = ("agent", "controller", "demo", "protocol", "runtime", "ansible", "packaging")
+_ROOTS = ("agent", "controller", "install", "demo", "protocol", "runtime", "ansible", "packaging")
 
 
 @cache

@@ -68,6 +68,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
             from vagus_agent.upgrade import commands
 
             return commands.run(options)
+        if options.command in ("setup", "discover", "uninstall"):
+            return _install(options)
         config = load(options.config, files=options.command == "run")
         if options.command == "run":
             return _run(options.config, config)
@@ -122,6 +124,13 @@ def _parser() -> argparse.ArgumentParser:
     remote.add_argument("--deny-remote", action="store_true", help="withdraw that")
     remote.add_argument("--follow", action="store_true", help="carry out its orders, as vagus-upgrade.service does")
     commands.add_parser("rollback", help="go back to the release before, and restart")
+    asks = argparse.ArgumentParser(add_help=False)
+    asks.add_argument("--check", action="store_true", help="only list what would change")
+    asks.add_argument("--yes", action="store_true", help="do not ask")
+    commands.add_parser("setup", parents=[asks], help="install and start the units that the settings need")
+    commands.add_parser("discover", help="find etcd and k3s on this machine now, as a timer does")
+    gone = commands.add_parser("uninstall", parents=[asks], help="remove this node's part of vagus from the machine")
+    gone.add_argument("--keep-addresses", action="store_true", help="leave the service addresses and their units")
     tunnel = commands.add_parser("tunnel", help="manage the configured WireGuard interfaces")
     ends = tunnel.add_subparsers(dest="action", required=True)
     ends.add_parser("up", parents=[shared], help="create the interfaces, or update them to match the settings")
@@ -144,6 +153,23 @@ def _run(file: Path, config: Config) -> int:
 
     logs.set_up(config.log_level, os.environ)
     return run(file, config, load_keys(config))
+
+
+def _install(options: argparse.Namespace) -> int:
+    from vagus_install import commands
+    from vagus_install.machine import Failed
+
+    try:
+        if options.command == "setup":
+            commands.set_up_node(_say, check=options.check, yes=options.yes)
+        elif options.command == "discover":
+            commands.discover(_say)
+        else:
+            keep = options.keep_addresses
+            commands.uninstall(["node"], _say, check=options.check, yes=options.yes, keep_addresses=keep)
+    except (Failed, OSError) as error:
+        return _fail(str(error), FAILED)
+    return 0
 
 
 def _tunnel(config: Config, action: str) -> int:

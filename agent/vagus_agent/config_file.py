@@ -69,6 +69,9 @@ def load(path: File, *, files: bool = False, reader: str = "") -> Config:
     """The configuration in `path`; with `files`, the files that it names are opened too, as the user `reader` if that
     is given. Raises ConfigError."""
     raw = settings.read_toml(path)
+    # What `vagus-agent discover` found.
+    if "etcd" not in raw and (found := path.parent / "etcd.toml").is_file():
+        raw |= {key: table for key, table in settings.read_toml(found).items() if key == "etcd"}
     _fill_metered(raw)
     _fill_username(raw)
     mistakes = Mistakes(path)

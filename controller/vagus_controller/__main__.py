@@ -11,18 +11,18 @@ from pathlib import Path
 
 from vagus_protocol.signing import KEY_BYTES
 from vagus_protocol.topics import is_name
-from vagus_runtime import examples, extras
+from vagus_runtime import durable, examples, extras
 from vagus_runtime.output import is_not_taken, written_by
 from vagus_runtime.service_user import acting_as
 from vagus_runtime.settings import read_toml
 
 try:
-    from vagus_controller import kept_files
     from vagus_controller.accounts import console
     from vagus_controller.config import Config
     from vagus_controller.config_file import ConfigError, check_contents, load, load_fleet_key, read_fleet_key
-    from vagus_controller.provision import keys_file, provision
     from vagus_controller.records import Refused
+    from vagus_install.machine import Failed
+    from vagus_install.provision import keys_file, provision
 except ModuleNotFoundError as error:
     extras.missing("vagus-controller", "controller", error)
 
@@ -51,7 +51,13 @@ def main(arguments: Sequence[str] | None = None) -> int:
         if options.command == "setup":
             return _set_up(options)
         if options.command == "provision":
-            return _provision(options)
+            provision(load(options.config), options.out, options.addresses, _say)
+            return 0
+        if options.command == "uninstall":
+            from vagus_install import commands, remove
+
+            commands.uninstall(remove.ROLES, _say, check=options.check, yes=options.yes, keep_addresses=False)
+            return 0
         if options.command == "example":
             sys.stdout.write(examples.text(Path(__file__).with_name("examples"), options.name))
             return 0
@@ -62,6 +68,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return _run(options.config, load(options.config, files=True))
     except ConfigError as error:
         return _fail(str(error), WRONG)
+    except Failed as error:
+        return _fail(str(error), FAILED)
     except OSError as error:
         if is_not_taken(error):
             raise
@@ -102,10 +110,14 @@ def _parser() -> argparse.ArgumentParser:
         "--out", type=Path, metavar="DIR", help="write DIR/NODE.toml, mode 0600, instead of printing"
     )
     fresh = commands.add_parser(
-        "setup", parents=[shared], help="set up a controller and broker for a new fleet on this machine"
+        "setup", parents=[shared], help="set up or update a controller and broker on this machine"
     )
-    fresh.add_argument("fleet", metavar="FLEET", help="the fleet's name, such as home")
-    fresh.add_argument("address", metavar="ADDRESS", help="host name or address at which nodes reach this machine")
+    fresh.add_argument(
+        "fleet", nargs="?", metavar="FLEET", help="a new fleet's name, such as home; without it, as the settings say"
+    )
+    fresh.add_argument(
+        "address", nargs="?", metavar="ADDRESS", help="host name or address at which nodes reach this machine"
+    )
     fresh.add_argument(
         "--keep-addresses",
         action="store_true",
@@ -118,6 +130,18 @@ def _parser() -> argparse.ArgumentParser:
         metavar="DIR",
         help="release directory for nodes to install (default: this one)",
     )
+    fresh.add_argument("--backup-network", default="", metavar="NETWORK", help="instead of 10.88.0.0/24")
+    fresh.add_argument(
+        "--broker",
+        action="append",
+        default=[],
+        metavar="ADDRESS",
+        help="address at which nodes reach the broker; repeatable",
+    )
+    fresh.add_argument("--yes", action="store_true", help="open its ports in the firewall without asking")
+    gone = commands.add_parser("uninstall", help="remove all of vagus from this machine, with keys and history")
+    gone.add_argument("--check", action="store_true", help="only list what would be removed")
+    gone.add_argument("--yes", action="store_true", help="do not ask")
     secret = commands.add_parser(
         "provision", parents=[shared], help="create keys, broker files and node files from the configuration"
     )
@@ -162,7 +186,7 @@ def _check_config(path: Path, *, files: bool) -> int:
 def _new_key(file: Path) -> int:
     if os.path.lexists(file):
         return _fail(f"{file}: already exists; a new fleet key would lock out every node", FAILED)
-    kept_files.write(file, secrets.token_hex(KEY_BYTES).encode() + b"\n", owner=(0, 0))
+    durable.write(file, secrets.token_hex(KEY_BYTES).encode() + b"\n", owner=(0, 0))
     _say(f"{file}: new fleet key, mode 0600. Back it up on another machine.")
     return 0
 
@@ -179,33 +203,21 @@ def _node_keys(options: argparse.Namespace) -> int:
         if options.out is None:
             _say(text)
         else:
-            kept_files.write(options.out / f"{node}.toml", text.encode(), owner=(0, 0))
+            durable.write(options.out / f"{node}.toml", text.encode(), owner=(0, 0))
             _say(f"{options.out / node}.toml")
     return 0
 
 
-def _provision(options: argparse.Namespace) -> int:
-    try:
-        provision(load(options.config), options.out, options.addresses, _say)
-    except Refused as error:
-        return _fail(str(error), FAILED)
-    return 0
-
-
 def _set_up(options: argparse.Namespace) -> int:
-    from vagus_controller.set_up import set_up
+    from vagus_install.consent import asker
+    from vagus_install.controller import Fleet, set_up
 
-    try:
-        set_up(
-            options.fleet,
-            options.address,
-            options.release.absolute(),
-            options.config,
-            _say,
-            keep=options.keep_addresses,
-        )
-    except Refused as error:
-        return _fail(str(error), FAILED)
+    if options.address is None and (options.fleet or options.keep_addresses or options.backup_network):
+        return _fail("a new fleet needs its name and this machine's address: setup FLEET ADDRESS", WRONG)
+    fleet = None
+    if options.address is not None:
+        fleet = Fleet(options.fleet, options.address, options.keep_addresses, options.backup_network)
+    set_up(fleet, options.broker, options.release.absolute(), options.config, _say, asker(yes=options.yes))
     return 0
 
 

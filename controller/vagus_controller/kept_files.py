@@ -5,9 +5,7 @@ Files of a newer release, after a rollback, stay as they are: this one keeps its
 
 from __future__ import annotations
 
-import contextlib
 import os
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Final, Protocol, TypeVar
 
@@ -65,40 +63,3 @@ def is_blank(path: Path) -> bool:
         return not os.path.lexists(path) or (path.is_file() and not read_secret(path, _MAX_BYTES).strip(b"\0"))
     except (ConfigError, OSError):
         return False
-
-
-def write(path: Path, data: bytes, mode: int = 0o600, owner: tuple[int, int] | None = None) -> None:
-    """All or nothing, on disk when this returns. `owner`: user and group, when root writes. Raises OSError."""
-    partial = path.with_name(f".{path.name}.{os.getpid()}")
-    try:
-        partial.unlink(missing_ok=True)
-        with os.fdopen(os.open(partial, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as stream:
-            if os.geteuid() == 0:
-                os.fchown(stream.fileno(), *(owner or _owner(path)))
-            os.fchmod(stream.fileno(), mode)
-            stream.write(data)
-            stream.flush()
-            os.fsync(stream.fileno())
-        partial.replace(path)
-        with directory_of(path) as directory:
-            os.fsync(directory)
-    except OSError as error:
-        error.filename = str(path)
-        with contextlib.suppress(OSError):
-            partial.unlink()
-        raise
-
-
-def _owner(path: Path) -> tuple[int, int]:
-    """What root writes must stay readable to the daemon, which runs as the owner of the file or its directory."""
-    found = os.stat(path if path.exists() else path.parent)
-    return found.st_uid, found.st_gid
-
-
-@contextlib.contextmanager
-def directory_of(path: Path) -> Iterator[int]:
-    descriptor = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        yield descriptor
-    finally:
-        os.close(descriptor)

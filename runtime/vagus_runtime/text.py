@@ -13,6 +13,7 @@ import os
 import re
 import select
 import stat
+from contextlib import suppress
 from pathlib import Path
 from time import monotonic
 from typing import Final
@@ -71,6 +72,7 @@ def read(file: str | Path, most: int = MAX_BYTES) -> tuple[bytes, int]:
         descriptor = os.open(file, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)
         try:
             mode = os.fstat(descriptor).st_mode
+            _refuse_planted(file, descriptor)
             data = _pour(descriptor, most) if stat.S_ISFIFO(mode) else _all(descriptor, most)
         finally:
             os.close(descriptor)
@@ -80,6 +82,19 @@ def read(file: str | Path, most: int = MAX_BYTES) -> tuple[bytes, int]:
     if len(data) > most:
         raise Unusable(f"is larger than {most} bytes: is it the right file?")
     return data, stat.S_IMODE(mode)
+
+
+def _refuse_planted(file: str | Path, descriptor: int) -> None:
+    """One of our services could make root read any file, by a link in its own folder."""
+    owner = os.stat(os.path.dirname(file) or ".").st_uid if os.geteuid() == 0 else 0
+    if owner in (0, os.fstat(descriptor).st_uid):
+        return
+    import pwd
+
+    with suppress(KeyError):
+        user = pwd.getpwuid(owner).pw_name
+        if user.startswith("vagus-") and not os.path.samestat(os.lstat(file), os.fstat(descriptor)):
+            raise Unusable(f"is a link in a folder of {user}, which root does not follow: put the file itself there")
 
 
 def _unreadable(error: OSError, file: str | Path) -> str:

@@ -87,7 +87,7 @@ def install(host: BootedHost, *programs: str) -> None:
 
 def _files(extras: set[str]) -> Iterator[tuple[Path, str]]:
     """The files of vagus and of all that it needs here, with their names below site-packages."""
-    for package in ("vagus_protocol", "vagus_runtime", "vagus_agent", "vagus_controller"):
+    for package in ("vagus_protocol", "vagus_runtime", "vagus_agent", "vagus_controller", "vagus_install"):
         root = REPOSITORY / package.removeprefix("vagus_")
         for file in sorted((root / package).rglob("*")):
             if file.is_file() and "__pycache__" not in file.parts:

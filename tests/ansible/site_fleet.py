@@ -127,7 +127,9 @@ class Fleet:
             check=False,
             env={
                 "ANSIBLE_CONFIG": str(source / "ansible/ansible.cfg"),
-                "PYTHONPATH": ":".join(str(source / part) for part in ("agent", "controller", "protocol", "runtime")),
+                "PYTHONPATH": ":".join(
+                    str(source / part) for part in ("agent", "controller", "install", "protocol", "runtime")
+                ),
                 "ANSIBLE_NOCOLOR": "1",
                 "NO_COLOR": "1",
             },

@@ -37,9 +37,6 @@ PLACES: Mapping[str, tuple[str, ...]] = {
 }
 # The hosts' Tailscale is a stand-in, which carries these service addresses and no others.
 REPLACED = {"10.99.0.": "10.118.0.", "fd99::": "fd76::", "0.2.0": __version__}
-NOT_RUN = {
-    "tailscale set ": "the stand-in for Tailscale has no command line, and carries the service addresses already",
-}
 SECTIONS_NOT_RUN = {
     ("install.md", "Set up the controller"): "tests/rollout/test_joining.py runs it",
     ("install.md", "Set up the controller from a clone"): "test_node_upgrade.py runs it",
@@ -102,8 +99,7 @@ class Reader:
         return said
 
     def shell(self, host: BootedHost, commands: str) -> str:
-        lines = [line for line in commands.splitlines() if not line.startswith(tuple(NOT_RUN))]
-        text = manual.replaced("\n".join(lines), REPLACED)
+        text = manual.replaced(commands, REPLACED)
         host.write("/run/step", f"set -e\n{text}\n")
         done = host.ssh("bash -l /run/step </dev/null", check=False, timeout_s=300)
         assert done.returncode == 0, f"on {host.name}:\n{text}\n--- said\n{done.stdout}{done.stderr}"
@@ -200,11 +196,10 @@ def test_a_release_is_built_and_installed(reader: Reader) -> None:
 
 def test_the_fleet_comes_up_by_hand(reader: Reader) -> None:
     reader.follow("install.md", "1. Install the release")
-    reader.follow("install.md", "2. Set the service addresses")
-    reader.follow("install.md", "3. Set up the backup network")
-    *_, said = reader.follow("install.md", "4. Start broker and controller")
+    reader.follow("install.md", "2. Describe each node")
+    *_, said = reader.follow("install.md", "3. Start broker and controller")
     assert "operator" in said
-    reader.follow("install.md", "5. Start the agents")
+    reader.follow("install.md", "4. Start the agents")
     reader.until(reader.all_proven)
     for host in reader.hosts.values():
         reader.until(lambda host=host: host.ssh("vagus-agent doctor", check=False).returncode == 0)
@@ -217,7 +212,7 @@ def test_the_fleet_comes_up_by_hand(reader: Reader) -> None:
 def test_traffic_moves_and_comes_back(reader: Reader) -> None:
     """Each step as a whole, and between them a look at where traffic goes."""
     seen = []
-    for step in manual.steps("install.md", "6. Rehearse a failover", tuple(PLACES)):
+    for step in manual.steps("install.md", "5. Rehearse a failover", tuple(PLACES)):
         reader.do(step)
         ways = "tailscale0" if "failback" in step.commands else "wg-vagus"
         reader.until(lambda ways=ways: {reader.way("austin", "tokyo"), reader.way("tokyo", "austin")} == {ways})
@@ -265,16 +260,14 @@ def test_after_a_boot_all_is_there_by_itself(reader: Reader) -> None:
 
 def test_a_node_is_removed_and_nothing_of_vagus_is_left(reader: Reader) -> None:
     tokyo, austin = reader.hosts["tokyo"], reader.hosts["austin"]
-    *_, left = reader.follow("maintenance.md", "2. Stop the agent and clear its routes")
-    assert left == ""
-    reader.follow("maintenance.md", "3. Delete its files")
+    reader.follow("maintenance.md", "2. Remove vagus from the machine")
     # Its release directory is the user's own.
     found = differences(reader.before, tokyo.snapshot())
     assert [line for line in found if "vagus" in line and "/root/vagus-" not in line] == []
-    assert [line for line in found if line.startswith(("users", "groups"))] == []
+    assert [line for line in found if line.startswith(("users", "groups", "rules", "routes", "links"))] == []
     settings = austin.ssh("cat /etc/vagus/controller.toml").stdout
     austin.ssh("cat > /etc/vagus/controller.toml", input=settings.replace('"tokyo", ', ""))
     reader.follow("maintenance.md", "Add or remove a node by hand")
-    reader.follow("maintenance.md", "4. Remove it from the fleet")
+    reader.follow("maintenance.md", "3. Remove it from the fleet")
     reader.until(lambda: austin.ssh("vagusctl nodes --json", check=False).returncode == 0)
     assert {node["name"] for node in json.loads(austin.ssh("vagusctl nodes --json").stdout)} == {"austin", "berlin"}

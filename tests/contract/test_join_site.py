@@ -22,12 +22,12 @@ from msgspec.structs import replace
 from contract.idlers import closed, idlers
 from patience import PATIENCE_S, until
 from ports import answers, free_port
-from vagus_controller import provision
 from vagus_controller.api.join_site import serve_joining
 from vagus_controller.config import Config, Http, Join, Mqtt
 from vagus_controller.joining.joiner import Joiner, Progress, Surroundings
 from vagus_controller.joining.registry import VALID_S
 from vagus_controller.records import Refused
+from vagus_install import authority, provision
 
 MACHINE, OTHER = ("1" * 64, "2" * 64)
 
@@ -252,3 +252,17 @@ def test_no_line_is_made_for_an_unusable_endpoint(door: Door) -> None:
         with pytest.raises(Refused, match=words):
             door.joiner.add("tokyo", "", endpoint, again=False, who="ann")
     assert door.joiner.names == ()
+
+
+@pytest.mark.parametrize(("name", "site"), [("controller", ""), ("homeassistant", ""), ("pi", "New\u00a0York")])
+def test_no_line_is_made_for_a_user_of_the_broker_or_a_site_that_the_agent_refuses(door: Door, name, site) -> None:
+    with pytest.raises(Refused):
+        door.joiner.add(name, site, "", again=False, who="ann")
+
+
+def test_a_corrected_address_gets_into_both_certificates_and_the_pin_stays(door: Door, tmp_path: Path) -> None:
+    file = Path(door.join.certificate_file)
+    pin = file.read_text().partition("\n")[0]
+    provision.provision(replace(door.config, join=replace(door.join, address="new.example.org")), tmp_path, (), len)
+    assert (file.read_text().partition("\n")[0], authority.hosts_of(file.read_text())) == (pin, ["new.example.org"])
+    assert {"new.example.org", "10.88.0.1"} < set(authority.hosts_of((tmp_path / "broker/certificate.pem").read_text()))

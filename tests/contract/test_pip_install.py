@@ -76,7 +76,7 @@ def run(folder: Path, program: str, *arguments: str) -> subprocess.CompletedProc
 
 def test_the_wheel_has_every_file_of_the_packages(wheel: Path) -> None:
     tracked = subprocess.run(
-        ["git", "ls-files", "protocol", "runtime", "agent", "controller", "demo"],
+        ["git", "ls-files", "protocol", "runtime", "agent", "controller", "install", "demo"],
         cwd=REPOSITORY,
         capture_output=True,
         text=True,

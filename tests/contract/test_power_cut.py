@@ -15,7 +15,7 @@ from contract.controller import JOIN, Controller
 from contract.mosquitto import Mosquitto
 from patience import PATIENCE_S, until
 from ports import answers, free_port
-from vagus_controller import mosquitto
+from vagus_install import mosquitto
 
 DAMAGE: dict[str, Callable[[bytes], bytes]] = {
     "zeros": lambda data: bytes(len(data)),

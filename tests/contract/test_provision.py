@@ -18,10 +18,10 @@ from patience import PATIENCE_S
 from ports import free_port
 from vagus_agent.config_file import load as load_agent
 from vagus_agent.config_file import load_keys
-from vagus_controller import mosquitto, provision
 from vagus_controller.__main__ import main
 from vagus_controller.joining import book
 from vagus_controller.joining.registry import Entry, Registry
+from vagus_install import mosquitto, provision
 from vagus_protocol.signing import node_key
 
 EXAMPLES = Path(__file__).parents[2]

@@ -37,7 +37,7 @@ def house() -> Wheelhouse:
 def copy_of_the_tree(folder: Path, version: str, *, broken: bool = False) -> Path:
     """This tree as another version of vagus; `broken`: its agent does not load."""
     ignore = shutil.ignore_patterns("__pycache__", "*.pyc")
-    for name in ("protocol", "runtime", "agent", "controller", "demo", "packaging"):
+    for name in ("protocol", "runtime", "agent", "controller", "install", "demo", "packaging"):
         shutil.copytree(REPOSITORY / name, folder / name, ignore=ignore)
     for name in ("pyproject.toml", "LICENSE"):
         shutil.copy(REPOSITORY / name, folder / name)
@@ -358,6 +358,7 @@ def test_it_has_units_and_example_settings(releases: dict[str, Path]) -> None:
             *("vagus-agent.service", "vagus-controller.service", "vagus-broker.service", "vagus-address@.service"),
             *("backoff.conf", "k3s.conf", "kubeadm.conf", "wg-endpoints@.service", "vagus-tunnel.service"),
             *("vagus-provision.path", "vagus-provision.service", "vagus-upgrade.service"),
+            *("vagus-discover.service", "vagus-discover.timer"),
         },
         "examples": {"agent.toml", "controller.toml", "mosquitto.conf", "mosquitto.acl", "wg-endpoints"},
     }

@@ -117,7 +117,8 @@ def _command(command: str, options: dict[str, Any], now: dict[str, Any] | None) 
         if name not in now:
             yield f"{what} was there"
             continue
-        if about["takes"] != now[name]["takes"]:
+        optional_now = name.startswith("argument") and (about["takes"], now[name]["takes"]) == ("one", "one or none")
+        if about["takes"] != now[name]["takes"] and not optional_now:
             yield f"{what} took {about['takes']}, not {now[name]['takes']}"
         if now[name].get("required") and not about.get("required"):
             yield f"{what} could be left out"

@@ -96,7 +96,7 @@ def test_a_failover_is_rehearsed(reader: Reader) -> None:
 def test_traffic_leaves_a_dead_overlay_by_itself(reader: Reader) -> None:
     shown = reader.computer.follow("6. Turn on automatic failover")
     # That host has every role, and all of them run again.
-    assert changed(shown) == {"vps": 2}, "more than the controller's settings, and that it reads them"
+    assert changed(shown) == {"vps": 1}, "more than the controller's settings"
     austin, berlin = reader.hosts["austin"], reader.hosts["berlin"]
 
     def goes_by(device: str) -> bool:

@@ -20,6 +20,7 @@ PACKAGES = {
     "vagus_runtime": REPOSITORY / "runtime",
     "vagus_agent": REPOSITORY / "agent",
     "vagus_controller": REPOSITORY / "controller",
+    "vagus_install": REPOSITORY / "install",
     "vagus_demo": REPOSITORY / "demo",
 }
 
@@ -80,6 +81,13 @@ BANS: list[tuple[str, tuple[str, ...], str, tuple[str, ...]]] = [
     ("vagus_agent", ("vagus_controller",), "a node must run, and be tested, without any brain", ()),
     ("vagus_controller", ("vagus_agent",), "what both need is the contract: it belongs to vagus_protocol", ()),
     ("vagus_protocol", ("vagus_agent", "vagus_controller", "vagus_runtime"), "the contract depends on nobody", ()),
+    (
+        "vagus_install",
+        ("vagus_agent", "vagus_controller"),
+        "it sets up machines that have neither yet",
+        ("vagus_install.provision", "vagus_install.controller"),
+    ),
+    ("vagus_agent", ("vagus_install",), "a running agent installs nothing", ("vagus_agent.__main__",)),
     ("vagus_runtime", ("vagus_agent", "vagus_controller"), "it serves both daemons and knows neither", ()),
     (
         "vagus_demo",
@@ -268,7 +276,9 @@ _DECIDING = (
 _SHOWING = (*_DECIDING, "vagus_controller.views")
 _WIREGUARD = tuple(f"vagus_agent.wireguard.{name}" for name in ("endpoints", "peers", "mesh"))
 _CLUSTER = tuple(f"vagus_agent.cluster.{name}" for name in ("pods", "plan", "proof", "findings"))
+_PLANNING = tuple(f"vagus_install.{name}" for name in ("machine", "names", "settings", "plans"))
 PURE_PACKAGES = {
+    **dict.fromkeys(_PLANNING, ("json", "tomllib", *_PLANNING)),
     **dict.fromkeys(_CLUSTER, ("vagus_protocol", "vagus_agent.config", "vagus_agent.core", *_CLUSTER)),
     "vagus_agent.ports.proof": ("vagus_protocol",),
     "vagus_agent.ports.firewall": ("vagus_protocol",),

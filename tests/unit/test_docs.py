@@ -124,7 +124,7 @@ def test_every_page_is_in_the_table_of_the_readme() -> None:
 
 def modules() -> list[Path]:
     """Everything in the tree that is ours."""
-    roots = ("protocol", "runtime", "agent", "controller", "demo", "ansible", "packaging", "tests", "bench")
+    roots = ("protocol", "runtime", "agent", "controller", "install", "demo", "ansible", "packaging", "tests", "bench")
     return [path.relative_to(REPOSITORY) for root in roots for path in (REPOSITORY / root).rglob("*.py")]
 
 
@@ -136,7 +136,18 @@ def test_the_map_of_the_architecture_names_modules_that_exist() -> None:
 
 
 def test_pages_that_programs_name_exist() -> None:
-    roots = ("protocol", "runtime", "agent", "controller", "demo", "ansible", "packaging", "scripts", "bench")
+    roots = (
+        "protocol",
+        "runtime",
+        "agent",
+        "controller",
+        "install",
+        "demo",
+        "ansible",
+        "packaging",
+        "scripts",
+        "bench",
+    )
     files = [
         file for root in roots for file in (REPOSITORY / root).rglob("*") if file.suffix in TEXTS and file.is_file()
     ]

@@ -8,13 +8,14 @@ from pathlib import Path
 import pytest
 
 from vagus_agent.__main__ import main as agent
-from vagus_controller import mosquitto
 from vagus_controller.__main__ import main as controller
+from vagus_install import mosquitto
 
 EXAMPLES = {
     agent: {
         *("agent.toml", "vagus-agent.service", "vagus-address@.service", "backoff.conf", "k3s.conf", "kubeadm.conf"),
         *("wg-endpoints", "wg-endpoints@.service", "vagus-tunnel.service", "vagus-upgrade.service"),
+        *("vagus-discover.service", "vagus-discover.timer"),
     },
     controller: {
         *("controller.toml", "vagus-controller.service", "vagus-broker.service", "mosquitto.conf", "mosquitto.acl"),

@@ -21,10 +21,10 @@ import wording
 from share import examples
 from unit.inventory_samples import KNOWN, REPOSITORY, example, read, sound
 from vagus_agent.config_file import load
-from vagus_controller import mosquitto
 from vagus_controller.ctl.nodes import as_inventory
 from vagus_controller.joining.registry import Entry, Registry
 from vagus_controller.views import AddedView
+from vagus_install import mosquitto
 from vagus_inventory import hosts, joined, plan, secrets, table
 from vagus_inventory import settings as made
 from vagus_protocol.signing import broker_password
@@ -283,7 +283,6 @@ systemd=yes
 apt=/usr/bin/apt-get
 active=
 wireguard=yes
-by_line=
 joined=
 """
 
@@ -335,18 +334,13 @@ def test_a_shell_that_says_nothing_is_told() -> None:
     assert _problems("", rc=127, stderr="sh: not found")[0].startswith("tokyo: cannot be reached: sh: not found")
 
 
-@pytest.mark.parametrize(("version", "can"), [("252", False), ("254", True), ("", False)])
-def test_a_unit_backs_off_where_systemd_can(version: str, can: bool) -> None:
-    assert hosts.backs_off(hosts.facts({"stdout": f"{FIT}systemd_version={version}\n"})) is can
-
-
 def test_what_a_host_is_is_told_by_a_real_shell() -> None:
     done = subprocess.run(["sh", "-c", hosts.look(sys.executable)], check=True, capture_output=True, text=True)
     said = hosts.facts({"stdout": done.stdout})
     assert said["python"] == f"{sys.version_info[0]}.{sys.version_info[1]}"
     assert said["user"] == str(os.geteuid())
     assert said["machine"]
-    assert set(said) == {line.partition("=")[0] for line in FIT.splitlines()} | {"systemd_version"}
+    assert set(said) == {line.partition("=")[0] for line in FIT.splitlines()}
 
 
 def test_what_a_host_runs_is_asked_of_the_right_python() -> None:

@@ -13,7 +13,7 @@ from unit.inventory_samples import KNOWN, SHIPPED, example, sound
 from vagus_agent.cluster.plan import EVERYTHING
 from vagus_agent.config import Cluster
 from vagus_agent.core.tailscale import is_tailscales
-from vagus_inventory import calm, fleet, hosts, reload, settings, tailscale
+from vagus_inventory import calm, fleet, reload, settings, tailscale
 
 RUNNING = {"BackendState": "Running", "Self": {"AllowedIPs": ["100.64.0.1/32", "10.99.0.1/32"]}}
 GOOD = {"AdvertiseRoutes": ["10.99.0.1/32"], "RouteAll": True, "NetfilterMode": 2}
@@ -140,19 +140,6 @@ def pair(**changes: Any) -> dict[str, Any]:
 def test_keys_are_changed_in_a_calm_fleet_only(fleet: dict[str, Any], plans: list[Any], told: list[str]) -> None:
     whole = {"nodes": [node("tokyo")], "pauses": [], "pairs": [pair()]} | fleet
     assert calm.hindrances(whole, plans) == told
-
-
-# --- the host --------------------------------------------------------------------------------------------------------
-
-
-def test_an_interface_is_compared_with_the_inventory() -> None:
-    shown = {
-        "stdout": '[{"mtu": 1420, "addr_info": [{"local": "10.88.0.1", "prefixlen": 24, "scope": "global"}, '
-        '{"local": "fe80::1", "prefixlen": 64, "scope": "link"}]}]'
-    }
-    assert hosts.has_addresses(shown, ["10.88.0.1/24"], 1420)
-    assert not hosts.has_addresses(shown, ["10.88.0.2/24"], 1420)
-    assert not hosts.has_addresses(shown, ["10.88.0.1/24"], 1280)
 
 
 def _agent(**changes: Any) -> str:

@@ -22,7 +22,7 @@ from cryptography.hazmat.primitives.serialization import (
 )
 
 from vagus_controller import __main__ as controller
-from vagus_controller import mosquitto
+from vagus_install import authority, mosquitto
 from vagus_inventory import certificates, secret_file, secrets
 
 USERS = ["controller", "tokyo", "austin"]
@@ -158,8 +158,8 @@ def test_a_chain_is_judged_by_its_last_certificate() -> None:
 
 
 def test_a_star_is_for_one_label() -> None:
-    ca = certificates.authority()
-    given = {**certificates.server(ca, ["*.example.org"]), "ca": ca["certificate"]}
+    ca = authority.authority()
+    given = {**authority.server(ca, ["*.example.org"]), "ca": ca["certificate"]}
     assert judged(given, ["a.example.org"]) == []
     for other in ("example.org", "a.b.example.org", "203.0.113.7"):
         assert judged(given, [other])[0].startswith(

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 import os
 import tomllib
 from collections.abc import Mapping
@@ -11,7 +10,8 @@ from typing import Any
 import pytest
 
 from unit.inventory_samples import read, sound
-from vagus_inventory import plan, secrets, settings, tunnel
+from vagus_install.settings import interface_addresses, tunnel_change
+from vagus_inventory import plan, secrets, settings
 
 NODES = ("vps", "tokyo", "austin", "berlin")
 KEPT, _ = secrets.completed({}, users=["controller", *NODES], tunnels=NODES, hosts=None, random=os.urandom)
@@ -45,7 +45,7 @@ def test_homes_know_each_other_and_the_relay() -> None:
     }
     assert path("vps")["endpoint"] == "203.0.113.7:51820"
     assert "endpoint" not in path("tokyo")
-    assert planned("tokyo")["tunnel"]["addresses"] == ["10.88.0.1/24", "fd88::1/64"]
+    assert interface_addresses(path("tokyo")) == ["10.88.0.1/24", "fd88::1/64"]
 
 
 def test_the_tunnel_carries_backup_addresses_of_a_family_without_service_addresses() -> None:
@@ -128,5 +128,4 @@ def test_a_users_own_backup_gets_no_tunnel() -> None:
     ],
 )
 def test_the_interface_is_recreated_only_when_it_must_be(before: Changes, after: Changes, change: str) -> None:
-    slurped = {"content": base64.b64encode(planned("tokyo", before)["node"]["toml"].encode())}
-    assert tunnel.change(slurped, planned("tokyo", after)["node"]["toml"]) == change
+    assert tunnel_change(*(planned("tokyo", each)["node"]["toml"] for each in (before, after))) == change

@@ -265,3 +265,44 @@ def test_a_node_that_is_added_again_takes_a_new_endpoint() -> None:
     joined, _ = claim(invited("tokyo"), "tokyo", "m1")
     again = registry.invite(joined, entry("tokyo", "newer", endpoint="a.example:51820"), (), again=True)
     assert claim(again, "newer", "m2")[1].endpoint == "a.example:51820"
+
+
+def test_a_claim_without_a_key_gets_nothing() -> None:
+    with pytest.raises(Refused, match="must name the machine's key"):
+        claim(invited("tokyo"), "tokyo", "")
+
+
+def test_a_removed_nodes_addresses_go_only_to_its_own_machine_or_when_no_others_are_left() -> None:
+    joined, tokyo = claim(invited("tokyo", "lima"), "tokyo", "m1")
+    gone = registry.remove(joined, "tokyo")
+    assert claim(gone, "lima", "m2")[1].addresses[0] == "10.99.0.3"
+    for more in ({"own": tokyo.addresses, "taken": ()}, {"taken": [f"10.99.0.{n}" for n in range(3, 255)]}):
+        _, lima = registry.claim(gone, "lima", "m2", NOW, networks=NETWORKS, endpoint="", here=False, **more)
+        assert lima.addresses == tokyo.addresses
+
+
+def test_a_node_that_is_added_again_takes_a_new_site_and_its_new_machines_endpoint() -> None:
+    found = invited("tokyo")
+    for secret, seen in (("tokyo", "192.0.2.10:51820"), ("new", "192.0.2.77:51820"), ("behind NAT", "")):
+        found = registry.invite(found, entry("tokyo", secret, site=secret), (), again=True)
+        found, tokyo = registry.claim(
+            found, secret, secret, NOW, networks=NETWORKS, taken=(), endpoint=seen, here=False
+        )
+        assert (tokyo.site, tokyo.endpoint) == (secret, seen)
+
+
+def test_a_machine_without_ipv6_gets_no_such_address_and_a_free_port(tmp_path: Path) -> None:
+    join = replace(JOIN, backup_networks=(*JOIN.backup_networks, ip_network("fd88::/64")))
+    networks = NETWORKS[0], [*map(str, join.backup_networks)]
+    _, pi = registry.claim(
+        invited("pi"), "pi", "m", NOW, networks=networks, taken=(), endpoint="", here=False, ipv6=False
+    )
+    assert (pi.addresses, pi.inner) == (("10.99.0.2",), ("10.88.0.2",))
+    (tmp_path / "agent.toml").write_text(agent_toml("home", join, pi, None, tailscale=True, taken=[52002]))
+    assert load(tmp_path / "agent.toml").paths[1].tunnel.port == 52003
+    assert tunnel_port(flannel_wireguard=False, taken=[51820, 51822]) == 51823
+
+
+def test_a_site_is_no_template_for_ansible() -> None:
+    joined = {"addresses": (), "joined_at": NOW, "line_ends_in_s": None, "who": "", "backup_addresses": ("10.88.0.2",)}
+    assert 'vagus_site: !unsafe "{{ 6 * 7 }}"' in as_inventory(AddedView(name="pi", site="{{ 6 * 7 }}", **joined))

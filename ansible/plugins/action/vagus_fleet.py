@@ -28,6 +28,7 @@ from ansible import context
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 try:
+    from vagus_install.machine import Failed
     from vagus_inventory import certificates, hosts, plan, secret_file, secrets, settings, variables
     from vagus_inventory import joined as joining
     from vagus_inventory.fleet import GROUPS, Fleet, read
@@ -80,7 +81,7 @@ class ActionModule(ActionBase):  # type: ignore[misc]
             return result | {"changed": False, "hosts": list(fleet.hosts)}
         try:
             return result | self._with_secrets(do, what, fleet, task_vars)
-        except Unusable as error:
+        except (Unusable, Failed) as error:
             raise AnsibleActionFail(str(error)) from None
 
     def _with_secrets(self, do: str, what: list[str], fleet: Fleet, task_vars: Mapping[str, Any]) -> dict[str, Any]:
@@ -118,7 +119,11 @@ class ActionModule(ActionBase):  # type: ignore[misc]
                 "version": hosts.release_version(str(release)),
                 "secrets_file": str(file),
             }
-            return {"changed": False, **named, **plan.host_plan(fleet, host, whole, self._given_ca(fleet), joined)}
+            planned = plan.host_plan(fleet, host, whole, self._given_ca(fleet), joined)
+            if "broker" in planned and host["broker_certificate_file"]:
+                for name in ("certificate", "key"):
+                    planned["broker"][name] = self._path(host[f"broker_{name}_file"]).read_text()
+            return {"changed": False, **named, **planned}
         return {"changed": False, "hosts": list(fleet.hosts)}
 
     def _fleet(self, task_vars: Mapping[str, Any]) -> tuple[Fleet | None, list[str]]:

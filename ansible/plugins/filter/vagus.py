@@ -10,7 +10,7 @@ from typing import Any
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 try:
-    from vagus_inventory import calm, hosts, reload, tailscale, tunnel
+    from vagus_inventory import calm, hosts, reload, tailscale
     from vagus_inventory.meant import meant
     from vagus_inventory.native import native
     from vagus_inventory.written import Written
@@ -52,11 +52,7 @@ class FilterModule:
             "vagus_target": lambda result: hosts.target(hosts.facts(result)),
             "vagus_has_parts": hosts.has_parts,
             "vagus_has_wireguard": lambda result: hosts.facts(result).get("wireguard") == "yes",
-            "vagus_joined_by_line": lambda result: hosts.facts(result).get("by_line") == "yes",
-            "vagus_backs_off": lambda result: hosts.backs_off(hosts.facts(result)),
-            "vagus_has_addresses": hosts.has_addresses,
             "vagus_needs_restart": reload.needs_restart,
-            "vagus_tunnel_change": tunnel.change,
             "vagus_batches": _batches,
             "vagus_silent": _silent,
             "vagus_hindrances": lambda fleet, plans: calm.hindrances(_json(fleet), json.loads(plans["stdout"])),

@@ -10,7 +10,8 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_add
 from typing import Any, Final, NamedTuple
 
 from vagus_controller.joining.settings import own_port
-from vagus_inventory import secrets, variables
+from vagus_install.names import is_reserved
+from vagus_inventory import variables
 from vagus_inventory.variables import Variable
 from vagus_inventory.written import Written
 from vagus_protocol.topics import NAME_RULE, is_name
@@ -19,8 +20,6 @@ Address = IPv4Address | IPv6Address
 Network = IPv4Network | IPv6Network
 
 GROUPS: Final = {"vagus_brokers": "vagus_broker", "vagus_controllers": "vagus_controller", "vagus_nodes": "vagus_agent"}
-# Users of the broker that are no node.
-_RESERVED: Final = (secrets.CONTROLLER, secrets.HOME_ASSISTANT)
 # Linux dev_valid_name().
 _LONGEST_INTERFACE: Final = 15
 _BATCH: Final = re.compile(r"[1-9][0-9]*|([1-9][0-9]?|100)%")
@@ -304,7 +303,7 @@ def _names(fleet: Fleet) -> Iterator[Problem]:
             yield problem(
                 f"{node.name!r} is not a valid node name: use {NAME_RULE}; {_proposed('vagus_node_name', node.name)}"
             )
-        elif node.name in _RESERVED:
+        elif is_reserved(node.name):
             yield problem(f"{node.name!r} is a reserved broker username; set vagus_node_name")
         elif node.name in taken:
             yield problem(f"{node.name!r} is already used by {taken[node.name]}")

@@ -15,19 +15,15 @@ OLDEST_PYTHON: Final = (3, 11)
 # What scripts/build-release can make a release for.
 PLATFORMS: Final = ("x86_64", "aarch64", "armv7l")
 PYTHONS: Final = ("3.11", "3.12", "3.13", "3.14")
-_BACKS_OFF: Final = 254
 # Run by any shell, with nothing installed: a line for each fact. %s: the host's Python.
 _LOOK: Final = (
     "echo user=$(id -u); echo machine=$(uname -m); echo bits=$(getconf LONG_BIT);"
     " echo python=$('%s' -c 'import sys; print(*sys.version_info[:2], sep=\".\")' 2>/dev/null);"
     " echo venv=$('%s' -c 'import venv; print(\"yes\")' 2>/dev/null);"
     " echo systemd=$(test -d /run/systemd/system && echo yes);"
-    r" echo systemd_version=$(systemctl --version 2>/dev/null | sed -n '1s/systemd \([0-9]*\).*/\1/p');"
     " echo apt=$(command -v apt-get);"
     ' echo active=$(basename "$(readlink /opt/vagus/current)" 2>/dev/null);'
     " echo wireguard=$( (modprobe -n -q wireguard || test -e /sys/module/wireguard) 2>/dev/null && echo yes);"
-    " echo by_line=$(test -e /etc/systemd/system/vagus-address@.service -a -e /etc/vagus/agent/wireguard.key"
-    " && echo yes);"
     " printf 'joined=%%s\\n' \"$(cat /var/lib/vagus-controller/nodes.json 2>/dev/null | tr -d '\\n')\";"
 )
 
@@ -124,19 +120,6 @@ def has_parts(slurped: Mapping[str, Any], parts: Sequence[str]) -> bool:
         return set(parts) <= set(record["parts"])
     except (KeyError, ValueError, TypeError):
         return False
-
-
-def backs_off(said: Mapping[str, str]) -> bool:
-    """Whether the host's systemd knows RestartSteps."""
-    version = said.get("systemd_version", "")
-    return version.isdecimal() and int(version) >= _BACKS_OFF
-
-
-def has_addresses(shown: Mapping[str, Any], addresses: Sequence[str], mtu: int) -> bool:
-    """Whether an interface, by `ip -json address show`, has exactly `addresses` (with prefix lengths) and `mtu`."""
-    interface = json.loads(shown["stdout"])[0]
-    own = [entry for entry in interface["addr_info"] if entry["scope"] != "link"]
-    return {f"{entry['local']}/{entry['prefixlen']}" for entry in own} == set(addresses) and interface["mtu"] == mtu
 
 
 def release_version(directory: str) -> str:

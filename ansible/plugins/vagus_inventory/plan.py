@@ -7,12 +7,13 @@ from typing import Any, Final
 
 import msgspec
 
-from vagus_controller import mosquitto
 from vagus_controller.config import Http, Join
 from vagus_controller.joining.registry import Entry
-from vagus_inventory import certificates, secrets, settings, tunnel
+from vagus_install import authority, mosquitto
+from vagus_inventory import secrets, settings
 from vagus_inventory.fleet import Fleet, Host
 
+# A controller of release 0.2 tells by it that the broker's users are not all its own.
 _WRITTEN: Final = "# Written by Ansible (role vagus_broker).\n"
 
 
@@ -49,12 +50,8 @@ def host_plan(
             "password": kept["passwords"][node.name],
             "takes_others": fleet.join is not None,
         }
-        if (path := settings.backup_path(node)) is not None:
-            plan["tunnel"] = {
-                "private_key": kept["wireguard"][node.name],
-                "addresses": tunnel.interface_addresses(path),
-                "mtu": path["tunnel"]["mtu"],
-            }
+        if settings.backup_path(node) is not None:
+            plan["tunnel"] = {"private_key": kept["wireguard"][node.name]}
     if host.name in fleet.controllers:
         told = settings.controller(fleet, host)
         listens = msgspec.convert({k: v for k, v in told["http"].items() if k in ("host", "port", "token_file")}, Http)
@@ -73,7 +70,7 @@ def host_plan(
                 "release": files["release"],
                 "certificate_file": files["certificate_file"],
                 # Another one each time: the host keeps its first.
-                "certificate": certificates.pinned(kept["ca"], told["join"]["address"]),
+                "certificate": authority.pinned(kept["ca"], told["join"]["address"]),
             }
             there = {entry.name for entry in joined if entry.joined_at is not None}
             plan["controller"]["strangers"] = sorted(there - {node.name for node in fleet.nodes})
@@ -84,8 +81,8 @@ def host_plan(
         connections = host["broker_max_connections"]
         guest = secrets.HOME_ASSISTANT if secrets.HOME_ASSISTANT in users else ""
         plan["broker"] = {
-            "settings": _WRITTEN + mosquitto.settings(port=host["broker_port"], connections=connections),
-            "unit": _WRITTEN + mosquitto.unit(memory=host["broker_memory_max"], connections=connections),
+            "settings": mosquitto.settings(port=host["broker_port"], connections=connections),
+            "unit": mosquitto.unit(memory=host["broker_memory_max"], connections=connections),
             "acl": _WRITTEN + mosquitto.acl(fleet.name, home_assistant=guest),
             "passwords": "".join(mosquitto.password_line(*one) + "\n" for one in sorted(passwords.items())),
             **{name: kept.get("broker", {}).get(name, "") for name in ("certificate", "key")},
@@ -97,7 +94,7 @@ def _parts(fleet: Fleet, host: Host) -> list[str]:
     """What of the release the host needs."""
     parts = []
     if fleet.node_on(host.name) is not None:
-        parts += ["agent", *(["etcd"] if "etcd" in host["agent_settings"] else [])]
+        parts += ["agent", *(["etcd"] if "etcd" in host["agent_settings"] or host["discover"] else [])]
     if host.name in fleet.controllers:
         http = host["controller_settings"].get("http", {})
         parts += ["controller", *(["oidc"] if isinstance(http, Mapping) and "oidc" in http else [])]

@@ -10,6 +10,8 @@ from typing import Any, Final, Protocol
 
 import yaml
 
+from vagus_runtime import durable
+
 # Ansible reads no hidden folder of an inventory, and its .gitignore keeps it out of the repository.
 _FOLDER: Final = ".vagus"
 _OWN: Final = f"{_FOLDER}/secrets.yml"
@@ -86,14 +88,9 @@ def write(file: Path, secrets: dict[str, Any], vault: Vault | None) -> None:
     data = vault.encrypt(content) if vault is not None else content.encode()
     # A link stays one.
     target = file.resolve()
-    partial = target.with_name(f".{target.name}.{os.getpid()}")
     try:
         target.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        with os.fdopen(os.open(partial, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as stream:
-            stream.write(data)
-            stream.flush()
-            os.fsync(stream.fileno())
-        partial.replace(target)
+        durable.write(target, data)
     except OSError as error:
         raise Unusable(f"{file}: cannot be written: {error.strerror}; set vagus_secrets_file to another path") from None
 

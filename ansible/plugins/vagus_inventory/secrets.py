@@ -15,6 +15,7 @@ from typing import Any, Final
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
+from vagus_install import authority, names
 from vagus_inventory import certificates
 from vagus_protocol import signing
 from vagus_protocol.codec import Rejected
@@ -22,8 +23,8 @@ from vagus_protocol.codec import Rejected
 Random = Callable[[int], bytes]
 Secrets = dict[str, Any]
 
-CONTROLLER: Final = "controller"
-HOME_ASSISTANT: Final = "homeassistant"
+CONTROLLER: Final = names.CONTROLLER
+HOME_ASSISTANT: Final = names.HOME_ASSISTANT
 _KNOWN: Final = ("fleet_key", "passwords", "operator_password", "wireguard", "ca", "broker", "next")
 
 
@@ -85,13 +86,13 @@ def completed(
             made.append(f"WireGuard key of {node}")
     if hosts is not None:
         if "ca" not in whole:
-            whole["ca"] = certificates.authority()
+            whole["ca"] = authority.authority()
             made.append("the broker's CA")
             whole.pop("broker", None)
         if "broker" not in whole or certificates.hosts_of(whole["broker"]["certificate"]) != certificates.sorted_hosts(
             hosts
         ):
-            whole["broker"] = certificates.server(whole["ca"], hosts)
+            whole["broker"] = authority.server(whole["ca"], certificates.sorted_hosts(hosts))
             made.append(f"certificate of the broker for {', '.join(certificates.sorted_hosts(hosts))}")
     return whole, made
 

@@ -24,8 +24,9 @@ from vagus_controller.accounts.passwords import Passwords, hash_password, is_pas
 from vagus_controller.accounts.sessions import Session, Sessions
 from vagus_controller.accounts.throttle import Failures, Throttle
 from vagus_controller.config import Http
-from vagus_controller.kept_files import Unsaved, own, write
+from vagus_controller.kept_files import Unsaved, own
 from vagus_controller.records import Refused
+from vagus_runtime.durable import write
 from vagus_runtime.settings import ConfigError, read_line
 from vagus_runtime.text import plain
 

@@ -17,7 +17,8 @@ import msgspec
 
 from vagus_controller.accounts.book import Book
 from vagus_controller.accounts.sessions import Notes
-from vagus_controller.kept_files import directory_of, own, read, write
+from vagus_controller.kept_files import own, read
+from vagus_runtime.durable import directory_of, write
 
 ACCOUNTS: Final = "accounts.json"
 SESSIONS: Final = "sessions.json"

@@ -23,7 +23,7 @@ from litestar.types import ASGIApp, Receive, Scope, Send
 from vagus_controller import kept_files
 from vagus_controller.accounts.access import Access, Identity
 from vagus_controller.api.connections import authenticated
-from vagus_runtime import settings
+from vagus_runtime import durable, settings
 from vagus_runtime.settings import ConfigError
 
 Asked = Request[object, object, State]
@@ -48,7 +48,7 @@ def load_token(file: str) -> str:
     if kept_files.is_blank(path):
         token = secrets.token_urlsafe(32)
         try:
-            kept_files.write(path, f"{token}\n".encode())
+            durable.write(path, f"{token}\n".encode())
         except OSError as error:
             problem = f"{path}: cannot create http.token_file: {error.strerror}"
             if error.errno not in (errno.ENOSPC, errno.EDQUOT):

@@ -412,7 +412,11 @@ async def _why(operator: Operator, history: History, subject: str) -> WhyView:
         pairs = tuple(snapshot.pair(pair) for pair in snapshot.pairs if subject in pair)
         asked = subject
     elif "--" not in name:
-        raise unknown("node", name, snapshot.names)
+        # A machine that used a line and never reported is in the ledger alone.
+        told = await asyncio.to_thread(history.ledger, Wanted(_HISTORY_OF_WHY, subject=subject))
+        if not any(entry.action == "add node" for entry in told):
+            raise unknown("node", name, snapshot.names)
+        asked = subject
     else:
         pair = snapshot.pair(find_pair(snapshot, name))
         verdicts = [each.verdict for each in pair.paths if not path or each.path == path]

@@ -102,6 +102,8 @@ def as_inventory(node: AddedView) -> str:
     }
     given = {key: value for key, value in values.items() if value not in ("", TUNNEL_PORT)}
     # A text or list of JSON is one of YAML.
-    lines = [f"{key}: {codec.dumps(value, ensure_ascii=False)}" for key, value in given.items()]
+    texts = {key: codec.dumps(value, ensure_ascii=False) for key, value in given.items()}
+    # Ansible would evaluate it as a template.
+    lines = [f"{key}: {'!unsafe ' if '{' in text else ''}{text}" for key, text in texts.items()]
     ssh = f"ansible_host: {codec.dumps(host.strip('[]'))}" if host else "# ansible_host: the node's SSH address"
     return f"vagus_nodes:\n  hosts:\n    {node.name}:\n" + "".join(f"      {line}\n" for line in (ssh, *lines))

@@ -8,9 +8,9 @@ from pathlib import Path
 import msgspec
 
 from vagus_controller.joining.registry import VERSION, Registry
-from vagus_controller.kept_files import write
 from vagus_protocol.topics import is_name
 from vagus_runtime import text
+from vagus_runtime.durable import write
 from vagus_runtime.settings import ConfigError
 
 NAME = "nodes.json"

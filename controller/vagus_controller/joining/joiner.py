@@ -8,9 +8,9 @@ import re
 import secrets
 from collections.abc import Callable, Collection
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Annotated, Final, NamedTuple
 
-from msgspec import Struct
+from msgspec import Meta, Struct
 from msgspec.structs import replace
 
 from vagus_controller.config import Config, Join
@@ -18,37 +18,39 @@ from vagus_controller.history.database import START_S
 from vagus_controller.joining import book, endpoints, registry
 from vagus_controller.joining.registry import VALID_S, Entry, Line
 from vagus_controller.joining.settings import agent_toml, tunnel_port
-from vagus_controller.provision import archive, keys_file
 from vagus_controller.records import Refused
 from vagus_controller.views import AddedView, JoiningView, LineView
+from vagus_install import bundle, names
+from vagus_install.provision import archive, keys_file
 from vagus_protocol.signing import broker_password
 
 _PIN: Final = re.compile(r"sha256//[A-Za-z0-9+/]{43}=")
 # systemd misses that the list changes while it makes users for the change before: it is written again after so long.
 _REPEAT_S: Final = (5.0, 30.0)
-_PROGRAM: Final = Path(__file__).with_name("newcomer.py")
-_NO_PARAMETERS: Final = "PARAMETERS: dict[str, str] = {}"
 _SCRIPT: Final = """\
 # Makes this machine a node of a vagus fleet. Nothing runs before all of this has arrived.
 vagus_join() {{
   command -v python3 >/dev/null || {{ echo "vagus: python3 is missing: apt-get install python3" >&2; return 1; }}
-  python3 -I - <<'END-OF-VAGUS'
+  python3 -I - "$@" <<'END-OF-VAGUS'
 {program}
 END-OF-VAGUS
 }}
-vagus_join
+vagus_join "$@"
 """
 
 
 class Claim(Struct, frozen=True, kw_only=True):
     """What a machine says of itself when it uses its line. `claimant`: SHA-256 of its own key."""
 
-    claimant: str
+    claimant: Annotated[str, Meta(pattern="^[0-9a-f]{64}$")]
     tailscale: bool = False
     addresses: tuple[str, ...] = ()
     # Those on tailscale0.
     tailscale_addresses: tuple[str, ...] = ()
     flannel_wireguard: bool = False
+    ipv6: bool = True
+    # Those that other programs have.
+    udp_ports: tuple[int, ...] = ()
 
 
 class Progress(NamedTuple):
@@ -127,6 +129,10 @@ class Joiner:
 
     def add(self, name: str, site: str, endpoint: str, *, again: bool, who: str) -> LineView:
         join = self._settings
+        if names.is_reserved(name, [self._config.mqtt.username]):
+            raise Refused(f"{name} is a user of the broker with other rights: choose another name")
+        if not site.isprintable():
+            raise Refused(f"site {site!r} has a character that cannot be shown: type it with plain spaces")
         if endpoint and (fault := endpoints.fault(endpoint, join)):
             raise Refused(
                 f"endpoint {endpoint!r}: {fault}. Use the node's public address and port, or omit the endpoint"
@@ -134,7 +140,8 @@ class Joiner:
         pin = self._pin(join.certificate_file)
         self._offered_digest()
         secret = secrets.token_urlsafe(24)
-        line = Line(secret=registry.digest(secret), ends_at=self._clock() + VALID_S)
+        asked = tuple(key for key, value in (("site", site), ("endpoint", endpoint)) if value and again)
+        line = Line(secret=registry.digest(secret), ends_at=self._clock() + VALID_S, asked=asked)
         entry = Entry(name=name, site=site, endpoint=endpoint, who=who, line=line)
         self._save(registry.invite(self._registry, entry, self._around.names(), again=again))
         self._tell(who, "add node", name, "created a join line, valid once for an hour")
@@ -194,10 +201,11 @@ class Joiner:
             "fleet": self._config.fleet,
             "digest": digest,
             "version": version,
-            "keep": "yes" if join.keep_addresses else "",
+            "keep": join.keep_addresses,
+            "networks": [*map(str, (*join.backup_networks, *(() if join.keep_addresses else join.service_networks)))],
+            "asked": entry.line.asked if entry.line else (),
         }
-        program = _PROGRAM.read_text().replace(_NO_PARAMETERS, f"PARAMETERS = {json.dumps(parameters)}")
-        return _SCRIPT.format(program=program)
+        return _SCRIPT.format(program=bundle.program("line", parameters))
 
     def release_file(self, secret: str, name: str) -> Path:
         """Raises Refused."""
@@ -212,7 +220,7 @@ class Joiner:
         """Uses up the line; what belongs into the machine's /etc/vagus, as a tar archive. `client`: its address as we
         see it; `here`: it is this machine."""
         join, key = self._settings, self._key
-        port = tunnel_port(flannel_wireguard=claim.flannel_wireguard)
+        port = tunnel_port(flannel_wireguard=claim.flannel_wireguard, taken=claim.udp_ports)
         found, entry = registry.claim(
             self._registry,
             secret,
@@ -222,6 +230,8 @@ class Joiner:
             taken=self._around.addresses(),
             endpoint=endpoints.guess(join, client, claim.addresses, here=here, port=port),
             here=here,
+            own=claim.addresses,
+            ipv6=claim.ipv6,
             kept=claim.tailscale_addresses if join.keep_addresses else None,
         )
         if found is not self._registry:
@@ -230,7 +240,9 @@ class Joiner:
             self._tell(entry.who, "add node", entry.name, f"joined from {client}")
         beside = next((each for each in found.nodes if each.here), None)
         tailscale = claim.tailscale or join.keep_addresses
-        settings = agent_toml(self._config.fleet, join, entry, beside, tailscale=tailscale, port=port)
+        settings = agent_toml(
+            self._config.fleet, join, entry, beside, tailscale=tailscale, port=port, taken=claim.udp_ports
+        )
         own = {"keys.toml": keys_file(key, entry.name), "mqtt-password": broker_password(key, entry.name) + "\n"}
         return archive(own, Path(self._config.mqtt.ca_file).read_text(), int(self._clock()), settings)
 

@@ -26,6 +26,7 @@ VERSION: Final = 1
 VALID_S: Final = 3600.0
 # Lines that do not work any more, remembered to say why.
 _MOST_OVER: Final = 100
+_MOST_RETIRED: Final = 1000
 
 _ANOTHER: Final = "create a new one on the page or with `vagusctl nodes add`"
 
@@ -34,11 +35,12 @@ Why = Literal["expired", "replaced", "removed"]
 
 class Line(Struct, frozen=True, kw_only=True):
     """`secret`: SHA-256 of the line's. `claimant`: of the key of the machine that used it; "": nobody has. Times are
-    wall-clock epoch seconds."""
+    wall-clock epoch seconds. `asked`: settings that were given with it, for a node that has some already."""
 
     secret: str
     ends_at: float
     claimant: str = ""
+    asked: tuple[str, ...] = ()
 
 
 class Entry(Struct, frozen=True, kw_only=True):
@@ -55,15 +57,19 @@ class Entry(Struct, frozen=True, kw_only=True):
     inner: tuple[str, ...] = ()
     # On the controller's own machine.
     here: bool = False
+    # The endpoint is the address that its machine came from. Release 0.2 did not note that.
+    guessed: bool = False
 
 
 class Registry(Struct, frozen=True, kw_only=True):
-    """`over`: secrets of lines that do not work any more; `removed`: nodes whose last words are not believed."""
+    """`over`: secrets of lines that do not work any more; `removed`: nodes whose last words are not believed;
+    `retired`: addresses of removed nodes, whose machines may still advertise them."""
 
     v: int = VERSION
     nodes: tuple[Entry, ...] = ()
     over: dict[str, Why] = {}
     removed: tuple[str, ...] = ()
+    retired: tuple[str, ...] = ()
 
     def find(self, name: str) -> Entry | None:
         return next((entry for entry in self.nodes if entry.name == name), None)
@@ -85,7 +91,9 @@ def invite(registry: Registry, entry: Entry, others: Collection[str], *, again: 
                 f"node {entry.name} already exists. If you replaced its disk or hardware, pass --again, or tick the "
                 "box on the page"
             )
-        entry = replace(known, line=entry.line, who=entry.who, endpoint=entry.endpoint or known.endpoint)
+        if entry.endpoint:
+            known = replace(known, endpoint=entry.endpoint, guessed=False)
+        entry = replace(known, line=entry.line, who=entry.who, site=entry.site or known.site)
     registry = _end_line(registry, known, "replaced")
     return _put(replace(registry, removed=tuple(name for name in registry.removed if name != entry.name)), entry)
 
@@ -108,7 +116,8 @@ def remove(registry: Registry, name: str) -> Registry:
         raise KeyError(name)
     registry = _end_line(registry, entry, "removed")
     nodes = tuple(each for each in registry.nodes if each.name != name)
-    return replace(registry, nodes=nodes, removed=(*registry.removed, name)[-_MOST_OVER:])
+    retired = (*registry.retired, *entry.addresses)[-_MOST_RETIRED:]
+    return replace(registry, nodes=nodes, removed=(*registry.removed, name)[-_MOST_OVER:], retired=retired)
 
 
 def by_secret(registry: Registry, secret: str, now: float) -> Entry:
@@ -136,13 +145,17 @@ def claim(
     endpoint: str,
     here: bool,
     kept: Sequence[str] | None = None,
+    own: Collection[str] = (),
+    ipv6: bool = True,
 ) -> tuple[Registry, Entry]:
     """`claimant`: SHA-256 of the machine's own key. `networks`: of service addresses, and of the backup; `taken`: what
     others have there. `endpoint`: where its WireGuard seems to be reached, when nobody said. `kept`: the machine's own
-    addresses, in a fleet whose nodes keep them."""
+    addresses, in a fleet whose nodes keep them. `own`: all that it has now. `ipv6`: it can have such addresses."""
     entry = by_secret(registry, secret, now)
     assert entry.line is not None
     line = entry.line
+    if not claimant:
+        raise Refused("a claim must name the machine's key")
     if line.claimant == claimant:
         return registry, entry
     if line.claimant:
@@ -151,16 +164,27 @@ def claim(
             f"that machine, remove it: vagusctl nodes remove {entry.name}"
         )
     used = {*taken, *(address for each in registry.nodes for address in (*each.addresses, *each.inner))}
+    if not ipv6:
+        service, backup = ([each for each in family if ":" not in each] for family in networks)
+        if not service or not backup:
+            raise Refused(
+                "this machine has no IPv6, which the fleet's networks need: turn it on, then run the line again"
+            )
+        networks = service, backup
+        addresses, inner = (tuple(each for each in had if ":" not in each) for had in (entry.addresses, entry.inner))
+        entry = replace(entry, addresses=addresses, inner=inner)
     if kept is not None:
         # Tailscale gives a machine with a new disk new addresses.
         addresses = _own(kept, networks[0], used - set(entry.addresses))
         entry = replace(entry, addresses=addresses, inner=entry.inner or _free(networks[1], used, 1 if here else 2))
     elif not entry.addresses:
-        addresses = _free((*networks[0], *networks[1]), used, 1 if here else 2)
+        # Only the controller's machine has the first number, and a removed machine may have its own back.
+        retired = () if here else [each for each in registry.retired if each not in own]
+        addresses = _free((*networks[0], *networks[1]), used, 1 if here else 2, retired)
         entry = replace(entry, addresses=addresses[: len(networks[0])], inner=addresses[len(networks[0]) :])
-    entry = replace(
-        entry, line=replace(line, claimant=claimant), joined_at=now, here=here, endpoint=entry.endpoint or endpoint
-    )
+    if entry.guessed or not entry.endpoint:
+        entry = replace(entry, endpoint=endpoint, guessed=bool(endpoint))
+    entry = replace(entry, line=replace(line, claimant=claimant), joined_at=now, here=here)
     return _put(registry, entry), entry
 
 
@@ -181,13 +205,17 @@ def _own(texts: Sequence[str], networks: Sequence[str], taken: Collection[str]) 
     return tuple(found[version] for version in sorted(found))
 
 
-def _free(networks: Sequence[str], taken: Collection[str], first: int) -> tuple[str, ...]:
+def _free(
+    networks: Sequence[str], taken: Collection[str], first: int, retired: Collection[str] = ()
+) -> tuple[str, ...]:
     """The same number in each network. The first is the controller's own machine's, where all look for the broker."""
     found = [ip_network(network) for network in networks]
     for number in range(first, min(network.num_addresses for network in found) - 1):
         addresses = tuple(str(network[number]) for network in found)
-        if not set(addresses) & set(taken):
+        if not set(addresses) & {*taken, *retired}:
             return addresses
+    if retired:
+        return _free(networks, taken, first)
     raise Refused(f"{' or '.join(networks)} has no free address left: see [join] in the controller's settings")
 
 

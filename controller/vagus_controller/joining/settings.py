@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from ipaddress import ip_address
+from itertools import count
 
 from vagus_controller.config import Join
 from vagus_controller.joining.registry import Entry
@@ -16,10 +17,17 @@ CLUSTER = ("admit_backup", "rebind_vxlan", "snat_pods", "keep_tailscale_out", "r
 
 
 def agent_toml(
-    fleet: str, join: Join, entry: Entry, here: Entry | None, *, tailscale: bool, port: int = TUNNEL_PORT
+    fleet: str,
+    join: Join,
+    entry: Entry,
+    here: Entry | None,
+    *,
+    tailscale: bool,
+    port: int = TUNNEL_PORT,
+    taken: Collection[int] = (),
 ) -> str:
     """`here`: the node on the broker's own machine, when it has joined. `port`: where it listens if it has an
-    endpoint."""
+    endpoint. `taken`: UDP ports that other programs have."""
     lines = [
         "# Generated when this machine joined the fleet; you can edit it. All settings: vagus-agent example agent.toml",
         f"fleet = {_text(fleet)}",
@@ -34,7 +42,7 @@ def agent_toml(
     lines += [f"networks = {_list(map(str, join.backup_networks))}"]
     lines += [f"endpoint = {_text(entry.endpoint)}"] if entry.endpoint else []
     lines += ["", "[paths.tunnel]", f"addresses = {_list(entry.inner)}", 'key_file = "/etc/vagus/agent/wireguard.key"']
-    port = port if entry.endpoint else own_port(entry.inner[0])
+    port = port if entry.endpoint else _free(own_port(entry.inner[0]), taken)
     lines += [f"port = {port}"] if port != TUNNEL_PORT else []
     lines += ["", "# Peers come from the controller.", "[roster]"]
     lines += [f"networks = {_list(map(str, join.service_networks))}"]
@@ -52,9 +60,13 @@ def agent_toml(
     return "\n".join(lines) + "\n"
 
 
-def tunnel_port(*, flannel_wireguard: bool) -> int:
+def tunnel_port(*, flannel_wireguard: bool, taken: Collection[int] = ()) -> int:
     """The listen port of a node with an endpoint. flannel's wireguard-native has 51820 and 51821."""
-    return 51822 if flannel_wireguard else TUNNEL_PORT
+    return _free(51822, taken) if flannel_wireguard or TUNNEL_PORT in taken else TUNNEL_PORT
+
+
+def _free(first: int, taken: Collection[int]) -> int:
+    return next(port for port in count(first) if port not in taken)
 
 
 def own_port(tunnel_address: str) -> int:

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from vagus_controller.config import Channel, Config, Heartbeat, Threshold, Window
 from vagus_controller.core.failover.windows import Windows
 from vagus_controller.hours import parse, with_zone
-from vagus_controller.kept_files import Unsaved, own, read, write
+from vagus_controller.kept_files import Unsaved, own, read
 from vagus_controller.names import name_key
 from vagus_controller.records import Refused
 from vagus_controller.settings.additions import (
@@ -43,6 +43,7 @@ from vagus_controller.settings.filed import as_toml
 from vagus_controller.text.windows import covered
 from vagus_controller.views import WindowView
 from vagus_protocol.messages import WindowOrder
+from vagus_runtime.durable import write
 from vagus_runtime.settings import ConfigError
 
 log = logging.getLogger("vagus")

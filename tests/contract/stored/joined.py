@@ -48,9 +48,18 @@ touch /run/release/SHA256SUMS
 """
 _CLAIM = """
 import json, sys
-from vagus_controller.joining import newcomer
-newcomer.PARAMETERS.update(json.load(sys.stdin))
-newcomer.claim(newcomer.make_key())
+from vagus_install import line, plans
+from vagus_install.apply import Run
+from vagus_install.machine import ETC, Found, Plan
+from vagus_install.system import System
+class Unbooted(System):
+    def run(self, *command):
+        return "" if command[0] == "systemctl" else super().run(*command)
+line.PARAMETERS.update(json.load(sys.stdin))
+run = Run(Unbooted())
+node = line.claim(run.system, line.make_key(run))._replace(discovers=False)
+units = dict.fromkeys(("vagus-agent.service", "vagus-tunnel.service", "vagus-address@.service"), "")
+run.apply(Plan([file for file in plans.node(node, units, Found()).files if file.path.startswith(ETC)]))
 """
 
 

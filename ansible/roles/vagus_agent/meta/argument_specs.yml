@@ -55,6 +55,10 @@ argument_specs:
         type: bool
         default: false
         description: Turns on every setting of the agent's `[cluster]`, which docs/k3s.md lists. `vagus_agent_settings` can turn single ones off.
+      vagus_discover:
+        type: bool
+        default: false
+        description: Find the node's etcd member and k3s, and give the agent their client certificates, as the join line does.
       vagus_agent_settings:
         type: dict
         default: {}

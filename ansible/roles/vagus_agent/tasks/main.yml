@@ -10,6 +10,3 @@
 
 - name: Configure
   ansible.builtin.import_tasks: configure.yml
-
-- name: Run
-  ansible.builtin.import_tasks: run.yml

@@ -1,5 +1,5 @@
 ---
-# The tunnel is part of the agent's settings: the role vagus_agent includes configure.yml and run.yml around them.
+# The tunnel is part of the agent's settings: the role vagus_agent sets it up.
 - name: Run preflight checks
   ansible.builtin.include_role:
     name: vagus_common

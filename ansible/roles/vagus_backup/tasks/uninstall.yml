@@ -1,8 +1,4 @@
 ---
-# It cannot run without the agent, whoever installed it.
-- name: No vagus-tunnel
-  ansible.builtin.import_tasks: remove.yml
-
 - name: The wg-quick tunnel of release 0.1 or 0.2 is removed
   when: _vagus_common_plan.vars.vagus_backup_manage
   block:

@@ -8,8 +8,6 @@
 - name: Install
   ansible.builtin.import_tasks: install.yml
 
-- name: Configure
-  ansible.builtin.import_tasks: configure.yml
-
-- name: Run
-  ansible.builtin.import_tasks: run.yml
+- name: The broker has its users, settings and unit, and runs
+  vagus_apply:
+    role: broker

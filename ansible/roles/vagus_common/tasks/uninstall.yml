@@ -30,36 +30,7 @@
     - _vagus_common_packages.content is defined
     - "'mosquitto' in (_vagus_common_packages.content | b64decode).split()"
 
-- name: The links to the vagus programs are removed
-  ansible.builtin.command:
-    argv: [find, /usr/local/bin, -lname, "/opt/vagus/*", -print, -delete]
-  register: _vagus_common_links
-  changed_when: _vagus_common_links.stdout != ''
-
-- name: Settings, secrets and releases are removed
-  ansible.builtin.file:
-    path: "{{ item }}"
+- name: Settings, secrets, users and releases are gone
+  vagus_apply:
+    role: all
     state: absent
-  loop:
-    - /etc/vagus
-    - /opt/vagus
-
-- name: The service users are removed
-  ansible.builtin.user:
-    name: "{{ item }}"
-    state: absent
-  loop: &users
-    - vagus-agent
-    - vagus-controller
-    - vagus-broker
-
-- name: The service groups are removed
-  ansible.builtin.group:
-    name: "{{ item }}"
-    state: absent
-  loop: *users
-
-- name: Systemd is reloaded
-  ansible.builtin.systemd_service:
-    daemon_reload: true
-  changed_when: false

@@ -1,15 +1,5 @@
 ---
-- name: The certificate for joining nodes is installed
-  ansible.builtin.copy:
-    content: "{{ _vagus_common_plan.controller.join.certificate }}"
-    dest: "{{ _vagus_common_plan.controller.join.certificate_file }}"
-    owner: root
-    group: vagus-controller
-    mode: "0640"
-    force: false
-  no_log: true
-
-- name: Check which release is offered to new nodes
+- name: The release that new nodes install
   ansible.builtin.stat:
     path: "{{ _vagus_common_plan.controller.join.release }}/SHA256SUMS"
     checksum_algorithm: sha256
@@ -61,20 +51,3 @@
       become: false
       when: _vagus_controller_packed.path is defined
       changed_when: false
-
-- name: The units that create broker users for new nodes are installed
-  ansible.builtin.copy:
-    src: "{{ _vagus_common_plan.release_dir }}/systemd/{{ item }}"
-    dest: /etc/systemd/system/{{ item }}
-    owner: root
-    group: root
-    mode: "0644"
-  loop: [vagus-provision.service, vagus-provision.path]
-
-- name: Broker users are created automatically
-  ansible.builtin.systemd_service:
-    name: vagus-provision.path
-    state: started
-    enabled: true
-    daemon_reload: true
-  when: not ansible_check_mode

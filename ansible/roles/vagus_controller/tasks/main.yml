@@ -4,12 +4,9 @@
     name: vagus_common
     rolespec_validate: false
 
-- name: Configure
-  ansible.builtin.import_tasks: configure.yml
-
-- name: Nodes can be added with a join line
+- name: Nodes that join by a line find the release
   ansible.builtin.include_tasks: joining.yml
   when: _vagus_common_plan.controller.join is defined
 
-- name: Run
-  ansible.builtin.import_tasks: run.yml
+- name: Configure
+  ansible.builtin.import_tasks: configure.yml

@@ -6,10 +6,9 @@ import base64
 import hashlib
 import hmac
 import re
-from pathlib import Path
+from importlib.resources import files
 from typing import Final
 
-_EXAMPLES: Final = Path(__file__).with_name("examples")
 # mosquitto's own `$7$` lines: PBKDF2 with SHA-512. Passwords here are 144 random bits or more: no guess is near.
 _ROUNDS: Final = 101
 # Files and sockets that mosquitto opens for itself.
@@ -44,4 +43,4 @@ def password_line(user: str, password: str) -> str:
 
 
 def _changed(example: str, old: str, new: str) -> str:
-    return (_EXAMPLES / example).read_text().replace(old, new)
+    return (files("vagus_controller") / "examples" / example).read_text().replace(old, new)

@@ -1,0 +1,49 @@
+"""Module `vagus_apply`, on a host: runs the program that the action of this name has made."""
+
+from __future__ import annotations
+
+DOCUMENTATION = """
+module: vagus_apply
+short_description: Gives a host the users, files and units of one role, or removes them
+description:
+  - Needs the host's plan in C(_vagus_common_plan). Supports C(--check) and C(--diff), which shows no secret.
+options:
+  role:
+    description: C(all) removes what is left of vagus.
+    choices: [node, controller, broker, all]
+    required: true
+  state:
+    description: Whether the host has the role.
+    choices: [present, absent]
+    default: present
+  restart:
+    description: Restart its service even if no file changes.
+    type: bool
+    default: false
+  reloads:
+    description: A reload is enough for its new settings.
+    type: bool
+    default: false
+"""
+
+import json
+
+from ansible.module_utils.basic import AnsibleModule
+
+
+def main() -> None:
+    spec = {
+        "python": {"type": "str"},
+        "program": {"type": "str", "no_log": True},
+        # The action's own, which ansible-lint checks here.
+        **{name: {"type": "raw"} for name in ("role", "state", "restart", "reloads")},
+    }
+    module = AnsibleModule(spec, supports_check_mode=True)
+    status, answer, errors = module.run_command([module.params["python"], "-I", "-"], data=module.params["program"])
+    if status != 0:
+        module.fail_json(msg=errors.strip())
+    module.exit_json(**json.loads(answer))
+
+
+if __name__ == "__main__":
+    main()

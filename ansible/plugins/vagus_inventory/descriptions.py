@@ -1,0 +1,52 @@
+"""A host's plan → what vagus_install needs to set up one of its roles."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from importlib.resources import files
+from pathlib import Path
+from typing import Any
+
+from vagus_install.machine import Broker, Controller, Node
+
+
+def task(
+    plan: Mapping[str, Any], role: str, state: str, *, restart: bool, reloads: bool, check: bool
+) -> dict[str, Any]:
+    """For vagus_install.playbook."""
+    told: dict[str, Any] = {"role": role, "state": state, "restart": restart, "check": check}
+    if state == "present":
+        # Release 0.1 lacks some.
+        examples = (*(files("vagus_agent") / "examples").iterdir(), *Path(plan["release_dir"], "systemd").iterdir())
+        told["shipped"] = {file.name: file.read_text() for file in examples}
+        told["description"] = described(plan, role, reloads=reloads)._asdict()
+    return told
+
+
+def described(plan: Mapping[str, Any], role: str, *, reloads: bool = False) -> Node | Controller | Broker:
+    own = plan[role]
+    if role == "node":
+        return Node(
+            settings=own["toml"],
+            authority=plan["ca"],
+            keys=own["keys"],
+            password=own["password"],
+            tunnel_key=plan["tunnel"]["private_key"] + "\n" if "tunnel" in plan else "",
+            manages_addresses=plan["vars"]["vagus_service_addresses_manage"],
+            discovers=plan["vars"]["vagus_discover"],
+            reloads=reloads,
+        )
+    if role == "controller":
+        join = own.get("join", {})
+        return Controller(
+            settings=own["toml"],
+            authority=plan["ca"],
+            fleet_key=own["fleet_key"],
+            password=own["password"],
+            operator_password=own["operator_password"],
+            joins=bool(join),
+            join_certificate_file=join.get("certificate_file", ""),
+            join_certificate=join.get("certificate", ""),
+            reloads=reloads,
+        )
+    return Broker(**own)

@@ -1,0 +1,190 @@
+"""Makes a machine what a plan says, or only lists the differences. Safe to interrupt and to run again: restarts that
+are due go into the record before the files that cause them."""
+
+from __future__ import annotations
+
+import os
+import stat
+import tempfile
+from collections.abc import Callable, Collection
+from contextlib import nullcontext
+from pathlib import Path
+from typing import Final, Literal, NamedTuple
+
+from vagus_install import record as records
+from vagus_install.machine import CURRENT, ETC, UNITS, Failed, File, Plan
+from vagus_install.record import Record, digest
+from vagus_install.system import System
+from vagus_runtime import durable
+
+# The units and mosquitto.conf of releases 0.1 and 0.2, which kept no record.
+_RELEASED: Final = frozenset(
+    {
+        *("371a2857f67cbae2", "eb72486945ba23e0", "291369bc3152f168", "8cf2caf88a292363", "c2e24b8e17739ea9"),
+        *("4e3de83d43334d12", "89598f1c36928ecb", "45ffcef6b9442b14", "ee7327e01d2b7bdd", "0ee3085fa536906f"),
+        *("3d3d05784e52c020", "50bd495a04ac9dd7"),
+    }
+)
+
+Kind = Literal[
+    "add user", "create", "update", "set owner", "delete", "keep", "start", "restart", "reload", "stop", "run"
+]
+
+
+class Change(NamedTuple):
+    """`before`, `after`: a file's content, unless it is a secret. "keep" changes nothing: a user edited the file."""
+
+    kind: Kind
+    subject: str
+    before: str = ""
+    after: str = ""
+
+    def __str__(self) -> str:
+        return f"keep {self.subject}: it has your edits" if self.kind == "keep" else f"{self.kind} {self.subject}"
+
+
+class Run:
+    """`check`: change nothing. `force`: the description has the last word over a user's edits."""
+
+    def __init__(
+        self, system: System, *, check: bool = False, force: bool = False, say: Callable[[str], object] = lambda _: None
+    ) -> None:
+        self.system = system
+        self.say = say
+        self.check = check
+        self.force = force
+        self.changes: list[Change] = []
+
+    def note(self, change: Change) -> bool:
+        """Whether to carry it out."""
+        if change not in self.changes:
+            self.changes.append(change)
+            self.say(f"  {change}")
+        return not self.check
+
+    def apply(self, plan: Plan, *, restart: Collection[str] = (), reload: Collection[str] = (), wait: str = "") -> None:
+        """`restart`, `reload`: units that need it whatever changes. `wait`: a unit to leave for a later call."""
+        system = self.system
+        with nullcontext(records.read(system.path(ETC))) if self.check else records.changing(system) as record:
+            record.ansible = sorted({*record.ansible, *(plan.users if self.force else ())})
+            for user in plan.users:
+                self.add_user(user)
+            due = [(file, change) for file in plan.files if (change := self._difference(file, record))]
+            due += [(file, change) for file in plan.obsolete if (change := self._leftover(file, record))]
+            changed = [file for file, change in due if change.kind in ("create", "update", "delete")]
+            record.pending = (
+                dict.fromkeys((*reload, *(file.reload for file in changed if file.reload)), "reload")
+                | record.pending
+                | dict.fromkeys((*restart, *(file.restart for file in changed if file.restart)), "restart")
+            )
+            for file in changed:
+                if file.existing == "edits" and file.content:
+                    record.written[file.path] = [*record.written.get(file.path, ())[-1:], digest(file.content)]
+            if not self.check:
+                records.save(system.path(ETC), record)
+            for file, change in due:
+                if self.note(change):
+                    self._carry_out(file, change)
+            if not self.check and (record.pending or any(file.path.startswith(UNITS) for file in changed)):
+                system.run("systemctl", "daemon-reload")
+            for unit in dict.fromkeys((*plan.units, *record.pending)):
+                if unit != wait:
+                    self._run_unit(unit, record.pending.get(unit, ""), wanted=unit in plan.units)
+                    record.pending.pop(unit, None)
+
+    def add_user(self, user: str) -> None:
+        system = self.system
+        if system.ids(user, user) is None and self.note(Change("add user", user)):
+            system.run("groupadd", "--system", "--force", user)
+            if system.ids(user, user) is None:
+                nobody = ("--no-create-home", "--home-dir", "/nonexistent", "--shell", "/usr/sbin/nologin")
+                system.run("useradd", "--system", "--gid", user, *nobody, user)
+
+    def stop(self, unit: str) -> None:
+        """And disables it."""
+        if any(self._state(unit)) and self.note(Change("stop", unit)):
+            self.system.run("systemctl", "stop", unit)
+            self.system.call("systemctl", "disable", "--quiet", unit)
+        if not self.check:
+            self.system.call("systemctl", "reset-failed", unit)
+
+    def validate(self, program: str, path: str, settings: str) -> None:
+        """Asks the active release about new settings, before they replace any. Raises Failed."""
+        if self.check or settings == self.system.read(path):
+            return
+        with tempfile.TemporaryDirectory(prefix="vagus-") as folder:
+            file = Path(folder, "settings.toml")
+            file.write_text(settings, encoding="utf-8")
+            done = self.system.call(f"{CURRENT}/bin/{program}", "check-config", "--no-files", "--config", str(file))
+        if done.returncode != 0:
+            raise Failed(f"{path} was not changed: {done.stderr.replace(f'{file}: ', '').strip()}")
+
+    def is_edited(self, path: str, record: Record) -> bool:
+        """Of a file that exists. Upgrades and rollbacks put the units of any installed release in place."""
+        content, name = self.system.read(path) or "", os.path.basename(path)
+        if self.force or digest(content) in (*_RELEASED, *record.written.get(path, ())):
+            return False
+        examples = self.system.glob(f"/opt/vagus/releases/*/lib/python3*/site-packages/vagus_*/examples/{name}")
+        return not any(example.read_text() == content for example in examples)
+
+    def _difference(self, file: File, record: Record) -> Change | None:
+        path = self.system.path(file.path)
+        after = "" if file.secret else file.content or ""
+        if not os.path.lexists(path):
+            return Change("create", file.path, "", after)
+        before = self.system.read(file.path)
+        if before != file.content and file.existing != "keep":
+            if file.existing == "edits" and self.is_edited(file.path, record):
+                return Change("keep", file.path)
+            return Change("update", file.path, "" if file.secret else before or "", after)
+        if file.existing == "edits" and not self.force:
+            return None
+        found = path.stat()
+        wanted = self.system.ids(file.owner, file.group), file.mode
+        same = wanted == ((found.st_uid, found.st_gid), stat.S_IMODE(found.st_mode))
+        return None if same else Change("set owner", file.path)
+
+    def _leftover(self, file: File, record: Record) -> Change | None:
+        if not self.system.path(file.path).exists() or (file.existing == "edits" and self.is_edited(file.path, record)):
+            return None
+        return Change("delete", file.path)
+
+    def _carry_out(self, file: File, change: Change) -> None:
+        path, owner = self.system.path(file.path), self.system.ids(file.owner, file.group)
+        if change.kind == "keep":
+            return
+        if change.kind == "delete":
+            path.unlink()
+            return
+        if owner is None:
+            raise Failed(f"{file.path} needs the user {file.group}, which does not exist")
+        for folder in reversed(path.parents):
+            if not folder.exists():
+                folder.mkdir()
+                folder.chmod(0o755)
+        if file.content is None or change.kind == "set owner":
+            if not path.exists():
+                path.mkdir(0o700)
+            os.chown(path, *owner)
+            path.chmod(file.mode)
+        else:
+            durable.write(path, file.content.encode(errors="surrogateescape"), file.mode, owner)
+
+    def _state(self, unit: str) -> tuple[bool, bool]:
+        """Whether it runs, and whether it is enabled."""
+        lines = self.system.call("systemctl", "show", "--property=ActiveState,UnitFileState", unit).stdout.splitlines()
+        shown = {key: value for key, _, value in (line.partition("=") for line in lines)}
+        runs = shown.get("ActiveState", "inactive") not in ("inactive", "failed")
+        return runs, shown.get("UnitFileState") == "enabled"
+
+    def _run_unit(self, unit: str, pending: str, *, wanted: bool) -> None:
+        runs, enabled = self._state(unit)
+        verbs: list[Kind] = []
+        if wanted and not (runs and enabled):
+            verbs.append("start")
+        if runs and pending:
+            verbs.append("restart" if pending == "restart" else "reload")
+        for verb in verbs:
+            if self.note(Change(verb, unit)):
+                command = ("enable", "--quiet", "--now") if verb == "start" else (verb,)
+                self.system.run("systemctl", *command, unit)

@@ -1,0 +1,124 @@
+"""The fleet's certificate authority, by openssl. Keys and certificates are PEM texts.
+
+They are valid from long ago, since a Raspberry Pi has no clock battery and boots in the past, and for decades: nobody
+is there to renew them, and whoever holds the authority's key makes new ones at will.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import re
+import secrets
+import shutil
+import subprocess
+from base64 import b64encode
+from collections.abc import Iterable, Mapping
+from ipaddress import ip_address
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Final
+
+from vagus_install.machine import Failed
+from vagus_install.names import is_address, is_host
+
+# "key" and "certificate".
+Pair = dict[str, str]
+
+_VALID: Final = ("-startdate", "20000101000000Z", "-enddate", "20991231235959Z")
+_SETTINGS: Final = """\
+[req]
+distinguished_name = names
+[ca]
+default_ca = vagus
+[vagus]
+database = index
+serial = serial
+new_certs_dir = .
+default_md = sha256
+policy = names
+[names]
+commonName = supplied
+[authority]
+basicConstraints = critical, CA:true, pathlen:0
+keyUsage = critical, keyCertSign, cRLSign
+subjectKeyIdentifier = hash
+[server]
+basicConstraints = critical, CA:false
+keyUsage = critical, digitalSignature
+extendedKeyUsage = serverAuth
+subjectKeyIdentifier = hash
+authorityKeyIdentifier = keyid
+subjectAltName = {names}
+"""
+
+
+def require(hosts: Iterable[str] = ()) -> None:
+    """Raises Failed unless a certificate for `hosts` can be made."""
+    for host in hosts:
+        if not is_host(host.removeprefix("*.")):
+            raise Failed(f"{host!r} is neither an address nor a host name")
+    if shutil.which("openssl") is None:
+        raise Failed("openssl is not installed: apt-get install openssl")
+
+
+def authority() -> Pair:
+    return _issue("vagus broker authority", ["localhost"], None)
+
+
+def server(ca: Mapping[str, str], hosts: Iterable[str], key: str = "") -> Pair:
+    """`key`: the one to keep; otherwise a new one."""
+    return _issue("vagus broker", list(dict.fromkeys(map(canonical, hosts))), ca, key)
+
+
+def pinned(ca: Mapping[str, str], host: str, old: str = "") -> str:
+    """Certificate and key in one file, with the pin that lines carry. The `old` file's key, and so its pin, stay."""
+    kept = re.search(r"-----BEGIN ([A-Z ]*PRIVATE KEY)-----.*?-----END \1-----\n", old, re.DOTALL)
+    made = server(ca, [host], kept[0] if kept else "")
+    pin = b64encode(hashlib.sha256(_openssl("pkey -pubout -outform DER", made["key"])).digest()).decode()
+    return f"# For curl --pinnedpubkey: sha256//{pin}\n{made['certificate']}{made['key']}"
+
+
+def hosts_of(certificate: str) -> list[str]:
+    """The names and addresses that it is for; none when it is no certificate."""
+    try:
+        shown = _openssl("x509 -noout -text", certificate).decode()
+    except Failed:
+        return []
+    return [canonical(host) for host in re.findall(r"(?:DNS|IP Address):([^,\s]+)", shown)]
+
+
+def has_issued(ca: Path, certificate: str) -> bool:
+    try:
+        _openssl("verify -no-CApath -CAfile", certificate, str(ca))
+    except Failed:
+        return False
+    return True
+
+
+def canonical(host: str) -> str:
+    return str(ip_address(host)) if is_address(host) else host.lower()
+
+
+def _issue(subject: str, hosts: list[str], ca: Mapping[str, str] | None, key: str = "") -> Pair:
+    """No private key is written to a disk."""
+    require(hosts)
+    key = key or _openssl("genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256", "").decode()
+    names = ", ".join(f"{'IP' if is_address(host) else 'DNS'}:{host}" for host in hosts)
+    with TemporaryDirectory(prefix="vagus-") as work:
+        files = {"settings": _SETTINGS.format(names=names), "index": "", "serial": f"01{secrets.token_hex(16)}\n"}
+        for name, text in (files | {"ca": ca["certificate"] if ca else ""}).items():
+            Path(work, name).write_text(text)
+        _openssl("req -config settings -new -key /dev/stdin -out request -subj", key, f"/CN={subject}", folder=work)
+        signed = "-cert ca -extensions server" if ca else "-selfsign -extensions authority"
+        command = f"ca -config settings -batch -notext -keyfile /dev/stdin -in request {signed}"
+        certificate = _openssl(command, ca["key"] if ca else key, *_VALID, folder=work).decode()
+    return {"key": key, "certificate": certificate}
+
+
+def _openssl(command: str, given: str, *more: str, folder: str | None = None) -> bytes:
+    argv = ["openssl", *command.split(), *more]
+    done = subprocess.run(argv, input=given.encode(), cwd=folder, capture_output=True, check=False, timeout=600)
+    if done.returncode != 0:
+        raise Failed(f"openssl {argv[1]}: {os.fsdecode(done.stderr).strip()}")
+    return done.stdout

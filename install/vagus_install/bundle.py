@@ -1,0 +1,41 @@
+"""One program, for the system's own Python, of the modules that run on a machine before it has a release."""
+
+from __future__ import annotations
+
+import json
+from importlib.resources import files
+from typing import Final
+
+# In an order in which each imports only earlier ones.
+MODULES: Final = (
+    "vagus_runtime.durable",
+    *(
+        f"vagus_install.{name}"
+        for name in (
+            *("machine", "settings", "plans", "system", "record", "apply", "survey", "cluster", "outside", "consent"),
+            *("node", "remove", "line", "playbook"),
+        )
+    ),
+)
+
+# Must parse on any Python 3, to say there that it is too old.
+_LOADER: Final = """\
+import json, sys, types
+if sys.version_info < (3, 11):
+    sys.exit("vagus: nothing was changed: this Python is %d.%d, and vagus needs 3.11 or newer" % sys.version_info[:2])
+for name, source in SOURCES:
+    package, _, leaf = name.partition(".")
+    module = sys.modules[name] = types.ModuleType(name)
+    setattr(sys.modules.setdefault(package, types.ModuleType(package)), leaf, module)
+    exec(compile(source, name, "exec"), vars(module))
+"""
+
+
+def program(entry: str, parameters: object) -> str:
+    """Calls `main(parameters)` of the module `entry`, and exits with its result. Pure ASCII."""
+    sources = [
+        (name, files(name.partition(".")[0]).joinpath(f"{name.partition('.')[2]}.py").read_text("utf-8"))
+        for name in MODULES
+    ]
+    call = f"sys.exit(sys.modules['vagus_install.{entry}'].main(json.loads({json.dumps(parameters)!r})))"
+    return f"SOURCES = {sources!a}\n{_LOADER}{call}\n"

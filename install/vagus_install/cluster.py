@@ -1,0 +1,77 @@
+"""Finds this machine's etcd member with a client certificate, and k3s' credentials. Only root's files are believed:
+any user can start a process named etcd."""
+
+from __future__ import annotations
+
+import re
+from contextlib import suppress
+from http.client import HTTPConnection, HTTPException
+from typing import Final
+from urllib.parse import urlsplit
+
+from vagus_install.machine import UNITS, Etcd
+from vagus_install.record import digest
+from vagus_install.system import System
+
+_K3S: Final = "/var/lib/rancher/k3s"
+_KUBEADM: Final = "/etc/kubernetes/pki/etcd"
+_DEBIAN: Final = "/etc/default/etcd"
+_ASSIGNMENT: Final = re.compile(r"""(?m)^[ \t]*(ETCD_\w+)=["']?([^"'\s]*)""")
+
+
+def etcd(system: System) -> Etcd | None:
+    """A member that is installed counts, whether or not it runs."""
+    if system.path(f"{_K3S}/server/db/etcd/member").is_dir():
+        tls = f"{_K3S}/server/tls/etcd"
+        return _with_pems(system, Etcd("k3s"), f"{tls}/server-ca.crt", f"{tls}/client.crt", f"{tls}/client.key")
+    client = f"{_KUBEADM}/healthcheck-client"
+    if system.path(f"{client}.crt").exists():
+        return _with_pems(system, Etcd("kubeadm"), f"{_KUBEADM}/ca.crt", f"{client}.crt", f"{client}.key")
+    if system.glob(f"{UNITS}/*.wants/etcd.service") and (text := system.read(_DEBIAN)) is not None:
+        return _debians(system, dict(_ASSIGNMENT.findall(text)))
+    return None
+
+
+def answers(port: int = 2379) -> bool:
+    """Whether an etcd without TLS listens on this machine."""
+    connection = HTTPConnection("127.0.0.1", port, timeout=2)
+    try:
+        connection.request("GET", "/version")
+        return b'"etcdserver"' in connection.getresponse().read(1024)
+    except (OSError, HTTPException):
+        return False
+    finally:
+        connection.close()
+
+
+def k3s(system: System) -> str:
+    """A digest that changes when a k3s server renews what k3s.conf passes to the agent; "" elsewhere."""
+    if not system.path(f"{_K3S}/server").is_dir():
+        return ""
+    return digest(system.read(f"{_K3S}/agent/client-kube-proxy.crt") or "") + "\n"
+
+
+def _debians(system: System, options: dict[str, str]) -> Etcd | None:
+    listens = (options.get("ETCD_LISTEN_CLIENT_URLS") or "http://localhost:2379").split(",")
+    if plain := sorted((url for url in listens if url.startswith("http://")), key=lambda url: "//127." not in url):
+        url = plain[0]
+    else:
+        # The certificate is for the name that it advertises.
+        url = (options.get("ETCD_ADVERTISE_CLIENT_URLS") or listens[0]).split(",")[0]
+    with suppress(ValueError):
+        parts = urlsplit(url)
+        if parts.hostname and parts.port:
+            host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(parts.hostname, parts.hostname)
+            found = Etcd("debian", f"{f'[{host}]' if ':' in host else host}:{parts.port}")
+            if plain:
+                return found
+            cert, key, ca = (options.get(f"ETCD_{name}_FILE", "") for name in ("CERT", "KEY", "TRUSTED_CA"))
+            # With a trusted CA, etcd asks clients for a certificate. Its own is the one that is known to be there.
+            return _with_pems(system, found, ca, cert, key) if ca else _with_pems(system, found, cert)
+    return None
+
+
+def _with_pems(system: System, found: Etcd, *files: str) -> Etcd | None:
+    ca, cert, key = (*(system.read(file) or "" for file in files), "", "")[:3]
+    whole = all("-----END " in pem for pem in (ca, cert, key)[: len(files)])
+    return found._replace(ca=ca, cert=cert, key=key) if whole else None

@@ -1,0 +1,120 @@
+"""What a machine shall be, what was found on it, and the files that follow."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Final, Literal, NamedTuple
+
+ETC: Final = "/etc/vagus"
+UNITS: Final = "/etc/systemd/system"
+CURRENT: Final = "/opt/vagus/current"
+AGENT_TOML: Final = f"{ETC}/agent.toml"
+CONTROLLER_TOML: Final = f"{ETC}/controller.toml"
+# Read by an agent whose own settings have no [etcd].
+ETCD_TOML: Final = f"{ETC}/etcd.toml"
+TUNNEL_KEY: Final = f"{ETC}/agent/wireguard.key"
+
+# Each is a user, a group and a service.
+AGENT: Final = "vagus-agent"
+BROKER: Final = "vagus-broker"
+CONTROLLER: Final = "vagus-controller"
+TUNNEL: Final = "vagus-tunnel"
+
+# Example files of a release, by name.
+Shipped = Mapping[str, str]
+
+
+class Failed(Exception):
+    """What stopped the work, and what to do about it."""
+
+
+# --- descriptions: an empty text leaves that file as it is -----------------------------------------------------------
+
+
+class Node(NamedTuple):
+    """`reloads`: a reload is enough for the new settings. `discovers`: watch etcd and Kubernetes where they are
+    found. `edited`: the settings include a user's edits."""
+
+    settings: str
+    authority: str = ""
+    keys: str = ""
+    password: str = ""
+    tunnel_key: str = ""
+    manages_addresses: bool = True
+    discovers: bool = True
+    edited: bool = False
+    reloads: bool = False
+
+
+class Controller(NamedTuple):
+    """`joins`: nodes can be added by a line."""
+
+    settings: str
+    authority: str = ""
+    fleet_key: str = ""
+    password: str = ""
+    operator_password: str = ""
+    joins: bool = False
+    join_certificate_file: str = ""
+    join_certificate: str = ""
+    reloads: bool = False
+
+
+class Broker(NamedTuple):
+    settings: str = ""
+    unit: str = ""
+    acl: str = ""
+    passwords: str = ""
+    certificate: str = ""
+    key: str = ""
+
+
+# --- findings --------------------------------------------------------------------------------------------------------
+
+
+class Etcd(NamedTuple):
+    """A member on this machine. The last three are PEM, or empty without TLS."""
+
+    source: Literal["k3s", "kubeadm", "debian", "port"]
+    endpoint: str = "127.0.0.1:2379"
+    ca: str = ""
+    cert: str = ""
+    key: str = ""
+
+
+class Found(NamedTuple):
+    """`backs_off`: systemd can lengthen the wait between restarts. `k3s`: a digest of the credentials that k3s.conf
+    passes to the agent, on a k3s server. `unmanaged`: service addresses that do not belong on lo."""
+
+    backs_off: bool = False
+    wireguard_go: bool = False
+    etcd: Etcd | None = None
+    k3s: str = ""
+    unmanaged: Sequence[str] = ()
+
+
+# --- plans -----------------------------------------------------------------------------------------------------------
+
+
+class File(NamedTuple):
+    """`content`: None for a folder. `existing`: what happens to another content; "edits" keeps it if a user wrote it.
+    `restart`, `reload`: the unit that must take up a change."""
+
+    path: str
+    content: str | None
+    mode: int = 0o644
+    group: str = "root"
+    owner: str = "root"
+    secret: bool = False
+    existing: Literal["replace", "edits", "keep"] = "replace"
+    restart: str = ""
+    reload: str = ""
+
+
+class Plan(NamedTuple):
+    """`units`: enabled and started, in this order. `obsolete`: deleted, unless a user edited them."""
+
+    files: Sequence[File]
+    users: Sequence[str] = ()
+    units: Sequence[str] = ()
+    obsolete: Sequence[File] = ()

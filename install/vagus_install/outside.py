@@ -1,0 +1,95 @@
+"""Changes outside vagus' own files, to Tailscale and the firewall: which are due, and which need consent. Pure."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterable, Iterator, Sequence
+from ipaddress import ip_network
+from typing import Final, NamedTuple
+
+from vagus_install.survey import Firewall, Network, Tailscale, Used
+
+Command = Sequence[str]
+
+_TAILSCALES: Final = (ip_network("100.64.0.0/10"), ip_network("fd7a:115c:a1e0::/48"))
+
+
+class Step(NamedTuple):
+    """`risk`: why it needs consent; "": it cannot hurt. `harms`: it would hurt on this machine, so it is only
+    advised."""
+
+    purpose: str
+    commands: Sequence[Command]
+    undo: Sequence[Command] = ()
+    risk: str = ""
+    harms: bool = False
+
+    @property
+    def shown(self) -> str:
+        return " && ".join(map(shlex.join, self.commands))
+
+
+def overlaps(wanted: Iterable[Network], used: Sequence[Used]) -> list[tuple[Network, Used]]:
+    return [
+        (network, other)
+        for network in wanted
+        for other in used
+        if network.version == other.network.version and network.overlaps(other.network)
+    ]
+
+
+def routes(addresses: Iterable[str]) -> list[str]:
+    """What Tailscale must advertise: the service addresses that are not its own."""
+    return [str(host) for host in map(ip_network, addresses) if not any(host[0] in each for each in _TAILSCALES)]
+
+
+def tailscale(state: Tailscale, addresses: Iterable[str], local: Sequence[Used]) -> Iterator[Step]:
+    mine = routes(addresses)
+    if missing := [route for route in mine if route not in state.advertised]:
+        yield Step("advertise the service addresses", [_advertise([*state.advertised, *missing])])
+    if mine and not state.accepts:
+        captured = overlaps(state.offered, local)
+        risk = "If a machine of the tailnet advertises this machine's LAN, the LAN no longer reaches this machine."
+        if captured:
+            risk = (
+                f"Another machine advertises {captured[0][0]}, so this would cut this machine off its own network on "
+                f"{captured[0][1].by}. Withdraw that route first."
+            )
+        command, undo = (("tailscale", "set", f"--accept-routes={value}") for value in ("true", "false"))
+        yield Step("reach the other nodes' service addresses", [command], [undo], risk, harms=bool(captured))
+
+
+def withdrawal(state: Tailscale, addresses: Iterable[str]) -> list[Command]:
+    mine = routes(addresses)
+    rest = [route for route in state.advertised if route not in mine]
+    return [_advertise(rest)] if len(rest) < len(state.advertised) else []
+
+
+def _advertise(routes: Iterable[str]) -> Command:
+    return "tailscale", "set", f"--advertise-routes={','.join(routes)}"
+
+
+def open_interface(firewall: Firewall, interface: str) -> Step:
+    purpose, risk = "let the backup through the firewall", "Other nodes then reach every port of this machine over it."
+    if firewall == "ufw":
+        return _ufw(purpose, risk, "in", "on", interface)
+    return _firewalld(purpose, risk, "interface", interface, "--zone=trusted")
+
+
+def open_port(firewall: Firewall, port: str, what: str) -> Step:
+    """`port`: such as 8883/tcp."""
+    purpose, risk = f"let nodes reach {what}", f"This opens {port} to every address."
+    return _ufw(purpose, risk, port) if firewall == "ufw" else _firewalld(purpose, risk, "port", port)
+
+
+def _ufw(purpose: str, risk: str, *rule: str) -> Step:
+    return Step(purpose, [("ufw", "allow", *rule)], [("ufw", "delete", "allow", *rule)], risk)
+
+
+def _firewalld(purpose: str, risk: str, kind: str, value: str, *zone: str) -> Step:
+    # Not --reload, which drops the runtime rules of others.
+    add, remove = (
+        [("firewall-cmd", *when, *zone, f"--{verb}-{kind}={value}") for when in (("--permanent",), ())]
+        for verb in ("add", "remove")
+    )
+    return Step(purpose, add, remove, risk)

@@ -1,0 +1,198 @@
+"""A description of a machine → its users, files and units. Pure."""
+
+from __future__ import annotations
+
+import json
+import tomllib
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final
+
+from vagus_install import settings
+from vagus_install.machine import (
+    AGENT,
+    AGENT_TOML,
+    BROKER,
+    CONTROLLER,
+    CONTROLLER_TOML,
+    ETC,
+    ETCD_TOML,
+    TUNNEL,
+    TUNNEL_KEY,
+    UNITS,
+    Broker,
+    Controller,
+    File,
+    Found,
+    Node,
+    Plan,
+    Shipped,
+)
+
+DISCOVER: Final = "vagus-discover"
+# The playbooks' name for all address units together.
+ADDRESSES: Final = "vagus-addresses"
+
+_WIREGUARD_GO: Final = """\
+# The agent keeps the peers of wireguard-go, which listens to root alone.
+[Service]
+CapabilityBoundingSet=CAP_DAC_OVERRIDE
+AmbientCapabilities=CAP_DAC_OVERRIDE
+"""
+_ADDRESSES: Final = """\
+[Unit]
+Description=The service addresses of this node of vagus
+Wants={units}
+After={units}
+PropagatesStopTo={units}
+
+[Service]
+Type=oneshot
+RemainAfterExit=yes
+ExecStart=/bin/true
+
+[Install]
+WantedBy=multi-user.target
+"""
+_ETCD: Final = """\
+# Found by vagus-discover.timer ({source}). An [etcd] in agent.toml takes precedence.
+# Your edits stay. To stop watching etcd, empty this file and restart vagus-agent.
+[etcd]
+"""
+
+
+def node(node: Node, shipped: Shipped, found: Found) -> Plan:
+    told, own = tomllib.loads(node.settings), _settings(AGENT_TOML, node.settings, AGENT, reloads=node.reloads)
+    files = [
+        *_home(AGENT, node.authority),
+        _secret(AGENT, "keys.toml", node.keys)._replace(restart=AGENT),
+        # Read at each connection.
+        _secret(AGENT, "mqtt-password", node.password),
+        # Recorded as ours, the edits would be overwritten the next time.
+        own._replace(existing="replace") if node.edited else own,
+        *_service(AGENT, shipped, found),
+    ]
+    units = address_units(addresses(node, found))
+    obsolete: list[File] = []
+    if units:
+        files.append(_unit("vagus-address@.service", shipped))
+    if settings.tunnels(told):
+        files.append(File(TUNNEL_KEY, node.tunnel_key, 0o600, secret=True, restart=AGENT, reload=TUNNEL))
+        files.append(_unit(f"{TUNNEL}.service", shipped))
+        units.append(TUNNEL)
+    if found.wireguard_go:
+        files.append(_drop_in(AGENT, "wireguard-go.conf", _WIREGUARD_GO))
+    # Releases before 0.3 have no such timer.
+    if node.discovers and f"{DISCOVER}.timer" in shipped:
+        cluster = discovered(node.settings, shipped, found)
+        files += [*cluster.files, _unit(f"{DISCOVER}.service", shipped), _unit(f"{DISCOVER}.timer", shipped)]
+        obsolete += cluster.obsolete
+        units.append(f"{DISCOVER}.timer")
+    return Plan(_given(files), [AGENT], [*units, AGENT], obsolete)
+
+
+def addresses(node: Node, found: Found) -> list[str]:
+    """Those that vagus puts on lo."""
+    own = tomllib.loads(node.settings)["addresses"] if node.manages_addresses else ()
+    return [address for address in own if address not in found.unmanaged]
+
+
+def address_units(addresses: Iterable[str]) -> list[str]:
+    return [f"vagus-address@{address}.service" for address in addresses]
+
+
+def with_addresses_unit(plan: Plan, addresses: Sequence[str]) -> Plan:
+    """Users' own units may be ordered after vagus-addresses.service."""
+    if not addresses:
+        return plan
+    file = File(f"{UNITS}/{ADDRESSES}.service", _ADDRESSES.format(units=" ".join(address_units(addresses))))
+    return plan._replace(files=[*plan.files, file], units=[ADDRESSES, *plan.units])
+
+
+def discovered(agent_toml: str, shipped: Shipped, found: Found) -> Plan:
+    """What lets the agent watch the cluster on its machine. The certificates are copies: the agent cannot read the
+    originals, and it reads renewed copies without a restart."""
+    etcd = None if "etcd" in tomllib.loads(agent_toml) else found.etcd
+    pems = {"ca": etcd.ca, "cert": etcd.cert, "key": etcd.key} if etcd else dict.fromkeys(("ca", "cert", "key"), "")
+    copies = {name: _secret(AGENT, f"found-etcd-{name}.pem", pem) for name, pem in pems.items()}
+    text = ""
+    if etcd is not None:
+        values = {"endpoint": etcd.endpoint} | {f"{name}_file": copies[name].path for name in pems if pems[name]}
+        text = _ETCD.format(source=etcd.source) + "".join(f"{key} = {json.dumps(v)}\n" for key, v in values.items())
+    files = [
+        *copies.values(),
+        File(ETCD_TOML, text, existing="edits", restart=AGENT),
+        # systemd passes credentials at a start only.
+        _secret(AGENT, "found-k3s.sha256", found.k3s)._replace(restart=AGENT),
+    ]
+    k3s = [_drop_in(AGENT, "k3s.conf", shipped["k3s.conf"])] if found.k3s else []
+    return Plan([*_given(files), *k3s], obsolete=[file for file in files if not file.content])
+
+
+def controller(controller: Controller, shipped: Shipped, found: Found) -> Plan:
+    files = [
+        *_home(CONTROLLER, controller.authority),
+        _secret(CONTROLLER, "fleet.key", controller.fleet_key)._replace(restart=CONTROLLER),
+        _secret(CONTROLLER, "operator-password", controller.operator_password)._replace(restart=CONTROLLER),
+        _secret(CONTROLLER, "mqtt-password", controller.password),
+        _settings(CONTROLLER_TOML, controller.settings, CONTROLLER, reloads=controller.reloads),
+        *_service(CONTROLLER, shipped, found),
+    ]
+    units = [CONTROLLER]
+    if controller.joins:
+        # Lines carry its pin.
+        pinned = _secret(CONTROLLER, "", controller.join_certificate)
+        files.append(pinned._replace(path=controller.join_certificate_file, existing="keep"))
+        files += [_unit(f"vagus-provision.{kind}", shipped) for kind in ("service", "path")]
+        units.append("vagus-provision.path")
+    return Plan(_given(files), [CONTROLLER], units)
+
+
+def broker(broker: Broker, folder: str = f"{ETC}/broker") -> Plan:
+    readable = File("", "", 0o640, BROKER, reload=BROKER)
+    # mosquitto wants to be their owner.
+    owned = readable._replace(mode=0o400, owner=BROKER)
+    files = [
+        File(folder, None, 0o750, BROKER),
+        owned._replace(path=f"{folder}/passwords", content=broker.passwords, secret=True),
+        owned._replace(path=f"{folder}/acl", content=broker.acl),
+        readable._replace(path=f"{folder}/key.pem", content=broker.key, secret=True),
+        readable._replace(path=f"{folder}/certificate.pem", content=broker.certificate),
+        File(f"{folder}/mosquitto.conf", broker.settings, 0o640, BROKER, existing="edits", restart=BROKER),
+        File(f"{UNITS}/{BROKER}.service", broker.unit, existing="edits", restart=BROKER),
+    ]
+    return Plan(_given(files), [BROKER], [BROKER])
+
+
+def _given(files: Iterable[File]) -> list[File]:
+    return [file for file in files if file.content != ""]
+
+
+def _folder(user: str) -> str:
+    return f"{ETC}/{user.removeprefix('vagus-')}"
+
+
+def _home(user: str, authority: str) -> list[File]:
+    return [File(_folder(user), None, 0o750, user), File(f"{ETC}/ca.pem", authority)]
+
+
+def _secret(user: str, name: str, content: str) -> File:
+    return File(f"{_folder(user)}/{name}", content, 0o640, user, secret=True)
+
+
+def _settings(path: str, content: str, user: str, *, reloads: bool) -> File:
+    file = File(path, content, 0o640, user, existing="edits")
+    return file._replace(reload=user) if reloads else file._replace(restart=user)
+
+
+def _unit(name: str, shipped: Shipped) -> File:
+    return File(f"{UNITS}/{name}", shipped[name], existing="edits")
+
+
+def _drop_in(service: str, name: str, content: str) -> File:
+    return File(f"{UNITS}/{service}.service.d/{name}", content, existing="edits", restart=service)
+
+
+def _service(service: str, shipped: Shipped, found: Found) -> Iterator[File]:
+    yield _unit(f"{service}.service", shipped)._replace(restart=service)
+    if found.backs_off:
+        yield _drop_in(service, "backoff.conf", shipped["backoff.conf"])._replace(restart="")

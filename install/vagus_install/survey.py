@@ -1,0 +1,95 @@
+"""Finds what is on a machine: ports and networks in use, IPv6, firewall, Tailscale. Changes nothing."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterable, Iterator
+from contextlib import suppress
+from ipaddress import IPv4Network, IPv6Network, ip_network
+from typing import Final, Literal, NamedTuple
+
+from vagus_install.system import System
+
+Network = IPv4Network | IPv6Network
+Firewall = Literal["", "ufw", "firewalld"]
+
+TAILSCALE_INTERFACE: Final = "tailscale0"
+# RestartSteps=
+_BACKS_OFF: Final = 254
+# Its bridge exists only while a container runs.
+_PODMAN: Final = ip_network("10.88.0.0/16")
+_LISTENING: Final = "0A"
+
+
+class Used(NamedTuple):
+    network: Network
+    by: str
+
+
+class Tailscale(NamedTuple):
+    """`offered`: subnets that other machines of the tailnet advertise."""
+
+    advertised: tuple[str, ...]
+    accepts: bool
+    offered: tuple[Network, ...] = ()
+
+
+def backs_off(system: System) -> bool:
+    version = re.match(r"systemd (\d+)", system.call("systemctl", "--version").stdout)
+    return version is not None and int(version[1]) >= _BACKS_OFF
+
+
+def has_ipv6(system: System) -> bool:
+    return (system.read("/proc/sys/net/ipv6/conf/default/disable_ipv6") or "1").strip() == "0"
+
+
+def ports(system: System, protocol: Literal["tcp", "udp"]) -> set[int]:
+    """Those that something listens on; the kernel's WireGuard too."""
+    tables = (system.read(f"/proc/net/{name}") or "" for name in (protocol, f"{protocol}6"))
+    rows = [line.split() for table in tables for line in table.splitlines()[1:]]
+    return {int(row[1].rpartition(":")[2], 16) for row in rows if protocol == "udp" or row[3] == _LISTENING}
+
+
+def addresses(system: System) -> dict[str, list[str]]:
+    """Interface → its addresses, without those of its link alone."""
+    return {
+        device["ifname"]: [each["local"] for each in device.get("addr_info", ()) if each.get("scope") != "link"]
+        for device in system.json("ip", "-json", "address", "show") or ()
+    }
+
+
+def networks(system: System, ignored: Collection[str] = ()) -> list[Used]:
+    """What the main routing table leads to, except by the `ignored` interfaces, and Podman's default network."""
+    routes = [route for family in ("-4", "-6") for route in system.json("ip", family, "-json", "route") or ()]
+    used = [
+        Used(network, route["dev"])
+        for route in routes
+        if route.get("dev") not in (None, "lo", TAILSCALE_INTERFACE, *ignored)
+        for network in _parsed([route["dst"]])
+        # Shorter ones are default routes in halves, as VPNs set them.
+        if network.prefixlen >= 8
+    ]
+    return [*used, *([Used(_PODMAN, "Podman")] if system.has("podman") else [])]
+
+
+def firewall(system: System) -> Firewall:
+    if system.has("ufw") and "Status: active" in system.call("ufw", "status").stdout:
+        return "ufw"
+    return "firewalld" if system.has("firewall-cmd") and system.call("firewall-cmd", "--state").returncode == 0 else ""
+
+
+def tailscale(system: System) -> Tailscale | None:
+    """None if it does not run."""
+    prefs = system.json("tailscale", "debug", "prefs")
+    if not isinstance(prefs, dict):
+        return None
+    peers = (system.json("tailscale", "status", "--json") or {}).get("Peer") or {}
+    routes = _parsed(route for peer in peers.values() for route in peer.get("PrimaryRoutes") or ())
+    offered = tuple(network for network in routes if network.prefixlen)
+    return Tailscale(tuple(prefs.get("AdvertiseRoutes") or ()), bool(prefs.get("RouteAll")), offered)
+
+
+def _parsed(texts: Iterable[str]) -> Iterator[Network]:
+    for text in texts:
+        with suppress(ValueError):
+            yield ip_network(text, strict=False)

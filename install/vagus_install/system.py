@@ -1,0 +1,85 @@
+"""The machine that this runs on: its files and commands. Tests give it another root."""
+
+from __future__ import annotations
+
+import grp
+import json
+import os
+import pwd
+import shutil
+import subprocess
+from pathlib import Path
+from typing import Any, Final
+
+from vagus_install.machine import CURRENT, Failed, Shipped
+
+_SLOWEST_S: Final = 1800
+
+
+class System:
+    def __init__(self, root: Path = Path("/")) -> None:
+        self.root = root
+
+    def path(self, name: str) -> Path:
+        return self.root / name.lstrip("/")
+
+    def glob(self, pattern: str) -> list[Path]:
+        return sorted(self.root.glob(pattern.lstrip("/")))
+
+    def read(self, name: str) -> str | None:
+        path = self.path(name)
+        return path.read_bytes().decode(errors="surrogateescape") if path.is_file() else None
+
+    def has(self, program: str) -> bool:
+        return shutil.which(program, path=_search_path()) is not None
+
+    def call(self, *command: str) -> subprocess.CompletedProcess[str]:
+        try:
+            return subprocess.run(
+                command,
+                stdin=subprocess.DEVNULL,
+                capture_output=True,
+                errors="replace",
+                env={**os.environ, "LC_ALL": "C.UTF-8", "PATH": _search_path()},
+                timeout=_SLOWEST_S,
+                check=False,
+            )
+        except (OSError, subprocess.TimeoutExpired) as error:
+            return subprocess.CompletedProcess(command, 127, "", str(error))
+
+    def run(self, *command: str) -> str:
+        """Raises Failed."""
+        done = self.call(*command)
+        if done.returncode != 0:
+            raise Failed(f"{' '.join(command)} failed: {(done.stderr or done.stdout).strip()}")
+        return done.stdout
+
+    def json(self, *command: str) -> Any:
+        """None if the command fails."""
+        try:
+            return json.loads(self.call(*command).stdout)
+        except ValueError:
+            return None
+
+    def ids(self, user: str, group: str) -> tuple[int, int] | None:
+        try:
+            return pwd.getpwnam(user).pw_uid, grp.getgrnam(group).gr_gid
+        except KeyError:
+            return None
+
+    def require_root_and_systemd(self) -> None:
+        if os.geteuid() != 0:
+            raise Failed("nothing was changed: root is required: run this with sudo")
+        if not self.path("/run/systemd/system").is_dir():
+            raise Failed("nothing was changed: this machine does not run systemd; see docs/install.md#install-by-hand")
+
+    def shipped(self) -> Shipped:
+        """The examples of the active release."""
+        files = self.glob(f"{CURRENT}/lib/python3*/site-packages/vagus_*/examples/*")
+        if not files:
+            raise Failed(f"nothing was changed: {CURRENT} has no release; see docs/install.md#install-a-release")
+        return {file.name: file.read_text() for file in files}
+
+
+def _search_path() -> str:
+    return f"{os.environ.get('PATH', '/usr/bin')}:/usr/sbin:/sbin"

@@ -1,0 +1,120 @@
+"""A machine below a folder: real files, and a model of systemd, users, ip, Tailscale and ufw."""
+
+from __future__ import annotations
+
+import json
+import os
+import stat
+from pathlib import Path
+from subprocess import CompletedProcess
+
+from sources import REPOSITORY
+from vagus_install.machine import UNITS
+from vagus_install.system import System
+
+SITE_PACKAGES = "/opt/vagus/current/lib/python3.11/site-packages"
+
+
+class Machine(System):
+    """`did`: the commands that changed something. `breaks`: a command that fails once."""
+
+    def __init__(self, root):
+        super().__init__(root)
+        self.users, self.active, self.enabled = {"root"}, set(), set()
+        self.programs, self.did, self.breaks = {"tailscale"}, [], ""
+        self.prefs = {"RouteAll": False, "AdvertiseRoutes": ["192.0.2.0/24"]}
+        self.peers, self.routes, self.ufw = {}, [], []
+        self.put("/proc/sys/net/ipv6/conf/default/disable_ipv6", "0\n")
+        self.put(f"{SITE_PACKAGES}/etcd3/__init__.py", "")
+        for example in REPOSITORY.glob("*/vagus_*/examples/*"):
+            self.put(f"{SITE_PACKAGES}/{example.parts[-3]}/examples/{example.name}", example.read_text())
+
+    def put(self, name, text):
+        self.path(name).parent.mkdir(parents=True, exist_ok=True)
+        self.path(name).write_text(text)
+
+    def files(self):
+        """What is in /etc, with modes."""
+        found = (file for file in self.path("/etc").rglob("*") if file.is_file() and file.name != "installed.json")
+        return {f"/{f.relative_to(self.root)}": (f.read_text(), stat.S_IMODE(f.stat().st_mode)) for f in found}
+
+    def has(self, program):
+        return program in self.programs
+
+    def ids(self, user, group):
+        return (os.geteuid(), os.getegid()) if {user, group} <= self.users else None
+
+    def require_root_and_systemd(self):
+        pass
+
+    def call(self, *command):
+        line = " ".join((Path(command[0]).name, *command[1:]))
+        if line == self.breaks:
+            self.breaks = ""
+            return CompletedProcess(command, 1, "", "broken")
+        if (answer := self._answer(line.split())) is None:
+            self._change(line.split())
+            self.did.append(line)
+        return CompletedProcess(command, 0, answer or "", "")
+
+    def _answer(self, words):
+        match words:
+            case ["systemctl", "show", _, unit]:
+                active, enabled = "in" * (unit not in self.active), "en" if unit in self.enabled else "dis"
+                return f"ActiveState={active}active\nUnitFileState={enabled}abled\n"
+            case ["systemctl", "--version"]:
+                return "systemd 257 (257.9)"
+            case ["systemctl", "daemon-reload" | "reset-failed", *_] | [_, "check-config", *_] | ["groupadd", *_]:
+                return ""
+            case ["ip", "-json", "address", "show", *device]:
+                own = [("10.88.0.1", 24), ("fd88::1", 64), ("10.88.0.2", 24), ("fd88::2", 64)] if device else []
+                found = [{"local": local, "prefixlen": length, "scope": "global"} for local, length in own]
+                return json.dumps([{"ifname": "wg-vagus", "addr_info": found}])
+            case ["ip", family, "-json", "route"]:
+                return json.dumps(self.routes if family == "-4" else [])
+            case ["tailscale", "debug", "prefs"]:
+                return json.dumps(self.prefs)
+            case ["tailscale", "status", "--json"]:
+                return json.dumps({"Peer": self.peers})
+            case ["ufw", "status"]:
+                return "Status: active"
+            case ["ufw", "show", "added"]:
+                return "\n".join(self.ufw)
+        return None
+
+    def _change(self, words):
+        unit = words[-1].removesuffix(".service") if "@" not in words[-1] else words[-1]
+        match words:
+            case ["systemctl", "enable", "--quiet", "--now", _]:
+                file = unit if "." in unit else f"{unit}.service"
+                assert self.path(f"{UNITS}/{'vagus-address@.service' if '@' in unit else file}").exists(), unit
+                self.active |= {unit, file}
+                self.enabled |= {unit, file}
+                if "@" in unit:
+                    self.put(f"{UNITS}/multi-user.target.wants/{unit}", "")
+            case ["systemctl", "stop", _]:
+                self.active -= {unit, f"{unit}.service"}
+            case ["systemctl", "disable", "--quiet", _]:
+                self.enabled -= {unit, f"{unit}.service"}
+                self.path(f"{UNITS}/multi-user.target.wants/{unit}").unlink(missing_ok=True)
+            case ["systemctl", "restart" | "reload", _]:
+                assert unit in self.active
+            case ["useradd", *_, user]:
+                self.users.add(user)
+            case ["userdel", user]:
+                self.users.remove(user)
+            case ["tailscale", "set", option]:
+                name, _, value = option.partition("=")
+                self.prefs |= (
+                    {"RouteAll": value == "true"}
+                    if name == "--accept-routes"
+                    else {"AdvertiseRoutes": value.split(",")}
+                )
+            case ["ufw", "allow", *_]:
+                self.ufw.append(" ".join(words))
+            case ["ufw", "delete", *rule]:
+                self.ufw.remove(" ".join(["ufw", *rule]))
+            case ["vagus-agent", "routes", "clear"]:
+                assert "vagus-agent" not in self.active
+            case _:
+                raise AssertionError(words)

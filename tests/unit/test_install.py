@@ -1,0 +1,293 @@
+"""vagus_install on a modelled machine: what it writes, finds, leaves alone, asks and removes."""
+
+from __future__ import annotations
+
+import ast
+import json
+import os
+import subprocess
+import sys
+import tomllib
+from ipaddress import ip_network
+
+import pytest
+from msgspec.structs import replace
+
+from sources import REPOSITORY
+from unit.inventory_samples import sound
+from unit.machine_world import SITE_PACKAGES, Machine
+from vagus_agent.config_file import load
+from vagus_controller.config import Join
+from vagus_controller.joining.registry import Entry
+from vagus_controller.joining.settings import agent_toml
+from vagus_install import bundle, cluster, controller, line, node, outside, playbook, remove, settings, survey
+from vagus_install.apply import Run
+from vagus_install.machine import AGENT_TOML, ETCD_TOML, TUNNEL_KEY, UNITS, Failed, Node
+from vagus_inventory import descriptions, plan, secrets
+
+JOIN = Join(
+    address="austin.example.org",
+    service_networks=(ip_network("10.99.0.0/24"), ip_network("fd99::/64")),
+    backup_networks=(ip_network("10.88.0.0/24"), ip_network("fd88::/64")),
+)
+TOKYO = Entry(name="tokyo", site="Tokio", addresses=("10.99.0.2", "fd99::2"), inner=("10.88.0.2", "fd88::2"))
+AGENT_UNIT = f"{UNITS}/vagus-agent.service"
+K3S = "/var/lib/rancher/k3s/server"
+
+
+def offered(**changes):
+    return Node(agent_toml("home", JOIN, replace(TOKYO, **changes), None, tailscale=True), "ca", "keys", "password")
+
+
+def pem(text):
+    return f"-----BEGIN X-----\n{text}\n-----END X-----\n"
+
+
+@pytest.fixture
+def machine(tmp_path, monkeypatch):
+    monkeypatch.setattr(cluster, "answers", lambda: False)
+    return Machine(tmp_path / "machine")
+
+
+def join(machine, described=None, *asked, yes=True):
+    """The line's steps from its claim on. Returns what is left to do."""
+    line.PARAMETERS["asked"] = asked
+    run = Run(machine)
+    line.make_key(run)
+    described, notes = line.keep_edits(run, described or offered())
+    return notes + node.set_up(run, described, lambda _: yes)
+
+
+def discover(machine):
+    machine.did.clear()
+    node.discover(Run(machine))
+    return machine.did
+
+
+def test_line_manual_and_ansible_give_the_same_files(machine, tmp_path):
+    fleet = sound({"tokyo": {"vagus_discover": True}})
+    names = [each.name for each in fleet.nodes]
+    kept, _ = secrets.completed({}, users=["controller", *names], tunnels=names, hosts=["a"], random=os.urandom)
+    planned = plan.host_plan(fleet, fleet.hosts["tokyo"], kept, "") | {"release_dir": str(tmp_path)}
+    (tmp_path / "systemd").mkdir()
+    task = descriptions.task(planned, "node", "present", restart=False, reloads=False, check=False)
+    described = Node(**task["description"])
+    by_ansible, by_hand = Machine(tmp_path / "ansible"), Machine(tmp_path / "hand")
+    for each in (machine, by_ansible, by_hand):
+        each.put(TUNNEL_KEY, described.tunnel_key)
+        for name in ("server-ca.crt", "client.crt", "client.key", "../../db/etcd/member/wal"):
+            each.put(os.path.normpath(f"{K3S}/tls/etcd/{name}"), pem(name))
+
+    join(machine, described._replace(tunnel_key=""))
+    playbook.carry_out(Run(by_ansible, force=True), json.loads(json.dumps(task)))
+    # What a person writes, and unpacks from the controller.
+    for name in (AGENT_TOML, "/etc/vagus/ca.pem", "/etc/vagus/agent/keys.toml", "/etc/vagus/agent/mqtt-password"):
+        text, mode = machine.files()[name]
+        by_hand.put(name, text)
+        by_hand.path(name).chmod(mode)
+    node.set_up(Run(by_hand), node.described(by_hand), lambda _: True)
+
+    assert {AGENT_UNIT, ETCD_TOML, f"{UNITS}/vagus-agent.service.d/backoff.conf"} < machine.files().keys()
+    assert by_hand.files() == machine.files()
+    by_ansible.path(f"{UNITS}/vagus-addresses.service").unlink()
+    assert by_ansible.files() == machine.files()
+
+
+def test_check_lists_what_apply_does_and_shows_no_secret(machine):
+    checked, applied, again = Run(machine, check=True), Run(machine), Run(machine)
+    node.apply(checked, offered(), machine.shipped())
+    assert (machine.files(), machine.did) == ({}, [])
+    node.apply(applied, offered(), machine.shipped())
+    assert checked.changes == applied.changes
+    assert not [change for change in checked.changes if change.after in ("keys", "password")]
+    node.apply(again, offered(), machine.shipped())
+    assert again.changes == []
+
+
+def test_a_restart_that_was_interrupted_is_made_up_for(machine):
+    join(machine)
+    new = offered()._replace(keys="new")
+    machine.breaks = "systemctl restart vagus-agent"
+    with pytest.raises(Failed):
+        node.apply(Run(machine), new, machine.shipped())
+    machine.did.clear()
+    node.apply(Run(machine), new, machine.shipped())
+    assert machine.did == ["systemctl restart vagus-agent"]
+
+
+def test_edits_stay_and_a_new_line_sets_only_what_it_was_given(machine):
+    join(machine)
+    edited = machine.read(AGENT_TOML).replace("Tokio", "Mine") + '\n# my disk\n[report]\nmounts = ["/home"]\n'
+    machine.put(AGENT_TOML, edited)
+    machine.put(AGENT_UNIT, "mine")
+    join(machine)
+    assert (machine.read(AGENT_TOML), machine.read(AGENT_UNIT)) == (edited, "mine")
+    for _ in range(2):
+        join(machine, offered(site="Tokyo", endpoint="192.0.2.9:51820"), "site", "endpoint")
+    config = load(machine.path(AGENT_TOML))
+    assert (config.site, config.paths[1].endpoint, config.paths[1].tunnel.port) == ("Tokyo", "192.0.2.9:51820", 51820)
+    assert "# my disk\n[report]" in machine.read(AGENT_TOML)
+
+
+def test_an_unedited_file_follows_the_controller_and_old_addresses_are_withdrawn(machine):
+    join(machine)
+    new = offered(site="Osaka", addresses=("10.99.0.7",))
+    join(machine, new)
+    assert machine.read(AGENT_TOML) == new.settings
+    assert [unit for unit in machine.active if "@" in unit] == ["vagus-address@10.99.0.7.service"]
+    assert machine.prefs["AdvertiseRoutes"] == ["192.0.2.0/24", "10.99.0.7/32"]
+
+
+def test_a_value_without_a_safe_place_is_left_to_the_user():
+    edited = offered().settings.replace("site =", '"site" =')
+    with pytest.raises(ValueError, match='site = "Tokyo"'):
+        settings.amended(edited, offered(site="Tokyo").settings, ["site"])
+
+
+def test_a_node_of_release_0_2_gets_new_units_and_keeps_keys_and_settings(machine):
+    stored = json.loads((REPOSITORY / "tests/contract/stored/0.2/joined.json").read_text())
+    for name, text in (stored["node"] | {f"{UNITS}/{unit}": text for unit, text in stored["units"].items()}).items():
+        machine.put(name, text)
+    node.set_up(Run(machine), node.described(machine), lambda _: False)
+    assert (
+        machine.read(AGENT_UNIT) == machine.shipped()["vagus-agent.service"] != stored["units"]["vagus-agent.service"]
+    )
+    assert {name: machine.read(name) for name in stored["node"]} == stored["node"]
+
+
+def test_k3s_is_found_later_renewed_and_removed(machine):
+    join(machine)
+    assert discover(machine) == []
+    for name in ("tls/etcd/server-ca.crt", "tls/etcd/client.crt", "tls/etcd/client.key", "db/etcd/member/wal"):
+        machine.put(f"{K3S}/{name}", pem(name))
+    assert discover(machine) == ["systemctl restart vagus-agent"]
+    etcd = load(machine.path(AGENT_TOML)).etcd
+    assert machine.files()[etcd.key_file] == (pem("tls/etcd/client.key"), 0o640)
+    machine.put(f"{K3S}/tls/etcd/client.crt", pem("renewed"))
+    assert discover(machine) == []
+    assert machine.read(etcd.cert_file) == pem("renewed")
+    machine.put("/var/lib/rancher/k3s/agent/client-kube-proxy.crt", "renewed")
+    assert discover(machine) == ["systemctl restart vagus-agent"]
+    machine.path(K3S).rename(machine.path("/gone"))
+    discover(machine)
+    assert (load(machine.path(AGENT_TOML)).etcd, machine.read(etcd.key_file)) == (None, None)
+
+
+@pytest.mark.parametrize(("file", "text"), [(ETCD_TOML, ""), (AGENT_TOML, offered().settings + "[etcd]\n")])
+def test_a_user_decides_about_etcd(machine, file, text):
+    join(machine)
+    for name in ("ca.crt", "healthcheck-client.crt", "healthcheck-client.key"):
+        machine.put(f"/etc/kubernetes/pki/etcd/{name}", pem(name))
+    discover(machine)
+    assert machine.read("/etc/vagus/agent/found-etcd-key.pem") == pem("healthcheck-client.key")
+    machine.put(file, text)
+    discover(machine)
+    assert machine.read(file) == text
+    assert not machine.glob("/etc/vagus/agent/found-etcd-*")
+
+
+@pytest.mark.parametrize(
+    ("options", "found"),
+    [
+        ('# ETCD_LISTEN_CLIENT_URLS="http://x:1"', ("localhost:2379", "", "")),
+        ('ETCD_LISTEN_CLIENT_URLS="http://10.0.0.1:12379,http://127.0.0.1:12379"', ("127.0.0.1:12379", "", "")),
+        ("ETCD_LISTEN_CLIENT_URLS=http://[::]:2379", ("[::1]:2379", "", "")),
+        (
+            "ETCD_LISTEN_CLIENT_URLS=https://0.0.0.0:2379\nETCD_ADVERTISE_CLIENT_URLS='https://pi:2379'\n"
+            "ETCD_TRUSTED_CA_FILE=/ca\nETCD_CERT_FILE=/cert\nETCD_KEY_FILE=/key",
+            ("pi:2379", pem("ca"), pem("key")),
+        ),
+        ("ETCD_LISTEN_CLIENT_URLS=https://pi:2379\nETCD_CERT_FILE=/etc/default/etcd", None),
+        ("ETCD_LISTEN_CLIENT_URLS=http://pi:port", None),
+    ],
+)
+def test_debians_etcd_is_read_from_its_options(machine, options, found):
+    machine.put("/etc/default/etcd", options)
+    assert cluster.etcd(machine) is None
+    for name in (f"{UNITS}/multi-user.target.wants/etcd.service", "/ca", "/cert", "/key"):
+        machine.put(name, pem(name[1:]))
+    etcd = cluster.etcd(machine)
+    assert (etcd and (etcd.endpoint, etcd.ca, etcd.key)) == found
+
+
+def test_etcd_without_its_client_library_is_left_to_do(machine):
+    machine.path(f"{SITE_PACKAGES}/etcd3").rename(machine.path("/gone"))
+    machine.put("/etc/default/etcd", "")
+    machine.put(f"{UNITS}/multi-user.target.wants/etcd.service", "")
+    assert "--parts agent,etcd" in join(machine)[-1]
+    assert machine.read(ETCD_TOML) is None
+
+
+def test_what_can_hurt_needs_consent_and_uninstall_undoes_it(machine):
+    machine.programs.add("ufw")
+    machine.ufw = ["ufw allow 51820/udp"]
+    reachable = offered(endpoint="192.0.2.9:51820")
+    left = " ".join(join(machine, reachable, yes=False))
+    assert "`ufw allow in on wg-vagus`" in left
+    assert "`tailscale set --accept-routes=true`" in left
+    assert (machine.prefs["RouteAll"], len(machine.ufw)) == (False, 1)
+    assert join(machine, reachable) == []
+    assert (machine.prefs["RouteAll"], len(machine.ufw)) == (True, 2)
+    assert remove.remove(Run(machine), ["node"], rest=True) == []
+    assert machine.prefs == {"RouteAll": False, "AdvertiseRoutes": ["192.0.2.0/24"]}
+    assert machine.ufw == ["ufw allow 51820/udp"]
+    assert (machine.files(), machine.active, machine.enabled, machine.users) == ({}, set(), set(), {"root"})
+    assert not machine.path("/opt/vagus").exists()
+
+
+def test_routes_are_never_accepted_where_that_cuts_off_the_lan(machine):
+    machine.routes = [{"dst": "default", "dev": "eth0"}, {"dst": "192.168.1.0/24", "dev": "eth0"}]
+    machine.peers = {"nas": {"PrimaryRoutes": ["192.168.1.0/24"]}}
+    assert "Another machine advertises 192.168.1.0/24" in join(machine)[0]
+    assert machine.prefs["RouteAll"] is False
+
+
+def test_firewalld_is_changed_now_and_for_good():
+    step = outside.open_interface("firewalld", "wg-vagus")
+    assert step.shown == (
+        "firewall-cmd --permanent --zone=trusted --add-interface=wg-vagus && "
+        "firewall-cmd --zone=trusted --add-interface=wg-vagus"
+    )
+    assert [command[-1] for command in step.undo] == ["--remove-interface=wg-vagus"] * 2
+
+
+def test_a_node_leaves_the_controller_and_may_keep_its_addresses(machine):
+    join(machine)
+    machine.put("/etc/vagus/controller.toml", "")
+    remove.remove(Run(machine), ["node"], rest=False, keep_addresses=True)
+    assert remove.installed(machine) == ["controller"]
+    assert machine.active == {"vagus-address@10.99.0.2.service", "vagus-address@fd99::2.service"}
+    assert machine.path("/opt/vagus").exists()
+
+
+def test_the_line_stops_at_a_network_in_use_unless_a_person_agrees(machine):
+    machine.programs.add("podman")
+    line.PARAMETERS.update(keep=False, networks=["10.88.0.0/24", "fd88::/64"])
+    with pytest.raises(Failed, match=r"10\.88\.0\.0/24 overlaps 10\.88\.0\.0/16, which Podman uses"):
+        line.look(machine, lambda _: False)
+    line.look(machine, lambda _: True)
+
+
+def test_a_new_fleet_takes_networks_and_ports_that_are_free(machine):
+    machine.programs.add("podman")
+    machine.put("/proc/net/tcp6", "head\n 0: 00:22B3 00:0000 0A\n 1: 00:1FB7 00:0001 01\n")
+    fleet = controller.Fleet("home", "austin.example.org")
+    told = tomllib.loads(controller.new_settings(fleet, survey.networks(machine), survey.ports(machine, "tcp")))
+    assert told["join"] == {
+        "address": "austin.example.org",
+        "service_networks": ["10.99.0.0/24", "fd99::/64"],
+        "backup_networks": ["10.87.0.0/24", "fd88::/64"],
+        "broker_port": 8884,
+    }
+    assert told["mqtt"]["brokers"][0]["port"] == 8884
+    for wrong in (fleet._replace(name='a"b'), fleet._replace(address="https://austin"), fleet._replace(address="1.2")):
+        with pytest.raises(Failed):
+            controller.new_settings(wrong, [], set())
+
+
+def test_the_bundle_needs_nothing_but_the_standard_library():
+    program = bundle.program("playbook", {"name": "Zürich '\"\n"})
+    sources = dict(ast.literal_eval(program.partition("\n")[0].removeprefix("SOURCES = ")))
+    assert tuple(sources) == bundle.MODULES
+    done = subprocess.run([sys.executable, "-I", "-S", "-"], input=program, capture_output=True, text=True, check=False)
+    assert done.stderr.endswith("KeyError: 'check'\n")
