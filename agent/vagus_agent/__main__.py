@@ -70,6 +70,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
             return commands.run(options)
         if options.command in ("setup", "discover", "uninstall"):
             return _install(options)
+        if options.command == "bug-report":
+            return _bug_report(options.config, options.file)
         config = load(options.config, files=options.command == "run")
         if options.command == "run":
             return _run(options.config, config)
@@ -131,6 +133,8 @@ def _parser() -> argparse.ArgumentParser:
     commands.add_parser("discover", help="find etcd and k3s on this machine now, as a timer does")
     gone = commands.add_parser("uninstall", parents=[asks], help="remove this node's part of vagus from the machine")
     gone.add_argument("--keep-addresses", action="store_true", help="leave the service addresses and their units")
+    bug = commands.add_parser("bug-report", parents=[shared], help="collect settings, state and logs, without secrets")
+    bug.add_argument("file", type=Path, nargs="?", default=Path("vagus-agent-report.txt"), metavar="FILE")
     tunnel = commands.add_parser("tunnel", help="manage the configured WireGuard interfaces")
     ends = tunnel.add_subparsers(dest="action", required=True)
     ends.add_parser("up", parents=[shared], help="create the interfaces, or update them to match the settings")
@@ -169,6 +173,16 @@ def _install(options: argparse.Namespace) -> int:
             commands.uninstall(["node"], _say, check=options.check, yes=options.yes, keep_addresses=keep)
     except (Failed, OSError) as error:
         return _fail(str(error), FAILED)
+    return 0
+
+
+def _bug_report(settings: Path, file: Path) -> int:
+    from vagus_agent import bug_report
+
+    try:
+        bug_report.collect(settings.absolute(), file, _say)
+    except OSError as error:
+        return _fail(f"{file} cannot be written: {error.strerror}. Name another file", FAILED)
     return 0
 
 

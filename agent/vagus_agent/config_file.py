@@ -44,7 +44,7 @@ from vagus_runtime.checks import check_host_port, check_name
 from vagus_runtime.service_user import acting_as
 from vagus_runtime.settings import ConfigError, Mistakes, Say, element, show, within
 
-__all__ = ["ConfigError", "Keys", "check_contents", "load", "load_keys"]
+__all__ = ["ConfigError", "Keys", "check_contents", "load", "load_keys", "report_keys"]
 
 
 # The kernel's own tables (rtnetlink(7): unspec, default, main, local), and Tailscale's.
@@ -90,6 +90,12 @@ def load(path: File, *, files: bool = False, reader: str = "") -> Config:
     mistakes.raise_if_any()
     assert config is not None
     return config
+
+
+def report_keys(path: File) -> frozenset[str]:
+    """The keys that the file's [report] has: the fleet's settings do not override these. Raises ConfigError."""
+    table = settings.read_toml(path).get("report")
+    return frozenset(table if isinstance(table, dict) else ())
 
 
 def load_keys(config: Config) -> Keys:
@@ -349,13 +355,9 @@ def _is_url(text: str) -> bool:
 
 def _check_report(report: Report, say: Say) -> None:
     within({"interval_s": (0.5, 3600)})(report, say)
-    for index, mount in enumerate(report.mounts):
-        checks.check_absolute(mount or "?", element("mounts", index), say)
     if len(report.processes) > 32:
         say("processes", f"has {len(report.processes)} names; the limit is 32")
-    for index, name in enumerate(report.processes):
-        if not name or "/" in name:
-            say(element("processes", index), f"{show(name)} must be a process name, such as etcd, without its path")
+    checks.check_reported(report.mounts, report.processes, say)
 
 
 def _check_roster(roster: Roster, say: Say) -> None:

@@ -26,9 +26,10 @@ import msgspec
 from vagus_agent import status
 from vagus_agent.cluster.service import ClusterService
 from vagus_agent.config import METERED_REPORT_FACTOR, Address, Config, Network, Peer
-from vagus_agent.config_file import ConfigError, Keys, load, load_keys
+from vagus_agent.config import Report as OwnReport
+from vagus_agent.config_file import ConfigError, Keys, load, load_keys, report_keys
 from vagus_agent.conntrack_flush import ConntrackFlush
-from vagus_agent.core import reload, report
+from vagus_agent.core import fleet_settings, reload, report
 from vagus_agent.core.clocks import Clocks
 from vagus_agent.core.complaints import Complaints
 from vagus_agent.core.conduct import Conduct
@@ -67,12 +68,13 @@ from vagus_protocol.messages import (
     EventKind,
     LinkState,
     Report,
+    ReportSettings,
     Service,
     System,
     Tailscale,
     Unwritten,
 )
-from vagus_protocol.signing import open_sealed
+from vagus_protocol.signing import open_redirect, open_sealed
 from vagus_runtime import certificates, logs, memory, threads
 from vagus_runtime.sdnotify import Notifier
 
@@ -120,6 +122,9 @@ class Agent:
         self._timer: asyncio.TimerHandle | None = None
         # Those that the file names; `config` has the roster's too.
         self._own_peers = config.peers
+        self._report_keys = report_keys(file)
+        self._fleet_report: ReportSettings | None = None
+        self._leaders: set[str] = set()
         self._membership = Membership(config, keys.node)
         self._restorer = Restorer(config, partial(load, file, files=False))
         # One change of the configuration after the other.
@@ -189,6 +194,8 @@ class Agent:
             on_refused=partial(self._complain, "broker", EventKind.UPLINK),
             on_roster=self._on_roster if self.config.roster is not None else None,
         )
+        self._uplink.set_brokers(fleet_settings.brokers(self.config.mqtt, self._membership.roster))
+        self._sockets.on_redirect = self._on_redirect
         self._steering = Steering(Netlink(self.config.steering), self.config, log)
         await self._steering.open()
         try:
@@ -348,13 +355,35 @@ class Agent:
             self._conduct.on_rejected(message.reason, monotonic())
         else:
             self._conduct.on_desired(message, monotonic())
+            # Not those of a replay.
+            if (message.epoch, message.generation) >= self._conduct.term:
+                self._take_fleet_report(message.report)
         self._follow()
+
+    def _take_fleet_report(self, settings: ReportSettings | None) -> None:
+        before, self._fleet_report = self._reporting, settings
+        if self._reporting != before:
+            self._system.reconfigure(self._reporting)
+            log.info("reporting by the fleet's settings: %s", self._reporting)
+
+    @property
+    def _reporting(self) -> OwnReport:
+        return fleet_settings.report(self.config.report, self._report_keys, self._fleet_report)
+
+    def _on_redirect(self, datagram: bytes) -> bool:
+        redirect = open_redirect(datagram, self.keys.node, self.config.fleet, self.config.node)
+        if isinstance(redirect, Rejected):
+            return False
+        if self._session is None and self.config.roster is not None:
+            self._uplink.set_brokers(fleet_settings.brokers(self.config.mqtt, self._membership.roster, redirect.broker))
+        return True
 
     def _on_roster(self, payload: bytes) -> None:
         refused = self._membership.take(payload)
         if refused:
             self._complain("roster", EventKind.REFUSED, f"roster refused: {refused}")
         elif refused is not None:
+            self._uplink.set_brokers(fleet_settings.brokers(self.config.mqtt, self._membership.roster))
             self._roster_news.set()
 
     def _on_controllers(self, topic: str, payload: bytes, retained: bool) -> None:
@@ -369,6 +398,10 @@ class Agent:
             self._unpaced.add(where.controller)
         else:
             self._unpaced.discard(where.controller)
+        if presence is not None and presence.leader and presence.online and not retained:
+            self._leaders.add(where.controller)
+        else:
+            self._leaders.discard(where.controller)
         self._conduct.on_controller(where.controller, presence, monotonic(), retained=retained)
         self._follow()
 
@@ -378,6 +411,7 @@ class Agent:
         elif self._session is None or session.broker != self._session.broker:
             self._tell(EventKind.UPLINK, f"connected to broker {session.name}")
         self._session = session
+        self._leaders.clear()
         self._certificates.check_soon()
         self._conduct.on_session(session is not None, monotonic())
         self._follow()
@@ -530,6 +564,8 @@ class Agent:
                 self._announcer.told(self._prober.links)
                 rhythm.sent(len(payload), system, member, now)
             self._status(now)
+            if not self._leaders and (roster := self._membership.roster) is not None and len(roster.brokers) > 1:
+                self._uplink.hurry()
             self._tick()
             due = max(due + usual, now)
             self._system.expect(due, usual)
@@ -586,7 +622,7 @@ class Agent:
         """Longer while reports go by a metered path; the report says its interval, so nobody takes it for silence."""
         carrier = self._session.broker.path if self._session is not None else ""
         metered = any(path.metered and path.name == carrier for path in self.config.paths)
-        return self.config.report.interval_s * (METERED_REPORT_FACTOR if metered else 1)
+        return self._reporting.interval_s * (METERED_REPORT_FACTOR if metered else 1)
 
     async def _tailscale_loop(self, probe: TailscaleProbe) -> None:
         settings = self.config.tailscale
@@ -620,7 +656,7 @@ class Agent:
             self._reread.clear()
             self._notifier.reloading(monotonic())
             try:
-                config, keys = await threads.run("reload", self._read_again)
+                config, keys, self._report_keys = await threads.run("reload", self._read_again)
             except ConfigError as error:
                 for mistake in error.mistakes:
                     log.error("%s", mistake)
@@ -633,6 +669,7 @@ class Agent:
                         self._own_peers = config.peers
                     if plan.changed:
                         await self._take(plan.config)
+                    self._system.reconfigure(self._reporting)
                 waiting = plan.waiting + (() if keys == self.keys else ("the keys in keys_file",))
                 if waiting:
                     self._tell(EventKind.AGENT, f"restart required to apply: {', '.join(waiting)}", logging.WARNING)
@@ -666,9 +703,9 @@ class Agent:
     def _answer_doctor(self) -> Status:
         return replace(self._ports.add_to(self._obstacles.answer_doctor()), pods=self._cluster.report(monotonic()))
 
-    def _read_again(self) -> tuple[Config, Keys]:
+    def _read_again(self) -> tuple[Config, Keys, frozenset[str]]:
         config = load(self._file, files=True)
-        return config, load_keys(config)
+        return config, load_keys(config), report_keys(self._file)
 
     async def _take(self, config: Config) -> None:
         """Run by `config` from now on. Traffic first; then everything at once, before anything else happens."""
@@ -685,7 +722,6 @@ class Agent:
         self._prober.reconfigure(config, now, random.random())
         self._sort_links()
         self._conduct.reconfigure(config, now)
-        self._system.reconfigure(config.report)
         self._checks.reconfigure(config.checks)
         self._obstacles.reconfigure(config)
         self._traffic.reconfigure(config)

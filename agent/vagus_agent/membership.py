@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from vagus_agent.config import Config
 from vagus_agent.config_file import load_keys
-from vagus_agent.core import roster
+from vagus_agent.core import fleet_settings, roster
 from vagus_agent.net import facts
 from vagus_agent.state import RosterFile
 from vagus_agent.wireguard import device, peers
@@ -30,12 +30,13 @@ _START_S: Final = 10.0
 
 
 def with_roster(config: Config) -> Config:
-    """`config` with the peers that the running agent has, for commands beside it."""
+    """`config` with the peers and brokers that the running agent has, for commands beside it."""
     if config.roster is None:
         return config
     membership = Membership(config, load_keys(config).node)
     membership.restore(RosterFile(config.state_dir).load())
-    return membership.join(config)
+    brokers = fleet_settings.brokers(config.mqtt, membership.roster)
+    return replace(membership.join(config), mqtt=replace(config.mqtt, brokers=brokers))
 
 
 class Membership:

@@ -29,13 +29,14 @@ from time import monotonic
 from typing import Any, Final
 
 import paho.mqtt.client as mqtt
+from msgspec.structs import replace
 from paho.mqtt.enums import CallbackAPIVersion
 from paho.mqtt.reasoncodes import ReasonCode
 
 from vagus_agent import config
 from vagus_agent.core.backlog import Backlog
 from vagus_protocol import topics
-from vagus_protocol.brokers import CONNECT_S, KEEPALIVE_S, Rotation, Said, Silence
+from vagus_protocol.brokers import CONNECT_S, KEEPALIVE_S, RETURN_SOON_S, Rotation, Said, Silence
 from vagus_protocol.codec import encode
 from vagus_protocol.messages import Event
 from vagus_runtime import names, tls
@@ -187,6 +188,8 @@ class Uplink:
         self._unsent: set[topics.NodeLeaf] = set()
         self._reports: deque[bytes] = deque(maxlen=4)
         self._down_paths: list[tuple[str, str]] = []
+        self._brokers = settings.brokers
+        self._hurried = False
         self._goodbye: bytes | None = None
         self._stopping = False
 
@@ -255,6 +258,16 @@ class Uplink:
             self._down_paths.append((peer, path))
         self._rouse()
 
+    def set_brokers(self, brokers: tuple[config.Broker, ...]) -> None:
+        """Other brokers from now on. A session stays, unless its broker is not among them."""
+        self._brokers = brokers
+        self._rouse()
+
+    def hurry(self) -> None:
+        """No controller leads at this broker: look for an earlier one soon."""
+        self._hurried = True
+        self._rouse()
+
     def _rouse(self) -> None:
         os.eventfd_write(self._wake, 1)
 
@@ -274,6 +287,7 @@ class Uplink:
             self._tell(self._stopped.set)
 
     def _next_session(self) -> None:
+        self._take_brokers(None)
         index, wait_s = self._rotation.next(monotonic())
         if wait_s > 0:
             self._pause(wait_s)
@@ -285,6 +299,26 @@ class Uplink:
             finally:
                 client.close()
             client = successor
+
+    def _take_brokers(self, current: config.Broker | None) -> bool:
+        """Start over if the list has changed. `current`: the session's broker; False: it is not in the new list."""
+        brokers = self._brokers
+        if brokers == self._settings.brokers:
+            return True
+        if self._looker is not None:
+            if current is not None or self._looker.is_alive():
+                return True
+            # It outlasted its session, and its result has a place in the old list.
+            if self._found is not None and self._found[1] is not None:
+                self._found[1].close()
+            self._found = self._looker = None
+        if current is not None and current not in brokers:
+            return False
+        with self._lock:
+            self._settings, self._rotation = replace(self._settings, brokers=brokers), Rotation(len(brokers))
+            if current is not None:
+                self._rotation.connected(monotonic(), brokers.index(current), random.random())
+        return True
 
     def _pause(self, seconds: float) -> None:
         """Sleep; a wake-up (a stop, mostly) ends it early, which costs the caller nothing but another look."""
@@ -346,6 +380,12 @@ class Uplink:
             if self._on_dead_path(session.broker):
                 reason, hinted = f"path {session.broker.path} to {session.broker.peer} is down", True
                 break
+            if not self._take_brokers(session.broker):
+                reason = "no longer a broker of this fleet"
+                break
+            if self._hurried:
+                self._hurried = False
+                self._rotation.hurry(monotonic(), RETURN_SOON_S * random.random())
             match client.silence.check(monotonic()):
                 case "ping":
                     client._send_pingreq()

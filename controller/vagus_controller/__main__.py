@@ -20,6 +20,7 @@ try:
     from vagus_controller.accounts import console
     from vagus_controller.config import Config
     from vagus_controller.config_file import ConfigError, check_contents, load, load_fleet_key, read_fleet_key
+    from vagus_controller.maintenance import commands as maintenance
     from vagus_controller.records import Refused
     from vagus_install.machine import Failed
     from vagus_install.provision import keys_file, provision
@@ -65,6 +66,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
             return _check_config(options.config, files=not options.no_files)
         if options.command == "users":
             return _users(options)
+        if options.command in maintenance.NAMES:
+            return _maintain(options)
         return _run(options.config, load(options.config, files=True))
     except ConfigError as error:
         return _fail(str(error), WRONG)
@@ -147,6 +150,7 @@ def _parser() -> argparse.ArgumentParser:
     )
     secret.add_argument("addresses", nargs="*", metavar="ADDRESS", help="address at which nodes reach the broker")
     secret.add_argument("--out", type=Path, default=Path("/etc/vagus"), metavar="DIR", help="/etc/vagus")
+    maintenance.add(commands, shared)
     users = commands.add_parser("users", help="manage the web page's users; works while the controller runs")
     console.add_commands(users, shared)
     return parser
@@ -158,6 +162,13 @@ def _users(options: argparse.Namespace) -> int:
     except Refused as error:
         return _fail(str(error), FAILED)
     return 0
+
+
+def _maintain(options: argparse.Namespace) -> int:
+    try:
+        return 0 if maintenance.run(options) else FAILED
+    except Refused as error:
+        return _fail(str(error), FAILED)
 
 
 def _run(file: Path, config: Config) -> int:

@@ -27,7 +27,7 @@ from paho.mqtt.enums import CallbackAPIVersion, MQTTErrorCode
 from paho.mqtt.reasoncodes import ReasonCode
 
 from vagus_controller import config
-from vagus_protocol.brokers import CONNECT_S, KEEPALIVE_S, Rotation, Said, Silence
+from vagus_protocol.brokers import CONNECT_S, KEEPALIVE_S, RETURN_SOON_S, Rotation, Said, Silence
 from vagus_runtime import names, tls
 from vagus_runtime.settings import ConfigError, doubt_of, read_line
 from vagus_runtime.text import Unusable
@@ -164,7 +164,8 @@ class BrokerSession:
     subscriptions: (filter, QoS). will: (topic, payload), retained, QoS 1; the topic must be among the subscriptions at
     QoS 1, since `barrier` waits for its echo. on_message(topic, payload, retained): its exceptions are logged and end
     nothing. on_session(connected, reason). on_refused(text): a broker does not let us in, at each attempt; only a
-    person can mend it. on_failed(text): an attempt failed, for whatever reason.
+    person can mend it. on_failed(text): an attempt failed, for whatever reason. return_soon: the brokers are separate
+    ones, and the fleet is divided until all are back at the first.
     """
 
     def __init__(
@@ -178,6 +179,7 @@ class BrokerSession:
         on_session: Callable[[bool, str], None],
         on_refused: Callable[[str], object],
         on_failed: Callable[[str], None] = lambda _text: None,
+        return_soon: bool = False,
     ) -> None:
         self._settings = settings
         self._client_id = client_id
@@ -188,6 +190,7 @@ class BrokerSession:
         self._on_session = on_session
         self._on_refused = on_refused
         self._on_failed = on_failed
+        self._return_soon = return_soon
         self._rotation = Rotation(len(settings.brokers))
         self._said = Said()
         self._client: _Client | None = None
@@ -347,6 +350,8 @@ class BrokerSession:
         self._call(self._on_session, True, f"session with {place}")
         while True:
             over = await self._tick(client)
+            if self._return_soon:
+                self._rotation.hurry(monotonic(), RETURN_SOON_S)
             if look is None and not over and (earlier := self._rotation.earlier(monotonic())) is not None:
                 target, look = earlier, asyncio.create_task(self._look(earlier))
                 self._looking = look

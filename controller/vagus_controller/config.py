@@ -293,6 +293,18 @@ class Join(Section, frozen=True, kw_only=True):
     release: str = "/opt/vagus/offered"
     # The broker's port, at `address`.
     broker_port: int = 8883
+    # The `address` of every controller, in the order in which all try their brokers; and addresses that are gone.
+    # `standby` and `restore --address` set these.
+    brokers: tuple[str, ...] = ()
+    former_brokers: tuple[str, ...] = ()
+
+
+class Report(Section, frozen=True, kw_only=True):
+    """What all agents report, unless a node's own [report] has the key. None: the agent's default."""
+
+    interval_s: float | None = None
+    processes: tuple[str, ...] | None = None
+    mounts: tuple[str, ...] | None = None
 
 
 class Config(Section, frozen=True, kw_only=True):
@@ -311,6 +323,7 @@ class Config(Section, frozen=True, kw_only=True):
     thresholds: tuple[Threshold, ...] = ()
     failover: Failover = Failover()
     drill: Drill = Drill()
+    report: Report = Report()
     home_assistant: HomeAssistant = HomeAssistant()
     notify: Notify = Notify()
     heartbeat: Heartbeat | None = None

@@ -29,6 +29,7 @@ from vagus_controller.config import (
     Oidc,
     PublicStatus,
     Quality,
+    Report,
     Section,
     StatusGroup,
     Store,
@@ -67,6 +68,8 @@ _POSTGRESQL = ("postgresql", "postgresql+psycopg")
 # Without TLS: what tests run beside themselves.
 _LOCAL_ISSUERS = (("http", "127.0.0.1"), ("http", "localhost"))
 _LONGEST_PREFIX = 200
+# Of [report]: it travels with every decision.
+_MOST_REPORTED, _LONGEST_REPORTED = 32, 200
 _THRESHOLDS = {each.key: (each.lowest, each.highest) for each in LIMITS}
 # etcd itself refuses to start with an election timeout of fewer.
 _LEAST_HEARTBEATS = 5
@@ -437,9 +440,27 @@ def _check_home_assistant(home: HomeAssistant, say: Say) -> None:
         say("prefix", f"{show(home.prefix)} overlaps vagus's own topics; Home Assistant's default is homeassistant")
 
 
+def _check_report(report: Report, say: Say) -> None:
+    if report.interval_s is not None:
+        # An agent takes a shorter interval only when the longer one is over.
+        within({"interval_s": (0.5, 300)})(report, say)
+    checks.check_reported(report.mounts or (), report.processes or (), say)
+    for key in ("mounts", "processes"):
+        names = getattr(report, key) or ()
+        if len(names) > _MOST_REPORTED or any(len(name) > _LONGEST_REPORTED for name in names):
+            say(key, f"may have {_MOST_REPORTED} entries of {_LONGEST_REPORTED} characters at most")
+
+
 def _check_join(join: Join, say: Say) -> None:
     checks.check_host(join.address, "address", say)
     checks.check_host(join.host, "host", say)
+    for key in ("brokers", "former_brokers"):
+        for index, host in enumerate(getattr(join, key)):
+            checks.check_host(host, element(key, index), say)
+    if join.brokers and join.address not in join.brokers:
+        say("brokers", f"must include this controller's own address, {show(join.address)}")
+    for host in checks.twice((*join.brokers, *join.former_brokers)):
+        say("brokers", f"{show(host)} is named twice, here or in former_brokers")
     within({"port": checks.PORT, "broker_port": checks.PORT})(join, say)
     for key in ("certificate_file", "release"):
         if not getattr(join, key):
@@ -482,6 +503,7 @@ _CHECKS: dict[type, settings.Check] = {
     Drill: _check_drill,
     HomeAssistant: _check_home_assistant,
     Join: _check_join,
+    Report: _check_report,
     Heartbeat: _check_heartbeat,
     Notify: _check_notify,
     Channel: _check_channel,

@@ -23,6 +23,7 @@ from typing import Final
 
 import msgspec
 
+from vagus_controller import redirects
 from vagus_controller.accounts.access import Access
 from vagus_controller.api.app import create_app, serve
 from vagus_controller.api.auth import load_token
@@ -45,6 +46,7 @@ from vagus_controller.history.event_log import EventLog
 from vagus_controller.history.incident_service import IncidentService
 from vagus_controller.history.store import Store
 from vagus_controller.joining.joiner import Joiner, Progress, Surroundings
+from vagus_controller.joining.replica import Replica, has_standby, with_standbys
 from vagus_controller.records import (
     DrillAsk,
     DrillView,
@@ -69,7 +71,7 @@ from vagus_controller.views.kubernetes import kubernetes_view
 from vagus_controller.views.snapshot import Snapshot, agent_view, summary
 from vagus_controller.views.survival import KubernetesView, SurvivalView
 from vagus_protocol import topics
-from vagus_protocol.messages import Certificate
+from vagus_protocol.messages import BrokerAddress, Certificate
 from vagus_runtime import certificates, logs, memory, threads
 from vagus_runtime.sdnotify import Notifier
 
@@ -157,6 +159,8 @@ class Controller:
         self._joiner = Joiner(config, fleet_key, around, self.clock, self._outbox.decision)
         release = Path(config.join.release) if config.join is not None else None
         self._upgrades = Upgrades(release, fleet_key, self._names, self._outbox.decision, monotonic())
+        self._replica = Replica(config, fleet_key, self._retain)
+        self._fleet_key = fleet_key
         expected = (*config.nodes, *self._joiner.names) if config.nodes and self._joiner.is_known else ()
         self._brain = Brain(
             msgspec.structs.replace(config, nodes=tuple(dict.fromkeys(expected))),
@@ -174,14 +178,19 @@ class Controller:
         self._assistant = Assistant(config.fleet, config.home_assistant, self._retain)
         self._schedule = Schedule(config.drill.schedule) if config.drill.schedule else None
         self.broker = BrokerSession(
-            config.mqtt,
+            with_standbys(config),
             client_id=f"vagus-{config.fleet}-{config.name}-{session[:6]}",
-            subscriptions=(*topics.controller_subscriptions(config.fleet), *self._assistant.subscriptions),
+            subscriptions=(
+                *topics.controller_subscriptions(config.fleet),
+                *self._assistant.subscriptions,
+                *self._replica.subscriptions,
+            ),
             will=self._brain.presence(online=False),
             on_message=self._on_message,
             on_session=self._on_session,
             on_refused=lambda text: self._outbox.complain(config.name, text, "session"),
             on_failed=self._on_failed_attempt,
+            return_soon=has_standby(config),
         )
         brokers = [(each.host, each.port) for each in config.mqtt.brokers if each.tls]
         self._certificates = certificates.Watch(brokers, config.mqtt, recheck_s=60.0)
@@ -199,11 +208,15 @@ class Controller:
         self._reread = asyncio.Event()
 
     def _on_message(self, topic: str, payload: bytes, _retained: bool) -> None:
-        if not self._assistant.take(topic, payload):
+        if self._replica.subscriptions and topics.is_node_list(topic):
+            if why := self._replica.hear(topic, payload):
+                self._outbox.complain(self.config.name, f"another controller's list of nodes is refused: {why}")
+        elif not self._assistant.take(topic, payload):
             self._brain.on_message(topic, payload, monotonic())
 
     def _on_session(self, connected: bool, reason: str) -> None:
         self._assistant.new_session()
+        self._replica.new_session()
         self._brain.on_session(connected, reason, monotonic())
         self._certificates.check_soon()
 
@@ -254,6 +267,9 @@ class Controller:
         ]
         if self.config.join is not None:
             tasks.append(asyncio.ensure_future(serve_joining(self._joiner, self.config.join, self._upgrades)))
+        if (join := self.config.join) is not None and join.brokers:
+            own = BrokerAddress(host=join.address, port=join.broker_port)
+            tasks.append(asyncio.ensure_future(redirects.run(self.config.fleet, self._fleet_key, own, self._absent)))
         stopping = asyncio.ensure_future(self._stop.wait())
         self._notifier.ready()
         http = self.config.http
@@ -375,6 +391,7 @@ class Controller:
             if others := self._brain.handover.take_windows():
                 self._following = asyncio.ensure_future(self._settings.follow(*others))
             self._joiner.tick(started)
+            self._follow_other_controllers()
             self._tell_troubles()
             if started >= status_due:
                 status_due = started + _STATUS_EVERY_S
@@ -491,16 +508,35 @@ class Controller:
         return made
 
     def remove(self, name: str, *, who: str) -> None:
-        if not self._brain.leadership.leads:
+        if not self._brain.leadership.leads and not has_standby(self.config):
             raise Refused(
                 "only the leader can change the roster, and this controller is on standby: "
                 f"{self._brain.leadership.reason}"
             )
         self._joiner.remove(name, who=who)
+        self._forget(name)
+
+    def _follow_other_controllers(self) -> None:
+        added, removed = self._joiner.replicate(self._replica)
+        for name in added:
+            self._brain.add(name)
+        for name in sorted(removed):
+            self._outbox.decision("vagus", "remove node", name, "another controller removed it")
+            self._forget(name)
+
+    def _forget(self, name: str) -> None:
         self._brain.remove(name)
         # What is known of a node is in many places: it goes by a new start, which moves nothing.
         self.again = True
         asyncio.get_running_loop().call_later(_LAST_WORDS_S, self._stop.set)
+
+    def _absent(self) -> dict[str, tuple[str, ...]]:
+        """Nodes that do not report, with their service addresses."""
+        known = {each.name: each.addresses for each in self._joiner.joining().nodes}
+        known |= {member.name: member.addresses for member in self._brain.rosters.members}
+        nodes, now = self._brain.fleet.nodes, monotonic()
+        heard = {name for name, state in nodes.items() if state.report_at and not self._brain.silent(name, now)}
+        return {name: addresses for name, addresses in known.items() if name not in heard}
 
     def _names(self) -> set[str]:
         return {self.config.name, *self._brain.fleet.nodes} - self._brain.removed

@@ -88,10 +88,10 @@ def provision(config: Config, directory: Path, addresses: Sequence[str], say: Sa
     _write(files, owners)
     say(f"{broker / 'passwords'}: for {', '.join(users)}")
 
-    for left in {*nodes.glob("*.tar")} - {nodes / f"{node}.tar" for node in config.nodes}:
+    for left in {*nodes.glob("*.tar")} - {nodes / f"{node}.tar" for node in names}:
         left.unlink()
     made = int(Path(config.fleet_key_file).stat().st_mtime)
-    for node in config.nodes:
+    for node in names:
         own = {"keys.toml": keys_file(key, node), "mqtt-password": users[node] + "\n"}
         durable.write(nodes / f"{node}.tar", archive(own, ca["certificate"], made), owner=(0, 0))
         say(f"{nodes / f'{node}.tar'}")

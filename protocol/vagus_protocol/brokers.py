@@ -37,6 +37,8 @@ STABLE_S: Final = 10.0
 # Between attempts to go back to an earlier broker; doubles while they fail.
 RETURN_S: Final = 60.0
 RETURN_CAP_S: Final = 600.0
+# With a standby's broker: the controller looks this often, and agents follow once they find no controller.
+RETURN_SOON_S: Final = 3.0
 
 
 class Rotation:
@@ -118,6 +120,10 @@ class Rotation:
         if self.current is None or self.current == 0 or now < self._return_at:
             return None
         return self._return_to
+
+    def hurry(self, now: float, within_s: float) -> None:
+        """Look for an earlier broker this soon: the rest of the fleet may be there."""
+        self._return_at = min(self._return_at, now + within_s)
 
     def stayed(self, now: float, roll: float) -> None:
         """The earlier broker did not answer."""

@@ -506,6 +506,14 @@ class Assignment(Message, frozen=True, kw_only=True):
     permit: bool = False
 
 
+class ReportSettings(Message, frozen=True, kw_only=True):
+    """What the fleet's agents report, unless a node's own file has the key. None: the agent's default."""
+
+    interval_s: Annotated[float, Meta(ge=0.5, le=3600)] | None = None
+    processes: Annotated[tuple[Text, ...], Meta(max_length=32)] | None = None
+    mounts: Annotated[tuple[Text, ...], Meta(max_length=32)] | None = None
+
+
 class Desired(Payload, frozen=True, kw_only=True):
     """The body that is signed. `assignments`: peer → path; a peer that is not named takes its first path. `session`:
     the controller's, of this life. `orders`: the generation of its standing orders then, so that whoever takes over
@@ -520,6 +528,7 @@ class Desired(Payload, frozen=True, kw_only=True):
     assignments: dict[Name, Assignment]
     orders: Count = 0
     confirm_within_s: Seconds = 10.0
+    report: ReportSettings | None = None
 
 
 class ObservedState(StrEnum):
@@ -614,6 +623,13 @@ class Card(Payload, frozen=True, kw_only=True):
     epoch: Count = 0
 
 
+class BrokerAddress(Message, frozen=True, kw_only=True):
+    """A broker with TLS."""
+
+    host: Annotated[str, Meta(max_length=253)]
+    port: Annotated[int, Meta(ge=1, le=65535)]
+
+
 class Roster(Payload, frozen=True, kw_only=True):
     """The fleet's members, `node` itself too; signed with the key of `node`, and ordered by (epoch, generation) with
     generations of its own."""
@@ -623,6 +639,25 @@ class Roster(Payload, frozen=True, kw_only=True):
     epoch: Count
     generation: Count
     members: tuple[Member, ...]
+    # To use after those of the node's own file, in this order; and hosts that are no brokers any more.
+    brokers: tuple[BrokerAddress, ...] = ()
+    former_brokers: tuple[Text, ...] = ()
+
+
+class Redirect(Payload, frozen=True, kw_only=True):
+    """A broker to try, for a node that has none: a signed datagram to its probe port. It needs no order, because TLS
+    proves the broker, and the node forgets it with the next roster."""
+
+    fleet: Name
+    node: Name
+    broker: BrokerAddress
+
+
+class NodeList(Payload, frozen=True, kw_only=True):
+    """A controller's `nodes.json`, for the other controllers; signed."""
+
+    fleet: Name
+    content: str
 
 
 # --- standing orders -----------------------------------------------------------------------------------------------

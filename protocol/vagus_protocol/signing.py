@@ -16,7 +16,7 @@ from typing import Final, Literal, TypeVar
 import msgspec
 
 from vagus_protocol.codec import MAX_ORDERS, MAX_PAYLOAD, Rejected, decode, encode
-from vagus_protocol.messages import Card, Desired, Orders, Payload, Roster
+from vagus_protocol.messages import Card, Desired, NodeList, Orders, Payload, Redirect, Roster
 
 KEY_BYTES: Final = 32
 # What a signature is for stands before what it signs.
@@ -24,6 +24,8 @@ _DESIRED: Final = b"vagus/1/desired\0"
 _ORDERS: Final = b"vagus/1/orders\0"
 _CARD: Final = b"vagus/1/card\0"
 _ROSTER: Final = b"vagus/1/roster\0"
+_REDIRECT: Final = b"vagus/1/redirect\0"
+_NODE_LIST: Final = b"vagus/1/node-list\0"
 
 P = TypeVar("P", bound=Payload)
 
@@ -115,6 +117,30 @@ def open_roster(payload: bytes, key: bytes, fleet: str, node: str) -> Roster | R
     if isinstance(roster, Roster) and (roster.fleet, roster.node) != (fleet, node):
         return Rejected(f"Roster: signed for {roster.fleet}/{roster.node}, this is {fleet}/{node}")
     return roster
+
+
+def seal_redirect(redirect: Redirect, key: bytes) -> bytes:
+    """`key` is the addressed node's key."""
+    return _seal(redirect, key, _REDIRECT)
+
+
+def open_redirect(datagram: bytes, key: bytes, fleet: str, node: str) -> Redirect | Rejected:
+    redirect = _open(datagram, Redirect, key, _REDIRECT, MAX_PAYLOAD, "this node's key")
+    if isinstance(redirect, Redirect) and (redirect.fleet, redirect.node) != (fleet, node):
+        return Rejected(f"Redirect: signed for {redirect.fleet}/{redirect.node}, this is {fleet}/{node}")
+    return redirect
+
+
+def seal_node_list(nodes: NodeList, key: bytes) -> bytes:
+    """`key` is `orders_key`."""
+    return _seal(nodes, key, _NODE_LIST)
+
+
+def open_node_list(payload: bytes, key: bytes, fleet: str) -> NodeList | Rejected:
+    nodes = _open(payload, NodeList, key, _NODE_LIST, MAX_ORDERS, "the fleet's key")
+    if isinstance(nodes, NodeList) and nodes.fleet != fleet:
+        return Rejected(f"NodeList: signed for {nodes.fleet}, this is {fleet}")
+    return nodes
 
 
 def _seal(message: Payload, key: bytes, purpose: bytes) -> bytes:

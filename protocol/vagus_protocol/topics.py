@@ -1,5 +1,6 @@
 """Topics: `vagus/1/<fleet>/nodes/<node>/<leaf>` and `…/roster`, `vagus/1/<fleet>/controllers/<id>` and that with
-`/orders`. Built and parsed only here. `vagus/1/<fleet>/assistant/…` is for Home Assistant, and only written."""
+`/orders` or `/nodes`. Built and parsed only here. `vagus/1/<fleet>/assistant/…` is for Home Assistant, and only
+written."""
 
 from __future__ import annotations
 
@@ -52,6 +53,14 @@ def controller(fleet: str, name: str) -> str:
 
 def orders(fleet: str, controller: str) -> str:
     return f"{ROOT}/{fleet}/controllers/{controller}/orders"
+
+
+def node_list(fleet: str, controller: str) -> str:
+    return f"{ROOT}/{fleet}/controllers/{controller}/nodes"
+
+
+def is_node_list(topic: str) -> bool:
+    return topic.endswith("/nodes") and topic.split("/")[3::2] == ["controllers", "nodes"]
 
 
 def assistant(fleet: str, what: str) -> str:

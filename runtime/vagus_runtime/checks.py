@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final, Protocol, TypeVar
 
 from vagus_protocol.topics import NAME_RULE, is_name
-from vagus_runtime.settings import ConfigError, Say, read_line, show, within
+from vagus_runtime.settings import ConfigError, Say, element, read_line, show, within
 from vagus_runtime.text import MAX_BUNDLE_BYTES, Unusable, read, trimmed
 
 T = TypeVar("T")
@@ -102,6 +102,14 @@ def _is_host(text: str) -> bool:
         forbidden = any(c in "/@:[]%" or c.isspace() for c in text)
         return 0 < len(text) < 254 and text.isprintable() and not forbidden and not text.rpartition(".")[2].isdecimal()
     return True
+
+
+def check_reported(mounts: Sequence[str], processes: Sequence[str], say: Say) -> None:
+    for index, mount in enumerate(mounts):
+        check_absolute(mount or "?", element("mounts", index), say)
+    for index, name in enumerate(processes):
+        if not name or "/" in name:
+            say(element("processes", index), f"{show(name)} must be a process name, such as etcd, without its path")
 
 
 def check_broker(broker: Broker, say: Say) -> None:

@@ -43,6 +43,15 @@ SECTIONS_NOT_RUN = {
     ("install.md", "Add a node"): "tests/rollout/test_joining.py runs it",
     ("install.md", "Install with pip"): "it has placeholders for the repository and the version",
     ("maintenance.md", "Remove a node that joined by a line"): "tests/rollout/test_joining.py runs it",
+    **{
+        ("maintenance.md", title): "test_second_day.py runs it"
+        for title in (
+            "Restore on a new machine",
+            "Add a standby controller",
+            "Change what agents report",
+            "Collect a bug report",
+        )
+    },
     ("maintenance.md", "Upgrade"): "it needs Ansible: test_rollout.py runs these playbooks",
     ("maintenance.md", "From 0.2 to 0.3"): "it needs a fleet of release 0.2",
     ("maintenance.md", "History in PostgreSQL"): "it needs a PostgreSQL server",
@@ -234,7 +243,7 @@ def test_a_backup_brings_the_history_back(reader: Reader) -> None:
 
 def test_keys_are_changed_and_nodes_added(reader: Reader) -> None:
     key = reader.hosts["tokyo"].ssh("cat /etc/vagus/agent/keys.toml").stdout
-    reader.follow("maintenance.md", "Change keys by hand")
+    reader.follow("maintenance.md", "Change keys without Ansible")
     assert reader.hosts["tokyo"].ssh("cat /etc/vagus/agent/keys.toml").stdout != key
     reader.until(reader.all_proven)
     reader.follow("maintenance.md", "Add or remove a node by hand")

@@ -28,6 +28,7 @@ AT_ONCE: dict[str, dict[str, Any]] = {
     "failover.damping.half_life_s": {"failover": config.Failover(damping=config.Damping(half_life_s=9.0))},
     "failover.windows": {"failover": config.Failover(windows=(config.Window(at="* 03:00-04:00", reason="backup"),))},
     "drill.schedule": {"drill": config.Drill(schedule="0 4 * * 0")},
+    "report.mounts": {"report": config.Report(mounts=("/data",))},
     "notify.channel": {"notify": config.Notify(channel=(config.Channel(name="ops", url="json://x"),))},
     "heartbeat": {"heartbeat": config.Heartbeat(url_file="/url")},
     "log_level": {"log_level": "debug"},

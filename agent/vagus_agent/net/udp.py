@@ -82,6 +82,8 @@ class ProbeSockets:
         self._now = now
         # Called with peer, path and an authenticated message from the peer's `enclose`.
         self.on_enclosed: Callable[[str, str, bytes], None] | None = None
+        # Called with a datagram that is JSON, as no probe is; True: it was a controller's redirect.
+        self.on_redirect: Callable[[bytes], bool] = lambda _: False
         self._sockets: dict[int, socket.socket] = {}
         # path → an IPv6 socket that only sends, tied to the path's interface
         self._tied: dict[str, socket.socket] = {}
@@ -97,7 +99,8 @@ class ProbeSockets:
 
     def open(self) -> None:
         """Bind and start probing. Raises OSError when a service address is not on this machine."""
-        if not self._config.peers:
+        # Without a roster yet, a node may need a redirect to get one.
+        if not self._config.peers and self._config.roster is None:
             return
         for address in self._config.addresses:
             if address.version not in self._sockets and (address.version == 4 or has_ipv6()):
@@ -261,6 +264,8 @@ class ProbeSockets:
                 return
             except OSError:
                 # A pending error of an earlier send (an ICMP answer); the probe's own timeout tells the story.
+                continue
+            if data[:1] == b"{" and self.on_redirect(data):
                 continue
             index, hold = _ancillary(version, ancillary)
             path = self._path_of.get(index)

@@ -11,6 +11,7 @@ from typing import Final
 from urllib.parse import quote, urlsplit
 
 from vagus_agent.config_file import load, load_keys
+from vagus_agent.membership import with_roster
 from vagus_agent.upgrade import UpgradeError
 from vagus_protocol import upgrades
 from vagus_protocol.codec import Rejected
@@ -41,7 +42,7 @@ class Source:
     def __init__(self, settings: Path, controller: str = "") -> None:
         config = load(settings)
         self._node, self._key = config.node, load_keys(config).node
-        brokers = [(broker.host, PORT) for broker in config.mqtt.brokers]
+        brokers = [(broker.host, PORT) for broker in with_roster(config).mqtt.brokers]
         self._addresses = [address_of(controller)] if controller else list(dict.fromkeys(brokers))
         try:
             self._tls = tls.context(config.mqtt.ca_file)

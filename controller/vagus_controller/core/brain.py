@@ -113,6 +113,7 @@ class Brain:
         self.started = self._awake_at = now
         self._local_health = LocalHealth(now, TICK_S)
         self._assignments = Assignments(config.fleet, config.name, fleet_key, session)
+        self._assignments.set_report(config.report)
         self._thresholds = Thresholds(config.thresholds, self.fleet.site_of)
         self.liveness = Liveness(config)
         self.links = Links(config, self._thresholds)
@@ -125,7 +126,7 @@ class Brain:
         self.plans = Plans(self.failover, self, self._publish_desired, self._say_orders, outbox)
         alive = self.liveness.verdicts
         self.drills = Drills(self.fleet, self.failover, self.plans, self.pauses, outbox, self.situation, alive)
-        self.rosters = Rosters(config.fleet, config.nodes, self._assignments.key)
+        self.rosters = Rosters(config.fleet, config.nodes, self._assignments.key, config.join)
         book = Book(config.fleet, config.name, session, fleet_key)
         self.handover = Handover(
             book, self.leadership, self.pauses, self.plans, self.drills, self.rosters, outbox, self._anchor
@@ -156,6 +157,9 @@ class Brain:
         if self.fleet.connected:
             self.announce()
         self.renew_permits(self._awake_at)
+        if self._assignments.set_report(config.report) and self._settled and self.leadership.leads:
+            for node in self.fleet.nodes:
+                self._publish_desired(node)
 
     # --- what survives -------------------------------------------------------------------------------------------
 
@@ -366,6 +370,8 @@ class Brain:
             return
         self.leadership.saw_epoch(desired.epoch)
         self._predecessor.heard(desired)
+        if desired.report is not None:
+            self._assignments.reporting.add(node)
         if told is not None and (desired.epoch, desired.generation) <= told.term:
             self._overwritten.add(node)
 
@@ -510,8 +516,12 @@ class Brain:
                 self.announce()
             self.plans.tick(now)
             self.drills.tick(now)
+            members = self.rosters.members
             for node, why in self.rosters.settle():
                 self.outbox.complain(node, f"{node}: {why}")
+            if self.rosters.members != members:
+                # For a backup: a controller restored without them would take their peers from the first nodes back.
+                self.outbox.save()
             self.handover.tick(now)
             self.renew_permits(now)
             for node, roster in self.rosters.due(self.leadership.epoch):

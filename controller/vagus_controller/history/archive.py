@@ -564,6 +564,12 @@ def beside(store_url: str) -> URL:
     return url.set(database=str(file.with_name(f"{file.stem}-history{file.suffix}")))
 
 
+def sqlite_files(store_url: str) -> list[Path]:
+    """Of events and of charts; none with PostgreSQL."""
+    urls = (make_url(store_url), beside(store_url))
+    return [Path(url.database) for url in urls if url.get_backend_name() == "sqlite" and url.database]
+
+
 def _batches(names: Sequence[T]) -> Iterable[Sequence[T]]:
     return (names[at : at + _BATCH] for at in range(0, len(names), _BATCH))
 

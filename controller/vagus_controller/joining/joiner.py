@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from vagus_controller.config import Config, Join
 from vagus_controller.history.database import START_S
-from vagus_controller.joining import book, endpoints, registry
+from vagus_controller.joining import book, endpoints, registry, replica
 from vagus_controller.joining.registry import VALID_S, Entry, Line
 from vagus_controller.joining.settings import agent_toml, tunnel_port
 from vagus_controller.records import Refused
@@ -181,6 +181,13 @@ class Joiner:
             else:
                 self.problem = ""
 
+    def replicate(self, others: replica.Replica) -> tuple[set[str], set[str]]:
+        """The nodes that other controllers have added since, and those that they have removed."""
+        before = self._registry
+        if not self.is_known or others.tick(before, self._write) is before:
+            return set(), set()
+        return set(self.names) - {entry.name for entry in before.nodes}, set(self.removed) - set(before.removed)
+
     # --- what a machine asks that joins -------------------------------------------------------------------------------
 
     def script(self, secret: str) -> str:
@@ -229,9 +236,10 @@ class Joiner:
             networks=([*map(str, join.service_networks)], [*map(str, join.backup_networks)]),
             taken=self._around.addresses(),
             endpoint=endpoints.guess(join, client, claim.addresses, here=here, port=port),
-            here=here,
             own=claim.addresses,
             ipv6=claim.ipv6,
+            # The first broker is the one that nodes reach over the backup.
+            here=here and join.brokers[:1] in ((), (join.address,)),
             kept=claim.tailscale_addresses if join.keep_addresses else None,
         )
         if found is not self._registry:
@@ -260,6 +268,9 @@ class Joiner:
         return self._config.join
 
     def _save(self, changed: registry.Registry) -> None:
+        self._write(replica.stamped(self._registry, changed, self._clock()))
+
+    def _write(self, changed: registry.Registry) -> None:
         try:
             book.save(self._directory, changed)
         except OSError as error:

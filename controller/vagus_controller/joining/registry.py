@@ -70,6 +70,8 @@ class Registry(Struct, frozen=True, kw_only=True):
     over: dict[str, Why] = {}
     removed: tuple[str, ...] = ()
     retired: tuple[str, ...] = ()
+    # Name → when it was last added, changed or removed, in epoch milliseconds: see replica.py.
+    changed: dict[str, int] = {}
 
     def find(self, name: str) -> Entry | None:
         return next((entry for entry in self.nodes if entry.name == name), None)

@@ -47,7 +47,8 @@ def agent_toml(
     lines += ["", "# Peers come from the controller.", "[roster]"]
     lines += [f"networks = {_list(map(str, join.service_networks))}"]
     lines += ["", "[mqtt]", 'password_file = "/etc/vagus/agent/mqtt-password"', 'ca_file = "/etc/vagus/ca.pem"']
-    brokers = [("127.0.0.1", "")] if entry.here else [(join.address, "")]
+    first, *standbys = join.brokers or (join.address,)
+    brokers = [(host, "") for host in ("127.0.0.1" if entry.here else first, *standbys)]
     if here is not None and not entry.here:
         brokers.insert(0, (here.inner[0], here.name))
     for host, peer in brokers:

@@ -11,7 +11,9 @@ from vagus_controller.config import Config
 
 # Thresholds, guards, times and channels. Everything else is what sessions, sockets and databases were opened by. Of
 # `failover`, what is learned of each path is judged by `quality` in many places, over minutes: it begins anew.
-_LIVE: Final = frozenset({"liveness", "load", "thresholds", "failover", "drill", "notify", "heartbeat", "log_level"})
+_LIVE: Final = frozenset(
+    {"liveness", "load", "thresholds", "failover", "drill", "report", "notify", "heartbeat", "log_level"}
+)
 
 
 class Reload(NamedTuple):

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
+from vagus_controller.config import Join
 from vagus_controller.core.fleet import cards
 from vagus_controller.core.fleet.facts import (
     CardFault,
@@ -16,16 +17,20 @@ from vagus_controller.core.fleet.facts import (
 )
 from vagus_controller.text.fleet import card_fault
 from vagus_protocol.codec import Rejected
-from vagus_protocol.messages import Card, Member, Roster
+from vagus_protocol.messages import BrokerAddress, Card, Member, Roster
 from vagus_protocol.signing import open_card, seal_roster
 
 
 class Rosters:
-    def __init__(self, fleet: str, nodes: tuple[str, ...], key: Callable[[str], bytes]) -> None:
+    def __init__(
+        self, fleet: str, nodes: tuple[str, ...], key: Callable[[str], bytes], join: Join | None = None
+    ) -> None:
         """`nodes`: those of the configuration, all if empty; `key(node)`: its key."""
         self._fleet = fleet
         self._expected = frozenset(nodes)
         self._key = key
+        self._brokers = tuple(BrokerAddress(host=each, port=join.broker_port) for each in join.brokers) if join else ()
+        self._former_brokers = join.former_brokers if join else ()
         # sorted by name
         self.members: tuple[Member, ...] = ()
         # node → the newest that it said of itself, until that is looked at
@@ -105,7 +110,14 @@ class Rosters:
         for node in sorted(self._takers - self.told.keys()):
             self._generation += 1
             roster = Roster(
-                v=1, fleet=self._fleet, node=node, epoch=epoch, generation=self._generation, members=self.members
+                v=1,
+                fleet=self._fleet,
+                node=node,
+                epoch=epoch,
+                generation=self._generation,
+                members=self.members,
+                brokers=self._brokers,
+                former_brokers=self._former_brokers,
             )
             self.told[node] = seal_roster(roster, self._key(node))
             yield node, self.told[node]

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from msgspec.structs import asdict
+
+from vagus_controller.config import Report
 from vagus_controller.core.failover.policy import Failover
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.pair import ordered
-from vagus_protocol.messages import Assignment, Desired, Observed, Origin
+from vagus_protocol.messages import Assignment, Desired, Observed, Origin, ReportSettings
 from vagus_protocol.signing import node_key, seal
 
 Term = tuple[int, int]
@@ -19,6 +22,7 @@ class Told(NamedTuple):
     payload: bytes
     words: dict[str, tuple[str, Origin, bool, bool]]
     term: Term
+    report: ReportSettings | None = None
 
 
 class Assignments:
@@ -30,6 +34,14 @@ class Assignments:
         self._keys: dict[str, bytes] = {}
         self._generation = 0
         self.told: dict[str, Told] = {}
+        self._report: ReportSettings | None = None
+        # Nodes that have had report settings: even without peers, they must hear when these end.
+        self.reporting: set[str] = set()
+
+    def set_report(self, report: Report) -> bool:
+        """Whether it is another."""
+        before, self._report = self._report, None if report == Report() else ReportSettings(**asdict(report))
+        return self._report != before
 
     def begin_epoch(self) -> None:
         """Everybody must be told under the new epoch."""
@@ -39,10 +51,14 @@ class Assignments:
     def renew(
         self, node: str, fleet: Fleet, failover: Failover, epoch: int, orders: int = 0, *, anew: bool = False
     ) -> tuple[Told, bool] | None:
-        """The node's desired by the intents of its pairs, and whether it is news; None for a node without peers.
+        """The node's desired by the intents of its pairs, and whether it is news; None if there is nothing to say.
         `orders`: the generation of the standing orders; `anew`: it is news in any case."""
         state = fleet.nodes.get(node)
-        if state is None or state.presence is None or not state.presence.peers:
+        if state is None or state.presence is None:
+            return None
+        if self._report is not None:
+            self.reporting.add(node)
+        if not state.presence.peers and node not in self.reporting:
             return None
         assignments = {}
         for peer in state.presence.peers:
@@ -60,7 +76,7 @@ class Assignments:
             )
         words = {peer: (word.path, word.origin, word.trial, word.permit) for peer, word in assignments.items()}
         known = self.told.get(node)
-        if known is not None and known.words == words and not anew:
+        if known is not None and known.words == words and known.report == self._report and not anew:
             return known, False
         self._generation += 1
         desired = Desired(
@@ -73,8 +89,9 @@ class Assignments:
             generation=self._generation,
             assignments=assignments,
             orders=orders,
+            report=self._report,
         )
-        told = self.told[node] = Told(seal(desired, self.key(node)), words, (epoch, self._generation))
+        told = self.told[node] = Told(seal(desired, self.key(node)), words, (epoch, self._generation), self._report)
         return told, True
 
     def answered(self, observed: Observed) -> bool:

@@ -1,0 +1,28 @@
+"""`vagus-agent bug-report`: what to collect on a node."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from pathlib import Path
+
+from vagus_runtime import bug_report
+
+_NETWORK = (
+    "ip -brief address",
+    "ip rule",
+    "ip -6 rule",
+    "ip route show table all",
+    "wg show",
+    "nft list ruleset",
+    "tailscale version",
+)
+
+
+def collect(settings: Path, target: Path, say: Callable[[str], None]) -> None:
+    """Also with broken settings, and while the agent is down."""
+    agent = str(Path(sys.executable).with_name("vagus-agent"))
+    own = ([agent, *words.split(), "--config", str(settings)] for words in ("check-config", "doctor", "routes show"))
+    commands = [[agent, "--version"], *own, *(command.split() for command in _NETWORK)]
+    secrets = (settings.parent / "agent").glob("*")
+    bug_report.write(target, settings, commands, ("vagus-agent", "vagus-tunnel"), secrets, say)

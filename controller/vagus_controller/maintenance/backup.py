@@ -1,0 +1,179 @@
+"""`vagus-controller backup`: settings, keys, accounts and history in one file, while the controller runs."""
+
+from __future__ import annotations
+
+import grp
+import hashlib
+import os
+import pwd
+import shutil
+import sqlite3
+import stat
+import time
+from collections.abc import Iterator, Mapping
+from contextlib import closing, suppress
+from pathlib import Path
+from typing import Final
+from urllib.parse import quote
+
+from msgspec.structs import replace
+
+from vagus_controller.accounts.files import SESSIONS
+from vagus_controller.config import Config
+from vagus_controller.config_file import load, load_fleet_key
+from vagus_controller.history.archive import sqlite_files
+from vagus_controller.joining import book
+from vagus_controller.maintenance import backup_file
+from vagus_controller.maintenance.backup_file import MAX_BYTES, Item, Manifest
+from vagus_controller.maintenance.machine import as_owner_of
+from vagus_controller.records import Refused
+from vagus_controller.settings.keeper import URLS
+from vagus_install import record
+from vagus_install.machine import BROKER, CONTROLLER, UNITS
+from vagus_install.provision import Say
+from vagus_protocol import __version__
+from vagus_runtime.durable import replacing
+
+_TRIES: Final = 5
+
+
+def back_up(settings: Path, target: Path, say: Say, *, standby_settings: str = "") -> None:
+    """`standby_settings`: the file is for a standby, which gets these settings and no history. Raises Refused,
+    ConfigError and OSError."""
+    config = load(settings)
+    # A backup that cannot bring the nodes back must not replace one that can.
+    load_fleet_key(config)
+    book.read(config.http.accounts)
+    _check_target(target)
+    say("Reading settings, keys and accounts")
+    contents: dict[str, bytes | Path] = {**_consistent(settings, config)}
+    if standby_settings:
+        contents[str(settings)] = standby_settings.encode()
+    installed = record.read(settings.parent)
+    work = target.with_name(f".{target.name}.databases")
+    shutil.rmtree(work, ignore_errors=True)
+    try:
+        work.mkdir(mode=0o700)
+        if not standby_settings:
+            contents |= _snapshots(config, work, say)
+        manifest = Manifest(
+            v=backup_file.VERSION,
+            release=__version__,
+            made_at=time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime()),
+            settings=str(settings),
+            standby=bool(standby_settings),
+            written={path: digests for path, digests in installed.written.items() if path in contents},
+            ansible=tuple(service for service in installed.ansible if service in (BROKER, CONTROLLER)),
+            items=_items(contents),
+        )
+        say(f"Writing {target}")
+        with replacing(target, owner=(0, 0)) as stream:
+            backup_file.write(stream, manifest, contents)
+            backup_file.verify(stream, target)
+    except OSError as error:
+        raise Refused(f"{target} cannot be written: {error.strerror}. Free some space, or name another file") from None
+    finally:
+        shutil.rmtree(work, ignore_errors=True)
+    size = max(target.stat().st_size / 1e6, 0.1)
+    say(f"Done: fleet {config.fleet}, {len(contents)} files, {size:.1f} MB. It holds all keys: keep it secret.")
+
+
+def state_files(config: Config) -> list[Path]:
+    """What the daemon keeps beside its databases."""
+    folder = config.http.accounts
+    return sorted((*folder.glob("[!.]*.json"), *(folder / URLS).glob("[!.]*")))
+
+
+def _check_target(target: Path) -> None:
+    if target.is_dir():
+        raise Refused(f"{target} is a folder: name a file, such as {target / 'vagus-backup.tar.gz'}")
+    if os.path.lexists(target) and not (target.is_file() and _is_gzip_or_empty(target)):
+        raise Refused(f"{target} exists and is not a backup: name another file")
+
+
+def _is_gzip_or_empty(file: Path) -> bool:
+    with file.open("rb") as stream:
+        return stream.read(2) in (b"\x1f\x8b", b"")
+
+
+def _consistent(settings: Path, config: Config) -> dict[str, bytes]:
+    """Each file is replaced whole, so two equal readings are the state of one moment."""
+    before = None
+    for _ in range(_TRIES):
+        now: dict[str, bytes] = {}
+        for path in _paths(settings, config):
+            with suppress(FileNotFoundError), as_owner_of(path.parent):
+                if path.stat().st_size + sum(map(len, now.values())) > MAX_BYTES:
+                    raise Refused(f"{path} is too large: settings and keys may take {MAX_BYTES >> 20} MB. Move it away")
+                if path.is_file():
+                    now[os.path.normpath(path)] = path.read_bytes()
+        if now == before:
+            return now
+        before = now
+    raise Refused("the controller's files keep changing: try again")
+
+
+def _paths(settings: Path, config: Config) -> Iterator[Path]:
+    mqtt, http = config.mqtt, config.http
+    named = [config.fleet_key_file, mqtt.password_file, mqtt.ca_file, mqtt.cert_file, mqtt.key_file]
+    named += [http.token_file, http.password_file, *(channel.url_file for channel in config.notify.channel)]
+    named += [http.oidc.client_secret_file, http.oidc.ca_file] if http.oidc else []
+    named += [config.heartbeat.url_file] if config.heartbeat else []
+    named += [config.join.certificate_file] if config.join else []
+    yield settings
+    yield from map(Path, filter(None, named))
+    for folder in ("broker", "controller"):
+        yield from (settings.parent / folder).glob("[!.]*")
+    for unit in ("vagus-broker", "vagus-controller"):
+        yield from Path(UNITS).glob(f"{unit}.service.d/*.conf")
+    yield from (path for path in state_files(config) if path.name != SESSIONS)
+
+
+def _snapshots(config: Config, work: Path, say: Say) -> dict[str, Path]:
+    databases = sqlite_files(config.store.url)
+    if not databases:
+        say("The history is in PostgreSQL, and not in this backup: use pg_dump")
+    copies = {}
+    for database in filter(Path.exists, databases):
+        say(f"Copying {database}")
+        copy = work / database.name
+        try:
+            with closing(sqlite3.connect(copy)) as target:
+                target.execute("pragma journal_mode = off")
+                address = f"file:{quote(str(database))}?mode=ro"
+                with as_owner_of(database.parent), closing(sqlite3.connect(address, uri=True, timeout=30)) as source:
+                    # This fails on a lock, where `backup` would wait for ever.
+                    source.execute("begin")
+                    source.execute("select count(*) from sqlite_master").fetchall()
+                    source.backup(target)
+        except sqlite3.Error as error:
+            if error.sqlite_errorcode & 0xFF not in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB):
+                raise Refused(f"{database} cannot be copied to {work.parent}: {error}") from None
+            say(f"{database} is damaged ({error}), and not in this backup")
+        else:
+            copies[os.path.normpath(database)] = copy
+    return copies
+
+
+def _items(contents: Mapping[str, bytes | Path]) -> tuple[Item, ...]:
+    """Each folder before what is in it."""
+    folders = {parent for path in contents for parent in Path(path).parents[:-1]}
+    items = [_item(folder) for folder in sorted(folders)]
+    for path, content in contents.items():
+        if isinstance(content, bytes):
+            size, digest = len(content), hashlib.sha256(content)
+        else:
+            with content.open("rb") as stream:
+                size, digest = content.stat().st_size, hashlib.file_digest(stream, "sha256")
+        database = isinstance(content, Path)
+        items.append(replace(_item(Path(path)), size=size, sha256=digest.hexdigest(), database=database))
+    return tuple(items)
+
+
+def _item(path: Path) -> Item:
+    found = path.stat()
+    user = group = ""
+    with suppress(KeyError):
+        user = pwd.getpwuid(found.st_uid).pw_name
+        group = grp.getgrgid(found.st_gid).gr_name
+    return Item(path=str(path), mode=stat.S_IMODE(found.st_mode) & 0o777, user=user, group=group)

@@ -1,0 +1,144 @@
+"""The backup's format: a gzipped tar archive of files under their own paths, after a manifest that lists them."""
+
+from __future__ import annotations
+
+import gzip
+import hashlib
+import io
+import os
+import re
+import tarfile
+import zlib
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import IO, Annotated, Final
+
+import msgspec
+from msgspec import Meta, Struct
+
+from vagus_controller.records import Refused
+from vagus_protocol import __version__
+
+VERSION: Final = 1
+_MANIFEST: Final = "vagus-backup.json"
+_MAX_MANIFEST: Final = 4 << 20
+# Of all files together, without the databases: a restore holds them in memory.
+MAX_BYTES: Final = 128 << 20
+_BLOCK: Final = 1 << 20
+
+_AbsolutePath = Annotated[str, Meta(pattern=r"^(/(?!\.\.?(/|$))[^/\x00]+)+$")]
+
+
+class Item(Struct, frozen=True, kw_only=True):
+    """A file, or without `sha256` a folder. Owners go by name, because their numbers differ between machines."""
+
+    path: _AbsolutePath
+    mode: Annotated[int, Meta(ge=0, le=0o777)]
+    user: str
+    group: str
+    size: Annotated[int, Meta(ge=0)] = 0
+    sha256: str = ""
+    database: bool = False
+
+
+class _Version(Struct, frozen=True, kw_only=True):
+    v: int
+    release: str
+
+
+class Manifest(_Version, frozen=True, kw_only=True):
+    """`settings`: the path of controller.toml. `standby`: made for a standby controller, without history.
+    `written`, `ansible`: from the installer's record of the machine."""
+
+    made_at: str
+    settings: _AbsolutePath
+    standby: bool = False
+    written: dict[str, list[str]] = {}
+    ansible: tuple[str, ...] = ()
+    items: tuple[Item, ...]
+
+
+def write(stream: IO[bytes], manifest: Manifest, contents: Mapping[str, bytes | Path]) -> None:
+    """`contents`: of each file by its path, or where a copy lies."""
+    members = {_MANIFEST: msgspec.json.format(msgspec.json.encode(manifest)), **contents}
+    with tarfile.open(fileobj=stream, mode="w:gz", compresslevel=3) as tar:
+        for path, content in members.items():
+            member = tarfile.TarInfo(path.lstrip("/"))
+            member.mode = 0o600
+            with io.BytesIO(content) if isinstance(content, bytes) else content.open("rb") as source:
+                member.size = source.seek(0, os.SEEK_END)
+                source.seek(0)
+                tar.addfile(member, source)
+
+
+def verify(stream: IO[bytes], name: Path) -> tuple[Manifest, dict[str, bytes]]:
+    """Reads all of it. The manifest, and the content of every file but the databases. Raises Refused."""
+    manifest, contents = None, {}
+    try:
+        stream.seek(0)
+        with gzip.GzipFile(fileobj=stream, mode="rb") as plain, tarfile.open(fileobj=plain, mode="r|") as tar:
+            manifest = _manifest(tar, name)
+            missing = {item.path: item for item in manifest.items if item.sha256}
+            for path, size, source in _files(tar):
+                item = missing.pop(path, None)
+                if item is None or item.size != size:
+                    raise ValueError(f"{path!r} does not match the manifest")
+                digest = hashlib.sha256()
+                while block := source.read(_BLOCK if item.database else MAX_BYTES):
+                    digest.update(block)
+                    if not item.database:
+                        contents[path] = block
+                if digest.hexdigest() != item.sha256:
+                    raise ValueError(f"{path} has the wrong checksum")
+                if not item.database:
+                    contents.setdefault(path, b"")
+            if missing or manifest.settings not in contents:
+                raise ValueError(f"{next(iter(missing), manifest.settings)} is missing")
+            # gzip checks its own sum, which covers the manifest, at the end. Only tar's padding comes before.
+            if len(plain.read(_BLOCK)) == _BLOCK:
+                raise ValueError("data follows the last file")
+    except (ValueError, EOFError, zlib.error, gzip.BadGzipFile, tarfile.TarError) as error:
+        if manifest is None and isinstance(error, gzip.BadGzipFile | tarfile.TarError):
+            raise _foreign(name) from None
+        raise Refused(f"{name} is damaged or incomplete ({error}): copy it again, or use an older backup") from None
+    return manifest, contents
+
+
+def files(stream: IO[bytes]) -> Iterator[tuple[str, IO[bytes]]]:
+    """Path and content of each file in a backup that was verified."""
+    stream.seek(0)
+    with tarfile.open(fileobj=stream, mode="r|gz") as tar:
+        tar.next()
+        yield from ((path, source) for path, _, source in _files(tar))
+
+
+def _files(tar: tarfile.TarFile) -> Iterator[tuple[str, int, IO[bytes]]]:
+    while (member := tar.next()) is not None:
+        source = tar.extractfile(member) if member.isfile() else None
+        if source is None:
+            raise ValueError(f"{member.name!r} is not a file")
+        yield f"/{member.name}", member.size, source
+
+
+def _manifest(tar: tarfile.TarFile, name: Path) -> Manifest:
+    first = tar.next()
+    if first is None or first.name != _MANIFEST or not first.isfile() or first.size > _MAX_MANIFEST:
+        raise _foreign(name)
+    source = tar.extractfile(first)
+    assert source is not None
+    data = source.read()
+    made = msgspec.json.decode(data, type=_Version)
+    if made.v > VERSION or _series(made.release) > _series(__version__):
+        raise Refused(f"{name} was made by vagus {made.release}, and this is {__version__}: install that release first")
+    manifest = msgspec.json.decode(data, type=Manifest)
+    if sum(item.size for item in manifest.items if not item.database) > MAX_BYTES:
+        raise ValueError(f"its settings and keys exceed {MAX_BYTES >> 20} MB")
+    return manifest
+
+
+def _series(release: str) -> list[int]:
+    return [int(number) for number in re.findall(r"\d+", release)[:2]]
+
+
+def _foreign(name: Path) -> Refused:
+    return Refused(f"{name} is not a vagus backup: name a file that `vagus-controller backup` made")

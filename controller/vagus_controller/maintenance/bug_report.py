@@ -1,0 +1,33 @@
+"""`vagus-controller bug-report`: what to collect on a controller."""
+
+from __future__ import annotations
+
+import sys
+from contextlib import suppress
+from pathlib import Path
+
+from vagus_controller.config import Http
+from vagus_controller.config_file import ConfigError, load
+from vagus_controller.maintenance import live
+from vagus_controller.settings.keeper import URLS
+from vagus_install.provision import Say
+from vagus_runtime import bug_report
+
+
+def collect(settings: Path, target: Path, say: Say) -> None:
+    """Also with broken settings, and while the controller is down."""
+    http, options = Http(), []
+    with suppress(ConfigError):
+        config = load(settings)
+        http, options = config.http, ["--url", live.url(config), "--token-file", config.http.token_file]
+    programs = Path(sys.executable).parent
+    views = ("status", "nodes", "links", "quorum", "incidents", "events -n 300", "why fleet")
+    commands = [
+        [str(programs / "vagus-controller"), "--version"],
+        [str(programs / "vagus-controller"), "check-config", "--config", str(settings)],
+        *([str(programs / "vagusctl"), *options, *view.split()] for view in views),
+        ["df", "-h", str(http.accounts)],
+    ]
+    secrets = [Path(http.token_file), *(http.accounts / URLS).glob("*")]
+    units = ("vagus-controller", "vagus-broker", "vagus-provision")
+    bug_report.write(target, settings, commands, units, secrets, say)

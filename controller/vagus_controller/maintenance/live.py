@@ -1,0 +1,75 @@
+"""The running controller, as its API shows it to root on the same machine."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Collection
+from pathlib import Path
+from typing import Final
+
+from vagus_controller.config import Config
+from vagus_controller.ctl.client import Client, CtlError, decode
+from vagus_controller.records import Refused
+from vagus_controller.views import FleetView, LineView, NodeView
+from vagus_install.provision import Say
+from vagus_runtime.settings import ConfigError, read_line
+
+# A node whose password was refused tries again within a minute.
+WAIT_S: Final = 90.0
+
+
+def url(config: Config) -> str:
+    host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(config.http.host, config.http.host)
+    return f"http://{f'[{host}]' if ':' in host else host}:{config.http.port}"
+
+
+def fleet(config: Config) -> FleetView:
+    """Raises Refused."""
+    try:
+        return decode(_client(config).ask("GET", "/fleet"), FleetView)
+    except (CtlError, ConfigError) as error:
+        raise Refused(str(error)) from None
+
+
+def line_again(config: Config, node: str, endpoint: str) -> str:
+    """The line that makes a new machine this node. Raises Refused."""
+    try:
+        return decode(
+            _client(config).ask("POST", "/joining", {"name": node, "again": True, "endpoint": endpoint}), LineView
+        ).line
+    except (CtlError, ConfigError) as error:
+        raise Refused(str(error)) from None
+
+
+def started(config: Config) -> FleetView:
+    """Waits until the controller answers. Raises Refused."""
+    deadline = time.monotonic() + WAIT_S
+    while True:
+        try:
+            return fleet(config)
+        except Refused:
+            if time.monotonic() > deadline:
+                raise Refused("the controller does not start: see `journalctl -u vagus-controller`") from None
+            time.sleep(1)
+
+
+def is_reporting(node: NodeView) -> bool:
+    return node.online and node.report_age_s is not None
+
+
+def wait_for(
+    config: Config, names: Collection[str], say: Say, ready: Callable[[NodeView], bool] = is_reporting
+) -> list[str]:
+    """Shows each node once it is ready; returns those that never were."""
+    missing, deadline = set(names), time.monotonic() + WAIT_S
+    while missing and time.monotonic() < deadline:
+        for node in started(config).nodes:
+            if node.name in missing and ready(node):
+                missing.remove(node.name)
+                say(f"  {len(names) - len(missing)}/{len(names)} {node.name}")
+        time.sleep(1 if missing else 0)
+    return sorted(missing)
+
+
+def _client(config: Config) -> Client:
+    return Client(url(config), read_line(Path(config.http.token_file), secret=True))

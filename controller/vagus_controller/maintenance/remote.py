@@ -1,0 +1,54 @@
+"""A root shell on another machine of the fleet, by ssh; or on this one."""
+
+from __future__ import annotations
+
+import shlex
+import subprocess
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+
+from vagus_controller.records import Refused
+
+# Enough to type a password.
+_PATIENCE_S: Final = 120.0
+_SSH_FAILED: Final = 255
+
+
+class Shell:
+    """`hosts`: the machine's names, tried in order; none: this machine. `sockets`: a folder for the connection, which
+    stays open, so that ssh asks for a password or a host key only once."""
+
+    def __init__(self, hosts: Sequence[str], user: str, sockets: Path) -> None:
+        self._hosts = list(hosts)
+        self._user = user
+        options = ("ControlMaster=auto", f"ControlPath={sockets}/%C", "ControlPersist=900", "ConnectTimeout=10")
+        self._ssh = ["ssh", "-T", "-l", user, *(word for option in options for word in ("-o", option))]
+
+    def run(self, script: str, given: bytes = b"") -> bytes:
+        """Its output. Raises Refused."""
+        command = ["sh", "-ec", script]
+        remote = shlex.join(command if self._user == "root" else ["sudo", "-n", *command])
+        failures = []
+        for host in self._hosts or [""]:
+            argv = [*self._ssh, "--", host, remote] if host else command
+            try:
+                done = subprocess.run(argv, input=given, capture_output=True, timeout=_PATIENCE_S, check=False)
+            except subprocess.TimeoutExpired:
+                raise Refused(f"no answer within {_PATIENCE_S:g} s") from None
+            except FileNotFoundError:
+                raise Refused("ssh is not installed: apt-get install openssh-client") from None
+            if done.returncode == 0:
+                self._hosts = [host] if host else []
+                return done.stdout
+            failures += done.stderr.decode(errors="replace").strip().splitlines()[-1:] or ["it failed without a reason"]
+            if done.returncode != _SSH_FAILED:
+                break
+        raise Refused("; ".join(failures))
+
+    def close(self) -> None:
+        if len(self._hosts) == 1:
+            try:
+                subprocess.run([*self._ssh, "-O", "exit", "--", self._hosts[0]], capture_output=True, check=False)
+            except FileNotFoundError:
+                return

@@ -1,0 +1,31 @@
+"""Sends the broker's address to nodes that do not report: after a restore under a new name they cannot know it."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from typing import Final
+
+from vagus_protocol.messages import BrokerAddress, Redirect
+from vagus_protocol.signing import node_key, seal_redirect
+
+# The agents' default `probe.port`.
+_PORT: Final = 5180
+_EVERY_S: Final = 5.0
+
+
+async def run(
+    fleet: str, fleet_key: bytes, broker: BrokerAddress, absent: Callable[[], Mapping[str, Sequence[str]]]
+) -> None:
+    """`absent()`: the nodes that do not report, with their service addresses."""
+    while True:
+        await asyncio.sleep(_EVERY_S)
+        for node, addresses in absent().items():
+            datagram = seal_redirect(Redirect(v=1, fleet=fleet, node=node, broker=broker), node_key(fleet_key, node))
+            for address in addresses:
+                family = socket.AF_INET6 if ":" in address else socket.AF_INET
+                # No route yet, or no IPv6: the next round tries again.
+                with suppress(OSError), socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as sock:
+                    sock.sendto(datagram, (address, _PORT))

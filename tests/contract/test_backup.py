@@ -1,0 +1,205 @@
+"""Backups and bug reports of the real controller. On booted hosts: tests/ansible/test_second_day.py."""
+
+from __future__ import annotations
+
+import gzip
+import io
+import os
+import re
+import shutil
+import sqlite3
+import tarfile
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from contract.controller import TOKEN, Asked, events
+from contract.mosquitto import Mosquitto
+from patience import until
+from vagus_agent.__main__ import main as agent
+from vagus_controller.__main__ import main
+from vagus_controller.maintenance import backup_file, restore
+from vagus_controller.maintenance.backup import back_up
+from vagus_controller.records import Refused
+from vagus_protocol import __version__
+from vagus_runtime.settings import ConfigError
+
+SECRETS = {"file": "in-the-file-7261", "page": "on-the-page-1945", "comment": "in-a-comment-3310"}
+SETTINGS = f"""
+# was: {SECRETS["comment"]}
+[[notify.channel]]
+name = "ops"
+url = "json://127.0.0.1:9/{SECRETS["file"]}"
+"""
+
+
+def quiet(_text: str) -> None:
+    pass
+
+
+@pytest.fixture(scope="module")
+def controller(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Asked]:
+    folder = tmp_path_factory.mktemp("etc")
+    (folder / "state").mkdir(0o700)
+    with Mosquitto() as broker:
+        controller = Asked(broker, folder, folder / "state")
+        (folder / "token").rename(folder / "state/token")
+        controller.write(SETTINGS)
+        controller.start()
+        try:
+            controller.ask("notify", "add", "phone", given=f"json://127.0.0.1:9/{SECRETS['page']}\n")
+            yield controller
+        finally:
+            controller.stop()
+
+
+@pytest.fixture(scope="module")
+def backup(controller: Asked, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    file = tmp_path_factory.mktemp("backups") / "vagus.tar.gz"
+    back_up(controller.folder / "controller.toml", file, quiet)
+    return file
+
+
+def test_a_running_controller_is_backed_up_and_comes_back_whole(controller: Asked, tmp_path: Path) -> None:
+    folder, file = controller.folder, tmp_path / "vagus.tar.gz"
+    before, channels = until(lambda: events(controller)), controller.ask("notify", "channels")
+    with closing(sqlite3.connect(folder / "state/vagus.db")) as writer:
+        writer.execute("create table unfinished (x)")
+        writer.execute("insert into unfinished values (1)")
+        back_up(folder / "controller.toml", file, quiet)
+    assert [path.name for path in tmp_path.iterdir()] == [file.name]
+    assert file.stat().st_mode & 0o777 == 0o600
+    controller.stop(crash=True)
+    kept = {path: (path.read_bytes(), path.stat().st_mode) for path in (folder / "fleet.key", folder / "state/token")}
+    (folder / "fleet.key").unlink()
+    shutil.rmtree(folder / "state")
+    for _ in range(2):
+        with file.open("rb") as stream:
+            restore.unpack(stream, restore.read(stream, file, ""))
+    assert {path: (path.read_bytes(), path.stat().st_mode) for path in kept} == kept
+    assert (folder / "state").stat().st_mode & 0o777 == 0o700
+    with closing(sqlite3.connect(folder / "state/vagus.db")) as restored:
+        assert restored.execute("pragma integrity_check").fetchall() == [("ok",)]
+        assert restored.execute("select * from unfinished").fetchall() == []
+    controller.start()
+    assert "phone" in channels
+    assert controller.ask("notify", "channels") == channels
+    after = events(controller)
+    assert [event for event in before if event not in after] == []
+    # The accounts came back: no new operator was made.
+    assert controller.log.count("first start") == 1
+
+
+def inside(change: Callable[[bytes], bytes]) -> Callable[[bytes], bytes]:
+    return lambda data: gzip.compress(change(gzip.decompress(data)), 1)
+
+
+def other_archive(_data: bytes) -> bytes:
+    made = io.BytesIO()
+    with tarfile.open(fileobj=made, mode="w:gz") as tar:
+        tar.addfile(tarfile.TarInfo("etc/passwd"))
+    return made.getvalue()
+
+
+@pytest.mark.parametrize(
+    ("change", "why"),
+    [
+        (lambda data: b"", "not a vagus backup"),
+        (lambda data: b"fleet = 'home'\n", "not a vagus backup"),
+        (other_archive, "not a vagus backup"),
+        (lambda data: data[:40], "damaged or incomplete"),
+        (lambda data: data[: len(data) // 2], "damaged or incomplete"),
+        (lambda data: data[:-1], "damaged or incomplete"),
+        (lambda data: data[:-2000] + bytes(200) + data[-1800:], "damaged or incomplete"),
+        (inside(lambda tar: tar.replace(b"abababab", b"abababac", 1)), "fleet.key has the wrong checksum"),
+        (inside(lambda tar: tar.replace(b"/state/token", b"/../../token")), "damaged or incomplete"),
+        (inside(lambda tar: tar.replace(b'"v": 1', b'"v": 2', 1)), "install that release first"),
+        (inside(lambda tar: tar.replace(f'"{__version__}'.encode(), f'"9{__version__[1:]}'.encode(), 1)), "vagus 9."),
+    ],
+)
+def test_a_file_that_is_not_sound_is_refused(
+    backup: Path, tmp_path: Path, change: Callable[[bytes], bytes], why: str
+) -> None:
+    file = tmp_path / "bad.tar.gz"
+    file.write_bytes(change(backup.read_bytes()))
+    with pytest.raises(Refused, match=f"nothing was changed: .*{why}"):
+        restore.restore(file, "", tmp_path, quiet, force=True)
+
+
+@pytest.mark.parametrize(
+    ("name", "old", "new", "why"),
+    [("controller.toml", '"lab"', '"shop"', "controller of fleet shop"), ("fleet.key", "ab", "cd", "other keys")],
+)
+def test_another_controller_is_replaced_only_by_force(
+    controller: Asked, backup: Path, name: str, old: str, new: str, why: str
+) -> None:
+    with backup.open("rb") as stream:
+        plan = restore.read(stream, backup, "")
+    assert not restore.check_occupant(plan, force=False)
+    file = controller.folder / name
+    text = file.read_text()
+    file.write_text(text.replace(old, new))
+    try:
+        with pytest.raises(Refused, match=f"{why}.*--force"):
+            restore.check_occupant(plan, force=False)
+        assert restore.check_occupant(plan, force=True)
+    finally:
+        file.write_text(text)
+
+
+def test_a_backup_that_fails_leaves_the_last_one(controller: Asked, backup: Path) -> None:
+    settings, key, before = controller.folder / "controller.toml", controller.folder / "fleet.key", backup.read_bytes()
+    with pytest.raises(Refused, match="exists and is not a backup"):
+        back_up(settings, key, quiet)
+    with pytest.raises(Refused, match="cannot be written: No such file"):
+        back_up(settings, backup.parent / "missing/vagus.tar.gz", quiet)
+    key.write_text("")
+    try:
+        with pytest.raises(ConfigError, match="64 hex digits"):
+            back_up(settings, backup, quiet)
+    finally:
+        key.write_text("ab" * 32 + "\n")
+    assert backup.read_bytes() == before
+    with backup.open("rb") as stream:
+        assert backup_file.verify(stream, backup)[0].release == __version__
+
+
+def journal(folder: Path, monkeypatch: pytest.MonkeyPatch, *files: Path) -> None:
+    """A `journalctl` that shows these files: as if secrets had been logged."""
+    (folder / "journalctl").write_text(f"#!/bin/sh\ncat {' '.join(map(str, files))}\n")
+    (folder / "journalctl").chmod(0o755)
+    monkeypatch.setenv("PATH", f"{folder}:{os.environ['PATH']}")
+
+
+def test_a_controllers_bug_report_has_its_state_and_no_secret(
+    controller: Asked, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    folder, report = controller.folder, tmp_path / "report.txt"
+    urls = (folder / "state/channels").iterdir()
+    journal(tmp_path, monkeypatch, folder / "log", folder / "fleet.key", folder / "state/token", *urls)
+    assert main(["bug-report", str(report), "--config", str(folder / "controller.toml")]) == 0
+    text = report.read_text()
+    [password] = re.findall(r"first start.* password (\S+?),? ", controller.log)
+    assert [secret for secret in (*SECRETS.values(), TOKEN, "abababab", password) if secret in text] == []
+    for expected in ('"name": "ops"', "first start", "session with broker", f"vagus-controller {__version__}"):
+        assert expected in text
+    assert "exit status 2" not in text
+    assert report.stat().st_mode & 0o777 == 0o600
+
+
+@pytest.mark.parametrize("rest", ["", "not = = TOML"])
+def test_a_nodes_bug_report_works_with_broken_settings(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, rest: str
+) -> None:
+    (tmp_path / "agent").mkdir()
+    (tmp_path / "agent/mqtt-password").write_text("correct-horse\n")
+    (tmp_path / "agent.toml").write_text(f'node = "tokyo"\n[mqtt]\npassword = "battery-staple"\n{rest}\n')
+    journal(tmp_path, monkeypatch, tmp_path / "agent/mqtt-password")
+    assert agent(["bug-report", str(tmp_path / "report.txt"), "--config", str(tmp_path / "agent.toml")]) == 0
+    text = (tmp_path / "report.txt").read_text()
+    assert ("not valid TOML" if rest else "mqtt.password: unknown key") in text
+    assert "correct-horse" not in text
+    assert "battery-staple" not in text
+    assert agent(["bug-report", str(tmp_path / "missing/report.txt")]) == 1

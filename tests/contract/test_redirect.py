@@ -1,0 +1,55 @@
+"""A node that has no roster yet listens for the controller's redirect, and probes once it gets peers."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from ipaddress import ip_address, ip_network
+from time import monotonic
+
+from msgspec.structs import replace
+
+from patience import eventually
+from ports import free_port
+from vagus_agent.config import Config, Mqtt, Path, Peer, Probe, Roster
+from vagus_agent.core.prober import Prober
+from vagus_agent.net.udp import ProbeSockets
+
+
+def test_a_node_without_peers_hears_a_redirect() -> None:
+    port = free_port()
+    config = Config(
+        fleet="home",
+        node="tokyo",
+        addresses=(ip_address("127.0.0.1"),),
+        paths=(Path(name="overlay", interface="lo"),),
+        mqtt=Mqtt(brokers=()),
+        keys_file="/keys",
+        probe=Probe(port=port),
+        roster=Roster(networks=(ip_network("127.0.0.0/8"),)),
+    )
+    heard: list[bytes] = []
+
+    async def run(other: socket.socket) -> bytes:
+        prober = Prober(config, b"k" * 32, 1, monotonic(), 0.5)
+        sockets = ProbeSockets(config, prober, lambda _: None, lambda _: None, monotonic)
+        sockets.on_redirect = lambda datagram: not heard.append(datagram)
+        sockets.open()
+        try:
+            sockets.set_pace((), {}, ())
+            sockets.check_routes({})
+            other.sendto(b'{"v":1}', ("127.0.0.1", port))
+            await eventually(lambda: heard)
+            assert prober.rejected == 0
+            joined = replace(config, peers=(Peer(name="berlin", addresses=(ip_address("127.0.0.2"),)),))
+            prober.reconfigure(joined, monotonic(), 0.5)
+            sockets.reconfigure(joined)
+            return await asyncio.wait_for(asyncio.get_running_loop().sock_recv(other, 2048), 60)
+        finally:
+            sockets.close()
+
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as other:
+        other.bind(("127.0.0.2", port))
+        other.setblocking(False)
+        assert asyncio.run(run(other)).startswith(b"vgs1")
+    assert heard == [b'{"v":1}']

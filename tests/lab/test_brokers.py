@@ -1,0 +1,180 @@
+"""What the controller's settings change on all nodes: what they report, and which brokers they use. One story."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import signal
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from lab.fleet_helpers import SHARED_KERNEL, until
+from lab.harness import HostSpec, Lab, services
+from lab.harness.services import HTTP_PORT, MQTT_TLS_PORT, Settings
+from vagus_controller.maintenance.backup import back_up
+from vagus_controller.maintenance.restore import read, unpack
+
+HOSTS = (
+    HostSpec("vps", roles={"broker", "controller"}, agent=False),
+    HostSpec("new", agent=False),
+    HostSpec("pi1"),
+    HostSpec("pi2"),
+)
+NODES = ("pi1", "pi2")
+NETWORKS = {"service_networks": ["10.118.0.0/24", "fd76::/64"], "backup_networks": ["10.88.0.0/24"]}
+
+
+class Site:
+    """A host with a broker and a controller."""
+
+    def __init__(self, lab: Lab, name: str) -> None:
+        self.lab, self.host = lab, lab[name]
+        self.address = self.host.underlay
+        self.folder = self.host.directory / "controller"
+        self.file = self.folder / "controller.toml"
+
+    def write(self, *, name: str = "brain", more: Settings | None = None, **join: object) -> None:
+        vps = self.lab["vps"].directory
+        settings = services.controller_settings(self.host, (), self.host, tls=True) | SHARED_KERNEL | dict(more or {})
+        settings["mqtt"]["ca_file"] = str(vps / "broker/ca.pem")
+        files = {"certificate_file": str(vps / "join.pem"), "release": str(vps)}
+        settings |= {"name": name, "join": {"address": self.address, **NETWORKS, **files, **join}}
+        services.write_private(self.file, services.to_toml(settings))
+
+    def start(self) -> None:
+        conf = self.lab["vps"].directory / "broker/mosquitto.conf"
+        own = self.host.directory / "mosquitto.conf"
+        own.write_text(conf.read_text().replace(str(conf.parent / "data"), str(self.host.directory)))
+        self.host.spawn(["mosquitto", "-c", str(own)], name="mosquitto")
+        self.host.spawn([*services.command("vagus-controller"), "run", "--config", str(self.file)], name="controller")
+        self.url = self.lab.publish(self.host, HTTP_PORT)
+
+    def crash(self) -> None:
+        self.lab.unpublish(self.url)
+        for process in ("mosquitto", "controller"):
+            self.host.processes[process].kill()
+
+    def api(self, path: str, method: str = "GET", body: object = None) -> Any:
+        self.lab.urls["controller"] = self.url
+        return self.lab.api(f"/api/v1/{path}", method=method, body=body)
+
+    def hears_all_at(self, broker: Site) -> bool:
+        nodes = {node["name"]: node for node in self.api("nodes")}
+        at = f"{broker.address}:{MQTT_TLS_PORT}"
+        return all(name in nodes and nodes[name]["online"] and nodes[name]["broker"] == at for name in NODES)
+
+    def invited(self) -> set[str]:
+        return {node["name"] for node in self.api("joining")["nodes"]}
+
+
+def roster(lab: Lab, node: str) -> Any:
+    return json.loads((lab[node].directory / "agent-state/roster.json").read_text())["body"]
+
+
+def until_rosters_name(lab: Lab, *sites: Site) -> None:
+    def named(node: str) -> list[str]:
+        return [each["host"] for each in roster(lab, node).get("brokers", ())]
+
+    until(lambda: all(named(node) == [site.address for site in sites] for node in NODES), "rosters name the brokers")
+
+
+@pytest.fixture(scope="module")
+def lab() -> Iterator[Lab]:
+    with Lab(HOSTS, tls=True, agent={"peers": [], "roster": {"networks": NETWORKS["service_networks"]}}) as lab:
+        yield lab
+
+
+@pytest.fixture(scope="module")
+def sites(lab: Lab) -> tuple[Site, Site]:
+    vps, new = Site(lab, "vps"), Site(lab, "new")
+    broker = vps.host.directory / "broker"
+    broker.mkdir()
+    services.write_broker(broker, lab.passwords, ["127.0.0.1", vps.address, new.address], tls=True)
+    pem = (broker / "broker.pem").read_text() + (broker / "broker.key").read_text()
+    (vps.host.directory / "join.pem").write_text(f"# sha256//{'A' * 43}=\n{pem}")
+    (vps.host.directory / "SHA256SUMS").touch()
+    lab.write_controller()
+    shutil.copytree(vps.folder, new.folder)
+    # Where a backup looks for the authority.
+    shutil.copytree(broker, vps.folder / "broker")
+    vps.write()
+    vps.start()
+    mqtt = {"brokers": [{"host": vps.address, "port": MQTT_TLS_PORT, "tls": True}]}
+    lab.start_agents("pi1", settings={"mqtt": mqtt})
+    lab.start_agents("pi2", settings={"mqtt": mqtt, "report": {"mounts": ["/"]}})
+    # Any machine of the tailnet reaches the nodes' addresses.
+    lab.static_routes("overlay", "vps", "new")
+    until(lambda: vps.hears_all_at(vps) and vps.api("links"), "the nodes are a pair")
+    return vps, new
+
+
+def test_nodes_report_what_the_controller_says_unless_their_own_file_does(sites: tuple[Site, Site]) -> None:
+    vps, _ = sites
+
+    def reported() -> list[tuple[list[str], list[str]]]:
+        systems = [vps.api(f"nodes/{name}")["report"]["system"] for name in NODES]
+        return [
+            ([disk["mount"] for disk in each.get("disks", ())], [one["name"] for one in each.get("processes", ())])
+            for each in systems
+        ]
+
+    vps.write(more={"report": {"mounts": ["/run"], "processes": ["vagus-agent"], "interval_s": 1.0}})
+    vps.host.processes["controller"].signal(signal.SIGHUP)
+    wanted = [(["/run"], ["vagus-agent"]), (["/"], ["vagus-agent"])]
+    until(lambda: reported() == wanted, lambda: f"the fleet's settings count: {reported()}")
+    vps.write()
+    vps.host.processes["controller"].signal(signal.SIGHUP)
+    until(lambda: [mounts for mounts, _ in reported()] == [["/"], ["/"]], lambda: f"defaults count: {reported()}")
+
+
+def test_nodes_find_a_controller_that_was_restored_at_another_address(lab: Lab, sites: tuple[Site, Site]) -> None:
+    vps, new = sites
+    file = lab.dir / "backup.tar.gz"
+    back_up(vps.file, file, lambda _: None)
+    vps.crash()
+    shutil.rmtree(vps.folder)
+    with file.open("rb") as stream:
+        unpack(stream, read(stream, file, new.address))
+    # The hosts share one file system, so the files are where they were.
+    own, new.file = new.file, vps.file
+    new.start()
+    new.file = own
+    until(lambda: new.hears_all_at(new), "the nodes report at the new address")
+    until_rosters_name(lab, new)
+    assert all(len(roster(lab, node)["members"]) == 2 for node in NODES)
+    assert roster(lab, "pi1")["former_brokers"] == [vps.address]
+    # As after a key change that it missed: its file names only the old address, and it knows no peer.
+    lab.process("pi1", "agent").stop()
+    (lab["pi1"].directory / "agent-state/roster.json").unlink()
+    lab.start_agents("pi1", settings={"mqtt": {"brokers": [{"host": vps.address, "port": MQTT_TLS_PORT, "tls": True}]}})
+    until((lab["pi1"].directory / "agent-state/roster.json").exists, "a node without a roster finds the broker too")
+    new.crash()
+
+
+def test_a_standby_takes_over_adds_and_removes_nodes_and_hands_the_list_back(
+    lab: Lab, sites: tuple[Site, Site]
+) -> None:
+    # The nodes know only the new address now; the old machine becomes its standby.
+    standby, first = sites
+    for site, name in ((first, "brain"), (standby, "standby")):
+        site.write(name=name, brokers=[first.address, standby.address])
+    first.start()
+    until(lambda: first.api("fleet")["leads"], "the first controller leads")
+    standby.start()
+    until_rosters_name(lab, first, standby)
+    until(lambda: standby.hears_all_at(first), "the standby hears the nodes")
+    first.api("joining", "POST", {"name": "oslo"})
+    until(lambda: standby.invited() == {"oslo"}, "the standby knows the new node")
+
+    first.crash()
+    until(lambda: standby.api("fleet")["leads"] and standby.hears_all_at(standby), "all meet at the second broker")
+    assert standby.address in standby.api("joining", "POST", {"name": "lima"})["line"]
+    standby.api("joining/oslo", "DELETE")
+
+    first.start()
+    until(lambda: first.invited() == {"lima"}, "the first controller has the standby's changes")
+    until(lambda: first.hears_all_at(first) and standby.hears_all_at(first), "all are back at the first broker")
+    until(lambda: [site.api("fleet")["leads"] for site in sites].count(True) == 1, "one leads")
+    assert standby.invited() == {"lima"}

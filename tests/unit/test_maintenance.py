@@ -1,0 +1,149 @@
+"""The pure parts of maintenance: edits of settings, the controllers' list of nodes, a node's fleet settings."""
+
+from __future__ import annotations
+
+import tomllib
+
+import pytest
+from msgspec.structs import replace
+
+from vagus_agent.config import Broker, Mqtt, Report
+from vagus_agent.core import fleet_settings
+from vagus_controller.joining import registry
+from vagus_controller.joining.registry import Entry, Line, Registry
+from vagus_controller.joining.replica import merged, stamped
+from vagus_controller.maintenance.standby import standby_name
+from vagus_controller.maintenance.toml_edit import edited
+from vagus_controller.records import Refused
+from vagus_protocol.codec import Rejected
+from vagus_protocol.messages import BrokerAddress, Redirect, ReportSettings, Roster
+from vagus_protocol.signing import open_redirect, seal_redirect
+from vagus_protocol.topics import is_name
+from vagus_runtime.bug_report import REMOVED, redacted
+
+SETTINGS = """\
+name = "brain"  # ours
+
+[report]  # all nodes
+mounts = [
+  "/",  # root
+  "/data",
+]
+
+# Where nodes join.
+[join]
+address = "a.example.org"
+"""
+
+
+@pytest.mark.parametrize(
+    ("table", "key", "value"),
+    [
+        ("", "name", "standby"),
+        ("", "log_level", "debug"),
+        ("report", "mounts", ['/media/Oma\'s "Fotos" \\ ü']),
+        ("report", "interval_s", 5.0),
+        ("join", "brokers", ["a.example.org", "2001:db8::1"]),
+        ("drill", "schedule", "0 4 * * 0"),
+    ],
+)
+@pytest.mark.parametrize("text", [SETTINGS, SETTINGS.rstrip()], ids=["newline", "none"])
+def test_an_edit_changes_one_key_and_keeps_comments(text: str, table: str, key: str, value: object) -> None:
+    wanted = tomllib.loads(text)
+    (wanted.setdefault(table, {}) if table else wanted)[key] = value
+    after = edited(text, table, {key: value})
+    assert tomllib.loads(after) == wanted
+    assert "# Where nodes join.\n[join]" in after
+    assert edited(after, table, {key: value}) == after
+
+
+def test_none_removes_a_key() -> None:
+    assert tomllib.loads(edited(SETTINGS, "report", {"mounts": None, "processes": None}))["report"] == {}
+    assert edited(SETTINGS, "drill", {"schedule": None}) == SETTINGS
+
+
+def test_an_inline_table_is_refused() -> None:
+    with pytest.raises(Refused, match=r"write its table as \[report\]"):
+        edited('report = { mounts = ["/"] }\n', "report", {"mounts": ["/data"]})
+
+
+@pytest.mark.parametrize("address", ["b.example.org.", "192.0.2.7", "2001:db8::1", "a--b." + "c" * 50 + ".org"])
+def test_a_standbys_name_is_a_name(address: str) -> None:
+    assert is_name(standby_name(address))
+
+
+# --- the list of nodes ------------------------------------------------------------------------------------------------
+
+
+def added(before: Registry, name: str, now: float) -> Registry:
+    entry = Entry(name=name, line=Line(secret=registry.digest(name), ends_at=now + registry.VALID_S))
+    return stamped(before, registry.invite(before, entry, (), again=False), now)
+
+
+def test_controllers_that_were_apart_keep_each_others_changes() -> None:
+    shared = added(added(Registry(), "tokyo", 100), "berlin", 100)
+    first = added(shared, "lima", 300)
+    # Its clock is behind.
+    second = added(stamped(shared, registry.remove(shared, "tokyo"), 50), "oslo", 50)
+    for both in (merged(first, second), merged(second, first)):
+        assert [entry.name for entry in both.nodes] == ["berlin", "lima", "oslo"]
+        assert both.removed == ("tokyo",)
+        for old in (shared, first, second, both):
+            assert merged(both, old) is both
+    again = merged(second, added(merged(first, second), "tokyo", 400))
+    assert (again.find("tokyo") is not None, again.removed) == (True, ())
+
+
+def test_a_line_that_expired_on_one_controller_does_not_remove_the_node_that_used_it() -> None:
+    invited = added(Registry(), "tokyo", 100)
+    joined = stamped(invited, replace(invited, nodes=(replace(invited.nodes[0], joined_at=101.0),)), 101)
+    expired = registry.expire(invited, 1e6)
+    assert merged(expired, joined).nodes == merged(joined, expired).nodes == joined.nodes
+
+
+# --- a node -----------------------------------------------------------------------------------------------------------
+
+
+def test_a_nodes_file_wins_key_by_key_even_with_a_default() -> None:
+    fleet = ReportSettings(interval_s=5.0, mounts=("/data",), processes=())
+    assert fleet_settings.report(Report(), {"mounts"}, fleet) == Report(interval_s=5.0, processes=())
+    assert fleet_settings.report(Report(), (), ReportSettings(mounts=("/data",))) == Report(mounts=("/data",))
+    assert fleet_settings.report(Report(interval_s=9.0), {"interval_s"}, None) == Report(interval_s=9.0)
+
+
+@pytest.mark.parametrize(
+    ("own", "fleet", "former", "expected"),
+    [
+        ("backup a", "", "", "backup a"),
+        ("backup a", "a b", "", "backup a b"),
+        ("backup a b", "new b", "a", "backup new b"),
+        ("a", "", "a", "a"),
+    ],
+)
+def test_all_nodes_try_the_fleets_brokers_in_one_order(own: str, fleet: str, former: str, expected: str) -> None:
+    mqtt = Mqtt(brokers=tuple(Broker(host=host, port=8883, tls=True) for host in own.split()), ca_file="/ca.pem")
+    brokers = tuple(BrokerAddress(host=host, port=8883) for host in fleet.split())
+    roster = Roster(v=1, fleet="home", node="tokyo", epoch=1, generation=1, members=())
+    roster = replace(roster, brokers=brokers, former_brokers=tuple(former.split()))
+    found = fleet_settings.brokers(mqtt, roster)
+    assert [each.host for each in found] == expected.split()
+    assert all(each.tls for each in found)
+    # The system's authorities would vouch for anybody's broker.
+    assert fleet_settings.brokers(replace(mqtt, ca_file=""), roster) == mqtt.brokers
+
+
+def test_a_redirect_counts_only_for_the_node_it_was_signed_for() -> None:
+    redirect = Redirect(v=1, fleet="home", node="tokyo", broker=BrokerAddress(host="new.example.org", port=8883))
+    datagram = seal_redirect(redirect, b"k" * 32)
+    assert open_redirect(datagram, b"k" * 32, "home", "tokyo") == redirect
+    assert isinstance(open_redirect(datagram, b"x" * 32, "home", "tokyo"), Rejected)
+    assert isinstance(open_redirect(datagram, b"k" * 32, "home", "berlin"), Rejected)
+    assert isinstance(open_redirect(datagram.replace(b"new", b"bad"), b"k" * 32, "home", "tokyo"), Rejected)
+
+
+@pytest.mark.parametrize(
+    "secret",
+    ["ab" * 32, "tskey-auth-k123", "-----BEGIN EC PRIVATE KEY-----\nMHc\n-----END EC PRIVATE KEY-----", "hunter2"],
+)
+def test_a_bug_report_loses_secrets_and_keeps_the_rest(secret: str) -> None:
+    assert redacted(f"tokyo 10.88.0.2 {secret} up", ["hunter2", "", "up"]) == f"tokyo 10.88.0.2 {REMOVED} up"
