@@ -104,7 +104,7 @@ def test_an_etcd_that_comes_later_is_watched(fleet):
         for host in members:
             fleet.on(host.name, f"touch {files}; systemctl is-active vagus-discover.timer")
             fleet.on(host.name, "systemctl start vagus-discover")
-        fleet.until(lambda: sum(node["etcd_member"] for node in fleet.ask("nodes")) == 2)
+        fleet.until(lambda: fleet.ask("quorum")["answering"] == 2)
         assert "answers and reads" in " ".join(fleet.on("tokyo", "vagus-agent doctor || true").split())
     for host in members:
         fleet.on(host.name, f"rm {files}; systemctl start vagus-discover; test ! -e /etc/vagus/etcd.toml")
