@@ -319,6 +319,9 @@ def state(lab: Lab) -> str:
         kernels = route(lab, a, b), route(lab, b, a)
         lines.append(f"{one['name']}: {one['status']} {one['assigned']} {one['observed']} {one['reason']!r} {kernels}")
         lines.append(f"    {paths}")
+        lines += [f"    {path['path']} is unproven: {path['unproven']}" for path in one["paths"] if not path["proven"]]
+        if one["assigned"] != "overlay":
+            lines += [f"    {check}" for check in lab.api(f"/api/v1/why/{one['name']}")["checks"]]
     return "\n".join(lines)
 
 

@@ -199,3 +199,40 @@ def test_who_begins_to_look_closely_was_not_late_before() -> None:
     set_pace(network, NAMES[:2])
     network.run(1)
     assert max(prober.take_worst_lag() for prober in network.probers.values()) < 0.01
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_probes_that_a_relay_held_during_an_outage_leave_no_jitter_on_a_quiet_standby(seed: int) -> None:
+    network = Network(("a", "b"), seed, delay=lambda *_: 0.06)
+
+    def run(seconds: float) -> None:
+        for _ in range(round(seconds * 10)):
+            for node, prober in network.probers.items():
+                prober.set_pace((), dict.fromkeys(network.probers, "backup"), network.now)
+                network.due[node] = network.now
+            network.run(0.1)
+
+    network.run(10)
+    back = network.now + 4
+    network.delay = lambda _, __, path: 0.06 + (max(back - network.now, 0.0) if path == "overlay" else 0.0)
+    network.run(2)
+    assert len(network.downs()) == 2
+    run(40)
+    links = [link for prober in network.probers.values() for link in prober.links if link.path == "overlay"]
+    assert [(link.state, link.rttvar <= 0.025) for link in links] == [(LinkState.UP, True)] * 2
+    sent = [link.sent for link in links]
+    run(15)
+    assert all(link.sent - before <= 1 for link, before in zip(links, sent, strict=True))
+
+
+def test_jitter_that_lasts_costs_a_quiet_link_few_probes() -> None:
+    network = Network(("a", "b"))
+    network.delay = lambda *_: 0.03 + network.random.uniform(0.0, 0.2)
+    network.run(10)
+    set_pace(network)
+    network.run(600)
+    link = network.probers["a"].links[0]
+    before = link.sent
+    network.run(3600)
+    assert link.rttvar > 0.025
+    assert link.sent - before < 3 * 3600 / 18

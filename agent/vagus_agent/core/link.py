@@ -84,6 +84,10 @@ _FIRST_STREAK: Final = 2
 # probes are rare: a metered path is known soon after a start, and does not stay down for minutes after its outage.
 FIRST_WITHIN_S: Final = 1.0
 _AGAIN_WITHIN_S: Final = 0.25
+# Jitter fades by probes, not by time. At a quiet pace, one stall, or the probes that a relay held during an outage,
+# would block the failback for minutes. So a link with jitter is probed every 2 s: 32 times, and then once in 20 s.
+_JITTER_S: Final = 0.025
+_SETTLE_S, _SETTLE_PROBES, _SETTLE_COST_S = 2.0, 32, 20.0
 # All paths to a peer may be silent together for so long before they are down: Wi-Fi holds packets for up to 2 s.
 _SILENCE_S: Final = 3.0
 # A reply that is so much later than usual was held. Less than that is ordinary jitter.
@@ -136,6 +140,8 @@ class Link:
         "_relearn_from",
         "_sendable",
         "_settings",
+        "_settle_paid_at",
+        "_settling",
         "_silent",
         "_streak",
         "_transit",
@@ -218,6 +224,7 @@ class Link:
         self._before_reason = ""
         self._alarmed = False
         self._streak = 0
+        self._settling, self._settle_paid_at = False, start
         self._burst_left = 0
         self._burst_began = start
         self._burst_deadline: float | None = None
@@ -408,6 +415,7 @@ class Link:
         elif not self._burst_left:
             # Not in the past: nobody was late for it.
             self.next_send = min(self.next_send, max(self.last_sent + idle_interval, now))
+        self._settle(now)
 
     def meeting(self, heard: float) -> float:
         """When our next idle probe should go, about midway between the peer's: together they look twice as often at no
@@ -422,7 +430,7 @@ class Link:
     def align(self, moment: float, now: float) -> None:
         """Send our next idle probe then; never later than one and a half intervals after our last, since a peer in
         bursts must not silence us."""
-        settled = self._burst_deadline is None and self.state is not UNKNOWN
+        settled = self._burst_deadline is None and self.state is not UNKNOWN and not self._settling
         if settled and now < moment <= self.last_sent + 1.5 * self.idle_interval:
             self.next_send = moment
 
@@ -457,6 +465,7 @@ class Link:
             self._apply(Signal.STREAK, now, f"{self._streak} replies in a row, the last in {_ms(rtt)}")
         elif self.state in (UNKNOWN, DOWN):
             self.next_send = min(self.next_send, now + _AGAIN_WITHIN_S)
+        self._settle(now)
 
     def set_transport(self, transport: tuple[str, str], now: float) -> bool:
         """How the tunnel reaches the peer, and through which relay. Returns whether that changed: then the round trip
@@ -620,6 +629,13 @@ class Link:
         return max(now - self.wide_since, 0.0)
 
     # --- inside ------------------------------------------------------------------------------------------------
+
+    def _settle(self, now: float) -> None:
+        may = self.idle_interval > _SETTLE_S and self._settle_paid_at - now < _SETTLE_PROBES * _SETTLE_COST_S
+        self._settling = may and self.state in (UP, DEGRADED) and self.rttvar > _JITTER_S
+        if self._settling and self.next_send > now + _SETTLE_S:
+            self.next_send = now + _SETTLE_S
+            self._settle_paid_at = max(self._settle_paid_at, now) + _SETTLE_COST_S
 
     def _is_outlived_by(self, other: Link, now: float) -> bool:
         """Whether both links were flawless when this one became suspect, and nothing has happened to `other` since."""
