@@ -121,6 +121,15 @@ def test_by_default_a_person_decides_and_it_is_told_once() -> None:
     assert world.failover.waiting(PAIR) is None
 
 
+def test_trouble_on_the_backup_makes_no_failback_wait_for_a_person() -> None:
+    world = measured(Quality(), failback_hold_s=60.0)
+    world.pass_time(5, overlay=DOWN)
+    assert world.path == "backup"
+    world.figures["backup"] |= TROUBLE["of jitter"]
+    world.pass_time(65)
+    assert world.path == "overlay"
+
+
 def test_off_is_off() -> None:
     world = measured(Quality(mode="off", members="off"))
     world.figures["overlay"] |= TROUBLE["loses"] | TROUBLE["relayed"]

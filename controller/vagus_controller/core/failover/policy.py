@@ -349,7 +349,8 @@ class Failover:
         elif without_quorum := self._costs_quorum(situation, paths, here, now):
             wish = replace(_escape(paths, here, intent, without_quorum), quorumless=True)
         else:
-            wish = alone or self._relief(paths, here, intent) or self._failback(pair, paths, intent, now)
+            # A failback that is due comes first: as a move for quality it might wait for an approval.
+            wish = alone or self._failback(pair, paths, intent, now) or self._relief(paths, here, intent)
         if wish is None:
             return None
         urgent = here.unusable or wish.kind in ("adopt", "revert", "hold")
