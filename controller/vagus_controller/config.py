@@ -94,6 +94,12 @@ class Http(Section, frozen=True, kw_only=True):
     def accounts(self) -> Path:
         return Path(self.accounts_dir or Path(self.token_file).parent)
 
+    @property
+    def local_url(self) -> str:
+        """From the controller's own machine."""
+        host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(self.host, self.host)
+        return f"http://{f'[{host}]' if ':' in host else host}:{self.port}"
+
 
 class Store(Section, frozen=True, kw_only=True):
     # SQLite by file, or postgresql://user@host/name.

@@ -12,8 +12,8 @@ MODULES: Final = (
     *(
         f"vagus_install.{name}"
         for name in (
-            *("machine", "settings", "plans", "system", "record", "apply", "survey", "cluster", "outside", "consent"),
-            *("node", "remove", "line", "playbook"),
+            *("machine", "toml_text", "settings", "plans", "system", "record", "apply", "survey", "cluster"),
+            *("outside", "consent", "node", "remove", "line", "playbook"),
         )
     ),
 )

@@ -35,7 +35,7 @@ def set_up_node(say: Say, *, check: bool, yes: bool) -> None:
     for note in notes:
         say(f"To do: {note}")
     if not check:
-        say("The agent runs. `vagus-agent doctor` shows what is in the way of a failover.")
+        say("The agent is running. `vagus-agent doctor` shows anything that would block a failover.")
     elif not run.changes:
         say("  nothing to change")
 

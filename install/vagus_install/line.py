@@ -48,20 +48,19 @@ def main(parameters: Mapping[str, Any]) -> int:
     try:
         look(system, ask_person)
         if is_installed(system):
-            say(f"1/5  vagus {PARAMETERS['version']} is installed already")
+            say(f"1/5  vagus {PARAMETERS['version']} is already installed")
         else:
             install(system)
-        say("3/5  Making this machine's key, and asking the controller for its settings")
+        say("3/5  Generating this machine's key and fetching its settings from the controller")
         described = claim(system, make_key(run))
         say("4/5  Starting the backup network and the agent")
         described, notes = keep_edits(run, described)
         notes += [*node.set_up(run, described, ask_person), *port_notes(described)]
-        say("5/5  Waiting until the controller hears this node")
-        try:
-            state = wait()
-        finally:
-            for note in notes:
-                say(f"To do: {note}")
+        # Before the wait, which may be for one of these.
+        for note in notes:
+            say(f"To do: {note}")
+        say("5/5  Waiting up to 2 minutes for this node to report, and for its paths")
+        state = wait()
     except Failed as failed:
         sys.stderr.write(f"vagus: {failed}\n")
         return 1
@@ -79,7 +78,7 @@ def main(parameters: Mapping[str, Any]) -> int:
     say(f"This machine is node {name} of fleet {fleet}, with {kind} address {' and '.join(addresses)}.")
     if state["others"]:
         say(f"Proven: {state['proven']} of {state['paths']} paths to the other nodes ({state['others']}).")
-    say(f"Its settings are in {AGENT_TOML}. `sudo vagus-agent doctor` shows what is in the way of a failover.")
+    say(f"Its settings are in {AGENT_TOML}. `sudo vagus-agent doctor` shows anything that would block a failover.")
     if PARAMETERS["keep"]:
         say("`vagus-agent routes show` lists what vagus changes in Tailscale's firewall and for flannel's pods.")
     say(f"To undo this: `vagusctl nodes remove {name}` on the controller, then `sudo vagus-agent uninstall` here.")
@@ -99,8 +98,8 @@ def look(system: System, ask_person: consent.Ask) -> None:
         same = (told.get("node"), told.get("fleet")) == (PARAMETERS["node"], PARAMETERS["fleet"])
         if not same or not system.path(TUNNEL_KEY).exists():
             raise Failed(
-                f"nothing was changed: this machine is node {told.get('node', '?')} already, by its {AGENT_TOML}. "
-                "`vagus-agent uninstall` removes that"
+                f"nothing was changed: this machine is node {told.get('node', '?')} already, according to "
+                f"{AGENT_TOML}. `vagus-agent uninstall` removes it"
             )
         return
     wanted = map(ip_network, PARAMETERS["networks"])
@@ -140,14 +139,14 @@ def download(folder: str) -> str:
     """What this machine needs of the release; every file is checked. The installer's path."""
     sums_text = ask("release/SHA256SUMS")
     if hashlib.sha256(sums_text).hexdigest() != PARAMETERS["digest"]:
-        raise Failed("the controller's release changed meanwhile: run the line again")
+        raise Failed("the controller's release changed during the download: run the line again")
     keep(folder, "SHA256SUMS", sums_text)
     sums = {name: sha256 for sha256, _, name in (line.partition("  ") for line in sums_text.decode().splitlines())}
 
     def fetch(name: str) -> str:
         content = ask(f"release/{name}")
         if hashlib.sha256(content).hexdigest() != sums[name]:
-            raise Failed(f"nothing was changed: the controller's release is damaged: {name}")
+            raise Failed(f"nothing was changed: the controller's release is corrupt: {name}")
         return keep(folder, name, content)
 
     installer = fetch("install-release")
@@ -229,7 +228,7 @@ def keep_edits(run: Run, offered: Node) -> tuple[Node, list[str]]:
 
 def port_notes(described: Node) -> list[str]:
     return [
-        f"UDP port 51820 is taken, so the backup listens on {settings.port(path)}: let {path['endpoint']} reach it"
+        f"UDP port 51820 is taken, so the backup listens on {settings.port(path)}: open it at {path['endpoint']}"
         for path in settings.tunnels(tomllib.loads(described.settings))
         if path.get("endpoint") and settings.port(path) != 51820
     ]
@@ -245,8 +244,8 @@ def wait() -> dict[str, int]:
         time.sleep(2)
     if not state["heard"]:
         raise Failed(
-            "the agent runs and goes on trying, but the controller does not hear it yet: `journalctl -u vagus-agent` "
-            "says why"
+            "the agent is running and keeps retrying, but has not reached the controller yet: see `journalctl -u "
+            "vagus-agent`"
         )
     return state
 
@@ -261,7 +260,7 @@ def ask(what: str, body: bytes | None = None) -> bytes:
         raise Failed(error.read().decode(errors="replace").strip() or str(error)) from None
     except OSError as error:
         why = getattr(error, "reason", error)
-        raise Failed(f"the controller does not answer ({why}): run the same line again, within its hour") from None
+        raise Failed(f"the controller is not responding ({why}): run the same line again before it expires") from None
 
 
 def say(text: str) -> None:

@@ -12,6 +12,7 @@ AGENT_TOML: Final = f"{ETC}/agent.toml"
 CONTROLLER_TOML: Final = f"{ETC}/controller.toml"
 # Read by an agent whose own settings have no [etcd].
 ETCD_TOML: Final = f"{ETC}/etcd.toml"
+MAINTENANCE_LOCK: Final = "/run/vagus-maintenance.lock"
 TUNNEL_KEY: Final = f"{ETC}/agent/wireguard.key"
 
 # Each is a user, a group and a service.

@@ -164,13 +164,13 @@ def _outside(run: Run, told: settings.Table, ask: consent.Ask) -> Iterator[str]:
         yield from consent.carry_out(run, steps, ask)
     mine = outside.routes(told["addresses"])
     if len(told["paths"]) == 1:
-        yield "install Tailscale, or another overlay, and add it to [[paths]]: so far there is one path alone"
+        yield "install Tailscale or another overlay, and add it to [[paths]]: this node has only one path"
     elif mine and any(path["interface"] == survey.TAILSCALE_INTERFACE for path in told["paths"]):
         state = survey.tailscale(system)
         if state is None:
-            yield "Tailscale does not run: `tailscale up`, then `vagus-agent setup`"
+            yield "Tailscale is not running: run `tailscale up`, then `vagus-agent setup`"
             return
         local = survey.networks(system, [path["interface"] for path in tunnels])
         yield from consent.carry_out(run, outside.tailscale(state, told["addresses"], local), ask)
         if not set(mine) <= set(state.advertised):
-            yield f"approve the routes {' and '.join(mine)} in Tailscale's admin console, unless its policy does"
+            yield f"approve the routes {' and '.join(mine)} in Tailscale's admin console, unless your policy does"

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import json
 import tomllib
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
-from vagus_install import settings
+from vagus_install import settings, toml_text
 from vagus_install.machine import (
     AGENT,
     AGENT_TOML,
@@ -40,7 +39,7 @@ AmbientCapabilities=CAP_DAC_OVERRIDE
 """
 _ADDRESSES: Final = """\
 [Unit]
-Description=The service addresses of this node of vagus
+Description=vagus: this node's service addresses
 Wants={units}
 After={units}
 PropagatesStopTo={units}
@@ -117,7 +116,7 @@ def discovered(agent_toml: str, shipped: Shipped, found: Found) -> Plan:
     text = ""
     if etcd is not None:
         values = {"endpoint": etcd.endpoint} | {f"{name}_file": copies[name].path for name in pems if pems[name]}
-        text = _ETCD.format(source=etcd.source) + "".join(f"{key} = {json.dumps(v)}\n" for key, v in values.items())
+        text = _ETCD.format(source=etcd.source) + toml_text.written(values)
     files = [
         *copies.values(),
         File(ETCD_TOML, text, existing="edits", restart=AGENT),

@@ -12,7 +12,18 @@ from typing import Final, Literal
 
 from vagus_install import outside, plans, record, survey
 from vagus_install.apply import Change, Run
-from vagus_install.machine import AGENT, AGENT_TOML, BROKER, CONTROLLER, CONTROLLER_TOML, CURRENT, ETC, TUNNEL, UNITS
+from vagus_install.machine import (
+    AGENT,
+    AGENT_TOML,
+    BROKER,
+    CONTROLLER,
+    CONTROLLER_TOML,
+    CURRENT,
+    ETC,
+    MAINTENANCE_LOCK,
+    TUNNEL,
+    UNITS,
+)
 from vagus_install.system import System
 
 Role = Literal["node", "controller", "broker"]
@@ -34,7 +45,7 @@ def remove(
     notes = list(_node(run, keep_addresses=keep_addresses, withdraw=withdraw)) if "node" in roles else []
     if "controller" in roles:
         _units(run, "vagus-provision", CONTROLLER)
-        _service(run, CONTROLLER, CONTROLLER_TOML, f"{ETC}/nodes")
+        _service(run, CONTROLLER, CONTROLLER_TOML, f"{ETC}/nodes", MAINTENANCE_LOCK)
     if "broker" in roles:
         _units(run, BROKER)
         _service(run, BROKER)

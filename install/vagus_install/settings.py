@@ -1,15 +1,53 @@
-"""Questions about the text of an agent.toml, and changes of single values that keep the rest. Pure."""
+"""agent.toml: what the line and Ansible put into it, questions about it, and changes that keep the rest. Pure."""
 
 from __future__ import annotations
 
-import json
-import re
 import tomllib
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from ipaddress import ip_address, ip_network
-from typing import Any, Literal
+from typing import Any, Final, Literal
+
+from vagus_install import toml_text
+from vagus_install.machine import ETC
 
 Table = Mapping[str, Any]
+
+OVERLAY: Final = "overlay"
+BACKUP: Final = "backup"
+_CLUSTER: Final = ("admit_backup", "rebind_vxlan", "snat_pods", "keep_tailscale_out", "route_pods")
+
+
+def tables(
+    fleet: str,
+    node: str,
+    site: str,
+    addresses: Iterable[object],
+    *,
+    paths: object,
+    brokers: Iterable[Table],
+    roster: Iterable[object] | None,
+    tailscale: bool,
+    cluster: bool,
+) -> dict[str, Any]:
+    """`roster`: the networks of peers that come from the controller; None: there are no such peers."""
+    files = {"password_file": f"{ETC}/agent/mqtt-password", "ca_file": f"{ETC}/ca.pem"}
+    return {
+        "fleet": fleet,
+        "node": node,
+        "site": site,
+        "addresses": [*map(str, addresses)],
+        "keys_file": f"{ETC}/agent/keys.toml",
+        "paths": paths,
+        **({"roster": {"networks": [*map(str, roster)]}} if roster is not None else {}),
+        "mqtt": {**files, "brokers": [*brokers]},
+        **({"tailscale": {"path": OVERLAY}} if tailscale else {}),
+        **({"cluster": dict.fromkeys(_CLUSTER, True)} if cluster else {}),
+    }
+
+
+def broker(host: object, port: int, peer: str = "", path: str = BACKUP) -> Table:
+    """`peer`: the node on the broker's machine, if `host` is its address on `path`."""
+    return {"host": str(host), "port": port, "tls": True, **({"peer": peer, "path": path} if peer else {})}
 
 
 def tunnels(settings: Table) -> list[Table]:
@@ -64,25 +102,12 @@ def amended(edited: str, offered: str, asked: Collection[str]) -> str:
     for path in (each for each in tunnels(wanted) if each["interface"] == theirs["interface"]):
         changes.append((path["tunnel"], "paths.tunnel", "addresses", theirs["tunnel"]["addresses"]))
         if "endpoint" in asked and "endpoint" in theirs:
-            changes.append((path, "[paths]", "endpoint", theirs["endpoint"]))
+            changes.append((path, "paths", "endpoint", theirs["endpoint"]))
             changes.append((path["tunnel"], "paths.tunnel", "port", port(theirs)))
     for table, header, key, value in changes:
         if table.get(key) != value:
             table[key] = value
-            text = _with_value(text, header, key, value, wanted)
+            if (found := toml_text.with_value(text, header, key, value, wanted)) is None:
+                raise ValueError(toml_text.line(key, value).strip())
+            text = found
     return text
-
-
-def _with_value(text: str, header: str, key: str, value: object, wanted: Table) -> str:
-    """Tries each place where the key stands or could stand; the parser says which one is right."""
-    line = f"{key} = {json.dumps(value, ensure_ascii=False)}"
-    present = re.finditer(rf"(?m)^[ \t]*{key}[ \t]*=[ \t]*(?:\[[^\]]*\]|.*)", text)
-    tries = [text[: each.start()] + line + text[each.end() :] for each in present]
-    starts = [each.end() for each in re.finditer(rf"(?m)^[ \t]*\[{re.escape(header)}\].*\n", text)] if header else [0]
-    for tried in (*tries, *(f"{text[:start]}{line}\n{text[start:]}" for start in starts)):
-        try:
-            if tomllib.loads(tried) == wanted:
-                return tried
-        except tomllib.TOMLDecodeError:
-            continue
-    raise ValueError(line)

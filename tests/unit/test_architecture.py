@@ -276,7 +276,7 @@ _DECIDING = (
 _SHOWING = (*_DECIDING, "vagus_controller.views")
 _WIREGUARD = tuple(f"vagus_agent.wireguard.{name}" for name in ("endpoints", "peers", "mesh"))
 _CLUSTER = tuple(f"vagus_agent.cluster.{name}" for name in ("pods", "plan", "proof", "findings"))
-_PLANNING = tuple(f"vagus_install.{name}" for name in ("machine", "names", "settings", "plans"))
+_PLANNING = tuple(f"vagus_install.{name}" for name in ("machine", "names", "toml_text", "settings", "plans"))
 PURE_PACKAGES = {
     **dict.fromkeys(_PLANNING, ("json", "tomllib", *_PLANNING)),
     **dict.fromkeys(_CLUSTER, ("vagus_protocol", "vagus_agent.config", "vagus_agent.core", *_CLUSTER)),

@@ -58,7 +58,7 @@ def host_plan(
         plan["controller"] = {
             "name": fleet.controllers[host.name],
             "toml": settings.toml(told),
-            "url": _url(listens),
+            "url": listens.local_url,
             "token_file": listens.token_file,
             "fleet_key": kept["fleet_key"] + "\n",
             "password": kept["passwords"][secrets.CONTROLLER],
@@ -99,9 +99,3 @@ def _parts(fleet: Fleet, host: Host) -> list[str]:
         http = host["controller_settings"].get("http", {})
         parts += ["controller", *(["oidc"] if isinstance(http, Mapping) and "oidc" in http else [])]
     return parts
-
-
-def _url(http: Http) -> str:
-    """Where the controller's API is, from its own machine."""
-    host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(http.host, http.host)
-    return f"http://{f'[{host}]' if ':' in host else host}:{http.port}"

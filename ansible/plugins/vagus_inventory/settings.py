@@ -8,47 +8,36 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any, Final
+from typing import Any
 
 import tomli_w
 
 import vagus_agent.config_file
 import vagus_controller.config_file
-from vagus_controller.joining.settings import CLUSTER
 from vagus_controller.settings.targets import unmatched
+from vagus_install.machine import ETC
+from vagus_install.settings import BACKUP, OVERLAY, Table, broker, tables
 from vagus_inventory import secrets, tunnel
 from vagus_inventory.fleet import Address, Fleet, Host, Node
 from vagus_runtime.settings import ConfigError
-
-ETC: Final = "/etc/vagus"
-OVERLAY: Final = "overlay"
-BACKUP: Final = "backup"
 
 
 def agent(fleet: Fleet, node: Node, private_keys: Mapping[str, str] | None = None) -> dict[str, Any]:
     """agent.toml of `node`, as tables. `private_keys`: WireGuard's, by node; None before the secrets exist."""
     host = node.host
-    settings: dict[str, Any] = {
-        "fleet": fleet.name,
-        "node": node.name,
-        "site": host["site"],
-        "addresses": _texts(node.addresses),
-        "keys_file": f"{ETC}/agent/keys.toml",
-        "paths": _paths(node),
-        "peers": [_peer(node, peer) for peer in fleet.nodes if peer is not node],
-        "mqtt": {
-            "username": node.name,
-            "password_file": f"{ETC}/agent/mqtt-password",
-            "ca_file": f"{ETC}/ca.pem",
-            "brokers": list(_brokers(fleet, host, agent=True)),
-        },
-    }
-    if host["tailscale"]:
-        settings["tailscale"] = {"path": OVERLAY}
-    if host["cluster_manage"]:
-        settings["cluster"] = dict.fromkeys(CLUSTER, True)
-    if fleet.join is not None:
-        settings["roster"] = {"networks": fleet.join.get("service_networks", [])}
+    settings = tables(
+        fleet.name,
+        node.name,
+        host["site"],
+        node.addresses,
+        paths=_paths(node),
+        brokers=_brokers(fleet, host, agent=True),
+        roster=fleet.join.get("service_networks", []) if fleet.join is not None else None,
+        tailscale=host["tailscale"],
+        cluster=host["cluster_manage"],
+    )
+    settings["mqtt"]["username"] = node.name
+    settings["peers"] = [_peer(node, peer) for peer in fleet.nodes if peer is not node]
     # Lists in vagus_agent_settings replace ours. The tunnel is added afterwards, so that it survives that.
     settings = merged(settings, {key: value for key, value in host["agent_settings"].items() if key != "paths"})
     path = backup_path(node)
@@ -136,32 +125,28 @@ def _peer(node: Node, peer: Node) -> dict[str, Any]:
     return table
 
 
-def _brokers(fleet: Fleet, host: Host, *, agent: bool) -> Iterator[dict[str, Any]]:
+def _brokers(fleet: Fleet, host: Host, *, agent: bool) -> Iterator[Table]:
     """The broker as `host` reaches it, in the order to try: itself, or over the backup, public, over the overlay."""
-    for broker in fleet.brokers:
-        base = {"port": broker["broker_port"], "tls": True}
-        if broker is host:
-            yield {"host": "127.0.0.1", **base}
+    for machine in fleet.brokers:
+        port, there = machine["broker_port"], fleet.node_on(machine.name)
+        if machine is host:
+            yield broker("127.0.0.1", port)
             continue
-        there, here = fleet.node_on(broker.name), fleet.node_on(host.name)
-        by: Mapping[str, str] = {}
-        if there is not None and here is not None:
-            for address in there.backup:
-                by = {"peer": there.name, "path": BACKUP} if agent else {}
-                yield {"host": str(address), **base, **by}
-        for address in broker["broker_addresses"]:
-            yield {"host": address, **base}
-        if there is not None and here is not None:
-            for address in there.overlay:
-                by = {"peer": there.name, "path": OVERLAY} if agent else {}
-                yield {"host": str(address), **base, **by}
+        public = [broker(address, port) for address in machine["broker_addresses"]]
+        if there is None or fleet.node_on(host.name) is None:
+            yield from public
+            continue
+        peer = there.name if agent else ""
+        yield from (broker(address, port, peer, BACKUP) for address in there.backup)
+        yield from public
+        yield from (broker(address, port, peer, OVERLAY) for address in there.overlay)
 
 
 def sought_brokers(fleet: Fleet) -> set[str]:
     """Where agents and controllers look for the broker."""
     told = [agent(fleet, node) for node in fleet.nodes]
     told += [controller(fleet, fleet.hosts[name]) for name in fleet.controllers]
-    return {broker["host"] for settings in told for broker in settings["mqtt"]["brokers"]}
+    return {each["host"] for settings in told for each in settings["mqtt"]["brokers"]}
 
 
 def broker_hosts(fleet: Fleet, host: Host) -> list[str] | None:

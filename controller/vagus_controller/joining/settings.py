@@ -2,18 +2,26 @@
 
 from __future__ import annotations
 
-import json
-from collections.abc import Collection, Iterable
+from collections.abc import Collection
 from ipaddress import ip_address
 from itertools import count
 
 from vagus_controller.config import Join
 from vagus_controller.joining.registry import Entry
+from vagus_install import settings, toml_text
+from vagus_install.machine import TUNNEL_KEY
 
 INTERFACE = "wg-vagus"
 TUNNEL_PORT = 51820
 TAILSCALE = ("100.64.0.0/10", "fd7a:115c:a1e0::/48")
-CLUSTER = ("admit_backup", "rebind_vxlan", "snat_pods", "keep_tailscale_out", "route_pods")
+
+_HEAD = (
+    "# Generated when this machine joined the fleet; you can edit it. All settings: vagus-agent example agent.toml\n"
+)
+_COMMENTS = {
+    "roster": "Peers come from the controller.",
+    "cluster": "What the agent may change outside its routing table; `vagus-agent routes show` lists it.",
+}
 
 
 def agent_toml(
@@ -28,37 +36,31 @@ def agent_toml(
 ) -> str:
     """`here`: the node on the broker's own machine, when it has joined. `port`: where it listens if it has an
     endpoint. `taken`: UDP ports that other programs have."""
-    lines = [
-        "# Generated when this machine joined the fleet; you can edit it. All settings: vagus-agent example agent.toml",
-        f"fleet = {_text(fleet)}",
-        f"node = {_text(entry.name)}",
-        f"site = {_text(entry.site)}",
-        f"addresses = {_list(entry.addresses)}",
-        'keys_file = "/etc/vagus/agent/keys.toml"',
-    ]
-    if tailscale:
-        lines += ["", "[[paths]]", 'name = "overlay"', 'interface = "tailscale0"', f"networks = {_list(TAILSCALE)}"]
-    lines += ["", "[[paths]]", 'name = "backup"', f"interface = {_text(INTERFACE)}"]
-    lines += [f"networks = {_list(map(str, join.backup_networks))}"]
-    lines += [f"endpoint = {_text(entry.endpoint)}"] if entry.endpoint else []
-    lines += ["", "[paths.tunnel]", f"addresses = {_list(entry.inner)}", 'key_file = "/etc/vagus/agent/wireguard.key"']
     port = port if entry.endpoint else _free(own_port(entry.inner[0]), taken)
-    lines += [f"port = {port}"] if port != TUNNEL_PORT else []
-    lines += ["", "# Peers come from the controller.", "[roster]"]
-    lines += [f"networks = {_list(map(str, join.service_networks))}"]
-    lines += ["", "[mqtt]", 'password_file = "/etc/vagus/agent/mqtt-password"', 'ca_file = "/etc/vagus/ca.pem"']
+    overlay = {"name": settings.OVERLAY, "interface": "tailscale0", "networks": TAILSCALE}
+    backup = {
+        "name": settings.BACKUP,
+        "interface": INTERFACE,
+        "networks": [*map(str, join.backup_networks)],
+        "endpoint": entry.endpoint or None,
+        "tunnel": {"addresses": entry.inner, "key_file": TUNNEL_KEY, "port": port if port != TUNNEL_PORT else None},
+    }
     first, *standbys = join.brokers or (join.address,)
-    brokers = [(host, "") for host in ("127.0.0.1" if entry.here else first, *standbys)]
+    brokers = [settings.broker(host, join.broker_port) for host in ("127.0.0.1" if entry.here else first, *standbys)]
     if here is not None and not entry.here:
-        brokers.insert(0, (here.inner[0], here.name))
-    for host, peer in brokers:
-        lines += ["", "[[mqtt.brokers]]", f"host = {_text(host)}", f"port = {join.broker_port}", "tls = true"]
-        lines += [f"peer = {_text(peer)}", 'path = "backup"'] if peer else []
-    lines += ["", "[tailscale]"] if tailscale else []
-    if join.keep_addresses:
-        lines += ["", "# What the agent may change outside its routing table; `vagus-agent routes show` lists it."]
-        lines += ["[cluster]", *(f"{setting} = true" for setting in CLUSTER)]
-    return "\n".join(lines) + "\n"
+        brokers.insert(0, settings.broker(here.inner[0], join.broker_port, here.name))
+    tables = settings.tables(
+        fleet,
+        entry.name,
+        entry.site,
+        entry.addresses,
+        paths=[overlay, backup] if tailscale else [backup],
+        brokers=brokers,
+        roster=join.service_networks,
+        tailscale=tailscale,
+        cluster=join.keep_addresses,
+    )
+    return _HEAD + toml_text.written(tables, _COMMENTS)
 
 
 def tunnel_port(*, flannel_wireguard: bool, taken: Collection[int] = ()) -> int:
@@ -74,12 +76,3 @@ def own_port(tunnel_address: str) -> int:
     """The listen port of a node behind NAT: 52002 for 10.88.0.2. Nodes with the same port would compete for it at their
     router. Clear of 51820 and 51821, which flannel uses."""
     return 52000 + int(ip_address(tunnel_address)) % 1024
-
-
-def _text(value: str) -> str:
-    """A JSON string is a TOML one."""
-    return json.dumps(value, ensure_ascii=False)
-
-
-def _list(values: Iterable[str]) -> str:
-    return f"[{', '.join(map(_text, values))}]"

@@ -8,7 +8,6 @@ from pathlib import Path
 
 from vagus_controller.config import Http
 from vagus_controller.config_file import ConfigError, load
-from vagus_controller.maintenance import live
 from vagus_controller.settings.keeper import URLS
 from vagus_install.provision import Say
 from vagus_runtime import bug_report
@@ -19,7 +18,7 @@ def collect(settings: Path, target: Path, say: Say) -> None:
     http, options = Http(), []
     with suppress(ConfigError):
         config = load(settings)
-        http, options = config.http, ["--url", live.url(config), "--token-file", config.http.token_file]
+        http, options = config.http, ["--url", config.http.local_url, "--token-file", config.http.token_file]
     programs = Path(sys.executable).parent
     views = ("status", "nodes", "links", "quorum", "incidents", "events -n 300", "why fleet")
     commands = [

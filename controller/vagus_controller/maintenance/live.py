@@ -18,11 +18,6 @@ from vagus_runtime.settings import ConfigError, read_line
 WAIT_S: Final = 90.0
 
 
-def url(config: Config) -> str:
-    host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(config.http.host, config.http.host)
-    return f"http://{f'[{host}]' if ':' in host else host}:{config.http.port}"
-
-
 def fleet(config: Config) -> FleetView:
     """Raises Refused."""
     try:
@@ -72,4 +67,4 @@ def wait_for(
 
 
 def _client(config: Config) -> Client:
-    return Client(url(config), read_line(Path(config.http.token_file), secret=True))
+    return Client(config.http.local_url, read_line(Path(config.http.token_file), secret=True))

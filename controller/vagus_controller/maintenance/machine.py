@@ -17,12 +17,12 @@ from vagus_controller.config_file import ConfigError, load
 from vagus_controller.joining import endpoints
 from vagus_controller.records import Refused
 from vagus_install import authority, names
+from vagus_install.machine import MAINTENANCE_LOCK
 from vagus_install.system import System
 from vagus_runtime import durable
 from vagus_runtime.service_user import acting_as
 
 BROKER_DATABASE: Final = Path("/var/lib/vagus-broker/mosquitto.db")
-_LOCK: Final = Path("/run/vagus-maintenance.lock")
 
 
 @contextmanager
@@ -30,7 +30,7 @@ def exclusively() -> Iterator[None]:
     """A backup in the middle of a key change would hold keys that no node has."""
     if os.geteuid() != 0:
         raise Refused("this needs root: run it with sudo")
-    with os.fdopen(os.open(_LOCK, os.O_RDWR | os.O_CREAT, 0o600)) as lock:
+    with os.fdopen(os.open(MAINTENANCE_LOCK, os.O_RDWR | os.O_CREAT, 0o600)) as lock:
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:

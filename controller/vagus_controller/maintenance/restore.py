@@ -16,7 +16,6 @@ from vagus_controller.joining import book
 from vagus_controller.maintenance import backup_file, keys, live, machine
 from vagus_controller.maintenance.backup import back_up, state_files
 from vagus_controller.maintenance.backup_file import Item, Manifest
-from vagus_controller.maintenance.toml_edit import edited
 from vagus_controller.records import Refused
 from vagus_install import authority, consent, plans, record, survey
 from vagus_install.apply import Run
@@ -24,6 +23,7 @@ from vagus_install.controller import set_up
 from vagus_install.machine import BROKER, CONTROLLER, Broker, Controller, Found
 from vagus_install.provision import Say, is_ansibles
 from vagus_install.system import System
+from vagus_install.toml_text import edited
 from vagus_runtime import durable, text
 
 _BACKUPS: Final = Path("/var/backups")

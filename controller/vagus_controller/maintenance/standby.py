@@ -13,10 +13,10 @@ from vagus_controller.config_file import load
 from vagus_controller.joining import book
 from vagus_controller.maintenance import live, machine
 from vagus_controller.maintenance.backup import back_up
-from vagus_controller.maintenance.toml_edit import edited
 from vagus_controller.records import Refused
 from vagus_install.machine import CONTROLLER
 from vagus_install.provision import Say, is_ansibles
+from vagus_install.toml_text import edited
 from vagus_runtime.settings import read_text
 
 

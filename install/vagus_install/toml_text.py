@@ -1,0 +1,76 @@
+"""TOML that people go on to edit: writes it with comments, and sets keys while the rest stays as they wrote it."""
+
+from __future__ import annotations
+
+import json
+import re
+import tomllib
+from collections.abc import Iterator, Mapping
+from typing import Any, Final
+
+from vagus_install.machine import Failed
+
+_HEADER: Final = re.compile(r"\s*\[")
+
+
+def written(tables: Mapping[str, Any], comments: Mapping[str, str] | None = None, prefix: str = "") -> str:
+    """`comments`: by the name of the table that they stand above."""
+    keys, below = "", ""
+    for key, value in tables.items():
+        name, is_list = prefix + key, isinstance(value, list) and any(isinstance(each, Mapping) for each in value)
+        if not is_list and not isinstance(value, Mapping):
+            keys += line(key, value)
+            continue
+        above = f"# {comments[name]}\n" if comments and name in comments else ""
+        for table in value if is_list else [value]:
+            below += f"\n{above}{f'[[{name}]]' if is_list else f'[{name}]'}\n{written(table, comments, f'{name}.')}"
+    return keys + below
+
+
+def line(key: str, value: object) -> str:
+    """A JSON string, number or list is a TOML one."""
+    return "" if value is None else f"{key} = {json.dumps(value, ensure_ascii=False)}\n"
+
+
+def edited(text: str, table: str, values: Mapping[str, object]) -> str:
+    """`table`: "" for the top level. A value of None removes its key. Raises Failed."""
+    for key, value in values.items():
+        wanted = tomllib.loads(text)
+        if value is None and key not in (wanted.get(table, {}) if table else wanted):
+            continue
+        target = wanted.setdefault(table, {}) if table else wanted
+        target.pop(key, None)
+        target |= tomllib.loads(line(key, value))
+        if (found := with_value(text, table, key, value, wanted)) is None:
+            raise Failed(f"cannot set {key} in the settings file: write its table as [{table}], with one key a line")
+        text = found
+    return text
+
+
+def with_value(text: str, table: str, key: str, value: object, wanted: Mapping[str, Any]) -> str | None:
+    """The first edit that parses as `wanted`; None if the text has no safe place for the key."""
+    return next((each for each in _candidates(text, table, key, line(key, value)) if _parsed(each) == wanted), None)
+
+
+def _candidates(text: str, table: str, key: str, new: str) -> Iterator[str]:
+    lines = [f"{each}\n" for each in text.removesuffix("\n").split("\n")]
+    header = re.compile(rf"\s*\[+\s*{re.escape(table)}\s*\]")
+    starts = [number + 1 for number, each in enumerate(lines) if header.match(each)] if table else [0]
+    if not starts:
+        yield "".join((*lines, f"\n[{table}]\n", new))
+    for start in starts:
+        end = next((number for number in range(start, len(lines)) if _HEADER.match(lines[number])), len(lines))
+        for first in range(start, end):
+            if re.match(rf"\s*{re.escape(key)}\s*=", lines[first]):
+                # A list may span lines.
+                yield from ("".join((*lines[:first], new, *lines[last:])) for last in range(first + 1, end + 1))
+        while end > start and lines[end - 1].strip()[:1] in ("", "#"):
+            end -= 1
+        yield "".join((*lines[:end], new, *lines[end:]))
+
+
+def _parsed(text: str) -> object:
+    try:
+        return tomllib.loads(text)
+    except tomllib.TOMLDecodeError:
+        return None
