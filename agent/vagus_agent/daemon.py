@@ -62,6 +62,7 @@ from vagus_agent.wireguard.service import WireGuard
 from vagus_protocol import __version__, messages, topics
 from vagus_protocol.codec import Rejected, decode, encode
 from vagus_protocol.messages import (
+    BrokerAddress,
     ControllerPresence,
     Etcd,
     Event,
@@ -125,6 +126,7 @@ class Agent:
         self._report_keys = report_keys(file)
         self._fleet_report: ReportSettings | None = None
         self._leaders: set[str] = set()
+        self._redirects: dict[BrokerAddress, None] = {}
         self._membership = Membership(config, keys.node)
         self._restorer = Restorer(config, partial(load, file, files=False))
         # One change of the configuration after the other.
@@ -375,7 +377,10 @@ class Agent:
         if isinstance(redirect, Rejected):
             return False
         if self._session is None and self.config.roster is not None:
-            self._uplink.set_brokers(fleet_settings.brokers(self.config.mqtt, self._membership.roster, redirect.broker))
+            # All of them: each new list starts the search over, at brokers that may be gone.
+            self._redirects[redirect.broker] = None
+            roster = self._membership.roster
+            self._uplink.set_brokers(fleet_settings.brokers(self.config.mqtt, roster, *self._redirects))
         return True
 
     def _on_roster(self, payload: bytes) -> None:

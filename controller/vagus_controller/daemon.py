@@ -33,7 +33,7 @@ from vagus_controller.assistant import Assistant
 from vagus_controller.broker import BrokerSession
 from vagus_controller.config import Config
 from vagus_controller.config_file import ConfigError, load
-from vagus_controller.core.brain import TICK_S, Brain
+from vagus_controller.core.brain import TICK_S, Brain, next_tick
 from vagus_controller.core.commands import Commands
 from vagus_controller.core.detect.machine import own_disk
 from vagus_controller.core.detect.verdict import Verdict
@@ -58,6 +58,7 @@ from vagus_controller.records import (
     Refused,
     Severity,
 )
+from vagus_controller.rollout import Rollout
 from vagus_controller.schedule import Schedule
 from vagus_controller.settings import reload
 from vagus_controller.settings.keeper import SettingsKeeper
@@ -71,7 +72,7 @@ from vagus_controller.views.kubernetes import kubernetes_view
 from vagus_controller.views.snapshot import Snapshot, agent_view, summary
 from vagus_controller.views.survival import KubernetesView, SurvivalView
 from vagus_protocol import topics
-from vagus_protocol.messages import BrokerAddress, Certificate
+from vagus_protocol.messages import Certificate
 from vagus_runtime import certificates, logs, memory, threads
 from vagus_runtime.sdnotify import Notifier
 
@@ -83,9 +84,6 @@ _USUAL_EVERY_S: Final = 600.0
 _STATUS_EVERY_S: Final = 2.0
 # For so long all can hear that a node was removed.
 _LAST_WORDS_S: Final = 3.0
-# After a slow tick, messages get so many times as long. Ticks back to back would judge ever older reports, and roll
-# back trials whose answers wait in the socket.
-_READING_SHARE, _MOST_READING_S = 3.0, 1.5
 
 
 def run(file: Path, config: Config, fleet_key: bytes) -> int:
@@ -268,8 +266,8 @@ class Controller:
         if self.config.join is not None:
             tasks.append(asyncio.ensure_future(serve_joining(self._joiner, self.config.join, self._upgrades)))
         if (join := self.config.join) is not None and join.brokers:
-            own = BrokerAddress(host=join.address, port=join.broker_port)
-            tasks.append(asyncio.ensure_future(redirects.run(self.config.fleet, self._fleet_key, own, self._absent)))
+            sending = redirects.run(self.config.fleet, self._fleet_key, join, lambda: self.broker.broker, self._absent)
+            tasks.append(asyncio.ensure_future(sending))
         stopping = asyncio.ensure_future(self._stop.wait())
         self._notifier.ready()
         http = self.config.http
@@ -333,6 +331,7 @@ class Controller:
             heartbeat=self._heartbeat,
             availability=self._availability,
             upgrades=self._upgrades,
+            rollout=Rollout(http, self._outbox.decision),
         )
         await serve(app, http)
 
@@ -398,8 +397,7 @@ class Controller:
                 self._notifier.status(summary(self._brain, started)[0])
             self._notifier.watchdog()
             self._heartbeat.tick(started, working=self.broker.settled)
-            ended = monotonic()
-            due = max(due + TICK_S, ended + min(_READING_SHARE * (ended - started), _MOST_READING_S))
+            due = next_tick(due, started, monotonic())
             await asyncio.sleep(due - monotonic())
 
     def _look_at_clock(self) -> None:

@@ -8,6 +8,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
+from vagus_controller.config import Join
 from vagus_protocol.messages import BrokerAddress, Redirect
 from vagus_protocol.signing import node_key, seal_redirect
 
@@ -16,12 +17,25 @@ _PORT: Final = 5180
 _EVERY_S: Final = 5.0
 
 
+def meeting_point(join: Join, session: str) -> BrokerAddress:
+    """The broker of this controller's `session` (HOST:PORT), as nodes reach it. At a standby's own, nobody may lead."""
+    host = next((each for each in join.brokers if session == f"{each}:{join.broker_port}"), join.address)
+    return BrokerAddress(host=host, port=join.broker_port)
+
+
 async def run(
-    fleet: str, fleet_key: bytes, broker: BrokerAddress, absent: Callable[[], Mapping[str, Sequence[str]]]
+    fleet: str,
+    fleet_key: bytes,
+    join: Join,
+    session: Callable[[], str],
+    absent: Callable[[], Mapping[str, Sequence[str]]],
 ) -> None:
-    """`absent()`: the nodes that do not report, with their service addresses."""
+    """`session()`: "" without one. `absent()`: the nodes that do not report, with their service addresses."""
     while True:
         await asyncio.sleep(_EVERY_S)
+        if not session():
+            continue
+        broker = meeting_point(join, session())
         for node, addresses in absent().items():
             datagram = seal_redirect(Redirect(v=1, fleet=fleet, node=node, broker=broker), node_key(fleet_key, node))
             for address in addresses:

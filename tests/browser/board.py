@@ -37,6 +37,7 @@ from vagus_controller.records import (
     PlanView,
     Refused,
 )
+from vagus_controller.upgrades import Upgrades
 from vagus_controller.views import (
     AgentView,
     Change,
@@ -204,6 +205,7 @@ class Site:
     def __init__(self, board: Board, directory: Path, port: int = 0) -> None:
         self._directory = directory
         self.gate: Gate | None = None
+        self.upgrades: Upgrades | None = None
         # More of `[http]`.
         self.http: dict[str, Any] = {}
         self.board = board
@@ -243,6 +245,7 @@ class Site:
             gate=self.gate,
             heartbeat=self._heartbeat,
             availability=self.availability,
+            upgrades=self.upgrades,
         )
         tasks = [
             asyncio.create_task(serve(app, http)),

@@ -22,7 +22,7 @@ MANAGERS = {"operator", "file"}
 EVERYBODY = {*PEOPLE, *OPERATORS, "viewer token"}
 COMMANDS = (
     *("switchover", "failback", "pairs/1/approve", "plans", "drills", "pauses", "joining", "windows"),
-    "upgrades",
+    *("upgrades", "upgrades/rollout"),
     *("incidents/1/acknowledge", "incidents/1/note", "incidents/1/resolve"),
     *("notifications/test", "heartbeat/test", "settings/restore"),
 )
@@ -30,6 +30,7 @@ COMMANDS = (
 RIGHTS = {
     **{f"post {path}": (OPERATORS, {}) for path in COMMANDS},
     **{f"delete {path}/1": (OPERATORS, None) for path in ("pauses", "windows", "joining")},
+    "delete upgrades/rollout": (OPERATORS, None),
     "put thresholds": (OPERATORS, {}),
     "get users": (OPERATORS, None),
     "post users": (MANAGERS, {"name": "ines", "role": "viewer", "password": PASSWORD}),

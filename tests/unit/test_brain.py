@@ -11,7 +11,7 @@ import wording
 from browser.incident_samples import brief, spike_of_last_week
 from unit import fleet_builders as build
 from unit.brain_world import HOLD_S, KEY, NODES, Floor, Outbox
-from vagus_controller.core.brain import TICK_S, Brain
+from vagus_controller.core.brain import TICK_S, Brain, next_tick
 from vagus_controller.core.leader.leadership import TAKEOVER_S
 from vagus_controller.core.moves.transaction import PATIENCE_S
 from vagus_controller.records import CauseView, IncidentBrief, Refused, Severity
@@ -693,3 +693,12 @@ def test_k3s_whose_members_use_tailscales_addresses() -> None:
     floor.brain.tick(floor.now)
     assert floor.brain.links.timers == (0.5, 5.0), "k3s' own"
     assert summary(floor.brain, floor.now)[0] == "etcd needs attention"
+
+
+@pytest.mark.parametrize(("takes_s", "least_reading"), [(0.01, 0.97), (0.4, 0.74), (1.0, 0.59)])
+def test_slow_ticks_leave_most_of_the_time_to_messages(takes_s: float, least_reading: float) -> None:
+    due = 0.0
+    for _ in range(100):
+        before, due = due, next_tick(due, due, due + takes_s)
+        assert TICK_S - 1e-9 <= due - before < 3.0, "a longer gap would count as a pause of the machine"
+    assert 1 - 100 * takes_s / due >= least_reading

@@ -9,12 +9,14 @@ from msgspec.structs import replace
 
 from vagus_agent.config import Broker, Mqtt, Report
 from vagus_agent.core import fleet_settings
+from vagus_controller.config import Join
 from vagus_controller.joining import registry
 from vagus_controller.joining.registry import Entry, Line, Registry
 from vagus_controller.joining.replica import merged, stamped
 from vagus_controller.maintenance.standby import standby_name
-from vagus_controller.maintenance.toml_edit import edited
-from vagus_controller.records import Refused
+from vagus_controller.redirects import meeting_point
+from vagus_install.machine import Failed
+from vagus_install.toml_text import edited
 from vagus_protocol.codec import Rejected
 from vagus_protocol.messages import BrokerAddress, Redirect, ReportSettings, Roster
 from vagus_protocol.signing import open_redirect, seal_redirect
@@ -63,7 +65,7 @@ def test_none_removes_a_key() -> None:
 
 
 def test_an_inline_table_is_refused() -> None:
-    with pytest.raises(Refused, match=r"write its table as \[report\]"):
+    with pytest.raises(Failed, match=r"write its table as \[report\]"):
         edited('report = { mounts = ["/"] }\n', "report", {"mounts": ["/data"]})
 
 
@@ -147,3 +149,9 @@ def test_a_redirect_counts_only_for_the_node_it_was_signed_for() -> None:
 )
 def test_a_bug_report_loses_secrets_and_keeps_the_rest(secret: str) -> None:
     assert redacted(f"tokyo 10.88.0.2 {secret} up", ["hunter2", "", "up"]) == f"tokyo 10.88.0.2 {REMOVED} up"
+
+
+@pytest.mark.parametrize(("session", "host"), [("dallas:8883", "dallas"), ("127.0.0.1:8883", "paris")])
+def test_a_standby_sends_nodes_to_the_broker_that_it_uses(session: str, host: str) -> None:
+    join = Join(address="paris", brokers=("dallas", "paris"), service_networks=(), backup_networks=())
+    assert meeting_point(join, session) == BrokerAddress(host=host, port=8883)

@@ -16,14 +16,14 @@ def report(own: Report, written: Collection[str], fleet: ReportSettings | None) 
     return replace(own, **{key: value for key, value in given.items() if value is not None and key not in written})
 
 
-def brokers(own: Mqtt, roster: Roster | None, redirect: BrokerAddress | None = None) -> tuple[Broker, ...]:
+def brokers(own: Mqtt, roster: Roster | None, *redirects: BrokerAddress) -> tuple[Broker, ...]:
     """The file's brokers, then the fleet's in the fleet's order, so that all nodes meet at the same one.
 
     Only with `ca_file`: the password goes to no broker that lacks a certificate of the node's own authority.
     """
     if not own.ca_file:
         return own.brokers
-    named = [*(roster.brokers if roster is not None else ()), *([redirect] if redirect is not None else [])]
+    named = [*(roster.brokers if roster is not None else ()), *redirects]
     former = roster.former_brokers if roster is not None else ()
     known = {(each.host, each.port): each for each in own.brokers}
     fleet = dict.fromkeys((each.host, each.port) for each in named)

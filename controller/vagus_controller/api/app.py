@@ -39,6 +39,7 @@ from vagus_controller.config import Http
 from vagus_controller.heartbeat import HeartbeatSender
 from vagus_controller.history.availability import Availability
 from vagus_controller.history.chart_views import Charts
+from vagus_controller.rollout import Rollout
 from vagus_controller.settings.keeper import SettingsKeeper
 from vagus_controller.upgrades import Upgrades
 from vagus_controller.views import Gate, History, Operator
@@ -77,6 +78,7 @@ def create_app(
     heartbeat: HeartbeatSender | None = None,
     availability: Availability | None = None,
     upgrades: Upgrades | None = None,
+    rollout: Rollout | None = None,
 ) -> Litestar:
     """The application. `problems` says what keeps the controller from its work, in words, and `notes` what does not and
     should be known: what /healthz shows."""
@@ -95,7 +97,7 @@ def create_app(
                     channel_routes(operator, settings),
                     heartbeat_routes(heartbeat or HeartbeatSender(clock), settings),
                     joining_routes(gate or Closed()),
-                    upgrade_routes(upgrades or Upgrades()),
+                    upgrade_routes(upgrades or Upgrades(), rollout or Rollout(http)),
                 ),
             ),
             *other_routes(operator, changes, problems, notes),

@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 from time import monotonic
 
-from litestar import get, post
+from litestar import delete, get, post
 from litestar.handlers import HTTPRouteHandler
 from litestar.params import RequestBody
+from msgspec.structs import replace
 
 from vagus_controller.api.auth import Asked
-from vagus_controller.api.routes import Ask
+from vagus_controller.api.routes import Ask, Reason
+from vagus_controller.rollout import Rollout
 from vagus_controller.upgrades import Upgrades
 from vagus_controller.views.upgrades import UpgradesView
 from vagus_protocol.messages import Name
@@ -26,13 +28,28 @@ class OrderAsk(Ask, frozen=True, kw_only=True):
     action: Action
 
 
-def upgrade_routes(upgrades: Upgrades) -> tuple[HTTPRouteHandler, ...]:
+class RolloutAsk(Ask, frozen=True, kw_only=True):
+    """`force`: the reason to start although the fleet is not healthy."""
+
+    rollback: bool = False
+    force: Reason = ""
+
+
+def upgrade_routes(upgrades: Upgrades, rollout: Rollout) -> tuple[HTTPRouteHandler, ...]:
     @get("/upgrades", summary="The offered release, and the nodes that allow remote upgrades")
     async def offered() -> UpgradesView:
-        return upgrades.view(await asyncio.to_thread(upgrades.offer), monotonic())
+        return replace(upgrades.view(await asyncio.to_thread(upgrades.offer), monotonic()), rollout=rollout.view())
 
     @post("/upgrades", status_code=204, sync_to_thread=False, summary="Order a node to upgrade, keep or roll back")
     def order(request: Asked, data: RequestBody[OrderAsk]) -> None:
         upgrades.order(data.node, Order(id=data.id, action=data.action), request.state.who, monotonic())
 
-    return offered, order
+    @post("/upgrades/rollout", status_code=204, summary="Upgrade or roll back all nodes, as `vagusctl upgrade` does")
+    async def start(request: Asked, data: RequestBody[RolloutAsk]) -> None:
+        rollout.start(request.state.who, rollback=data.rollback, force=data.force)
+
+    @delete("/upgrades/rollout", summary="Stop the rollout; a node on trial rolls back by itself")
+    async def stop() -> None:
+        rollout.stop()
+
+    return offered, order, start, stop

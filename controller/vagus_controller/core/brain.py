@@ -67,7 +67,7 @@ from vagus_protocol.messages import (
 from vagus_protocol.signing import open_sealed
 from vagus_protocol.usability import ALIVE
 
-__all__ = ["TICK_S", "Brain", "Outbox"]
+__all__ = ["TICK_S", "Brain", "Outbox", "next_tick"]
 
 TICK_S: Final = 0.5
 # Six ticks: who did nothing for so long was stopped, and what it hears first is old, though it looks new.
@@ -76,6 +76,13 @@ _ASLEEP_S: Final = 3.0
 _GREETINGS: Final = 3
 # What is said under our name and is not ours is set right at once, and then no more often than this: a twin answers.
 _SET_RIGHT_S: Final = 10.0
+_READING_SHARE, _MOST_READING_S = 3.0, 1.5
+
+
+def next_tick(due: float, started: float, ended: float) -> float:
+    """After a slow tick, messages get three times as long. Ticks back to back would judge ever older reports, and roll
+    back trials whose answers wait in the socket."""
+    return max(due + TICK_S, ended + min(_READING_SHARE * (ended - started), _MOST_READING_S))
 
 
 class _Saved(msgspec.Struct):

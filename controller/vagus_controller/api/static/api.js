@@ -56,6 +56,11 @@ export const pause = (scope, target, reason, seconds) =>
   call('POST', '/pauses', { scope, target, reason, for_s: seconds });
 export const resume = (id) => call('DELETE', `/pauses/${id}`);
 
+export const upgrades = () => call('GET', '/upgrades');
+// `ask`: rollback, force.
+export const startRollout = (ask) => call('POST', '/upgrades/rollout', ask);
+export const stopRollout = () => call('DELETE', '/upgrades/rollout');
+
 export const windows = () => call('GET', '/windows');
 // `window`: at, reason, scope, target.
 export const addWindow = (window) => call('POST', '/windows', window);

@@ -15,6 +15,7 @@ import { drawNow, drawSoon, listen, serverTime, store } from './store.js';
 import { Table } from './table.js';
 import { drawThresholds, loadThresholds } from './thresholds.js';
 import { toast } from './toast.js';
+import { drawUpgrades, loadUpgrades } from './upgrades.js';
 import { inUtc, offerZones, onClock, withZone } from './zones.js';
 
 const place = (id) => document.getElementById(id);
@@ -28,7 +29,7 @@ let week = 0;
 async function load() {
   try {
     let warnings;
-    [windows, versions, warnings] = await Promise.all([api.windows(), api.versions(), api.settingsWarnings(), loadChannels(), loadThresholds(), loadHeartbeat()]);
+    [windows, versions, warnings] = await Promise.all([api.windows(), api.versions(), api.settingsWarnings(), loadChannels(), loadThresholds(), loadHeartbeat(), loadUpgrades()]);
     replaceChildren(place('warnings'), warnings.map((one) => h('p.status-line', {}, icon('warning', 'warning', 14), closed(sentence(one)))));
     place('warnings').hidden = warnings.length === 0;
     trouble = '';
@@ -93,6 +94,7 @@ function draw(fleet) {
   versionTable.show(versions);
   drawChannels(fleet);
   drawThresholds(fleet);
+  drawUpgrades(fleet);
   drawTargets(place('window-form'), fleet);
 }
 

@@ -1,0 +1,86 @@
+// The offered release: which nodes lack it, and the rollout.
+
+import * as api from './api.js';
+import { ask } from './dialog.js';
+import { h, icon, replaceChildren } from './dom.js';
+import { closed } from './format.js';
+import { drawSoon } from './store.js';
+import { toast } from './toast.js';
+
+/** @param {string} id */
+const place = (id) => /** @type {HTMLElement} */ (document.getElementById(id));
+const REFRESH_MS = 2000;
+/** @type {Record<string, [string, string]>} */
+const STATES = { running: ['unknown', 'The rollout is running'], done: ['ok', 'The last rollout is done'], failed: ['warning', 'The last rollout stopped'] };
+const NAMES_SHOWN = 12;
+
+/** @type {Api.UpgradesView | null} */
+let shown = null;
+
+export async function loadUpgrades() {
+  shown = await api.upgrades();
+  drawSoon();
+}
+
+// The page's banner reports a controller that does not answer.
+setInterval(() => shown?.version && !document.hidden && loadUpgrades().catch(() => {}), REFRESH_MS);
+
+/** @param {string[]} names */
+const listed = (names) => names.slice(0, NAMES_SHOWN).join(', ') + (names.length > NAMES_SHOWN ? ` and ${names.length - NAMES_SHOWN} more` : '');
+/** @type {(severity: string, words: string) => HTMLElement} */
+const status = (severity, words) => h('p.status-line', {}, icon(severity, severity, 14), closed(words));
+
+/** @param {Api.FleetView} fleet */
+export function drawUpgrades(fleet) {
+  place('upgrades-card').hidden = !shown?.version;
+  if (!shown?.version) return;
+  const { version, nodes, rollout } = shown;
+  const running = rollout?.state === 'running';
+  const behind = fleet.nodes.filter((node) => node.version !== version).map((node) => node.name);
+  const closedOff = behind.filter((name) => !nodes.some((node) => node.name === name));
+  replaceChildren(
+    place('upgrades'),
+    behind.length ? status('unknown', `Not on release ${version}: ${listed(behind)}`) : status('ok', `All nodes run release ${version}`),
+    closedOff.length > 0 && h('p.muted', {}, `To include ${listed(closedOff)}, run `, h('code', {}, 'vagus-agent upgrade --allow-remote'), ' there. That gives this controller root on the node.'),
+    rollout && status(...STATES[rollout.state]),
+  );
+  const output = place('rollout');
+  const text = rollout?.lines.join('\n') ?? '';
+  output.hidden = text === '';
+  if (output.textContent !== text) {
+    output.textContent = text;
+    output.scrollTop = output.scrollHeight;
+  }
+  place('upgrade').hidden = running || !nodes.some(({ state }) => state.active !== version || state.on_trial);
+  place('roll-back').hidden = running || !nodes.some(({ state }) => !state.controller && state.previous && state.previous !== state.active);
+  place('stop-rollout').hidden = !running;
+}
+
+place('upgrade').addEventListener('click', () =>
+  ask({
+    title: `Upgrade nodes to ${shown?.version}`,
+    consequence: ['One node at a time; no traffic moves. A node that is not healthy afterwards is rolled back, and the rollout stops.'],
+    reason: true,
+    force: 'Start even if an incident is open or a node is missing',
+    confirm: 'Upgrade',
+    /** @param {{reason: string, force: boolean}} asked */
+    async act({ reason, force }) {
+      await api.startRollout({ force: force ? reason : '' });
+      await loadUpgrades();
+    },
+  }),
+);
+
+place('roll-back').addEventListener('click', () =>
+  ask({
+    title: 'Roll nodes back',
+    consequence: ['Each node goes back to its previous release, one at a time. A controller’s machine is left out.'],
+    confirm: 'Roll back',
+    async act() {
+      await api.startRollout({ rollback: true });
+      await loadUpgrades();
+    },
+  }),
+);
+
+place('stop-rollout').addEventListener('click', () => api.stopRollout().then(loadUpgrades, (error) => toast(closed(error.message), 'critical')));

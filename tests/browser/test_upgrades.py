@@ -1,0 +1,60 @@
+"""The settings page upgrades nodes: the real vagusctl runs behind the button."""
+
+import time
+
+from playwright.sync_api import expect
+
+from browser.axe import serious
+from browser.board import TOKEN
+from vagus_controller.upgrades import Upgrades
+from vagus_protocol import upgrades
+from vagus_protocol.signing import node_key
+
+KEY = b"k" * 32
+
+
+def offer(site, folder, version, *followers, started=-60.0):
+    (folder / "release.json").write_text(f'{{"version": "{version}"}}')
+    (folder / "SHA256SUMS").write_text("")
+    (folder / "token").write_text(TOKEN)
+    (folder / "token").chmod(0o600)
+    site.stop()
+    site.upgrades = Upgrades(folder, KEY, lambda: followers, now=started)
+    for name in followers:
+        status = upgrades.Status(nonce="1", state=upgrades.State(active="0.0.1"))
+        site.upgrades.hear(name, upgrades.seal(status, node_key(KEY, name)), time.monotonic())
+    site.start()
+
+
+def start(page):
+    page.get_by_role("button", name="Upgrade nodes").click()
+    page.get_by_role("dialog").get_by_role("button", name="Upgrade").click()
+
+
+def test_without_a_release_there_is_no_card(page, site):
+    site.open(page, "/settings")
+    expect(page.locator("#heartbeat")).to_contain_text("Not set")
+    expect(page.locator("#upgrades-card")).to_be_hidden()
+
+
+def test_a_refused_rollout_shows_why(page, site, tmp_path):
+    offer(site, tmp_path, "99.0", "pi-osaka")
+    site.open(page, "/settings")
+    card = page.locator("#upgrades-card")
+    expect(card).to_contain_text("Not on release 99.0")
+    expect(card.locator("p", has_text="--allow-remote")).not_to_contain_text("pi-osaka")
+    start(page)
+    expect(card).to_contain_text("The last rollout stopped")
+    expect(page.locator("#rollout")).to_contain_text("offers 99.0. Upgrade it first")
+    assert serious(page) == []
+
+
+def test_a_rollout_is_stopped(page, site, tmp_path):
+    offer(site, tmp_path, "99.0", "pi-osaka", started=time.monotonic() + 600)
+    site.open(page, "/settings")
+    start(page)
+    expect(page.locator("#rollout")).to_contain_text("waiting")
+    expect(page.get_by_role("button", name="Upgrade nodes")).to_be_hidden()
+    page.get_by_role("button", name="Stop rollout").click()
+    expect(page.locator("#rollout")).to_contain_text("Interrupted")
+    expect(page.get_by_role("button", name="Upgrade nodes")).to_be_visible()
