@@ -146,6 +146,7 @@ def main() -> None:
     rng, chosen, few = random.Random(options.seed), options.only or ROWS, (options.cuts + 1) // 2
     measured: dict[str, Silences] = {}
     with ReferenceLab(homes=_HOMES, controller=_CONTROLLER) as lab:
+        lab.hide_pressure()
         lab.start()
         home = partial(settled, lab)
         until(home, _HOME, _SETTLE_S)

@@ -164,7 +164,10 @@ def main() -> None:
         lab.start_broker()
         lab.start_controller()
         lab.start_agents()
-        until(lambda: is_calm(lab), "every path is proven, and every pair on primary", PATIENCE_S)
+        try:
+            until(lambda: is_calm(lab), "every path is proven, and every pair on primary", PATIENCE_S)
+        except TimeoutError as error:
+            say(f"{error}; {fleet(lab)['summary']}")
         time.sleep(SETTLE_S)
         say("vagus runs")
         before = {name: usage(lab.process(name, "agent").pid) for name in without}

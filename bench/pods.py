@@ -69,6 +69,7 @@ def main() -> int:
     rounds, rng = parser.parse_args().rounds, random.Random(1)
     silences: dict[str, list[list[float]]] = {failure: [] for failure in FAILURES}
     with ClusterLab(controller=CONTROLLER) as lab, contextlib.ExitStack() as stack:
+        lab.hide_pressure()
         lab.start_cluster()
         lab.install()
         until_well(lab)

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import json
+import shutil
 import subprocess
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from base_root import make
+from base_root import base_root, make
 from hosts import Hosts, Place, booted
 from lab.harness.routers import RouterSpec
 from patience import PATIENCE_S
@@ -22,6 +23,7 @@ PLACES = {"austin": Place("10.99.0.1", "fd99::1"), "tokyo": Place("10.99.0.2", "
 class LineFleet:
     def __init__(self, hosts: Hosts) -> None:
         self.hosts, self.dir, self.logs = hosts, hosts.dir, hosts.logs
+        self.controller = "austin"
 
     def on(self, name: str, command: str, *, fails: bool = False) -> str:
         """All that it printed."""
@@ -31,11 +33,11 @@ class LineFleet:
         assert "Traceback" not in done.stdout
         return done.stdout
 
-    def send(self, folder: Path, *names: str) -> None:
-        """What is in `folder`, to austin's /root."""
+    def send(self, folder: Path, *names: str, to: str = "austin") -> None:
+        """What is in `folder`, to that host's /root."""
         subprocess.run(["tar", "-C", folder, "-cf", self.dir / "sent.tar", *names], check=True)
-        self.hosts["austin"].copy(self.dir / "sent.tar", "/root/sent.tar")
-        self.on("austin", "tar -xf sent.tar && rm sent.tar")
+        self.hosts[to].copy(self.dir / "sent.tar", "/root/sent.tar")
+        self.on(to, "tar -xf sent.tar && rm sent.tar")
 
     def send_release(self, source: Path, out: Path, *pythons: str) -> None:
         options = [each for python in pythons for each in ("--python", python)]
@@ -53,19 +55,37 @@ class LineFleet:
         self.send(out, *(each.name for each in out.glob("vagus-*")))
 
     def join(self, name: str, *options: str) -> str:
-        return self.on(name, self.on("austin", f"vagusctl nodes add {name} {' '.join(options)}").strip())
+        return self.on(name, self.on(self.controller, f"vagusctl nodes add {name} {' '.join(options)}").strip())
+
+    def upgrade_debian(self, name: str) -> None:
+        """Debian 13 replaces 12 under the host's own files, as after a dist-upgrade, an autoremove and a reboot."""
+        host = self.hosts[name]
+        host.ssh("sync")
+        host.power_cut()
+        (host.directory / "base").unlink()
+        (host.directory / "base").symlink_to(base_root("trixie"))
+        # What apt has installed comes anew, from Debian 13.
+        for folder in ("var/lib/dpkg", "var/lib/apt", "var/cache", "usr/lib/x86_64-linux-gnu", "etc/mosquitto"):
+            shutil.rmtree(host.directory / "up" / folder, ignore_errors=True)
+        (host.directory / "up/etc/ld.so.cache").unlink()
+        host.boot()
+        packages = "curl mosquitto openssl" if name == "austin" else "curl"
+        options = "-y -qq --no-install-recommends -o Dpkg::Options::=--force-confnew"
+        host.ssh(f"DEBIAN_FRONTEND=noninteractive apt-get install {options} {packages}", timeout_s=300)
+        host.reboot()
+        assert "3.13" in self.on(name, "python3 -V; test ! -e /usr/bin/python3.11")
 
     def parts(self, name: str) -> list[str]:
         return json.loads(self.hosts[name].ssh("cat /opt/vagus/current/vagus-release.json").stdout)["parts"]
 
     def ask(self, what: str):
-        done = self.hosts["austin"].ssh(f"vagusctl {what} --json", check=False)
+        done = self.hosts[self.controller].ssh(f"vagusctl {what} --json", check=False)
         return json.loads(done.stdout) if done.returncode == 0 else []
 
     def until(self, ready: Callable[[], bool]) -> None:
         deadline = time.monotonic() + PATIENCE_S
         while not ready():
-            assert time.monotonic() < deadline, self.hosts["austin"].ssh("vagusctl nodes; vagusctl links").stdout
+            assert time.monotonic() < deadline, self.on(self.controller, "vagusctl nodes; vagusctl links")
             time.sleep(2)
 
     def runs(self, **versions: str) -> None:

@@ -21,10 +21,18 @@ FLEET: Final = "proving"
 _RECAP: Final = re.compile(r"^(\S+) +: ok=(\d+) +changed=(\d+) +unreachable=(\d+) +failed=(\d+)", re.MULTILINE)
 
 
-def build_release(out: Path, source: Path = REPOSITORY) -> Path:
-    """The release of a tree, for the hosts' own machine and Python."""
+def source_of(commit: str, tree: Path) -> Path:
+    """Needs a clone with its history."""
+    tree.mkdir(exist_ok=True)
+    archive = subprocess.run(["git", "-C", REPOSITORY, "archive", commit], check=True, stdout=subprocess.PIPE)
+    subprocess.run(["tar", "-x", "-C", tree], input=archive.stdout, check=True)
+    return tree
+
+
+def build_release(out: Path, source: Path = REPOSITORY, builder: Path = REPOSITORY) -> Path:
+    """The release of a tree, for the hosts' own machine and Python. `builder`: the tree whose program builds it."""
     options = ["--platform", "x86_64", "--python", _python(), "--out", out, "--source", source]
-    make([REPOSITORY / "scripts/build-release", *options], "scripts/build-release")
+    make([sys.executable, builder / "packaging/release/build_release.py", *options], "scripts/build-release")
     return next(path for path in out.iterdir() if path.name.startswith("vagus-"))
 
 

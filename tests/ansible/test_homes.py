@@ -56,7 +56,9 @@ def by_line(fleet: Fleet, option: str = "") -> None:
     fleet.vps.ssh(f"set -e\nexport DEBIAN_FRONTEND=noninteractive\ntar -xf release.tar\n{commands}", timeout_s=600)
     for host in fleet.nodes:
         host.ssh("DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends curl")
-        host.ssh(fleet.vps.ssh(["vagusctl", "nodes", "add", host.name]).stdout, timeout_s=600)
+        line = fleet.vps.ssh(["vagusctl", "nodes", "add", host.name]).stdout.strip()
+        # Service addresses need --accept-routes, and that needs consent.
+        host.ssh(line if option else f"{line} -s -- --yes", timeout_s=600)
 
 
 def by_line_on_own_addresses(fleet: Fleet) -> None:

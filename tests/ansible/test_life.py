@@ -1,9 +1,9 @@
-"""A fleet that the line of release 0.2 made: upgraded in place, grown, and removed. The tests are one story."""
+"""The life of a fleet by the manual's commands. The line of release 0.2 makes it; it is upgraded and grows, etcd comes,
+Python changes, the VPS is lost and restored elsewhere, the keys change, and it is removed. The tests are one story."""
 
 from __future__ import annotations
 
 import json
-import subprocess
 
 import pytest
 
@@ -12,35 +12,41 @@ import manual
 from hosts import Place, booted
 from lab.harness.routers import RouterSpec
 from line_fleet import LineFleet
-from site_fleet import REPOSITORY, build_release
+from site_fleet import REPOSITORY, source_of
 from snapshot import left_behind
 from vagus_protocol import __version__
 
 RELEASE_0_2 = "2f273b39f651"
 PLACES = {
     name: Place(f"10.99.0.{number}", f"fd99::{number}", home="tokyo" if name == "tokyo" else "")
-    for number, name in enumerate(("austin", "tokyo", "berlin"), 1)
+    for number, name in enumerate(("austin", "tokyo", "berlin", "dallas"), 1)
 }
+VPS = ("austin", "dallas")
 KEYS = "cat /etc/vagus/agent/keys.toml /etc/vagus/agent/wireguard.key /sys/class/net/wg-vagus/ifindex | sha256sum"
 
 
 @pytest.fixture(scope="module")
 def fleet(tmp_path_factory):
-    old, out = tmp_path_factory.mktemp("source"), tmp_path_factory.mktemp("dist")
-    archive = subprocess.run(["git", "-C", REPOSITORY, "archive", RELEASE_0_2], check=True, stdout=subprocess.PIPE)
-    subprocess.run(["tar", "-x", "-C", old], input=archive.stdout, check=True)
-    releases = [build_release(out / "old", old), build_release(out / "new")]
-    with booted(*PLACES, places=PLACES, homes={"tokyo": RouterSpec()}) as hosts:
+    old, out = source_of(RELEASE_0_2, tmp_path_factory.mktemp("source")), tmp_path_factory.mktemp("dist")
+    with booted(*PLACES, suite="bookworm", places=PLACES, homes={"tokyo": RouterSpec()}) as hosts:
         fleet = LineFleet(hosts)
         for name, host in hosts.items():
-            host.ssh("cat >> /etc/hosts", input=f"{hosts['austin'].address} austin.example.org\n")
-            packages = "curl mosquitto openssl" if name == "austin" else "curl"
+            host.ssh("cat >> /etc/hosts", input="".join(f"{hosts[n].address} {n}.example.org\n" for n in VPS))
+            packages = "curl mosquitto openssl" if name in VPS else "curl"
             host.ssh(f"DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends {packages}")
-        for release in releases:
-            fleet.send(release.parent, release.name)
+        fleet.send_release(old, out / "old", "3.11")
+        fleet.send_release(REPOSITORY, out / "new", "3.11", "3.13")
+        fleet.send(out / "new", f"vagus-{__version__}", to="dallas")
+        hosts["dallas"].copy(hosts.dir / "id", "/root/.ssh/id_ed25519")
+        hosts["dallas"].write("/root/.ssh/config", "StrictHostKeyChecking accept-new\n", "0600")
         fleet.on("berlin", "sysctl -qw net.ipv6.conf.all.disable_ipv6=1 net.ipv6.conf.default.disable_ipv6=1")
         fleet.before = {name: host.snapshot() for name, host in hosts.items()}
         yield fleet
+
+
+def follow(fleet, name, title):
+    [step] = manual.steps("maintenance.md", title, ("on the controller", "on dallas", "on the node"))
+    return fleet.on(name, step.commands.replace("apt-get update\n", ""))
 
 
 def proven(fleet, pairs):
@@ -62,8 +68,9 @@ def test_release_0_2_makes_the_fleet(fleet):
 def test_it_upgrades_in_place_with_keys_tunnel_and_edits(fleet):
     fleet.on("tokyo", "printf '# mine\\n[report]\\ninterval_s = 3.0\\n' >> /etc/vagus/agent.toml")
     keys = [fleet.on(name, KEYS) for name in ("austin", "tokyo")]
-    install = "./install-release --release . --parts agent,etcd,controller --activate"
-    fleet.on("austin", f"cd vagus-{__version__}; {install}; vagus-controller setup; vagus-agent setup")
+    follow(fleet, "austin", "Upgrade without Ansible")
+    fleet.on("austin", "vagus-controller setup")
+    fleet.join("austin", "--again")
     assert "autosave_interval 60" in fleet.on("austin", "cat /etc/vagus/broker/mosquitto.conf")
     assert "2 of 2" in fleet.join("tokyo", "--again", "--site", "Tokyo")
     fleet.runs(austin=__version__, tokyo=__version__)
@@ -105,20 +112,64 @@ def test_an_etcd_that_comes_later_is_watched(fleet):
             fleet.on(host.name, f"touch {files}; systemctl is-active vagus-discover.timer")
             fleet.on(host.name, "systemctl start vagus-discover")
         fleet.until(lambda: fleet.ask("quorum")["answering"] == 2)
-        assert "answers and reads" in " ".join(fleet.on("tokyo", "vagus-agent doctor || true").split())
+        assert "answers and serves reads" in " ".join(fleet.on("tokyo", "vagus-agent doctor || true").split())
     for host in members:
         fleet.on(host.name, f"rm {files}; systemctl start vagus-discover; test ! -e /etc/vagus/etcd.toml")
 
 
+def test_the_vps_runs_on_after_python_has_changed(fleet):
+    fleet.upgrade_debian("austin")
+    proven(fleet, 3)
+    fleet.on("austin", "/opt/vagus/current/bin/python -W ignore -c 'import etcd3'")
+    # The next upgrade compiles for the new Python, and restarts nothing.
+    shown = fleet.on("austin", "vagus-agent upgrade")
+    assert "for Python 3.13" in shown
+    assert "Restarting" not in shown
+    fleet.on("austin", "ls /opt/vagus/current/lib/*/site-packages/vagus_agent/__pycache__/daemon.cpython-313.pyc")
+    assert "Installing" not in fleet.on("austin", "vagus-agent upgrade")
+
+
+def test_the_vps_is_lost_and_restored_elsewhere(fleet):
+    austin, dallas, file = fleet.hosts["austin"], fleet.hosts["dallas"], "/root/vagus-backup.tar.gz"
+    events = fleet.ask("events -n 1000")
+    follow(fleet, "austin", "Back up")
+    dallas.ssh(f"base64 -d > {file}", input=austin.ssh(f"base64 {file}").stdout)
+    austin.power_cut()
+    # What approving the routes in Tailscale's console does.
+    routes = f"{dallas.overlay},{dallas.overlay6},{austin.service},{austin.service6}"
+    for name in ("tokyo", "berlin"):
+        fleet.on(name, f"wg set tailscale0 peer {dallas.key['overlay'].public} allowed-ips {routes}")
+    fleet.controller = "dallas"
+    assert "all 3 nodes report" in follow(fleet, "dallas", "Restore on a new machine")
+    proven(fleet, 3)
+    restored = fleet.ask("events -n 1000")
+    assert events
+    assert [event for event in events if event not in restored] == []
+
+
+def test_all_keys_change(fleet):
+    def keys():
+        files = "agent/keys.toml agent/mqtt-password ca.pem"
+        return {line for name in ("dallas", "tokyo", "berlin") for line in digests(name, files).splitlines()}
+
+    def digests(name, files):
+        return fleet.on(name, f"cd /etc/vagus; sha256sum {files}")
+
+    before = keys()
+    fleet.until(lambda: all(pair["assigned"] == "overlay" for pair in fleet.ask("links")))
+    assert "3/3" in follow(fleet, "dallas", "Change keys without Ansible")
+    assert not keys() & before
+    proven(fleet, 3)
+
+
 def test_uninstall_leaves_nothing(fleet):
     assert "nothing was changed" in fleet.on("tokyo", "vagus-agent uninstall", fails=True)
-    [step] = manual.steps("maintenance.md", "2. Remove vagus from the machine", ["on the node"])
     for name in ("tokyo", "berlin"):
-        fleet.on(name, step.commands)
-    fleet.on("austin", "vagus-controller uninstall --yes")
-    for name, host in fleet.hosts.items():
+        follow(fleet, name, "2. Remove vagus from the machine")
+    fleet.on("dallas", "vagus-controller uninstall --yes; rm vagus-backup.tar.gz .ssh/known_hosts*")
+    for name in ("tokyo", "berlin", "dallas"):
         prefs = json.loads(fleet.on(name, "tailscale debug prefs"))
         # Release 0.2 did not record that it turned RouteAll on.
-        assert (prefs["AdvertiseRoutes"], prefs["RouteAll"]) == (None, name != "berlin")
-        left = left_behind(fleet.before[name], host.snapshot())
+        assert (prefs["AdvertiseRoutes"], prefs["RouteAll"]) == (None, name == "tokyo")
+        left = left_behind(fleet.before[name], fleet.hosts[name].snapshot())
         assert [line for line in left if not line.startswith("files: /var/lib/tailscale/prefs.json ")] == []

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+
 import pytest
 
 import manual
@@ -81,6 +83,20 @@ def test_the_controller_upgrades_a_node_that_allows_it(fleet):
     assert f"tokyo is healthy on {GOOD}" in rollout(fleet)
     fleet.on("tokyo", "test ! -L /opt/vagus/trial")
     fleet.runs(austin=GOOD, tokyo=GOOD)
+
+
+def test_the_pages_buttons_roll_it_back_and_forward(fleet):
+    """They start vagusctl inside the controller's sandbox."""
+    api = 'curl -fsS -H "Authorization: Bearer $(cat /var/lib/vagus-controller/token)" localhost:8118/api/v1/upgrades'
+
+    def last():
+        return json.loads(fleet.hosts["austin"].ssh(api).stdout)["rollout"]
+
+    for asked, version in (({"rollback": True}, NOW), ({"force": "a test"}, GOOD)):
+        fleet.on("austin", f"{api}/rollout --json '{json.dumps(asked)}'")
+        fleet.until(lambda: last()["state"] != "running")
+        assert f"  tokyo is healthy on {version}" in last()["lines"]
+    assert last()["state"] == "done"
 
 
 def test_a_release_that_fails_the_gate_is_rolled_back(fleet, tmp_path):

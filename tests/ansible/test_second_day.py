@@ -24,7 +24,7 @@ WHERE = ("on austin", "on dallas", "on paris", "on the node", "on the controller
 
 class Admin:
     def __init__(self, hosts: Hosts) -> None:
-        self.hosts = hosts
+        self.hosts, self.dir = hosts, hosts.dir
         self.controller = "austin"
 
     def logs(self) -> str:
@@ -140,7 +140,7 @@ def test_all_keys_are_changed_on_nodes_and_standby(admin: Admin) -> None:
     assert "2/2" in admin.follow("Change keys without Ansible")
     assert not set(keys()) & set(before)
     admin.until_proven("austin--tokyo")
-    assert "is not used" not in admin.hosts["tokyo"].ssh("journalctl -u vagus-agent").stdout
+    assert "roster.json: " not in admin.hosts["tokyo"].ssh("journalctl -u vagus-agent").stdout
     assert "other keys" in admin.on("dallas", "vagus-controller restore vagus-backup.tar.gz", status=1)
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import subprocess
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -13,7 +12,7 @@ import pytest
 from hosts import Place, booted
 from lab.harness.routers import RouterSpec
 from patience import PATIENCE_S, until
-from site_fleet import REPOSITORY, Fleet, build_release, changed, proven, words
+from site_fleet import Fleet, build_release, changed, proven, source_of, words
 from snapshot import Snapshot, left_behind
 
 RELEASE_0_2 = "2f273b39f651"
@@ -22,11 +21,7 @@ UNITS = ("wg-quick@wg-vagus", "wg-endpoints@wg-vagus", "vagus-tunnel")
 
 @pytest.fixture(scope="module")
 def old_source(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Needs a clone with its history."""
-    tree = tmp_path_factory.mktemp("source")
-    archive = subprocess.run(["git", "-C", REPOSITORY, "archive", RELEASE_0_2], check=True, stdout=subprocess.PIPE)
-    subprocess.run(["tar", "-x", "-C", tree], input=archive.stdout, check=True)
-    return tree
+    return source_of(RELEASE_0_2, tmp_path_factory.mktemp("source"))
 
 
 @pytest.fixture(scope="module")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -11,8 +12,9 @@ import pytest
 from kubernetes.apiserver import PORT as API_PORT
 from kubernetes.apiserver import ApiServer
 from kubernetes.programs import programs
-from lab.fleet_helpers import CONTROLLER, pairs, until, until_settled, until_well
+from lab.fleet_helpers import CONTROLLER, pairs, restart_agents, until, until_settled, until_well
 from lab.harness.hosts import Host
+from lab.survival import predicted
 from tailscale.cluster import KINDS, ClusterLab, Flows, node_port, pod_address, service
 from tailscale.fleet import build
 from tailscale.flows import PORT
@@ -128,3 +130,27 @@ def test_a_node_that_boots_without_tailscale_is_reached_and_has_no_pod_network()
         until_well(lab)
         lab.start_flannel(lab["a2"], "vxlan")
         lab.until_pods_are_proven()
+
+
+def test_pods_that_are_predicted_to_be_lost_are_and_no_others() -> None:
+    with ClusterLab(["tailscale"], controller=CONTROLLER) as lab:
+
+        def answers(a: str, b: str) -> bool:
+            connect = f"import socket; socket.create_connection(({pod_address('tailscale', lab[b])!r}, {PORT}), 2)"
+            argv = ["ip", "netns", "exec", "tailscale", sys.executable, "-S", "-c", connect]
+            return lab[a].run(argv, check=False).returncode == 0
+
+        lab.start_cluster()
+        lab.install()
+        restart_agents(lab, "a2", settings={"cluster": {"route_pods": False}})
+        until_well(lab)
+        lost = sorted(pair for pair in pairs(lab) if "a2" in pair)
+        until(lambda: all(answers(*pair) for pair in lost), "a2's pods answer")
+        until(
+            lambda: predicted(lab, "overlay")["lost_pod_pairs"] == ["--".join(pair) for pair in lost],
+            lambda: predicted(lab, "overlay"),
+        )
+        lab.tailscale_dies()
+        until_settled(lab, "backup")
+        until(lambda: all(answers(*pair) for pair in pairs(lab) if pair not in lost), "the other pods answer")
+        assert not any(answers(*pair) for pair in lost)

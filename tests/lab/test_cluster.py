@@ -12,6 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 import wording
 from lab.fleet_helpers import CONTROLLER, pairs, until, until_settled, until_well
 from lab.harness import EtcdWatch
+from lab.survival import predicted
 from tailscale.cluster import ClusterLab, Flows
 from vagus_agent.cluster.snat import TABLE
 
@@ -56,6 +57,8 @@ def survives_four_failures(lab: ClusterLab, flows: Flows) -> None:
         until_well(lab)
         flows.all_pass()
 
+    pods = predicted(lab, "overlay")["pods"]
+    assert pods["left"] == pods["total"] == len(pairs(lab))
     lab.tailscale_dies()
     until_settled(lab, "backup")
     flows.open(list(lab.flows(*WAYS[1])), "opened on backup: ")

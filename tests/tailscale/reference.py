@@ -66,6 +66,12 @@ class ReferenceLab(HomesLab, TailscaleLab):
         with ThreadPoolExecutor(5) as pool:
             list(pool.map(self._join, fresh))
 
+    def hide_pressure(self) -> None:
+        """For benchmarks, before the agents start. Raspberry Pi OS has no PSI, and here every host would take the
+        pressure of the whole lab for its own. The run queue still shows a load of 25."""
+        for host in self.hosts.values():
+            host.run(["sh", "-c", "[ ! -d /proc/pressure ] || mount -t tmpfs none /proc/pressure"])
+
     def start_cluster(self) -> None:
         """What runs before vagus is installed: Tailscale routes the service addresses, and etcd uses them."""
 

@@ -1,0 +1,49 @@
+"""A fleet that the playbooks of release 0.1 installed goes straight to this release."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+import yaml
+
+from hosts import booted
+from patience import PATIENCE_S
+from site_fleet import Fleet, build_release, changed, proven, source_of
+from snapshot import left_behind
+from vagus_protocol import __version__
+
+RELEASE_0_1 = "ee2775cb0dfb"
+KEPT = (
+    """cd /etc/vagus; cat ca.pem agent/mqtt-password /sys/class/net/wg-vagus/ifindex; grep -o '".*' agent/keys.toml"""
+)
+
+
+@pytest.fixture
+def fleet(tmp_path):
+    source = source_of(RELEASE_0_1, tmp_path / "source")
+    with booted("vps", "tokyo") as hosts:
+        yield Fleet(hosts, build_release(tmp_path / "old", source, builder=source), whole=True)
+
+
+def test_it_keeps_its_keys_and_tunnels_and_can_be_removed(fleet, tmp_path):
+    before = {name: host.snapshot() for name, host in fleet.hosts.items()}
+    # Its playbooks cannot store names that Ansible has read as YAML.
+    fleet.inventory.write_text(json.dumps(yaml.safe_load(fleet.inventory.read_text())))
+    fleet.play("site.yml", source=tmp_path / "source")
+    fleet.until("/links", proven, PATIENCE_S)
+    kept = [host.ssh(KEPT).stdout for host in fleet.nodes]
+
+    fleet.release = build_release(tmp_path / "new")
+    fleet.write({"vagus_rollout_steady_s": 4})
+    fleet.until("/fleet", lambda view: not view["incidents"], PATIENCE_S)
+    fleet.play("rollout.yml")
+    fleet.play("site.yml")
+    fleet.until("/links", proven, PATIENCE_S)
+    assert [node["version"] for node in fleet.ask("/nodes")] == [__version__] * 2
+    assert [host.ssh(KEPT).stdout for host in fleet.nodes] == kept
+    assert set(changed(fleet.play("site.yml")).values()) == {0}
+
+    fleet.play("uninstall.yml", "-e", "vagus_uninstall=proving")
+    for name, host in fleet.hosts.items():
+        assert left_behind(before[name], host.snapshot()) == [], name
