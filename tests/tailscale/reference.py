@@ -17,12 +17,14 @@ import time
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
+from itertools import combinations
 from typing import Any, Final
 
 from lab.fleet_helpers import fleet, until
 from lab.harness.homes import HomesLab
 from lab.harness.hosts import PORT, Host, HostSpec
 from lab.harness.routers import CARRIER_GRADE, RouterSpec
+from patience import PATIENCE_S
 from tailscale.fleet import TailscaleLab
 
 HOMES: Final = {
@@ -65,6 +67,13 @@ class ReferenceLab(HomesLab, TailscaleLab):
         self._prepare_tailnet(fresh)
         with ThreadPoolExecutor(5) as pool:
             list(pool.map(self._join, fresh))
+
+    def start_etcd(self, *flags: str, wait_s: float = PATIENCE_S) -> float:
+        """Members dial each other at the same moment. If that is their first contact, Tailscale can leave a pair dead
+        for half a minute while the third member holds the quorum, and vagus would rightly move that pair."""
+        for a, b in combinations(self.with_role("etcd"), 2):
+            until(lambda a=a, b=b: a.ping(b.service, count=1, source=a.service).answered, f"{a.name} reaches {b.name}")
+        return super().start_etcd(*flags, wait_s=wait_s)
 
     def hide_pressure(self) -> None:
         """For benchmarks, before the agents start. Raspberry Pi OS has no PSI, and here every host would take the
