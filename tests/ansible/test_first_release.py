@@ -35,10 +35,8 @@ def test_it_keeps_its_keys_and_tunnels_and_can_be_removed(fleet, tmp_path):
     kept = [host.ssh(KEPT).stdout for host in fleet.nodes]
 
     fleet.release = build_release(tmp_path / "new")
-    fleet.write({"vagus_rollout_steady_s": 4})
-    fleet.until("/fleet", lambda view: not view["incidents"], PATIENCE_S)
-    fleet.play("rollout.yml")
-    fleet.play("site.yml")
+    fleet.write()
+    fleet.play("site.yml", "-e", "vagus_activate=true")
     fleet.until("/links", proven, PATIENCE_S)
     assert [node["version"] for node in fleet.ask("/nodes")] == [__version__] * 2
     assert [host.ssh(KEPT).stdout for host in fleet.nodes] == kept
