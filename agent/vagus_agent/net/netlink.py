@@ -19,7 +19,7 @@ from typing import Any, Final, Protocol, cast
 
 from vagus_agent.config import Steering as Settings
 from vagus_agent.core.ladder import Kind, Route, Rule, Stray
-from vagus_agent.net import route_lookup
+from vagus_agent.net import route_socket
 
 
 class SteeringError(Exception):
@@ -109,7 +109,6 @@ _RTM_NEWRULE, _RTM_DELRULE = 32, 33
 _GROUPS: Final = 0x1 | 0x10 | 0x40 | 0x80 | 0x100 | 0x400 | (1 << 18)  # link, v4 address/route/rule, v6 the same
 _NLM_F_REPLACE: Final = 0x100
 _FIB_RULE_INVERT: Final = 2
-_RT_SCOPE_LINK, _RT_SCOPE_NOWHERE = 253, 255
 _RT_TABLE_COMPAT: Final = 252
 _IFF_UP: Final = 1
 _SIOCGIFNAME, _SIOCGIFFLAGS, _SIOCGIFADDR, _SIOCGIFINDEX = 0x8910, 0x8913, 0x8915, 0x8933
@@ -144,14 +143,14 @@ def has_ipv6() -> bool:
 
 
 class Netlink:
-    """The kernel of the network namespace that `open` runs in. A socket each for requests, lookups and events."""
+    """The kernel of the network namespace that `open` runs in. pyroute2 reads tables and writes rules."""
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
         self._requests: Any = None
         self._events: socket.socket | None = None
-        self._lookups: socket.socket | None = None
-        self._port = 0
+        self._routes: socket.socket | None = None
+        self._ports: tuple[int, ...] = ()
         self._control: socket.socket | None = None
         self.families: tuple[int, ...] = ()
 
@@ -166,13 +165,13 @@ class Netlink:
             # Strict: the kernel filters dumps by table, so a full BGP table next door costs nothing.
             self._requests = AsyncIPRoute(strict_check=True, ext_ack=True)
             await self._requests.bind(groups=0)  # its default: every event of the host, kept for ever
-            self._port = self._requests.socket.getsockname()[0]
-            if self._events is None:
+            if self._routes is None:
                 self._events = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE)
                 self._events.setblocking(False)
                 self._events.bind((0, _GROUPS))
                 self._control = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
-                self._lookups = route_lookup.open_socket()
+                self._routes = route_socket.open_socket()
+            self._ports = self._requests.socket.getsockname()[0], self._routes.getsockname()[0]
         except (OSError, KeyError) as error:
             await self.close()
             raise SteeringError(f"cannot open a netlink socket: {error}") from error
@@ -181,10 +180,10 @@ class Netlink:
         if self._requests is not None:
             self._requests.close()
             self._requests = None
-        for control in (self._events, self._control, self._lookups):
+        for control in (self._events, self._control, self._routes):
             if control is not None:
                 control.close()
-        self._events = self._control = self._lookups = None
+        self._events = self._control = self._routes = None
 
     async def interface(self, name: str) -> Interface | None:
         """By ioctl: microseconds, where dumping the links of a host with many containers takes a Pi a tenth of one."""
@@ -251,26 +250,15 @@ class Netlink:
         return frozenset(found)
 
     async def replace(self, route: Route) -> None:
-        request = self._request(route)
-        if route.kind == "unreachable":
-            request["type"] = "unreachable"
-        elif route.gateway is None:
-            request["scope"] = _RT_SCOPE_LINK
-        if route.mss:
-            request["metrics"] = {"advmss": route.mss}
-        await self._ask(f"set route {route}", lambda ipr: ipr.route("replace", **request))
+        await self._write(f"set route {route}", route_socket.replace, route, self._settings.table)
 
     async def remove(self, route: Route) -> None:
         await self.remove_stray(Stray(self._settings.table, route))
 
     async def remove_stray(self, stray: Stray) -> None:
-        route = stray.route
-        try:
-            # Scope "nowhere" matches a route of any scope.
-            request = {**self._request(route), "table": stray.table, "scope": _RT_SCOPE_NOWHERE}
-            await self._ask(f"remove route {stray}", lambda ipr: ipr.route("del", **request), gone=(errno.ESRCH,))
-        except _NoDevice:
-            return  # a route cannot outlive its interface
+        # A route cannot outlive its interface.
+        gone = (errno.ESRCH, errno.ENODEV)
+        await self._write(f"remove route {stray}", route_socket.delete, stray.route, stray.table, gone)
 
     async def add_rule(self, rule: Rule) -> None:
         await self._ask(f"add {rule}", lambda ipr: ipr.rule("add", **_rule_request(rule)), gone=(errno.EEXIST,))
@@ -282,12 +270,12 @@ class Netlink:
     async def lookup(self, address: str, source: str = "", mark: int = 0) -> Lookup:
         what = f"cannot look up the route to {address}{f' from {source}' if source else ''}"
         try:
-            found = route_lookup.get(await self._lookup_socket(), address, source, mark)
+            found = route_socket.get(await self._route_socket(), address, source, mark)
         except OSError as error:
             if error.errno in _NO_WAY:
                 return Lookup(error=f"{what}: {error.strerror}")
             raise SteeringError(f"{what}: {_reason(error.errno or 0, error.strerror or str(error))}") from error
-        if found.kind != route_lookup.UNICAST:
+        if found.kind != route_socket.UNICAST:
             return Lookup(table=found.table, error=f"{what}: type {found.kind}")
         return Lookup(self._name(found.interface) if found.interface else None, found.gateway, found.table)
 
@@ -298,7 +286,7 @@ class Netlink:
         if interface is None:
             return f"interface {device} is missing"
         try:
-            route_lookup.get(await self._lookup_socket(), own, peer, incoming=interface.index)
+            route_socket.get(await self._route_socket(), own, peer, incoming=interface.index)
         except OSError as error:
             if error.errno in (errno.EINVAL, errno.EXDEV):
                 return f"strict rp_filter drops {peer} → {own} when it arrives on {device}"
@@ -308,10 +296,10 @@ class Netlink:
             raise SteeringError(refusal) from error
         return ""
 
-    async def _lookup_socket(self) -> socket.socket:
+    async def _route_socket(self) -> socket.socket:
         await self.open()
-        assert self._lookups is not None
-        return self._lookups
+        assert self._routes is not None
+        return self._routes
 
     async def events(self) -> AsyncIterator[str]:
         """Reads headers only: no event of a busy host is worth parsing its attributes."""
@@ -326,7 +314,7 @@ class Netlink:
                     raise SteeringError(f"cannot read netlink events: {error}") from error
                 yield EVENTS_LOST
                 continue
-            for word in _words(data, self._settings, self._port):
+            for word in _words(data, self._settings, self._ports):
                 yield word
 
     def _route(self, message: Any, family: int) -> Route:
@@ -345,24 +333,17 @@ class Netlink:
             source=str(ip_address(source)) if source else None,
         )
 
-    def _request(self, route: Route) -> dict[str, Any]:
-        request: dict[str, Any] = {
-            "family": _FAMILIES[route.family],
-            "dst": route.destination,
-            "priority": route.metric,
-            "table": self._settings.table,
-            "proto": self._settings.protocol,
-        }
-        if route.device is not None:
-            try:
-                request["oif"] = self._index(route.device)
-            except OSError as error:
-                raise _NoDevice(f"cannot set route {route}: there is no interface {route.device}") from error
-        if route.gateway is not None:
-            request |= {"gateway": route.gateway, "flags": ["onlink"]}
-        if route.source is not None:
-            request["prefsrc"] = route.source
-        return request
+    async def _write(
+        self, what: str, write: Callable[..., None], route: Route, table: int, gone: tuple[int, ...] = ()
+    ) -> None:
+        """An error in `gone` means that there was nothing to do."""
+        kernel = await self._route_socket()
+        try:
+            write(kernel, route, self._index(route.device) if route.device else 0, table, self._settings.protocol)
+        except OSError as error:
+            if error.errno not in gone:
+                text = f"there is no interface {route.device}" if error.errno == errno.ENODEV else error.strerror
+                raise SteeringError(f"cannot {what}: {_reason(error.errno or 0, text or str(error))}") from error
 
     async def _dump(self, what: str, start: Callable[[Any], Awaitable[Any]]) -> list[Any]:
         async def collect(ipr: Any) -> list[Any]:
@@ -390,10 +371,6 @@ class Netlink:
             self._requests = None
             reason = f"no answer within {_TIMEOUT_S:.0f} s" if isinstance(error, TimeoutError) else str(error)
             raise SteeringError(f"cannot {what}: {reason}") from error
-
-
-class _NoDevice(SteeringError):
-    pass
 
 
 def _dump_routes(ipr: Any, family: int, table: int) -> Awaitable[Any]:
@@ -469,15 +446,15 @@ def _rule_request(rule: Rule) -> dict[str, Any]:
     return request
 
 
-def _words(data: bytes, settings: Settings, own_port: int) -> list[str]:
-    """One word for each notification in `data` that may concern us. `own_port`: our own requests are no news."""
+def _words(data: bytes, settings: Settings, own_ports: tuple[int, ...]) -> list[str]:
+    """One word for each notification in `data` that may concern us. Our own requests are no news."""
     words = []
     offset = 0
     while offset + 16 <= len(data):
         length, kind, flags, _, port = struct.unpack_from("=IHHII", data, offset)
         if length < 16:
             break
-        if port != own_port or kind in (_RTM_NEWLINK, _RTM_DELLINK):
+        if port not in own_ports or kind in (_RTM_NEWLINK, _RTM_DELLINK):
             if kind in (_RTM_NEWLINK, _RTM_DELLINK):
                 words.append("an interface changed")
             elif kind == _RTM_DELADDR:

@@ -9,6 +9,8 @@ from dataclasses import dataclass, field, replace
 from time import monotonic
 from typing import Final
 
+from msgspec import structs
+
 from vagus_agent.config import Config, Network, Peer
 from vagus_agent.core import ladder
 from vagus_agent.core.ladder import OVERRIDE_METRIC, Route, Rule, Stray, Wanted
@@ -118,16 +120,15 @@ class Steering:
             if target is None or not self._looked or not self._config.steering.enabled:
                 self._asked.set()
                 return await self._reconcile(overrides, reason)
-            goal = self._wanted(overrides)
+            goal = self._wanted({peer: path}, structs.replace(self._config, peers=(target,)))
             prefixes = {str(destination) for destination in ladder.destinations(target)}
-            rungs = [route for route in goal.routes if route.destination in prefixes]
-            add, remove = ladder.diff(rungs, [route for route in self._standing if route.destination in prefixes])
+            standing = [route for route in self._standing if route.destination in prefixes]
+            add, remove = ladder.diff(goal.routes, standing)
             changed = bool(add or remove)
             if remove:
                 # What the traffic falls back on may be gone, unannounced (link down): set it again first.
-                add = sorted(
-                    {route for route in rungs if route.kind == "unicast"} | set(add), key=lambda route: route.metric
-                )
+                rungs = {route for route in goal.routes if route.kind == "unicast"}
+                add = sorted(rungs | set(add), key=lambda route: route.metric)
             failures = await self._set(add)
             failures |= await self._unset(remove, failures)
             try:
@@ -139,7 +140,7 @@ class Steering:
             self._overrides = overrides
             if changed:
                 self._log.info("%s → %s%s", peer, paths[peer], f" ({reason})" if reason else "")
-            self._last = Outcome(changed, {**self._last.paths, **paths}, (), goal.missing)
+            self._last = Outcome(changed, {**self._last.paths, **paths}, (), self._last.missing)
             return self._last
 
     async def clear(self, overrides_only: bool) -> list[str]:
@@ -312,11 +313,11 @@ class Steering:
         words += [f"unexpected rule with our protocol number: {rule}" for rule in strange]
         return words
 
-    def _wanted(self, overrides: Mapping[str, str]) -> Wanted:
+    def _wanted(self, overrides: Mapping[str, str], config: Config | None = None) -> Wanted:
         """The ladder, without what this kernel cannot hold and without places that another protocol's route holds."""
         if not self._config.steering.enabled:
             return Wanted(frozenset())
-        goal = ladder.wanted(self._config, self.interfaces, overrides)
+        goal = ladder.wanted(config or self._config, self.interfaces, overrides)
         taken = {route.key for route in self._foreign}
         families = self._kernel.families
         routes = (route for route in goal.routes if route.family in families and route.key not in taken)

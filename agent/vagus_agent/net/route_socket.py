@@ -1,0 +1,133 @@
+"""`ip route get`, `replace` and `del`, each as one netlink request.
+
+The kernel has answered when `send` returns, so nothing is awaited. With pyroute2 every route waits its turn in the
+event loop, which is at its busiest when a whole overlay has died.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+import struct
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+from vagus_agent.core.ladder import Route
+
+# linux/netlink.h, linux/rtnetlink.h
+_HEADER: Final = struct.Struct("=IHHII")
+_RTMSG: Final = struct.Struct("=BBBBBBBBI")
+_ATTRIBUTE: Final = struct.Struct("=HH")
+_U32: Final = struct.Struct("=I")
+_NLMSG_ERROR, _RTM_NEWROUTE, _RTM_DELROUTE, _RTM_GETROUTE = 2, 24, 25, 26
+_REQUEST, _ACK, _REPLACE, _CREATE = 0x1, 0x4, 0x100, 0x400
+_DST, _SRC, _IIF, _OIF, _GATEWAY, _PRIORITY, _PREFSRC, _METRICS, _TABLE, _MARK = 1, 2, 3, 4, 5, 6, 7, 8, 15, 16
+_ADVMSS: Final = 8
+_RTM_F_LOOKUP_TABLE, _RTNH_F_ONLINK = 0x1000, 0x4
+_SCOPE_UNIVERSE, _SCOPE_LINK, _SCOPE_NOWHERE = 0, 253, 255
+_SOL_NETLINK, _CAP_ACK, _EXT_ACK = 270, 10, 11
+# Of an error: it has attributes, and which of them is the kernel's explanation.
+_ACK_TLVS, _EXPLANATION = 0x200, 1
+_FAMILIES: Final = {4: socket.AF_INET, 6: socket.AF_INET6}
+UNICAST, _UNREACHABLE = 1, 7
+
+
+class Answer(NamedTuple):
+    """`kind`: the route's type, RTN_*. `interface`: the index of the outgoing interface, 0 for none."""
+
+    kind: int
+    table: int
+    interface: int
+    gateway: str | None
+
+
+def open_socket() -> socket.socket:
+    kernel = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, socket.NETLINK_ROUTE)
+    kernel.bind((0, 0))
+    # An emulator may lack them: errors then have a number only.
+    with suppress(OSError):
+        kernel.setsockopt(_SOL_NETLINK, _CAP_ACK, 1)
+        kernel.setsockopt(_SOL_NETLINK, _EXT_ACK, 1)
+    return kernel
+
+
+def get(kernel: socket.socket, address: str, source: str = "", mark: int = 0, incoming: int = 0) -> Answer:
+    """The route of a packet to `address`; `incoming`: the index of the interface that it arrives on. Raises OSError."""
+    family = socket.AF_INET6 if ":" in address else socket.AF_INET
+    bits = 128 if family == socket.AF_INET6 else 32
+    asked = {
+        _DST: socket.inet_pton(family, address),
+        _SRC: source and socket.inet_pton(family, source),
+        _MARK: mark and _U32.pack(mark),
+        _IIF: incoming and _U32.pack(incoming),
+    }
+    # Without the flag IPv4 always answers table main; IPv6 tells the truth and refuses the flag.
+    flags = _RTM_F_LOOKUP_TABLE if family == socket.AF_INET else 0
+    head = _RTMSG.pack(family, bits, bits if source else 0, 0, 0, 0, 0, 0, flags)
+    answer = _ask(kernel, _RTM_GETROUTE, 0, head + _pack(asked))
+    *_, table, _, _, kind, _ = _RTMSG.unpack_from(answer)
+    found = _unpack(answer[_RTMSG.size :])
+    return Answer(
+        kind,
+        _U32.unpack(found[_TABLE])[0] if _TABLE in found else table,
+        _U32.unpack(found[_OIF])[0] if _OIF in found else 0,
+        socket.inet_ntop(family, found[_GATEWAY]) if _GATEWAY in found else None,
+    )
+
+
+def replace(kernel: socket.socket, route: Route, interface: int, table: int, protocol: int) -> None:
+    """`interface`: the index of the route's device, 0 for none. Raises OSError."""
+    kind = _UNREACHABLE if route.kind == "unreachable" else UNICAST
+    scope = _SCOPE_LINK if kind == UNICAST and route.gateway is None else _SCOPE_UNIVERSE
+    metrics = _pack({_METRICS: route.mss and _pack({_ADVMSS: _U32.pack(route.mss)})})
+    body = _describe(route, interface, table, protocol, scope, kind) + metrics
+    _ask(kernel, _RTM_NEWROUTE, _ACK | _REPLACE | _CREATE, body)
+
+
+def delete(kernel: socket.socket, route: Route, interface: int, table: int, protocol: int) -> None:
+    """Whatever its scope and type are. Raises OSError."""
+    _ask(kernel, _RTM_DELROUTE, _ACK, _describe(route, interface, table, protocol, _SCOPE_NOWHERE, 0))
+
+
+def _describe(route: Route, interface: int, table: int, protocol: int, scope: int, kind: int) -> bytes:
+    family = _FAMILIES[route.family]
+    address, _, bits = route.destination.partition("/")
+    head = _RTMSG.pack(family, int(bits), 0, 0, 0, protocol, scope, kind, _RTNH_F_ONLINK if route.gateway else 0)
+    return head + _pack(
+        {
+            _TABLE: _U32.pack(table),
+            _DST: socket.inet_pton(family, address),
+            _PRIORITY: _U32.pack(route.metric),
+            _OIF: interface and _U32.pack(interface),
+            _GATEWAY: route.gateway and socket.inet_pton(family, route.gateway),
+            _PREFSRC: route.source and socket.inet_pton(family, route.source),
+        }
+    )
+
+
+def _ask(kernel: socket.socket, kind: int, flags: int, body: bytes) -> bytes:
+    kernel.sendto(_HEADER.pack(_HEADER.size + len(body), kind, _REQUEST | flags, 1, 0) + body, (0, 0))
+    data = kernel.recv(8192)
+    length, kind, flags, *_ = _HEADER.unpack_from(data)
+    answer = data[_HEADER.size : length]
+    if kind == _NLMSG_ERROR and (code := -struct.unpack_from("=i", answer)[0]):
+        # After the code comes the request's header.
+        more = _unpack(answer[_U32.size + _HEADER.size :]) if flags & _ACK_TLVS else {}
+        raise OSError(code, more.get(_EXPLANATION, b"").rstrip(b"\0").decode(errors="replace") or os.strerror(code))
+    return answer
+
+
+def _pack(attributes: Mapping[int, object]) -> bytes:
+    """Those that are bytes, in lengths that need no padding."""
+    given = ((kind, value) for kind, value in attributes.items() if isinstance(value, bytes))
+    return b"".join(_ATTRIBUTE.pack(_ATTRIBUTE.size + len(value), kind) + value for kind, value in given)
+
+
+def _unpack(data: bytes) -> dict[int, bytes]:
+    found, offset = {}, 0
+    while offset < len(data):
+        size, kind = _ATTRIBUTE.unpack_from(data, offset)
+        found[kind] = data[offset + _ATTRIBUTE.size : offset + size]
+        offset += max(size + 3 & ~3, _ATTRIBUTE.size)
+    return found
