@@ -140,6 +140,19 @@ def test_failback_after_an_unbroken_hold() -> None:
     assert (decision.kind, decision.path, decision.origin) == ("failback", "overlay", "default")
 
 
+def test_a_suspicion_that_comes_to_nothing_delays_the_failback_and_does_not_restart_its_hold() -> None:
+    world = World(failback_hold_s=10.0)
+    world.both(DOWN)
+    world.decide()
+    for state in (UP, UP, SUSPECT, UP, UP, SUSPECT, SUSPECT):
+        world.say("a", state)
+        world.say("b", UP)
+        assert world.decide() == []
+        world.now += 2
+    world.both(UP)
+    assert world.kinds() == ["failback"]
+
+
 def test_a_person_s_switchover_stays_until_its_path_dies() -> None:
     world = World(failback_hold_s=5.0)
     world.both()

@@ -160,6 +160,13 @@ class Judgement(Struct, frozen=True, gc=False, kw_only=True):
         """Whether there is a first bad sign, confirmed or not. A suspicion is none: on a busy machine most pass."""
         return self.unusable or any(end is None or end.link.state is LinkState.DOWN for end in self.ends)
 
+    @property
+    def is_only_suspect(self) -> bool:
+        """Whether nothing but a suspicion keeps it from being proven."""
+        lacking = [self.ends[each.end] for each in self.missing]
+        suspects = all(end is not None and end.link.state is LinkState.SUSPECT for end in lacking)
+        return bool(lacking) and suspects and self.usability is Usability.UNPROVEN and LinkState.DOWN not in self.states
+
     def can_replace(self, other: Judgement) -> bool:
         """Whether traffic may move here from `other`: this link is proven, or it answers and is the lesser evil."""
         return self.proven or (other.unusable and not self.missing and self.usability > other.usability)

@@ -329,6 +329,9 @@ class Failover:
         for path in before:
             if not self.failback_blocker(paths[path], here):
                 good.setdefault(path, now)
+            elif links[path].is_only_suspect:
+                # Most come to nothing. The hold goes on, but does not end meanwhile.
+                continue
             elif good.pop(path, None) is not None and path == before[0] and links[path].unusable:
                 self.damping.died(pair, now)
         if before and good:
@@ -434,7 +437,7 @@ class Failover:
         switchover stays until a person ends it."""
         for rank, path in enumerate(preferred(list(paths), intent)):
             good_s = self.good_for_s(pair, path, now)
-            if good_s is not None and good_s >= self.damping.hold_s(pair):
+            if good_s is not None and good_s >= self.damping.hold_s(pair) and not paths[path].link.is_only_suspect:
                 return _move(paths, paths[path].link, text.failback(path, good_s, intent.path if rank else ""))
         return None
 
