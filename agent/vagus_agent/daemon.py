@@ -125,7 +125,8 @@ class Agent:
         self._own_peers = config.peers
         self._report_keys = report_keys(file)
         self._fleet_report: ReportSettings | None = None
-        self._leaders: set[str] = set()
+        # Those heard in this session, and whether each takes compressed reports.
+        self._leaders: dict[str, bool] = {}
         self._redirects: dict[BrokerAddress, None] = {}
         self._membership = Membership(config, keys.node)
         self._restorer = Restorer(config, partial(load, file, files=False))
@@ -404,9 +405,9 @@ class Agent:
         else:
             self._unpaced.discard(where.controller)
         if presence is not None and presence.leader and presence.online and not retained:
-            self._leaders.add(where.controller)
+            self._leaders[where.controller] = presence.expands
         else:
-            self._leaders.discard(where.controller)
+            self._leaders.pop(where.controller, None)
         self._conduct.on_controller(where.controller, presence, monotonic(), retained=retained)
         self._follow()
 
@@ -565,7 +566,9 @@ class Agent:
                 payload = report.payload(self._report(seq, interval, system, member, now))
                 # The Nodes come seldom, so they do not count for the rhythm.
                 nodes = self._kubernetes.take(now)
-                self._uplink.publish_report(payload if nodes is None else report.with_nodes(payload, nodes))
+                compress = len(self._prober.links) > report.FEW_LINKS and set(self._leaders.values()) == {True}
+                whole = payload if nodes is None else report.with_nodes(payload, nodes)
+                self._uplink.publish_report(whole, compress=compress)
                 self._announcer.told(self._prober.links)
                 rhythm.sent(len(payload), system, member, now)
             self._status(now)

@@ -35,7 +35,7 @@ from paho.mqtt.reasoncodes import ReasonCode
 
 from vagus_agent import config
 from vagus_agent.core.backlog import Backlog
-from vagus_protocol import topics
+from vagus_protocol import compression, topics
 from vagus_protocol.brokers import CONNECT_S, KEEPALIVE_S, RETURN_SOON_S, Rotation, Said, Silence
 from vagus_protocol.codec import encode
 from vagus_protocol.messages import Event
@@ -96,6 +96,9 @@ class _Client(mqtt.Client):
         self.connect_timeout = CONNECT_S
         self.connack: ReasonCode | None = None
         self.silence = Silence(monotonic())
+        # Whether the broker takes compressed reports, None while unknown; and the number of the message that asks.
+        self.compresses: bool | None = None if five else False
+        self.asking: int | None = None
         self.on_connect = self._connected
         self.on_socket_open = self._tune
 
@@ -170,6 +173,7 @@ class Uplink:
         self._settings = settings
         self._client_id = f"vagus-{fleet}-{node}"
         self._topics = {leaf: topics.node(fleet, node, leaf) for leaf in topics.NODE_LEAVES}
+        self._compressed = topics.compressed(fleet, node)
         self._subscriptions = [*topics.agent_subscriptions(fleet, node), (self._topics["presence"], 1)]
         self._roster, self._on_roster = topics.roster(fleet, node), on_roster
         if on_roster is not None:
@@ -186,7 +190,7 @@ class Uplink:
         self._backlog = Backlog(settings.backlog)
         self._retained: dict[topics.NodeLeaf, bytes] = {}
         self._unsent: set[topics.NodeLeaf] = set()
-        self._reports: deque[bytes] = deque(maxlen=4)
+        self._reports: deque[tuple[bytes, bool]] = deque(maxlen=4)
         self._down_paths: list[tuple[str, str]] = []
         self._brokers = settings.brokers
         self._hurried = False
@@ -197,6 +201,8 @@ class Uplink:
         self._wake = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
         self._rotation = Rotation(len(settings.brokers))
         self._said = Said()
+        # Some brokers end the session of a client that writes where it may not.
+        self._plain_only: set[config.Broker] = set()
         self._announce_at: float | None = None
         self._announced = 0.0
         # nobody listens to events; when to offer them again
@@ -232,11 +238,11 @@ class Uplink:
         except TimeoutError:
             log.warning("mqtt: no clean disconnect within %g s; the broker will publish the last will", STOP_S)
 
-    def publish_report(self, payload: bytes) -> None:
-        """QoS 0; lost without a session: the next one is newer."""
+    def publish_report(self, payload: bytes, *, compress: bool = False) -> None:
+        """QoS 0; lost without a session: the next one is newer. `compress`: if the broker allows that."""
         with self._lock:
             if self._rotation.current is not None:
-                self._reports.append(payload)
+                self._reports.append((payload, compress))
         self._rouse()
 
     def publish_event(self, event: Event) -> None:
@@ -294,10 +300,15 @@ class Uplink:
             return
         client = self._attempt(index)
         while client is not None:
+            broker = self._settings.brokers[index]
+            if broker in self._plain_only:
+                client.compresses = False
             try:
                 index, successor = self._serve(index, client)
             finally:
                 client.close()
+            if client.asking is not None:
+                self._plain_only.add(broker)
             client = successor
 
     def _take_brokers(self, current: config.Broker | None) -> bool:
@@ -432,7 +443,7 @@ class Uplink:
                     client.publish(self._topics[leaf], self._retained[leaf], qos=1, retain=True)
             self._unsent.clear()
             while self._reports:
-                client.publish(self._topics["report"], self._reports.popleft(), qos=0)
+                self._send_report(client, *self._reports.popleft())
             if self._unheard_until is not None and now >= self._unheard_until:
                 self._unheard_until = None
             while (
@@ -441,6 +452,15 @@ class Uplink:
                 and (event := self._backlog.peek(now)) is not None
             ):
                 self._backlog.sent(client.publish(self._topics["event"], encode(event), qos=1).mid)
+
+    def _send_report(self, client: _Client, payload: bytes, compress: bool) -> None:
+        """An ACL from before 0.3 would drop compressed reports without a word, so the broker is asked first."""
+        if compress and client.compresses:
+            client.publish(self._compressed, compression.compress(payload), qos=0)
+            return
+        client.publish(self._topics["report"], payload, qos=0)
+        if compress and client.compresses is None and client.asking is None:
+            client.asking = client.publish(self._compressed, b"", qos=1).mid
 
     def _on_dead_path(self, broker: config.Broker) -> bool:
         with self._lock:
@@ -499,7 +519,13 @@ class Uplink:
             self._unheard_until = None
             self._tell(self._on_controllers, topic, payload, message.retain)
 
-    def _published(self, _client: mqtt.Client, _data: Any, mid: int, reason: ReasonCode, _props: Any) -> None:
+    def _published(self, client: mqtt.Client, _data: Any, mid: int, reason: ReasonCode, _props: Any) -> None:
+        if isinstance(client, _Client) and mid == client.asking:
+            client.asking, client.compresses = None, not reason.is_failure
+            if reason.is_failure:
+                text = f"mqtt: reports are not compressed: the broker's ACL does not allow {self._compressed}"
+                self._say("compressed", logging.INFO, text)
+            return
         if reason.is_failure:
             self._say(
                 "publish",

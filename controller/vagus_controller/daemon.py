@@ -38,6 +38,7 @@ from vagus_controller.core.commands import Commands
 from vagus_controller.core.detect.machine import own_disk
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.moves.plans import OPEN
+from vagus_controller.expander import Expander
 from vagus_controller.heartbeat import HeartbeatSender
 from vagus_controller.history.archive import Archive
 from vagus_controller.history.availability import Availability, Meter
@@ -174,12 +175,14 @@ class Controller:
         self._heartbeat = HeartbeatSender(self.clock)
         self._heartbeat.reconfigure(config.heartbeat)
         self._assistant = Assistant(config.fleet, config.home_assistant, self._retain)
+        self._expander = Expander(self._brain, lambda topic, payload: self.broker.publish(topic, payload, qos=0))
         self._schedule = Schedule(config.drill.schedule) if config.drill.schedule else None
         self.broker = BrokerSession(
             with_standbys(config),
             client_id=f"vagus-{config.fleet}-{config.name}-{session[:6]}",
             subscriptions=(
                 *topics.controller_subscriptions(config.fleet),
+                *self._expander.subscriptions,
                 *self._assistant.subscriptions,
                 *self._replica.subscriptions,
             ),
@@ -209,7 +212,7 @@ class Controller:
         if self._replica.subscriptions and topics.is_node_list(topic):
             if why := self._replica.hear(topic, payload):
                 self._outbox.complain(self.config.name, f"another controller's list of nodes is refused: {why}")
-        elif not self._assistant.take(topic, payload):
+        elif not (self._expander.take(topic, payload, monotonic()) or self._assistant.take(topic, payload)):
             self._brain.on_message(topic, payload, monotonic())
 
     def _on_session(self, connected: bool, reason: str) -> None:

@@ -454,6 +454,12 @@ class Report(Payload, frozen=True, kw_only=True):
     kubernetes: Kubernetes | None = None
 
 
+class Compressed(Payload, frozen=True, kw_only=True):
+    """A report's JSON as a zlib stream (RFC 1950), in base64."""
+
+    zlib: bytes
+
+
 # --- event ---------------------------------------------------------------------------------------------------------
 
 
@@ -586,6 +592,8 @@ class ControllerPresence(Payload, frozen=True, kw_only=True):
     mode: Text = ""
     # It reads `Link.every_s`: to others, a link that is seldom probed looks unproven.
     paced: bool = False
+    # It takes `Compressed` reports.
+    expands: bool = False
 
 
 # --- roster --------------------------------------------------------------------------------------------------------

@@ -1,6 +1,6 @@
-"""Topics: `vagus/1/<fleet>/nodes/<node>/<leaf>` and `…/roster`, `vagus/1/<fleet>/controllers/<id>` and that with
-`/orders` or `/nodes`. Built and parsed only here. `vagus/1/<fleet>/assistant/…` is for Home Assistant, and only
-written."""
+"""Topics: `vagus/1/<fleet>/nodes/<node>/<leaf>`, `…/roster` and `…/compressed`; `vagus/1/<fleet>/controllers/<id>` and
+that with `/orders` or `/nodes`. Built and parsed only here. `vagus/1/<fleet>/assistant/…` is for Home Assistant, and
+only written."""
 
 from __future__ import annotations
 
@@ -45,6 +45,16 @@ def node(fleet: str, name: str, leaf: NodeLeaf) -> str:
 def roster(fleet: str, name: str) -> str:
     """For one node, and read by nobody else."""
     return f"{ROOT}/{fleet}/nodes/{name}/roster"
+
+
+def compressed(fleet: str, name: str) -> str:
+    return f"{ROOT}/{fleet}/nodes/{name}/compressed"
+
+
+def parse_compressed(topic: str) -> NodeTopic | None:
+    """The topic of the reports that `topic` carries compressed, if it does."""
+    where = parse(topic.removesuffix("compressed") + "report") if topic.endswith("/compressed") else None
+    return where if isinstance(where, NodeTopic) else None
 
 
 def controller(fleet: str, name: str) -> str:

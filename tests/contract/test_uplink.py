@@ -18,7 +18,7 @@ from contract.mosquitto import PATIENCE_S, Mosquitto, Relay, Seen, Watcher, cert
 from patience import until
 from vagus_agent import config
 from vagus_agent.uplink import Session, Uplink
-from vagus_protocol import brokers, topics
+from vagus_protocol import brokers, compression, topics
 from vagus_protocol.codec import decode, encode
 from vagus_protocol.messages import Event, EventKind, Presence
 from vagus_runtime import names
@@ -26,6 +26,7 @@ from vagus_runtime import names
 PRESENCE = topics.node("lab", "pi", "presence")
 OBSERVED = topics.node("lab", "pi", "observed")
 REPORT = topics.node("lab", "pi", "report")
+COMPRESSED = topics.compressed("lab", "pi")
 EVENT = topics.node("lab", "pi", "event")
 DESIRED = topics.node("lab", "pi", "desired")
 WILL = Presence(v=1, node="pi", session="s1", online=False, reason="connection lost")
@@ -401,3 +402,47 @@ def test_it_stops_without_any_broker() -> None:
     with Agent(at(port)) as agent:
         time.sleep(0.2)
         agent.stop()
+
+
+def report_topics(agent: Agent, watcher: Watcher) -> list[str]:
+    """Where three reports arrive that may be compressed. None is lost."""
+    found = []
+    for number in range(3):
+        payload = b"report %d" % number
+        agent.call(lambda payload=payload: agent.uplink.publish_report(payload, compress=True))
+        seen = watcher.wait_for(lambda seen: seen.topic in (REPORT, COMPRESSED) and bool(seen.payload), "a report")
+        assert (seen.payload if seen.topic == REPORT else compression.expand(seen.payload)) == payload
+        found.append(seen.topic)
+        # Once this has passed the broker both ways, so has the answer to all before it.
+        agent.publish(event(number + 1))
+        watcher.wait_for(is_event, "the event")
+        until(lambda: not agent.uplink.waiting_events, "the broker has confirmed it")
+    return found
+
+
+@pytest.mark.parametrize(
+    ("protocol", "allowed", "later"), [("5", True, COMPRESSED), ("5", False, REPORT), ("3.1.1", True, REPORT)]
+)
+def test_reports_are_compressed_once_the_broker_is_known_to_take_them(protocol, allowed, later) -> None:
+    written = (REPORT, EVENT, PRESENCE, *[COMPRESSED] * allowed)
+    acl = "topic read #\n" + "".join(f"topic write {topic}\n" for topic in written)
+    with (
+        Mosquitto(acl=acl) as broker,
+        Watcher(broker.port) as watcher,
+        Agent(at(broker.port), protocol=protocol) as agent,
+    ):
+        agent.session()
+        assert report_topics(agent, watcher) == [REPORT, later, later]
+
+
+def test_a_broker_that_ends_the_session_at_the_question_is_not_asked_again() -> None:
+    with Mosquitto() as broker, Agent(at(broker.port)) as agent:
+        agent.session()
+        broker.freeze()
+        agent.call(lambda: agent.uplink.publish_report(b"a report", compress=True))
+        until(lambda: not agent.uplink._reports, "the question is on its way")
+        broker.kill()
+        broker.start()
+        agent.session()
+        with Watcher(broker.port) as watcher:
+            assert report_topics(agent, watcher) == [REPORT] * 3

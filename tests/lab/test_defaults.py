@@ -5,13 +5,15 @@ What eighteen nodes cost and may do is tested in virtual time, by tests/unit/tes
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator
 
 import pytest
 
-from lab.fleet_helpers import SHARED_KERNEL, fleet, pairs, settled_on, state, until, until_well
+from lab.fleet_helpers import SHARED_KERNEL, Wire, fleet, pairs, settled_on, state, until, until_well
 from lab.harness import HostSpec, Lab
 from lab.harness.measure import TcpStream
+from vagus_protocol import topics
 
 NAMES = [f"pi{number:02}" for number in range(1, 10)]
 SPECS = [
@@ -47,3 +49,17 @@ def test_only_the_pair_with_traffic_is_watched_and_watches_for_its_nodes(ten: La
         until(lambda: settled_on(ten, "overlay", mine), lambda: f"all fail back: {state(ten)}", 300, every_s=2)
         assert stream.alive
         assert stream.connections() == 1
+
+
+def test_reports_travel_compressed_and_a_program_still_reads_each_as_json(ten: Lab) -> None:
+    plain, compressed = topics.node("lab", "pi03", "report"), topics.compressed("lab", "pi03")
+    with Wire(ten, "controller", plain, compressed) as wire:
+
+        def heard(topic: str) -> list[bytes]:
+            return [each.payload for each in wire.heard if each.topic == topic]
+
+        until(lambda: min(len(heard(compressed)), len(heard(plain))) >= 3, "three reports, in both forms")
+    reports = [json.loads(payload) for payload in heard(plain)]
+    assert [report["seq"] - reports[0]["seq"] for report in reports] == list(range(len(reports)))
+    assert {len(report["links"]) for report in reports} == {18}
+    assert max(map(len, heard(compressed))) < min(map(len, heard(plain))) / 2

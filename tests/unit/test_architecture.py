@@ -261,6 +261,7 @@ _PURE = frozenset(
         *("heapq", "hmac", "ipaddress", "itertools", "math", "msgspec", "operator", "re", "statistics", "struct"),
         "typing",
         "unicodedata",
+        "zlib",
     }
 )
 _DECIDING = (

@@ -31,7 +31,8 @@ from vagus_protocol.messages import (
 
 # Reports grow with the fleet: from some 3 kB on they are rarer, so that they cost no more a day.
 _BYTES_PER_S: Final = 1500
-_FEW_LINKS: Final = 8
+# With more, reports are brief, and travel compressed.
+FEW_LINKS: Final = 8
 # Load that changes by so many tasks is news for so long, as what etcd says: whoever judges them gets a row of reports.
 # A spike begins at half as many again (4.5 tasks, 1.4 a core); one or two more or less is how machines idle.
 _NEWS_TASKS, _NEWS_PER_CORE, _NEWS_SHARE = 3.0, 0.75, 0.5
@@ -129,7 +130,7 @@ def _short(value: float | None, digits: int = 3) -> float | None:
 
 def payload(report: Report) -> bytes:
     """As it is sent: with as much detail as the controller accepts."""
-    if len(report.links) > _FEW_LINKS:
+    if len(report.links) > FEW_LINKS:
         report = replace(report, links=tuple(map(_brief, report.links)))
     for each in _shortened(report):
         if len(encoded := encode(each)) <= MAX_PAYLOAD:

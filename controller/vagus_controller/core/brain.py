@@ -418,6 +418,7 @@ class Brain:
             version=self.version,
             mode=self.config.failover.mode,
             paced=True,
+            expands=True,
         )
         return topics.controller(self.config.fleet, self.config.name), encode(presence)
 

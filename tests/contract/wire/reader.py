@@ -51,6 +51,8 @@ class Reader:
                 base = list[self._type(item)]
             case {"additionalProperties": value}:
                 base = dict[self._type({"type": "string", **schema.get("propertyNames", {})}), self._type(value)]
+            case {"contentEncoding": "base64"}:
+                return bytes
             case _:
                 base = _PLAIN[schema["type"]]
         # A keyword that is not known here fails: to ignore it would accept more than the release does.

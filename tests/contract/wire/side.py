@@ -61,6 +61,8 @@ def _values(info: Any) -> list[Any]:
             return [1, *(bound for bound in (least, most) if bound is not None)]
         case inspect.FloatType(ge=least, le=most):
             return [0.5, *(float(bound) for bound in (least, most) if bound is not None)]
+        case inspect.BytesType():
+            return [b"\0\xff", b""]
         case inspect.BoolType():
             return [True, False]
         case inspect.NoneType():
@@ -120,10 +122,10 @@ def opened(kind: str, payload: bytes) -> Any:
 
 
 def packets() -> list[str]:
-    """A probe and an echo: with a view of each state, and with none."""
+    """Each kind that goes to any release: with a view of each state, and with none."""
     key, views = signing.probe_key(KEY), tuple((probe.path_hash(state), state) for state in messages.LinkState)
     made = []
-    for kind in probe.Kind:
+    for kind in (each for each in probe.Kind if each.name != "BEAT"):
         for seen in (views, ()):
             names = (probe.name_hash("tokyo"), probe.name_hash("austin"), probe.name_hash("boot"))
             made.append(probe.pack(probe.Packet(kind, *names, 2**32 - 1, 2**64 - 1, 7, 8, 9, seen), key).hex())
@@ -149,6 +151,8 @@ def dump(value: Any) -> Any:
         return {type(value).__name__: {name: dump(getattr(value, name)) for name in value._fields}}
     if isinstance(value, tuple | list):
         return [dump(each) for each in value]
+    if isinstance(value, bytes):
+        return value.hex()
     return value.value if isinstance(value, Enum) else value
 
 

@@ -1,0 +1,30 @@
+"""A large report on its way from a node to the controller: deflated, in JSON like every other payload.
+
+The leading controller publishes it again as it was, so programs and older controllers find every report on `report`.
+"""
+
+from __future__ import annotations
+
+import zlib
+
+from vagus_protocol.codec import MAX_PAYLOAD, Rejected, decode, encode
+from vagus_protocol.messages import Compressed
+
+
+def compress(payload: bytes) -> bytes:
+    return encode(Compressed(v=1, zlib=zlib.compress(payload)))
+
+
+def expand(payload: bytes) -> bytes | Rejected:
+    """What was compressed. Never raises, and never makes more than `MAX_PAYLOAD` bytes."""
+    message = decode(payload, Compressed)
+    if isinstance(message, Rejected):
+        return message
+    stream = zlib.decompressobj()
+    try:
+        expanded = stream.decompress(message.zlib, MAX_PAYLOAD + 1)
+    except zlib.error as error:
+        return Rejected(f"Compressed: {error}")
+    if len(expanded) > MAX_PAYLOAD:
+        return Rejected(f"Compressed: expands to more than the {MAX_PAYLOAD} bytes allowed")
+    return expanded if stream.eof else Rejected("Compressed: truncated")
