@@ -561,6 +561,8 @@ class Agent:
             self._prober.starve(starved(system))
             member = etcd.latest(now) if etcd is not None else None
             self._traffic.see_etcd(member)
+            if etcd is not None:
+                etcd.reached = self._traffic.members_reached(self._carriers)
             if (interval := rhythm.look(usual, system, member, now)) is not None:
                 seq += 1
                 payload = report.payload(self._report(seq, interval, system, member, now))

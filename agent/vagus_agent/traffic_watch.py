@@ -16,7 +16,7 @@ from vagus_agent.core.link import Link
 from vagus_agent.probes.traffic import connected, flows
 from vagus_agent.wireguard import device
 from vagus_agent.wireguard.peers import PeerState
-from vagus_protocol.messages import Etcd
+from vagus_protocol.messages import Etcd, LinkState
 from vagus_runtime import threads
 
 log = logging.getLogger("vagus")
@@ -76,6 +76,7 @@ class TrafficWatch:
         self._links = links
         self.connected: set[str] = set()
         self.members: frozenset[str] = frozenset()
+        self._retransmitting: set[str] = set()
         # (peer, path) → what its tunnel has carried
         self._seen: dict[tuple[str, str], _Seen] = {}
         # interface → all that it carries
@@ -97,7 +98,7 @@ class TrafficWatch:
             if path.interface in counters:
                 self.carries(path.name, _by_peer(peers, counters[path.interface]), now)
         checked = {check.peer for check in self._config.checks}
-        before, self.connected = self.connected, set()
+        before, self.connected, self._retransmitting = self.connected, set(), set()
         found = {}
         for peer in peers:
             seen = self._seen.get((peer.name, carriers.get(peer.name, "")))
@@ -105,6 +106,8 @@ class TrafficWatch:
             retransmits = [far[each.packed] for each in peer.addresses if each.packed in far] if far else []
             if retransmits:
                 self.connected.add(peer.name)
+            if any(retransmits):
+                self._retransmitting.add(peer.name)
             active = any(retransmits) or (retransmits and (seen is None or peer.name not in before))
             if active or far is None or recent >= _LEAST_BYTES or peer.name in checked:
                 found[peer.name] = recent
@@ -119,6 +122,14 @@ class TrafficWatch:
             self.members = frozenset(
                 peer.name for peer in peers if not names.isdisjoint((peer.name, *map(str, peer.addresses)))
             )
+
+    def members_reached(self, carriers: Mapping[str, str]) -> int:
+        """How many members have a connection that loses nothing, over a path that is up."""
+        return sum(
+            link.path == carriers.get(peer) and link.state is LinkState.UP
+            for peer in (self.members & self.connected) - self._retransmitting
+            for link in self._links.get(peer, ())
+        )
 
     def is_news(self, path: str, now: float) -> bool:
         """Whether the path has begun to carry much more a moment ago."""

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
+from unittest import mock
 
 import grpc
 import msgspec
@@ -253,6 +254,24 @@ def test_quorum_lost_found_again_and_another_leader(three: Cluster, watch: Watch
 
     three.processes[third].send_signal(signal.SIGCONT)
     watched.until(lambda e: read_works(e) and bool(e.leader_id), "quorum again")
+
+
+def test_a_follower_reads_seldom_while_nothing_is_in_doubt(three: Cluster) -> None:
+    def reads(probe: EtcdProbe, probes: int) -> int:
+        with mock.patch.object(probe, "_read", wraps=probe._read) as read:
+            assert all(read_works(probe.look()) for _ in range(probes))
+        return read.call_count
+
+    probes = [EtcdProbe(three.settings(index, timeout_s=PATIENCE_S)) for index in range(3)]
+    leader, follower, _ = sorted(probes, key=lambda probe: (etcd := probe.look()).member_id != etcd.leader_id)
+    leader.reached = follower.reached = 2
+    assert reads(follower, 15) == 15
+    assert reads(follower, 10) == 2
+    assert reads(leader, 25) == 25
+    follower.reached = 1
+    assert reads(follower, 1) == 1
+    follower.reached = 2
+    assert reads(follower, 15) == 15
 
 
 def test_a_learner(single: Cluster, watch: Watch, tmp_path: Path) -> None:

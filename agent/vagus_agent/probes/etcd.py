@@ -65,6 +65,9 @@ _REASON_LENGTH: Final = 300
 # Members are asked for with each so many probes, and at once when the status gives a reason to: an RPC wakes grpc's
 # threads some ten times, and they change by hand.
 _THOROUGH_EVERY: Final = 5
+# A read is a round among all members, and the leader's proves the quorum for all. So a follower reads only with each so
+# many probes, unless anything was in doubt within so many.
+_READ_EVERY, _DOUBT_PROBES = 5, 15
 # While something is wrong with a certificate, or one could not be read, a person may be working on it.
 _CERTIFICATES_AGAIN_S: Final = 60.0
 
@@ -120,6 +123,9 @@ class EtcdProbe:
         self._latest: tuple[float, Etcd] | None = None
         self._client: Etcd3Client | None = None
         self._until_thorough = 0
+        # Set by the owner: to how many other members this node has a working path and a connection that moves.
+        self.reached = 0
+        self._calm_probes = 0
         # as its command line has them; None: it may have been started anew
         self._timers: tuple[float | None, float | None] | None = None
         # why members could not be asked for, in words
@@ -216,7 +222,11 @@ class EtcdProbe:
             except Exception as error:
                 self._refusal = f"members: {self._words(error)}"
         trouble = refusal or trouble or self._refusal
-        read_s, read_error = self._read(client)
+        follows = status.leader_id not in ("", status.member_id) and not elected
+        calm = follows and last.read_s is not None and self.reached >= len(members) - 1 > 0
+        self._calm_probes = self._calm_probes + 1 if calm else 0
+        skips = self._calm_probes > _DOUBT_PROBES and self._calm_probes % _READ_EVERY
+        read_s, read_error = (last.read_s, "") if skips else self._read(client)
         if members:
             urls = [url for member in members if member.id == status.member_id for url in member.peer_urls]
             self._peers = tuple(url.removeprefix("https://") for url in urls if url.startswith("https://"))
