@@ -23,12 +23,12 @@ log = logging.getLogger("vagus")
 
 # A probe or its echo, as a tunnel counts it.
 _PROBE_BYTES: Final = 160
-# Bytes within about so many seconds that are traffic: more than wide probes, keepalives and handshakes.
-_LEAST_BYTES: Final = 10_000
-_WITHIN_S: Final = 20.0
+# Bytes within about so many seconds that are traffic: more than port probes, keepalives and handshakes.
+_LEAST_BYTES: Final = 4_000
+_WITHIN_S: Final = 8.0
 # Tailscale is asked only now and then what it carries for whom. When all of it grows by so many bytes a second and this
 # share, it is asked at once, and each second for so long: one answer is no rate.
-_SUDDEN_BYTES: Final = 3_000
+_SUDDEN_BYTES: Final = 1_000
 _SUDDEN: Final = 0.25
 _CURIOUS_S: Final = 3.0
 # Of a shorter time one packet makes a rate.
@@ -37,8 +37,8 @@ _TIMEOUT_S: Final = 0.5
 
 
 class _Seen(NamedTuple):
-    """`carried`: by the tunnel; `probes`: ours and the peer's, with their echoes; `others`: bytes of late that were
-    neither."""
+    """`carried`: by the tunnel; `probes`: the bytes of ours and the peer's, with their echoes; `others`: bytes of
+    late that were neither."""
 
     at: float
     carried: int
@@ -139,10 +139,11 @@ class TrafficWatch:
     def carries(self, path: str, carried: Mapping[str, int], now: float) -> None:
         """What the path's tunnel has carried so far, peer → bytes, both ways."""
         for peer, total in carried.items():
-            probes = 2 * sum(link.sent + link.heard for link in self._links.get(peer, ()) if link.path == path)
+            links = (link for link in self._links.get(peer, ()) if link.path == path)
+            probes = sum(link.packets * _PROBE_BYTES + link.wide_bytes for link in links)
             seen, before = _Seen(now, total, probes), self._seen.get((peer, path))
             if before is not None and now > before.at:
-                others = total - before.carried - (probes - before.probes) * _PROBE_BYTES
+                others = total - before.carried - (probes - before.probes)
                 seen = seen._replace(others=max(before.left(now) + others, 0.0))
             self._seen[peer, path] = seen
 

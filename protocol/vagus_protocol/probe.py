@@ -14,6 +14,9 @@ have the same shape and views are cut to the probe's, so a reply is never larger
 A wide probe is one that is padded before its tag, and answered by an ordinary echo: whether packets as large as
 traffic's pass, one way. Who answers them says so by `ANSWERS_WIDE` in its own probes' `hold_us`.
 One without views may enclose a message in place of its padding (`ports.py`).
+
+A beat is a probe that is not answered: its receiver misses it instead. For that, the probe or beat before it promises
+in `hold_us` how soon the next one leaves. Beats and promises go only to a node whose `boot` says that it knows them.
 """
 
 from __future__ import annotations
@@ -37,6 +40,8 @@ MAX_PACKET: Final = _HEAD.size + MAX_VIEWS * _VIEW.size + TAG
 # What fits into an Ethernet frame.
 MAX_WIDE: Final = 1472
 ANSWERS_WIDE: Final = 1
+# The first 24 bits of such a `boot`; before 0.3 all are random.
+_KNOWS_BEATS, _RANDOM_BITS = 0xBEA703, 40
 _STATES: Final = (LinkState.UNKNOWN, LinkState.UP, LinkState.DEGRADED, LinkState.SUSPECT, LinkState.DOWN)
 _CODES: Final = {state: code for code, state in enumerate(_STATES)}
 
@@ -45,10 +50,11 @@ class Kind(IntEnum):
     PROBE = 1
     ECHO = 2
     WIDE = 3
+    BEAT = 4
 
 
 # By number: calling the enum costs as much as the rest of the header.
-_KINDS: Final = {1: Kind.PROBE, 2: Kind.ECHO, 3: Kind.WIDE}
+_KINDS: Final = {1: Kind.PROBE, 2: Kind.ECHO, 3: Kind.WIDE, 4: Kind.BEAT}
 
 
 # Path by its hash, and the state of the link over it.
@@ -76,6 +82,14 @@ def name_hash(name: str) -> int:
 def path_hash(name: str) -> int:
     """32-bit hash of a path's name as it stands in packets."""
     return int.from_bytes(hashlib.blake2b(name.encode(), digest_size=4).digest())
+
+
+def own_boot(random: int) -> int:
+    return _KNOWS_BEATS << _RANDOM_BITS | random % (1 << _RANDOM_BITS)
+
+
+def knows_beats(boot: int | None) -> bool:
+    return boot is not None and boot >> _RANDOM_BITS == _KNOWS_BEATS
 
 
 def pack(packet: Packet, key: bytes, size: int = 0) -> bytes:

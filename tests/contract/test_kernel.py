@@ -477,6 +477,19 @@ def test_override_moves_one_peer_there_and_back(host: Host) -> None:
     run(host, work)
 
 
+def test_moves_do_not_wait_for_a_busy_event_loop(host: Host) -> None:
+    async def work() -> None:
+        steering, turns = Steering(host.kernel, CONFIG, LOG), []
+        await steering.reconcile({}, "start")
+        asyncio.get_running_loop().call_soon(turns.append, "another task ran")
+        for path in ("backup", "overlay"):
+            for peer in ("berlin", "oslo"):
+                assert (await steering.override(peer, path)).paths[peer] == path
+        assert not turns
+
+    run(host, work)
+
+
 def test_override_before_the_first_look_builds_everything(host: Host) -> None:
     async def work() -> None:
         outcome = await Steering(host.kernel, CONFIG, LOG).override("berlin", "backup")

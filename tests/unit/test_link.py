@@ -44,7 +44,7 @@ def test_an_echo_asks_for_a_look_when_no_other_of_its_moment_is_waited_for() -> 
 def test_an_echo_over_a_link_that_is_not_up_asks_for_a_look_at_once() -> None:
     network = healthy()
     network.lost = lambda sender, to, path: path == "overlay"
-    network.run(10)
+    network.run(5)
     assert network.state("a", "b", "overlay") is DOWN
     (path, echo), _ = exchange(network)
     network.probers["a"].received(echo, "b", path, network.now, network.now, 0.0)
@@ -53,10 +53,11 @@ def test_an_echo_over_a_link_that_is_not_up_asks_for_a_look_at_once() -> None:
 
 def test_every_link_comes_up_and_idles_at_its_interval() -> None:
     network = healthy()
+    network.run(10)
     before = network.sent
     network.run(100)
-    # 2 nodes × 2 links × 4 probes a second, each with its echo
-    assert network.sent - before == pytest.approx(2 * 2 * 4 * 2 * 100, rel=0.02)
+    # 2 nodes × 2 links × 4 probes a second, every eighth with an echo
+    assert network.sent - before == pytest.approx(2 * 2 * 4 * 9 / 8 * 100, rel=0.02)
     assert network.changes == []
 
 
@@ -78,10 +79,11 @@ def test_a_metered_path_is_known_soon_after_a_start_and_idles_at_its_interval(se
     network.run(1.5)
     assert all(link.state is UP for prober in network.probers.values() for link in prober.links)
     network.changes.clear()
+    network.run(10)
     before = network.sent
     network.run(100)
-    # 2 nodes × (4 + 0.2 probes a second), each with its echo
-    assert network.sent - before == pytest.approx(2 * 4.2 * 2 * 100, rel=0.02)
+    # 2 nodes × (4 probes a second, every eighth with an echo; and 0.2 with one each)
+    assert network.sent - before == pytest.approx(2 * (4 * 9 / 8 + 0.2 * 2) * 100, rel=0.02)
     assert network.changes == []
 
 

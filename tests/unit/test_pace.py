@@ -154,7 +154,7 @@ def test_a_server_without_room_for_a_pair_is_not_probed_at_full_rate() -> None:
         return [network.probers[name].links[0].idle_interval for name in (server, worker)]
 
     assert intervals((), ()) == [18.0, 0.25], "the server has not seen the traffic yet"
-    assert intervals((), (worker,)) == [1.0, 1.0]
+    assert intervals((), (worker,)) == [0.5, 0.5]
     assert intervals((worker,), ()) == [0.25, 0.25]
 
 
@@ -188,8 +188,8 @@ def test_under_a_controller_that_does_not_know_of_it_all_are_at_full_rate() -> N
 def test_what_a_node_of_eighteen_costs_a_day_is_known_beforehand() -> None:
     config = replace(A, peers=tuple(Peer(name=name, addresses=()) for name in NAMES[1:]), paths=A.paths[:2])
     quiet = volume.reports_mb(config) + sum(volume.probes_mb(config, peer, watched=False) for peer in config.peers)
-    assert 150 < quiet < 300
-    assert 200 < volume.probes_mb(config, config.peers[0], watched=True) < 300
+    assert 100 < quiet < 200
+    assert 120 < volume.probes_mb(config, config.peers[0], watched=True) < 180
 
 
 def test_who_begins_to_look_closely_was_not_late_before() -> None:

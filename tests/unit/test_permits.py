@@ -111,6 +111,16 @@ def test_a_quiet_pair_waits_for_the_controller_until_it_has_traffic() -> None:
     assert world.paths["b"] == "backup"
 
 
+def test_traffic_that_only_the_peer_has_seen_so_far_is_enough() -> None:
+    world = World()
+    world.say((1, 1), b=PERMIT)
+    link = world.link("b", "overlay")
+    link.in_use, link.peer_every_s = False, 0.25
+    world.break_link("b", "overlay")
+    world.run(REPORT_S)
+    assert world.paths["b"] == "backup"
+
+
 def test_a_withdrawn_permit_cannot_be_replayed() -> None:
     world = World()
     world.led(True)

@@ -95,7 +95,7 @@ PLAIN = Packet(Kind.PROBE, 1, 2, 3, 4, 5, 6, 7, 8, ((9, LinkState.UP),))
 
 @pytest.mark.parametrize(
     ("at", "value", "words"),
-    [(4, 4, "unknown kind 4"), (49, 2, "view count"), (54, 5, "unknown link state 5")],
+    [(4, 5, "unknown kind 5"), (49, 2, "view count"), (54, 5, "unknown link state 5")],
 )
 def test_a_signed_packet_of_a_later_version_is_refused_with_what_is_strange(at: int, value: int, words: str) -> None:
     body = bytearray(pack(PLAIN, KEY)[:-TAG])

@@ -15,7 +15,7 @@ from vagus_agent.core.link import Link
 from vagus_agent.traffic_watch import TrafficWatch
 from vagus_agent.wireguard.device import Device
 from vagus_agent.wireguard.peers import PeerState
-from vagus_protocol.messages import Etcd, EtcdMember
+from vagus_protocol.messages import Etcd, EtcdMember, LinkState
 
 B, C = ip_address("10.118.0.2"), ip_address("10.118.0.3")
 FLEET = replace(A, peers=(Peer(name="b", addresses=(B,)), Peer(name="c", addresses=(C,))), checks=())
@@ -96,10 +96,41 @@ def test_packets_without_a_connection_are_use_and_our_own_are_not(monkeypatch: p
         link, _ = machine.links["b"]
         link.sent, link.heard = link.sent + 4, link.heard + 4
         # Probes, ours and the peer's, and their echoes; wide ones now and then; reports by the other path.
-        machine.carried[B] += 16 * 144 + (2 * 1500 if second % 12 == 0 else 0)
+        wide = 2 * 1500 if second % 12 == 0 else 0
+        link.wide_bytes += wide
+        machine.carried[B] += 16 * 144 + wide
         machine.reports += 1
         machine.carried[C] += 8000 if second > 100 else 0
-        assert machine.look(float(second)) == ({"c"} if second > 101 else set())
+        assert machine.look(float(second)) == ({"c"} if second > 100 else set())
+
+
+@pytest.mark.parametrize(("bytes_per_s", "found_s"), [(2_000, 3), (800, 8), (300, None)])
+def test_how_soon_a_thin_stream_counts(monkeypatch, bytes_per_s, found_s) -> None:
+    machine = Machine(monkeypatch)
+    machine.look(0.0)
+    found = []
+    for second in range(1, 60):
+        machine.carried[C] += bytes_per_s
+        found += [second] if machine.look(float(second)) else []
+    assert min(found, default=None) == found_s
+
+
+def test_a_member_is_reached_by_a_connection_that_moves_on_a_path_that_is_up(monkeypatch) -> None:
+    machine = Machine(monkeypatch)
+    machine.watch.members = frozenset("bc")
+    for links in machine.links.values():
+        links[0].state = LinkState.UP
+
+    def reached(far, carrier="overlay"):
+        machine.far = far
+        machine.look(0.0)
+        return machine.watch.members_reached({"b": "overlay", "c": carrier})
+
+    assert reached({B.packed: False, C.packed: False}) == 2
+    assert reached({B.packed: False, C.packed: False}, "lte") == 1
+    assert reached({B.packed: False, C.packed: True}) == 1
+    assert reached({B.packed: False}) == 1
+    assert reached(None) == 0
 
 
 def test_who_is_checked_is_in_use(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -123,6 +123,7 @@ class Link:
 
     __slots__ = (
         "_alarmed",
+        "_all_beats",
         "_before",
         "_before_reason",
         "_buckets",
@@ -147,6 +148,7 @@ class Link:
         "_transit",
         "_transport",
         "_up_since",
+        "beats",
         "black_hole",
         "blocked_ports",
         "carries",
@@ -164,9 +166,11 @@ class Link:
         "paid",
         "path",
         "peer",
+        "peer_every_s",
         "peer_lag",
         "peer_state",
         "peer_wants_s",
+        "promised_at",
         "reason",
         "reordered",
         "rtt",
@@ -176,6 +180,7 @@ class Link:
         "state",
         "wants_s",
         "was_flawless",
+        "wide_bytes",
         "wide_due",
         "wide_lost",
         "wide_sent_at",
@@ -191,6 +196,11 @@ class Link:
         # the interval by each end's own ranking (core/pace.py); None: as it is, and not heard
         self.wants_s: float | None = None
         self.peer_wants_s: float | None = None
+        # between the peer's own probes
+        self.peer_every_s = inf
+        # when the peer was told to expect our next probe, and how many in a row were beats
+        self.promised_at = inf
+        self.beats = 0
         self.state = UNKNOWN
         self.since = start
         self.reason = "not probed yet"
@@ -247,9 +257,13 @@ class Link:
         # probes to the peer; from it, the newest of them, and those that came after a later one
         self.sent = self.heard = self.reordered = 0
         self.heard_seq: int | None = None
+        # of `sent` and `heard`
+        self._all_beats = 0
         # wide probes: when the next is due, how many were lost in a row, and since when
         self.wide_due = start
         self.wide_lost = 0
+        # of all so far, both ways
+        self.wide_bytes = 0
         self.wide_since = self.wide_sent_at = start
         self.black_hole = False
         # the peer's TCP ports that the pair uses, and that new connections do not reach over this path
@@ -269,7 +283,7 @@ class Link:
     def deadline(self) -> float:
         """When `poll` must be called next (probe timeouts are the owner's)."""
         if self._burst_deadline is None or self._burst_left:
-            return self.next_send
+            return self.next_send if self.next_send < self.promised_at else self.promised_at
         return min(self.next_send, self._decided_at)
 
     def poll(self, now: float, early: float = 0.0) -> bool:
@@ -288,7 +302,8 @@ class Link:
                 why = f" ({self.reason}){self._patience_words()}" if self.state is SUSPECT or not self._sendable else ""
                 self._apply(Signal.LOST, now, unanswered + why)
         if now < (self.next_send if self._burst_left else self.next_send - early):
-            return False
+            # The schedule has moved since the promise.
+            return now >= self.promised_at - early
         self.last_sent = now
         if self._burst_left:
             self._burst_left -= 1
@@ -351,9 +366,12 @@ class Link:
         """Seconds after which a probe counts as missed (RFC 6298)."""
         if self.rtt is None:
             return _INITIAL_TIMEOUT_S
-        settings = self._settings
-        margin = max(_K * self.rttvar, settings.timeout_floor_s)
-        return min(self.rtt + margin, settings.timeout_cap_s)
+        return min(self.rtt + self.margin, self._settings.timeout_cap_s)
+
+    @property
+    def margin(self) -> float:
+        """Seconds that a packet may be later than usual."""
+        return max(_K * self.rttvar, self._settings.timeout_floor_s)
 
     @property
     def _confirm_wait(self) -> float:
@@ -476,9 +494,9 @@ class Link:
         self.ask(now)
         return True
 
-    def missed(self, now: float, *, idle: bool = True, alarm: bool = False) -> bool:
-        """A probe was not answered within `timeout`: late, or lost. Whether the peer should learn of it at once: its
-        alarm has become our own suspicion.
+    def missed(self, now: float, *, idle: bool = True, alarm: bool = False, promised: bool = False) -> bool:
+        """A probe was not answered within `timeout`, or one that the peer `promised` has not come: late, or lost.
+        Whether the peer should learn of it at once: its alarm has become our own suspicion.
 
         On a long path, probes of a burst time out after another has ended it. They start no new one: on a lossy link,
         each burst would breed several. The probe that carries another link's `alarm` does."""
@@ -487,7 +505,8 @@ class Link:
             self._alarmed = False
             return True
         if self.state in (UP, DEGRADED) and (idle or alarm):
-            self._suspect(Signal.MISS, now, f"no reply within {_ms(self.timeout)}")
+            overdue = f"the peer's probe is {_ms(self.margin)} overdue"
+            self._suspect(Signal.MISS, now, overdue if promised else f"no reply within {_ms(self.timeout)}")
         elif self.state is UNKNOWN and self._burst_deadline is None:
             self._start_burst(now)
         return False
@@ -514,6 +533,17 @@ class Link:
             self._counts_from = max(now + min(now - sent, self._confirm_wait), self._patient_until)
         return True
 
+    def beat_sent(self, now: float) -> None:
+        """It counts as delivered: the peer would raise the alarm, and then every probe is answered for a while."""
+        self._count(now, lost=False)
+        self._all_beats += 1
+
+    def beat_heard(self, now: float) -> None:
+        """As good as a reply: the peer sends beats only while it misses nothing of ours."""
+        self._all_beats += 1
+        if self.state is UP:
+            self.last_reply = now
+
     def lost(self, sent: float) -> None:
         """An idle probe was never answered."""
         self._count(sent, lost=True)
@@ -530,7 +560,8 @@ class Link:
         burst gets the time that the peer gives it, less the way back."""
         if self.state is not SUSPECT or self.rtt is None or other.rtt is None:
             return
-        if self._is_outlived_by(other, now) and other.on_time and self._peer_sent < other._peer_sent - self.rtt:
+        # Nothing has come that left the peer after the packet that it misses had left us.
+        if self._is_outlived_by(other, now) and other.on_time and self._peer_sent < other._peer_sent - self.rtt / 2:
             whole = (self._settings.burst - 1) * self._settings.burst_interval_s + self._last_wait
             self._overdue_at = min(self._overdue_at, now + whole - min(other.rtt, self.rtt))
 
@@ -555,6 +586,11 @@ class Link:
             self._apply(Signal.LOSSY, now, f"{share:.0%} of the last minute's probes lost")
         elif share <= self._settings.degraded_exit_loss:
             self._apply(Signal.CLEAN, now, f"{share:.1%} of the last minute's probes lost")
+
+    @property
+    def packets(self) -> int:
+        """Probes and their echoes so far, both ways."""
+        return 2 * (self.sent + self.heard) - self._all_beats
 
     def is_flawless(self, now: float) -> bool:
         """Whether no probe of the last minute was lost or held, outages apart."""

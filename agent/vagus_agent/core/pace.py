@@ -7,7 +7,10 @@
 | quiet | `quiet_interval_s` | `QUIET_STANDBYS` times that |
 
 Each end ranks for itself, and its echoes carry the interval that it wants. A pair that is only busy at one end is busy
-at both, so a server answers its many workers once a second each.
+at both, so its many workers do not each probe a server at full rate.
+
+Where both ends watch a flawless link, most probes are *beats*, which get no echo: as in BFD, each end notices that the
+other's is overdue. That finds a cut as soon, with little more than half the packets.
 
 What is down is probed as a watched pair's standby, so that its return is seen.
 
@@ -28,8 +31,8 @@ from vagus_protocol.messages import LinkState
 MOST_WATCHED: Final = 4
 # A pair takes the place of a watched one when it carries so many times as much.
 _DISPLACES: Final = 2.0
-# With both ends' probes interleaved, a cut is found within a second.
-BUSY_S: Final = 1.0
+# With both ends' probes interleaved, a cut is found within a second, also on a distant link.
+BUSY_S: Final = 0.5
 STANDBY_S: Final = 4.0
 # A watched pair's standby is probed at full rate for its first so many probes, and while the path in use takes so many
 # times and seconds longer or loses packets: its figures may decide which is better. On a LAN the factor alone is noise.
@@ -41,6 +44,10 @@ QUIET_STANDBYS: Final = 3
 _MOST_S: Final = 60.0
 # A pair counts as in use for so long after its last traffic was seen.
 _REMEMBERED_S: Final = 60.0
+# So many beats follow each answered probe, on a link that has been up for so long without a suspicion. Only answered
+# probes measure round trip and loss.
+BEATS: Final = 7
+_BEATS_AFTER_S: Final = 10.0
 
 
 def interval(usual: float, quiet: float, *, watched: bool, carries: bool, down: bool, busy: bool = False) -> float:
@@ -58,6 +65,17 @@ def interval(usual: float, quiet: float, *, watched: bool, carries: bool, down: 
 def is_busy_at_peer(carrier: Link, usual: float, quiet: float) -> bool:
     busy = interval(usual, quiet, watched=False, carries=True, down=False, busy=True)
     return carrier.peer_wants_s == round(busy, 3)
+
+
+def may_beat(link: Link, now: float) -> bool:
+    """Each direction is watched by its receiver, so the peer must be as quick as we are."""
+    return (
+        link.idle_interval <= BUSY_S
+        and link.peer_every_s == round(link.idle_interval, 3)
+        and link.state is link.peer_state is LinkState.UP
+        and now - link.since >= _BEATS_AFTER_S
+        and link.is_flawless(now)
+    )
 
 
 def is_compared(standby: Link, carrier: Link) -> bool:

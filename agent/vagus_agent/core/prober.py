@@ -27,7 +27,19 @@ from vagus_agent.core.link import DOWN, FIRST_WITHIN_S, HELD_S, SUSPECT, UNKNOWN
 from vagus_agent.core.route_check import RouteChecks
 from vagus_protocol.codec import Rejected
 from vagus_protocol.messages import Stalls, System
-from vagus_protocol.probe import ANSWERS_WIDE, Kind, Packet, Views, enclose, name_hash, pack, path_hash, unpack
+from vagus_protocol.probe import (
+    ANSWERS_WIDE,
+    Kind,
+    Packet,
+    Views,
+    enclose,
+    knows_beats,
+    name_hash,
+    own_boot,
+    pack,
+    path_hash,
+    unpack,
+)
 from vagus_protocol.usability import ALIVE
 
 # Lateness of our own event loop below this is ordinary scheduling.
@@ -75,6 +87,8 @@ def starved(system: System) -> bool:
 
 
 class _Outstanding(Struct):
+    """An echo that is waited for, or the peer's `promised` probe."""
+
     link: Link
     sent: float
     sent_us: int
@@ -84,6 +98,7 @@ class _Outstanding(Struct):
     missed: bool = False
     # it was given a fresh timeout once, since we were late
     excused: bool = False
+    promised: bool = False
 
 
 class Send(Struct, frozen=True):
@@ -193,12 +208,13 @@ class Prober:
         # a datagram moved what is due: `due` is to be found anew, by `poll`
         self.stale = False
         self._key = key
-        self._boot = boot
+        self._boot = own_boot(boot)
         self._self = name_hash(config.node)
         self._settings = config.probe
         self._peers: dict[str, _Peer] = {}
         self._by_hash: dict[int, _Peer] = {}
-        self._outstanding: dict[int, _Outstanding] = {}
+        # by the seq of our probe, or by the link of a promised one
+        self._outstanding: dict[int | Link, _Outstanding] = {}
         self._verifications: dict[str, _Verification] = {}
         self._gauges: dict[str, _Gauge] = {}
         # path → bytes of a wide probe, as its interface has them; and (peer, path) → the one that is on its way
@@ -345,7 +361,7 @@ class Prober:
             sends += self._expire(seq, now)
         for link in self.links:
             if link.deadline <= now + _TOGETHER_S and self._affords(link, now) and link.poll(now, _TOGETHER_S):
-                sends.append(self._probe(link, now))
+                sends.append(self._scheduled_probe(link, now))
                 if link.began_burst:
                     sends += self._tell(link, now)
                 if now >= link.wide_due and link.state in ALIVE:
@@ -379,8 +395,11 @@ class Prober:
         link.paid, link.next_send = True, turn
         return False
 
-    def _expire(self, seq: int, now: float) -> list[Send]:
+    def _expire(self, seq: int | Link, now: float) -> list[Send]:
         probe = self._outstanding[seq]
+        if probe.promised:
+            del self._outstanding[seq]
+            return self._tell(probe.link, now) if probe.link.missed(now, promised=True) else []
         if probe.missed:
             del self._outstanding[seq]
             if probe.idle:
@@ -548,9 +567,10 @@ class Prober:
             self.rejected += 1
             return []
         if packet.kind is Kind.WIDE:
+            peer.links[path].wide_bytes += len(data)
             return [self._echo(peer, path, packet, hold)]
-        if packet.kind is Kind.PROBE:
-            sends = [self._echo(peer, path, packet, hold)]
+        if packet.kind is not Kind.ECHO:
+            sends = [self._echo(peer, path, packet, hold)] if packet.kind is Kind.PROBE else []
             # Of another life than the known one, numbers say nothing yet of their order.
             known = packet.boot == peer.boot
             if packet.interval_ms:
@@ -560,10 +580,11 @@ class Prober:
                 link.take_probe(late=late, seq=packet.seq if known else link.heard_seq)
                 if known and not late:
                     link.time_probe(packet.sent_us / 1e6, arrived)
+                    self._expect_next(link, packet, arrived)
                 if link.state in (DOWN, UNKNOWN):
                     link.ask(now)
                     self.stale |= link.state is UNKNOWN
-            answers_wide = packet.hold_us == ANSWERS_WIDE
+            answers_wide = packet.hold_us >= ANSWERS_WIDE
             if answers_wide and not peer.answers_wide:
                 peer.answers_wide = True
                 for link in peer.links.values():
@@ -580,6 +601,17 @@ class Prober:
         settled = self._outstanding and peer.links[path].state in ALIVE and not (self.changes or self.proofs)
         self.stale |= not settled
         return []
+
+    def _expect_next(self, link: Link, packet: Packet, arrived: float) -> None:
+        link.peer_every_s = packet.interval_ms / 1000
+        if packet.kind is Kind.BEAT:
+            link.beat_heard(arrived)
+        if packet.hold_us > ANSWERS_WIDE:
+            deadline = arrived + packet.hold_us / 1e6 + link.margin
+            self._outstanding[link] = _Outstanding(link, arrived, 0, deadline, True, False, promised=True)
+            self.stale = True
+        elif self._outstanding.pop(link, None) is not None:
+            self.stale = True
 
     def enclose(self, peer: str, path: str, message: bytes) -> list[Send]:
         """A message for the peer's agent; nothing for one of release 0.1, which would reject it."""
@@ -695,13 +727,26 @@ class Prober:
                     link.align(moment, now)
                     self.stale = True
 
-    def _probe(self, link: Link, now: float, *, alarm: bool = False) -> Send:
+    def _scheduled_probe(self, link: Link, now: float) -> Send:
+        if not (pace.may_beat(link, now) and knows_beats(self._peers[link.peer].boot)):
+            return self._probe(link, now)
+        # Nobody would miss a beat that was not promised.
+        beat = link.promised_at < inf and link.beats < pace.BEATS
+        return self._probe(link, now, promise=True, beat=beat)
+
+    def _probe(self, link: Link, now: float, *, alarm: bool = False, promise: bool = False, beat: bool = False) -> Send:
         self._seq = (self._seq + 1) & 0xFFFFFFFF
-        idle = not link.in_burst
         sent_us = int(now * 1e6)
-        self._outstanding[self._seq] = _Outstanding(link, now, sent_us, now + link.timeout, idle, alarm)
+        if beat:
+            link.beat_sent(now)
+        else:
+            idle = not link.in_burst
+            self._outstanding[self._seq] = _Outstanding(link, now, sent_us, now + link.timeout, idle, alarm)
         link.sent += 1
-        return self._packet(Kind.PROBE, link.peer, link.path, self._seq, sent_us, ANSWERS_WIDE, link.idle_interval)
+        link.promised_at, link.beats = link.next_send if promise else inf, link.beats + 1 if beat else 0
+        hold_us = max(int((link.next_send - now) * 1e6), ANSWERS_WIDE + 1) if promise else ANSWERS_WIDE
+        kind = Kind.BEAT if beat else Kind.PROBE
+        return self._packet(kind, link.peer, link.path, self._seq, sent_us, hold_us, link.idle_interval)
 
     def _wide_probe(self, link: Link, now: float) -> list[Send]:
         """One as large as traffic's packets, beside an ordinary one: it wakes nobody up, and its loss is not the
@@ -717,6 +762,7 @@ class Prober:
         self._seq = (self._seq + 1) & 0xFFFFFFFF
         sent_us = int(now * 1e6)
         self._wide[where] = self._seq, sent_us
+        link.wide_bytes += size
         return [self._packet(Kind.WIDE, link.peer, link.path, self._seq, sent_us, 0, link.idle_interval, 8, size)]
 
     def _echo(self, peer: _Peer, path: str, probe: Packet, hold: float) -> Send:

@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from typing import Literal
 
 from vagus_agent.core.link import Link
+from vagus_agent.core.pace import BUSY_S
 from vagus_protocol.messages import LinkState
 from vagus_protocol.usability import ALIVE, Usability
 
@@ -66,16 +67,18 @@ def decide(
         right = "reflex is set to always"
     elif orphaned:
         right = "no controller is reachable"
-    elif permitted and held is None and current.in_use and _is_certain(current) and best.usability is Usability.PROVEN:
+    elif permitted and held is None and _is_urgent(current) and best.usability is Usability.PROVEN:
         right = "the controller has permitted the move"
     else:
         return None
     return Step(peer, best.path, f"{failure(current)}, {best.path} answers, and {right}")
 
 
-def _is_certain(link: Link) -> bool:
-    """Whether it is dead by both ends' word. On a lossy link, the peer's suspicion is too common to count."""
-    return link.state is LinkState.DOWN and (link.peer_state is LinkState.DOWN or link.was_flawless)
+def _is_urgent(link: Link) -> bool:
+    """Whether it is dead by both ends' word, and in use by either's: one sees traffic begin before the other. On a
+    lossy link, the peer's suspicion is too common to count."""
+    certain = link.state is LinkState.DOWN and (link.peer_state is LinkState.DOWN or link.was_flawless)
+    return certain and (link.in_use or link.peer_every_s <= BUSY_S)
 
 
 def failure(link: Link) -> str:

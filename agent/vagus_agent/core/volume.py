@@ -12,11 +12,15 @@ _PROBE_BYTES = 176
 # A report: the machine, and each link; by TLS and TCP it grows by so much.
 _REPORT_BYTES, _LINK_BYTES = 900, 230
 _GROWS = 1.15
+# What is left of a compressed one, with the pings between them.
+_COMPRESSED = 0.4
 
 
 def reports_mb(config: Config) -> float:
-    size = _REPORT_BYTES + _LINK_BYTES * sum(len(config.paths_to(peer)) for peer in config.peers)
-    return size * _GROWS / report.interval(config.report.interval_s, size) * _DAY_S / _MB
+    links = sum(len(config.paths_to(peer)) for peer in config.peers)
+    size = _REPORT_BYTES + _LINK_BYTES * links
+    share = _COMPRESSED if links > report.FEW_LINKS and config.mqtt.protocol == "5" else 1.0
+    return size * share * _GROWS / report.interval(config.report.interval_s, size) * _DAY_S / _MB
 
 
 def probes_mb(config: Config, peer: Peer, *, watched: bool, busy: bool = False) -> float:
@@ -31,5 +35,6 @@ def probes_mb(config: Config, peer: Peer, *, watched: bool, busy: bool = False) 
             down=False,
             busy=busy,
         )
-        total += 4 * _PROBE_BYTES * _DAY_S / every_s
+        echoes = 1 / (1 + pace.BEATS) if every_s <= pace.BUSY_S else 1
+        total += 2 * (1 + echoes) * _PROBE_BYTES * _DAY_S / every_s
     return total / _MB
