@@ -153,6 +153,19 @@ def test_a_suspicion_that_comes_to_nothing_delays_the_failback_and_does_not_rest
     assert world.kinds() == ["failback"]
 
 
+def test_one_outage_costs_one_penalty_however_many_trials_it_takes() -> None:
+    world = World()
+    for _ in range(4):
+        world.both(DOWN)
+        move = Decision(
+            kind="failover", pair=PAIR, path="backup", was="overlay", origin="auto", reason="", automatic=True
+        )
+        world.failover.record(move, world.now)
+        assert world.failover.damping.penalty(PAIR, world.now) == pytest.approx(1000)
+        world.failover.rolled_back(PAIR, "no answer", world.now)
+        world.now += 10
+
+
 def test_a_person_s_switchover_stays_until_its_path_dies() -> None:
     world = World(failback_hold_s=5.0)
     world.both()

@@ -87,6 +87,11 @@ class Damping:
         if memory is not None:
             memory.home_at = None
 
+    def did_not_leave(self, pair: Pair, now: float) -> None:
+        """The pair's move away was taken back. The next attempt belongs to the same outage, and is no flap."""
+        if (memory := self._memories.get(pair)) is not None:
+            memory.penalty, memory.at = max(self._decayed(memory, now) - MOVE_PENALTY, 0.0), now
+
     def died(self, pair: Pair, now: float) -> None:
         """The first path, which the pair was waiting to go home to, is dead again."""
         self._charge(pair, DEATH_PENALTY, now)

@@ -230,6 +230,8 @@ class Failover:
             self.trials.failed(pair, intent.path, reason, now)
         if intent.origin == "default":
             self.damping.came_back(pair)
+        elif failed and intent.origin != "operator" and not intent.drill:
+            self.damping.did_not_leave(pair, now)
         self.intents[pair] = Intent(
             path=intent.trial_from,
             origin=intent.trial_from_origin,
