@@ -4,7 +4,7 @@ first connection appears, or TCP retransmits. An idle connection counts only whe
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from functools import lru_cache, partial
 from ipaddress import ip_network
 from math import exp, inf
@@ -21,8 +21,8 @@ from vagus_runtime import threads
 
 log = logging.getLogger("vagus")
 
-# A probe or its echo, as a tunnel counts it.
-_PROBE_BYTES: Final = 160
+# A probe or its echo, as a tunnel counts it for a peer; and as an interface does, at least.
+_PROBE_BYTES, _INNER_PROBE_BYTES = 160, 100
 # Bytes within about so many seconds that are traffic: more than port probes, keepalives and handshakes.
 _LEAST_BYTES: Final = 4_000
 _WITHIN_S: Final = 8.0
@@ -50,7 +50,7 @@ class _Seen(NamedTuple):
 
 
 class _Flow(NamedTuple):
-    """All that an interface carries; `usual`: bytes a second."""
+    """All that an interface carries but probes; `usual`: bytes a second."""
 
     at: float
     carried: int
@@ -60,7 +60,7 @@ class _Flow(NamedTuple):
     def next(self, carried: int, now: float) -> _Flow:
         if now - self.at < _LEAST_S:
             return self
-        rate = (carried - self.carried) / (now - self.at)
+        rate = max(carried - self.carried, 0) / (now - self.at)
         if now <= self.curious_until:
             return _Flow(now, carried, rate, self.curious_until)
         sudden = rate > (1 + _SUDDEN) * self.usual + _SUDDEN_BYTES
@@ -91,10 +91,11 @@ class TrafficWatch:
         peers = self._config.peers
         interfaces = [path.interface for path in self._config.paths]
         far, counters, totals = await threads.run("traffic", partial(_ask, interfaces))
-        for interface in totals.keys() & interfaces:
-            known = self._flows.get(interface) or _Flow(now, totals[interface])
-            self._flows[interface] = known.next(totals[interface], now)
         for path in self._config.paths:
+            if path.interface in totals:
+                others = totals[path.interface] - self._probe_bytes(self._links, path.name, _INNER_PROBE_BYTES)
+                known = self._flows.get(path.interface) or _Flow(now, others)
+                self._flows[path.interface] = known.next(others, now)
             if path.interface in counters:
                 self.carries(path.name, _by_peer(peers, counters[path.interface]), now)
         checked = {check.peer for check in self._config.checks}
@@ -139,13 +140,16 @@ class TrafficWatch:
     def carries(self, path: str, carried: Mapping[str, int], now: float) -> None:
         """What the path's tunnel has carried so far, peer → bytes, both ways."""
         for peer, total in carried.items():
-            links = (link for link in self._links.get(peer, ()) if link.path == path)
-            probes = sum(link.packets * _PROBE_BYTES + link.wide_bytes for link in links)
+            probes = self._probe_bytes((peer,), path, _PROBE_BYTES)
             seen, before = _Seen(now, total, probes), self._seen.get((peer, path))
             if before is not None and now > before.at:
                 others = total - before.carried - (probes - before.probes)
                 seen = seen._replace(others=max(before.left(now) + others, 0.0))
             self._seen[peer, path] = seen
+
+    def _probe_bytes(self, peers: Iterable[str], path: str, size: int) -> int:
+        links = (link for peer in peers for link in self._links.get(peer, ()) if link.path == path)
+        return sum(link.packets * size + link.wide_bytes for link in links)
 
 
 def _host_names(url: str) -> tuple[str, ...]:
