@@ -60,8 +60,8 @@ def test_a_verification_on_a_dead_path_has_an_end() -> None:
     network = late(0, 0.1, "a")
     network.lost = lambda sender, to, path: path == "overlay"
     network.verify("a", "b", "overlay")
-    # A second, half of one for our own stalls, and a turn.
-    network.run(1.7)
+    # A second, four times the lateness, half a second for our own stalls, and a turn.
+    network.run(1.7 + 4 * max(link.own_lag for link in network.probers["a"].links))
     [proof] = network.probers["a"].proofs
     assert not proof.ok
     assert network.state("a", "b", "overlay") is DOWN

@@ -275,6 +275,22 @@ def test_starved_by_pressure_or_by_the_run_queue(psi: float | None, runnable: in
     assert starved(system) is expected
 
 
+@pytest.mark.parametrize(("mean", "expected"), [(25.0, True), (8.0, False)])
+def test_without_pressure_one_crowded_moment_is_no_starvation(mean: float, expected: bool) -> None:
+    system = System(cores=4, load1=1.0, load5=1.0, load15=1.0, uptime_s=1.0, runnable=26, active_mean=mean)
+    assert starved(system) is expected
+
+
+def test_a_verification_waits_for_echoes_that_starved_machines_hold() -> None:
+    network = healthy()
+    network.probers["b"].starve(True)
+    network.run(1)
+    network.delay = lambda sender, to, path: 0.9
+    network.verify("a", "b", "backup")
+    network.run(3)
+    assert [proof.ok for proof in network.probers["a"].proofs] == [True]
+
+
 def test_a_longer_way_is_not_a_dead_one() -> None:
     """38 ms direct becomes 120 ms by a relay: no end calls it down."""
     network = Network(("a", "b"), delay=lambda sender, to, path: 0.019)

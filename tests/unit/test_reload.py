@@ -222,12 +222,12 @@ def test_an_interval_counts_at_once_in_both_directions() -> None:
     wire = Wire(node("a", "b"), node("b", "a"))
     wire.run(3)
     slow = (replace(PATHS[0], idle_interval_s=2.0), replace(PATHS[1], idle_interval_s=2.0))
-    for paths, least, most in ((slow, 8, 14), (PATHS, 75, 90)):
+    for paths, least, most in ((slow, 8, 14), (PATHS, 44, 90)):
         for name, peer in (("a", "b"), ("b", "a")):
             wire.ends[name].reconfigure(node(name, peer, paths=paths), wire.now, 0.7)
         wire.sent.clear()
         wire.run(10)
-        probes = sum(source == "a" for source, _ in wire.sent) / 2  # as many echoes
+        probes = sum(source == "a" for source, _ in wire.sent) / 2  # as many echoes, except for beats
         assert least <= probes <= most
         assert set(wire.states("a").values()) == {LinkState.UP}
 

@@ -55,7 +55,8 @@ _LAG_CAP_S: Final = 0.5
 # silent for 0.46 s while our own loop was 0.03 s late (docs/decisions/0003).
 _STARVED_LAG_S: Final = 0.4
 _STARVED_PSI: Final = 0.7
-# PSI averages over 10 s: with so many runnable tasks a core, less of it is enough; without any, one moment's count.
+# PSI averages over 10 s: with so many runnable tasks a core, less of it is enough. Without PSI, as many must have
+# been there since the last look: tasks that wake up together are gone in a moment.
 _STARVED_PER_CORE: Final = 6
 _PRESSED_PSI: Final = 0.3
 # After so many lost wide probes, the links that may share the cause, or take the traffic, get one too.
@@ -72,6 +73,8 @@ _LOSS_CHECK_S: Final = 2.0
 # that stands still for a moment decides it.
 _VERIFY_PROBES: Final = 5
 _VERIFY_S: Final = 1.0
+# Between late machines a packet waits for both agents and both tunnels.
+_VERIFY_LAGS: Final = 4
 # Measuring what traffic sees of a switch: a probe each so often, which is what a gap can be told apart by, for so long,
 # and until the last answer may have come.
 _GAUGE_EVERY_S: Final = 0.02
@@ -80,10 +83,12 @@ _GAUGE_WAIT_S: Final = (0.5, 1.0)
 
 
 def starved(system: System) -> bool:
-    """Whether tasks queue for the CPU: by PSI, where the kernel has it, and by how many are runnable at this moment."""
-    pressure = 1.0 if system.psi_cpu is None else system.psi_cpu.some
-    queued = (system.runnable or 0) >= _STARVED_PER_CORE * system.cores
-    return (system.psi_cpu is not None and pressure >= _STARVED_PSI) or (queued and pressure >= _PRESSED_PSI)
+    """Whether tasks queue for the CPU: by PSI, where the kernel has it, and by how many are runnable."""
+    many = _STARVED_PER_CORE * system.cores
+    queued = (system.runnable or 0) >= many
+    if system.psi_cpu is None:
+        return queued and (system.active_mean is None or system.active_mean >= many)
+    return system.psi_cpu.some >= (_PRESSED_PSI if queued else _STARVED_PSI)
 
 
 class _Outstanding(Struct):
@@ -460,7 +465,7 @@ class Prober:
         peer begins before. They count neither for the link's loss nor for its state.
         """
         link = self._peers[peer].links[path]
-        whole = max(_VERIFY_S, 3 * link.timeout)
+        whole = max(_VERIFY_S, 3 * link.timeout) + _VERIFY_LAGS * max(link.own_lag, link.peer_lag)
         self._verifications[peer] = _Verification(
             link, now, whole / (2 * _VERIFY_PROBES), now + whole, now + whole + _LAG_CAP_S
         )
