@@ -116,15 +116,6 @@ def settled(lab: Lab) -> bool:
     )
 
 
-def replace_by_frr(lab: Lab) -> None:
-    """The tunnels stay as the agents left them."""
-    lab.kill_controller()
-    for host in lab.hosts.values():
-        lab.process(host.name, "agent").freeze()
-        host.run(["sh", "-c", "ip rule del lookup 5180; ip -6 rule del lookup 5180"])
-    frr.start(lab, SENDER, 100)
-
-
 def show(measured: dict[str, Silences]) -> None:
     columns = ["", *(f"{trip} ms" for trip in PEERS.values())]
     rows = [[_TITLES[row], *map(_cell, found.values())] for row, found in measured.items()]
@@ -159,7 +150,7 @@ def main() -> None:
             with loaded(lab):
                 measured["load"] = measure(lab, few, rng, home)
         if "frr" in chosen or "frr-load" in chosen:
-            replace_by_frr(lab)
+            frr.replace_vagus(lab, SENDER)
             home = partial(frr.is_ready, lab, SENDER)
         if "frr" in chosen:
             measured["frr"] = measure(lab, options.cuts, rng, home)

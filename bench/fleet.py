@@ -1,14 +1,16 @@
 """What vagus costs a k3s-shaped fleet with shipped settings, and how soon it moves a pair there.
 
-Three Pis are servers with etcd, and every other Pi holds an idle connection to each of them. The yardstick for bytes is
-the same cluster before vagus starts. By default it is the reference fleet: Tailscale itself, home routers, distances.
-`--flat` has wireguard-go on one bridge instead, which shows what vagus sends without what Tailscale adds to it.
+Three Pis are servers with etcd. Every other Pi keeps a connection to each, with a ping every 5 s, as k3s does. The
+yardsticks are the same cluster before vagus starts, and FRR (BGP, BFD 100 ms × 3) between one server and its peers.
+By default it is the reference fleet: Tailscale itself, home routers, distances. `--flat` has wireguard-go on one bridge
+instead, and no FRR.
 """
 
 from __future__ import annotations
 
 import argparse
 import itertools
+import json
 import os
 import random
 import statistics
@@ -19,15 +21,16 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 sys.path[:0] = [str(Path(__file__).parents[1] / "tests"), str(Path(__file__).parent)]
 
+import frr
 import table
 from footprint import DAY_S, usage
 from until import until
 
-from lab.fleet_helpers import SHARED_KERNEL, Since, ends_go, fleet
+from lab.fleet_helpers import SHARED_KERNEL, Since, fleet
 from lab.harness import HostSpec, Lab, TcpStream, UdpStream
 from tailscale.reference import K3S_TIMERS, ReferenceLab
 
@@ -36,8 +39,30 @@ MB = 1e6
 SETTLE_S = 100.0
 PATIENCE_S = 180.0
 OUTAGE_S = 4.0
+CUT_S = 3.0
+# Tailscale's own pings, by their first bytes: it sends them to every peer that it has carried anything for of late.
+_HEARTBEATS = """table inet heartbeats {{
+    counter seen {{}}
+    chain in {{ type filter hook prerouting priority -400; iifname wan0 {0}; }}
+    chain out {{ type filter hook postrouting priority 400; oifname wan0 {0}; }}
+}}""".format("meta l4proto udp @th,64,32 0x5453f09f counter name seen")
+_ETHERNET_BYTES = 14
 _LISTEN = "import socket, time; s = socket.create_server(('', 6443)); time.sleep(3600)"
-_HOLD = "import socket, sys, time; s = [socket.create_connection((a, 6443)) for a in sys.argv[1:]]; time.sleep(3600)"
+_HOLD = """
+import socket, sys, time
+held = [socket.create_connection((address, 6443)) for address in sys.argv[1:]]
+for _ in range(720):
+    for connection in held:
+        connection.send(bytes(28))
+    time.sleep(5)
+"""
+
+
+class Bytes(NamedTuple):
+    """On a node's uplink, both ways; and Tailscale's heartbeats among them."""
+
+    all: float
+    heartbeats: float
 
 
 def flat_lab(nodes: int) -> Lab:
@@ -47,10 +72,12 @@ def flat_lab(nodes: int) -> Lab:
 
 def start_cluster(lab: Lab, servers: Sequence[str], workers: Sequence[str]) -> None:
     if isinstance(lab, ReferenceLab):
+        lab.hide_pressure()
         lab.start_cluster()
     else:
         lab.static_routes("overlay")
         lab.start_etcd(*K3S_TIMERS)
+    nft(lab, dict.fromkeys(lab.hosts, _HEARTBEATS))
     for name in servers:
         lab[name].spawn([sys.executable, "-S", "-c", _LISTEN], name="apiserver")
         until(partial(lab[name].listens, 6443), f"{name} listens", PATIENCE_S)
@@ -58,16 +85,21 @@ def start_cluster(lab: Lab, servers: Sequence[str], workers: Sequence[str]) -> N
         lab[name].spawn([sys.executable, "-S", "-c", _HOLD, *(lab[one].service for one in servers)], name="kubelet")
 
 
-def uplink_bytes(lab: Lab, name: str) -> tuple[int, float]:
+def uplink_bytes(lab: Lab, name: str) -> tuple[Bytes, float]:
     files = [f"/sys/class/net/wan0/statistics/{way}_bytes" for way in ("rx", "tx")]
-    return sum(int(count) for count in lab[name].run(["cat", *files]).stdout.split()), time.monotonic()
+    total, at = sum(int(count) for count in lab[name].run(["cat", *files]).stdout.split()), time.monotonic()
+    seen = json.loads(lab[name].run(["nft", "-j", "list counter inet heartbeats seen"]).stdout)["nftables"][-1]
+    return Bytes(total, seen["counter"]["bytes"] + _ETHERNET_BYTES * seen["counter"]["packets"]), at
 
 
-def mb_per_day(lab: Lab, names: Sequence[str], seconds: float) -> dict[str, float]:
+def mb_per_day(lab: Lab, names: Sequence[str], seconds: float) -> dict[str, Bytes]:
     before = {name: uplink_bytes(lab, name) for name in names}
     time.sleep(seconds)
-    after = {name: uplink_bytes(lab, name) for name in names}
-    return {name: (after[name][0] - count) / (after[name][1] - at) * DAY_S / MB for name, (count, at) in before.items()}
+    found = {}
+    for name, (old, began) in before.items():
+        new, ended = uplink_bytes(lab, name)
+        found[name] = Bytes(*((b - a) / (ended - began) * DAY_S / MB for a, b in zip(old, new, strict=True)))
+    return found
 
 
 def nft(lab: Lab, commands: dict[str, str]) -> None:
@@ -79,7 +111,10 @@ def nft(lab: Lab, commands: dict[str, str]) -> None:
 @contextmanager
 def overlay_cut(lab: Lab, *pair: str) -> Iterator[float]:
     """Between two nodes, or everywhere; behind tailscaled, so that DERP is no way round. Gives the time."""
-    sources = {name: f"ip saddr {lab[peer].service}" for name, peer in itertools.permutations(pair, 2)}
+    sources = {
+        name: f"ip saddr {{ {lab[peer].service}, {lab[peer].overlay} }}"
+        for name, peer in itertools.permutations(pair, 2)
+    }
     chain = "chain input {{ type filter hook input priority -20; iifname tailscale0 {} drop; }}"
     rules = {name: chain.format(source) for name, source in (sources or dict.fromkeys(lab.hosts, "")).items()}
     at = time.monotonic()
@@ -91,25 +126,49 @@ def overlay_cut(lab: Lab, *pair: str) -> Iterator[float]:
 
 
 def silence_s(lab: Lab, a: str, b: str, interval_s: float, rng: random.Random) -> float:
+    """The stream is as young as a user's may be. One that is still silent at the end counts as `CUT_S`."""
     with UdpStream(lab, a, b, interval_s=interval_s) as stream:
-        time.sleep(rng.uniform(7.0, 8.0))
+        time.sleep(rng.uniform(5.0, 6.0))
         with overlay_cut(lab, a, b) as at:
-            until(lambda: ends_go(lab, "backup", [(a, b)]), f"{a}--{b} is on the backup", PATIENCE_S)
-            time.sleep(1.0)
+            time.sleep(CUT_S)
             return stream.gap(at).seconds
 
 
-def cuts(lab: Lab, servers: Sequence[str], workers: Sequence[str]) -> dict[str, list[float]]:
-    """Each pair once, so that none is damped. The last server has more pairs with traffic than it watches."""
-    rng, server = random.Random(), servers[-1]
+def cuts(lab: Lab, members: Iterable[tuple[str, str]], server: str, workers: Sequence[str]) -> dict[str, list[float]]:
+    """Each pair once, so that none is damped. The server has more pairs with traffic than it watches."""
+    rng = random.Random()
 
     def each(pairs: Iterable[tuple[str, str]], interval_s: float) -> list[float]:
-        return [silence_s(lab, *pair, interval_s, rng) for pair in pairs if ends_go(lab, "overlay", [pair])]
+        return [silence_s(lab, *pair, interval_s, rng) for pair in pairs if uses_overlay(lab, *pair)]
 
-    found = {"two etcd members": each(itertools.combinations(servers, 2), 0.02)}
+    found = {"two etcd members": each(members, 0.02)}
     with TcpStream(lab, workers[0], server, interval_s=0.01), TcpStream(lab, workers[1], server, interval_s=0.01):
         found["a server's fifth busy pair"] = each(((name, server) for name in workers[2:7]), 0.05)
     return found
+
+
+def uses_overlay(lab: Lab, a: str, b: str) -> bool:
+    route = lab[a].run(["ip", "route", "get", lab[b].service, "from", lab[a].service]).stdout.split()
+    return lab.interfaces["overlay"] in route
+
+
+def show_cuts(title: str, silences: dict[str, list[float]]) -> None:
+    rows = [[name, ", ".join(map(table.milliseconds, each))] for name, each in silences.items()]
+    table.show(title, ["", "silence"], rows)
+
+
+def with_frr(
+    lab: Lab, servers: Sequence[str], workers: Sequence[str], without: dict[str, Bytes], seconds: float
+) -> dict[str, Any]:
+    """Two cores cannot carry sessions between all pairs, so only the last server has them."""
+    *others, hub = servers
+    frr.replace_vagus(lab, hub)
+    until(partial(frr.is_ready, lab, hub), "FRR's sessions are up", PATIENCE_S)
+    added = mb_per_day(lab, [hub], seconds)[hub].all - without[hub].all
+    table.show("MB a day, both ways", ["", "FRR adds"], [[f"server {hub}", f"{added:.0f}"]])
+    silences = cuts(lab, [(other, hub) for other in others], hub, workers)
+    show_cuts("the overlay dies for one pair, with FRR", silences)
+    return {"server": added, "silences_s": silences}
 
 
 def outage(lab: Lab) -> dict[str, Any]:
@@ -125,11 +184,14 @@ def outage(lab: Lab) -> dict[str, Any]:
     ledger = since.ledger()
     held = {entry["subject"] for entry in ledger if entry["action"] == "hold"}
     checks = [check for name in held for check in lab.api(f"/api/v1/why/{name}")["checks"]]
+    if back_s is None:
+        say(f"not back: {[pair['name'] for pair in fleet(lab)['pairs'] if pair['observed'] != ['overlay'] * 2]}")
     return {
         "moved": len({subject for action, subject in since.moves() if action != "failback"}),
         "rolled back": [entry["outcome"] for entry in ledger if entry["outcome"].startswith("rolled back")],
         "damped": sum((check["what"], check["result"]) == ("flap damping", "block") for check in checks),
         "back_s": back_s,
+        "ledger": ledger,
     }
 
 
@@ -176,11 +238,19 @@ def main() -> None:
         cpu = {name: 100 * (after[name].cpu_s - old.cpu_s) / (after[name].at - old.at) for name, old in before.items()}
         rows = []
         for role, names in (("worker", workers), ("server", servers)):
-            added = [with_vagus[name] - without[name] for name in names]
-            cost = (without[name] for name in names), added, (cpu[name] for name in names)
-            own, median, share = figures[role] = [statistics.median(each) for each in cost]
-            rows.append([role, f"{own:.0f}", f"{median:.0f}", f"{max(added):.0f}", f"{share:.1f} %"])
-        table.show("MB a day, both ways", ["", "without vagus", "vagus adds", "at most", "CPU of the agent"], rows)
+            added = [with_vagus[name].all - without[name].all for name in names]
+            cost = figures[role] = {
+                "without vagus": statistics.median(without[name].all for name in names),
+                "vagus adds": statistics.median(added),
+                "at most": max(added),
+                "of it Tailscale's heartbeats": statistics.median(
+                    with_vagus[name].heartbeats - without[name].heartbeats for name in names
+                ),
+                "CPU of the agent": statistics.median(cpu[name] for name in names),
+            }
+            *volumes, share = cost.values()
+            rows.append([role, *(f"{each:.0f}" for each in volumes), f"{share:.1f} %"])
+        table.show("MB a day, both ways", ["", *cost], rows)
 
         found = figures["outage"] = outage(lab)
         back = "never" if found["back_s"] is None else f"{found['back_s']:.0f} s"
@@ -189,9 +259,10 @@ def main() -> None:
         table.show(title, ["pairs moved", "rolled back", "damped", "all on primary after"], [row])
 
         if len(workers) > 2:
-            silences = figures["silences_s"] = cuts(lab, servers, workers)
-            rows = [[name, ", ".join(map(table.milliseconds, each))] for name, each in silences.items()]
-            table.show("the overlay dies for one pair", ["", "silence"], rows)
+            figures["silences_s"] = cuts(lab, itertools.combinations(servers, 2), servers[-1], workers)
+            show_cuts("the overlay dies for one pair", figures["silences_s"])
+            if not options.flat:
+                figures["frr"] = with_frr(lab, servers, workers, without, options.seconds / 2)
     table.write(options.json, figures)
 
 

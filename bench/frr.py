@@ -21,6 +21,15 @@ def _neighbors(lab: Lab, hub: str, host: Host) -> list[Host]:
     return lab.others(host) if host.name == hub else [lab[hub]]
 
 
+def replace_vagus(lab: Lab, hub: str) -> None:
+    """With BFD 100 ms × 3. The tunnels stay as the agents left them."""
+    lab.kill_controller()
+    for host in lab.hosts.values():
+        lab.process(host.name, "agent").freeze()
+        host.run(["sh", "-c", "ip rule del lookup 5180; ip -6 rule del lookup 5180"])
+    start(lab, hub, 100)
+
+
 def start(lab: Lab, hub: str, interval_ms: int, multiplier: int = 3) -> None:
     """Run zebra, bfdd and bgpd on every host, with sessions between `hub` and each of the others."""
     if not Path(_DAEMONS, "bgpd").exists():
