@@ -26,6 +26,7 @@ from typing import Any, NamedTuple
 sys.path[:0] = [str(Path(__file__).parents[1] / "tests"), str(Path(__file__).parent)]
 
 import frr
+import psutil
 import table
 from footprint import DAY_S, usage
 from until import until
@@ -205,7 +206,9 @@ def is_calm(lab: Lab) -> bool:
 
 
 def say(text: str) -> None:
-    print(f"  {text} (load {os.getloadavg()[0]:.1f})", file=sys.stderr, flush=True)
+    """A virtual machine whose host takes its CPU holds packets, and every figure here suffers."""
+    stolen = psutil.cpu_times_percent().steal
+    print(f"  {text} (load {os.getloadavg()[0]:.1f}, {stolen:.0f} % of the CPU stolen)", file=sys.stderr, flush=True)
 
 
 def main() -> None:
@@ -236,6 +239,7 @@ def main() -> None:
         with_vagus = mb_per_day(lab, list(without), options.seconds)
         after = {name: usage(lab.process(name, "agent").pid) for name in without}
         cpu = {name: 100 * (after[name].cpu_s - old.cpu_s) / (after[name].at - old.at) for name, old in before.items()}
+        say("bytes and CPU are counted")
         rows = []
         for role, names in (("worker", workers), ("server", servers)):
             added = [with_vagus[name].all - without[name].all for name in names]
@@ -253,6 +257,7 @@ def main() -> None:
         table.show("MB a day, both ways", ["", *cost], rows)
 
         found = figures["outage"] = outage(lab)
+        say("the outage is over")
         back = "never" if found["back_s"] is None else f"{found['back_s']:.0f} s"
         row = [found["moved"], len(found["rolled back"]), found["damped"], back]
         title = f"the whole overlay is dead for {OUTAGE_S:.0f} s"
@@ -260,6 +265,7 @@ def main() -> None:
 
         if len(workers) > 2:
             figures["silences_s"] = cuts(lab, itertools.combinations(servers, 2), servers[-1], workers)
+            say("the cuts are over")
             show_cuts("the overlay dies for one pair", figures["silences_s"])
             if not options.flat:
                 figures["frr"] = with_frr(lab, servers, workers, without, options.seconds / 2)

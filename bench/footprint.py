@@ -18,6 +18,7 @@ import tempfile
 import time
 import urllib.request
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -83,19 +84,19 @@ class Usage:
 def usage(pid: int) -> Usage:
     status = _fields(Path(f"/proc/{pid}/status").read_text())
     memory = _fields(Path(f"/proc/{pid}/smaps_rollup").read_text())
-    cpu_ns = switches = 0
+    switches = 0
     for thread in Path(f"/proc/{pid}/task").iterdir():
-        # Nanoseconds on a CPU, user and system; /proc/PID/stat counts in ticks of 10 ms.
-        cpu_ns += int((thread / "schedstat").read_text().split()[0])
-        words = _fields((thread / "status").read_text())
-        switches += int(words["voluntary_ctxt_switches"]) + int(words["nonvoluntary_ctxt_switches"])
+        with suppress(FileNotFoundError, ProcessLookupError):
+            words = _fields((thread / "status").read_text())
+            switches += int(words["voluntary_ctxt_switches"]) + int(words["nonvoluntary_ctxt_switches"])
     return Usage(
         at=time.monotonic(),
         rss=_kilobytes(status["VmRSS"]),
         pss=_kilobytes(memory["Pss"]),
         anonymous=_kilobytes(status["RssAnon"]),
         threads=int(status["Threads"]),
-        cpu_s=cpu_ns / 1e9,
+        # The id of clock_getcpuclockid(3). It counts threads that have ended, and the agent starts several a second.
+        cpu_s=time.clock_gettime(~pid << 3 | 2),
         switches=switches,
     )
 
