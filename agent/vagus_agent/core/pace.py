@@ -9,7 +9,7 @@
 Each end ranks for itself, and its echoes carry the interval that it wants. A pair that is only busy at one end is busy
 at both, so its many workers do not each probe a server at full rate.
 
-Where both ends watch a flawless link, most probes are *beats*, which get no echo: as in BFD, each end notices that the
+Where both ends watch a calm link, most probes are *beats*, which get no echo: as in BFD, each end notices that the
 other's is overdue. That finds a cut as soon, with little more than half the packets.
 
 What is down is probed as a watched pair's standby, so that its return is seen.
@@ -74,7 +74,6 @@ def may_beat(link: Link, now: float) -> bool:
         and link.peer_every_s == round(link.idle_interval, 3)
         and link.state is link.peer_state is LinkState.UP
         and now - link.since >= _BEATS_AFTER_S
-        and link.is_flawless(now)
     )
 
 
