@@ -34,6 +34,9 @@ _CURIOUS_S: Final = 3.0
 # Of a shorter time one packet makes a rate.
 _LEAST_S: Final = 0.5
 _TIMEOUT_S: Final = 0.5
+_UNCOUNTED_S: Final = 10.0
+# What is left of a peak after a second: traffic that comes in regular bursts is no news.
+_PEAK_KEPT: Final = 0.95
 
 
 class _Seen(NamedTuple):
@@ -50,7 +53,7 @@ class _Seen(NamedTuple):
 
 
 class _Flow(NamedTuple):
-    """All that an interface carries but probes; `usual`: bytes a second."""
+    """All that an interface carries but probes; `usual`: its recent peak, in bytes a second."""
 
     at: float
     carried: int
@@ -61,10 +64,11 @@ class _Flow(NamedTuple):
         if now - self.at < _LEAST_S:
             return self
         rate = max(carried - self.carried, 0) / (now - self.at)
+        usual = max(rate, self.usual * _PEAK_KEPT ** (now - self.at))
         if now <= self.curious_until:
-            return _Flow(now, carried, rate, self.curious_until)
+            return _Flow(now, carried, usual, self.curious_until)
         sudden = rate > (1 + _SUDDEN) * self.usual + _SUDDEN_BYTES
-        return _Flow(now, carried, rate, now + _CURIOUS_S if sudden else -inf)
+        return _Flow(now, carried, usual, now + _CURIOUS_S if sudden else -inf)
 
 
 class TrafficWatch:
@@ -81,6 +85,8 @@ class TrafficWatch:
         self._seen: dict[tuple[str, str], _Seen] = {}
         # interface → all that it carries
         self._flows: dict[str, _Flow] = {}
+        # interface without WireGuard's counters → when it is asked again
+        self._uncounted: dict[str, float] = {}
 
     def reconfigure(self, config: Config) -> None:
         self._config = config
@@ -89,8 +95,10 @@ class TrafficWatch:
         """The peers that are in use, and their recent bytes. `carriers`: peer → the path that carries it. Other paths
         have other traffic, such as our own reports."""
         peers = self._config.peers
-        interfaces = [path.interface for path in self._config.paths]
-        far, counters, totals = await threads.run("traffic", partial(_ask, interfaces))
+        used = {path.interface for path in self._config.paths if path.name in carriers.values()}
+        asked = [each for each in sorted(used) if now >= self._uncounted.get(each, -inf)]
+        far, counters, totals = await threads.run("traffic", partial(_ask, asked))
+        self._uncounted.update({each: now + _UNCOUNTED_S for each in asked if each not in counters})
         for path in self._config.paths:
             if path.interface in totals:
                 others = totals[path.interface] - self._probe_bytes(self._links, path.name, _INNER_PROBE_BYTES)
@@ -98,6 +106,8 @@ class TrafficWatch:
                 self._flows[path.interface] = known.next(others, now)
             if path.interface in counters:
                 self.carries(path.name, _by_peer(peers, counters[path.interface]), now)
+            elif path.interface not in used:
+                self._seen = {key: seen for key, seen in self._seen.items() if key[1] != path.name}
         checked = {check.peer for check in self._config.checks}
         before, self.connected, self._retransmitting = self.connected, set(), set()
         found = {}

@@ -13,12 +13,12 @@ import socket
 import struct
 from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass
-from functools import partial
+from functools import cache, partial
 from ipaddress import ip_address
 from typing import Any, Final, Protocol, cast
 
 from vagus_agent.config import Steering as Settings
-from vagus_agent.core.ladder import Kind, Route, Rule, Stray
+from vagus_agent.core.ladder import Route, Rule, Stray
 from vagus_agent.net import route_socket
 
 
@@ -112,7 +112,6 @@ _FIB_RULE_INVERT: Final = 2
 _RT_TABLE_COMPAT: Final = 252
 _IFF_UP: Final = 1
 _SIOCGIFNAME, _SIOCGIFFLAGS, _SIOCGIFADDR, _SIOCGIFINDEX = 0x8910, 0x8913, 0x8915, 0x8933
-_KINDS: Final[dict[int, Kind]] = {1: "unicast", 7: "unreachable"}
 _RULE_ACTIONS: Final = {1: "lookup", 2: "goto", 3: "nop", 6: "blackhole", 7: "unreachable", 8: "prohibit"}
 _FAMILIES: Final = {4: socket.AF_INET, 6: socket.AF_INET6}
 # A netlink request is answered within a millisecond; longer than this, something is badly wrong.
@@ -143,7 +142,7 @@ def has_ipv6() -> bool:
 
 
 class Netlink:
-    """The kernel of the network namespace that `open` runs in. pyroute2 reads tables and writes rules."""
+    """The kernel of the network namespace that `open` runs in. Rules go through pyroute2."""
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
@@ -162,7 +161,6 @@ class Netlink:
         logging.getLogger("pyroute2").setLevel(logging.WARNING)  # at debug, every message of every dump
         try:
             self.families = (4, 6) if has_ipv6() else (4,)
-            # Strict: the kernel filters dumps by table, so a full BGP table next door costs nothing.
             self._requests = AsyncIPRoute(strict_check=True, ext_ack=True)
             await self._requests.bind(groups=0)  # its default: every event of the host, kept for ever
             if self._routes is None:
@@ -221,26 +219,17 @@ class Netlink:
         return found[:16].partition(b"\0")[0].decode(errors="replace")
 
     async def routes(self) -> Table:
-        ours: set[Route] = set()
-        foreign: set[Route] = set()
-        for family in self.families:
-            start = partial(_dump_routes, family=_FAMILIES[family], table=self._settings.table)
-            for message in await self._dump(f"read table {self._settings.table}", start):
-                if message.get("table") == self._settings.table:
-                    mine = message["proto"] == self._settings.protocol
-                    (ours if mine else foreign).add(self._route(message, family))
-        return Table(frozenset(ours), frozenset(foreign))
+        table, protocol = self._settings.table, self._settings.protocol
+        found = [each for each in await self._show(f"read table {table}", table=table) if each.table == table]
+        ours = frozenset(each.route for each in found if each.protocol == protocol)
+        return Table(ours, frozenset(each.route for each in found if each.protocol != protocol))
 
     async def strays(self) -> frozenset[Stray]:
-        found: set[Stray] = set()
-        for family in self.families:
-            start = partial(_dump_protocol, family=_FAMILIES[family], protocol=self._settings.protocol)
-            for message in await self._dump("search other tables for our routes", start):
-                table = message.get("table")
-                # A kernel older than 4.20 does not filter.
-                if table != self._settings.table and message["proto"] == self._settings.protocol:
-                    found.add(Stray(table, self._route(message, family)))
-        return frozenset(found)
+        table, protocol = self._settings.table, self._settings.protocol
+        found = await self._show("search other tables for our routes", protocol=protocol)
+        return frozenset(
+            Stray(one.table, one.route) for one in found if one.table != table and one.protocol == protocol
+        )
 
     async def rules(self) -> frozenset[Rule]:
         found: set[Rule] = set()
@@ -317,21 +306,16 @@ class Netlink:
             for word in _words(data, self._settings, self._ports):
                 yield word
 
-    def _route(self, message: Any, family: int) -> Route:
-        kind = _KINDS.get(message["type"], "other")
-        via, source, destination = message.get("gateway"), message.get("prefsrc"), message.get("dst")
-        unspecified = "0.0.0.0" if family == 4 else "::"
-        index = message.get("oif")
-        return Route(
-            family=family,
-            destination=f"{ip_address(destination or unspecified)}/{message['dst_len']}",
-            metric=message.get("priority") or 0,
-            kind=kind,
-            # IPv6 hangs reject routes on lo: that is no property of the route that we asked for.
-            device=self._name(index) if kind == "unicast" and index else None,
-            gateway=str(ip_address(via)) if via else None,
-            source=str(ip_address(source)) if source else None,
-        )
+    async def _show(self, what: str, table: int = 0, protocol: int = 0) -> list[route_socket.Entry]:
+        kernel, name_of = await self._route_socket(), cache(self._name)
+        try:
+            return [
+                entry
+                for family in self.families
+                for entry in route_socket.show(kernel, family, name_of, table, protocol)
+            ]
+        except OSError as error:
+            raise SteeringError(f"cannot {what}: {_reason(error.errno or 0, error.strerror or str(error))}") from error
 
     async def _write(
         self, what: str, write: Callable[..., None], route: Route, table: int, gone: tuple[int, ...] = ()
@@ -371,14 +355,6 @@ class Netlink:
             self._requests = None
             reason = f"no answer within {_TIMEOUT_S:.0f} s" if isinstance(error, TimeoutError) else str(error)
             raise SteeringError(f"cannot {what}: {reason}") from error
-
-
-def _dump_routes(ipr: Any, family: int, table: int) -> Awaitable[Any]:
-    return cast("Awaitable[Any]", ipr.route("dump", family=family, table=table))
-
-
-def _dump_protocol(ipr: Any, family: int, protocol: int) -> Awaitable[Any]:
-    return cast("Awaitable[Any]", ipr.route("dump", family=family, proto=protocol))
 
 
 def _dump_rules(ipr: Any, family: int) -> Awaitable[Any]:

@@ -1,36 +1,39 @@
-"""`ip route get`, `replace` and `del`, each as one netlink request.
+"""`ip route get`, `show`, `replace` and `del`, each as one netlink request.
 
 The kernel has answered when `send` returns, so nothing is awaited. With pyroute2 every route waits its turn in the
-event loop, which is at its busiest when a whole overlay has died.
+event loop, which is at its busiest when a whole overlay has died. It is also slow to read a table.
 """
 
 from __future__ import annotations
 
+import errno
 import os
 import socket
 import struct
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
+from ipaddress import ip_address
 from typing import Final, NamedTuple
 
-from vagus_agent.core.ladder import Route
+from vagus_agent.core.ladder import Kind, Route
 
 # linux/netlink.h, linux/rtnetlink.h
 _HEADER: Final = struct.Struct("=IHHII")
 _RTMSG: Final = struct.Struct("=BBBBBBBBI")
 _ATTRIBUTE: Final = struct.Struct("=HH")
 _U32: Final = struct.Struct("=I")
-_NLMSG_ERROR, _RTM_NEWROUTE, _RTM_DELROUTE, _RTM_GETROUTE = 2, 24, 25, 26
-_REQUEST, _ACK, _REPLACE, _CREATE = 0x1, 0x4, 0x100, 0x400
+_NLMSG_ERROR, _NLMSG_DONE, _RTM_NEWROUTE, _RTM_DELROUTE, _RTM_GETROUTE = 2, 3, 24, 25, 26
+_REQUEST, _ACK, _REPLACE, _DUMP, _CREATE = 0x1, 0x4, 0x100, 0x300, 0x400
 _DST, _SRC, _IIF, _OIF, _GATEWAY, _PRIORITY, _PREFSRC, _METRICS, _TABLE, _MARK = 1, 2, 3, 4, 5, 6, 7, 8, 15, 16
 _ADVMSS: Final = 8
 _RTM_F_LOOKUP_TABLE, _RTNH_F_ONLINK = 0x1000, 0x4
 _SCOPE_UNIVERSE, _SCOPE_LINK, _SCOPE_NOWHERE = 0, 253, 255
-_SOL_NETLINK, _CAP_ACK, _EXT_ACK = 270, 10, 11
+_SOL_NETLINK, _CAP_ACK, _EXT_ACK, _STRICT_CHECK = 270, 10, 11, 12
 # Of an error: it has attributes, and which of them is the kernel's explanation.
 _ACK_TLVS, _EXPLANATION = 0x200, 1
 _FAMILIES: Final = {4: socket.AF_INET, 6: socket.AF_INET6}
 UNICAST, _UNREACHABLE = 1, 7
+_KINDS: Final[dict[int, Kind]] = {UNICAST: "unicast", _UNREACHABLE: "unreachable"}
 
 
 class Answer(NamedTuple):
@@ -42,13 +45,21 @@ class Answer(NamedTuple):
     gateway: str | None
 
 
+class Entry(NamedTuple):
+    table: int
+    protocol: int
+    route: Route
+
+
 def open_socket() -> socket.socket:
     kernel = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, socket.NETLINK_ROUTE)
     kernel.bind((0, 0))
-    # An emulator may lack them: errors then have a number only.
+    # An emulator or an old kernel may lack them: errors then have a number only, and dumps are not filtered.
     with suppress(OSError):
         kernel.setsockopt(_SOL_NETLINK, _CAP_ACK, 1)
         kernel.setsockopt(_SOL_NETLINK, _EXT_ACK, 1)
+        # The kernel filters dumps by table, so a full BGP table next door costs nothing.
+        kernel.setsockopt(_SOL_NETLINK, _STRICT_CHECK, 1)
     return kernel
 
 
@@ -74,6 +85,45 @@ def get(kernel: socket.socket, address: str, source: str = "", mark: int = 0, in
         _U32.unpack(found[_OIF])[0] if _OIF in found else 0,
         socket.inet_ntop(family, found[_GATEWAY]) if _GATEWAY in found else None,
     )
+
+
+def show(
+    kernel: socket.socket, family: int, name_of: Callable[[int], str], table: int = 0, protocol: int = 0
+) -> list[Entry]:
+    """At least the routes of this table and protocol; 0: any. `name_of`: an interface's, by index. Raises OSError."""
+    head = _RTMSG.pack(_FAMILIES[family], 0, 0, 0, 0, protocol, 0, 0, 0)
+    _send(kernel, _RTM_GETROUTE, _DUMP, head + _pack({_TABLE: table and _U32.pack(table)}))
+    found: list[Entry] = []
+    while True:
+        data = kernel.recv(65536)
+        while data:
+            length, kind, *_ = _HEADER.unpack_from(data)
+            body, data = data[_HEADER.size : length], data[length + 3 & ~3 :]
+            if kind not in (_NLMSG_DONE, _NLMSG_ERROR):
+                found.append(_entry(body, family, name_of))
+            # A table without routes does not exist.
+            elif (code := -struct.unpack_from("=i", body)[0]) not in (0, errno.ENOENT):
+                raise OSError(code, os.strerror(code))
+            else:
+                return found
+
+
+def _entry(body: bytes, family: int, name_of: Callable[[int], str]) -> Entry:
+    _, bits, _, _, table, protocol, _, kind, _ = _RTMSG.unpack_from(body)
+    found = _unpack(body[_RTMSG.size :])
+    numbers = {key: _U32.unpack(found[key])[0] for key in (_TABLE, _PRIORITY, _OIF) if key in found}
+    texts = {key: str(ip_address(found[key])) for key in (_DST, _GATEWAY, _PREFSRC) if key in found}
+    route = Route(
+        family=family,
+        destination=f"{texts.get(_DST, '0.0.0.0' if family == 4 else '::')}/{bits}",
+        metric=numbers.get(_PRIORITY, 0),
+        kind=_KINDS.get(kind, "other"),
+        # IPv6 hangs reject routes on lo: that is no property of the route that we asked for.
+        device=name_of(numbers[_OIF]) if kind == UNICAST and numbers.get(_OIF) else None,
+        gateway=texts.get(_GATEWAY),
+        source=texts.get(_PREFSRC),
+    )
+    return Entry(numbers.get(_TABLE, table), protocol, route)
 
 
 def replace(kernel: socket.socket, route: Route, interface: int, table: int, protocol: int) -> None:
@@ -106,8 +156,12 @@ def _describe(route: Route, interface: int, table: int, protocol: int, scope: in
     )
 
 
-def _ask(kernel: socket.socket, kind: int, flags: int, body: bytes) -> bytes:
+def _send(kernel: socket.socket, kind: int, flags: int, body: bytes) -> None:
     kernel.sendto(_HEADER.pack(_HEADER.size + len(body), kind, _REQUEST | flags, 1, 0) + body, (0, 0))
+
+
+def _ask(kernel: socket.socket, kind: int, flags: int, body: bytes) -> bytes:
+    _send(kernel, kind, flags, body)
     data = kernel.recv(8192)
     length, kind, flags, *_ = _HEADER.unpack_from(data)
     answer = data[_HEADER.size : length]

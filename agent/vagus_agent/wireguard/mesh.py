@@ -193,6 +193,10 @@ class Mesh:
     def last_direct(self) -> dict[str, Endpoint]:
         return {name: peer.last_direct for name, peer in self._peers.items() if peer.last_direct is not None}
 
+    @property
+    def all_answer(self) -> bool:
+        return not any(peer.failed for peer in self._peers.values())
+
     def transport(self, name: str) -> tuple[Transport | None, str]:
         """How the peer's packets go, and through which relay."""
         peer = self._peers.get(name)

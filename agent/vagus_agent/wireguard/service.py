@@ -30,8 +30,8 @@ from vagus_runtime import checks, names, threads
 log = logging.getLogger("vagus")
 
 _READ_EVERY_S: Final = 1.0
-# This machine's addresses and routes.
-_SURVEY_EVERY_S: Final = 5.0
+# This machine's addresses and routes; and the same on a node that relays nothing, and whose peers all answer.
+_SURVEY_EVERY_S, _CALM_SURVEY_EVERY_S = 5.0, 15.0
 # The name of a peer that does not answer directly.
 _RESOLVE_EVERY_S, _RESOLVE_TIMEOUT_S = 30.0, 20.0
 # Cached endpoints are not worth more writes to an SD card.
@@ -235,7 +235,7 @@ class _Reconciler:
         self._routes: set[Network] = set()
         # (peer, subject) → the last line in the log
         self._logged: dict[tuple[str, str], str] = {}
-        self._next_read = self._next_survey = -inf
+        self._next_read = self._surveyed_at = -inf
         self._wake = asyncio.Event()
         self._timer: asyncio.TimerHandle | None = None
 
@@ -263,7 +263,7 @@ class _Reconciler:
             self._close()
 
     def survey_now(self) -> None:
-        self._next_read = self._next_survey = -inf
+        self._next_read = self._surveyed_at = -inf
         self._wake.set()
 
     @property
@@ -283,8 +283,10 @@ class _Reconciler:
         if (index := socket.if_nametoindex(interface)) != self._index:
             # What a new interface lacks is no drift.
             self._index, self._routes, self._present, before = index, set(), set(), None
-        if before is None or before.peers.keys() != found.peers.keys() or monotonic() >= self._next_survey:
-            self._next_survey = monotonic() + _SURVEY_EVERY_S
+        calm = self._mesh.all_answer and not self.faults and not peers.relays(self._path)
+        due = monotonic() - self._surveyed_at >= (_CALM_SURVEY_EVERY_S if calm else _SURVEY_EVERY_S)
+        if before is None or before.peers.keys() != found.peers.keys() or due:
+            self._surveyed_at = monotonic()
             await self._survey(found, tasks)
         states = {member.name: found.peers[key] for key, (member, _) in self._members.items() if key in found.peers}
         self._mesh.observe(states, self.busy, monotonic())
