@@ -148,5 +148,20 @@ def test_a_report_says_for_how_long_it_stands() -> None:
     rhythm, system = report.Rhythm(), System(cores=4, load1=0, load5=0, load15=0, uptime_s=0)
     assert rhythm.look(2.0, system, None, 0.0) == 2.0
     rhythm.sent(9_000, system, None, 0.0)
-    assert rhythm.look(2.0, system, None, 2.0) is None
-    assert rhythm.look(2.0, system, None, 6.0) == 6.0
+    assert rhythm.look(2.0, system, None, 2.0) == 6.0
+    rhythm.sent(9_000, system, None, 2.0)
+    assert rhythm.look(2.0, system, None, 4.0) is None
+    assert rhythm.look(2.0, system, None, 8.0) == 6.0
+
+
+@pytest.mark.parametrize("size", [8_000, 40_000])
+@pytest.mark.parametrize("changes_every_s", [2, 100])
+def test_no_report_is_later_than_the_one_before_said(size: int, changes_every_s: int) -> None:
+    """When news ends, or has used up its bytes, the controller would take the pause for silence."""
+    rhythm, due = report.Rhythm(), 0.0
+    for now in map(float, range(0, 1000, 2)):
+        system = System(cores=4, load1=0, load5=0, load15=0, uptime_s=0, active_mean=now // changes_every_s % 2 * 8)
+        if (interval := rhythm.look(2.0, system, None, now)) is not None:
+            assert now <= due + 1.0
+            rhythm.sent(size, system, None, now)
+            due = now + interval

@@ -190,6 +190,8 @@ class Rhythm:
 
     def __init__(self) -> None:
         self._sent_at = -inf
+        # what the last report said about the next
+        self._promised_s = inf
         self._bytes = 0
         # As the last report told: tasks that ran or waited, and what etcd's member said.
         self._active = 0.0
@@ -206,10 +208,14 @@ class Rhythm:
             self._load_news_until = now + _NEWS_S
         if _word(etcd) != _word(self._etcd):
             self._etcd_news_until = now + _NEWS_S
-        is_news = now < self._etcd_news_until or (now < self._load_news_until and self._left >= self._bytes)
+        # A report that is early promises another one.
+        is_news = now < self._etcd_news_until or (now < self._load_news_until and self._left >= 2 * self._bytes)
         until_next = usual if is_news else interval(usual, self._bytes)
         # The next look would be later than this one is early.
-        return until_next if now + usual / 2 >= self._sent_at + until_next else None
+        if now + usual / 2 < self._sent_at + min(until_next, self._promised_s):
+            return None
+        self._promised_s = until_next
+        return until_next
 
     def sent(self, size: int, system: System, etcd: Etcd | None, now: float) -> None:
         earned = (now - self._sent_at) * (_BYTES_PER_S + _NEWS_BYTES_PER_S)
