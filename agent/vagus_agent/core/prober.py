@@ -735,8 +735,8 @@ class Prober:
     def _scheduled_probe(self, link: Link, now: float) -> Send:
         if not (pace.may_beat(link, now) and knows_beats(self._peers[link.peer].boot)):
             return self._probe(link, now)
-        # Nobody would miss a beat that was not promised.
-        beat = link.promised_at < inf and link.beats < pace.BEATS
+        # Nobody would miss a beat that was not promised; and without the peer's beats we need our echoes.
+        beat = link.promised_at < inf and link in self._outstanding and link.beats < pace.BEATS
         return self._probe(link, now, promise=True, beat=beat)
 
     def _probe(self, link: Link, now: float, *, alarm: bool = False, promise: bool = False, beat: bool = False) -> Send:
