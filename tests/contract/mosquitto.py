@@ -160,6 +160,12 @@ class Seen(NamedTuple):
     qos: int
 
 
+def stop_loop(client: mqtt.Client) -> None:
+    """paho leaves its loop's socket pair to the garbage collector, whose warning fails whichever test runs then."""
+    client.loop_stop()
+    client._reset_sockets()
+
+
 class Watcher:
     """A client that sees what passes a broker, in order. Plain paho, so that it shares nothing with what it judges."""
 
@@ -183,7 +189,7 @@ class Watcher:
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, tb: TracebackType | None) -> None:
         self._client.disconnect()
-        self._client.loop_stop()
+        stop_loop(self._client)
 
     def _on_message(self, _client: mqtt.Client, _data: Any, message: mqtt.MQTTMessage) -> None:
         self._queue.put(Seen(message.topic, bytes(message.payload), message.retain, message.qos))

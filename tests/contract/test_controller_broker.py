@@ -13,7 +13,7 @@ from paho.mqtt.enums import CallbackAPIVersion
 from paho.mqtt.packettypes import PacketTypes
 from paho.mqtt.properties import Properties
 
-from contract.mosquitto import PATIENCE_S, Mosquitto, Relay, Watcher, certificates
+from contract.mosquitto import PATIENCE_S, Mosquitto, Relay, Watcher, certificates, stop_loop
 from vagus_controller import config
 from vagus_controller.broker import BATCH, BrokerSession
 from vagus_protocol import brokers, topics
@@ -162,7 +162,7 @@ def test_a_message_is_the_same_with_and_without_properties_and_at_any_quality_of
             asyncio.run(run())
         finally:
             publisher.disconnect()
-            publisher.loop_stop()
+            stop_loop(publisher)
 
 
 def test_a_publish_is_in_the_kernel_when_it_returns() -> None:

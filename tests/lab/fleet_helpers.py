@@ -18,6 +18,7 @@ from paho.mqtt.client import Client, MQTTMessage
 from paho.mqtt.enums import CallbackAPIVersion
 
 import patience
+from contract.mosquitto import stop_loop
 from lab.harness import HostSpec, Lab
 from lab.harness.hosts import PathName
 from lab.harness.services import FLEET, MQTT_PORT, Settings, merge
@@ -370,7 +371,7 @@ class Wire:
 
     def __exit__(self, *_: object) -> None:
         self._client.disconnect()
-        self._client.loop_stop()
+        stop_loop(self._client)
 
     def _connected(self, client: Client, *_: object) -> None:
         if self._subscribe:
