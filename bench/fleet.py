@@ -41,6 +41,7 @@ SETTLE_S = 100.0
 PATIENCE_S = 180.0
 OUTAGE_S = 4.0
 CUT_S = 3.0
+FAILBACK_HOLD_S = 60.0
 # Tailscale's own pings, by their first bytes: it sends them to every peer that it has carried anything for of late.
 _HEARTBEATS = """table inet heartbeats {{
     counter seen {{}}
@@ -177,8 +178,10 @@ def outage(lab: Lab) -> dict[str, Any]:
     with overlay_cut(lab) as at:
         time.sleep(OUTAGE_S)
     back_s = None
+    # No pair is back sooner, and asking would add to the load.
+    time.sleep(FAILBACK_HOLD_S)
     try:
-        until(lambda: is_calm(lab), "all pairs are back on primary", PATIENCE_S)
+        until(lambda: is_calm(lab), "all pairs are back on primary", PATIENCE_S - FAILBACK_HOLD_S)
         back_s = time.monotonic() - at
     except TimeoutError as error:
         say(str(error))
@@ -198,7 +201,7 @@ def outage(lab: Lab) -> dict[str, Any]:
 
 def is_calm(lab: Lab) -> bool:
     """Asks seldom: an answer about 153 pairs costs this machine more than an agent does."""
-    time.sleep(2.0)
+    time.sleep(4.0)
     pairs, nodes = fleet(lab)["pairs"], len(lab.hosts)
     return len(pairs) == nodes * (nodes - 1) // 2 and all(
         pair["observed"] == ["overlay"] * 2 and all(path["proven"] for path in pair["paths"]) for pair in pairs

@@ -130,6 +130,18 @@ def test_trouble_on_the_backup_makes_no_failback_wait_for_a_person() -> None:
     assert world.path == "overlay"
 
 
+@pytest.mark.parametrize(("lasts_s", "back_after_s"), [(10, 60), (50, 110)])
+def test_only_trouble_that_lasts_restarts_the_hold_before_failback(lasts_s: int, back_after_s: int) -> None:
+    world = measured(Quality(for_s=30.0), failback_hold_s=60.0)
+    world.pass_time(5, overlay=DOWN)
+    world.pass_time(2)
+    world.figures["overlay"] |= TROUBLE["of jitter"]
+    world.pass_time(lasts_s)
+    world.figures["overlay"] = dict(WELL)
+    assert kinds(world.pass_time(back_after_s - lasts_s - 5)) == []
+    assert kinds(world.pass_time(10)) == ["failback"]
+
+
 def test_off_is_off() -> None:
     world = measured(Quality(mode="off", members="off"))
     world.figures["overlay"] |= TROUBLE["loses"] | TROUBLE["relayed"]

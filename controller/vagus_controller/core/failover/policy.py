@@ -329,10 +329,11 @@ class Failover:
         good = self._good_since.pop(pair, {})
         before = preferred(list(paths), intent)
         for path in before:
-            if not self.failback_blocker(paths[path], here):
+            blocker = self.failback_blocker(paths[path], here)
+            if blocker is None:
                 good.setdefault(path, now)
-            elif links[path].is_only_suspect:
-                # Most come to nothing. The hold goes on, but does not end meanwhile.
+            elif links[path].is_only_suspect or (blocker == "impaired" and not self.quality.troubles(pair, path)):
+                # Most of this passes. The hold goes on, but does not end meanwhile.
                 continue
             elif good.pop(path, None) is not None and path == before[0] and links[path].unusable:
                 self.damping.died(pair, now)
@@ -355,7 +356,7 @@ class Failover:
             wish = replace(_escape(paths, here, intent, without_quorum), quorumless=True)
         else:
             # A failback that is due comes first: as a move for quality it might wait for an approval.
-            wish = alone or self._failback(pair, paths, intent, now) or self._relief(paths, here, intent)
+            wish = alone or self._failback(paths, here, intent, now) or self._relief(paths, here, intent)
         if wish is None:
             return None
         urgent = here.unusable or wish.kind in ("adopt", "revert", "hold")
@@ -430,16 +431,18 @@ class Failover:
         return "impaired" if self.quality.unease(pair, path) and self.quality.is_better(pair, here.path, path) else None
 
     def good_for_s(self, pair: Pair, path: str, now: float) -> float | None:
-        """For how long nothing has blocked the failback to `path`."""
+        """For how long nothing lasting has blocked the failback to `path`."""
         since = self._good_since.get(pair, {}).get(path)
         return None if since is None else now - since
 
-    def _failback(self, pair: Pair, paths: Paths, intent: Intent, now: float) -> Decision | None:
+    def _failback(self, paths: Paths, here: Judgement, intent: Intent, now: float) -> Decision | None:
         """Failback after a hold of a good first path, or of the next best that comes before the pair's own; a person's
         switchover stays until a person ends it."""
         for rank, path in enumerate(preferred(list(paths), intent)):
-            good_s = self.good_for_s(pair, path, now)
-            if good_s is not None and good_s >= self.damping.hold_s(pair) and not paths[path].link.is_only_suspect:
+            good_s = self.good_for_s(here.pair, path, now)
+            if good_s is None or good_s < self.damping.hold_s(here.pair):
+                continue
+            if not self.failback_blocker(paths[path], here):
                 return _move(paths, paths[path].link, text.failback(path, good_s, intent.path if rank else ""))
         return None
 
