@@ -130,10 +130,10 @@ class Counters:
             for peer in peers:
                 for path, interface in INTERFACE.items():
                     probe = f'{device} "{interface}" {far} {peer.service} udp dport {port}'
-                    # The byte behind the four of the magic: 1 is a probe, 2 its echo.
+                    # The byte behind the four of the magic: 1 is a probe, 4 one that gets no echo.
                     rules[way] += [
                         f"{probe} counter name {self._counter('probe', peer.name, path, way)}",
-                        f"{probe} @th,96,8 1 counter name {self._counter('idle', peer.name, path, way)}",
+                        f"{probe} @th,96,8 {{ 1, 4 }} counter name {self._counter('idle', peer.name, path, way)}",
                         f"{far} {peer.underlay} udp dport {PORT[path]} "
                         f"counter name {self._counter('tunnel', peer.name, path, way)}",
                     ]
