@@ -222,7 +222,7 @@ def test_an_interval_counts_at_once_in_both_directions() -> None:
     wire = Wire(node("a", "b"), node("b", "a"))
     wire.run(3)
     slow = (replace(PATHS[0], idle_interval_s=2.0), replace(PATHS[1], idle_interval_s=2.0))
-    for paths, least, most in ((slow, 8, 14), (PATHS, 44, 90)):
+    for paths, least, most in ((slow, 8, 14), (PATHS, 44, 50)):
         for name, peer in (("a", "b"), ("b", "a")):
             wire.ends[name].reconfigure(node(name, peer, paths=paths), wire.now, 0.7)
         wire.sent.clear()
