@@ -5,6 +5,7 @@ Each directory of tests/contract/stored is a release: files that its own program
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import io
 import json
@@ -31,6 +32,7 @@ from door import no_audit
 from install_release import RECORD, Release, Tree, read_lock, this_node
 from patience import until
 from ports import free_port
+from vagus_agent.cluster.service import ClusterService
 from vagus_agent.config_file import load
 from vagus_agent.membership import with_roster
 from vagus_agent.state import StateFile
@@ -40,6 +42,10 @@ from vagus_controller.accounts.book import Book
 from vagus_controller.accounts.sessions import Notes
 from vagus_controller.config import Http
 from vagus_controller.joining import book
+from vagus_controller.maintenance import backup_file
+from vagus_install import record as installed
+from vagus_install.apply import Run
+from vagus_install.system import System
 
 RELEASES = sorted(path for path in record.STORED.iterdir() if (path / "shown.json").exists())
 
@@ -215,6 +221,81 @@ def test_a_joined_node_keeps_its_peers_without_a_broker(joined_fleet: dict[str, 
         )
         before = allowed(joined_fleet["allowed_ips"])
         until(lambda: before <= allowed(netns.run("wg", "show", interface, "allowed-ips")), "its peers are as before")
+
+
+# --- files that releases record from 0.3 on -------------------------------------------------------------------------
+
+WITH_BACKUP = sorted(path.parent for path in record.STORED.glob("*/backup.tar.gz"))
+since_0_3 = pytest.mark.parametrize("release", WITH_BACKUP, ids=lambda path: path.name)
+# Restores into private copies of /etc and /var/lib, starts the controller, and lets the test read the restored files.
+RESTORE = """
+mount -t tmpfs tmpfs /run
+mkdir /run/upper /run/work
+mount -t overlay overlay -o lowerdir=/etc,upperdir=/run/upper,workdir=/run/work /etc
+mount -t tmpfs tmpfs /var/lib
+rm -rf /etc/vagus
+"$0" "$1" restore "$2"
+exec "$0" -m vagus_controller run
+"""
+
+
+@since_0_3
+def test_backup_is_restored_and_the_controller_shows_its_content(release: Path, tmp_path: Path) -> None:
+    file, log = release / "backup.tar.gz", tmp_path / "log"
+    recorded = json.loads((release / "joined.json").read_text())
+    expected = recorded["shown"] | recorded["shown_at_backup"]
+    with file.open("rb") as stream:
+        manifest, contents = backup_file.verify(stream, file)
+    assert manifest.release.startswith(f"{release.name}.")
+    token = contents[f"{joined.STATE}/token"].decode().strip()
+    with contextlib.closing(Netns()) as netns, contextlib.ExitStack() as end:
+        private = ["nsenter", f"--net={netns.path}", "unshare", "--mount", "--propagation", "private"]
+        command = [*private, "sh", "-ec", RESTORE, *joined.UNBOOTED, str(file)]
+        output = end.enter_context(log.open("wb"))
+        process = end.enter_context(subprocess.Popen(command, stdout=output, stderr=output))
+        end.callback(process.kill)
+
+        def missing() -> list[str]:
+            assert process.poll() is None, log.read_text()
+            try:
+                with netns.inside():
+                    shown = {question: record.ask("http://127.0.0.1:8118", token, question) for question in expected}
+            except OSError as error:
+                return [str(error)]
+            return [f"{question}{each}" for question in shown for each in lost(expected[question], shown[question])]
+
+        until(lambda: not missing(), missing)
+        root = Path(f"/proc/{process.pid}/root")
+        settings = {path: content for path, content in contents.items() if path.startswith("/etc/")}
+        assert {"/etc/vagus/controller/fleet.key", "/etc/vagus/broker/ca.key"} <= settings.keys()
+        assert {path: (root / path.lstrip("/")).read_bytes() for path in settings} == settings
+
+
+@since_0_3
+def test_installer_recognizes_the_files_that_it_recorded(release: Path, tmp_path: Path) -> None:
+    recorded, system = json.loads((release / "joined.json").read_text()), System(tmp_path)
+    for name, content in (recorded["node"] | recorded["installed_files"]).items():
+        system.path(name).parent.mkdir(parents=True, exist_ok=True)
+        system.path(name).write_text(content)
+    written = json.loads(recorded["node"]["/etc/vagus/installed.json"])
+    assert all(written[key] for key in ("written", "addresses", "undo"))
+    read = installed.read(system.path("/etc/vagus"))
+    assert {key: getattr(read, key) for key in written} == written
+    assert [name for name in recorded["installed_files"] if Run(system).is_edited(name, read)] == []
+
+
+@since_0_3
+def test_agent_knows_the_pod_subnets_before_flannel_starts(release: Path, tmp_path: Path) -> None:
+    node = json.loads((release / "joined.json").read_text())["node"]
+    (tmp_path / "pod-subnets.json").write_text(node[f"{joined.AGENT_STATE}/pod-subnets.json"])
+    (tmp_path / "subnet.env").write_text(joined.SUBNET_ENV)
+    own = f'state_dir = "{tmp_path}"\ncluster.flannel_dir = "{tmp_path}"\n'
+    (tmp_path / "agent.toml").write_text(own + node["/etc/vagus/agent.toml"])
+    service = ClusterService(load(tmp_path / "agent.toml"), lambda: None, pytest.fail)
+    asyncio.run(service.start())
+    [network] = service.report(0.0)
+    assert network.backend == "vxlan"
+    assert {link.peer: link.subnet for link in network.links} == {"vps": "10.42.1.0/24", "pi2": "10.42.3.0/24"}
 
 
 # --- a newer release wrote it ---------------------------------------------------------------------------------------

@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 
 from contract.recordings import differences
+from contract.wire import datagrams
 from contract.wire.reader import Reader
 from contract.wire.record import PROTOCOL, WIRE, ask, frames, member, record, written
 from unit.agent_world import World as AgentWorld
@@ -88,6 +89,16 @@ def test_what_is_written_today_an_earlier_release_reads_with_its_meaning(release
 def test_a_recording_of_today_reads_as_today_does(tmp_path: Path) -> None:
     record(tmp_path / "today")
     assert backward(tmp_path / "today", PROTOCOL) == []
+
+
+@pytest.mark.parametrize("file", sorted(WIRE.glob("*/datagrams.json")), ids=lambda path: path.parent.name)
+def test_pings_beats_compressed_reports_and_upgrade_orders_keep_their_format(file: Path) -> None:
+    today = datagrams.written()
+    for name, sample in json.loads(file.read_text()).items():
+        assert list(differences(sample["meaning"], datagrams.meaning(name, bytes.fromhex(sample["bytes"])), name)) == []
+        # JSON may gain fields and zlib versions pack differently, but the binary layouts are fixed.
+        if name.startswith(("ping", "probe", "topic", "token")):
+            assert today[name].hex() == sample["bytes"], name
 
 
 # --- changes that must be seen ---------------------------------------------------------------------------------------

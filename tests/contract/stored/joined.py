@@ -1,10 +1,12 @@
 """joined.json: the files of a fleet whose nodes joined by the line, at their usual paths, and what the API showed.
+backup.tar.gz: that fleet's backup.
 
 Each host has its own /etc and /var/lib, so that the files name no path of the machine that records them.
 """
 
 from __future__ import annotations
 
+import base64
 import json
 import re
 import sys
@@ -17,6 +19,8 @@ from lab.harness.hosts import Host
 from lab.harness.services import command
 
 STATE = "/var/lib/vagus-controller"
+AGENT_STATE = "/var/lib/vagus-agent"
+UNBOOTED = (sys.executable, str(Path(__file__).with_name("unbooted.py")))
 QUESTIONS = [f"/api/v1/{name}" for name in ("joining", "settings/versions", "windows", "thresholds", "notifications")]
 UNITS = ("vagus-agent.service", "vagus-address@.service", "vagus-tunnel.service")
 JOIN = """
@@ -43,27 +47,25 @@ mount -t overlay overlay -o lowerdir=/etc,upperdir=/run/upper,workdir=/run/work 
 mount -t tmpfs tmpfs /var/lib
 mkdir -p /etc/vagus {STATE} /var/lib/vagus-broker
 printf 'vagus-%s:x:0:0::/:/bin/false\\n' agent broker controller >>/etc/passwd
-echo vagus-agent:x:0: >>/etc/group
+printf 'vagus-%s:x:0:\\n' agent broker controller >>/etc/group
 touch /run/release/SHA256SUMS
 """
-_CLAIM = """
-import json, sys
-from vagus_install import line, plans
-from vagus_install.apply import Run
-from vagus_install.machine import ETC, Found, Plan
-from vagus_install.system import System
-class Unbooted(System):
-    def run(self, *command):
-        return "" if command[0] == "systemctl" else super().run(*command)
-line.PARAMETERS.update(json.load(sys.stdin))
-run = Run(Unbooted())
-node = line.claim(run.system, line.make_key(run))._replace(discovers=False)
-units = dict.fromkeys(("vagus-agent.service", "vagus-tunnel.service", "vagus-address@.service"), "")
-run.apply(Plan([file for file in plans.node(node, units, Found()).files if file.path.startswith(ETC)]))
+SUBNET_ENV = "FLANNEL_NETWORK=10.42.0.0/16\nFLANNEL_SUBNET=10.42.2.1/24\n"
+# What flannel's vxlan backend creates on pi1, whose peers have the service addresses 10.118.0.1 and 10.118.0.3.
+_FLANNEL = f"""
+ip link add flannel.1 type vxlan id 1 local 10.118.0.2 dstport 8472 nolearning
+ip address add 10.42.2.0/32 dev flannel.1
+ip link set flannel.1 up
+for n in 1 3; do
+  ip neighbour add 10.42.$n.0 lladdr 02:00:00:00:00:0$n dev flannel.1 nud permanent
+  bridge fdb add 02:00:00:00:00:0$n dev flannel.1 dst 10.118.0.$n self permanent
+done
+mkdir /run/flannel
+printf '{SUBNET_ENV}' >/run/flannel/subnet.env
 """
 
 
-def record(file: Path) -> None:
+def record(folder: Path) -> None:
     with Lab(THREE) as lab:
         for host in lab.hosts.values():
             lab.process(host.name, "wireguard-backup").kill()
@@ -71,7 +73,7 @@ def record(file: Path) -> None:
         vps = lab["vps"]
         settings = _CONTROLLER + JOIN.format(address=vps.underlay) + 'release = "/run/release"\n'
         vps.run(["tee", "/etc/vagus/controller.toml"], input=settings)
-        vps.run([*command("vagus-controller"), "provision"])
+        vps.run([*UNBOOTED, "controller"])
         vps.spawn([*command("vagus-controller"), "run"], name="controller")
         until(lambda: vps.listens(8118) and vps.listens(8119), "the controller listens")
         lab.urls["controller"] = lab.publish(vps, 8118)
@@ -81,6 +83,8 @@ def record(file: Path) -> None:
         vps.run([*command("vagus-controller"), "provision"])
         vps.run(["sed", "-i", "1i user root", "/etc/vagus/broker/mosquitto.conf"])
         vps.spawn(["mosquitto", "-c", "/etc/vagus/broker/mosquitto.conf"], name="mosquitto")
+        node = lab["pi1"]
+        node.run(["sh", "-ec", _FLANNEL])
         for host in lab.hosts.values():
             host.run([*command("vagus-agent"), "tunnel", "up"])
             host.spawn([*command("vagus-agent"), "run"], name="agent")
@@ -89,25 +93,31 @@ def record(file: Path) -> None:
         shown = {question: lab.api(question) for question in QUESTIONS}
         # Whether a window is open depends on when one asks.
         del shown["/api/v1/windows"][0]["open"]
+        until(lambda: f"{AGENT_STATE}/pod-subnets.json" in _files(node, AGENT_STATE), lab.logs)
+        history = {question: lab.api(question) for question in ("/api/v1/ledger", "/api/v1/users")}
+        vps.run([*command("vagus-controller"), "backup", "/run/backup.tar.gz"])
+        (folder / "backup.tar.gz").write_bytes(base64.b64decode(vps.run(["base64", "/run/backup.tar.gz"]).stdout))
         # What else nodes.json holds: lines that were replaced, and a removed node.
         for _ in range(2):
             lab.api("/api/v1/joining", method="POST", body={"name": "gone"})
         lab.api("/api/v1/joining/gone", method="DELETE")
-        node = lab["pi1"]
+        installed = json.loads(node.run(["cat", "/etc/vagus/installed.json"]).stdout)
         found = {
             "controller": _files(vps, *(f"{STATE}/{name}" for name in ("nodes.json", "settings.json", "channels"))),
-            "node": _files(node, "/etc/vagus", "/var/lib/vagus-agent"),
+            "node": _files(node, "/etc/vagus", AGENT_STATE),
+            "installed_files": _files(node, *installed["written"]),
             "units": {unit: node.run([*command("vagus-agent"), "example", unit]).stdout for unit in UNITS},
             "allowed_ips": node.run(["wg", "show", "wg-vagus", "allowed-ips"]).stdout,
             "shown": shown,
+            "shown_at_backup": history,
         }
-    file.write_text(json.dumps(found, indent=1, ensure_ascii=False) + "\n")
+    (folder / "joined.json").write_text(json.dumps(found, indent=1, ensure_ascii=False) + "\n")
 
 
 def _join(lab: Lab, host: Host) -> None:
     line = lab.api("/api/v1/joining", method="POST", body={"name": host.name, "site": "Zürich"})["line"]
     parameters = {"url": re.findall(r"https://\S+", line)[0], "ca": lab["vps"].run(["cat", "/etc/vagus/ca.pem"]).stdout}
-    host.run([sys.executable, "-c", _CLAIM], input=json.dumps(parameters), env={"no_proxy": "*"})
+    host.run([*UNBOOTED, "node"], input=json.dumps(parameters), env={"no_proxy": "*"})
 
 
 def _use_the_page(lab: Lab) -> None:

@@ -4,8 +4,10 @@ controller.tar.xz  a controller's state directory after a SIGKILL: both database
                    sessions
 shown.json         what its API answered of that, and the secrets to ask with
 postgresql.sql.xz  the same databases in PostgreSQL, by pg_dump
-agent/state.json   an agent's state: a pair on its backup
-joined.json        nodes.json and settings.json; a joined node's settings, keys, units, roster.json, tunnel-peers.json
+agent/             an agent's state: a pair on its backup
+joined.json        nodes.json and settings.json; a joined node's settings, keys, units, roster.json, tunnel-peers.json,
+                   installed.json, pod-subnets.json
+backup.tar.gz      the backup of that fleet's controller
 secrets.yml, secrets-vaulted.yml   the secrets file, plain and encrypted
 release/           a release without its wheels, and the note of its installation
 """
@@ -108,7 +110,8 @@ def live(folder: Path) -> dict[str, Any]:
             with contextlib.suppress(FileNotFoundError):
                 shutil.copy(directory / name, folder)
         (folder / "agent").mkdir()
-        shutil.copy(lab["pi1"].directory / "agent-state/state.json", folder / "agent")
+        for file in (lab["pi1"].directory / "agent-state").glob("*.json"):
+            shutil.copy(file, folder / "agent")
         now = int(time.time())
     # What a controller adds at its next start is not part of it.
     events, decisions = (newest(folder, table) + 1 for table in ("events", "ledger"))
@@ -308,7 +311,7 @@ def record(directory: Path) -> None:
 
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
-        joined.record(folder / "joined.json")
+        joined.record(folder)
         about = live(folder)
         about["shown"] = shown(folder, about)
         directory.mkdir(parents=True)
@@ -321,7 +324,8 @@ def record(directory: Path) -> None:
         (directory / "shown.json").write_text(json.dumps(about, indent=0, ensure_ascii=False) + "\n")
         shutil.copytree(folder / "agent", directory / "agent")
         (directory / "postgresql.sql.xz").write_bytes(lzma.compress(postgresql(folder), preset=9))
-        shutil.copy(folder / "joined.json", directory)
+        for each in ("joined.json", "backup.tar.gz"):
+            shutil.copy(folder / each, directory)
         secrets(directory)
         release(directory / "release")
 

@@ -7,6 +7,7 @@ schemas.json       the messages that it accepts, with bounds and defaults
 meanings.json      what it reads from its own sealed messages, probe packets and topics
 conversation.json  a fleet of three under its controller: a--b is held on the backup, b--c on trial, node c paused;
                    with their cards and rosters
+datagrams.json     discovery pings, beats, compressed reports and upgrade orders, each with its meaning
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from base64 import b64encode
 from pathlib import Path
 from typing import Any
 
+from contract.wire import datagrams
 from unit import fleet_builders as build
 from unit.brain_world import KEY, NODES, Floor
 from vagus_protocol import __version__, topics
@@ -103,7 +105,8 @@ def record_reader(directory: Path, protocol: Path) -> None:
 def record(directory: Path) -> None:
     directory.mkdir()
     record_reader(directory, PROTOCOL)
-    for name, found in (("messages", written(PROTOCOL)), ("conversation", conversation())):
+    recordings = {"messages": written(PROTOCOL), "conversation": conversation(), "datagrams": datagrams.recording()}
+    for name, found in recordings.items():
         (directory / f"{name}.json").write_text(json.dumps(found, indent=0, ensure_ascii=False) + "\n")
 
 
