@@ -9,6 +9,7 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
+from vagus_protocol import __version__
 from vagus_protocol.signing import KEY_BYTES
 from vagus_protocol.topics import is_name
 from vagus_runtime import durable, examples, extras
@@ -37,9 +38,7 @@ FAILED, WRONG = 1, 2
 def main(arguments: Sequence[str] | None = None) -> int:
     options = _parser().parse_args(arguments)
     if options.version:
-        from importlib.metadata import version
-
-        _say(f"vagus-controller {version('vagus')}")
+        _say(f"vagus-controller {__version__}")
         return 0
     if options.command is None:
         _parser().print_help()

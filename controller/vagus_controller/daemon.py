@@ -16,7 +16,6 @@ import signal
 import sys
 from collections.abc import Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from importlib.metadata import version
 from pathlib import Path
 from time import monotonic
 from typing import Final
@@ -72,7 +71,7 @@ from vagus_controller.views.forecast import Forecast
 from vagus_controller.views.kubernetes import kubernetes_view
 from vagus_controller.views.snapshot import Snapshot, agent_view, summary
 from vagus_controller.views.survival import KubernetesView, SurvivalView
-from vagus_protocol import topics
+from vagus_protocol import __version__, topics
 from vagus_protocol.messages import Certificate
 from vagus_runtime import certificates, logs, memory, threads
 from vagus_runtime.sdnotify import Notifier
@@ -167,7 +166,7 @@ class Controller:
             session,
             self._outbox,
             monotonic(),
-            version=version("vagus"),
+            version=__version__,
             removed=self._joiner.removed,
         )
         self._commands = Commands(self._brain)

@@ -4,4 +4,4 @@ No I/O and no clock: everything here is a function of its arguments.
 """
 
 # The distribution's version: its build reads it here, and so do we; importlib.metadata costs a megabyte.
-__version__ = "0.3.0"
+__version__ = "0.4.0"

@@ -36,7 +36,7 @@ PLACES: Mapping[str, tuple[str, ...]] = {
     "from the machine that built it": (),
 }
 # The hosts' Tailscale is a stand-in, which carries these service addresses and no others.
-REPLACED = {"10.99.0.": "10.118.0.", "fd99::": "fd76::", "0.2.0": __version__}
+REPLACED = {"10.99.0.": "10.118.0.", "fd99::": "fd76::"}
 SECTIONS_NOT_RUN = {
     ("install.md", "Set up the controller"): "tests/rollout/test_joining.py runs it",
     ("install.md", "Set up the controller from a clone"): "test_node_upgrade.py runs it",

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Sequence
-from importlib.metadata import version
 from typing import Final, cast
 from urllib.parse import urlsplit
 
@@ -43,6 +42,7 @@ from vagus_controller.rollout import Rollout
 from vagus_controller.settings.keeper import SettingsKeeper
 from vagus_controller.upgrades import Upgrades
 from vagus_controller.views import Gate, History, Operator
+from vagus_protocol import __version__
 from vagus_runtime import extras
 from vagus_runtime.settings import ConfigError
 
@@ -117,7 +117,7 @@ def create_app(
         state=State({"changes": changes}),
         openapi_config=OpenAPIConfig(
             title="vagus controller",
-            version=version("vagus"),
+            version=__version__,
             description="Monitor and control a vagus fleet. Errors are RFC 9457 problem details.",
             # Only the document: a viewer would load scripts from other hosts.
             path="/api/v1/openapi.json",

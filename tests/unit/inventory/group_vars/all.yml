@@ -3,7 +3,7 @@ ansible_user: root
 
 vagus_fleet: home
 # Made by scripts/build-release; relative to the playbooks.
-vagus_release_dir: ../dist/vagus-0.3.0
+vagus_release_dir: ../dist/vagus-0.4.0
 vagus_backup_networks: [10.88.0.0/24, "fd88::/64"]
 
 # Watch before you trust: the controller says what it would move, and why. Then "auto".
