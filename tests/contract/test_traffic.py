@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
+import errno
 import socket
+import struct
 from base64 import b64encode
 from contextlib import closing
 from ipaddress import ip_address, ip_network
 
+import pytest
 from pyroute2.netlink.generic.wireguard import wgmsg
 
 from contract.netns import Netns
 from patience import until
+from vagus_agent.ports import usage
+from vagus_agent.probes import traffic
 from vagus_agent.probes.traffic import connected
 from vagus_agent.wireguard.device import parse_kernel, parse_uapi
 from vagus_agent.wireguard.peers import PeerState
@@ -24,6 +29,13 @@ def far(address: str) -> bytes:
     return ip_address(address).packed
 
 
+@pytest.fixture(params=["sock_diag", "/proc/net"])
+def either_source(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    unsupported = {socket.IPPROTO_TCP, socket.IPPROTO_UDP} if request.param == "/proc/net" else set()
+    monkeypatch.setattr(traffic, "_unsupported_protocols", unsupported)
+
+
+@pytest.mark.usefixtures("either_source")
 def test_connections_of_both_ends_are_seen_and_over_when_they_are() -> None:
     assert not {far(SERVER), far(CLIENT)} & connected().keys()
     with (
@@ -34,6 +46,7 @@ def test_connections_of_both_ends_are_seen_and_over_when_they_are() -> None:
         assert {far(SERVER), far(CLIENT)} <= connected().keys()
 
 
+@pytest.mark.usefixtures("either_source")
 def test_a_connection_that_retransmits_is_told_from_an_idle_one() -> None:
     with (
         closing(Netns()) as host,
@@ -48,6 +61,7 @@ def test_a_connection_that_retransmits_is_told_from_an_idle_one() -> None:
         until(lambda: connected() == {far(SERVER): True, far(CLIENT): False}, "the client retransmits")
 
 
+@pytest.mark.usefixtures("either_source")
 def test_a_connected_udp_socket_and_an_ipv4_client_of_an_ipv6_server_are_seen() -> None:
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as datagrams:
         datagrams.connect((FAR, 9))
@@ -60,6 +74,47 @@ def test_a_connected_udp_socket_and_an_ipv4_client_of_an_ipv6_server_are_seen() 
         server.accept()[0],
     ):
         assert {far(SERVER), far(CLIENT)} <= connected().keys()
+
+
+@pytest.mark.usefixtures("either_source")
+@pytest.mark.parametrize(("family", "address"), [(socket.AF_INET, SERVER), (socket.AF_INET6, "::1")])
+def test_listeners_and_used_ports_are_listed(family: socket.AddressFamily, address: str) -> None:
+    with (
+        closing(Netns()) as host,
+        host.inside(),
+        socket.create_server((address, 2380), family=family),
+        socket.create_connection((address, 2380), source_address=(address, 0)),
+    ):
+        assert [(one.address, one.overloaded) for one in usage.listeners(address, 2380)] == [(address, False)]
+        assert usage.connections() == ({usage.Target(address, address, 2380)}, set())
+
+
+def test_a_missing_diag_module_is_queried_only_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Queries for UDP go out with a protocol number that has no module, so the kernel answers as a Pi's does."""
+    protocols = []
+
+    class Request(struct.Struct):
+        def pack(self, family: int, protocol: int, *rest: int) -> bytes:
+            protocols.append(protocol)
+            return super().pack(family, 253 if protocol == socket.IPPROTO_UDP else protocol, *rest)
+
+    monkeypatch.setattr(traffic, "_REQUEST", Request(traffic._REQUEST.format))
+    monkeypatch.setattr(traffic, "_unsupported_protocols", set())
+    with closing(Netns()) as host, host.inside(), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as datagrams:
+        datagrams.connect((FAR, 9))
+        assert [connected() for _ in range(3)] == [{far(FAR): False}] * 3
+    assert (protocols.count(socket.IPPROTO_UDP), protocols.count(socket.IPPROTO_TCP)) == (1, 6)
+
+
+def test_a_temporary_error_does_not_disable_sock_diag(monkeypatch: pytest.MonkeyPatch) -> None:
+    def out_of_memory(*_: int) -> None:
+        raise OSError(errno.ENOBUFS, "No buffer space available")
+
+    monkeypatch.setattr(traffic, "_query", out_of_memory)
+    monkeypatch.setattr(traffic, "_unsupported_protocols", set())
+    with pytest.raises(OSError, match="No buffer space"):
+        connected()
+    assert not traffic._unsupported_protocols
 
 
 def test_wireguard_go_tells_what_it_carried() -> None:

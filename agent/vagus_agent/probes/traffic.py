@@ -5,10 +5,13 @@ What is only forwarded through this machine, pods' packets or a site's, has no s
 
 from __future__ import annotations
 
+import errno
 import socket
 import struct
 from collections.abc import Iterator
 from typing import Final
+
+from vagus_agent.probes import proc_sockets
 
 # linux/netlink.h, linux/sock_diag.h, linux/inet_diag.h
 _NETLINK_SOCK_DIAG: Final = 4
@@ -28,6 +31,12 @@ _FAR: Final = 24
 _RETRANSMIT_TIMER: Final = 1
 _FAMILIES: Final[dict[int, int]] = {socket.AF_INET: 4, socket.AF_INET6: 16}
 _MAPPED: Final = bytes(10) + b"\xff\xff"
+# The kernel lacks the protocol's sock_diag module, or sock_diag altogether.
+_UNSUPPORTED: Final = (errno.ENOENT, errno.EINVAL, errno.EOPNOTSUPP, errno.EPROTONOSUPPORT, errno.EAFNOSUPPORT)
+
+# Protocols that sock_diag cannot list. They are never queried again, because the kernel starts modprobe for every such
+# query. Raspberry Pi kernels have no udp_diag.
+_unsupported_protocols: set[int] = set()
 
 
 def flows() -> dict[str, int]:
@@ -54,6 +63,19 @@ def connected() -> dict[bytes, bool]:
 
 def sockets(protocol: int, states: int) -> Iterator[bytes]:
     """An inet_diag_msg for each socket whose state's bit is in `states`. Raises OSError."""
+    if protocol not in _unsupported_protocols:
+        try:
+            yield from _query(protocol, states)
+        except OSError as error:
+            if error.errno not in _UNSUPPORTED:
+                raise
+            _unsupported_protocols.add(protocol)
+        else:
+            return
+    yield from proc_sockets.sockets(protocol, states)
+
+
+def _query(protocol: int, states: int) -> Iterator[bytes]:
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, _NETLINK_SOCK_DIAG) as kernel:
         kernel.settimeout(1.0)
         for family in _FAMILIES:
@@ -67,10 +89,10 @@ def _answers(kernel: socket.socket) -> Iterator[bytes]:
         data = kernel.recv(65536)
         while len(data) >= _HEADER.size:
             length, kind, _, _, _ = _HEADER.unpack_from(data)
-            if kind == _NLMSG_DONE:
+            if kind in (_NLMSG_DONE, _NLMSG_ERROR):
+                # A dump reports a missing module in its final message.
+                if code := -struct.unpack_from("=i", data, _HEADER.size)[0]:
+                    raise OSError(code, "the kernel lists no sockets")
                 return
-            if kind == _NLMSG_ERROR:
-                code = -struct.unpack_from("=i", data, _HEADER.size)[0]
-                raise OSError(code, "the kernel lists no sockets")
             yield data[_HEADER.size : length]
             data = data[(length + 3) & ~3 :]

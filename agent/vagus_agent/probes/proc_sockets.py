@@ -1,0 +1,46 @@
+"""Reads the socket tables in /proc/net, for kernels that lack a protocol's sock_diag module.
+
+The tables do not show a listener's queue limit or IPV6_V6ONLY. A listener therefore never appears overloaded, and one
+on `::` appears to accept IPv4 too.
+"""
+
+from __future__ import annotations
+
+import socket
+import struct
+from collections.abc import Iterator
+from typing import Final
+
+_PROTOCOLS: Final[dict[int, str]] = {socket.IPPROTO_TCP: "tcp", socket.IPPROTO_UDP: "udp"}
+# struct inet_diag_msg: family, state, timer, retransmits, both ports, both addresses; then, after the interface,
+# cookie, expiry and queues, which stay zero, the user and the inode.
+_MESSAGE: Final = struct.Struct("=BBBB2s2s16s16s24xII")
+
+
+def sockets(protocol: int, states: int) -> Iterator[bytes]:
+    """Yield an inet_diag_msg for each socket whose state's bit is in `states`. Raises OSError."""
+    table = f"/proc/thread-self/net/{_PROTOCOLS[protocol]}"
+    yield from _read_table(table, socket.AF_INET, states)
+    try:
+        yield from _read_table(f"{table}6", socket.AF_INET6, states)
+    except FileNotFoundError:
+        return  # The kernel has no IPv6.
+
+
+def _read_table(path: str, family: int, states: int) -> Iterator[bytes]:
+    with open(path, encoding="ascii") as table:
+        table.readline()
+        for line in table:
+            _, local, remote, state, _, timer, retransmits, user, _, inode, *_ = line.split()
+            if states >> int(state, 16) & 1:
+                (address, port), (remote_address, remote_port) = _endpoint(local), _endpoint(remote)
+                status = int(state, 16), int(timer.partition(":")[0], 16), min(int(retransmits, 16), 255)
+                owner = int(user), int(inode) & 0xFFFFFFFF
+                yield _MESSAGE.pack(family, *status, port, remote_port, address, remote_address, *owner)
+
+
+def _endpoint(text: str) -> tuple[bytes, bytes]:
+    """Return the address and port in network byte order. The kernel prints an address as native 32-bit words."""
+    address, _, port = text.partition(":")
+    words = [int(address[start : start + 8], 16) for start in range(0, len(address), 8)]
+    return struct.pack(f"={len(words)}I", *words), bytes.fromhex(port)
