@@ -12,7 +12,7 @@ from ipaddress import ip_address, ip_network
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from vagus_agent.cluster import pods
+from vagus_agent.cluster import masquerading, pods
 from vagus_agent.cluster.pods import Device, PodNetwork
 from vagus_agent.config import Address, Network
 from vagus_agent.net import facts, host
@@ -49,6 +49,9 @@ def networks(directory: str) -> tuple[PodNetwork, ...]:
         if file.is_file():
             with suppress(FileNotFoundError), file.open(errors="replace") as text:
                 found |= {each.network: each for each in pods.parse(text.read(_MOST_BYTES))}
+    for network, each in found.items():
+        if network.version == 6 and each.masquerades:
+            found[network] = replace(each, masquerades=masquerading.masquerades_ipv6(network, found))
     places = {own.ip: name for name, own in facts.interfaces(())} if found else {}
     return tuple(_with_device(each, places) for each in found.values())
 

@@ -1,0 +1,59 @@
+"""Finds out whether flannel masquerades an IPv6 pod network.
+
+k3s always writes FLANNEL_IPMASQ=true into subnet.env, but masquerades IPv6 only with --flannel-ipv6-masq. The kernel's
+rules show what really happens.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Final
+
+from vagus_agent.config import Network
+from vagus_agent.net import nftables as nft
+from vagus_agent.wireguard.netlink import attributes
+
+# NFPROTO_IPV4 and NFPROTO_IPV6, by IP version.
+_FAMILIES: Final = {4: 2, 6: 10}
+# The file exists only while the kernel has ip6tables-legacy's module loaded, and only root can read it.
+_LEGACY_TABLES: Final = Path("/proc/thread-self/net/ip6_tables_names")
+
+
+def masquerades_ipv6(network: Network, all_networks: Iterable[Network]) -> bool:
+    """Return whether `network` is masqueraded, given that subnet.env claims so. Blocks for a moment.
+
+    The claim stands if the rules cannot be read, as with iptables-legacy: an unnecessary SNAT only changes the source
+    address that a peer sees, while a missing one lets every move reset connections.
+    """
+    try:
+        if _has_masquerade_rule(network):
+            return True
+        # flannel writes all of its rules with one backend, so any of them in nftables rules out iptables-legacy.
+        if nft.rules(_FAMILIES[6], "filter", "FLANNEL-FWD") or nft.rules(_FAMILIES[6], "flannel-ipv6", "forward"):
+            return False
+        if any(_has_masquerade_rule(other) for other in all_networks if other.version == 4):
+            return False
+        return _LEGACY_TABLES.exists() and "nat" in _LEGACY_TABLES.read_text().split()
+    except OSError:
+        return True
+
+
+def _has_masquerade_rule(network: Network) -> bool:
+    # flannel's chain with iptables-nft, the one that it used before version 0.20, and the one of its nftables mode.
+    chains = ("nat", "FLANNEL-POSTRTG"), ("nat", "POSTROUTING"), (f"flannel-ipv{network.version}", "postrtg")
+    rules = (rule for table, chain in chains for rule in nft.rules(_FAMILIES[network.version], table, chain))
+    return any(_masquerades(rule, network) for rule in rules)
+
+
+def _masquerades(rule: nft.Rule, network: Network) -> bool:
+    targets = [target.get(1) for target in nft.parts(rule, "target")]
+    if not nft.parts(rule, "masq") and b"MASQUERADE\0" not in targets:
+        return False
+    # flannel's rules name no interface. One that does is the user's own, usually for the uplink.
+    if nft.parts(rule, "meta"):
+        return False
+    compared = {value for comparison in nft.parts(rule, "cmp") for _, value in attributes(comparison[3])}
+    address = network.network_address.packed
+    # A prefix of whole bytes may be compared without the rest of the address.
+    return address in compared or address[: network.prefixlen // 8] in compared
