@@ -13,7 +13,7 @@ from typing import Final, Literal
 
 import msgspec
 
-from vagus_agent import broker_check, config_file, status
+from vagus_agent import broker_check, config_file, discovery_problem, status
 from vagus_agent.cluster import findings as pod_findings
 from vagus_agent.config import Config, Etcd, Peer
 from vagus_agent.core import ladder, obstacles, pace, volume
@@ -67,6 +67,8 @@ async def examine(config: Config) -> list[Finding]:
     findings += await brokers(config)
     if config.etcd is not None:
         findings += await threads.run("etcd", partial(etcd, config, config.etcd))
+    if problem := discovery_problem.read():
+        findings.append(Finding("note", "k3s", problem.text, problem.remedy, problem.code))
     if config.steering.flush_conntrack:
         findings.append(await threads.run("conntrack", _conntrack))
     kernel = Netlink(config.steering)

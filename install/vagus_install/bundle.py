@@ -12,8 +12,19 @@ MODULES: Final = (
     *(
         f"vagus_install.{name}"
         for name in (
-            *("machine", "toml_text", "settings", "plans", "system", "record", "apply", "survey", "cluster"),
-            *("outside", "consent", "node", "remove", "line", "playbook"),
+            *("machine", "toml_text", "settings", "plans", "system", "record", "apply", "survey"),
+            *(
+                "systemd_unit",
+                "k3s",
+                "cluster",
+                "outside",
+                "advertised",
+                "consent",
+                "node",
+                "remove",
+                "line",
+                "playbook",
+            ),
         )
     ),
 )

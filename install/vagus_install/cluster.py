@@ -1,19 +1,21 @@
-"""Finds this machine's etcd member with a client certificate, and k3s' credentials. Only root's files are believed:
-any user can start a process named etcd."""
+"""Finds this machine's etcd member with a client certificate, and kubeadm's credentials. Only root's files are
+believed: any user can start a process named etcd."""
 
 from __future__ import annotations
 
+import os
 import re
 from contextlib import suppress
 from http.client import HTTPConnection, HTTPException
-from typing import Final
+from typing import Final, Literal
 from urllib.parse import urlsplit
 
-from vagus_install.machine import UNITS, Etcd
-from vagus_install.record import digest
+from vagus_install import k3s
+from vagus_install.machine import ETCD_COPY, KUBEADM_DROP_IN, UNITS, Etcd
+from vagus_install.record import Record
 from vagus_install.system import System
 
-_K3S: Final = "/var/lib/rancher/k3s"
+_SCHEDULER: Final = "/etc/kubernetes/scheduler.conf"
 _KUBEADM: Final = "/etc/kubernetes/pki/etcd"
 _DEBIAN: Final = "/etc/default/etcd"
 _ASSIGNMENT: Final = re.compile(r"""(?m)^[ \t]*(ETCD_\w+)=["']?([^"'\s]*)""")
@@ -21,14 +23,19 @@ _ASSIGNMENT: Final = re.compile(r"""(?m)^[ \t]*(ETCD_\w+)=["']?([^"'\s]*)""")
 
 def etcd(system: System) -> Etcd | None:
     """A member that is installed counts, whether or not it runs."""
-    if system.path(f"{_K3S}/server/db/etcd/member").is_dir():
-        tls = f"{_K3S}/server/tls/etcd"
+    found = k3s.find(system)
+    server = f"{found.data_dir}/server" if found and found.server and not found.problem else ""
+    if server and os.path.isdir(system.path(f"{server}/db/etcd/member")):
+        tls = f"{server}/tls/etcd"
         return _with_pems(system, Etcd("k3s"), f"{tls}/server-ca.crt", f"{tls}/client.crt", f"{tls}/client.key")
     client = f"{_KUBEADM}/healthcheck-client"
     if system.path(f"{client}.crt").exists():
         return _with_pems(system, Etcd("kubeadm"), f"{_KUBEADM}/ca.crt", f"{client}.crt", f"{client}.key")
     if system.glob(f"{UNITS}/*.wants/etcd.service") and (text := system.read(_DEBIAN)) is not None:
         return _debians(system, dict(_ASSIGNMENT.findall(text)))
+    if found and found.server and found.problem:
+        # The disk may come back, and until then the member must be reported as down rather than forgotten.
+        return _with_pems(system, Etcd("k3s"), *map(ETCD_COPY.format, ("ca", "cert", "key")))
     return None
 
 
@@ -44,11 +51,14 @@ def answers(port: int = 2379) -> bool:
         connection.close()
 
 
-def k3s(system: System) -> str:
-    """A digest that changes when a k3s server renews what k3s.conf passes to the agent; "" elsewhere."""
-    if not system.path(f"{_K3S}/server").is_dir():
-        return ""
-    return digest(system.read(f"{_K3S}/agent/client-kube-proxy.crt") or "") + "\n"
+def kubeadm_drop_in(system: System, kept: Record) -> Literal["keep", "remove", "restore"]:
+    """Decide what happens to kubeadm.conf, which only users install. A drop-in with other settings always stays."""
+    text = system.read(KUBEADM_DROP_IN)
+    if system.path(_SCHEDULER).exists():
+        return "restore" if text is None and kept.kubeadm_drop_in_removed else "keep"
+    lines = [line for line in (text or "").splitlines() if line and not line.startswith("#")]
+    shipped = ["[Service]", f"LoadCredential=kubeconfig:{_SCHEDULER}", "SetCredential=kubeconfig:missing"]
+    return "remove" if lines == shipped else "keep"
 
 
 def _debians(system: System, options: dict[str, str]) -> Etcd | None:

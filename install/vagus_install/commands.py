@@ -41,7 +41,8 @@ def set_up_node(say: Say, *, check: bool, yes: bool) -> None:
 
 
 def discover(say: Say) -> None:
-    node.discover(_run(say, check=False))
+    for note in node.discover(_run(say, check=False)):
+        say(f"To do: {note}")
 
 
 def uninstall(roles: Collection[remove.Role], say: Say, *, check: bool, yes: bool, keep_addresses: bool) -> None:

@@ -14,6 +14,14 @@ CONTROLLER_TOML: Final = f"{ETC}/controller.toml"
 ETCD_TOML: Final = f"{ETC}/etcd.toml"
 MAINTENANCE_LOCK: Final = "/run/vagus-maintenance.lock"
 TUNNEL_KEY: Final = f"{ETC}/agent/wireguard.key"
+# The agent's copy of etcd's "ca", "cert" or "key".
+ETCD_COPY: Final = f"{ETC}/agent/found-etcd-{{}}.pem"
+K3S_DATA: Final = "/var/lib/rancher/k3s"
+K3S_DIGEST: Final = f"{ETC}/agent/found-k3s.sha256"
+K3S_DROP_IN: Final = f"{UNITS}/vagus-agent.service.d/k3s.conf"
+# Read by the doctor.
+K3S_PROBLEM: Final = f"{ETC}/k3s-problem.json"
+KUBEADM_DROP_IN: Final = f"{UNITS}/vagus-agent.service.d/kubeadm.conf"
 
 # Each is a user, a group and a service.
 AGENT: Final = "vagus-agent"
@@ -34,7 +42,8 @@ class Failed(Exception):
 
 class Node(NamedTuple):
     """`reloads`: a reload is enough for the new settings. `discovers`: watch etcd and Kubernetes where they are
-    found. `edited`: the settings include a user's edits."""
+    found. `edited`: the settings include a user's edits. `advertised`: the routes that Ansible may advertise in
+    Tailscale."""
 
     settings: str
     authority: str = ""
@@ -45,6 +54,7 @@ class Node(NamedTuple):
     discovers: bool = True
     edited: bool = False
     reloads: bool = False
+    advertised: Sequence[str] = ()
 
 
 class Controller(NamedTuple):
@@ -83,15 +93,32 @@ class Etcd(NamedTuple):
     key: str = ""
 
 
+class Problem(NamedTuple):
+    code: str
+    text: str
+    remedy: str
+
+
+class K3s(NamedTuple):
+    """`credentials` is a digest that changes when k3s renews the files that k3s.conf passes to the agent. It is empty
+    if the agent gets none. `problem` is set while k3s is installed but its files are missing."""
+
+    data_dir: str
+    server: bool
+    credentials: str = ""
+    problem: Problem | None = None
+
+
 class Found(NamedTuple):
-    """`backs_off`: systemd can lengthen the wait between restarts. `k3s`: a digest of the credentials that k3s.conf
-    passes to the agent, on a k3s server. `unmanaged`: service addresses that do not belong on lo."""
+    """`backs_off`: systemd can lengthen the wait between restarts. `unmanaged`: service addresses that do not belong on
+    lo. `kubeadm_drop_in`: what to do with the kubeadm.conf that a user installed."""
 
     backs_off: bool = False
     wireguard_go: bool = False
     etcd: Etcd | None = None
-    k3s: str = ""
+    k3s: K3s | None = None
     unmanaged: Sequence[str] = ()
+    kubeadm_drop_in: Literal["keep", "remove", "restore"] = "keep"
 
 
 # --- plans -----------------------------------------------------------------------------------------------------------

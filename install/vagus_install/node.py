@@ -8,7 +8,7 @@ from base64 import b64encode
 from collections.abc import Iterator
 from typing import Final
 
-from vagus_install import cluster, consent, outside, plans, record, settings, survey
+from vagus_install import advertised, cluster, consent, k3s, outside, plans, record, settings, survey
 from vagus_install.apply import Change, Run
 from vagus_install.machine import (
     AGENT,
@@ -43,6 +43,9 @@ def apply(run: Run, node: Node, shipped: Shipped, *, restart: bool = False) -> N
         run.stop(TUNNEL)
     addresses = plans.addresses(node, found)
     _withdraw_addresses(run, node, old, addresses)
+    if run.force and not run.check:
+        with record.changing(system) as kept:
+            kept.advertised = outside.routes(node.advertised)
 
     def plan(found: Found) -> Plan:
         made = plans.node(node, shipped, found)
@@ -57,6 +60,8 @@ def apply(run: Run, node: Node, shipped: Shipped, *, restart: bool = False) -> N
     # Whether wireguard-go stands in for the kernel shows only now.
     found = found._replace(wireguard_go=_uses_wireguard_go(system, told))
     run.apply(plan(found), restart=[TUNNEL, AGENT] if lost else [AGENT] * (restart and run.check))
+    if node.discovers:
+        _record_kubeadm_drop_in(run, found)
 
 
 def set_up(run: Run, node: Node, ask: consent.Ask) -> list[str]:
@@ -71,13 +76,33 @@ def set_up(run: Run, node: Node, ask: consent.Ask) -> list[str]:
     notes = list(_outside(run, told, ask))
     if not system.glob(_ETCD_PART) and cluster.etcd(system) is not None:
         notes.append("etcd runs here: to watch it, install the release again with `--parts agent,etcd`")
-    return notes
+    return notes + discovery_notes(system, node)
 
 
-def discover(run: Run) -> None:
-    """Takes up an etcd or k3s that was installed, renewed or removed since."""
+def discover(run: Run) -> list[str]:
+    """Follow an etcd or k3s that was installed, renewed or removed, and restore the routes that k3s withdrew.
+
+    Returns what is left for a person to do.
+    """
     node = described(run.system)
-    run.apply(plans.discovered(node.settings, run.system.shipped(), _found(run, node)))
+    # The routes come first, because reading k3s' files can hang on a failing disk.
+    notes = advertised.restore(run, tomllib.loads(node.settings))
+    found = _found(run, node)
+    run.apply(plans.discovered(node.settings, run.system.shipped(), found))
+    _record_kubeadm_drop_in(run, found)
+    return notes + discovery_notes(run.system, node)
+
+
+def discovery_notes(system: System, node: Node) -> list[str]:
+    """Return a note with a remedy if k3s is installed but its files are missing."""
+    found = k3s.find(system) if node.discovers else None
+    return [f"{found.problem.text}: {found.problem.remedy}"] if found and found.problem else []
+
+
+def _record_kubeadm_drop_in(run: Run, found: Found) -> None:
+    if found.kubeadm_drop_in != "keep" and not run.check:
+        with record.changing(run.system) as kept:
+            kept.kubeadm_drop_in_removed = found.kubeadm_drop_in == "remove"
 
 
 def described(system: System) -> Node:
@@ -102,7 +127,14 @@ def _found(run: Run, node: Node) -> Found:
         if (":" in address and not survey.has_ipv6(system))
         or (not run.force and any(address in own for name, own in interfaces.items() if not _may_share(name)))
     ]
-    return Found(survey.backs_off(system), _uses_wireguard_go(system, told), _etcd(run), cluster.k3s(system), unmanaged)
+    return Found(
+        backs_off=survey.backs_off(system),
+        wireguard_go=_uses_wireguard_go(system, told),
+        etcd=_etcd(run),
+        k3s=k3s.find(system),
+        unmanaged=unmanaged,
+        kubeadm_drop_in=cluster.kubeadm_drop_in(system, record.read(system.path(ETC))),
+    )
 
 
 def _may_share(interface: str) -> bool:
@@ -172,5 +204,8 @@ def _outside(run: Run, told: settings.Table, ask: consent.Ask) -> Iterator[str]:
             return
         local = survey.networks(system, [path["interface"] for path in tunnels])
         yield from consent.carry_out(run, outside.tailscale(state, told["addresses"], local), ask)
+        if not run.check:
+            with record.changing(system) as kept:
+                kept.advertised = mine
         if not set(mine) <= set(state.advertised):
             yield f"approve the routes {' and '.join(mine)} in Tailscale's admin console, unless your policy does"

@@ -65,6 +65,18 @@ def withdrawal(state: Tailscale, addresses: Iterable[str]) -> list[Command]:
     return [_advertise(rest)] if len(rest) < len(state.advertised) else []
 
 
+def restoration(state: Tailscale, ours: Iterable[str]) -> Command | None:
+    """Return the command that adds those of our routes that no advertised route covers, or None if there are none."""
+    # An exit node's /0 does not lead other nodes to an address.
+    advertised = [network for network in map(ip_network, state.advertised) if network.prefixlen]
+    missing = [
+        str(route)
+        for route in map(ip_network, ours)
+        if not any(route[0] in network and route[-1] in network for network in advertised)
+    ]
+    return _advertise([*state.advertised, *missing]) if missing else None
+
+
 def _advertise(routes: Iterable[str]) -> Command:
     return "tailscale", "set", f"--advertise-routes={','.join(routes)}"
 

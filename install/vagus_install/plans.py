@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import tomllib
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
@@ -14,7 +15,13 @@ from vagus_install.machine import (
     CONTROLLER,
     CONTROLLER_TOML,
     ETC,
+    ETCD_COPY,
     ETCD_TOML,
+    K3S_DATA,
+    K3S_DIGEST,
+    K3S_DROP_IN,
+    K3S_PROBLEM,
+    KUBEADM_DROP_IN,
     TUNNEL,
     TUNNEL_KEY,
     UNITS,
@@ -22,6 +29,7 @@ from vagus_install.machine import (
     Controller,
     File,
     Found,
+    K3s,
     Node,
     Plan,
     Shipped,
@@ -112,19 +120,33 @@ def discovered(agent_toml: str, shipped: Shipped, found: Found) -> Plan:
     originals, and it reads renewed copies without a restart."""
     etcd = None if "etcd" in tomllib.loads(agent_toml) else found.etcd
     pems = {"ca": etcd.ca, "cert": etcd.cert, "key": etcd.key} if etcd else dict.fromkeys(("ca", "cert", "key"), "")
-    copies = {name: _secret(AGENT, f"found-etcd-{name}.pem", pem) for name, pem in pems.items()}
+    copies = {name: File(ETCD_COPY.format(name), pem, 0o640, AGENT, secret=True) for name, pem in pems.items()}
     text = ""
     if etcd is not None:
         values = {"endpoint": etcd.endpoint} | {f"{name}_file": copies[name].path for name in pems if pems[name]}
         text = _ETCD.format(source=etcd.source) + toml_text.written(values)
-    files = [
-        *copies.values(),
-        File(ETCD_TOML, text, existing="edits", restart=AGENT),
-        # systemd passes credentials at a start only.
-        _secret(AGENT, "found-k3s.sha256", found.k3s)._replace(restart=AGENT),
+    files = [*copies.values(), File(ETCD_TOML, text, existing="edits", restart=AGENT), *_k3s_files(found.k3s, shipped)]
+    if found.kubeadm_drop_in != "keep":
+        content = shipped["kubeadm.conf"] if found.kubeadm_drop_in == "restore" else ""
+        files.append(File(KUBEADM_DROP_IN, content, restart=AGENT))
+    return Plan(_given(files), obsolete=[file for file in files if not file.content])
+
+
+def _k3s_files(k3s: K3s | None, shipped: Shipped) -> list[File]:
+    """Return the files that depend on k3s. Those without content are to be deleted."""
+    if k3s is not None and k3s.problem is not None:
+        # The other files stay as they are until k3s' files are back.
+        return [File(K3S_PROBLEM, json.dumps(k3s.problem._asdict()) + "\n")]
+    credentials = drop_in = ""
+    if k3s is not None and k3s.credentials:
+        credentials = k3s.credentials
+        drop_in = shipped["k3s.conf"].replace(K3S_DATA, k3s.data_dir.replace("%", "%%"))
+    # systemd passes credentials only at a start. The agent may also have started while they were missing.
+    return [
+        File(K3S_DIGEST, credentials, 0o640, AGENT, secret=True, restart=AGENT),
+        File(K3S_DROP_IN, drop_in, existing="edits", restart=AGENT),
+        File(K3S_PROBLEM, "", restart=AGENT),
     ]
-    k3s = [_drop_in(AGENT, "k3s.conf", shipped["k3s.conf"])] if found.k3s else []
-    return Plan([*_given(files), *k3s], obsolete=[file for file in files if not file.content])
 
 
 def controller(controller: Controller, shipped: Shipped, found: Found) -> Plan:

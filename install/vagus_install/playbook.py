@@ -32,8 +32,10 @@ def carry_out(run: Run, task: Mapping[str, Any]) -> list[str]:
         return remove.remove(run, remove.ROLES if role == "all" else [role], rest=role == "all", withdraw=False)
     description, shipped = task["description"], task["shipped"]
     if role == "node":
-        node.apply(run, Node(**description), shipped, restart=task["restart"])
-    elif role == "controller":
+        described = Node(**description)
+        node.apply(run, described, shipped, restart=task["restart"])
+        return node.discovery_notes(run.system, described)
+    if role == "controller":
         run.validate(CONTROLLER, CONTROLLER_TOML, description["settings"])
         plan = plans.controller(Controller(**description), shipped, Found(survey.backs_off(run.system)))
         run.apply(plan, restart=[CONTROLLER] * task["restart"])

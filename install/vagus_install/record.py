@@ -32,6 +32,10 @@ class Record:
     ansible: list[str] = field(default_factory=list)
     # An etcd that no known installer made answered at setup.
     etcd_by_port: bool = False
+    # The Tailscale routes that setup or Ansible advertised. vagus-discover restores them if they are withdrawn.
+    advertised: list[str] = field(default_factory=list)
+    # vagus-discover removed the user's kubeadm.conf because the cluster was gone, and restores it with the cluster.
+    kubeadm_drop_in_removed: bool = False
 
 
 def digest(content: str) -> str:

@@ -20,6 +20,7 @@ from vagus_install.machine import (
     CONTROLLER_TOML,
     CURRENT,
     ETC,
+    K3S_PROBLEM,
     MAINTENANCE_LOCK,
     TUNNEL,
     UNITS,
@@ -76,7 +77,7 @@ def _node(run: Run, *, keep_addresses: bool, withdraw: bool) -> Iterator[str]:
         if withdraw and (state := survey.tailscale(system)) is not None:
             for command in outside.withdrawal(state, _addresses(text or "")):
                 yield from _try(run, *command)
-    _service(run, AGENT, f"{ETC}/etcd.toml", AGENT_TOML)
+    _service(run, AGENT, f"{ETC}/etcd.toml", K3S_PROBLEM, AGENT_TOML)
 
 
 def _addresses(text: str) -> list[str]:

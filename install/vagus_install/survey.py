@@ -27,11 +27,13 @@ class Used(NamedTuple):
 
 
 class Tailscale(NamedTuple):
-    """`offered`: subnets that other machines of the tailnet advertise."""
+    """`offered`: subnets that other machines of the tailnet advertise. `up` is false after `tailscale down` or a
+    logout."""
 
     advertised: tuple[str, ...]
     accepts: bool
     offered: tuple[Network, ...] = ()
+    up: bool = True
 
 
 def backs_off(system: System) -> bool:
@@ -86,7 +88,8 @@ def tailscale(system: System) -> Tailscale | None:
     peers = (system.json("tailscale", "status", "--json") or {}).get("Peer") or {}
     routes = _parsed(route for peer in peers.values() for route in peer.get("PrimaryRoutes") or ())
     offered = tuple(network for network in routes if network.prefixlen)
-    return Tailscale(tuple(prefs.get("AdvertiseRoutes") or ()), bool(prefs.get("RouteAll")), offered)
+    up = bool(prefs.get("WantRunning", True)) and not prefs.get("LoggedOut")
+    return Tailscale(tuple(prefs.get("AdvertiseRoutes") or ()), bool(prefs.get("RouteAll")), offered, up)
 
 
 def _parsed(texts: Iterable[str]) -> Iterator[Network]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
+import pathlib
 import sys
 from collections.abc import Iterator
 from ipaddress import ip_address, ip_network
@@ -13,7 +14,7 @@ import pytest
 
 import wording
 from contract.netns import Netns
-from vagus_agent import doctor, routes_command, status
+from vagus_agent import discovery_problem, doctor, routes_command, status
 from vagus_agent.config import Config, Etcd, Mqtt, Path, Peer
 from vagus_agent.core.obstacles import Status
 from vagus_agent.net.netlink import Netlink
@@ -84,6 +85,12 @@ def findings(host: Netns) -> Found:
 
 def test_a_sound_node(host: Netns) -> None:
     assert findings(host) == set()
+
+
+def test_missing_k3s_files_are_reported(host: Netns, tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(discovery_problem, "FILE", tmp_path / "k3s-problem.json")
+    discovery_problem.FILE.write_text('{"code": "k3s-data-missing", "text": "no data", "remedy": "mount it"}')
+    assert findings(host) == {("note", "k3s", "no data")}
 
 
 def test_what_another_configuration_left(host: Netns) -> None:

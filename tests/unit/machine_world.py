@@ -108,7 +108,7 @@ class Machine(System):
                 self.prefs |= (
                     {"RouteAll": value == "true"}
                     if name == "--accept-routes"
-                    else {"AdvertiseRoutes": value.split(",")}
+                    else {"AdvertiseRoutes": value.split(",") if value else []}
                 )
             case ["ufw", "allow", *_]:
                 self.ufw.append(" ".join(words))

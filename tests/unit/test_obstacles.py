@@ -209,7 +209,7 @@ WELL = Own(
             {"advertised": networks("0.0.0.0/0", "10.118.0.1/32")},
             "route-not-advertised",
             "does not advertise fd76::1/128",
-            "tailscale set --advertise-routes=0.0.0.0/0,10.118.0.1/32,fd76::1/128",
+            "tailscale set --advertise-routes=0.0.0.0/0,10.118.0.1/32,fd76::1/128, and approve it; k3s withdraws",
         ),
         (
             {"allowed": networks("100.64.0.1/32", "10.118.0.1/32")},

@@ -302,9 +302,11 @@ def overlaid(config: Config, path: Path, facts: Facts) -> Iterator[Obstacle]:
     if lacking := unadvertised(own, networks):
         routes = ",".join(map(str, (*own.advertised, *lacking)))
         text = f"Tailscale does not advertise {' and '.join(map(str, lacking))}"
-        yield Obstacle(
-            "route-not-advertised", "tailscale", text, f"tailscale set --advertise-routes={routes}, and approve it"
+        remedy = (
+            f"tailscale set --advertise-routes={routes}, and approve it; "
+            "k3s withdraws advertised routes in k3s-killall.sh, and at each start with --vpn-auth"
         )
+        yield Obstacle("route-not-advertised", "tailscale", text, remedy)
     if waiting := unapproved(own, networks):
         text = f"Tailscale does not carry {' and '.join(map(str, waiting))}: advertised, but not approved"
         yield Obstacle(

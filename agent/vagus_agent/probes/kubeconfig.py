@@ -46,7 +46,10 @@ def load(file: Path) -> Access:
 
 def _entries(content: str) -> dict[str, str]:
     if content == _MISSING:
-        raise Unusable("did not exist when the agent started; restart the agent once the cluster runs on this node")
+        raise Unusable(
+            "did not exist when the agent started; restart the agent once the cluster runs on this node, or delete "
+            "its drop-in from /etc/systemd/system/vagus-agent.service.d if the cluster was uninstalled"
+        )
     found: dict[str, str] = {}
     for key, *spellings in _ENTRY.findall(content):
         if key in found:

@@ -26,6 +26,7 @@ def task(
 def described(plan: Mapping[str, Any], role: str, *, reloads: bool = False) -> Node | Controller | Broker:
     own = plan[role]
     if role == "node":
+        manages_tailscale = plan["vars"]["vagus_tailscale"] and plan["vars"]["vagus_tailscale_manage"]
         return Node(
             settings=own["toml"],
             authority=plan["ca"],
@@ -35,6 +36,7 @@ def described(plan: Mapping[str, Any], role: str, *, reloads: bool = False) -> N
             manages_addresses=plan["vars"]["vagus_service_addresses_manage"],
             discovers=plan["vars"]["vagus_discover"],
             reloads=reloads,
+            advertised=[*own["addresses"], *own["prefixes"]] if manages_tailscale else [],
         )
     if role == "controller":
         join = own.get("join", {})

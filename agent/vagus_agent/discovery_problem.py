@@ -1,0 +1,24 @@
+"""Reads the problem that `vagus-agent discover` recorded on its last run, for the doctor."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+FILE: Final = Path("/etc/vagus/k3s-problem.json")
+
+
+class Problem(msgspec.Struct, frozen=True):
+    code: str
+    text: str
+    remedy: str
+
+
+def read() -> Problem | None:
+    """Return the problem, or None if there is none or its file is unreadable."""
+    try:
+        return msgspec.json.decode(FILE.read_bytes(), type=Problem)
+    except (OSError, ValueError, msgspec.MsgspecError):
+        return None

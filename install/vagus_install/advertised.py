@@ -1,0 +1,43 @@
+"""Restores the Tailscale routes that vagus advertised.
+
+k3s-killall.sh and k3s-uninstall.sh withdraw every advertised route, and k3s with --vpn-auth replaces them with its pod
+subnet at each start. Other nodes then cannot reach this node's service addresses over Tailscale.
+"""
+
+from __future__ import annotations
+
+import shlex
+from contextlib import suppress
+
+from vagus_install import outside, record, settings, survey
+from vagus_install.apply import Change, Run
+from vagus_install.machine import AGENT, ETC
+from vagus_install.record import Record
+
+
+def restore(run: Run, agent_settings: settings.Table) -> list[str]:
+    """Advertise our missing routes again, and keep all others. Return what is left for a person to do."""
+    system = run.system
+    routes = _our_routes(record.read(system.path(ETC)), agent_settings)
+    state = survey.tailscale(system) if routes else None
+    # After `tailscale down` or a logout, a changed preference would make the user's next `tailscale up` fail.
+    if state is None or not state.up:
+        return []
+    command = outside.restoration(state, routes)
+    if command and run.note(Change("run", shlex.join(command))) and (done := system.call(*command)).returncode != 0:
+        error = (done.stderr or done.stdout).strip()
+        return [f"Tailscale has lost this node's routes, and restoring them failed ({error}): `{shlex.join(command)}`"]
+    return []
+
+
+def _our_routes(kept: Record, agent_settings: settings.Table) -> list[str]:
+    # A damaged record, or an agent.toml with a mistake, is no reason to change Tailscale.
+    with suppress(KeyError, TypeError, ValueError):
+        if AGENT in kept.ansible:
+            return outside.routes(kept.advertised)
+        interfaces = [path["interface"] for path in agent_settings["paths"]]
+        if survey.TAILSCALE_INTERFACE in interfaces and len(interfaces) > 1:
+            current = outside.routes(agent_settings["addresses"])
+            # Release 0.3 recorded only the addresses, but its setup always advertised them.
+            return [route for route in outside.routes(kept.advertised or kept.addresses) if route in current]
+    return []

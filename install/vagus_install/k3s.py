@@ -1,0 +1,151 @@
+"""Finds k3s on this machine: its role, its data directory, and whether its files are there.
+
+The data directory is the first of these that is set: the command line, the configuration files, K3S_DATA_DIR, and
+k3s' default. Only root's files and processes are trusted, because any user can start a process named k3s.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from typing import Final
+
+from vagus_install import systemd_unit
+from vagus_install.machine import K3S_DATA, K3S_DROP_IN, K3s, Problem
+from vagus_install.record import digest
+from vagus_install.system import System
+from vagus_install.systemd_unit import Service
+
+_CONFIG: Final = "/etc/rancher/k3s/config.yaml"
+_DATA_DIR_OPTIONS: Final = ("data-dir", "d")
+_ROLES: Final = ("server", "agent")
+# k3s renames its process to k3s-server or k3s-agent.
+_PROGRAM: Final = re.compile(r"k3s(-\w+)?")
+# The value is in double quotes, in single quotes, or plain up to a comment. It may start on the next line.
+_YAML_ENTRY: Final = r"""(?m)^{indent}["']?(?:data-dir|d)["']?[ \t]*:(?:[ \t]*\n{indent}[ \t])?[ \t]*{value}"""
+_YAML_VALUE: Final = r"""(?:"([^"\n]*)"|'([^'\n]*)'|(.*?)(?:[ \t]*(?<=[ \t])#.*|[ \t]*)$)"""
+
+
+def find(system: System) -> K3s | None:
+    """Return k3s, or None if it is not on this machine.
+
+    k3s' uninstall script removes its unit. A unit without a data directory therefore means that a disk is not mounted,
+    or that k3s has not started yet.
+    """
+    units = [unit for unit in systemd_unit.services(system, "*k3s*.service") if _arguments(unit)]
+    units.sort(key=lambda unit: (not unit.enabled, _role(unit) != "server"))
+    # k3s hides the arguments of its process once it has started, so the unit is needed as well.
+    launchers = [*_processes(system), *units[:1]]
+    data_dir, source = _data_dir(system, launchers)
+    roles = [role for role in _ROLES if os.path.isdir(system.path(f"{data_dir}/{role}"))]
+    if not launchers and not roles:
+        return None
+    role = _role(launchers[0]) if launchers else roles[0]
+    found = K3s(data_dir, server=role == "server")
+    # One reader of the Nodes is enough, so a k3s agent has the drop-in only if the user installed it.
+    if not found.server and not system.path(K3S_DROP_IN).exists():
+        return found
+    if missing := _missing_path(system, f"{data_dir}/{role}"):
+        problem = Problem(
+            "k3s-data-missing",
+            f"k3s is installed, but {missing} does not exist (the data directory is {source})",
+            f"mount its disk or start k3s, or set data-dir in {_CONFIG} to the directory that k3s uses; "
+            "then run `vagus-agent discover`",
+        )
+        return found._replace(problem=problem)
+    return found._replace(credentials=digest(system.read(f"{data_dir}/agent/client-kube-proxy.crt") or "") + "\n")
+
+
+def _missing_path(system: System, directory: str) -> str:
+    """Return the first path that should exist in a server's or agent's directory and does not, or ""."""
+    needed = [directory]
+    # Some users move only the database to an SSD.
+    if system.path(f"{directory}/db").is_symlink():
+        needed.append(f"{directory}/db")
+    if os.path.isdir(system.path(f"{directory}/db/etcd/member")):
+        needed += [f"{directory}/tls/etcd/{name}" for name in ("server-ca.crt", "client.crt", "client.key")]
+    return next((path for path in needed if not os.path.exists(system.path(path))), "")
+
+
+def _data_dir(system: System, launchers: Sequence[Service]) -> tuple[str, str]:
+    """Return the data directory, and a phrase that names where it is set."""
+    environment = {key: value for launcher in launchers for key, value in launcher.environment.items()}
+    directory = launchers[-1].directory if launchers else "/"
+    configs = [environment.get("K3S_CONFIG_FILE"), *(_option(launcher, ("config", "c")) for launcher in launchers)]
+    config = os.path.join(directory, next(filter(None, configs), _CONFIG))
+    settings = [
+        *((_option(launcher, _DATA_DIR_OPTIONS), launcher.name) for launcher in launchers),
+        *((_configured_data_dir(system.read(file) or ""), file) for file in reversed(_config_files(system, config))),
+        (environment.get("K3S_DATA_DIR", ""), "K3S_DATA_DIR"),
+    ]
+    for value, source in settings:
+        # The path goes into a unit file, where a line break would start another setting.
+        if value and value.isprintable():
+            path = re.sub(r"^(~|\$HOME|\$\{HOME\})(?=/|$)", "/root", value)
+            return os.path.normpath(os.path.join(directory, path)), f"set by {source}"
+    return K3S_DATA, "k3s' default"
+
+
+def _arguments(launcher: Service) -> list[str]:
+    """Return k3s' arguments from `server` or `agent` on, or nothing if this is another command."""
+    # The second attempt finds k3s inside the script of `sh -c`.
+    for words in (launcher.command, [part for word in launcher.command for part in systemd_unit.split(word)]):
+        for index, word in enumerate(words):
+            if _PROGRAM.fullmatch(os.path.basename(word)):
+                # Only options such as --debug can come before the subcommand.
+                rest = words[index + 1 :]
+                start = next((at for at, argument in enumerate(rest) if not argument.startswith("-")), len(rest))
+                if rest[start:] and rest[start] in _ROLES:
+                    return rest[start:]
+    return []
+
+
+def _role(launcher: Service) -> str:
+    return _arguments(launcher)[0]
+
+
+def _option(launcher: Service, names: Sequence[str]) -> str:
+    """Return the last value of an option, given as `--name value` or `--name=value`, with one dash or two."""
+    arguments, found = _arguments(launcher), ""
+    for argument, following in zip(arguments, [*arguments[1:], ""], strict=True):
+        name, equals, value = argument.partition("=")
+        if name.startswith("-") and name.lstrip("-") in names:
+            found = value if equals else following
+    return found
+
+
+def _config_files(system: System, config: str) -> list[str]:
+    """Return the configuration file and its drop-ins, in the order in which k3s reads them."""
+    directory = system.path(f"{config}.d")
+    names = sorted(os.listdir(directory)) if os.path.isdir(directory) else []
+    return [config, *(f"{config}.d/{name}" for name in names if name.lower().endswith((".yaml", ".yml")))]
+
+
+def _configured_data_dir(text: str) -> str:
+    """Return the top-level `data-dir` of a YAML file, or "". Nodes have no YAML library."""
+    text = text.removeprefix("\ufeff").replace("\r\n", "\n")
+    # Rancher writes its drop-ins as JSON, which is valid YAML.
+    with suppress(ValueError, AttributeError, RecursionError):
+        return str(json.loads(text).get("data-dir") or "")
+    first_key = re.search(r"""(?m)^( *)["'\w]""", text)
+    entries = re.findall(_YAML_ENTRY.format(indent=first_key[1] if first_key else "", value=_YAML_VALUE), text)
+    value = "".join(entries[-1]) if entries else ""
+    return "" if value in ("~", "null") else value
+
+
+def _processes(system: System) -> Iterator[Service]:
+    """Yield the k3s servers and agents that root runs outside of containers."""
+    for path in system.glob("/proc/[0-9]*"):
+        # The process may end at any moment.
+        with suppress(OSError):
+            command = (path / "cmdline").read_bytes().decode(errors="replace").rstrip("\0 ").split("\0")
+            if not os.path.basename(command[0].partition(" ")[0]).startswith("k3s"):
+                continue
+            status = (path / "status").read_text(errors="replace")
+            in_container = re.search(r"(?m)^NSpid:\s+\d+[ \t]+\d", status)
+            process = Service("the command line of k3s", command, {})
+            if re.search(r"(?m)^Uid:\s+0\s", status) and not in_container and _arguments(process):
+                yield process

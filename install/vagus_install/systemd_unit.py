@@ -1,0 +1,85 @@
+"""Reads the command line and environment of a systemd service from its unit file and drop-ins."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from typing import Final, NamedTuple
+
+from vagus_install.machine import UNITS
+from vagus_install.system import System
+
+# A file in an earlier directory hides one of the same name in a later directory.
+_DIRECTORIES: Final = (
+    UNITS,
+    "/run/systemd/system",
+    "/usr/local/lib/systemd/system",
+    "/usr/lib/systemd/system",
+    "/lib/systemd/system",
+)
+
+
+class Service(NamedTuple):
+    """`command` has its variables expanded. `directory` is the working directory."""
+
+    name: str
+    command: list[str]
+    environment: dict[str, str]
+    directory: str = "/"
+    enabled: bool = False
+
+
+def services(system: System, pattern: str) -> list[Service]:
+    """Return the services whose names match a glob pattern."""
+    return [_service(system, name, file) for name, file in _files(system, pattern).items()]
+
+
+def split(text: str) -> list[str]:
+    """Split a command line into words. Unbalanced quotes count as ordinary characters."""
+    try:
+        return shlex.split(text)
+    except ValueError:
+        return text.split()
+
+
+def _files(system: System, pattern: str) -> dict[str, str]:
+    """Return the path of each matching file by its name, sorted by name."""
+    matches = (path for directory in reversed(_DIRECTORIES) for path in system.glob(f"{directory}/{pattern}"))
+    return dict(sorted({path.name: f"/{path.relative_to(system.root)}" for path in matches}.items()))
+
+
+def _service(system: System, name: str, file: str) -> Service:
+    settings: dict[str, list[str]] = {}
+    for path in (file, *_files(system, f"{name}.d/*.conf").values()):
+        for key, value in _assignments(system.read(path) or ""):
+            # An empty value resets a setting.
+            settings[key] = [*settings.get(key, ()), _expand_specifiers(value, name)] if value else []
+    pairs = (word.partition("=") for line in settings.get("Environment", ()) for word in split(line))
+    environment = {key: value for key, _, value in pairs}
+    for path in settings.get("EnvironmentFile", ()):
+        for key, value in _assignments(system.read(path.removeprefix("-")) or ""):
+            environment[key] = " ".join(split(value))
+    words = split(" ".join(settings.get("ExecStart", ())))
+    command = [expanded for word in words for expanded in _expand_variables(word, environment)]
+    directory = (settings.get("WorkingDirectory") or ["/"])[-1].removeprefix("-")
+    return Service(name, command, environment, directory, bool(system.glob(f"{UNITS}/*.wants/{name}")))
+
+
+def _assignments(text: str) -> list[tuple[str, str]]:
+    """Return the KEY=VALUE lines, with continued lines joined and comments removed."""
+    lines = (line.strip() for line in text.splitlines())
+    joined = "".join(f"{line}\n" for line in lines if not line.startswith(("#", ";"))).replace("\\\n", " ")
+    parts = (line.partition("=") for line in joined.splitlines())
+    return [(key.strip(), value.strip()) for key, equals, value in parts if equals]
+
+
+def _expand_specifiers(value: str, name: str) -> str:
+    known = {"%%": "%", "%n": name, "%N": name.removesuffix(".service"), "%h": "/root"}
+    return re.sub("%.", lambda match: known.get(match[0], match[0]), value)
+
+
+def _expand_variables(word: str, environment: dict[str, str]) -> list[str]:
+    """Expand as systemd does: `$NAME` as a whole word is split into words, and `${NAME}` is not."""
+    if re.fullmatch(r"\$\w+", word):
+        return split(environment.get(word[1:], ""))
+    return [re.sub(r"\$\{(\w+)\}", lambda match: environment.get(match[1], ""), word)]
