@@ -426,6 +426,7 @@ class Agent:
         self._sockets.interfaces_changed()
 
     def _on_network_event(self) -> None:
+        self._sockets.read_mtus()
         self._restorer.wake()
         self._cluster.wake()
         self._obstacles.look_again()
@@ -528,6 +529,7 @@ class Agent:
         carried = in_use.keys() | self._traffic.connected
         self._wireguard.set_traffic({peer: path for peer, path in self._carriers.items() if peer in carried})
         self._prober.set_transports(self._transport, monotonic())
+        self._prober.stale |= self._wireguard.fit_packets(self._prober.links, monotonic())
         self._watch.look(in_use, self._traffic.members, self._links, monotonic())
         self._set_pace()
         tailscale = self.config.tailscale

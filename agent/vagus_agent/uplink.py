@@ -24,6 +24,7 @@ import threading
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
+from ipaddress import ip_address
 from pathlib import Path
 from time import monotonic
 from typing import Any, Final
@@ -56,6 +57,9 @@ NO_SUBSCRIBERS: Final = 0x10
 UNHEARD_RETRY_S: Final = 2.0
 # Unacknowledged data on a dead path ends the connection in the kernel too, so that nothing of it lingers.
 USER_TIMEOUT_MS: Final = 3000
+# A broker's address may be inside the backup's own network, where the MTU of our routes does not apply. Segments of
+# this size make packets of at most 1280 bytes.
+_MAX_SEGMENT_BYTES: Final = 1220
 RETAINED: Final[tuple[topics.NodeLeaf, ...]] = ("presence", "observed")
 NOT_AUTHORIZED: Final = ("Bad user name or password", "Not authorized", "Banned")
 
@@ -111,7 +115,20 @@ class _Client(mqtt.Client):
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, USER_TIMEOUT_MS)
 
     def _create_socket_connection(self) -> socket.socket:
-        return names.connect(self._host, self._port, self.connect_timeout)
+        try:
+            address = ip_address(self._host)
+        except ValueError:
+            return names.connect(self._host, self._port, self.connect_timeout)
+        sock = socket.socket(socket.AF_INET if address.version == 4 else socket.AF_INET6)
+        try:
+            # The broker learns the limit from the SYN.
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, _MAX_SEGMENT_BYTES)
+            sock.settimeout(self.connect_timeout)
+            sock.connect(socket.getaddrinfo(self._host, self._port, flags=socket.AI_NUMERICHOST)[0][4])
+        except OSError:
+            sock.close()
+            raise
+        return sock
 
     def _ssl_wrap_socket(self, tcp_sock: Any) -> ssl.SSLSocket:
         # paho's own leaves the socket open when the handshake fails.

@@ -12,12 +12,13 @@ from ipaddress import ip_address, ip_network
 from typing import Protocol
 
 import pytest
+from msgspec import structs
 
 import wording
 from contract.kernel_fake import FakeKernel
 from contract.netns import Netns
 from patience import PATIENCE_S, eventually
-from vagus_agent.config import Config, Mqtt, Path, Peer
+from vagus_agent.config import Config, Mqtt, Path, Peer, Tailscale
 from vagus_agent.config import Steering as Settings
 from vagus_agent.core.ladder import Route, Rule, Stray, our_rule, wanted
 from vagus_agent.net.netlink import Kernel, Netlink, SteeringError
@@ -456,6 +457,19 @@ def test_reconcile_builds_the_ladder_once(host: Host) -> None:
         assert first == Outcome(True, {"berlin": "overlay", "oslo": "overlay"})
         await assert_in_place(host, {})
         assert await steering.reconcile({}, "again") == Outcome(False, {"berlin": "overlay", "oslo": "overlay"})
+
+    run(host, work)
+
+
+def test_routes_of_an_earlier_release_get_their_mtu_without_drift(host: Host) -> None:
+    async def work() -> None:
+        await Steering(host.kernel, CONFIG, LOG).reconcile({"berlin": "backup"}, "start")
+        steering = Steering(host.kernel, structs.replace(CONFIG, tailscale=Tailscale()), LOG)
+        paths = {"berlin": "backup", "oslo": "overlay"}
+        assert await steering.reconcile({"berlin": "backup"}, "upgrade") == Outcome(True, paths)
+        routes = (await host.kernel.routes()).ours
+        assert {(route.family, route.mtu) for route in routes if route.device == "backup0"} == {(4, 1280), (6, 1280)}
+        assert await steering.reconcile({"berlin": "backup"}, "again") == Outcome(False, paths)
 
     run(host, work)
 

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
 import socket
 import struct
 import time
+from contextlib import closing
 from ipaddress import ip_address
 
 import pytest
 
 import wording
-from vagus_agent.config import Config, Mqtt, Path, Peer
+from contract.netns import Netns
+from vagus_agent.config import Config, Mqtt, Path, Peer, Tailscale
 from vagus_agent.core.prober import Prober
 from vagus_agent.net import udp
 
@@ -76,3 +79,34 @@ def test_whoever_wants_to_know_of_a_wake_up_is_told_before_its_probes_go() -> No
     sockets._fired()
     assert told == [(5.0, 0)]
     assert prober.links[0].sent > 0
+
+
+@pytest.mark.parametrize(("own", "peer", "headers"), [("10.99.0.1", "10.99.0.2", 28), ("fd99::1", "fd99::2", 48)])
+@pytest.mark.parametrize(
+    ("tailscale", "mtu", "size"), [(Tailscale(), 1420, 1280), (None, 1420, 1420), (None, 1500, 1500)]
+)
+def test_a_full_size_probe_is_as_large_as_the_largest_packet(
+    own: str, peer: str, headers: int, tailscale: Tailscale | None, mtu: int, size: int
+) -> None:
+    config = Config(
+        fleet="f",
+        node="a",
+        addresses=(ip_address(own),),
+        paths=(Path(name="overlay", interface="overlay0"), Path(name="backup", interface="lo")),
+        peers=(Peer(name="b", addresses=(ip_address(peer),)),),
+        mqtt=Mqtt(brokers=()),
+        keys_file="/k",
+        tailscale=tailscale,
+    )
+    prober = Prober(config, b"k" * 32, 1, 0.0, 0.0)
+    prober._peers["b"].answers_wide = True
+
+    async def probe() -> bytes:
+        sockets = udp.ProbeSockets(config, prober, lambda _: None, lambda _: None, time.monotonic)
+        sockets.open()
+        sockets.close()
+        return prober._wide_probe(prober.links[1], 0.0)[0].data
+
+    with closing(Netns()) as netns, netns.inside():
+        netns.ip(f"link set lo mtu {mtu}", f"address add {own} dev lo" + " nodad" * (":" in own))
+        assert len(asyncio.run(probe())) + headers == size

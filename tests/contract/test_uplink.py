@@ -446,3 +446,14 @@ def test_a_broker_that_ends_the_session_at_the_question_is_not_asked_again() -> 
         agent.session()
         with Watcher(broker.port) as watcher:
             assert report_topics(agent, watcher) == [REPORT] * 3
+
+
+@pytest.mark.parametrize(("host", "family"), [("127.0.0.1", socket.AF_INET), ("::1", socket.AF_INET6)])
+def test_the_broker_sends_segments_that_fit_a_narrow_line(host: str, family: socket.AddressFamily) -> None:
+    with (
+        socket.create_server((host, 0), family=family) as server,
+        Agent(config.Broker(host=host, port=server.getsockname()[1])),
+    ):
+        server.settimeout(PATIENCE_S)
+        with server.accept()[0] as connection:
+            assert connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG) <= 1220

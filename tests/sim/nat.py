@@ -228,6 +228,7 @@ class Homes:
         # (from site, to site) that pass nothing; that pass pings but no WireGuard
         self.blocked, self.filtered = set(), set()
         self.loss, self.pings = 0.0, 0
+        self.has_ipv4 = True
         # (from, to) → when each packet of traffic was sent: all, and those that arrived
         self.streams, self.arrived = {}, {}
         for name, kind in kinds.items():
@@ -251,6 +252,8 @@ class Homes:
         if (packet := site.outbound(packet)) is None or self.rng.random() < self.loss:
             return
         address, ttl = packet.to.address, packet.ttl - site.kind.hops - 1
+        if address.version == 4 and not self.has_ipv4:
+            return
         for far in self.sites.values():
             if far is not site and (
                 address == far.public or (far.kind.ipv6 and address in far.nodes[0].local[1].network)

@@ -135,6 +135,28 @@ def test_an_endpoint_that_passes_pings_and_no_wireguard_is_left():
     assert not homes.lost(died + 15), "it is tried again when nothing else works"
 
 
+@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize(("peer", "transport"), [("b1", "direct"), ("c1", "v1"), ("v1", "direct")])
+def test_a_pair_leaves_ipv6_that_loses_full_size_packets_until_nothing_else_works(peer, transport, seed):
+    homes = settled(
+        seed, v=replace(VPS, ipv6=True), a=Kind(ipv6=True), b=Kind(ipv6=True), c=replace(CARRIER_GRADE, ipv6=True)
+    )
+    homes.stream("a1", peer)
+    homes.run(60)
+    assert homes.transport("a1", peer) == "ipv6"
+    assert not homes.nodes["a1"].mesh.lost_full_size(peer, 3, homes.now)
+    assert homes.nodes["a1"].mesh.lost_full_size(peer, 4, homes.now)
+    homes.run(5)
+    assert "ipv6" not in homes.transport("a1", peer)
+    homes.run(400)
+    assert homes.transport("a1", peer) == transport
+    assert not homes.lost(0)
+    homes.has_ipv4, failed = False, homes.now
+    homes.run(60)
+    assert homes.transport("a1", peer) == ("ipv6" if peer == "v1" else "v1")
+    assert not homes.lost(failed + 15)
+
+
 def test_direct_pairs_outlive_the_vps_and_their_own_reboots():
     homes = settled()
     homes.nodes["v1"].power_off()

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from ipaddress import ip_address, ip_network
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
 import wording
-from vagus_agent.config import Config, Mqtt, Path, Peer, PeerTunnel, Tunnel
-from vagus_agent.core.ladder import Route, Rule, diff, path_of, wanted, wanted_rules
+from vagus_agent.config import Config, Mqtt, Path, Peer, PeerTunnel, Steering, Tailscale, Tunnel
+from vagus_agent.core.ladder import Route, Rule, diff, packet_limits, path_of, wanted, wanted_rules
 
 UP = {"overlay": 3, "backup": 5, "lte": 7}
 
@@ -49,6 +50,33 @@ def test_segments_between_two_nodes_behind_nat_fit_through_a_relay() -> None:
         peer = replace(BERLIN, tunnels={"backup": PeerTunnel(key="", endpoint=endpoint)})
         routes = wanted(replace(config(peer), paths=(backup,)), UP, {}).routes
         assert {(route.family, route.mss) for route in routes if route.device} == sizes
+
+
+@pytest.mark.parametrize(("mtu", "sizes"), [(1420, {(4, 0), (6, 0)}), (1320, {(4, 1208), (6, 1188)})])
+def test_relayed_segments_never_exceed_the_route_mtu(mtu: int, sizes: set[tuple[int, int]]) -> None:
+    backup = Path(name="backup", interface="wg0", tunnel=Tunnel(addresses=(), key_file="/k", mtu=mtu))
+    node = config(replace(BERLIN, tunnels={"backup": PeerTunnel(key="")}))
+    routes = wanted(replace(node, paths=(node.paths[0], backup)), UP, {}).routes
+    assert {(route.family, route.mss) for route in routes if route.device == "wg0"} == sizes
+
+
+def test_every_standby_route_has_tailscales_mtu() -> None:
+    routes = wanted(config(BERLIN), UP, {"berlin": "backup"}).routes
+    assert {(route.device, route.mtu) for route in routes} == {
+        ("tailscale0", 0),
+        ("wg0", 1280),
+        ("wwan0", 1280),
+        (None, 0),
+    }
+
+
+def test_only_paths_behind_tailscale_are_limited() -> None:
+    overlay, backup, lte = config().paths
+    renamed = replace(config(), paths=(replace(overlay, interface="mesh0"), backup))
+    assert packet_limits(renamed) == {}
+    assert packet_limits(replace(renamed, tailscale=Tailscale())) == {"backup": 1280}
+    assert packet_limits(replace(config(), paths=(lte, overlay, backup))) == {"backup": 1280}
+    assert packet_limits(replace(config(), steering=Steering(enabled=False))) == {}
 
 
 def test_a_peer_has_a_rung_for_every_path_in_order_and_then_unreachable() -> None:

@@ -152,3 +152,37 @@ def test_a_peer_that_starts_anew_again_and_again_reorders_nothing() -> None:
     net.run(5.0)
     for prober in net.probers.values():
         assert all(link.heard > 0 and link.reordered == 0 for link in prober.links)
+
+
+def test_a_new_endpoint_of_a_quiet_link_is_tested_at_once_and_counts_its_own_losses() -> None:
+    net = Narrow()
+    for name, prober in net.probers.items():
+        prober.set_pace((), {"b" if name == "a" else "a": "overlay"}, net.now)
+    net.run(30.0)
+    link = net.probers["a"].links[1]
+    net.hole = {("a", "backup")}
+    assert link.set_endpoint("IPv6", net.now)
+    net.due["a"] = net.now
+    net.run(8.0)
+    assert link.black_hole
+    assert link.lost_by_size(net.now) == 5
+    assert not link.set_endpoint("IPv6", net.now)
+
+    assert link.set_endpoint("IPv4", net.now)
+    net.due["a"] = net.now
+    net.run(1.0)
+    assert link.lost_by_size(net.now) == 0
+    assert link.black_hole, "only an answer proves the new endpoint"
+
+
+def test_ordinary_loss_is_not_attributed_to_size() -> None:
+    net = Narrow(seed=3)
+    net.lost = lambda sender, to, path: net.random.random() < 0.15
+    net.run(10.0)
+    lost = by_size = 0
+    for _ in range(300):
+        net.run(1.0)
+        lost += sum(link.wide_lost_at_endpoint for link in net.probers["a"].links)
+        by_size += sum(link.lost_by_size(net.now) for link in net.probers["a"].links)
+    assert lost > 0
+    assert by_size == 0

@@ -27,6 +27,8 @@ UNREACHABLE_METRIC: Final = 9999
 # Of the rule that keeps Tailscale's own packets out of the backup: behind ours, before Tailscale's 5200 to 5299.
 KEEP_OUT_PRIORITY: Final = 5190
 MAIN_TABLE, LOCAL_TABLE = 254, 255
+# Bytes. The MTU of tailscale0, and the smallest that IPv6 allows.
+TAILSCALE_MTU: Final = 1280
 # Reserved for documentation, and never contacted: only a catch-all route leads there.
 _ANYWHERE: Final = {4: ("203.0.113.201", "198.51.100.201"), 6: ("2001:db8:ffff::1", "3fff::1")}
 
@@ -61,6 +63,8 @@ class Route:
     source: str | None = None
     # The TCP segment size to advertise, 0 for the usual. A hint: a route without it is no drift.
     mss: int = field(default=0, compare=False)
+    # The largest packet in bytes, 0 for the interface's MTU. A route with another MTU is no drift, but `diff` sets it.
+    mtu: int = field(default=0, compare=False)
 
     @property
     def key(self) -> tuple[str, int]:
@@ -171,6 +175,7 @@ def wanted(config: Config, interfaces: Mapping[str, int | None], overrides: Mapp
     """
     routes: set[Route] = set()
     missing: list[str] = []
+    limits = packet_limits(config)
     names = {peer.name for peer in config.peers}
     missing += [f"{name} is not a peer of this node" for name in overrides if name not in names]
     for peer in config.peers:
@@ -205,20 +210,35 @@ def wanted(config: Config, interfaces: Mapping[str, int | None], overrides: Mapp
                             device=path.interface,
                             gateway=gateway(peer, path, destination.version),
                             source=str(source),
-                            mss=_relayed_mss(peer, path, destination.version),
+                            mss=_relayed_mss(peer, path, destination.version, limits.get(path.name, 0)),
+                            mtu=limits.get(path.name, 0),
                         )
                     )
             routes.add(Route(destination.version, str(destination), UNREACHABLE_METRIC, "unreachable"))
     return Wanted(frozenset(routes), tuple(missing))
 
 
-def _relayed_mss(peer: Peer, path: Path, family: int) -> int:
+def packet_limits(config: Config) -> dict[str, int]:
+    """Return the route MTU of each path that has one.
+
+    A standby for Tailscale never needs to carry larger packets than Tailscale does. Limiting it to that size leaves
+    room for the tunnel's headers on PPPoE, DS-Lite and LTE lines, without any need for ICMP.
+    """
+    tailscale = config.tailscale.path if config.tailscale is not None else ""
+    for place, path in enumerate(config.paths if config.steering.enabled else ()):
+        if path.name == tailscale or path.interface.startswith("tailscale"):
+            return {standby.name: TAILSCALE_MTU for standby in config.paths[place + 1 :]}
+    return {}
+
+
+def _relayed_mss(peer: Peer, path: Path, family: int, limit: int) -> int:
     """Two nodes behind NAT may be relayed at any time, and so wrapped twice: full segments would be fragmented."""
     theirs = peer.tunnels.get(path.name)
     if path.tunnel is None or theirs is None or path.endpoint or theirs.endpoint:
         return 0
     # IPv4, UDP and WireGuard headers; WireGuard pads to 16 bytes; then the segment's own IP and TCP headers.
-    return (path.tunnel.mtu - 60) // 16 * 16 - (40 if family == 4 else 60)
+    packet = (path.tunnel.mtu - 60) // 16 * 16
+    return 0 if 0 < limit <= packet else packet - (40 if family == 4 else 60)
 
 
 def wanted_rules(config: Config, families: Iterable[int]) -> frozenset[Rule]:
@@ -282,7 +302,9 @@ def diff(wanted: Iterable[Route], actual: Iterable[Route]) -> tuple[list[Route],
     removes go down them, so that traffic moves once, from the last removed to what is wanted.
     """
     goal, standing = frozenset(wanted), frozenset(actual)
-    add = sorted(goal - standing, key=lambda route: (route.metric, route.destination))
+    mtus = {route: route.mtu for route in standing}
+    outdated = (route for route in goal if mtus.get(route) != route.mtu)
+    add = sorted(outdated, key=lambda route: (route.metric, route.destination))
     replaced = {route.key for route in add}
     gone = [route for route in standing - goal if route.key not in replaced]
     return add, sorted(gone, key=lambda route: (-route.metric, route.destination))

@@ -131,6 +131,8 @@ class Link:
         "_burst_deadline",
         "_burst_left",
         "_counts_from",
+        "_endpoint",
+        "_endpoint_since",
         "_flawed_at",
         "_handshakes",
         "_overdue_at",
@@ -183,6 +185,7 @@ class Link:
         "wide_bytes",
         "wide_due",
         "wide_lost",
+        "wide_lost_at_endpoint",
         "wide_sent_at",
         "wide_since",
     )
@@ -262,6 +265,10 @@ class Link:
         # wide probes: when the next is due, how many were lost in a row, and since when
         self.wide_due = start
         self.wide_lost = 0
+        # The tunnel's endpoint, since when it is in use, and how many of the lost wide probes were sent to it.
+        self._endpoint: object = None
+        self._endpoint_since = -inf
+        self.wide_lost_at_endpoint = 0
         # of all so far, both ways
         self.wide_bytes = 0
         self.wide_since = self.wide_sent_at = start
@@ -627,6 +634,8 @@ class Link:
             if not self.wide_lost:
                 self.wide_since = now
             self.wide_lost += 1
+            if self.wide_sent_at >= self._endpoint_since:
+                self.wide_lost_at_endpoint += 1
         self.wide_sent_at = now
         self.black_hole = is_black_hole(self.large_lost_s(now), self.loss(now, 10))
         soon = max(_WIDE_SOON_S, 3 * (self.rtt or 0.0))
@@ -637,8 +646,26 @@ class Link:
             self.wide_due = now + _WIDE_AGAIN_S
 
     def wide_answered(self, now: float) -> None:
-        self.wide_lost, self.black_hole = 0, False
-        self.wide_due = now + _WIDE_EVERY * self.idle_interval
+        self.wide_lost, self.wide_lost_at_endpoint, self.black_hole = 0, 0, False
+        # An answer from the previous endpoint must not postpone the test of the new one.
+        if self.wide_sent_at >= self._endpoint_since:
+            self.wide_due = now + _WIDE_EVERY * self.idle_interval
+
+    def set_endpoint(self, endpoint: object, now: float) -> bool:
+        """Record the tunnel's endpoint and return whether it changed. A new endpoint gets a wide probe at once."""
+        if endpoint == self._endpoint:
+            return False
+        self._endpoint, self._endpoint_since, self.wide_lost_at_endpoint = endpoint, now, 0
+        self.wide_due = now
+        if self.state in ALIVE:
+            self.ask(now)
+        return True
+
+    def lost_by_size(self, now: float) -> int:
+        """Return how many wide probes in a row the endpoint lost, or 0 if ordinary packet loss could explain that."""
+        if self.wide_lost_at_endpoint and (self.black_hole or not self.loss(now, _WINDOW_S)):
+            return self.wide_lost_at_endpoint
+        return 0
 
     def ask_wide(self, now: float) -> None:
         """A wide probe at once, unless one went a moment ago: what was proven long ago is about to matter."""

@@ -29,6 +29,7 @@ from vagus_protocol.codec import Rejected
 from vagus_protocol.messages import Stalls, System
 from vagus_protocol.probe import (
     ANSWERS_WIDE,
+    MAX_WIDE,
     Kind,
     Packet,
     Views,
@@ -61,6 +62,8 @@ _STARVED_PER_CORE: Final = 6
 _PRESSED_PSI: Final = 0.3
 # After so many lost wide probes, the links that may share the cause, or take the traffic, get one too.
 _WIDE_DOUBT: Final = 3
+# An IPv4 header is this many bytes shorter than an IPv6 header.
+_IPV4_EXTRA_BYTES: Final = 20
 _STALLS_S: Final = 60.0
 # Bursts to peers that are not watched: so many probes at once, enough for all peers of a node among eighteen whose
 # overlay dies, and then so many a second. Where a whole fleet starves, looking closely at every link would starve it
@@ -222,8 +225,10 @@ class Prober:
         self._outstanding: dict[int | Link, _Outstanding] = {}
         self._verifications: dict[str, _Verification] = {}
         self._gauges: dict[str, _Gauge] = {}
-        # path → bytes of a wide probe, as its interface has them; and (peer, path) → the one that is on its way
+        # path → the payload that fills an IPv6 packet. Probes to `ipv4_peers` need more to reach the same size.
         self.wide_bytes: dict[str, int] = {}
+        self.ipv4_peers: Collection[str] = ()
+        # (peer, path) → the wide probe that is on its way
         self._wide: dict[tuple[str, str], tuple[int, int]] = {}
         self._seq = 0
         self._lag = 0.0
@@ -759,6 +764,7 @@ class Prober:
         size, where = self.wide_bytes.get(link.path, 0), (link.peer, link.path)
         if not size or not self._peers[link.peer].answers_wide:
             return []
+        size = min(size + (_IPV4_EXTRA_BYTES if link.peer in self.ipv4_peers else 0), MAX_WIDE)
         link.wide_sent(now, before_lost=self._wide.pop(where, None) is not None)
         if link.wide_lost == _WIDE_DOUBT:
             for other in self.links:

@@ -25,7 +25,7 @@ _U32: Final = struct.Struct("=I")
 _NLMSG_ERROR, _NLMSG_DONE, _RTM_NEWROUTE, _RTM_DELROUTE, _RTM_GETROUTE = 2, 3, 24, 25, 26
 _REQUEST, _ACK, _REPLACE, _DUMP, _CREATE = 0x1, 0x4, 0x100, 0x300, 0x400
 _DST, _SRC, _IIF, _OIF, _GATEWAY, _PRIORITY, _PREFSRC, _METRICS, _TABLE, _MARK = 1, 2, 3, 4, 5, 6, 7, 8, 15, 16
-_ADVMSS: Final = 8
+_MTU, _ADVMSS = 2, 8
 _RTM_F_LOOKUP_TABLE, _RTNH_F_ONLINK = 0x1000, 0x4
 _SCOPE_UNIVERSE, _SCOPE_LINK, _SCOPE_NOWHERE = 0, 253, 255
 _SOL_NETLINK, _CAP_ACK, _EXT_ACK, _STRICT_CHECK = 270, 10, 11, 12
@@ -113,6 +113,7 @@ def _entry(body: bytes, family: int, name_of: Callable[[int], str]) -> Entry:
     found = _unpack(body[_RTMSG.size :])
     numbers = {key: _U32.unpack(found[key])[0] for key in (_TABLE, _PRIORITY, _OIF) if key in found}
     texts = {key: str(ip_address(found[key])) for key in (_DST, _GATEWAY, _PREFSRC) if key in found}
+    metrics = _unpack(found.get(_METRICS, b""))
     route = Route(
         family=family,
         destination=f"{texts.get(_DST, '0.0.0.0' if family == 4 else '::')}/{bits}",
@@ -122,6 +123,7 @@ def _entry(body: bytes, family: int, name_of: Callable[[int], str]) -> Entry:
         device=name_of(numbers[_OIF]) if kind == UNICAST and numbers.get(_OIF) else None,
         gateway=texts.get(_GATEWAY),
         source=texts.get(_PREFSRC),
+        mtu=_U32.unpack(metrics[_MTU])[0] if _MTU in metrics else 0,
     )
     return Entry(numbers.get(_TABLE, table), protocol, route)
 
@@ -130,8 +132,8 @@ def replace(kernel: socket.socket, route: Route, interface: int, table: int, pro
     """`interface`: the index of the route's device, 0 for none. Raises OSError."""
     kind = _UNREACHABLE if route.kind == "unreachable" else UNICAST
     scope = _SCOPE_LINK if kind == UNICAST and route.gateway is None else _SCOPE_UNIVERSE
-    metrics = _pack({_METRICS: route.mss and _pack({_ADVMSS: _U32.pack(route.mss)})})
-    body = _describe(route, interface, table, protocol, scope, kind) + metrics
+    metrics = _pack({_MTU: route.mtu and _U32.pack(route.mtu), _ADVMSS: route.mss and _U32.pack(route.mss)})
+    body = _describe(route, interface, table, protocol, scope, kind) + _pack({_METRICS: metrics or None})
     _ask(kernel, _RTM_NEWROUTE, _ACK | _REPLACE | _CREATE, body)
 
 

@@ -217,7 +217,7 @@ class Steering:
                 if attempt == _ROUNDS:
                     failures.append("another program changes our routes as fast as we repair them")
                     break
-                found = self._standing
+                found = {route: route.mtu for route in self._standing}
                 failed = await self._set(add)
                 failures += failed.values()
                 refused = await _each(self._kernel.add_rule, add_rules)
@@ -226,7 +226,8 @@ class Steering:
                     refused += await _each(self._kernel.remove_rule, remove_rules)
                 failures += refused
                 failures += (await self._unset(remove, failed)).values()
-                changed |= found != self._standing or len(refused) < len(add_rules) + len(remove_rules)
+                changed |= found != {route: route.mtu for route in self._standing}
+                changed |= len(refused) < len(add_rules) + len(remove_rules)
                 if failures:
                     break
             self._looked = True

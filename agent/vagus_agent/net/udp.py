@@ -21,6 +21,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Final
 
 from vagus_agent.config import Address, Config
+from vagus_agent.core import ladder
 from vagus_agent.core.link import Change, Link
 from vagus_agent.core.prober import Gap, Prober, Proof, Send
 from vagus_agent.net.netlink import has_ipv6
@@ -40,7 +41,7 @@ _ANCILLARY: Final = socket.CMSG_SPACE(max(_TIMESPECS)) + socket.CMSG_SPACE(max(_
 _BATCH: Final = 256
 _SIOCGIFMTU: Final = 0x8921
 _IFREQ: Final = struct.Struct("@16si20x")
-# Of IPv6 and UDP; IPv4 takes less.
+# Bytes of the IPv6 and UDP headers. The prober adds the difference for a peer that is probed over IPv4.
 _HEADERS: Final = 48
 # A kernel timestamp further from now than this is a step of the wall clock, not a delay.
 _CREDIBLE_HOLD_S: Final = 5.0
@@ -133,6 +134,7 @@ class ProbeSockets:
                 source = own[target.version].packed
                 where = (str(target), self._config.probe.port)
                 self._targets[peer.name] = (self._sockets[target.version], where, source)
+        self._prober.ipv4_peers = {name for name, (sock, *_) in self._targets.items() if sock.family == socket.AF_INET}
         self.interfaces_changed()
 
     def close(self) -> None:
@@ -160,16 +162,23 @@ class ProbeSockets:
             except OSError:
                 continue
         self._path_of = {index: path for path, index in self._index_of.items()}
-        self._prober.wide_bytes = {path: self._wide_bytes(self._interface_of[path]) for path in self._index_of}
+        self.read_mtus()
 
-    def _wide_bytes(self, interface: str) -> int:
-        """What a packet that fills the interface's MTU carries; 0: not known."""
+    def read_mtus(self) -> None:
+        """Size each path's full-size probes like the largest packet that its interface and its routes allow."""
+        limits = ladder.packet_limits(self._config)
+        self._prober.wide_bytes = {
+            path: self._wide_bytes(self._interface_of[path], limits.get(path, 0)) for path in self._index_of
+        }
+
+    def _wide_bytes(self, interface: str, limit: int) -> int:
+        """Return the UDP payload of a full IPv6 packet, or 0 if it is unknown. `limit` is the routes' MTU, or 0."""
         try:
             asked = fcntl.ioctl(next(iter(self._sockets.values())), _SIOCGIFMTU, _IFREQ.pack(interface.encode(), 0))
         except (OSError, StopIteration):
             return 0
         mtu: int = _IFREQ.unpack(asked)[1]
-        return max(0, min(mtu - _HEADERS, MAX_WIDE))
+        return max(0, min(mtu, limit or mtu) - _HEADERS)
 
     def set_pace(self, watched: Collection[str] | None, carriers: Mapping[str, str], busy: Collection[str]) -> None:
         """As `Prober.set_pace`, at once."""

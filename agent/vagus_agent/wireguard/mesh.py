@@ -60,6 +60,8 @@ _BLOCKED_S, _BLOCKING_STALLS = 3600.0, 10
 # WireGuard's keys expire this long after a handshake. The pause between resets doubles, from and to:
 _SESSION_S, _RESET_S, _RESET_MAX_S = 180.0, 2.0, 300.0
 _MAX_RELAYS: Final = 3
+# Full-size probes lost in a row before relayed packets are fragmented, and before a pair gives up IPv6.
+_LOST_TO_FRAGMENT, _LOST_TO_AVOID_IPV6 = 2, 4
 # Another relay is nearer if it saves this share of the round trip, and this time.
 _NEARER, _NEARER_S = 0.2, 0.005
 # Packets in flight move an endpoint back. So it is set again this often, for so many round trips.
@@ -120,6 +122,8 @@ class _Peer:
     heard: dict[Endpoint, float] = field(default_factory=dict)
     last_direct: Endpoint | None = None
     blocked_until: dict[Endpoint, float] = field(default_factory=dict)
+    # Its IPv6 endpoint has lost full-size packets.
+    avoids_ipv6: bool = False
     # Our own endpoint, as it sees it.
     observed: Endpoint | None = None
     rounds: int = 0
@@ -177,6 +181,8 @@ class Mesh:
         self.moves: dict[str, Endpoint] = {}
         # Peers of `moves` to remove and add again, which starts a handshake at once.
         self.resets: set[str] = set()
+        # Whether packets to relays must be fragmented, because a line is too narrow for two WireGuard headers.
+        self.fragments_relayed = False
         self._node, self._path, self._key, self._nonce, self._cached = node, path, key, nonce, cached
         self._host = Host(0)
         self._peers: dict[str, _Peer] = {}
@@ -204,6 +210,10 @@ class Mesh:
             return None, ""
         relay = self._relay_of(peer.current) if peer.relayed else None
         return self._rank(peer.current).transport, relay.member.name if relay is not None else ""
+
+    def endpoint(self, name: str) -> Endpoint | None:
+        peer = self._peers.get(name)
+        return peer.current if peer is not None else None
 
     def is_relayed(self, name: str) -> bool:
         return self._peers[name].relayed
@@ -245,6 +255,25 @@ class Mesh:
             if peer.current is None or (peer.stalls >= _STALLS and now - peer.stalled_since >= _STALLED_S):
                 self._unstall(peer, now)
             self._ensure_session(peer, state.handshake, now)
+
+    def lost_full_size(self, name: str, count: int, now: float) -> bool:
+        """Make room for full-size packets, `count` of which the peer's endpoint has lost in a row.
+
+        Returns whether anything changed. IPv4 needs 20 bytes less than IPv6, and often takes another route.
+        """
+        peer = self._peers.get(name)
+        if peer is None or peer.current is None or not peer.member.port:
+            return False
+        if peer.relayed and count >= _LOST_TO_FRAGMENT and not self.fragments_relayed:
+            self.fragments_relayed = True
+            return True
+        if self._rank(peer.current) is Rank.IPV6 and count >= _LOST_TO_AVOID_IPV6 and not peer.avoids_ipv6:
+            # The peer's pings over IPv6 stay unanswered too, so it leaves as well, whichever release it runs.
+            peer.avoids_ipv6 = True
+            peer.check(now)
+            peer.restart_rounds(now)
+            return True
+        return False
 
     def receive(self, data: bytes, source: Endpoint, local: Address | None, now: float) -> None:
         """A datagram that arrived at our address `local`."""
@@ -288,6 +317,7 @@ class Mesh:
                 relay.check(now)
         elif peer.unanswered == _MISSES_WITHOUT_RELAY:
             peer.blocked_until.clear()
+            peer.avoids_ipv6 = False
         peer.unanswered += 1
         if peer.unanswered <= _MISSES:
             peer.next_ping = now + min(max(_RETRY_S, 1.5 * peer.rtt), _BUSY_S)
@@ -331,7 +361,7 @@ class Mesh:
             if not sent.confirms:
                 self._ping(peer, [source], now, confirms=True)
                 return
-            if not peer.failed and now - peer.active_at <= 2 * _BUSY_S:
+            if (not peer.failed or self._avoids(peer, peer.current)) and now - peer.active_at <= 2 * _BUSY_S:
                 peer.next_pin, peer.pinned_until = now, now + min(_PIN_TRIPS * peer.rtt, _PIN_MAX_S)
             self._move(peer, source, now)
         self._answered(peer, now - sent.at, now)
@@ -516,12 +546,17 @@ class Mesh:
     def _may_use(self, peer: _Peer, endpoint: Endpoint, now: float) -> bool:
         if not endpoint.port or now < peer.blocked_until.get(endpoint, -inf):
             return False
+        if self._avoids(peer, endpoint):
+            return False
         if not endpoints.is_alias(endpoint.address):
             return endpoints.is_usable(endpoint.address, self._host.forbidden)
         relay = self._relay_of(endpoint)
         if relay is None or relay is peer or relay.relayed:
             return False
         return peer.member.aliases is None or (peer.direct_since == inf and now - relay.direct_since > _PONG_WITHIN_S)
+
+    def _avoids(self, peer: _Peer, endpoint: Endpoint | None) -> bool:
+        return peer.avoids_ipv6 and endpoint is not None and self._rank(endpoint) is Rank.IPV6
 
     def _rank(self, endpoint: Endpoint) -> Rank:
         return endpoints.rank(endpoint.address, self._host.local)

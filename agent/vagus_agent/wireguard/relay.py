@@ -91,17 +91,21 @@ def _set(offset: int, value: bytes) -> bytes:
 
 _NEW_ROUTE, _DELETE_ROUTE = 24, 25
 _MAIN, _STATIC, _LINK_SCOPE, _UNICAST = 254, 4, 253, 1
-_TO, _DEVICE, _PREFERRED_SOURCE = 1, 4, 7
+_TO, _DEVICE, _PREFERRED_SOURCE, _METRICS, _MTU = 1, 4, 7, 8, 2
+# Bytes. With WireGuard's 80 bytes over IPv6, a fragment of this size fits the narrowest line that IPv6 allows.
+FRAGMENT_MTU: Final = 1200
 
 
-def add_route(interface: str, aliases: Network, source: IPv4Address) -> bool:
+def add_route(interface: str, aliases: Network, source: IPv4Address, mtu: int = 0) -> bool:
     """Whether it was missing. In the main table, like the interface's own network: WireGuard's marked packets skip
-    vagus' table."""
-    preferred = attribute(_PREFERRED_SOURCE, source.packed)
+    vagus' table. With `mtu` 0 the route has the interface's MTU."""
+    options = [attribute(_PREFERRED_SOURCE, source.packed)]
+    if mtu:
+        options.append(attribute(_METRICS, attribute(_MTU, struct.pack("=I", mtu))))
     try:
-        _route(_NEW_ROUTE, netlink.REPLACE, interface, aliases, preferred)
+        _route(_NEW_ROUTE, netlink.REPLACE, interface, aliases, *options)
     except FileNotFoundError:
-        _route(_NEW_ROUTE, CREATE | netlink.REPLACE, interface, aliases, preferred)
+        _route(_NEW_ROUTE, CREATE | netlink.REPLACE, interface, aliases, *options)
         return True
     return False
 

@@ -16,6 +16,7 @@ from time import monotonic
 from typing import Final
 
 from vagus_agent.config import KEEPALIVE_S, Address, Config, Network, Path, Peer
+from vagus_agent.core.link import Link
 from vagus_agent.net import facts
 from vagus_agent.state import JsonFile
 from vagus_agent.wireguard import device, endpoints, peers, relay
@@ -73,6 +74,17 @@ class WireGuard:
         """Peer → the path that carries it, of those that have traffic."""
         for path, reconciler in self._paths.items():
             reconciler.busy = {peer for peer, carrier in carriers.items() if carrier == path}
+
+    def fit_packets(self, links: Sequence[Link], now: float) -> bool:
+        """Have each new endpoint tested with a full-size probe, and make room where these probes are lost.
+
+        Returns whether a link now wants to be probed sooner.
+        """
+        changed = False
+        for link in links:
+            if link.path in self._paths:
+                changed |= self._paths[link.path].fit_packets(link, now)
+        return changed
 
     def transport(self, peer: str, path: str) -> tuple[Transport | None, str]:
         """How the path reaches the peer, None if that is unknown; and through which relay."""
@@ -243,6 +255,18 @@ class _Reconciler:
         self._config, self._path, self._in_file = config, path, in_file
         self.survey_now()
 
+    def fit_packets(self, link: Link, now: float) -> bool:
+        mesh = self._mesh
+        if (endpoint := mesh.endpoint(link.peer)) is None:
+            return False
+        changed = link.set_endpoint((endpoint, mesh.fragments_relayed and mesh.is_relayed(link.peer)), now)
+        if mesh.lost_full_size(link.peer, link.lost_by_size(now), now):
+            link.wide_lost_at_endpoint = 0
+            remedy = "fragmenting relayed packets" if mesh.is_relayed(link.peer) else "trying IPv4 and the relays"
+            log.info("%s to %s: full-size packets to %s are lost; %s", link.path, link.peer, endpoint, remedy)
+            self.survey_now()
+        return changed
+
     def transport(self, peer: str) -> tuple[Transport | None, str]:
         if self._device is None:
             return None, ""
@@ -366,8 +390,9 @@ class _Reconciler:
         routes: set[Network] = {member.aliases.network for member in members if member.aliases}
         with self._noting("route"):
             if own is not None and (routes or self._routes):
+                mtu = relay.FRAGMENT_MTU if self._mesh.fragments_relayed else 0
                 added = await threads.run(
-                    "wireguard", partial(_route, path.interface, own, routes, self._routes - routes)
+                    "wireguard", partial(_route, path.interface, own, routes, self._routes - routes, mtu)
                 )
                 if lost := [f"relay route {network}" for network in added if network in self._routes]:
                     self._on_restored(lost)
@@ -467,10 +492,10 @@ def _apply(interface: str, changes: Sequence[Change]) -> None:
 
 
 def _route(
-    interface: str, source: IPv4Address, wanted: Collection[Network], stale: Collection[Network]
+    interface: str, source: IPv4Address, wanted: Collection[Network], stale: Collection[Network], mtu: int
 ) -> list[Network]:
     """Returns those that were missing."""
-    added = [network for network in wanted if relay.add_route(interface, network, source)]
+    added = [network for network in wanted if relay.add_route(interface, network, source, mtu)]
     for network in stale:
         relay.remove_route(interface, network)
     return added

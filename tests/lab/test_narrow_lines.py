@@ -1,0 +1,61 @@
+"""The backup carries full-size packets over lines with a small MTU, without any setting and without ICMP."""
+
+from __future__ import annotations
+
+import sys
+from dataclasses import replace
+from pathlib import Path
+
+from lab.fleet_helpers import SHARED_KERNEL, VPS, pair, state, until, until_settled, until_well
+from lab.harness import HostSpec
+from lab.harness.homes import HomesLab
+from lab.harness.routers import CARRIER_GRADE, RouterSpec
+
+PROGRAM = Path(__file__).with_name("full_packets.py")
+HOMES = {"pppoe": RouterSpec(ipv6=True), "tunnel": RouterSpec(ipv6=True), "lte": CARRIER_GRADE}
+SPECS = (replace(VPS, site="cloud"), *(HostSpec(f"pi-{site}", site) for site in HOMES))
+
+
+def drop(lab: HomesLab, site: str, device: str, condition: str) -> None:
+    """Make the site's router silently drop the matching packets that arrive on `device`."""
+    chain = f"chain {device} {{ type filter hook ingress device {device} priority 0; {condition} drop; }}"
+    lab.router(site).run(["nft", f"table netdev line {{ {chain}; }}"])
+
+
+def endpoint(lab: HomesLab, name: str, peer: str) -> str:
+    shown = lab[name].run(["wg", "show", lab.interfaces["backup"], "endpoints"]).stdout
+    found = dict(line.split() for line in shown.splitlines())[lab[peer].key["backup"].public]
+    return found.rpartition(":")[0].strip("[]")
+
+
+def failing_addresses(lab: HomesLab, name: str) -> list[str]:
+    addresses = [address for peer in lab.others(lab[name]) for address in (peer.service, peer.service6)]
+    return lab[name].run([sys.executable, "-IS", str(PROGRAM), "send", *addresses]).stdout.split()
+
+
+def test_the_backup_carries_full_packets_or_is_not_proven() -> None:
+    with HomesLab(SPECS, HOMES, controller=SHARED_KERNEL) as lab:
+        drop(lab, "pppoe", "wan0", "meta length > 1492")
+        # Only IPv6 is narrow here, and only towards the home.
+        drop(lab, "tunnel", "wan0", "meta protocol ip6 meta length > 1280")
+        # This is too narrow for the two WireGuard headers of a relayed packet.
+        for device in ("wan0", "lan0"):
+            drop(lab, "lte", device, "meta length > 1400")
+        for host in lab.hosts.values():
+            host.python(PROGRAM, "serve", name="serve")
+        lab.start_broker()
+        lab.start_controller()
+        lab.start_agents()
+        until_well(lab)
+
+        lab.cut("overlay")
+        until_settled(lab, "backup")
+        until(lambda: endpoint(lab, "vps", "pi-pppoe") == lab["pi-pppoe"].underlay6, "PPPoE carries the backup's IPv6")
+        for name in lab.hosts:
+            until(lambda name=name: not failing_addresses(lab, name), lambda: state(lab))
+        assert lab.transports()["pi-lte", "pi-pppoe"] == "relayed"
+
+        # A full packet needs 1340 bytes on this line, so one byte less must be noticed.
+        drop(lab, "lte", "wan0", "meta length > 1339")
+        until(lambda: pair(lab, "pi-lte", "vps")["paths"][1]["verdict"]["state"] == "black-hole", lambda: state(lab))
+        assert not pair(lab, "pi-lte", "vps")["paths"][1]["proven"]
