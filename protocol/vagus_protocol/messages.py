@@ -274,6 +274,8 @@ class System(Message, frozen=True, kw_only=True):
     memory_available_bytes: Count | None = None
     swap_bytes: Count | None = None
     swap_used_bytes: Count | None = None
+    # Processes that the kernel has killed for lack of memory since boot, including those over a container's limit.
+    oom_kills: Count | None = None
     disks: tuple[Disk, ...] = ()
     disk_io: tuple[DiskIo, ...] = ()
     net_io: tuple[NetIo, ...] = ()
@@ -347,9 +349,13 @@ class Etcd(Message, frozen=True, kw_only=True):
     read_s: Seconds | None = None
     read_error: Text = ""
     certificates: tuple[Certificate, ...] = ()
-    # The member's own timers, where its command line sets them.
+    # The member's own timers, where the agent can find them.
     heartbeat_s: Seconds | None = None
     election_s: Seconds | None = None
+    # How long every read has failed. None: the last read worked, or the agent is older than release 0.4.
+    reads_failing_s: Seconds | None = None
+    # The limit for `db_bytes`. None: the agent found none, so etcd's default probably applies.
+    quota_bytes: Count | None = None
 
 
 class Tailscale(Message, frozen=True, kw_only=True):

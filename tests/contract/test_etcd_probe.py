@@ -26,7 +26,7 @@ from unit.pager_world import Pager
 from vagus_agent import config, doctor
 from vagus_agent.probes import etcd as etcd_probe
 from vagus_agent.probes.etcd import EtcdProbe
-from vagus_protocol.messages import Etcd
+from vagus_protocol.messages import Etcd, EtcdMember
 
 TIMEOUT_S = 0.5
 
@@ -45,6 +45,8 @@ class Cluster:
     scheme: str = "http"
     peer_scheme: str = "http"
     etcdctl_flags: tuple[str, ...] = ()
+    # The agent finds a member's process by its name, and other tests run members at the same time.
+    prefix: str = "pi"
     processes: list[subprocess.Popen[bytes]] = field(default_factory=list)
 
     def __post_init__(self) -> None:
@@ -58,7 +60,7 @@ class Cluster:
         until(lambda: self.ctl("endpoint", "health", check=False).returncode == 0, "a healthy cluster")
 
     def launch(self, index: int) -> subprocess.Popen[bytes]:
-        name = f"pi-{index + 1}"
+        name = f"{self.prefix}-{index + 1}"
         url = f"{self.scheme}://{self.clients[index]}"
         with (self.root / f"{name}.log").open("ab") as log:
             return subprocess.Popen(
@@ -66,7 +68,7 @@ class Cluster:
                     *("etcd", "--name", name, "--data-dir", str(self.root / name), "--unsafe-no-fsync"),
                     *("--listen-client-urls", url, "--advertise-client-urls", url),
                     *("--listen-peer-urls", self.peers[index], "--initial-advertise-peer-urls", self.peers[index]),
-                    *("--initial-cluster", ",".join(f"pi-{i + 1}={peer}" for i, peer in enumerate(self.peers))),
+                    *("--initial-cluster", ",".join(f"{self.prefix}-{n}={at}" for n, at in enumerate(self.peers, 1))),
                     *self.flags,
                 ],
                 stdout=log,
@@ -547,3 +549,35 @@ def test_an_expired_client_or_ca_certificate_is_named(tmp_path: Path, watch: Wat
     pager = Pager()
     pager.extra["a"] = {"etcd": etcd}
     assert f"({file}) has expired" in pager.wait(60)[0]
+
+
+def test_timers_quota_and_duration_of_failing_reads_are_reported(tmp_path: Path, watch: Watch) -> None:
+    flags = ("--heartbeat-interval=150", "--election-timeout=1500", "--quota-backend-bytes=16777216")
+    with running(Cluster(tmp_path, 2, flags, prefix=f"member-{os.getpid()}")) as cluster:
+        watched = watch(cluster.settings())
+        etcd = watched.until(read_works, "a read")
+        assert (etcd.heartbeat_s, etcd.election_s, etcd.quota_bytes) == (0.15, 1.5, 16 * 2**20)
+        assert etcd.reads_failing_s is None
+        cluster.processes[1].send_signal(signal.SIGSTOP)
+        watched.until(lambda e: (e.reads_failing_s or 0.0) > 3 * TIMEOUT_S, "several failed reads in a row")
+        cluster.processes[1].send_signal(signal.SIGCONT)
+        assert watched.until(read_works, "a read").reads_failing_s is None
+
+
+@pytest.mark.parametrize(("path", "missing"), [("", ""), ("overlay", "10.118.0.1")], ids=["LAN", "Tailscale"])
+def test_peer_certificate_needs_no_service_address_on_a_lan(tmp_path: Path, path: str, missing: str) -> None:
+    certificates(tmp_path, member_days=90)
+    flags = (
+        *("--peer-cert-file", str(tmp_path / "member.crt"), "--peer-key-file", str(tmp_path / "member.key")),
+        *("--peer-trusted-ca-file", str(tmp_path / "ca.crt")),
+    )
+    with running(Cluster(tmp_path, 2, flags, peer_scheme="https")) as cluster:
+        settings = msgspec.structs.replace(cluster.settings(), timeout_s=PATIENCE_S)
+        etcd = EtcdProbe(settings, addresses=["10.118.0.1"], only_path=lambda _: path).look()
+    assert [each.missing for each in etcd.certificates] == [missing]
+
+
+@pytest.mark.parametrize(("service_address", "needed"), [("127.0.0.1", True), ("10.118.0.1", False)])
+def test_member_that_dials_from_its_service_address_needs_it(service_address: str, needed: bool) -> None:
+    members = [EtcdMember(id=f"{n}", name=f"pi-{n}", peer_urls=(f"https://127.0.0.{n}:2380",)) for n in (2, 3)]
+    assert etcd_probe.needs_service_address(members, "2", [service_address]) is needed

@@ -964,7 +964,8 @@ def test_members_that_no_failover_moves_are_named_before_the_day(
         assert verdict.severity is Severity.WARNING
         for name in names:
             world.etcd(name, members=listed, **TIMED_OUT)
-        world.pass_time(10.0)
+        world.verdict()
+        world.pass_time(world.quorum.election_timers.election_limit_s)
         for name in names:
             world.etcd(name, members=listed, **TIMED_OUT)
         lost = Trouble(world.verdict(), world.now)
@@ -1015,3 +1016,30 @@ def test_what_needs_attention_is_in_the_title_and_in_the_chain(size: int, told: 
     assert named(own_cause(trouble.key), trouble.state, 1, trouble) == title
     chain = why(own_cause(trouble.key), [trouble], lambda _: True, lambda _: "now")
     assert chain.startswith(f"etcd: {title.partition(': ')[2]}"), chain
+
+
+@pytest.mark.parametrize(
+    ("hosts", "warned"),
+    [
+        (("192.168.1.1", "192.168.1.2", "192.168.1.3"), False),
+        (("[fd00::1]", "[fd00::2]", "[fd00::3]"), False),
+        (("100.64.0.1",), False),
+        (("10.99.0.1", "10.99.0.2", "10.99.0.3"), True),
+        (("192.168.1.1", "10.99.0.2", "192.168.1.3"), True),
+        (("100.64.0.1", "100.64.0.2", "100.64.0.3"), True),
+    ],
+)
+def test_certificate_needs_the_service_address_only_if_the_members_do(hosts: tuple[str, ...], warned: bool) -> None:
+    world = Watch(*DB[: len(hosts)])
+    listed = tuple(
+        EtcdMember(id=f"id-{name}", name=name, peer_urls=(f"https://{host}:2380",))
+        for name, host in zip(world.names, hosts, strict=True)
+    )
+    for number, name in enumerate(world.names, 1):
+        world.tell(presence(name, *world.peers(name), addresses=(f"10.99.0.{number}",)))
+        world.etcd(name, members=listed)
+    certificate = Certificate(where=f"{hosts[0]}:2380", expires_s=90 * DAY, missing="10.99.0.1")
+    world.etcd("db-1", members=listed, certificates=(certificate,))
+    verdict = world.verdict()
+    assert ("unnamed" in verdict.facts.problems) is warned
+    assert (verdict.state, verdict.severity) == ("healthy", Severity.WARNING if warned else Severity.OK)

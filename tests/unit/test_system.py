@@ -478,3 +478,11 @@ def test_importing_the_probe_imports_nothing_heavy() -> None:
     )
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=60, check=False)
     assert (done.returncode, done.stderr) == (0, "")
+
+
+@pytest.mark.parametrize(
+    ("line", "kills"), [("oom_kill 3\n", 3), ("oom_kill 0\n", 0), ("", None), ("oom_kill x\n", None)]
+)
+def test_oom_kills_are_read_from_vmstat(host: Host, line: str, kills: int | None) -> None:
+    host.put("proc/vmstat", f"pswpin 0\npswpout 0\n{line}")
+    assert host.probe().read(0.0).oom_kills == kills

@@ -22,7 +22,7 @@ def missing(names: Iterable[Any], host: str, wanted: Sequence[str]) -> str:
     `host`; "" when they do."""
     addresses: set[IPv4Address | IPv6Address] = set()
     for kind, name in names:
-        if kind == "DNS" and name.lower() == host.lower():
+        if kind == "DNS" and name.lower() in (host.lower(), f"*.{host.lower().partition('.')[2]}"):
             return ""
         if kind == "IP Address":
             with suppress(ValueError):

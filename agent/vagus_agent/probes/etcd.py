@@ -14,6 +14,7 @@ from __future__ import annotations
 import logging
 import os
 import re
+import socket
 import sys
 import threading
 import time
@@ -27,7 +28,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from vagus_agent import config
-from vagus_agent.probes import etcd_timers
+from vagus_agent.probes import etcd_settings, etcd_timers
 from vagus_agent.probes.certificates import reported
 from vagus_protocol.messages import Certificate, Etcd, EtcdMember
 from vagus_runtime import certificates, extras, memory, settings, tls
@@ -45,6 +46,8 @@ READ_KEY: Final = b"\0vagus"
 _STATUS_APPLIED_INDEX: Final = 7
 _STATUS_ERRORS: Final = 8
 _STATUS_IS_LEARNER: Final = 10
+# Sent by etcd 3.6 and later.
+_STATUS_QUOTA: Final = 12
 _MEMBER_IS_LEARNER: Final = 5
 # As the status has an alarm among its errors: the text of an AlarmMember. Asking for the list of alarms would make an
 # entry in every member's log, each time.
@@ -128,6 +131,11 @@ class EtcdProbe:
         self._calm_probes = 0
         # as its command line has them; None: it may have been started anew
         self._timers: tuple[float | None, float | None] | None = None
+        self._quota_bytes: int | None = None
+        # When the first of the reads that have failed in a row began.
+        self._reads_failing_since: float | None = None
+        # The latest member list, and this member's id in it.
+        self._membership: tuple[Sequence[EtcdMember], str] = (), ""
         # why members could not be asked for, in words
         self._refusal = ""
         # whether the endpoint is a member's: its silence tells something only then
@@ -183,7 +191,7 @@ class EtcdProbe:
         except Exception as error:
             # A new channel at the next probe also reads renewed certificates, and leaves a dead TCP connection.
             self._close()
-            self._timers = None
+            self._timers = self._reads_failing_since = None
             fault = None if isinstance(error, _Unusable) else _fault(error)
             absence = "unasked"
             if fault in (_Fault.LATE, _Fault.REFUSED):
@@ -198,8 +206,6 @@ class EtcdProbe:
                     self._publish(silent)
             return
         self._answered = True
-        if self._timers is None:
-            self._timers = etcd_timers.read()
         last = self._latest[1] if self._latest is not None else Etcd(answering=False)
         untried = last.read_s is None and not last.read_error
         self._publish(
@@ -221,6 +227,10 @@ class EtcdProbe:
                 self._refusal = ""
             except Exception as error:
                 self._refusal = f"members: {self._words(error)}"
+        if self._timers is None:
+            name = next((member.name for member in members if member.id == status.member_id), "")
+            self._timers = etcd_timers.read(member=name)
+            self._quota_bytes = etcd_settings.find(name).get(etcd_settings.QUOTA_BYTES)
         trouble = refusal or trouble or self._refusal
         follows = status.leader_id not in ("", status.member_id) and not elected
         calm = follows and last.read_s is not None and self.reached >= len(members) - 1 > 0
@@ -228,6 +238,8 @@ class EtcdProbe:
         skips = self._calm_probes > _DOUBT_PROBES and self._calm_probes % _READ_EVERY
         read_s, read_error = (last.read_s, "") if skips else self._read(client)
         if members:
+            if self._membership != (members, status.member_id):
+                self._membership, self._certificates_due = (members, status.member_id), 0.0
             urls = [url for member in members if member.id == status.member_id for url in member.peer_urls]
             self._peers = tuple(url.removeprefix("https://") for url in urls if url.startswith("https://"))
             self._look_at_certificates()
@@ -270,13 +282,13 @@ class EtcdProbe:
         return tuple(kept.values())
 
     def _named_by(self, host: str) -> Sequence[str]:
-        """What a certificate must name for peers that dial `host`: it, when it is one of our service addresses."""
+        """Return the service addresses of which the certificate at the peer address `host` must name one."""
         try:
             dialled = ip_address(host)
         except ValueError:
             return self._addresses
         same = [each for each in self._addresses if ip_address(each) == dialled]
-        return same or self._addresses
+        return same or (self._addresses if needs_service_address(*self._membership, self._addresses) else ())
 
     def _publish(self, etcd: Etcd) -> None:
         now, last = time.monotonic(), self._latest[1] if self._latest is not None else None
@@ -286,6 +298,8 @@ class EtcdProbe:
             patience_s=self._config.interval_s + 3 * self._config.timeout_s,
             heartbeat_s=self._timers[0] if self._timers is not None else None,
             election_s=self._timers[1] if self._timers is not None else None,
+            reads_failing_s=None if self._reads_failing_since is None else now - self._reads_failing_since,
+            quota_bytes=(etcd.quota_bytes or self._quota_bytes) if etcd.answering else None,
         )
         self._latest = now, etcd
         if last is not None and (last.answering, last.fault) != (etcd.answering, etcd.fault):
@@ -385,6 +399,8 @@ class EtcdProbe:
             raft_index=status.raftIndex,
             applied_index=_unknown_integer(status, _STATUS_APPLIED_INDEX),
             db_bytes=status.dbSize,
+            # A negative quota, which turns the limit off, arrives as an unsigned number.
+            quota_bytes=min(_unknown_integer(status, _STATUS_QUOTA) or 0, sys.maxsize) or None,
             learner=bool(_unknown_integer(status, _STATUS_IS_LEARNER)),
             alarms=tuple(
                 f"{kind.decode()} on {int(member):x}"
@@ -437,10 +453,13 @@ class EtcdProbe:
             refusal = _rpc_error(error)
             code = refusal.code() if refusal is not None else None
             if code not in _refusals():
+                if self._reads_failing_since is None:
+                    self._reads_failing_since = started
                 return None, self._words(error)
             if code is not grpc.StatusCode.PERMISSION_DENIED:
                 # The token is too old, or from before a restart: get another at the next probe.
                 client.metadata = None
+        self._reads_failing_since = None
         return time.monotonic() - started, ""
 
     def _words(self, error: Exception) -> str:
@@ -466,6 +485,30 @@ class EtcdProbe:
             cause = details.rpartition("last error: ")[2]
             return f"{endpoint}: TLS failed: does it use TLS, and trust etcd.cert_file? ({cause})"[:_REASON_LENGTH]
         return f"{endpoint}: {details}"[:_REASON_LENGTH]
+
+
+def needs_service_address(members: Sequence[EtcdMember], own_id: str, addresses: Sequence[str]) -> bool:
+    """Return whether a member that listens on another address needs a service address in its peer certificate.
+
+    It does if it dials a peer from that address, because etcd checks the source address against the certificate. It
+    also does if the members have to move to their service addresses. Members that talk over a LAN need neither.
+    """
+    if len(members) > 1 and any(member.path for member in members):
+        return True
+    others = (_host(url) for member in members if member.id != own_id for url in member.peer_urls)
+    return any(_source_address(host) in addresses for host in others)
+
+
+def _source_address(host: str) -> str:
+    """Return the address from which the kernel would reach `host`; "" for a name, or if there is no route."""
+    try:
+        family = socket.AF_INET6 if ip_address(host).version == 6 else socket.AF_INET
+        with socket.socket(family, socket.SOCK_DGRAM) as udp:
+            # Connecting a UDP socket chooses the route and sends nothing.
+            udp.connect((host, 9))
+            return str(udp.getsockname()[0])
+    except (OSError, ValueError):
+        return ""
 
 
 def _host(url: str) -> str:

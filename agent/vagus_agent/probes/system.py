@@ -41,6 +41,7 @@ _SAMPLES: Final = 4
 # The kernel keeps 15 bytes of a process name (TASK_COMM_LEN less the zero).
 COMM_LENGTH: Final = 15
 _OCTAL: Final = re.compile(r"\\([0-7]{3})")
+_OOM_KILL: Final = re.compile(r"oom_kill +([0-9]{1,15})\b")
 _TICKS: Final = os.sysconf("SC_CLK_TCK")
 _PAGE: Final = os.sysconf("SC_PAGE_SIZE")
 
@@ -220,6 +221,7 @@ class SystemProbe:
             memory_available_bytes=memory.available,
             swap_bytes=memory.swap_total,
             swap_used_bytes=memory.swap_used,
+            oom_kills=_oom_kills(self._text(f"{self._proc}/vmstat")),
             disks=disks,
             disk_io=self._disk_io(elapsed),
             net_io=self._net_io(net, elapsed),
@@ -467,6 +469,12 @@ def _pressure(text: str | None) -> Pressure | None:
         except (IndexError, ValueError):
             continue
     return Pressure(some=shares["some"], full=shares.get("full")) if "some" in shares else None
+
+
+def _oom_kills(vmstat: str | None) -> int | None:
+    """Return the counter in /proc/vmstat. Kernels before 4.13 do not have it."""
+    found = _OOM_KILL.search(vmstat or "")
+    return int(found[1]) if found else None
 
 
 def _tcp(text: str | None) -> dict[str, int]:

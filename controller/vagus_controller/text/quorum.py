@@ -40,6 +40,7 @@ _STATUS: Final = {
     Status.NO_LEADER: "answers, but has no leader",
     Status.NO_LEADER_NO_READS: "no leader, and reads fail: {error}",
     Status.READS_FAIL: "reads fail: {error}",
+    Status.READS_WAIT: "reads fail, perhaps because of an election: {error}",
     Status.UNTRIED: "answers, but no read was tried yet",
     Status.GONE: "does not answer: {reason}",
     Status.VACANT: "does not answer: {reason}",

@@ -23,8 +23,6 @@ from vagus_controller.views import FaultKind, FaultView
 from vagus_controller.views.grouping import Group, Grouping, pair_by_pair
 from vagus_protocol.messages import LinkState
 
-# An election takes up to 6 s to show in the reports. Until then nobody knows whether etcd kept its leader.
-_ELECTION_SHOWS_S: Final = 8.0
 # An election can show before the verdict on its cause does.
 _VERDICT_LAGS_S: Final = 15.0
 _MOST_TARGETS: Final = 200
@@ -344,7 +342,7 @@ def _with_etcd(brain: Brain, found: list[_Fault], now: float) -> list[_Fault]:
     etcd = text.Etcd(verdict.state, len(voters), working, missing)
     if verdict.severity in (Severity.OK, Severity.INFO):
         first = next((each for each in found if each.hit_traffic and each.severity in _BAD), None)
-        if first is None or first.began is None or (first.dark and now - first.began < _ELECTION_SHOWS_S):
+        if first is None or first.began is None or (first.dark and not _election_would_show(brain, first.began, now)):
             return found
         outcome = text.etcd_outcome(etcd._replace(leader=_leader_since(brain, first.began, now)))
         return [each._replace(etcd=outcome) if each is first else each for each in found]
@@ -375,7 +373,12 @@ def _leader_since(brain: Brain, began: float, now: float) -> Literal["", "kept",
     if changed_at is not None and changed_at >= began - _VERDICT_LAGS_S:
         return "elected"
     witnessed = began - brain.started > _VERDICT_LAGS_S and brain.quorum_verdict.since < began
-    return "kept" if witnessed and now - began >= _ELECTION_SHOWS_S else ""
+    return "kept" if witnessed and _election_would_show(brain, began, now) else ""
+
+
+def _election_would_show(brain: Brain, began: float, now: float) -> bool:
+    """Return whether the reports would show by now if a fault that began at `began` had cost etcd its leader."""
+    return now - began >= brain.quorum.election_timers.election_shows_s
 
 
 def _with_incidents(brain: Brain, found: list[_Fault], incidents: Sequence[IncidentBrief], now: float) -> list[_Fault]:

@@ -26,8 +26,6 @@ _PROCESS_MORE: Final = 0.3
 _RETRANSMITS: Final = 20.0
 _RETRANSMIT_SHARE: Final = 0.05
 _PROCESSES_NAMED: Final = 3
-# etcd's default election timeout.
-_SLOW_READ_S: Final = 1.0
 
 
 class Context(NamedTuple):
@@ -75,10 +73,10 @@ def find(report: Report, system: System, context: Context) -> list[Finding]:
     return found
 
 
-def is_benign(report: Report, system: System, context: Context) -> bool:
-    """Whether tasks only wait for a core, and neither the node's etcd member nor a link suffers."""
+def is_benign(report: Report, system: System, context: Context, election_s: float) -> bool:
+    """Return whether tasks only wait for a core, no link suffers, and etcd reads within its election timeout."""
     etcd = report.etcd
-    if etcd is not None and (etcd.fault == "late" or etcd.read_error or (etcd.read_s or 0.0) >= _SLOW_READ_S):
+    if etcd is not None and (etcd.fault == "late" or etcd.read_error or (etcd.read_s or 0.0) >= election_s):
         return False
     if any(each.state is LinkState.DEGRADED for each in report.links):
         return False

@@ -19,7 +19,7 @@ import msgspec
 from msgspec.structs import replace
 
 from vagus_controller.config import Config, Load
-from vagus_controller.core.detect import kinds
+from vagus_controller.core.detect import kinds, members
 from vagus_controller.core.detect.facts.load import Finding
 from vagus_controller.core.detect.kinds import Context
 from vagus_controller.core.detect.load1 import Load1
@@ -282,6 +282,12 @@ class LoadDetector:
         surge.active = known.spike and tasks - surge.average > self._settings(node).exit_per_core
         return surge
 
+    def _election_s(self, report: Report) -> float:
+        """Return the election timeout of the node's etcd member."""
+        own = [report.etcd] if report.etcd is not None else []
+        listed = own[0].members if own else ()
+        return members.slowest_timers(self._config.failover.quality, listed, members.reported_timers(own)).election_s
+
     def _settings(self, node: str) -> Load:
         settings, enter = self._config.load, self._thresholds.of(node).get("load_per_core")
         if enter is None:
@@ -309,7 +315,7 @@ class LoadDetector:
             and not surge.active
             # A threshold that somebody set means what it says.
             and self._thresholds.of(node).get("load_per_core") is None
-            and kinds.is_benign(report, system, _context(series, system, now))
+            and kinds.is_benign(report, system, _context(series, system, now), self._election_s(report))
         )
         excused = storm + (_level(queued, system) if benign else 0.0)
         return surge.update(settings, level, step, now, excused=excused, builds=benign and system.cores > _PI_CORES)

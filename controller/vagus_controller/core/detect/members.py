@@ -65,19 +65,25 @@ def timers(settings: Quality, listed: Iterable[EtcdMember] = (), told: Timers | 
     """As configured. Where the settings are etcd's defaults, as its members were started (`told`), or by what runs
     them."""
     configured, names = Timers(settings.etcd_heartbeat_s, settings.etcd_election_s), [each.name for each in listed]
+    # A member that was added and has not started yet has no name.
+    names = list(filter(None, names))
     if configured != _ETCDS:
         return configured
     return told or (_K3S if names and all(map(_K3S_NAME.fullmatch, names)) else configured)
 
 
-def timers_told(members: Iterable[Etcd]) -> Timers | None:
-    """The shortest that a member was started with."""
-    told = [
+def reported_timers(members: Iterable[Etcd]) -> list[Timers]:
+    """Return the timers of every member whose agent has found any."""
+    return [
         Timers(each.heartbeat_s or _ETCDS.heartbeat_s, each.election_s or _ETCDS.election_s)
         for each in members
         if each.heartbeat_s or each.election_s
     ]
-    return min(told, default=None)
+
+
+def slowest_timers(settings: Quality, listed: Iterable[EtcdMember], reported: Iterable[Timers]) -> Timers:
+    """Return the timers that bound an election: the member with the longest timeout may be the one that starts it."""
+    return timers(settings, listed, max(reported, key=lambda each: each.election_s, default=None))
 
 
 # --- what explains it ------------------------------------------------------------------------------------------------
@@ -224,6 +230,26 @@ def unmoved(fleet: Fleet, listed: Sequence[EtcdMember], paths: Mapping[str, str]
         return []
     names = sorted({paths[member.id] for member in listed if member.id in paths})
     return [Unmoved(tuple(sorted(used)), () if used == tailscales else tuple(names))]
+
+
+def needs_service_address(fleet: Fleet, listed: Sequence[EtcdMember], found: Unnamed) -> bool:
+    """Return whether the certificate needs the service address, given that all members' addresses can fail over.
+
+    Agents before release 0.4 report the address as missing even if the members only talk over a LAN.
+    """
+    used = {each for member in listed for each in hosts(member)}
+    if not used or not _is_address(found.where.rpartition(":")[0].strip("[]")):
+        return True
+    service = {each for state in fleet.nodes.values() if state.presence for each in state.presence.addresses}
+    return not used.isdisjoint({found.address, *(each.partition("/")[0] for each in service)})
+
+
+def _is_address(host: str) -> bool:
+    try:
+        ip_address(host)
+    except ValueError:
+        return False
+    return True
 
 
 def hosts(member: EtcdMember) -> list[str]:

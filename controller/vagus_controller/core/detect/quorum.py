@@ -16,6 +16,9 @@ addresses are told, and are trouble.
 
 "Unknown" is a warning after a minute, and critical if by then no member reads and one is known to fail or hang.
 
+Reads also fail during an ordinary election. A member that answers therefore counts as failing only when its reads have
+failed for longer than an election takes with the cluster's timers. A member that is not running counts at once.
+
 The election that ends a loss of quorum is the end of that, and no churn.
 
 A linearizable read succeeds only with a quorum behind it, so one is proof that there is one; its absence proves loss
@@ -60,9 +63,6 @@ from vagus_controller.records import Severity
 from vagus_controller.text import quorum as text
 from vagus_protocol.messages import Etcd, EtcdMember
 
-# etcd's default election timeout is 1 s, drawn from 1 to 2 s, and a split vote draws again; and what is heard of it is
-# seconds old: an agent asks every 2 s, and reports every 2 s. Until then it is no trouble.
-_ELECTION_S: Final = 6.0
 _CHURN_CHANGES: Final = 3
 _CHURN_WINDOW_S: Final = 300.0
 _HISTORY_S: Final = 3600.0
@@ -70,8 +70,6 @@ _HISTORY_S: Final = 3600.0
 _MAX_CHANGES: Final = 1000
 # A lower term than the last one is believed (a restored cluster) when the higher one is unheard for this long.
 _FORGET_TERM_S: Final = 60.0
-# Members that follow different leaders for so long do not just learn of an election one after the other.
-_SPLIT_S: Final = 8.0
 # k3s calls the member of node pi1 "pi1-3f2a91bc".
 _K3S_SUFFIX: Final = re.compile(r"-[0-9a-f]{8}$")
 
@@ -119,7 +117,9 @@ class Quorum:
         self._verdict: Verdict | None = None
         # the newest member list that a member gave, and of which cluster
         self._membership: tuple[EtcdMember, ...] = ()
-        self._timers_told: Timers | None = None
+        self._reported_timers: list[Timers] = []
+        # When the reads of each member were first seen to fail.
+        self._reads_failing_since: dict[str, float] = {}
         # member id → the only path that carries its peer address
         self._path_of: dict[str, str] = {}
         self._cluster = ""
@@ -147,7 +147,12 @@ class Quorum:
 
     @property
     def timers(self) -> Timers:
-        return members.timers(self._quality, self._membership, self._timers_told)
+        return members.timers(self._quality, self._membership, min(self._reported_timers, default=None))
+
+    @property
+    def election_timers(self) -> Timers:
+        """Return the timers from which every deadline for an election is derived."""
+        return members.slowest_timers(self._quality, self._membership, self._reported_timers)
 
     def missing(self) -> frozenset[str]:
         """Those of them that are no part of a quorum, as far as we know."""
@@ -155,6 +160,7 @@ class Quorum:
         return frozenset(each.node for each in voters if each.node and each.standing != "reads" and not each.excused)
 
     def evaluate(self, fleet: Fleet, now: float) -> Verdict:
+        self._quality = fleet.config.failover.quality
         hosts = [state for state in fleet.nodes.values() if state.runs_etcd]
         if not (hosts or self._membership) and self._verdict is not None and self._verdict.state == "none":
             return self._verdict
@@ -162,7 +168,7 @@ class Quorum:
         self._answered |= {name: fleet.nodes[name].session for name, etcd in heard.items() if etcd.answering}
         # A host that died before this controller started does not tell of its etcd any more.
         self._learn_membership(list(fleet.nodes.values()), heard, now)
-        voters = self._listen(fleet, hosts, now)
+        voters = self._allow_for_election(self._listen(fleet, hosts, now), now)
         self._member_nodes = frozenset(voter.node for voter in voters if voter.node is not None)
         self._follow_leadership(voters, now)
         tally = self._judge(voters, now)
@@ -231,7 +237,7 @@ class Quorum:
         if lists:
             self._cluster = self._choose_cluster(lists)
             lists = [etcd for etcd in lists if not self._is_apart(etcd)]
-            self._timers_told = members.timers_told(lists)
+            self._reported_timers = members.reported_timers(lists)
             newest = max(lists, key=lambda etcd: (etcd.read_s is not None, etcd.applied_index or 0))
             self._membership = newest.members
             if newest.read_s is not None:
@@ -289,6 +295,22 @@ class Quorum:
                 voters.append(voter)
         return sorted(voters, key=lambda voter: voter.name)
 
+    def _allow_for_election(self, voters: list[Voter], now: float) -> list[Voter]:
+        """Return the voters, counting those as electing whose failed reads an election can still explain."""
+        timers, before = self.election_timers, self._reads_failing_since
+        self._reads_failing_since = {}
+        found = []
+        for voter in voters:
+            waits = False
+            if voter.etcd is not None and voter.standing == "failing":
+                since = self._reads_failing_since[voter.name] = before.get(voter.name, now)
+                reported_s = voter.etcd.reads_failing_s
+                # An older agent reports no duration, but with short timers one timeout is already too long.
+                too_long = reported_s is None and timers.read_outlasts_election
+                waits = not too_long and max(now - since, reported_s or 0.0) < timers.election_limit_s
+            found.append(voter._replace(status=Status.READS_WAIT) if waits else voter)
+        return found
+
     def _strangers(self, heard: dict[str, Etcd]) -> list[Stranger]:
         """Nodes whose etcd is not, or no longer, a member of the cluster."""
         listed = {member.id for member in self._membership}
@@ -341,16 +363,21 @@ class Quorum:
         found: list[Attention] = [Alarm(each) for each in sorted(alarms)]
         found += [each for each in strangers if each.cluster is not None]
         # The views of one moment are not of one moment: reports are two seconds apart.
-        if self._split_since is not None and now - self._split_since >= _SPLIT_S:
+        if self._split_since is not None and now - self._split_since >= self.election_timers.split_limit_s:
             found.append(split[-1])
-        found += members.unmoved(fleet, self._membership, self._path_of)
+        unmoved = members.unmoved(fleet, self._membership, self._path_of)
+        found += unmoved
         # Also of learners, and of members that do not answer: that may be why.
         for name in self._all_members(voters):
             state = fleet.nodes.get(name)
             etcd = _heard(fleet, state, now) if state is not None else None
             if etcd is not None:
                 found += self._certificates.check(name, etcd, now)
-        return found
+        return [
+            each
+            for each in found
+            if not isinstance(each, Unnamed) or unmoved or members.needs_service_address(fleet, self._membership, each)
+        ]
 
     # --- the leader ----------------------------------------------------------------------------------------------
 
@@ -385,7 +412,7 @@ class Quorum:
             return False
         if self._electing_since is None:
             self._electing_since = now
-        return missing == {"electing"} and now - self._electing_since < _ELECTION_S
+        return missing == {"electing"} and now - self._electing_since < self.election_timers.election_limit_s
 
     # --- the finding ---------------------------------------------------------------------------------------------
 
@@ -406,7 +433,7 @@ class Quorum:
             self._leaderless_since = now if leaderless_since is None else leaderless_since
             lasted = now - self._leaderless_since
             was_lost = self._verdict is not None and self._verdict.state == "lost"
-            lost = count - by["failing"] < majority or lasted >= _ELECTION_S or was_lost
+            lost = count - by["failing"] < majority or lasted >= self.election_timers.election_limit_s or was_lost
             return Tally(Outcome.LOST if lost else Outcome.LEADERLESS, 0, leaderless_s=lasted)
         if count - by["unheard"] < majority:
             return Tally(Outcome.FEW_READ)

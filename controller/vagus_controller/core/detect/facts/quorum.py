@@ -10,6 +10,11 @@ from vagus_protocol.messages import Etcd, Link
 
 _ROUND_TRIPS_IN_ELECTION: Final = 10.0
 _HEARTBEATS: Final = 2.0
+# A member waits for one to two election timeouts before it asks for votes, and waits again after a split vote.
+_TIMEOUTS_PER_ROUND: Final = 2.0
+_ROUNDS: Final = 2.0
+# By default an agent polls its member and reports this often, and waits this long for a read.
+_POLL_S: Final = 2.0
 # Three of a row of messages are lost every few minutes at this share.
 LOSS: Final = 0.05
 
@@ -29,6 +34,26 @@ class Timers(NamedTuple):
     def round_trip_s(self) -> float:
         return min(_HEARTBEATS * self.heartbeat_s, self.election_s / _ROUND_TRIPS_IN_ELECTION)
 
+    @property
+    def election_limit_s(self) -> float:
+        """Return how long an ordinary election can appear in the reports, including one split vote."""
+        return _ROUNDS * _TIMEOUTS_PER_ROUND * self.election_s + _POLL_S
+
+    @property
+    def split_limit_s(self) -> float:
+        """Return how long members can report different leaders because they learn of an election one by one."""
+        return self.election_limit_s + _POLL_S
+
+    @property
+    def election_shows_s(self) -> float:
+        """Return how long it takes until the reports show whether a fault has caused an election."""
+        return _TIMEOUTS_PER_ROUND * self.election_s + 3 * _POLL_S
+
+    @property
+    def read_outlasts_election(self) -> bool:
+        """Return whether an agent's read waits for a whole round of an election before it times out."""
+        return _TIMEOUTS_PER_ROUND * self.election_s <= _POLL_S
+
 
 class Status(Enum):
     """Of a voting member."""
@@ -38,6 +63,8 @@ class Status(Enum):
     NO_LEADER = auto()
     NO_LEADER_NO_READS = auto()
     READS_FAIL = auto()
+    # Its reads fail, but not for longer than an election takes.
+    READS_WAIT = auto()
     UNTRIED = auto()
     # It does not answer: not any more, or it never did.
     GONE = auto()
@@ -57,6 +84,7 @@ _ANSWERING: Final[dict[Status, Standing]] = {
     Status.READS: "reads",
     Status.NEW_LEADER: "electing",
     Status.NO_LEADER: "electing",
+    Status.READS_WAIT: "electing",
     Status.NO_LEADER_NO_READS: "failing",
     Status.READS_FAIL: "failing",
     Status.UNTRIED: "unheard",

@@ -1,0 +1,84 @@
+"""Finds the settings that this machine's etcd member was started with, because no RPC returns its timers.
+
+The agent is unprivileged, so it skips every source that it may not read. k3s embeds etcd, erases its own command line,
+and keeps etcd's generated configuration private. There the agent reads `etcd-arg` from k3s' unit and configuration.
+"""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+from typing import Final
+
+HEARTBEAT_MS: Final = "heartbeat-interval"
+ELECTION_MS: Final = "election-timeout"
+QUOTA_BYTES: Final = "quota-backend-bytes"
+
+_NUMBERS: Final = (HEARTBEAT_MS, ELECTION_MS, QUOTA_BYTES)
+# Matches a flag, a YAML key, or an item of k3s' `etcd-arg`.
+_SETTING: Final = re.compile(
+    rf"""(?<![\w-])-{{0,2}}({"|".join(_NUMBERS)}|name|config-file)["']?(?:[=\0]|:[ \t]*)["']?([^\s\0"',\]}}]+)"""
+)
+_VARIABLE: Final = re.compile(r"\bETCD_([A-Z_]+)=")
+_COMMENT: Final = re.compile(r"(?:^|[ \t])#.*", re.MULTILINE)
+# Longer numbers do not fit into a report.
+_NUMBER: Final = re.compile(r"[1-9][0-9]{0,14}")
+_MOST_CHARACTERS: Final = 256 * 1024
+_K3S_DEFAULTS: Final = {HEARTBEAT_MS: "500", ELECTION_MS: "5000"}
+# Later files override earlier ones.
+_K3S_FILES: Final = (
+    "rancher/k3s/config.yaml",
+    "rancher/k3s/config.yaml.d/*.yaml",
+    "systemd/system/k3s.service",
+    "systemd/system/k3s.service.d/*.conf",
+)
+# The environment files of Debian's package and of kubespray.
+_ENVIRONMENT_FILES: Final = ("default/etcd", "etcd.env")
+
+
+def find(member: str = "", proc: str = "/proc", etc: str = "/etc") -> dict[str, int]:
+    """Return the numeric settings of the member with this name, by flag. A setting that is not found is left out."""
+    named: list[dict[str, str]] = []
+    k3s: list[dict[str, str]] = []
+    unnamed: list[dict[str, str]] = []
+    for process in Path(proc).glob("[0-9]*"):
+        program = _read(process / "comm").strip()
+        if program == "etcd":
+            settings = _etcd_settings(process, Path(etc))
+            if not member or "name" not in settings:
+                unnamed.append(settings)
+            elif settings["name"] == member:
+                named.append(settings)
+        elif program in ("k3s", "k3s-server") and "server" in re.split("[\0 ]", _read(process / "cmdline")):
+            k3s.append(_k3s_settings(process, Path(etc)))
+    # Pods may run other etcd processes on this machine, so the most certain match wins.
+    best = next(iter(named + k3s + unnamed), {})
+    return {key: int(best[key]) for key in _NUMBERS if _NUMBER.fullmatch(best.get(key, ""))}
+
+
+def _etcd_settings(process: Path, etc: Path) -> dict[str, str]:
+    environment = _read(process / "environ") or "\n".join(_read(etc / name) for name in _ENVIRONMENT_FILES)
+    as_flags = _VARIABLE.sub(lambda found: f"{found[1].lower().replace('_', '-')}=", environment)
+    settings = _parse(as_flags) | _parse(_read(process / "cmdline"))
+    # With a configuration file, etcd ignores its flags and its environment.
+    return _parse(_read(Path(settings["config-file"]))) if "config-file" in settings else settings
+
+
+def _k3s_settings(process: Path, etc: Path) -> dict[str, str]:
+    files = [file for pattern in _K3S_FILES for file in sorted(etc.glob(pattern))]
+    return _K3S_DEFAULTS | _parse("\n".join(map(_read, (*files, process / "cmdline"))))
+
+
+def _parse(text: str) -> dict[str, str]:
+    return dict(_SETTING.findall(_COMMENT.sub("", text)))
+
+
+def _read(file: Path) -> str:
+    """Return the start of a regular file, or "" if it cannot be read."""
+    try:
+        if not file.is_file():
+            return ""
+        with file.open(errors="replace") as opened:
+            return opened.read(_MOST_CHARACTERS)
+    except OSError:
+        return ""

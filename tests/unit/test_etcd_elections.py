@@ -1,0 +1,124 @@
+"""Every deadline for an etcd election follows the cluster's timers."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from unit import fleet_builders as build
+from unit.brain_world import NODES
+from unit.pager_world import Pager
+from vagus_controller.records import Severity
+from vagus_protocol.messages import Etcd, EtcdMember
+
+STOPPED = Etcd(answering=False, absence="gone", fault="refused", reason="127.0.0.1:2379 refused the connection")
+TIMED_OUT: dict[str, Any] = {"read_s": None, "read_error": "no answer from 127.0.0.1:2379 in 2 s"}
+NO_LEADER = TIMED_OUT | {"leader_id": ""}
+K3S: dict[str, Any] = {"heartbeat_s": 0.5, "election_s": 5.0}
+# Release 0.3 reports no timers under k3s, so the controller recognises k3s by the members' names.
+K3S_NAMES: dict[str, Any] = {"members": tuple(EtcdMember(id=f"id-{name}", name=f"{name}-3f2a91bc") for name in NODES)}
+
+
+class Cluster(Pager):
+    """Three members that start healthy. `usual` is part of every member's report."""
+
+    def __init__(self, usual: dict[str, Any]) -> None:
+        super().__init__()
+        self.usual = usual
+        self.set("abc")
+        self.run(20)
+
+    def set(self, nodes: str, **changes: Any) -> None:
+        for node in nodes:
+            self.extra[node] = {"etcd": build.member(node, *set(NODES) - {node}, **self.usual | changes)}
+
+    def stop_etcd(self, nodes: str) -> None:
+        self.extra |= {node: {"etcd": STOPPED} for node in nodes}
+
+    def seconds_until_lost(self, most_s: float) -> float | None:
+        start = self.now
+        while self.now - start < most_s:
+            self.run(0.5)
+            if self.brain.quorum_verdict.state == "lost":
+                return self.now - start
+        return None
+
+
+@pytest.mark.parametrize(
+    ("usual", "election_s"),
+    [(K3S, 5.0), (K3S_NAMES, 5.0), ({"election_s": 10.0}, 10.0), ({"reads_failing_s": 2.0}, 1.0)],
+    ids=["k3s", "k3s with old agents", "etcd-arg", "etcd's defaults"],
+)
+def test_election_with_a_split_vote_is_not_a_lost_quorum(usual: dict[str, Any], election_s: float) -> None:
+    cluster = Cluster(usual)
+    cluster.stop_etcd("a")
+    for phase in (TIMED_OUT, NO_LEADER):
+        cluster.set("bc", **phase)
+        assert cluster.seconds_until_lost(2 * election_s) is None
+    cluster.set("bc", leader_id="id-b", term=4)
+    assert cluster.seconds_until_lost(60) is None
+    assert [(each.what, each.severity) for each in cluster.notices] == [("began", Severity.WARNING)]
+
+
+def test_election_among_running_members_sends_no_notification() -> None:
+    cluster = Cluster(K3S)
+    cluster.set("abc", **NO_LEADER)
+    cluster.run(20)
+    assert cluster.summary[1] is Severity.OK
+    cluster.set("abc", leader_id="id-b", term=4)
+    cluster.run(60)
+    assert not cluster.notices
+
+
+def test_stopped_majority_is_lost_at_once() -> None:
+    cluster = Cluster(K3S)
+    cluster.stop_etcd("ab")
+    cluster.set("c", **TIMED_OUT)
+    assert cluster.seconds_until_lost(60) == 0.5
+    [notice] = cluster.wait(6)
+    assert "critical: etcd quorum is lost" in notice
+
+
+@pytest.mark.parametrize(("reported_s", "lost_after_s"), [(None, 22.5), (600.0, 0.5)])
+def test_election_that_does_not_end_is_lost(reported_s: float | None, lost_after_s: float) -> None:
+    """A controller that has just started does not wait again if the agents report how long reads have failed."""
+    cluster = Cluster(K3S)
+    cluster.set("abc", reads_failing_s=reported_s, **NO_LEADER)
+    assert cluster.seconds_until_lost(60) == lost_after_s
+
+
+def test_slowest_member_sets_the_deadline() -> None:
+    cluster = Cluster(K3S)
+    cluster.set("a", **NO_LEADER)
+    cluster.set("bc", election_s=10.0, **NO_LEADER)
+    assert cluster.seconds_until_lost(60) == 42.5
+
+
+def test_joining_member_without_a_name_does_not_hide_k3s() -> None:
+    cluster = Cluster({"members": (*K3S_NAMES["members"], EtcdMember(id="new", name="", learner=True))})
+    assert cluster.brain.quorum.election_timers == (0.5, 5.0)
+
+
+def test_deposed_leader_has_time_to_step_down() -> None:
+    cluster = Cluster(K3S)
+    cluster.set("bc", leader_id="id-b", term=3)
+    cluster.run(20)
+    assert cluster.brain.quorum_verdict.severity is Severity.OK
+    cluster.run(5)
+    assert cluster.brain.quorum_verdict.facts.problems == ("split",)
+
+
+def test_leader_is_not_called_kept_while_an_election_could_still_start() -> None:
+    cluster = Cluster(K3S)
+    cluster.kill("overlay", "a--b")
+    cut_at = cluster.now
+    for seconds, outcome in ((12, "etcd has quorum"), (10, "etcd kept its leader")):
+        for _ in range(seconds):
+            for node in NODES:
+                links = (replace(link, since_s=cluster.now - cut_at) for link in cluster.links(node))
+                cluster.extra[node]["links"] = tuple(links)
+            cluster.run(1)
+            cluster.answer()
+        assert cluster.summary[0].endswith(outcome)
