@@ -288,7 +288,12 @@ class Brain:
             return
         notices = self.fleet.on_event(event, now)
         if event.kind is EventKind.LINK and event.peer:
-            self._decide(now, [ordered(node, event.peer)])
+            pair = ordered(node, event.peer)
+            for link in event.links:
+                # Taken from the event itself, because the fleet ignores an event that a newer report has overtaken.
+                if link.state is LinkState.DOWN and link.path in self.fleet.paths_of(pair):
+                    self.failover.agent_moves.on_link_down(pair, link.path, now)
+            self._decide(now, [pair])
         self.outbox.notices(notices)
         if node in self.fleet.nodes and self._is_news(event):
             severity = Severity.WARNING if event.warning else Severity.INFO
@@ -316,6 +321,8 @@ class Brain:
         self.leadership.heard_epoch(observed.epoch)
         state = self.fleet.nodes.get(node)
         if state is not None and state.observed is observed:
+            was_led = self.leadership.leads and observed.epoch == self.leadership.epoch
+            self.failover.agent_moves.on_observed(observed, now, was_led=was_led)
             self.plans.observed(observed, now)
         if observed.state is ObservedState.REFUSED:
             self.outbox.complain(node, events.refused(observed))

@@ -61,6 +61,10 @@ def failback(path: str, good_s: float, comes_before: str) -> str:
     return f"{path} has been proven from both ends for {seconds(good_s)}{nearer}"
 
 
+def brief_outage(left: str, taken: str) -> str:
+    return f"{left} was down briefly and the traffic has left it; {taken} is proven from both ends"
+
+
 def adopted(node: str, peer: str, path: str, left: Judgement) -> Move:
     reason = f"{node} moved {peer} to {path} on its own: adopted"
     if not left.unusable:

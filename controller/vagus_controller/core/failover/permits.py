@@ -18,14 +18,22 @@ class Permits(NamedTuple):
     granted: bool = False
     held: frozenset[str] = frozenset()
     backing_off: frozenset[Pair] = frozenset()
+    # The mode is "auto". This stays true when the limit of moves withdraws the permits.
+    automatic: bool = False
 
     def cover(self, pair: Pair) -> bool:
-        return self.granted and self.held.isdisjoint(pair) and pair not in self.backing_off
+        return self.granted and self.would_fail_over(pair)
+
+    def would_fail_over(self, pair: Pair) -> bool:
+        """Return whether the controller would move the pair off a dead path by itself."""
+        return self.automatic and self.held.isdisjoint(pair) and pair not in self.backing_off
 
 
 def grant(context: Context, backing_off: frozenset[Pair]) -> Permits:
     """`backing_off`: the pairs with a path that has just failed a trial."""
-    # All pairs may use their permits at once, and that must not exceed the limit.
-    if context.settings.mode != "auto" or context.moves + len(context.fleet.pairs()) > most_moves(context):
+    if context.settings.mode != "auto":
         return Permits()
-    return Permits(True, frozenset(node for node in context.fleet.nodes if holds(context, node)), backing_off)
+    # All pairs may use their permits at once, and that must not exceed the limit.
+    granted = context.moves + len(context.fleet.pairs()) <= most_moves(context)
+    held = frozenset(node for node in context.fleet.nodes if holds(context, node))
+    return Permits(granted, held, backing_off, automatic=True)

@@ -12,6 +12,7 @@ ends in `confirmed` or `rolled_back`; a pair on trial is left alone. Invariants,
 - nothing moves by itself while a guard blocks it (`guards.py`); only what leaves an unusable path skips damping.
 
 Ends with a permit (`permits.py`) leave a dead path before they are told to; the same decision as without one follows.
+That decision does not depend on whether the move or the outage is reported first (`agent_moves.py`).
 
 `_observe` takes in what time and reports changed; what follows it (`wish`, the guards, `explain.py`) only looks.
 """
@@ -28,6 +29,7 @@ from msgspec.structs import replace
 from vagus_controller import config
 from vagus_controller.core.detect.judgement import Judgement, badness
 from vagus_controller.core.detect.link import Links
+from vagus_controller.core.failover.agent_moves import AgentMoves
 from vagus_controller.core.failover.damping import Damped, Damping
 from vagus_controller.core.failover.decision import (
     Candidate,
@@ -78,6 +80,7 @@ class Failover:
         self._moves: deque[float] = deque()
         self.trials = Trials()
         self.permits = Permits()
+        self.agent_moves = AgentMoves()
         self.damping = Damping(settings.damping, settings.failback_hold_s)
         self.quality = Quality(settings.quality, links)
         self.windows = Windows(settings.windows)
@@ -324,6 +327,8 @@ class Failover:
     def _observe(self, fleet: Fleet, situation: Situation, pair: Pair, paths: Paths, now: float) -> None:
         """Take in how the pair's paths do, and since when those that come before its own have been good."""
         intent, here = self.intent(fleet, pair), self._in_use(fleet, pair, paths, now).link
+        if here.outage is not None:
+            self.agent_moves.on_link_down(pair, here.path, now)
         links = {path: each.link for path, each in paths.items()}
         self.quality.observe(fleet, pair, links, intent.path, situation.members.issuperset(pair))
         good = self._good_since.pop(pair, {})
@@ -343,7 +348,7 @@ class Failover:
     def wish(self, fleet: Fleet, situation: Situation, pair: Pair, paths: Paths, now: float) -> Decision | None:
         """What should happen to the pair if nothing stood in the way; a hold where no path is fit to go to."""
         intent, here = self.intent(fleet, pair), self._in_use(fleet, pair, paths, now).link
-        alone = self._reflex(fleet, situation, paths, here, intent)
+        alone = self._reflex(fleet, situation, paths, here, intent, now)
         wish: Decision | None
         if alone is not None and alone.kind == "adopt":
             wish = alone
@@ -359,7 +364,7 @@ class Failover:
             wish = alone or self._failback(paths, here, intent, now) or self._relief(paths, here, intent)
         if wish is None:
             return None
-        urgent = here.unusable or wish.kind in ("adopt", "revert", "hold")
+        urgent = here.unusable or wish is alone or wish.kind == "hold"
         return replace(wish, was=intent.path, automatic=True, urgent=urgent)
 
     def _costs_quorum(self, situation: Situation, paths: Paths, here: Judgement, now: float) -> NoQuorum | None:
@@ -382,20 +387,27 @@ class Failover:
         )
 
     def _reflex(
-        self, fleet: Fleet, situation: Situation, paths: Paths, here: Judgement, intent: Intent
+        self, fleet: Fleet, situation: Situation, paths: Paths, here: Judgement, intent: Intent, now: float
     ) -> Decision | None:
         """Adopt what an agent did alone, or send it home. A permitted move is an ordinary failover, a moment early."""
         pair = here.pair
-        if here.outage is not None and self.permits.cover(pair):
+        ordinary = self.permits.would_fail_over(pair)
+        if ordinary and here.outage is not None:
             return None
         for node, peer in (pair, pair[::-1]):
             state = fleet.nodes.get(node)
             path = state.observed.reflex.get(peer) if state is not None and state.observed is not None else None
             if path is None or path not in paths or path == intent.path or not situation.heard(node):
                 continue
+            if ordinary and not here.unusable and self.agent_moves.awaits_report(fleet, node, peer, now):
+                continue
             taken = paths[path]
             best = taken.proven or not any(each.proven for each in paths.values())
             if best and taken.can_replace(here) and (self.settings.adopt_reflex or not here.proven):
+                if ordinary and _must_leave(here, intent):
+                    return None
+                if ordinary and taken.proven and self.agent_moves.followed_outage(node, peer, here.path):
+                    return _move(paths, taken.link, text.brief_outage(here.path, path))
                 reason, evidence = text.adopted(node, peer, path, here)
                 return Decision(kind="adopt", pair=pair, path=path, origin="reflex", reason=reason, evidence=evidence)
             if here.can_replace(taken.link):

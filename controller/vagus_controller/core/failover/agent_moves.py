@@ -1,0 +1,61 @@
+"""Matches the moves that agents make by themselves with the outages that caused them.
+
+An agent announces a move in its `Observed`, and the outage in a link event and in its reports. These arrive in any
+order: the agent sends `Observed` first, and events queue behind unacknowledged ones. The policy uses this module so
+that the order does not decide whether the ledger records a failover or an adoption.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from vagus_controller.core.fleet.fleet import Fleet, Pair
+from vagus_controller.core.fleet.pair import ordered
+from vagus_protocol.messages import Observed
+
+# A report that arrives within this many seconds of a move may have been written before it, and link events may still
+# be queued. Raising it delays the adoption of a move for which no outage is ever reported.
+_IN_FLIGHT_S: Final = 2.0
+# An outage that was reported up to this many seconds before a move counts as its cause.
+_CAUSE_WITHIN_S: Final = 10.0
+
+
+class _Move(NamedTuple):
+    path: str
+    heard_at: float
+    # The agent was following this controller when it first announced the move.
+    was_led: bool
+
+
+class AgentMoves:
+    def __init__(self) -> None:
+        # node → peer → the move that the node's newest `Observed` contains
+        self._moves: dict[str, dict[str, _Move]] = {}
+        # When an end last reported the link as down.
+        self._down_at: dict[tuple[Pair, str], float] = {}
+
+    def on_observed(self, observed: Observed, now: float, *, was_led: bool) -> None:
+        """Record when each of the node's own moves was first announced."""
+        known = self._moves.get(observed.node, {})
+        self._moves[observed.node] = {
+            peer: known[peer] if peer in known and known[peer].path == path else _Move(path, now, was_led)
+            for peer, path in observed.reflex.items()
+        }
+
+    def on_link_down(self, pair: Pair, path: str, now: float) -> None:
+        self._down_at[pair, path] = now
+
+    def awaits_report(self, fleet: Fleet, node: str, peer: str, now: float) -> bool:
+        """Return whether the node's account of the links that it left may still be on its way."""
+        move = self._moves.get(node, {}).get(peer)
+        if move is None or not move.was_led:
+            return False
+        state = fleet.nodes[node]
+        has_reported = state.report_at is not None and state.report_at >= move.heard_at + _IN_FLIGHT_S
+        return not has_reported and now - move.heard_at <= fleet.silent_after(state)
+
+    def followed_outage(self, node: str, peer: str, left: str) -> bool:
+        """Return whether an end reported the path `left` as down around the time of the node's move."""
+        move = self._moves.get(node, {}).get(peer)
+        down_at = self._down_at.get((ordered(node, peer), left))
+        return move is not None and down_at is not None and down_at >= move.heard_at - _CAUSE_WITHIN_S
