@@ -35,6 +35,9 @@ class Witness(Protocol):
 
     def said(self, chief: Chief, topic: str, payload: bytes) -> None: ...
 
+    def adopted(self, chief: Chief, subject: str) -> None:
+        """The controller records an adoption of the pair in its ledger."""
+
     def asked(self, lasts_s: float) -> None:
         """What happens for so long may be a person's command."""
 
@@ -279,6 +282,9 @@ class Chief:
         if self._client is not None:
             self._client.publish(topic, payload, True)
 
+    def adopted(self, subject: str) -> None:
+        self._witness.adopted(self, subject)
+
     def tell(self, text: str) -> None:
         self._trace(self.name, text)
 
@@ -326,6 +332,8 @@ class _Outbox:
         if action == "drill" and who != "vagus":
             self._chief.drilled_by = who
         self._chief.tell(f"{action} {subject} ({who}): {reason}")
+        if action == "adopt":
+            self._chief.adopted(subject)
         entry = LedgerEntry(
             id=self._entries,
             at=0.0,

@@ -47,6 +47,8 @@ SENTENCES: Final = {
     "be asked, a controller sends no pair of it elsewhere by itself.",
     "permit-needed": "An agent that is led moves a peer by itself only with a permit in its newest desired, and no "
     "controller leaves a permit standing where it may not move the pair itself.",
+    "permit-is-failover": "A move under a permit that still stands is recorded as a failover, not as an adoption, "
+    "whichever of the agent's messages arrives first.",
     "only-with-cause": "No pair is sent off its first path by itself, not even without quorum, unless something was "
     "wrong with that path or with an end.",
     "quorum-regained": "A bounded time after the last fault, the members go by paths that give them a quorum.",
@@ -67,6 +69,8 @@ SENTENCES: Final = {
 }
 # A write to the kernel, and a report's interval for what is only looked at then.
 _SLACK_S: Final = 0.5
+# An adoption this soon after a move cannot be excused by a link event that was lost.
+_IN_FLIGHT_S: Final = 1.0
 _MOVES_FOR_NOTHING: Final = 4
 _MOVES_PER_FAULT: Final = 1
 
@@ -111,6 +115,8 @@ class Invariants:
         self._authors: dict[bytes, tuple[str, int, str]] = {}
         # (node, epoch, generation, controller and its session) → the peers with a permit
         self._permits: dict[tuple[str, int, int, str], set[str]] = {}
+        # (node, peer) → the time, epoch and granting controller of the node's last move by permit
+        self._permitted_moves: dict[tuple[str, str], tuple[float, int, str]] = {}
         self._words = Words(world, self.fail, lambda node: self._book(world.members[node]).confirmed)
         self._cases = Cases(world, self.fail)
         self._shown = Shown(world, self.fail)
@@ -165,6 +171,19 @@ class Invariants:
         permitted = peer in self._permits.get((member.name, *book.term, book.voice), ())
         if member.config.reflex != "always" and not member.orphaned and not permitted:
             self.fail("permit-needed", f"{member.name} moves {peer} under {book.term}")
+        if permitted:
+            self._permitted_moves[member.name, peer] = (self._world.engine.now, book.term[0], book.voice)
+
+    def adopted(self, chief: Chief, subject: str) -> None:
+        brain = chief.brain
+        assert brain is not None
+        a, b = subject.split("--")
+        leader = (brain.leadership.epoch, f"{brain.config.name} {brain.session}")
+        for node, peer in ((a, b), (b, a)):
+            move = self._permitted_moves.get((node, peer))
+            is_recent = move is not None and move[1:] == leader and self._world.engine.now - move[0] < _IN_FLIGHT_S
+            if is_recent and brain.failover.permits.cover((a, b)):
+                self.fail("permit-is-failover", f"{chief.name} adopts {subject}, which {node} moved by its permit")
 
     def agent_ended(self, member: Member) -> None:
         self._words.agent_changed(member.name)

@@ -76,6 +76,8 @@ class Member:
         self.conduct: Conduct | None = None
         # seconds that a change of the kernel takes
         self.steering_s = 0.002
+        # Seconds that an event waits in the uplink's backlog.
+        self.event_delay_s = 0.0
         # since when nothing keeps it from acting: it runs, and its kernel takes what it writes
         self.able_since = 0.0
         # (peer, path) over which the peer's service does not answer
@@ -417,7 +419,10 @@ class Member:
 
     def _event(self, event: Event) -> None:
         self._backlog.add(self.process.now, event)
-        self._flush()
+        if self.event_delay_s:
+            self.process.after(self.event_delay_s, self._flush)
+        else:
+            self._flush()
 
     def _flush(self) -> None:
         if self._client is None or not self._client.connected:

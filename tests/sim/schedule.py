@@ -54,6 +54,11 @@ class Schedule:
         return (0.0, 0.07, 0.0, 0.13)[self.seed % 4] if self.probed and self.drawn else 0.0
 
     @property
+    def event_delay_s(self) -> float:
+        """How long agents queue their events. In a tenth of the schedules, `Observed` and reports overtake them."""
+        return 0.05 if self.seed % 10 == 5 else 0.0
+
+    @property
     def last_fault_at(self) -> float:
         return self.faults[-1].at if self.faults else WARM_UP_S
 

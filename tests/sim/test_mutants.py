@@ -19,7 +19,7 @@ from sim.invariants import SENTENCES
 from vagus_agent.core import conduct, desired, ladder, reflex
 from vagus_agent.net import steering
 from vagus_controller.core.detect import ends, judgement, link_judge
-from vagus_controller.core.failover import damping, guards, pauses, permits, policy, windows
+from vagus_controller.core.failover import agent_moves, damping, guards, pauses, permits, policy, windows
 from vagus_controller.core.fleet import fleet
 from vagus_controller.core.incidents import correlation, incident, lifecycle, notices, scopes
 from vagus_controller.core.leader import leadership, predecessor
@@ -135,6 +135,10 @@ def _needs_no_permit(patch: pytest.MonkeyPatch) -> None:
 
 def _withdraws_no_permit(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(permits, "holds", lambda *_: False)
+
+
+def _adopts_before_the_link_event_arrives(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(agent_moves.AgentMoves, "awaits_report", lambda *_: False)
 
 
 def _drills_in_maintenance(patch: pytest.MonkeyPatch) -> None:
@@ -323,6 +327,7 @@ MUTANTS: tuple[tuple[str, Patch, int], ...] = (
     ("held-is-still", _asks_nobody, 32),
     ("permit-needed", _needs_no_permit, 32),
     ("permit-needed", _withdraws_no_permit, 43),
+    ("permit-is-failover", _adopts_before_the_link_event_arrives, 165),
     ("only-with-cause", _blames_the_path_for_quorum, 288),
     ("quorum-regained", _waits_for_death, 0),
     ("moves-bounded", _lets_go_without_looking, 21),

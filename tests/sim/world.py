@@ -65,6 +65,7 @@ class World(Faults):
             self.members[node] = Member(
                 self.engine, self.broker, links, config, self.etcd.facts, rng, self.invariants, self.trace
             )
+            self.members[node].event_delay_s = schedule.event_delay_s
         self.chiefs = {
             name: Chief(
                 name,
@@ -232,7 +233,8 @@ class World(Faults):
 
     def _over(self) -> bool:
         stable = self._well_since is not None and self.engine.now - self._well_since >= _STABLE_S
-        return stable and not self.invariants.lingering()
+        # A failback may have begun since the last periodic check.
+        return stable and not self.invariants.lingering() and self.invariants.all_well()
 
     def trial_told(self) -> None:
         ambushes, self._ambushes = self._ambushes, []
