@@ -85,13 +85,15 @@ def run(*, port: int, once: bool, json_file: Path | None) -> int:
 
 def _show(fleet: Fleet, *, once: bool, json_file: Path | None) -> int:
     began = time.monotonic()
-    _say(f"Starting vagus {__version__}: broker, controller, and {' '.join(fleet.nodes)} …")
+    nodes = "one node" if fleet.obstacle else f"the nodes {', '.join(fleet.nodes)}"
+    _say(f"Starting vagus {__version__} on this machine, with {nodes} …")
     fleet.start()
     steps = [prompt.Step("fleet is up", time.monotonic() - began)]
-    _say(f"{fleet.ask('fleet')['summary']}  [{steps[0].took_s:.1f} s]\n")
+    _say("The node is reporting.\n" if fleet.obstacle else "Every pair of nodes has a working overlay and backup.\n")
     _introduce(fleet)
     if once and fleet.networks is not None:
         steps.append(prompt.rehearse(fleet))
+        _say("vagus moved every pair to its backup." if steps[-1].held else "FAILED: some pairs did not move.")
     held = all(step.held for step in steps)
     if json_file is not None:
         json_file.write_text(json.dumps({"held": held, "steps": [step.as_json() for step in steps]}, indent=2) + "\n")
@@ -114,8 +116,8 @@ def _introduce(fleet: Fleet) -> None:
     _say(f"In another terminal:\n  export VAGUS_URL={fleet.url} VAGUS_TOKEN={fleet.token}\n  {vagusctl} status")
     if fleet.networks is None:
         _say(
-            f"Cannot create network namespaces on this system ({fleet.obstacle}), so the demo runs a single node: "
-            "load and charts are real, but there is no link to fail over."
+            f"Cannot create network namespaces on this system ({fleet.obstacle}),\n"
+            "so the demo runs a single node. Its load and charts are real, but there is no\nlink to fail over."
         )
     _say("")
 

@@ -8,17 +8,16 @@ import time
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
-from vagus_demo.fleet import Fleet
+from vagus_demo.fleet import PATIENCE_S, Fleet
 from vagus_demo.settings import FAILBACK_HOLD_S
 
 HELP: Final = (
-    "  cut [NODE]   silently drop overlay traffic, everywhere or at one node; interfaces stay up\n"
-    f"  restore      restore the overlay; traffic fails back after {FAILBACK_HOLD_S:.0f} s (60 s outside the demo)\n"
+    "  cut [NODE]   silently drop overlay traffic, everywhere or at one node\n"
+    f"  restore      restore the overlay; failback takes {FAILBACK_HOLD_S:.0f} s (60 s outside the demo)\n"
     "  load         run busy processes for 40 s to cause a load spike\n"
     "  status       show the fleet's status in one sentence\n"
     "  quit         stop everything and exit\n"
 )
-_PATIENCE_S: Final = 30.0
 _BUSY_S: Final = 40
 
 
@@ -74,7 +73,7 @@ def listen(fleet: Fleet) -> None:
 def rehearse(fleet: Fleet) -> Step:
     """The story of --once."""
     took = cut(fleet, fleet.nodes)
-    return Step("failover of every pair", took if took is not None else _PATIENCE_S, took is not None)
+    return Step("failover of every pair", took if took is not None else PATIENCE_S, took is not None)
 
 
 def cut(fleet: Fleet, nodes: Sequence[str]) -> float | None:
@@ -90,7 +89,7 @@ def mend(fleet: Fleet) -> float | None:
     assert fleet.networks is not None
     for node in fleet.nodes:
         fleet.networks.connect("overlay", node, connected=True)
-    say(f"The overlay works again. Traffic fails back once it has been stable for {FAILBACK_HOLD_S:.0f} s.")
+    say(f"The overlay works again. Traffic returns once it has been stable for {FAILBACK_HOLD_S:.0f} s.")
     return _follow(fleet, "overlay", fleet.nodes)
 
 
@@ -98,7 +97,7 @@ def _follow(fleet: Fleet, path: str, nodes: Sequence[str]) -> float | None:
     """Tell of each pair of `nodes` when its traffic is on `path`, at both ends."""
     began = time.monotonic()
     there: set[str] = set()
-    while (took := time.monotonic() - began) < _PATIENCE_S:
+    while (took := time.monotonic() - began) < PATIENCE_S:
         pairs = [pair for pair in fleet.ask("fleet")["pairs"] if set(pair["nodes"]) & set(nodes)]
         for pair in pairs:
             if pair["observed"] == [path, path] and pair["name"] not in there:

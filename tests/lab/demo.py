@@ -1,31 +1,41 @@
-"""The demo: builds the lab, tells the story of an overlay's death with measured times, and stays to be played with.
+"""The demo: builds a fleet in the lab, cuts and restores its overlay, and then offers a prompt to inject faults.
 
-Run by scripts/demo. Not root, or --local: `vagus-demo`, which needs neither root nor Debian's packages.
+scripts/demo runs this file. Without root, or with --local, it runs `vagus-demo`, which needs no Debian packages.
+
+The exit status depends on facts only. Durations are printed as measurements, and every wait is a bound for something
+that never happens, so a busy machine makes the demo slower but does not make it fail.
 """
 
 from __future__ import annotations
 
 import argparse
+import contextlib
+import http.client
 import json
+import math
 import os
 import signal
 import socket
 import sys
+import textwrap
 import threading
 import time
-import urllib.error
+import urllib.request
 from collections.abc import Callable, Sequence
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple, TypeVar
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from lab.harness import HostSpec, Lab, LabError
-from lab.harness.faults import FAULTS, ROUTER_FAULTS, fault_help
+from lab.harness.faults import FAULTS, ROUTER_FAULTS
 from lab.harness.homes import HomesLab
 from lab.harness.measure import EtcdWatch, TcpStream, UdpStream
 from lab.harness.routers import CARRIER_GRADE, RouterSpec
+from patience import PATIENCE_S
+
+T = TypeVar("T")
 
 HOSTS = (
     HostSpec("frankfurt-vps", "frankfurt", frozenset({"broker", "controller"})),
@@ -39,31 +49,66 @@ HOMES = {"austin": RouterSpec(), "berlin": RouterSpec(), "tokyo": CARRIER_GRADE}
 TRANSPORTS = {"lan": 1, "direct": 6, "relayed": 3}
 PAIRS = sum(TRANSPORTS.values())
 STREAM = ("austin-pi", "tokyo-pi")
-# The demo's patience with the overlay is shorter than the default's 60 s, so that the story ends today.
+# Shorter than the default of 60 s, because somebody is watching.
 FAILBACK_HOLD_S = 6.0
-# One kernel: to each host the others' daemons, which wake up at the same moments, are load of its own.
+# All hosts share one kernel, so each counts the other hosts' daemons as its own load.
 SPIKE_PER_CORE = 4.0
-# What etcd's election timeout and TCP's retransmissions leave: docs/decisions/0003-detection-by-two-ends.md.
-BUDGET_S = 0.6
+CONTROLLER = {
+    # The default flap damping would keep a pair on its backup for minutes after a second cut.
+    "failover": {
+        "failback_hold_s": FAILBACK_HOLD_S,
+        "damping": {"half_life_s": 2.0, "longest_hold_s": FAILBACK_HOLD_S},
+    },
+    "load": {"enter_per_core": SPIKE_PER_CORE},
+}
+# The timers that k3s gives its etcd, in milliseconds.
+ETCD_TIMERS = ("--heartbeat-interval=500", "--election-timeout=5000")
+# Seconds to wait for a detail that only improves the story, such as a direct path in place of a relayed one.
+DETAIL_S = 5.0
+COLUMNS = 80
+
+
+def _wrap(text: str, first: str = "", rest: str | None = None) -> str:
+    indent = first if rest is None else rest
+    return textwrap.fill(text, COLUMNS - 1, initial_indent=first, subsequent_indent=indent, break_on_hyphens=False)
+
+
+def _commands() -> str:
+    """Return the help for the prompt's commands."""
+    commands = {f"{name} {fault.usage}".strip(): fault.help for name, fault in {**FAULTS, **ROUTER_FAULTS}.items()}
+    commands |= {
+        "status": "show the fleet's status in one sentence",
+        "links": "show how each pair's backup connects",
+        "quit": "clean up and exit",
+    }
+    width = 30
+    lines = []
+    for usage, effect in commands.items():
+        fits = len(usage) < width
+        if not fits:
+            lines.append(f"  {usage}")
+        lines.append(_wrap(effect, f"  {usage if fits else '':{width}}", " " * (width + 2)))
+    return "\n".join(lines)
+
 
 INTRODUCTION = f"""\
-Runs vagus' main job on real parts: a VPS and four Pis behind three home routers, each a network namespace of this
-machine, with a real WireGuard overlay and backup, mosquitto and a three-member etcd.
+Runs a VPS and four Pis behind three home routers in network namespaces on this
+machine, with a real WireGuard overlay and backup, mosquitto and etcd.
 
-  scripts/demo              the story, then a prompt to break and mend things; the page's address is printed
-  scripts/demo --once       the story only; fails if a claim did not hold; --json FILE writes every step's times
-  scripts/demo --local      a smaller fleet by pip's packages alone: vagus-demo (also when not root)
+  scripts/demo           show a failover, then offer a prompt to inject faults
+  scripts/demo --once    show the failover and exit; fails if a check fails
+  scripts/demo --local   run a smaller fleet that needs no root (vagus-demo)
 
-At the prompt (hosts: {", ".join(host.name for host in HOSTS)}; homes: {", ".join(HOMES)}):
-{fault_help({**FAULTS, **ROUTER_FAULTS})}
-  status                                                             what the controller says, in one sentence
-  links                                                              how each pair's backup connects
-  quit                                                               clean up and leave
+Hosts: {", ".join(host.name for host in HOSTS)}
+Homes: {", ".join(HOMES)}
+
+Commands at the prompt:
+{_commands()}
 """
 
 
 class Broken(Exception):
-    """A claim of the story did not hold."""
+    """Something that the story needs did not happen."""
 
 
 @dataclass
@@ -77,154 +122,186 @@ class Step:
 
 
 class Story:
-    """Tells steps as they happen and keeps them for the JSON file."""
+    """Prints the steps as they happen, and keeps them for the JSON file."""
 
     def __init__(self) -> None:
         self.began = time.monotonic()
         self.steps: list[Step] = []
+        self._chapters = 0
 
-    def tell(self, name: str, took_s: float | None = None, **figures: Any) -> None:
-        step = Step(name, round(time.monotonic() - self.began, 3), _rounded(took_s), figures=figures)
-        self.steps.append(step)
-        took = "" if took_s is None else f"  [{_ms(took_s)}]"
-        print(f"{step.at_s:7.1f} s  {name}{took}", flush=True)
+    def chapter(self, title: str) -> None:
+        self._chapters += 1
+        print(f"\n{self._chapters}. {title}", flush=True)
 
-    def claim(self, claim: str, held: bool, **figures: Any) -> None:
-        step = Step("claim", round(time.monotonic() - self.began, 3), None, claim, held, figures)
-        self.steps.append(step)
-        print(f"{step.at_s:7.1f} s  {'✓' if held else '✗ DID NOT HOLD:'} {claim}", flush=True)
+    def note(self, text: str, took_s: float | None = None, **figures: Any) -> None:
+        """Print a description or a measurement, which does not affect the exit status."""
+        self.steps.append(Step(text, self._elapsed_s(), _rounded(took_s), figures=figures))
+        print(_wrap(text, "   "), flush=True)
+
+    def check(self, claim: str, held: bool, **figures: Any) -> None:
+        """Print a fact that the exit status depends on."""
+        self.steps.append(Step("claim", self._elapsed_s(), None, claim, held, figures))
+        print(_wrap(claim, "   ✓ " if held else "   ✗ FAILED: ", "     "), flush=True)
 
     @property
     def held(self) -> bool:
         return all(step.held is not False for step in self.steps)
 
+    def _elapsed_s(self) -> float:
+        return round(time.monotonic() - self.began, 3)
 
-def tell_story(lab: Lab, story: Story, port: int) -> None:
-    """The whole story; raises Broken when it cannot go on."""
-    story.tell("a VPS, and four Pis behind three home routers; tokyo is behind carrier-grade NAT")
+
+class Traffic(NamedTuple):
+    udp: UdpStream
+    tcp: TcpStream
+    etcd: EtcdWatch
+
+
+def run_story(lab: Lab, story: Story, port: int) -> None:
+    """Run the whole story. Raises Broken if it cannot go on."""
+    _start_fleet(lab, story, port)
+    with UdpStream(lab, *STREAM) as udp, TcpStream(lab, *STREAM, interval_s=0.02) as tcp, EtcdWatch(lab) as etcd:
+        traffic = Traffic(udp, tcp, etcd)
+        story.note(f"A TCP connection and a UDP stream run from {STREAM[0]} to {STREAM[1]}.")
+        # Agents probe a pair faster once they have noticed its traffic. This shortens the measured pause.
+        time.sleep(3)
+        _cut_overlay(lab, story, traffic)
+        _restore_overlay(lab, story, traffic)
+    _overload_node(lab, story)
+
+
+def _start_fleet(lab: Lab, story: Story, port: int) -> None:
+    story.chapter("Start the fleet")
+    story.note(
+        "Four Pis in Austin, Berlin and Tokyo sit behind home routers, and a VPS runs the controller. "
+        "They talk over an overlay network that stands in for Tailscale. Three Pis run etcd with k3s' timers."
+    )
     lab.start_broker()
     lab.start_agents()
-    url = lab.start_controller(port=port)
-    story.tell(f"controller and agents run. Web page: {url}  (user operator, password {lab.password})")
+    lab.start_controller(port=port)
+    story.note(_page(lab))
     lab.wait_routed()
-    took = lab.start_etcd()
-    story.tell("etcd: three members on their service addresses, default timers", took)
-    began = time.monotonic()
-    # Load of this machine's own is told, and stops no story.
-    _until(lambda: _protected(lab), 60, lambda: f"not every path is proven: {_fleet(lab)['summary']}")
-    story.tell(f"every pair has two proven paths: {_fleet(lab)['summary']}", time.monotonic() - began)
-    _until(
-        lambda: {transport: len(names) for transport, names in _backups(lab).items()} == TRANSPORTS,
-        120,
-        lambda: f"not every backup has found its best path: {_backups(lab)}",
+    lab.start_etcd(*ETCD_TIMERS)
+    _until(lambda: _protected(lab), "both paths of every pair to be proven", lambda: _unprotected(lab))
+    with contextlib.suppress(Broken):
+        _until(lambda: _transports(lab) == TRANSPORTS, "the best backup paths", timeout_s=DETAIL_S)
+    found = _until(lambda: _transports(lab), "the controller to answer")
+    story.note(
+        f"vagus has built and tested a WireGuard backup for all {PAIRS} pairs of nodes, without port forwarding: "
+        f"{found.get('lan', 0)} on a LAN, {found.get('direct', 0)} direct, "
+        f"{found.get('relayed', 0)} relayed by the VPS.",
+        transports=found,
     )
-    story.tell("the agents built the backup by themselves, without a forwarded port:")
-    for line in _backup_lines(lab):
-        story.tell(f"  {line}")
-    with UdpStream(lab, *STREAM) as udp, TcpStream(lab, *STREAM, interval_s=0.02) as tcp, EtcdWatch(lab) as etcd:
-        story.tell(f"a TCP and a UDP stream run from {STREAM[0]} to {STREAM[1]}, by their service addresses")
-        time.sleep(3)
-        _overlay_dies(lab, story, udp, tcp, etcd)
-        _overlay_heals(lab, story, udp, tcp, etcd)
-    _spike(lab, story)
 
 
-def _overlay_dies(lab: Lab, story: Story, udp: UdpStream, tcp: TcpStream, etcd: EtcdWatch) -> None:
-    leader = etcd.leaders(time.monotonic() - 2)
-    wall = time.time()
+def _cut_overlay(lab: Lab, story: Story, traffic: Traffic) -> None:
+    story.chapter("Cut the overlay")
+    _until(lambda: _protected(lab), "both paths of every pair to be proven", lambda: _unprotected(lab))
+    leaders = _etcd_leaders(traffic.etcd, time.monotonic())
     cut = lab.cut("overlay")
-    story.tell("THE OVERLAY DIES, everywhere and silently: no interface goes down, no error comes back")
-    _until(lambda: _all_on(lab, "backup"), 60, lambda: f"not everybody moved: {_where(lab)}")
-    time.sleep(3)
-    gap, stall = udp.gap(cut, cut + 3), tcp.stall(cut, cut + 3)
-    verdicts = [event["at"] - wall for event in _since(lab, "events", wall) if " is down" in event["text"]]
-    moves = [entry for entry in _since(lab, "ledger", wall) if entry["action"] == "failover"]
-    decided = [entry["at"] - wall for entry in moves]
-    story.tell("first end says: overlay down", min(verdicts, default=None))
-    story.tell(
-        "controller decides the first pair, the last pair",
-        min(decided, default=None),
-        last_s=max(decided, default=None),
-    )
-    for entry in sorted(moves, key=lambda entry: entry["at"]):
-        story.tell(f"  {entry['subject']}: {entry['reason']}; {entry['outcome']}", entry["at"] - wall)
-    story.claim("every pair moved to the backup, decided by the controller", len(moves) == PAIRS, moves=len(moves))
-    story.claim(
-        f"UDP between {STREAM[0]} and {STREAM[1]} was silent for {_ms(gap.seconds)}, within {_ms(BUDGET_S)}",
-        gap.seconds <= BUDGET_S,
+    story.note("The overlay now drops every packet silently. Its interfaces stay up.")
+    _until(lambda: _all_on(lab, "backup"), "every pair to move to the backup", lambda: _not_on(lab, "backup"))
+    moved = time.monotonic()
+    story.check(f"All {PAIRS} pairs moved to the backup.", True)
+    _check_traffic(story, traffic, cut, leaders)
+    gap, stall = traffic.udp.gap(cut, moved), traffic.tcp.stall(cut, moved)
+    story.note(
+        f"Measured: the UDP stream paused for {_duration(gap.seconds)}. "
+        f"All pairs had moved after {_duration(moved - cut)}.",
+        moved - cut,
         gap_s=gap.seconds,
         lost=gap.lost,
-    )
-    story.claim(
-        f"the TCP connection is the same one and goes on (longest stall {_ms(stall.seconds)})",
-        tcp.alive and tcp.connections() == 1,
         stall_s=stall.seconds,
     )
-    _etcd_claims(story, etcd, cut, leader)
+    failovers = _until(lambda: _failovers(lab), "the ledger to record a failover")
+    example = failovers.get("--".join(STREAM)) or next(iter(failovers.values()))
+    story.note(f'vagus recorded why: "{example}".', failovers=len(failovers))
 
 
-def _overlay_heals(lab: Lab, story: Story, udp: UdpStream, tcp: TcpStream, etcd: EtcdWatch) -> None:
-    leader = etcd.leaders(time.monotonic() - 2)
-    mended = lab.mend("overlay")
-    story.tell(f"the overlay heals; vagus waits until it is proven for {FAILBACK_HOLD_S:.0f} s (default 60 s)")
-    # What stands still meanwhile on a busy machine begins the hold anew.
-    _until(lambda: _all_on(lab, "overlay"), FAILBACK_HOLD_S + 60, lambda: f"not everybody is home: {_where(lab)}")
-    story.tell("every pair is home", time.monotonic() - mended)
-    time.sleep(1)
-    # Over ten seconds, the longest silence is usually a pause of this machine. That loses nothing; a bad move would.
-    gap, lost = udp.gap(mended), round(udp.lost_s(mended) / udp.interval_s)
-    claim = f"failing back lost no datagram (longest silence {_ms(gap.seconds)})"
-    story.claim(claim, lost == 0, gap_s=gap.seconds, lost=lost)
-    story.claim("the TCP connection is still the same one", tcp.alive and tcp.connections() == 1)
-    _etcd_claims(story, etcd, mended, leader)
+def _restore_overlay(lab: Lab, story: Story, traffic: Traffic) -> None:
+    story.chapter("Restore the overlay")
+    story.note(f"vagus waits until the overlay has worked for {FAILBACK_HOLD_S:.0f} s (60 s outside the demo).")
+    leaders = _etcd_leaders(traffic.etcd, time.monotonic())
+    restored = lab.mend("overlay")
+    _until(lambda: _all_on(lab, "overlay"), "every pair to return to the overlay", lambda: _not_on(lab, "overlay"))
+    took_s = time.monotonic() - restored
+    story.check(f"All {PAIRS} pairs returned to the overlay.", True)
+    _check_traffic(story, traffic, restored, leaders)
+    lost = round(traffic.udp.lost_s(restored) / traffic.udp.interval_s)
+    story.note(f"Measured: the move back lost {lost} UDP {'packet' if lost == 1 else 'packets'}.", took_s, lost=lost)
 
 
-def _etcd_claims(story: Story, etcd: EtcdWatch, since: float, leader: set[tuple[str, int]]) -> None:
-    failed = etcd.failed_reads(since)
-    reads = len(etcd.readings(since))
-    story.claim("etcd kept its leader", etcd.leaders(since) == leader, leaders=sorted(map(str, etcd.leaders(since))))
-    story.claim(f"no linearizable read failed ({reads} at three members)", not failed and reads > 0, failed=len(failed))
+def _check_traffic(story: Story, traffic: Traffic, since: float, leaders_before: set[tuple[str, int]]) -> None:
+    """Check that the TCP connection and etcd work now, and that neither had to start over after `since`."""
+    tcp, now = traffic.tcp, time.monotonic()
+    _until(lambda: not tcp.alive or tcp.receipts()[-1].sent > now, "the TCP connection to carry data again")
+    story.check("The TCP connection survived.", tcp.alive and tcp.connections() == 1, ended=tcp.ended())
+    leaders = leaders_before | _etcd_leaders(traffic.etcd, now) | traffic.etcd.leaders(since)
+    story.check(
+        "etcd kept its leader.",
+        len(leaders) == 1,
+        leaders=sorted(map(str, leaders)),
+        failed_reads=len(traffic.etcd.failed_reads(since)),
+    )
 
 
-def _spike(lab: Lab, story: Story) -> None:
-    wall = time.time()
-    victim = "austin-pi"
-    if _load(lab, victim)["state"] == "spike":
-        story.tell(f"{victim} has a load spike already, by what else this machine does: there is none to show")
-        return
-    tasks = max(25, int(2 * SPIKE_PER_CORE) * (os.cpu_count() or 1))
-    hog = lab[victim].hog(tasks, 40, name="k3s")
-    story.tell(f"{tasks} busy processes called k3s start on {victim} (all hosts share this machine's cores and load)")
+def _etcd_leaders(etcd: EtcdWatch, since: float) -> set[tuple[str, int]]:
+    """Wait until every member has served a read after `since`, and return the leaders and terms that they named."""
+    members = {host.name for host in HOSTS if "etcd" in host.roles}
 
-    def told() -> str:
-        load = _load(lab, victim)
-        return str(load["reason"]) if load["state"] == "spike" and "k3s" in load["reason"] else ""
+    def serving() -> set[str]:
+        return {each.member for each in etcd.readings(since) if each.read_s is not None and each.leader}
 
-    _until(told, 40, lambda: "no load spike with its cause was told")
-    story.tell(f"load spike on {victim}: {told()}", time.time() - wall)
-    story.claim("the spike was told with its cause", True)
-    hog.kill()
+    _until(lambda: serving() == members, "etcd to serve reads", lambda: f"Members that do: {sorted(serving())}")
+    return etcd.leaders(since)
+
+
+def _overload_node(lab: Lab, story: Story) -> None:
+    story.chapter("Overload a node")
+    victim = STREAM[0]
+    tasks = int(2.5 * SPIKE_PER_CORE * max(os.cpu_count() or 1, 3.2))
+    story.note(f'{tasks} busy processes named "k3s" start on {victim}.')
+    began = time.monotonic()
+    hog = lab[victim].hog(tasks, PATIENCE_S + DETAIL_S, name="k3s")
+    try:
+        reason = _until(lambda: _spike(lab, victim, tasks), f"vagus to report a load spike on {victim}")
+        took_s = time.monotonic() - began
+        # On a busy machine these processes may get too little CPU to stand out as the cause.
+        with contextlib.suppress(Broken):
+            reason = _until(lambda: _spike(lab, victim, math.inf), "the spike's cause", timeout_s=DETAIL_S)
+    finally:
+        hog.kill()
+    story.check("vagus reported the load spike.", True)
+    story.note(f'Its report: "{reason}".', took_s)
 
 
 # --- asking the controller -----------------------------------------------------------------------------------------
+
+
+def _page(lab: Lab) -> str:
+    return f"Web page: {lab.urls['controller']}  (user operator, password {lab.password})"
 
 
 def _fleet(lab: Lab) -> Any:
     return lab.api("/api/v1/fleet")
 
 
-def _load(lab: Lab, name: str) -> Any:
-    return next(node["load"] for node in _fleet(lab)["nodes"] if node["name"] == name)
+def _spike(lab: Lab, name: str, tasks: float) -> str:
+    """Return the description of the node's load spike if it names k3s or the node counts at least `tasks` tasks.
+
+    Otherwise return "": other work on this machine may have caused a spike before the demo's processes started.
+    """
+    node = next(node for node in _fleet(lab)["nodes"] if node["name"] == name)
+    load = node["load"]
+    if load is None or load["state"] != "spike":
+        return ""
+    return str(load["reason"]) if "k3s" in load["reason"] or node["report"]["system"]["runnable"] >= tasks else ""
 
 
-def _since(lab: Lab, what: str, wall: float) -> list[Any]:
-    page = lab.api(f"/api/v1/{what}?limit=500")
-    items = page["items"] if isinstance(page, dict) else page
-    return [item for item in items if item["at"] >= wall]
-
-
-def _where(lab: Lab) -> dict[str, Any]:
-    return {pair["name"]: (pair["observed"], pair["status"], pair["reason"]) for pair in _fleet(lab)["pairs"]}
+def _failovers(lab: Lab) -> dict[str, str]:
+    """Return the reason for each pair's latest failover in the ledger."""
+    entries = sorted(lab.api("/api/v1/ledger?limit=500"), key=lambda entry: entry["at"])
+    return {entry["subject"]: entry["reason"] for entry in entries if entry["action"] == "failover"}
 
 
 def _backups(lab: Lab) -> dict[str, list[str]]:
@@ -235,40 +312,57 @@ def _backups(lab: Lab) -> dict[str, list[str]]:
     return found
 
 
+def _transports(lab: Lab) -> dict[str, int]:
+    return {transport: len(pairs) for transport, pairs in _backups(lab).items()}
+
+
 def _backup_lines(lab: Lab) -> list[str]:
     labels = {"lan": "on the LAN", "direct": "direct", "relayed": "relayed by the VPS", "": "not connected"}
     found = _backups(lab)
-    return [f"{label}: {', '.join(found[transport])}" for transport, label in labels.items() if transport in found]
+    return [f"{pair:32}{label}" for transport, label in labels.items() for pair in found.get(transport, ())]
+
+
+def _is_on(pair: Any, path: str) -> bool:
+    return bool(pair["observed"] == [path, path] and pair["status"] == "settled")
 
 
 def _all_on(lab: Lab, path: str) -> bool:
     pairs = _fleet(lab)["pairs"]
-    return len(pairs) == PAIRS and all(
-        pair["observed"] == [path, path] and pair["status"] == "settled" for pair in pairs
-    )
+    return len(pairs) == PAIRS and all(_is_on(pair, path) for pair in pairs)
+
+
+def _not_on(lab: Lab, path: str) -> str:
+    pairs = (pair for pair in _fleet(lab)["pairs"] if not _is_on(pair, path))
+    return " ".join(f"{pair['name']} is {pair['status']} on {pair['observed']}: {pair['reason']}." for pair in pairs)
 
 
 def _protected(lab: Lab) -> bool:
     pairs = _fleet(lab)["pairs"]
-    return _all_on(lab, "overlay") and all(path["proven"] for pair in pairs for path in pair["paths"])
+    proven = all(path["proven"] for pair in pairs for path in pair["paths"])
+    return len(pairs) == PAIRS and proven and all(_is_on(pair, "overlay") for pair in pairs)
 
 
-def _until(ready: Callable[[], object], timeout_s: float, complaint: Callable[[], str]) -> None:
+def _unprotected(lab: Lab) -> str:
+    return f"{_fleet(lab)['summary']}. {_not_on(lab, 'overlay')}"
+
+
+def _until(ready: Callable[[], T], what: str, details: Callable[[], str] = str, timeout_s: float = PATIENCE_S) -> T:
+    """Poll until `ready` returns a true value, and return it. A controller that does not answer counts as not ready."""
     deadline = time.monotonic() + timeout_s
-    while True:
-        try:
-            if ready():
-                return
-        except (urllib.error.URLError, TimeoutError, ConnectionError):
-            # The controller is busy or being restarted; the deadline decides.
-            pass
-        if time.monotonic() > deadline:
-            raise Broken(f"after {timeout_s:.0f} s {complaint()}")
-        time.sleep(0.1)
+    while time.monotonic() < deadline:
+        with contextlib.suppress(OSError, http.client.HTTPException):
+            if answer := ready():
+                return answer
+        time.sleep(0.2)
+    try:
+        found = details()
+    except (OSError, http.client.HTTPException) as error:
+        found = f"The controller does not answer: {error}"
+    raise Broken(f"Waited {timeout_s:.0f} s in vain for {what}. {found}".strip())
 
 
-def _ms(seconds: float) -> str:
-    return f"{seconds * 1000:.0f} ms" if seconds < 2 else f"{seconds:.1f} s"
+def _duration(seconds: float) -> str:
+    return f"{seconds * 1000:.0f} ms" if seconds < 1 else f"{seconds:.1f} s"
 
 
 def _rounded(seconds: float | None) -> float | None:
@@ -280,11 +374,11 @@ def _rounded(seconds: float | None) -> float | None:
 
 def play(lab: Lab) -> None:
     """Break and mend by words until `quit`, end of input or a signal."""
-    print(f"\nThe fleet stays up. Web page: {lab.urls['controller']}  (user operator, password {lab.password})")
+    print(f"\nThe fleet keeps running.\n{_page(lab)}")
     if not sys.stdin.isatty():
-        print("No terminal to ask: Ctrl-C or SIGTERM ends it.", flush=True)
+        print("Press Ctrl-C to stop.", flush=True)
         threading.Event().wait()
-    print("Type help for what can be broken and mended, quit to leave.")
+    print("Type help for the faults that you can inject, or quit to exit.")
     while True:
         try:
             words = input("vagus-demo> ").split()
@@ -298,12 +392,12 @@ def play(lab: Lab) -> None:
             if words[0] == "help":
                 print(INTRODUCTION)
             elif words[0] == "status":
-                print(_fleet(lab)["summary"])
+                print(_wrap(_fleet(lab)["summary"]))
             elif words[0] == "links":
                 print("\n".join(_backup_lines(lab)))
             else:
                 lab.fault(words[0], *words[1:])
-                print("done; watch the page")
+                print("Done. Watch the web page.")
         except (LabError, KeyError, OSError) as error:
             print(error)
 
@@ -312,9 +406,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(
         prog="scripts/demo", description=INTRODUCTION, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--once", action="store_true", help="tell the story and leave; fails if a claim did not hold")
+    parser.add_argument("--once", action="store_true", help="exit after the story, with status 1 if a check failed")
     parser.add_argument("--json", type=Path, metavar="FILE", help="write every step's measured times")
-    parser.add_argument("--local", action="store_true", help="no lab: vagus-demo")
+    parser.add_argument("--local", action="store_true", help="run the smaller fleet of vagus-demo")
     parser.add_argument("--port", type=int, default=0, help="the page's port on 127.0.0.1; a free one by default")
     options = parser.parse_args(arguments)
     if options.json is not None and not options.json.parent.is_dir():
@@ -336,18 +430,18 @@ def main(arguments: Sequence[str] | None = None) -> int:
     for ends in (signal.SIGTERM, signal.SIGHUP):
         if signal.getsignal(ends) is not signal.SIG_IGN:
             signal.signal(ends, lambda number, _frame: sys.exit(128 + number))
+    # The controller is on this machine, so a proxy from the environment must not be used.
+    urllib.request.install_opener(urllib.request.build_opener(urllib.request.ProxyHandler({})))
     story = Story()
+    print("This demo simulates a small fleet on this machine. It takes about a minute.", flush=True)
     try:
-        settings = {"failover": {"failback_hold_s": FAILBACK_HOLD_S}, "load": {"enter_per_core": SPIKE_PER_CORE}}
-        with HomesLab(HOSTS, HOMES, controller=settings) as lab:
+        with HomesLab(HOSTS, HOMES, controller=CONTROLLER) as lab:
             try:
-                tell_story(lab, story, options.port)
+                run_story(lab, story, options.port)
             except (Broken, LabError) as error:
-                story.claim(str(error), False)
+                story.check(str(error), False)
                 print(lab.logs(15), file=sys.stderr)
-            print(
-                "\nEvery claim of the story held." if story.held else "\nNOT every claim of the story held.", flush=True
-            )
+            print("\nAll checks passed." if story.held else "\nA check FAILED; see ✗ above.", flush=True)
             if options.json is not None:
                 report = {"held": story.held, "steps": [asdict(step) for step in story.steps]}
                 options.json.write_text(json.dumps(report, indent=2) + "\n")

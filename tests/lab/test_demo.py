@@ -36,6 +36,8 @@ def test_the_demo_tells_its_story_and_what_it_claims_holds(tmp_path: Path) -> No
     assert [step["claim"] for step in claims if not step["held"]] == [], done.stdout + done.stderr
     assert done.returncode == 0, done.stdout + done.stderr
     assert f"Web page: http://127.0.0.1:{port} " in done.stdout
+    assert [step["figures"]["failovers"] for step in story["steps"] if "failovers" in step["figures"]] == [10]
+    assert max(map(len, done.stdout.splitlines())) <= 80
 
 
 def test_what_the_demo_started_ends_with_it_however_it_is_ended(tmp_path: Path) -> None:
@@ -140,3 +142,4 @@ def test_help_tells_how_to_break_and_mend() -> None:
     done = subprocess.run([ROOT / "scripts/demo", "--help"], capture_output=True, text=True, timeout=60, check=True)
     assert "overlay-cut" in done.stdout
     assert "overlay-mend" in done.stdout
+    assert max(map(len, done.stdout.splitlines())) <= 80
