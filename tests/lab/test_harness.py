@@ -66,10 +66,19 @@ def test_a_cut_is_silent_and_only_where_asked_for(lab: Lab) -> None:
     assert one.ping(two.backup).answered == 3
 
 
+def packets_sent(lab: Lab, name: str) -> int:
+    """Return how many packets have left the host for the internet."""
+    lines = Path(f"/proc/{lab[name].pid}/net/dev").read_text().splitlines()
+    return next(int(line.split(":")[1].split()[9]) for line in lines if line.strip().startswith("wan0:"))
+
+
 def test_a_cut_everywhere_is_seen_by_every_stream(lab: Lab) -> None:
     with UdpStream(lab, "pi1", "pi2") as one, UdpStream(lab, "vps", "pi1", ipv6=True) as two:
         at = lab.cut("overlay")
+        before = {name: packets_sent(lab, name) for name in ("pi1", "vps")}
         time.sleep(0.3)
+        # A sender that gets no CPU during the cut would catch up afterwards and lose nothing.
+        until(lambda: all(packets_sent(lab, name) > sent + 60 for name, sent in before.items()), "both hosts send")
         mended = lab.mend("overlay")
         for stream in (one, two):
             until(lambda stream=stream: stream.arrivals()[-1].sent > mended, "it goes on")
@@ -92,7 +101,7 @@ def test_one_way_cut_drops_one_direction(lab: Lab) -> None:
 def test_loss_drops_a_share(lab: Lab) -> None:
     lab.loss("overlay", 0.3, "pi1", "pi2", one_way=True)
     with UdpStream(lab, "pi1", "pi2", interval_s=0.002) as stream:
-        time.sleep(1.5)
+        until(lambda: stream.arrivals()[-1].seq >= 750, "enough datagrams for a stable share")
         arrivals = stream.arrivals()
     share = 1 - len(arrivals) / (arrivals[-1].seq + 1)
     assert 0.2 < share < 0.4
@@ -125,7 +134,12 @@ def test_what_a_member_of_etcd_does_not_answer_is_seen(lab: Lab) -> None:
             lambda: {one.member for one in watch.readings() if one.read_s is not None} == {"pi1", "pi2", "vps"},
             "every member answers",
         )
-        assert len({leader for leader, _ in watch.leaders()} - {"0"}) == 1
+
+        def latest_leaders() -> set[str]:
+            return set({one.member: one.leader for one in watch.readings()}.values())
+
+        # With etcd's default timers, a busy machine may cause an election at any time.
+        until(lambda: len(found := latest_leaders()) == 1 and found.isdisjoint({"", "0"}), "all name the same leader")
         frozen = time.monotonic()
         lab.fault("etcd-freeze", "pi1")
         # Others' reads fail too while they elect, where it was the leader.
