@@ -6,6 +6,7 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
+from vagus_agent.config import Config
 from vagus_runtime import bug_report
 
 _NETWORK = (
@@ -25,4 +26,4 @@ def collect(settings: Path, target: Path, say: Callable[[str], None]) -> None:
     own = ([agent, *words.split(), "--config", str(settings)] for words in ("check-config", "doctor", "routes show"))
     commands = [[agent, "--version"], *own, *(command.split() for command in _NETWORK)]
     secrets = (settings.parent / "agent").glob("*")
-    bug_report.write(target, settings, commands, ("vagus-agent", "vagus-tunnel"), secrets, say)
+    bug_report.write(target, settings, Config, commands, ("vagus-agent", "vagus-tunnel"), secrets, say)

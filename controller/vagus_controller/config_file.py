@@ -113,7 +113,7 @@ def _check_files(config: Config, mistakes: Mistakes) -> None:
             mistakes.add("http.oidc", f"the OpenID Connect library is missing; {extras.remedy('oidc')}")
     for index, channel in enumerate(config.notify.channel):
         _check_channel_file(channel, mistakes.within(element("notify.channel", index, channel.name)))
-    if config.heartbeat is not None and config.heartbeat.url_file:
+    if config.heartbeat is not None and checks.is_absolute(config.heartbeat.url_file):
         _check_heartbeat_url(config.heartbeat, "url_file", mistakes.within("heartbeat"))
 
 
@@ -217,9 +217,16 @@ def _is_origin(url: str) -> bool:
     return parts.scheme in ("http", "https") and url == f"{parts.scheme}://{parts.netloc}" and bool(parts.hostname)
 
 
+def _is_issuer(url: str) -> bool:
+    try:
+        parts = urlsplit(url)
+    except ValueError:
+        return False
+    return bool(parts.hostname) and (parts.scheme == "https" or (parts.scheme, parts.hostname) in _LOCAL_ISSUERS)
+
+
 def _check_oidc(oidc: Oidc, say: Say) -> None:
-    parts = urlsplit(oidc.issuer)
-    if not parts.hostname or (parts.scheme != "https" and (parts.scheme, parts.hostname) not in _LOCAL_ISSUERS):
+    if not _is_issuer(oidc.issuer):
         say("issuer", f"must be the provider's https issuer URL, not {show(oidc.issuer)}")
     for key in ("client_id", "claim"):
         if not getattr(oidc, key):
@@ -386,7 +393,7 @@ def _check_channel(channel: Channel, say: Say) -> None:
 
 
 def _check_channel_file(channel: Channel, say: Say) -> None:
-    if channel.url_file:
+    if checks.is_absolute(channel.url_file):
         try:
             settings.read_secret(Path(channel.url_file))
         except ConfigError as error:

@@ -1,7 +1,8 @@
 """A bug report: settings, the output of commands, and the journal, as one text file without secrets.
 
-Secrets are kept out three ways: no file with one is included; the values of those files, and of settings that may be
-secret, are removed wherever they appear; and so is whatever looks like a key, a password or a URL.
+The settings pass the allow-list of `redaction.py`. Logs and the output of commands are free text, so they are filtered
+instead: every setting that the allow-list hides and the content of every secret file is removed wherever it appears,
+and so is anything that looks like a key, a password or a URL.
 """
 
 from __future__ import annotations
@@ -13,23 +14,26 @@ import shlex
 import subprocess
 import sys
 import tempfile
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from vagus_runtime.settings import ConfigError, read_text, read_toml
+from vagus_runtime import redaction
+from vagus_runtime.redaction import REMOVED
+from vagus_runtime.settings import ConfigError, parse_toml, read_text
 
-REMOVED: Final = "[removed]"
 _COMMAND_S: Final = 30.0
 _MAX_OUTPUT: Final = 1 << 20
 _JOURNAL_LINES: Final = 2000
 # Shorter values would match ordinary words.
 _SHORTEST: Final = 4
-_SECRET_SETTING: Final = re.compile(r"pass|secret|token|key|url|^http$", re.IGNORECASE)
+# Error messages quote this many characters of a value.
+_QUOTED_LENGTH: Final = 60
+_PRIVATE_KEY: Final = re.compile(r"(?s)-----BEGIN [A-Z ]*PRIVATE KEY-----.*?(?:-----END [A-Z ]*PRIVATE KEY-----|\Z)")
 _PATTERNS: Final = (
-    re.compile(r"()-----BEGIN [A-Z ]*PRIVATE KEY-----.*?(?:-----END [A-Z ]*PRIVATE KEY-----|\Z)", re.DOTALL),
-    re.compile(r"(://)\S+"),
+    # Path() reduces the two slashes of a URL to one.
+    re.compile(r"(://|(?<=\w):/)\S+"),
     re.compile(r"(with the password )\S+"),
     re.compile(r"(Bearer )\S+"),
     re.compile(r"()[0-9a-fA-F]{48,}"),
@@ -40,17 +44,18 @@ _PATTERNS: Final = (
 def write(
     target: Path,
     settings: Path,
+    schema: type,
     commands: Sequence[Sequence[str]],
     units: Sequence[str],
     secret_files: Iterable[Path],
     say: Callable[[str], None],
 ) -> None:
-    """`secret_files`: beside those that the settings name. Raises OSError."""
+    """Write the report to `target`. Raises OSError.
+
+    `schema` is the struct of the settings file. `secret_files` adds to the files that the settings name.
+    """
     secrets = {secret for file in secret_files for secret in _secrets_in(file)}
-    try:
-        shown = json.dumps(_masked("", read_toml(settings), secrets), indent=1, ensure_ascii=False, default=str)
-    except ConfigError as error:
-        shown = str(error)
+    shown = _settings(settings, schema, secrets)
     journal = ["journalctl", "--no-pager", "-o", "short-iso-precise", "-n", str(_JOURNAL_LINES), "-u"]
     machine = (["uname", "-a"], ["cat", "/etc/os-release"], [sys.executable, "--version"], ["uptime"], ["date", "-u"])
     listed = ["systemctl", "list-units", "--all", "--no-pager", "vagus*"]
@@ -63,7 +68,10 @@ def write(
             title = shlex.join((Path(command[0]).name, *command[1:]))
             brief = re.sub(r" --(url|token-file|config) \S+", "", title)
             say(f"{number}/{len(everything)} {brief}")
-            sections.append(f"### {title}\n{_output(command)}\n")
+            output = _output(command)
+            if command[0] == journal[0]:
+                output = _without_quoted_settings(output)
+            sections.append(f"### {title}\n{output}\n")
         with tempfile.TemporaryDirectory(dir=target.parent, prefix=".vagus-") as folder:
             partial = Path(folder, "report")
             partial.touch(0o600)
@@ -79,28 +87,60 @@ def write(
 
 
 def redacted(text: str, secrets: Iterable[str]) -> str:
-    for pattern in _PATTERNS:
-        text = pattern.sub(rf"\1{REMOVED}", text)
+    text = _PRIVATE_KEY.sub(REMOVED, text)
+    # Known secrets go before the other patterns, which end at a space and would leave the rest of such a secret.
     for secret in sorted(secrets, key=len, reverse=True):
         if len(secret) >= _SHORTEST:
             text = text.replace(secret, REMOVED)
+    for pattern in _PATTERNS:
+        text = pattern.sub(rf"\1{REMOVED}", text)
     return text
 
 
-def _masked(key: str, value: object, secrets: set[str]) -> object:
-    """`value` without its secrets, which are added to `secrets`."""
-    if isinstance(value, dict):
-        return {name: _masked(name, each, secrets) for name, each in value.items()}
-    if isinstance(value, list):
-        return [_masked(key, each, secrets) for each in value]
-    if not _SECRET_SETTING.search(key) or value == "":
-        return value
-    if key.endswith("_file") and str(value).startswith("/"):
-        secrets.update(_secrets_in(Path(str(value))))
-        return value
-    # An error message quotes the first 60 characters.
-    secrets.update((str(value), str(value)[:60]))
-    return REMOVED
+def _settings(file: Path, schema: type, secrets: set[str]) -> str:
+    """Return the printable settings, or why they cannot be read. Add everything that is hidden to `secrets`."""
+    content = ""
+    hidden: list[tuple[str, str]] = []
+    try:
+        content = read_text(file)
+        shown = json.dumps(
+            redaction.masked(schema, parse_toml(file, content), hidden), indent=1, ensure_ascii=False, default=str
+        )
+    except ConfigError as error:
+        shown, hidden = str(error), list(_suspects(content, schema))
+    for path in re.findall(r"""_file\s*=\s*["'](/[^"'\n]+)""", content):
+        secrets.update(_secrets_in(Path(path)))
+    for _, value in hidden:
+        # A misspelt key may repeat a name that is printed anyway, and that the logs are useless without.
+        if f'"{value}"' not in shown:
+            forms = (value, str(Path(value)), json.dumps(value, ensure_ascii=False)[1:-1], *value.splitlines())
+            secrets.update(*((form.strip(), form[:_QUOTED_LENGTH].strip()) for form in forms))
+    return shown
+
+
+def _suspects(content: str, schema: type) -> Iterator[tuple[str, str]]:
+    """Yield the keys and values that may be secrets in a file that is not valid TOML."""
+    kinds = dict(redaction.leaves(schema))
+    for key, *values in re.findall(r"""(?<![\w-])([\w-]+)\s*=\s*(?:"([^"\n]*)|'([^'\n]*)|([^\s\[{,]+))""", content):
+        value = "".join(values)
+        if key not in kinds or not redaction.is_harmless(kinds[key], key, value):
+            yield key, value
+
+
+def _without_quoted_settings(journal: str) -> str:
+    """Remove the values from logged errors about settings.
+
+    Releases before 0.4 logged them. The file may have been corrected since, so they cannot be recognized by value.
+    """
+
+    def file(found: re.Match[str]) -> str:
+        return found[0] if redaction.is_path(found[2]) else found[1] + REMOVED
+
+    def line(found: re.Match[str]) -> str:
+        text = re.sub(r'"(?:[^"\\]|\\.)*"', REMOVED, found[0])
+        return re.sub(r"(_file: )(.+)(?=: does not exist|: cannot be read)", file, text)
+
+    return re.sub(r"\.toml: .*", line, journal)
 
 
 def _secrets_in(file: Path) -> list[str]:

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Final, Protocol, TypeVar
 
 from vagus_protocol.topics import NAME_RULE, is_name
+from vagus_runtime import redaction
 from vagus_runtime.settings import ConfigError, Say, element, read_line, show, within
 from vagus_runtime.text import MAX_BUNDLE_BYTES, Unusable, read, trimmed
 
@@ -52,17 +53,29 @@ def check_name(name: str, key: str, say: Say) -> None:
 
 def check_absolute(path: str, key: str, say: Say) -> None:
     """A file named in the settings: absolute, since a service's working directory is nobody's expectation."""
-    if path and not path.startswith("/"):
+    if not path or is_absolute(path):
+        return
+    if redaction.is_file_key(key) and not redaction.is_path(path):
+        remedy = "If it is one, save it in a file with mode 0600, and set this key to the path of that file"
+        say(key, f"must be an absolute path. The value is not shown, because it may be a secret. {remedy}")
+    else:
         say(key, f"must be an absolute path, not {show(path)}")
 
 
+def is_absolute(path: str) -> bool:
+    """Return whether `check_absolute` accepts `path`. Nothing else may be opened: the error would quote it."""
+    return path.startswith("/") and "://" not in path
+
+
 def check_readable(path: str, key: str, say: Say) -> None:
-    if not path:
+    if not is_absolute(path):
         return
     try:
         read(path, MAX_BUNDLE_BYTES)
     except Unusable as error:
-        say(key, f"{path if trimmed(path) == path else show(path)}: {error}")
+        # Quotation marks reveal blanks around a path.
+        padded = trimmed(path) != path and redaction.is_path(trimmed(path))
+        say(key, f"{show(path) if padded else redaction.file_name(path)}: {error}")
 
 
 def check_contents(table: Files, say: Say) -> None:

@@ -2,6 +2,7 @@
 
 msgspec.convert stops at the first mistake, so the tree is built table by table here; msgspec still judges the scalars.
 Lists of tables are counted from 1, as a person counts them, and carry the table's own name where it has one.
+A message quotes a value only if `redaction.py` allows that.
 """
 
 from __future__ import annotations
@@ -11,12 +12,13 @@ import re
 import tomllib
 import types
 from collections.abc import Callable, Mapping, Sequence
+from functools import cache
 from pathlib import Path
 from typing import Any, Final, Literal, TypeVar, Union, get_args, get_origin
 
 import msgspec
 
-from vagus_runtime import text
+from vagus_runtime import redaction, text
 
 Address = ipaddress.IPv4Address | ipaddress.IPv6Address
 Network = ipaddress.IPv4Network | ipaddress.IPv6Network
@@ -26,6 +28,12 @@ Say = Callable[[str, str], None]
 Check = Callable[[Any, Say], None]
 
 _BAD: Final = object()
+# msgspec evaluates a struct's annotations at every call.
+_fields: Final = cache(msgspec.structs.fields)
+# Stands in a message for a value that may be a secret.
+_WITHHELD: Final = "the given text"
+# tomllib needs time and memory that grow with the square of a dotted key's parts. No setting has more than five.
+_DEEP_KEY: Final = r"""(?m)(?:^|[\[{,])(?:[ \t]*+(?:[\w-]++|"(?:[^"\\\n]|\\.)*+"|'[^'\n]*+')[ \t]*+\.){32}"""
 
 
 class ConfigError(Exception):
@@ -48,6 +56,11 @@ class Mistakes:
     def __init__(self, file: Path) -> None:
         self._file = file
         self._lines: list[str] = []
+        self._hidden: list[tuple[str, str]] = []
+
+    def protect(self, kind: type[msgspec.Struct], raw: Mapping[str, Any]) -> None:
+        """Keep the credentials in `raw` out of the messages, also where a check quotes a value without `show`."""
+        redaction.masked(kind, raw, self._hidden)
 
     def add(self, key: str, what: str) -> None:
         self._lines.append(f"{self._file}: {key}: {what}" if key else f"{self._file}: {what}")
@@ -57,7 +70,13 @@ class Mistakes:
 
     def raise_if_any(self) -> None:
         if self._lines:
-            raise ConfigError(self._lines)
+            raise ConfigError([self._without_credentials(line) for line in self._lines])
+
+    def _without_credentials(self, line: str) -> str:
+        for key, value in self._hidden:
+            if key in redaction.HARMLESS_TEXT:
+                line = line.replace(value, redaction.without_credentials(value))
+        return line
 
 
 def read_toml(file: Path) -> dict[str, Any]:
@@ -67,10 +86,21 @@ def read_toml(file: Path) -> dict[str, Any]:
 
 def parse_toml(file: Path, content: str) -> dict[str, Any]:
     """The tables in `content`, which `file` held."""
+    too_deep = ConfigError([f"{file}: not valid TOML: its keys or values are nested too deeply; is it the right file?"])
+    if re.search(_DEEP_KEY, content):
+        raise too_deep
     try:
         return tomllib.loads(content)
-    except (ValueError, RecursionError) as error:  # TOMLDecodeError is a ValueError; so is a number of 5000 digits
-        raise ConfigError([f"{file}: not valid TOML: {error}{_lookalike(content, str(error))}"]) from None
+    except RecursionError:
+        raise too_deep from None
+    except ValueError as error:  # TOMLDecodeError is a ValueError; so is a number of 5000 digits
+        # tomllib quotes keys and single characters, but never a value.
+        reason = re.sub(r"""(['"])(.*?)\1""", _quoted_key, str(error))
+        raise ConfigError([f"{file}: not valid TOML: {reason}{_lookalike(content, str(error))}"]) from None
+
+
+def _quoted_key(quoted: re.Match[str]) -> str:
+    return quoted[0] if len(quoted[2]) == 1 else f"{quoted[1]}{redaction.key_name(quoted[2])}{quoted[1]}"
 
 
 def _lookalike(content: str, error: str) -> str:
@@ -94,6 +124,7 @@ def _lookalike(content: str, error: str) -> str:
 
 def build(kind: type[S], raw: Mapping[str, Any], mistakes: Mistakes, checks: Mapping[type, Check]) -> S | None:
     """The struct in `raw`, or None when mistakes were added. `checks` judge each table that could be read."""
+    mistakes.protect(kind, raw)
     value = _Builder(mistakes, checks).table(kind, raw, "")
     return None if value is _BAD else value
 
@@ -112,7 +143,7 @@ def within(bounds: Mapping[str, tuple[float, float]]) -> Check:
 
 def element(key: str, index: int, name: str = "") -> str:
     """How the element at `index` (from 0) of a list is called in messages."""
-    return f'{key}[{index + 1}] "{name}"' if name else f"{key}[{index + 1}]"
+    return f"{key}[{index + 1}] {show(name)}" if name else f"{key}[{index + 1}]"
 
 
 def read_text(file: Path, *, secret: bool = False) -> str:
@@ -125,7 +156,10 @@ def read_text(file: Path, *, secret: bool = False) -> str:
 
 def read_line(file: Path, *, secret: bool = False) -> str:
     """How a file holds a password, a token or a URL: see `text.first_line`."""
-    return text.first_line(read_text(file, secret=secret))
+    try:
+        return text.first_line(text.decode(read_secret(file) if secret else text.read(file)[0]))
+    except text.Unusable as error:
+        raise ConfigError([f"{redaction.file_name(file)}: {error}"]) from None
 
 
 def doubt_of(file: Path) -> str:
@@ -142,7 +176,7 @@ def read_secret(file: Path, most: int = text.MAX_BYTES) -> bytes:
     try:
         data, mode = text.read(file, most)
     except text.Unusable as error:
-        raise ConfigError([f"{file}: {error}"]) from None
+        raise ConfigError([f"{redaction.file_name(file)}: {error}"]) from None
     # The group may read (root:vagus 0640), nobody else; only the owner writes.
     if mode & 0o027:
         raise ConfigError([f"{file}: mode {mode:04o} is too open for a secret: chmod 0640 {file}"])
@@ -154,8 +188,8 @@ def show(value: object) -> str:
     if isinstance(value, bool):
         return "true" if value else "false"
     if isinstance(value, str):
-        # Of a URL, neither user nor password; and what nobody would see is shown by its number.
-        plain = msgspec.json.encode(re.sub(r"(?<=://)[^/@]*@", "…@", value)[:60]).decode()
+        plain = msgspec.json.encode(redaction.without_credentials(value)[:60]).decode()
+        # Invisible characters are shown by their numbers.
         return "".join(each if each.isprintable() else _escaped(each) for each in plain)
     if isinstance(value, Mapping):
         return "a table"
@@ -164,6 +198,16 @@ def show(value: object) -> str:
     if isinstance(value, int) and abs(value) >= 2**64:
         return "a number of more than 64 bits"
     return str(value)
+
+
+def _show_if_harmless(kind: Any, name: str, value: object) -> str:
+    """Show the value of the key `name`, or a placeholder if it may be a secret."""
+    # `show` prints neither the content of tables and lists nor the secret parts of a URL.
+    if isinstance(value, Mapping | list) or redaction.is_harmless(kind, name, value):
+        return show(value)
+    if isinstance(value, str):
+        return show(value) if "://" in value and not redaction.is_file_key(name) else _WITHHELD
+    return "true or false" if isinstance(value, bool) else "a number" if isinstance(value, int | float) else "a date"
 
 
 def _escaped(letter: str) -> str:
@@ -181,12 +225,12 @@ class _Builder:
 
     def table(self, kind: type[msgspec.Struct], raw: object, key: str) -> Any:
         if not isinstance(raw, Mapping):
-            return self._bad(key, f"must be a table [{key}], not {show(raw)}")
-        fields = {field.name: field for field in msgspec.structs.fields(kind)}
+            return self._wrong(kind, raw, key, f"a table [{key}]")
+        fields = {field.name: field for field in _fields(kind)}
         sound = True
         for unknown in (name for name in raw if name not in fields):
             sound = False
-            self._mistakes.add(_join(key, unknown), _unknown_key(unknown, sorted(fields)))
+            self._mistakes.add(_join(key, redaction.key_name(unknown)), _unknown_key(unknown, sorted(fields)))
         values: dict[str, Any] = {}
         complete = True
         for name, field in fields.items():
@@ -205,8 +249,18 @@ class _Builder:
         table = kind(**values)
         check = self._checks.get(kind)
         if check is not None:
-            check(table, self._mistakes.within(key))
+            check(table, self._withholding(values, key))
         return table if sound else _BAD
+
+    def _withholding(self, values: Mapping[str, Any], key: str) -> Say:
+        """Return the callback for a table's check. It replaces quotations of the table's secret values."""
+
+        def add(inner: str, what: str) -> None:
+            if isinstance(value := values.get(inner), str) and inner not in redaction.HARMLESS_TEXT:
+                what = what.replace(show(value), _show_if_harmless(str, inner, value))
+            self._mistakes.add(_join(key, inner), what)
+
+        return add
 
     def value(self, kind: Any, raw: object, key: str) -> Any:
         origin, arguments = get_origin(kind), get_args(kind)
@@ -225,14 +279,12 @@ class _Builder:
         try:
             return msgspec.convert(raw, kind)
         except msgspec.ValidationError:
-            return self._bad(key, f"must be {_allowed(kind)}, not {show(raw)}")
+            return self._wrong(kind, raw, key, _allowed(kind))
 
     def _list(self, kind: Any, raw: object, key: str) -> Any:
         is_tables = isinstance(kind, type) and issubclass(kind, msgspec.Struct)
         if not isinstance(raw, list):
-            return self._bad(
-                key, f"must be {'tables [[' + key + ']]' if is_tables else 'a list [ … ]'}, not {show(raw)}"
-            )
+            return self._wrong(kind, raw, key, f"tables [[{key}]]" if is_tables else "a list [ … ]")
         values = []
         for index, item in enumerate(raw):
             name = item.get("name", "") if isinstance(item, Mapping) else ""
@@ -241,8 +293,8 @@ class _Builder:
 
     def _mapping(self, kind: Any, raw: object, key: str) -> Any:
         if not isinstance(raw, Mapping):
-            return self._bad(key, f"must be a table, not {show(raw)}")
-        values = {name: self.value(kind, item, f"{key}.{name}") for name, item in raw.items()}
+            return self._wrong(dict[str, Any], raw, key, "a table")
+        values = {name: self.value(kind, item, f"{key}.{redaction.key_name(name)}") for name, item in raw.items()}
         return _BAD if any(value is _BAD for value in values.values()) else values
 
     def _address(self, raw: object, key: str) -> Any:
@@ -262,6 +314,10 @@ class _Builder:
             return self._bad(key, f'{show(raw)} has host bits set: did you mean "{network}"?')
         return network
 
+    def _wrong(self, kind: Any, raw: object, key: str, expected: str) -> object:
+        name = key.rpartition(".")[2].partition("[")[0]
+        return self._bad(key, f"must be {expected}, not {_show_if_harmless(kind, name, raw)}")
+
     def _bad(self, key: str, what: str) -> object:
         self._mistakes.add(key, what)
         return _BAD
@@ -272,7 +328,7 @@ def _not_a(what: str, raw: object) -> str:
         "an address": 'an IP address such as "10.77.0.1" or "fd77::1"',
         "a network": 'a network such as "10.77.0.0/24" or "fd77::/64"',
     }
-    return f"must be {examples[what]}, not {show(raw)}"
+    return f"must be {examples[what]}, not {_show_if_harmless(Address, '', raw)}"
 
 
 def _allowed(kind: Any) -> str:

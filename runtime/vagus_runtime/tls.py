@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from typing import Final
 
-from vagus_runtime import text
+from vagus_runtime import redaction, text
 from vagus_runtime.text import Unusable
 
 _BEGIN: Final = b"-----BEGIN "
@@ -53,7 +53,7 @@ def context(ca_file: str = "", cert_file: str = "", key_file: str = "") -> ssl.S
             try:
                 return files.enter_context(pem(file)) if file else None
             except Unusable as error:
-                raise Unusable(f"{file} {error}") from None
+                raise Unusable(f"{redaction.file_name(file)} {error}") from None
 
         try:
             made = ssl.create_default_context(cafile=named(ca_file))

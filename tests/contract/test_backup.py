@@ -9,7 +9,7 @@ import re
 import shutil
 import sqlite3
 import tarfile
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
 from pathlib import Path
 
@@ -18,12 +18,14 @@ import pytest
 from contract.controller import TOKEN, Asked, events
 from contract.mosquitto import Mosquitto
 from patience import until
+from ports import free_port
 from vagus_agent.__main__ import main as agent
 from vagus_controller.__main__ import main
 from vagus_controller.maintenance import backup_file, restore
 from vagus_controller.maintenance.backup import back_up
 from vagus_controller.records import Refused
 from vagus_protocol import __version__
+from vagus_runtime import bug_report
 from vagus_runtime.settings import ConfigError
 
 SECRETS = {"file": "in-the-file-7261", "page": "on-the-page-1945", "comment": "in-a-comment-3310"}
@@ -203,3 +205,38 @@ def test_a_nodes_bug_report_works_with_broken_settings(
     assert "correct-horse" not in text
     assert "battery-staple" not in text
     assert agent(["bug-report", str(tmp_path / "missing/report.txt")]) == 1
+
+
+def test_controller_bug_report_hides_misplaced_secrets(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    settings, report = tmp_path / "controller.toml", tmp_path / "report.txt"
+    settings.write_text(
+        f'fleet = "home"\nname = "brain"\nfleet_key_file = "{tmp_path}/fleet.key"\n'
+        f'http = {{ port = {free_port()}, token_file = "{tmp_path}/token" }}\n'
+        'mqtt = { brokers = [{ host = "127.0.0.1" }], pasword = "battery staple" }\n'
+        'notify.channel = [{ name = "ops", url_file = "tgram://123456:secret-of-the-bot/42" }]\n'
+    )
+    # Release 0.3 logged these lines. The second secret has been removed from the settings since.
+    (tmp_path / "log").write_text(
+        f'{settings}: notify.channel[1] "ops".url_file: tgram:/123456:secret-of-the-bot/42: does not exist\n'
+        f'{settings}: mqtt.password_file: must be an absolute path, not "correct horse"\n'
+        f"{settings}: mqtt.password_file: correct horse: does not exist\n"
+        f"{settings}: mqtt.ca_file: /etc/vagus/ca.pem: does not exist\n"
+        "somebody logged battery staple\n"
+    )
+    journal(tmp_path, monkeypatch, tmp_path / "log")
+    monkeypatch.setattr(bug_report, "_output", only(bug_report._output, "journalctl", "vagus-controller"))
+    assert main(["bug-report", str(report), "--config", str(settings)]) == 0
+    text = report.read_text()
+    assert [word for word in ("secret-of-the-bot", "battery", "staple", "horse") if word in text] == []
+    for expected in (
+        '"pasword": "[removed]"',
+        "did you mean password_file?",
+        '"host": "127.0.0.1"',
+        "ca.pem: does not",
+    ):
+        assert expected in text
+
+
+def only(run: Callable[[Sequence[str]], str], *programs: str) -> Callable[[Sequence[str]], str]:
+    """Skip the other commands: with broken settings, vagusctl would ask whatever listens on the default port."""
+    return lambda command: run(command) if Path(command[0]).name in programs else ""

@@ -80,7 +80,7 @@ MISTAKES: list[tuple[str, Any, str]] = [
     ("mqtt.brokers.0.host", "[::1]", 'mqtt.brokers[1].host: "[::1]" must be an address'),
     ("http.token_file", "", "http.token_file: must not be empty"),
     ("http.accounts_dir", "accounts", 'http.accounts_dir: must be an absolute path, not "accounts"'),
-    ("http.password_file", "password", 'http.password_file: must be an absolute path, not "password"'),
+    ("http.password_file", "password", "http.password_file: must be an absolute path. The value is not shown"),
     ("http.url", "vagus.example.org", "http.url: must be a URL without a path, such as https://vagus.example.org, not"),
     (
         "http.url",

@@ -55,7 +55,7 @@ class Database:
         self.is_sqlite = url.get_backend_name() == "sqlite"
         # SQLAlchemy's own choice is the driver of another age.
         self._url = url if self.is_sqlite else url.set(drivername="postgresql+psycopg")
-        self._given_name = url.database or "" if self.is_sqlite else url.render_as_string(hide_password=True)
+        self._given_name = url.database or "" if self.is_sqlite else _without_secrets(url)
         # As PostgreSQL shows its clients: all that keep such tables, and which of them we are.
         self._kind = f"vagus {version_of.name} "
         self._client = self._kind + secrets.token_hex(4)
@@ -281,3 +281,9 @@ def _set_up_sqlite(connection: Any, _record: Any) -> None:
     # As PostgreSQL does, and names of nodes.
     cursor.execute("PRAGMA case_sensitive_like=ON")
     cursor.close()
+
+
+def _without_secrets(url: URL) -> str:
+    """Return a server's URL for messages. libpq also accepts passwords as query parameters."""
+    query = {name: value for name, value in url.query.items() if name in ("host", "port")}
+    return url.set(query=query).render_as_string(hide_password=True)

@@ -6,7 +6,7 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
-from vagus_controller.config import Http
+from vagus_controller.config import Config, Http
 from vagus_controller.config_file import ConfigError, load
 from vagus_controller.settings.keeper import URLS
 from vagus_install.provision import Say
@@ -29,4 +29,4 @@ def collect(settings: Path, target: Path, say: Say) -> None:
     ]
     secrets = [Path(http.token_file), *(http.accounts / URLS).glob("*")]
     units = ("vagus-controller", "vagus-broker", "vagus-provision")
-    bug_report.write(target, settings, commands, units, secrets, say)
+    bug_report.write(target, settings, Config, commands, units, secrets, say)

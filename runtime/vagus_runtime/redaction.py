@@ -1,0 +1,166 @@
+"""Decides which values of a settings file may be printed, in error messages, logs and bug reports.
+
+People paste secrets into the wrong place, so this is an allow-list. A value is printed only if the schema knows its key
+and the value has the type that the schema expects. Text also needs a key in HARMLESS_TEXT, or must be the path of a
+file. A new text setting is therefore hidden until somebody adds it here.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import types
+from collections.abc import Iterator, Mapping
+from functools import cache
+from typing import Any, Final, Literal, Union, get_args, get_origin
+
+import msgspec
+
+REMOVED: Final = "[removed]"
+HARMLESS_TEXT: Final = frozenset(
+    {
+        *("fleet", "name", "node", "nodes", "peer", "site", "sites", "target", "path", "paths", "interface"),
+        *("host", "address", "endpoint", "tcp", "brokers", "former_brokers", "proxies", "username", "prefix"),
+        *("state_dir", "accounts_dir", "flannel_dir", "socket", "release", "mounts", "processes"),
+        *("at", "quiet", "schedule", "reason", "title", "claim", "scopes", "operators", "viewers"),
+    }
+)
+# These schemes have a host name after the slashes. Notification services put a token there.
+_HOST_SCHEMES: Final = frozenset({"http", "https", "mqtt", "mqtts", "tcp", "udp", "ssl", "ws", "wss", "ftp"})
+# A short word, a number with a unit, or a mistyped IP address.
+_NEAR_MISS: Final = re.compile(
+    r"[A-Za-z]?[a-z]{0,9}|-?[\d.,]{1,10} ?[a-z%]{0,3}|(?=.*[.:])[\da-fA-F.:]{1,45}(/\d{1,3})?"
+)
+_FILE_NAME: Final = re.compile(r"[\w./~-]{1,60}\.(pem|crt|key|toml|yaml|txt)")
+_PLAIN_PATH: Final = re.compile(r"(/[a-z._-]{1,30}){2,}")
+_LONGEST_KEY: Final = 32
+_MOST_DIGITS_IN_KEY: Final = 4
+# Python refuses to convert much longer numbers to text.
+_LONGEST_NUMBER_BITS: Final = 4096
+
+
+def is_file_key(key: str) -> bool:
+    return key.endswith("_file") or key == "kubeconfig"
+
+
+def is_path(value: str) -> bool:
+    """Return whether `value` is evidently the name of a file, and not a secret that was meant to be in one."""
+    if ":/" in value or not value.isprintable():
+        return False
+    if not value.startswith("/"):
+        return bool(_FILE_NAME.fullmatch(value))
+    # A base64 key can start with a slash, but not with the name of a top-level directory.
+    top = value.split("/")[1]
+    return bool(top and os.path.lexists(f"/{top}")) or bool(_PLAIN_PATH.fullmatch(value) or _FILE_NAME.fullmatch(value))
+
+
+def file_name(file: object) -> str:
+    """Return the name of a file for a message, or a placeholder if that name may be a secret."""
+    name = str(file)
+    return name if is_path(name) or os.path.lexists(name) else "the given file (its name may be a secret)"
+
+
+def key_name(key: str) -> str:
+    """Return a key that the schema does not know, or a placeholder if it looks like a URL or a token."""
+    suspect = len(key) > _LONGEST_KEY or re.search(r"[:/@=]", key) or sum(map(str.isdigit, key)) > _MOST_DIGITS_IN_KEY
+    return REMOVED if suspect else key
+
+
+def without_credentials(text: str) -> str:
+    """Reduce a URL to its scheme, host and port, and remove the user and password from `user:password@host`."""
+    scheme, found, rest = text.partition("://")
+    if not found:
+        return re.sub(r"^[^@:]*:.*@", "…@", text, flags=re.DOTALL)
+    if scheme == "sqlite":
+        return text
+    parts = re.fullmatch(r"([^/]*@)?([^/?#@]*)([^@]*)", rest)
+    if parts is None or scheme.lower() not in _HOST_SCHEMES:
+        return f"{scheme if re.fullmatch(r'[a-z+]{1,20}', scheme) else '…'}://…"
+    user, host, path = parts.groups()
+    return f"{scheme}://{'…@' if user else ''}{host}{path if path in ('', '/') else '/…'}"
+
+
+def is_near_miss(value: str) -> bool:
+    """Return whether text that a number, boolean, choice or address rejected is a typing mistake and safe to quote."""
+    return bool(_NEAR_MISS.fullmatch(value))
+
+
+def is_harmless(kind: Any, key: str, value: object) -> bool:
+    """Return whether the single `value` may be printed, under a known `key` whose type is `kind`."""
+    kind = required(kind)
+    if kind is str:
+        if not isinstance(value, str):
+            return key in HARMLESS_TEXT and isinstance(value, int | float)
+        if is_file_key(key):
+            return not value or is_path(value)
+        return not value or (key in HARMLESS_TEXT and without_credentials(value) == value)
+    if get_origin(kind) is tuple:
+        # The brackets were forgotten.
+        return is_harmless(get_args(kind)[0], key, value)
+    if get_origin(kind) is dict or is_table(kind):
+        return isinstance(value, bool) or (key in HARMLESS_TEXT and isinstance(value, str) and is_near_miss(value))
+    if isinstance(value, str):
+        return is_near_miss(value) or (get_origin(kind) is Literal and value in get_args(kind))
+    return not isinstance(value, Mapping | list)
+
+
+def masked(kind: Any, value: object, hidden: list[tuple[str, str]], key: str = "") -> object:
+    """Return a copy of `value` that may be printed. Each text that it lacks is appended to `hidden`, with its key."""
+    kind = required(kind)
+    if isinstance(value, Mapping) and (is_table(kind) or get_origin(kind) is dict):
+        known = fields(kind) if is_table(kind) else dict.fromkeys(value, get_args(kind)[1])
+        return {
+            name if is_table(kind) and name in known else _masked_key(name, hidden): (
+                masked(known[name], each, hidden, name) if name in known else _hide(name, each, hidden)
+            )
+            for name, each in value.items()
+        }
+    if isinstance(value, list) and get_origin(kind) is tuple:
+        return [masked(get_args(kind)[0], each, hidden, key) for each in value]
+    return value if is_harmless(kind, key, value) else _hide(key, value, hidden)
+
+
+def leaves(kind: Any, key: str = "") -> Iterator[tuple[str, Any]]:
+    """Yield the name and type of every key that holds single values, in the schema `kind` and all its tables."""
+    kind = required(kind)
+    if is_table(kind):
+        for name, inner in fields(kind).items():
+            yield from leaves(inner, name)
+    elif get_origin(kind) in (tuple, dict):
+        yield from leaves(get_args(kind)[get_origin(kind) is dict], key)
+    else:
+        yield key, kind
+
+
+@cache
+def fields(kind: Any) -> dict[str, Any]:
+    return {field.name: field.type for field in msgspec.structs.fields(kind)}
+
+
+def is_table(kind: Any) -> bool:
+    return isinstance(kind, type) and issubclass(kind, msgspec.Struct)
+
+
+def required(kind: Any) -> Any:
+    """Return `X` for the type `X | None`."""
+    if get_origin(kind) in (Union, types.UnionType):
+        return next(part for part in get_args(kind) if part is not types.NoneType)
+    return kind
+
+
+def _masked_key(key: str, hidden: list[tuple[str, str]]) -> str:
+    return key if key_name(key) == key else _hide("", key, hidden)
+
+
+def _hide(key: str, value: object, hidden: list[tuple[str, str]]) -> str:
+    # A loop, because a file can nest its values deeper than Python recurses.
+    pending = [(key, value)]
+    while pending:
+        name, each = pending.pop()
+        if isinstance(each, Mapping):
+            pending += each.items()
+        elif isinstance(each, list):
+            pending += [(name, item) for item in each]
+        elif not isinstance(each, bool) and not (isinstance(each, int) and each.bit_length() > _LONGEST_NUMBER_BITS):
+            hidden.append((name, str(each)))
+    return REMOVED

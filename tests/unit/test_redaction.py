@@ -1,0 +1,174 @@
+"""A secret in the wrong place of a settings file appears neither in error messages nor in the bug report."""
+
+from __future__ import annotations
+
+import copy
+import tomllib
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any, get_args, get_origin
+
+import pytest
+import sqlalchemy as sa
+
+from sources import REPOSITORY
+from toml_text import change, to_toml, uncommented
+from vagus_agent import config as agent
+from vagus_agent import config_file as agent_file
+from vagus_controller import config as controller
+from vagus_controller import config_file as controller_file
+from vagus_controller.__main__ import main
+from vagus_controller.history.database import Database
+from vagus_runtime import bug_report, redaction
+from vagus_runtime.settings import ConfigError, parse_toml, read_line, show
+
+# Every secret below contains this.
+MARK = "Xq7sEcr3t"
+URLS = [f"tgram://123456:{MARK}/42", f"https://hc-ping.com/{MARK}", f"mqtt://user:{MARK}@host", f"/json://{MARK}"]
+# The last is a base64 key that happens to start with a slash.
+PASSWORDS = [f"my {MARK}", MARK, f"/{MARK}/b+c="]
+PROGRAMS = {"agent": (agent.Config, agent_file.load), "controller": (controller.Config, controller_file.load)}
+
+
+def example(program: str) -> dict[str, Any]:
+    """Return the shipped example with every optional table."""
+    return tomllib.loads(uncommented((REPOSITORY / f"{program}/vagus_{program}/examples/{program}.toml").read_text()))
+
+
+def places(kind: Any, raw: Any, where: str = "") -> Iterator[tuple[str, bool]]:
+    """Yield every key and first list element of the schema, and whether it holds text that may be printed."""
+    kind = redaction.required(kind)
+    if where:
+        name = where.removesuffix(".0").rpartition(".")[2]
+        yield where, kind in (str, tuple[str, ...]) and name in redaction.HARMLESS_TEXT
+    prefix = f"{where}." if where else ""
+    if redaction.is_table(kind):
+        yield f"{prefix}pasword", False
+        for name, inner in redaction.fields(kind).items():
+            yield from places(inner, (raw or {}).get(name), prefix + name)
+    elif get_origin(kind) is tuple and raw:
+        yield from places(get_args(kind)[0], raw[0], f"{prefix}0")
+
+
+def printed(program: str, file: Path) -> str:
+    """Return what check-config, a start and a reload report about `file`, and the bug report's copy of it."""
+    schema, load = PROGRAMS[program]
+    shown = bug_report._settings(file, schema, set())
+    try:
+        load(file, files=True)
+    except ConfigError as error:
+        return f"{error}\n{shown}"
+    return shown
+
+
+@pytest.mark.parametrize("program", PROGRAMS)
+def test_no_key_of_the_schema_reveals_a_secret(program: str, tmp_path: Path) -> None:
+    file, base, leaks = tmp_path / "settings.toml", example(program), []
+    found = list(places(PROGRAMS[program][0], base))
+    assert len(found) > 80
+    for where, harmless in found:
+        for secret in [*URLS, {"token": MARK}, *([] if harmless else [*PASSWORDS, [MARK]])]:
+            raw = copy.deepcopy(base)
+            change(raw, where, secret)
+            file.write_text(to_toml(raw))
+            leaks += [f"{where}: {line}" for line in printed(program, file).splitlines() if MARK in line]
+    assert leaks == []
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        f'[mqqt]\nlogin = "{MARK}"',
+        f'"{URLS[0]}" = true',
+        f'["{URLS[0]}"]\n["{URLS[0]}"]',
+        f"{URLS[0]}",
+        f"password = {MARK}",
+        f'password = "{MARK}',
+        f"password = “{MARK}”",
+        "pasword = 73737373",
+        "mqtt.password_file = 73737373",
+    ],
+)
+@pytest.mark.parametrize("program", PROGRAMS)
+def test_unknown_tables_and_syntax_errors_reveal_no_secret(program: str, text: str, tmp_path: Path) -> None:
+    file = tmp_path / "settings.toml"
+    file.write_text(text)
+    shown = printed(program, file).replace(str(tmp_path), "")
+    assert "unknown key" in shown or "(at " in shown or "not a number" in shown
+    assert MARK not in shown
+    assert "73737373" not in shown
+
+
+@pytest.mark.parametrize("command", ["check-config", "run"])
+def test_url_in_url_file_is_one_error_with_place_and_remedy(
+    command: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    file = tmp_path / "controller.toml"
+    raw = {"fleet": "home", "name": "brain", "fleet_key_file": str(file), "mqtt": {"brokers": [{"host": "127.0.0.1"}]}}
+    file.write_text(to_toml(raw | {"notify": {"channel": [{"name": "ops", "url_file": URLS[0]}]}}))
+    assert main([command, "--config", str(file)]) == 2
+    assert capsys.readouterr().err == (
+        f'vagus-controller: {file}: notify.channel[1] "ops".url_file: must be an absolute path. The value is not '
+        "shown, because it may be a secret. If it is one, save it in a file with mode 0600, and set this key to the "
+        "path of that file\n"
+    )
+
+
+@pytest.mark.parametrize("program", PROGRAMS)
+def test_bug_report_hides_only_urls_and_keys_of_the_example(program: str) -> None:
+    """This fails for a new text setting until it is in HARMLESS_TEXT, or is named here as a possible secret."""
+    schema, secret = PROGRAMS[program][0], {"url", "http", "issuer", "client_id", "key"}
+    text_keys = {key for key, kind in redaction.leaves(schema) if kind is str and not redaction.is_file_key(key)}
+    assert text_keys - redaction.HARMLESS_TEXT <= secret
+    hidden: list[tuple[str, str]] = []
+    redaction.masked(schema, example(program), hidden)
+    assert {key for key, _ in hidden} <= secret
+
+
+@pytest.mark.parametrize("broken", ["", "\n= not TOML"])
+def test_hidden_settings_are_also_removed_from_logs(tmp_path: Path, broken: str) -> None:
+    file, secrets = tmp_path / "agent.toml", set[str]()
+    (tmp_path / "password").write_text("in the file\n")
+    mqtt = f"pasword = 'two words'\npin = 73737373\npassword_file = '{tmp_path}/password'\nkey_file = 'a//b c'"
+    file.write_text(f'node = "tokyo"\nreflex = "always"\n[mqtt]\n{mqtt}{broken}')
+    bug_report._settings(file, agent.Config, secrets)
+    log = bug_report.redacted("tokyo always: two words, 73737373, in the file, a/b c", secrets)
+    assert log == "tokyo always: [removed], [removed], [removed], [removed]"
+
+
+@pytest.mark.parametrize(
+    ("value", "expected"),
+    [
+        ("https://vagus.example.org:8443/", "https://vagus.example.org:8443/"),
+        ("https://hc-ping.com/uuid?x=1", "https://hc-ping.com/…"),
+        ("mqtt://user:p@ss@broker:1883", "mqtt://…@broker:1883"),
+        ("mqtt://user:p/ss@broker", "mqtt://…"),
+        ("pover://token", "pover://…"),
+        ("user:password@broker", "…@broker"),
+        ("ines@example.org", "ines@example.org"),
+    ],
+)
+def test_quoted_url_keeps_only_scheme_and_host(value: str, expected: str) -> None:
+    assert show(value) == f'"{expected}"'
+
+
+def test_missing_secret_file_is_named_only_if_its_name_is_a_path(tmp_path: Path) -> None:
+    for file, expected in ((tmp_path / MARK, str(tmp_path / MARK)), (Path(f"/{MARK}="), "the given file")):
+        with pytest.raises(ConfigError, match=f"^{expected}.*: does not exist"):
+            read_line(file, secret=True)
+
+
+def test_database_is_logged_without_passwords() -> None:
+    url = sa.make_url(f"postgresql://vagus:{MARK}@db/history?password={MARK}&sslpassword={MARK}&port=5433")
+    tables = sa.MetaData()
+    assert Database(url, tables, sa.Table("schema", tables), 1).name == "postgresql://vagus:***@db/history?port=5433"
+
+
+@pytest.mark.parametrize(
+    "text",
+    ["a = " + "[" * 100_000, "a = " + "{b = " * 100_000, "a." * 5000 + "a = 1", "[" + '"a" . ' * 5000 + "a]"],
+    ids=["lists", "tables", "dotted key", "table header"],
+)
+def test_deeply_nested_toml_is_refused(text: str) -> None:
+    with pytest.raises(ConfigError, match="nested too deeply"):
+        parse_toml(Path("agent.toml"), text)
