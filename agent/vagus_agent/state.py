@@ -11,6 +11,7 @@ from typing import Final, Generic, TypeVar
 import msgspec
 
 from vagus_agent.core.conduct import State
+from vagus_protocol.json_text import from_json
 from vagus_runtime import text
 
 __all__ = ["JsonFile", "RosterFile", "State", "StateFile"]
@@ -46,7 +47,7 @@ class StateFile:
         except text.Unusable as error:
             return State(), f"{self._path} {error}"
         try:
-            return msgspec.json.decode(text.decode(data), type=State), ""
+            return from_json(text.decode(data), State), ""
         except (msgspec.MsgspecError, text.Unusable) as error:
             left, aside = _left_of(data), self._path.with_suffix(".damaged")
             try:
@@ -106,8 +107,8 @@ class JsonFile(Generic[T]):
 
     def load(self) -> dict[str, T]:
         """Empty where it cannot be read."""
-        with suppress(text.Unusable, msgspec.MsgspecError, UnicodeDecodeError):
-            self._stored = msgspec.json.decode(text.read(self._path)[0], type=self._kind)
+        with suppress(text.Unusable, msgspec.MsgspecError):
+            self._stored = from_json(text.read(self._path)[0], self._kind)
         return dict(self._stored)
 
     def save(self, content: dict[str, T]) -> None:
@@ -141,7 +142,7 @@ def _left_of(data: bytes) -> State:
     """After a rollback the rest may have another form, and older decisions must still not count. The last one counts
     again, as it brings back what is assigned."""
     try:
-        term = msgspec.json.decode(data, type=_Term)
-    except (msgspec.MsgspecError, UnicodeDecodeError):
+        term = from_json(data, _Term)
+    except msgspec.MsgspecError:
         return State()
     return State(epoch=term.epoch, generation=max(term.generation - 1, 0), author=term.author)

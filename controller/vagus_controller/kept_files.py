@@ -11,6 +11,7 @@ from typing import Final, Protocol, TypeVar
 
 import msgspec
 
+from vagus_protocol.json_text import from_json
 from vagus_runtime.settings import ConfigError, read_secret
 from vagus_runtime.text import Unusable, decode
 
@@ -37,7 +38,7 @@ class _Version(msgspec.Struct):
 def own(path: Path, version: int) -> Path:
     """`path`, or what we keep beside it when a newer release than of `version` wrote it."""
     try:
-        newer = msgspec.json.decode(decode(read_secret(path, _MAX_BYTES)), type=_Version).v > version
+        newer = from_json(decode(read_secret(path, _MAX_BYTES)), _Version).v > version
     except (ConfigError, msgspec.MsgspecError, Unusable):
         # Whoever reads it says what is wrong.
         return path
@@ -47,7 +48,7 @@ def own(path: Path, version: int) -> Path:
 def read(path: Path, kind: type[T], version: int) -> T:
     """Raises ConfigError."""
     try:
-        found = msgspec.json.decode(decode(read_secret(path, _MAX_BYTES)), type=kind)
+        found = from_json(decode(read_secret(path, _MAX_BYTES)), kind)
     except (msgspec.MsgspecError, Unusable) as error:
         raise ConfigError([f"{path}: corrupt ({error}): restore it from a backup, or move it away"]) from None
     if found.v > version:

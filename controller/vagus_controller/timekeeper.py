@@ -14,6 +14,7 @@ import msgspec
 from vagus_controller.core.clock import AHEAD_S, SET_SINCE, Change, Clock, Known
 from vagus_controller.durations import duration
 from vagus_controller.history.store import Store
+from vagus_protocol.json_text import from_json
 
 _KEY: Final = "clock"
 _SAVE_EVERY_S: Final = 600.0
@@ -67,7 +68,7 @@ class Timekeeper:
     def _known(self) -> Known | None:
         if saved := self._store.load_state(_KEY):
             with contextlib.suppress(msgspec.MsgspecError):
-                return msgspec.json.decode(saved, type=Known)
+                return from_json(saved, Known)
         wall, newest = self._moment()[0], self._store.newest_at(self._first_id)
         if newest < SET_SINCE:
             return None

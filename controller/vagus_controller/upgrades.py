@@ -7,11 +7,11 @@ from __future__ import annotations
 
 import hashlib
 import hmac
-import json
 from collections.abc import Callable, Collection
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from vagus_controller.joining import offered
 from vagus_controller.records import Refused
 from vagus_controller.views.upgrades import FollowerView, UpgradesView
 from vagus_protocol import upgrades
@@ -54,18 +54,15 @@ class Upgrades:
         if self._release is None:
             return Offer()
         try:
-            version = json.loads((self._release / "release.json").read_bytes())["version"]
-            return Offer(str(version), hashlib.sha256((self._release / "SHA256SUMS").read_bytes()).hexdigest())
-        except (OSError, ValueError, KeyError, TypeError):
+            version = offered.version(self._release)
+            return Offer(version, hashlib.sha256((self._release / "SHA256SUMS").read_bytes()).hexdigest())
+        except (OSError, Refused):
             return Offer()
 
-    def file(self, name: str) -> bytes:
-        """Raises Refused and OSError."""
+    def file(self, name: str) -> Path:
+        """Return the path of a file of the release. Raises Refused and OSError."""
         assert self._release is not None
-        sums = (self._release / "SHA256SUMS").read_text(errors="replace")
-        if name != "SHA256SUMS" and name not in {line.partition("  ")[2] for line in sums.splitlines()}:
-            raise Refused(f"the release has no file {name}")
-        return (self._release / name).read_bytes()
+        return offered.file(self._release, name)
 
     # --- what nodes ask -----------------------------------------------------------------------------------------------
 

@@ -151,7 +151,7 @@ class Release:
         try:
             about = json.loads(self._read("release.json"))
             self.version, self.targets = str(about["version"]), dict(about["targets"])
-        except (ValueError, KeyError, TypeError):
+        except (ValueError, KeyError, TypeError, RecursionError):
             raise Refused(f"{folder}/release.json is corrupt: copy the release again") from None
         _check_version(self.version)
 
@@ -296,7 +296,7 @@ class Tree:
         try:
             record = json.loads((self.path(version) / RECORD).read_bytes())
             return record if isinstance(record["wheels"], dict) and isinstance(record["serial"], int) else None
-        except (OSError, ValueError, KeyError, TypeError):
+        except (OSError, ValueError, KeyError, TypeError, RecursionError):
             return None
 
     def parts(self, version: str, asked: Sequence[str]) -> list[str]:
@@ -533,7 +533,7 @@ class Offer:
 
         try:
             return cls(Path(tomllib.loads(settings.read_text())["join"].get("release", f"{DEFAULT_ROOT}/offered")))
-        except (OSError, ValueError, KeyError, TypeError, AttributeError):
+        except (OSError, ValueError, KeyError, TypeError, AttributeError, RecursionError):
             return None
 
     def put(self, release: Release) -> bool:

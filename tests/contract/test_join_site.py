@@ -6,12 +6,18 @@ import asyncio
 import io
 import json
 import os
+import re
 import shlex
+import socket
+import ssl
 import subprocess
 import tarfile
 import threading
 import tomllib
+import tracemalloc
 from collections.abc import Iterator
+from contextlib import ExitStack
+from http.client import HTTPResponse, IncompleteRead
 from ipaddress import ip_network
 from pathlib import Path
 from typing import Any
@@ -27,7 +33,10 @@ from vagus_controller.config import Config, Http, Join, Mqtt
 from vagus_controller.joining.joiner import Joiner, Progress, Surroundings
 from vagus_controller.joining.registry import VALID_S
 from vagus_controller.records import Refused
+from vagus_controller.upgrades import Upgrades
 from vagus_install import authority, provision
+from vagus_protocol.signing import node_key
+from vagus_protocol.upgrades import download_token
 
 MACHINE, OTHER = ("1" * 64, "2" * 64)
 
@@ -69,6 +78,7 @@ class Door:
         provision.provision(self.config, directory, (), lambda _text: None)
         around = Surroundings(lambda: {"brain"}, set, lambda _name: Progress(heard=True, others=2))
         self.joiner = Joiner(self.config, b"k" * 32, around, lambda: self.now, lambda *told: self.told.append(told))
+        self.upgrades = Upgrades(directory / "release", b"k" * 32, lambda: {"tokyo"})
 
     def line(self, name: str) -> str:
         return self.joiner.add(name, "", "", again=False, who="ann").line
@@ -80,7 +90,7 @@ class Door:
         until(lambda: answers(self.join.port), "the site answers")
 
     def _run(self) -> None:
-        self._task = self._loop.create_task(serve_joining(self.joiner, self.join))
+        self._task = self._loop.create_task(serve_joining(self.joiner, self.join, self.upgrades))
         with asyncio.Runner(loop_factory=lambda: self._loop) as runner:
             runner.run(self._wait())
 
@@ -132,6 +142,74 @@ def test_idle_clients_do_not_block_a_new_node(door: Door, tls: bool, sent: bytes
     with idlers(door.join.port, 150, sent, tls=tls) as idle:
         assert curl(door.line("pi"), "/release/wheels/a.whl") == (0, b"wheel" * 200_000)
         until(lambda: sum(map(closed, idle)) >= 50, "the server holds no more than its limit")
+
+
+def slow_download(door: Door, path: str) -> HTTPResponse:
+    """Request a file and read only the headers of the response. The small window keeps the rest on the server."""
+    tls = ssl.create_default_context(cafile=door.config.mqtt.ca_file)
+    with tls.wrap_socket(socket.socket(), server_hostname="127.0.0.1") as client:
+        client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 16)
+        client.settimeout(PATIENCE_S)
+        client.connect(("127.0.0.1", door.join.port))
+        client.sendall(f"GET {path} HTTP/1.1\r\nHost: x\r\n\r\n".encode())
+        response = HTTPResponse(client)
+    response.begin()
+    assert response.status == 200
+    return response
+
+
+def wheel_path(door: Door, route: str) -> str:
+    if route == "upgrade":
+        return f"/upgrade/tokyo/{download_token(node_key(b'k' * 32, 'tokyo'))}/wheels/a.whl"
+    return f"/{door.line('pi').partition(' || ')[0].rpartition('/')[2]}/release/wheels/a.whl"
+
+
+@pytest.mark.parametrize("route", ["line", "upgrade"])
+def test_slow_downloads_do_not_hold_the_file_in_memory(door: Door, route: str) -> None:
+    clients, content = 54, os.urandom(7 << 20)
+    wheel, path = Path(door.join.release, "wheels/a.whl"), wheel_path(door, route)
+    wheel.write_bytes(content)
+
+    def open_copies() -> int:
+        return sum(os.path.realpath(each) == str(wheel) for each in Path("/proc/self/fd").iterdir())
+
+    with ExitStack() as end:
+        tracemalloc.start()
+        end.callback(tracemalloc.stop)
+        responses = [end.enter_context(slow_download(door, path)) for _ in range(clients)]
+        # While one client reads everything, the server has time to fill the buffers of all others.
+        for start in range(0, len(content), 1 << 16):
+            assert responses[-1].read(1 << 16) == content[start : start + (1 << 16)]
+        assert tracemalloc.get_traced_memory()[1] < clients << 20
+    until(lambda: open_copies() == 0, "abandoned downloads close their files")
+
+
+def test_download_of_a_file_that_shrinks_is_cut_off(door: Door) -> None:
+    wheel = Path(door.join.release, "wheels/a.whl")
+    os.truncate(wheel, 1 << 26)
+    with slow_download(door, wheel_path(door, "line")) as response:
+        os.truncate(wheel, 0)
+        with pytest.raises(IncompleteRead):
+            response.read()
+
+
+@pytest.mark.parametrize(
+    ("body", "reason"),
+    [(b'{"x":' + b"[" * 16000, b"nested too deeply"), (b'{"claimant":"\xff"}', b"UTF-8")],
+    ids=["deep", "not UTF-8"],
+)
+def test_malformed_claim_is_refused_with_status_400(door: Door, tmp_path: Path, body: bytes, reason: bytes) -> None:
+    (tmp_path / "body").write_bytes(body)
+    line = door.line("tokyo").replace("-fsSk", "-sSk")
+    answer = curl(line, "/claim", "--data-binary", f"@{tmp_path}/body", "-w", " %{http_code}")[1]
+    assert re.fullmatch(b"invalid join request: .*%s.* 400" % reason, answer)
+
+
+@pytest.mark.parametrize("manifest", ['{"x":' + "[" * 100_000, "{}", "[", "[]"], ids=["deep", "empty", "cut", "list"])
+def test_corrupt_release_manifest_is_named(door: Door, manifest: str) -> None:
+    Path(door.join.release, "release.json").write_text(manifest)
+    assert b"release.json on the controller is corrupt" in curl(door.line("tokyo"))[1]
+    assert door.upgrades.offer().version == ""
 
 
 def test_the_line_gives_a_script_for_the_shell_and_only_by_the_right_key(door: Door) -> None:

@@ -105,6 +105,13 @@ def test_whom_the_provider_refuses_is_told_why(running: Running, client: httpx.C
     assert "not at &lt;b&gt;night&lt;/b&gt;" in answer.text
 
 
+def test_deeply_nested_cookie_is_refused(client: httpx.Client) -> None:
+    cookie = (b'{"x":' + b"[" * 20_000).hex()
+    answer = client.get("/login/oidc/callback", headers={"Cookie": f"{LEAVING}={cookie}"})
+    assert answer.status_code == 403
+    assert "did not start in this browser" in answer.text
+
+
 def other_key(standin: Standin, claims: dict[str, Any]) -> str:
     return standin.sign(claims, new_key())
 

@@ -24,6 +24,8 @@ _STALLED_MS: Final = 120_000
 # Requests may be large because of other programs' cookies. Few at a time, which bounds the memory.
 _LARGE_BYTES: Final = 64 * 1024
 MAX_LARGE: Final = 32
+# A response pauses while this much waits for a slow client. With TLS, asyncio's own limit is eight times as high.
+_UNSENT_BYTES: Final = 64 * 1024
 _ACCEPT_RETRY_S: Final = 0.1
 _KEY: Final = "vagus_connection"
 
@@ -61,6 +63,10 @@ def tracking(application: Any) -> Any:
 
 class _Protocol(H11Protocol):
     on_data: Callable[[int], None]
+
+    def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
+        transport.set_write_buffer_limits(_UNSENT_BYTES)
+        super().connection_made(transport)
 
     def data_received(self, data: bytes) -> None:
         self.on_data(len(data))

@@ -12,10 +12,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 from collections.abc import Callable
 from pathlib import Path
 from time import monotonic
-from typing import Any, Final
+from typing import IO, Any, Final
 
 import msgspec
 
@@ -25,6 +26,7 @@ from vagus_controller.config import Join
 from vagus_controller.joining.joiner import Claim, Joiner
 from vagus_controller.records import Refused
 from vagus_controller.upgrades import Upgrades
+from vagus_protocol.json_text import from_json
 from vagus_protocol.upgrades import PATH as UPGRADE
 
 log = logging.getLogger("vagus.joining")
@@ -33,7 +35,8 @@ _MAX_BODY: Final = 16 * 1024
 _MAX_CONNECTIONS: Final = 100
 _LOOK_EVERY_S: Final = 5.0
 _LOOPBACK: Final = ("127.", "::1")
-_BLOCK: Final = 1 << 18
+# Bytes of a file that are read and sent at a time. Each download holds a few blocks, however slow its client is.
+_BLOCK: Final = 1 << 16
 
 
 class Site:
@@ -54,14 +57,16 @@ class Site:
         except OSError as error:
             log.warning("cannot serve a joining node: %s", error)
             status, content = 503, b"the controller cannot read a file that this needs: its log says which"
-        headers = [(b"content-type", b"application/octet-stream"), (b"content-length", str(len(content)).encode())]
-        await send({"type": "http.response.start", "status": status, "headers": headers})
-        for start in range(0, len(content), _BLOCK):
-            body = content[start : start + _BLOCK]
-            await send({"type": "http.response.body", "body": body, "more_body": True})
-        await send({"type": "http.response.body", "body": b""})
+        if isinstance(content, bytes):
+            await _start(send, status, len(content))
+            await send({"type": "http.response.body", "body": content})
+        else:
+            with content:
+                await _stream(content, receive, send)
 
-    async def _answer(self, scope: Any, secret: str, what: str, receive: Callable[..., Any]) -> tuple[int, bytes]:
+    async def _answer(
+        self, scope: Any, secret: str, what: str, receive: Callable[..., Any]
+    ) -> tuple[int, bytes | IO[bytes]]:
         method = scope["method"]
         if secret == UPGRADE:
             return 200, await self._upgrade(scope, what, receive)
@@ -70,12 +75,12 @@ class Site:
         if method == "GET" and what.startswith("release/"):
             file: Path = self._joiner.release_file(secret, what.removeprefix("release/"))
             authenticated(scope)
-            return 200, await asyncio.to_thread(file.read_bytes)
+            return 200, await asyncio.to_thread(_open, file)
         if method == "GET" and what == "state":
             return 200, msgspec.json.encode(self._joiner.progress(secret)._asdict())
         if method == "POST" and what == "claim":
             try:
-                claim = msgspec.json.decode(await _body(receive), type=Claim)
+                claim = from_json(await _body(receive), Claim)
             except msgspec.MsgspecError as error:
                 return 400, f"invalid join request: {error}".encode()
             client, server = scope["client"][0], scope["server"][0]
@@ -83,7 +88,7 @@ class Site:
             return 200, self._joiner.claim(secret, claim, client, here=here)
         return 404, b"nothing is served here"
 
-    async def _upgrade(self, scope: Any, what: str, receive: Callable[..., Any]) -> bytes:
+    async def _upgrade(self, scope: Any, what: str, receive: Callable[..., Any]) -> bytes | IO[bytes]:
         node, _, rest = what.partition("/")
         if scope["method"] == "POST":
             status = self._upgrades.hear(node, await _body(receive), monotonic())
@@ -91,7 +96,42 @@ class Site:
         token, _, name = rest.partition("/")
         self._upgrades.admit(node, token)
         authenticated(scope)
-        return await asyncio.to_thread(self._upgrades.file, name)
+        return await asyncio.to_thread(lambda: _open(self._upgrades.file(name)))
+
+
+def _open(file: Path) -> IO[bytes]:
+    return file.open("rb", buffering=0)
+
+
+async def _start(send: Callable[..., Any], status: int, length: int) -> None:
+    headers = [(b"content-type", b"application/octet-stream"), (b"content-length", str(length).encode())]
+    await send({"type": "http.response.start", "status": status, "headers": headers})
+
+
+async def _stream(file: IO[bytes], receive: Callable[..., Any], send: Callable[..., Any]) -> None:
+    """Send a file block by block. `send` waits while the connection's buffer is full."""
+    left = os.fstat(file.fileno()).st_size
+    await _start(send, 200, left)
+    disconnected = asyncio.ensure_future(_disconnection(receive))
+    try:
+        while left and not disconnected.done():
+            block = await asyncio.to_thread(file.read, min(left, _BLOCK))
+            if not block:
+                raise OSError("the file became shorter")
+            left -= len(block)
+            await send({"type": "http.response.body", "body": block, "more_body": True})
+    except OSError as error:
+        # The server closes a connection whose response is incomplete, so the client notices.
+        log.warning("cannot serve a joining node: %s: %s", file.name, error)
+    else:
+        await send({"type": "http.response.body", "body": b""})
+    finally:
+        disconnected.cancel()
+
+
+async def _disconnection(receive: Callable[..., Any]) -> None:
+    while (await receive())["type"] != "http.disconnect":
+        pass
 
 
 async def _body(receive: Callable[..., Any]) -> bytes:

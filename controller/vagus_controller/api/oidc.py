@@ -34,6 +34,7 @@ from vagus_controller.api import auth
 from vagus_controller.api.auth import Asked, Site
 from vagus_controller.api.login import form, let_in
 from vagus_controller.config import Http, Oidc
+from vagus_protocol.json_text import from_json
 from vagus_runtime import tls
 from vagus_runtime.settings import ConfigError, read_line
 from vagus_runtime.text import Unusable
@@ -52,7 +53,16 @@ _LEEWAY_S: Final = 60
 _ALGORITHMS: Final = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA")
 _MAX_NAME: Final = 64
 # What their libraries raise when the provider, or the network before it, does not do what it should.
-_TROUBLE: Final = (AuthlibBaseError, JoseError, httpx2.HTTPError, httpx2.InvalidURL, msgspec.MsgspecError, ValueError)
+# The libraries parse the provider's JSON themselves, and raise RecursionError if it is nested deeply.
+_TROUBLE: Final = (
+    AuthlibBaseError,
+    JoseError,
+    httpx2.HTTPError,
+    httpx2.InvalidURL,
+    msgspec.MsgspecError,
+    ValueError,
+    RecursionError,
+)
 
 
 class _Metadata(Struct):
@@ -137,7 +147,7 @@ class Provider:
         if self._metadata is not None and monotonic() - self._metadata[0] < _FRESH_S:
             return self._metadata[1]
         url = self.oidc.issuer.rstrip("/") + "/.well-known/openid-configuration"
-        found = msgspec.json.decode(await self._get(client, url), type=_Metadata)
+        found = from_json(await self._get(client, url), _Metadata)
         if found.issuer != self.oidc.issuer:
             raise ValueError(f"the provider reports its issuer as {found.issuer!r}: set http.oidc.issuer to that")
         self._metadata = (monotonic(), found)
@@ -171,7 +181,7 @@ class Provider:
     async def come_back(self, query: dict[str, str], kept: str) -> tuple[str, Role, str]:
         """Name, role, and where the person wanted to go. Raises NotLetIn, and what is in `_TROUBLE`."""
         try:
-            leaving = msgspec.json.decode(bytes.fromhex(kept), type=_Leaving)
+            leaving = from_json(bytes.fromhex(kept), _Leaving)
         except (ValueError, msgspec.MsgspecError):
             raise NotLetIn("The sign-in did not start in this browser, or cookies are blocked: try again.") from None
         if not secrets.compare_digest(leaving.state.encode(), query.get("state", "").encode()):
@@ -189,7 +199,7 @@ class Provider:
             if self.oidc.claim not in claims and metadata.userinfo_endpoint:
                 answer = await client.get(metadata.userinfo_endpoint)
                 answer.raise_for_status()
-                more = msgspec.json.decode(answer.content, type=dict[str, Any])
+                more = from_json(answer.content, dict[str, Any])
                 if more.get("sub") == claims["sub"]:
                     claims = {**more, **claims}
         role, name = role_of(self.oidc, claims), name_of(self.oidc, claims)

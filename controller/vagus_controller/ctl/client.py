@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 import httpx
 import msgspec
 
+from vagus_protocol.json_text import from_json
 from vagus_runtime import tls
 
 # What the controller needs for an answer, with room for a node at load 25.
@@ -140,7 +141,7 @@ class Client:
             place = answer.headers.get("location", "nowhere")
             raise CtlError(f"{self._url} redirects to {place}: pass the controller's own address with --url")
         try:
-            words = msgspec.json.decode(content, type=_Problem).detail
+            words = from_json(content, _Problem).detail
         except msgspec.MsgspecError:
             status = f"{answer.status_code} {answer.reason_phrase}".strip()
             if answer.status_code in _FROM_PROXIES:
@@ -157,7 +158,7 @@ class Client:
 
 def _is_json(content: bytes | bytearray) -> bool:
     try:
-        msgspec.json.decode(content, type=msgspec.Raw)
+        from_json(content, msgspec.Raw)
     except msgspec.MsgspecError:
         return False
     return True
@@ -171,7 +172,7 @@ def _kind(answer: httpx.Response) -> str:
 def decode(data: bytes | str, kind: type[T]) -> T:
     """The view in an answer. Raises CtlError."""
     try:
-        return msgspec.json.decode(data, type=kind)
+        return from_json(data, kind)
     except msgspec.MsgspecError as error:
         raise CtlError(f"unexpected response ({error}): is this a vagus controller of the same version?") from None
 

@@ -67,6 +67,8 @@ _SHRINK: Final = 0.9
 _ROW_BYTES: Final = 60
 _PAGES: Final = 1.15
 _STOP_WAIT_S: Final = 5.0
+# Bytes of a row after decompression. The largest real row, for a node with 160 links, has less than a megabyte.
+_MAX_EXPANDED: Final = 16 << 20
 
 _metadata = sa.MetaData()
 _Id = sa.BigInteger().with_variant(sa.Integer(), "sqlite")
@@ -536,8 +538,8 @@ class Archive:
         query = sa.select(_rows[level].c.data).where(ids >= _id(number, start), ids < _id(number, end)).order_by(ids)
         for (data,) in connection.execute(query).all():
             try:
-                yield rollup.decode(zlib.decompress(data))
-            except (zlib.error, msgspec.MsgspecError) as error:
+                yield rollup.decode(_expanded(data))
+            except (zlib.error, msgspec.MsgspecError, ValueError, RecursionError) as error:
                 log.warning("history: skipping a corrupt row of %s: %s", self._database.name, error)
 
     # --- trouble -------------------------------------------------------------------------------------------------
@@ -584,3 +586,12 @@ def _id(number: int, at: int, turned: int = 0) -> int:
 
 def _row(number: int, chunk: Chunk, turned: int = 0) -> dict[str, object]:
     return {"id": _id(number, chunk.start, turned), "data": zlib.compress(rollup.encode(chunk))}
+
+
+def _expanded(data: bytes) -> bytes:
+    """Decompress a row. Raises zlib.error and ValueError."""
+    stream = zlib.decompressobj()
+    expanded = stream.decompress(data, _MAX_EXPANDED)
+    if not stream.eof:
+        raise ValueError(f"it is truncated, or expands to more than {_MAX_EXPANDED >> 20} MB")
+    return expanded

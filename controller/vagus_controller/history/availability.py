@@ -19,6 +19,7 @@ from vagus_controller.core.detect.judgement import UNUSABLE
 from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.views import AvailabilitySlot, AvailabilityView
 from vagus_controller.views.faults import gone_nodes
+from vagus_protocol.json_text import from_json
 
 SLOT_S: Final = 1800
 # range → how many slots it shows, and how long each is
@@ -157,7 +158,7 @@ class Availability:
     def restore(self, saved: bytes) -> str:
         """Returns "", or what is wrong with `saved`."""
         try:
-            self._slots = msgspec.json.decode(saved, type=dict[int, Sample])
+            self._slots = from_json(saved, dict[int, Sample])
         except msgspec.MsgspecError as error:
             return str(error)
         return ""

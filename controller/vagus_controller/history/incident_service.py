@@ -19,6 +19,7 @@ from vagus_controller.history.event_log import EventLog
 from vagus_controller.history.store import Store
 from vagus_controller.records import IncidentView
 from vagus_controller.views import ChannelView, NotificationTest
+from vagus_protocol.json_text import from_json
 
 log = logging.getLogger("vagus")
 
@@ -64,7 +65,7 @@ class IncidentService:
             return
         now = monotonic()
         try:
-            saved = msgspec.json.decode(kept, type=_Saved)
+            saved = from_json(kept, _Saved)
             damage = self.incidents.restore(bytes(saved.incidents), now)
         except msgspec.MsgspecError as error:
             damage = str(error)

@@ -8,6 +8,7 @@ from pathlib import Path
 import msgspec
 
 from vagus_controller.joining.registry import VERSION, Registry
+from vagus_protocol.json_text import from_json
 from vagus_protocol.topics import is_name
 from vagus_runtime import text
 from vagus_runtime.durable import write
@@ -24,7 +25,7 @@ def read(directory: Path) -> Registry:
     """Raises ConfigError. An older release refuses a newer file: without it, nodes would be locked out."""
     path = directory / NAME
     try:
-        found = msgspec.json.decode(text.decode(text.read(path)[0]), type=Registry)
+        found = from_json(text.decode(text.read(path)[0]), Registry)
     except text.Missing:
         return Registry()
     except (text.Unusable, msgspec.MsgspecError) as error:

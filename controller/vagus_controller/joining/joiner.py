@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-import json
 import re
 import secrets
 from collections.abc import Callable, Collection
@@ -15,7 +14,7 @@ from msgspec.structs import replace
 
 from vagus_controller.config import Config, Join
 from vagus_controller.history.database import START_S
-from vagus_controller.joining import book, endpoints, registry, replica
+from vagus_controller.joining import book, endpoints, offered, registry, replica
 from vagus_controller.joining.registry import VALID_S, Entry, Line
 from vagus_controller.joining.settings import agent_toml, tunnel_port
 from vagus_controller.records import Refused
@@ -196,7 +195,7 @@ class Joiner:
         try:
             entry = registry.by_secret(self._registry, secret, self._clock())
             digest = self._offered_digest()
-            version = json.loads((Path(join.release) / "release.json").read_text())["version"]
+            version = offered.version(Path(join.release))
         except Refused as refused:
             words = f"vagus: nothing was changed: {refused}".replace("'", "’")
             return f"echo '{words}' >&2\nexit 1\n"
@@ -217,11 +216,7 @@ class Joiner:
     def release_file(self, secret: str, name: str) -> Path:
         """Raises Refused."""
         registry.by_secret(self._registry, secret, self._clock())
-        folder = Path(self._settings.release)
-        listed = {line.partition("  ")[2] for line in (folder / "SHA256SUMS").read_text().splitlines()}
-        if name != "SHA256SUMS" and name not in listed:
-            raise Refused(f"the release has no file {name}")
-        return folder / name
+        return offered.file(Path(self._settings.release), name)
 
     def claim(self, secret: str, claim: Claim, client: str, *, here: bool) -> bytes:
         """Uses up the line; what belongs into the machine's /etc/vagus, as a tar archive. `client`: its address as we

@@ -16,6 +16,7 @@ from vagus_controller.joining.registry import VERSION, Registry
 from vagus_controller.records import Refused
 from vagus_protocol import topics
 from vagus_protocol.codec import Rejected
+from vagus_protocol.json_text import from_json
 from vagus_protocol.messages import NodeList
 from vagus_protocol.signing import open_node_list, orders_key, seal_node_list
 
@@ -85,7 +86,7 @@ class Replica:
         if isinstance(found, Rejected):
             return found.reason
         try:
-            theirs = msgspec.json.decode(found.content, type=Registry)
+            theirs = from_json(found.content, Registry)
         except msgspec.MsgspecError as error:
             return str(error)
         if theirs.v > VERSION:

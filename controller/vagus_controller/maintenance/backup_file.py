@@ -16,8 +16,11 @@ from typing import IO, Annotated, Final
 import msgspec
 from msgspec import Meta, Struct
 
+from vagus_controller.maintenance import tar_reader
+from vagus_controller.maintenance.tar_reader import Member
 from vagus_controller.records import Refused
 from vagus_protocol import __version__
+from vagus_protocol.json_text import from_json
 
 VERSION: Final = 1
 _MANIFEST: Final = "vagus-backup.json"
@@ -26,7 +29,7 @@ _MAX_MANIFEST: Final = 4 << 20
 MAX_BYTES: Final = 128 << 20
 _BLOCK: Final = 1 << 20
 
-_AbsolutePath = Annotated[str, Meta(pattern=r"^(/(?!\.\.?(/|$))[^/\x00]+)+$")]
+_AbsolutePath = Annotated[str, Meta(max_length=4096, pattern=r"^(/(?!\.\.?(/|$))[^/\x00]+)+$")]
 
 
 class Item(Struct, frozen=True, kw_only=True):
@@ -43,7 +46,7 @@ class Item(Struct, frozen=True, kw_only=True):
 
 class _Version(Struct, frozen=True, kw_only=True):
     v: int
-    release: str
+    release: Annotated[str, Meta(max_length=64)]
 
 
 class Manifest(_Version, frozen=True, kw_only=True):
@@ -74,14 +77,19 @@ def write(stream: IO[bytes], manifest: Manifest, contents: Mapping[str, bytes | 
 def verify(stream: IO[bytes], name: Path) -> tuple[Manifest, dict[str, bytes]]:
     """Reads all of it. The manifest, and the content of every file but the databases. Raises Refused."""
     manifest, contents = None, {}
+    stream.seek(0)
+    if not stream.read(1):
+        raise _foreign(name)
     try:
         stream.seek(0)
-        with gzip.GzipFile(fileobj=stream, mode="rb") as plain, tarfile.open(fileobj=plain, mode="r|") as tar:
-            manifest = _manifest(tar, name)
+        with gzip.GzipFile(fileobj=stream, mode="rb") as plain:
+            members = tar_reader.members(plain)
+            manifest = _manifest(next(members, None), name)
             missing = {item.path: item for item in manifest.items if item.sha256}
-            for path, size, source in _files(tar):
+            for source in members:
+                path = f"/{source.name}"
                 item = missing.pop(path, None)
-                if item is None or item.size != size:
+                if item is None or item.size != source.size:
                     raise ValueError(f"{path!r} does not match the manifest")
                 digest = hashlib.sha256()
                 while block := source.read(_BLOCK if item.database else MAX_BYTES):
@@ -100,37 +108,29 @@ def verify(stream: IO[bytes], name: Path) -> tuple[Manifest, dict[str, bytes]]:
     except (ValueError, EOFError, zlib.error, gzip.BadGzipFile, tarfile.TarError) as error:
         if manifest is None and isinstance(error, gzip.BadGzipFile | tarfile.TarError):
             raise _foreign(name) from None
-        raise Refused(f"{name} is damaged or incomplete ({error}): copy it again, or use an older backup") from None
+        raise Refused(
+            f"{name} is damaged or incomplete ({str(error)[:300]}): copy it again, or use an older backup"
+        ) from None
     return manifest, contents
 
 
-def files(stream: IO[bytes]) -> Iterator[tuple[str, IO[bytes]]]:
+def files(stream: IO[bytes]) -> Iterator[tuple[str, Member]]:
     """Path and content of each file in a backup that was verified."""
     stream.seek(0)
-    with tarfile.open(fileobj=stream, mode="r|gz") as tar:
-        tar.next()
-        yield from ((path, source) for path, _, source in _files(tar))
+    with gzip.GzipFile(fileobj=stream, mode="rb") as plain:
+        members = tar_reader.members(plain)
+        next(members)
+        yield from ((f"/{member.name}", member) for member in members)
 
 
-def _files(tar: tarfile.TarFile) -> Iterator[tuple[str, int, IO[bytes]]]:
-    while (member := tar.next()) is not None:
-        source = tar.extractfile(member) if member.isfile() else None
-        if source is None:
-            raise ValueError(f"{member.name!r} is not a file")
-        yield f"/{member.name}", member.size, source
-
-
-def _manifest(tar: tarfile.TarFile, name: Path) -> Manifest:
-    first = tar.next()
-    if first is None or first.name != _MANIFEST or not first.isfile() or first.size > _MAX_MANIFEST:
+def _manifest(first: Member | None, name: Path) -> Manifest:
+    if first is None or first.name != _MANIFEST or first.size > _MAX_MANIFEST:
         raise _foreign(name)
-    source = tar.extractfile(first)
-    assert source is not None
-    data = source.read()
-    made = msgspec.json.decode(data, type=_Version)
+    data = first.read()
+    made = from_json(data, _Version)
     if made.v > VERSION or _series(made.release) > _series(__version__):
         raise Refused(f"{name} was made by vagus {made.release}, and this is {__version__}: install that release first")
-    manifest = msgspec.json.decode(data, type=Manifest)
+    manifest = from_json(data, Manifest)
     if sum(item.size for item in manifest.items if not item.database) > MAX_BYTES:
         raise ValueError(f"its settings and keys exceed {MAX_BYTES >> 20} MB")
     return manifest

@@ -29,6 +29,7 @@ from vagus_controller.records import Refused
 from vagus_install import authority
 from vagus_install.machine import BROKER, CONTROLLER
 from vagus_install.provision import Say, is_ansibles, provision
+from vagus_protocol.json_text import from_json
 from vagus_protocol.messages import Roster
 from vagus_protocol.signing import KEY_BYTES, node_key, open_roster, seal_roster
 from vagus_runtime import durable, text
@@ -105,7 +106,7 @@ def receive(settings: Path, data: bytes) -> None:
     """On a standby: takes the keys that `rotate` sends, and leaves the controller stopped."""
     config = _checked(settings)
     try:
-        keys = msgspec.json.decode(data, type=Keys)
+        keys = from_json(data, Keys)
     except msgspec.MsgspecError as error:
         raise Refused(
             f"--receive is for another controller's rotate-keys, and this is not its input: {error}"
@@ -171,7 +172,7 @@ def _connect(config: Config, shells: Mapping[str, Shell], standbys: Mapping[str,
 def _settings_of(shell: Shell, path: str) -> dict[str, object]:
     try:
         return tomllib.loads(text.decode(shell.run(f"cat {path}")))
-    except (text.Unusable, ValueError) as error:
+    except (text.Unusable, ValueError, RecursionError) as error:
         raise Refused(f"its {path} cannot be read: {error}") from None
 
 

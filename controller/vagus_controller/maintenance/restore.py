@@ -16,6 +16,7 @@ from vagus_controller.joining import book
 from vagus_controller.maintenance import backup_file, keys, live, machine
 from vagus_controller.maintenance.backup import back_up, state_files
 from vagus_controller.maintenance.backup_file import Item, Manifest
+from vagus_controller.maintenance.tar_reader import Member
 from vagus_controller.records import Refused
 from vagus_install import authority, consent, plans, record, survey
 from vagus_install.apply import Run
@@ -147,7 +148,7 @@ def unpack(stream: IO[bytes], plan: Plan) -> None:
             stale.unlink(missing_ok=True)
     shutil.rmtree(keys.pending_folder(plan.settings), ignore_errors=True)
 
-    def write(name: str, source: IO[bytes] | None) -> None:
+    def write(name: str, source: Member | None) -> None:
         item, path = items[name], Path(name)
         owner = _owner(item)
         with machine.as_owner_of(path.parent), durable.replacing(path, item.mode, owner) as target:

@@ -1,0 +1,115 @@
+"""Files that are built to exhaust memory or the stack get the same clear refusal as any other damaged file."""
+
+from __future__ import annotations
+
+import gzip
+import hashlib
+import io
+import tarfile
+import tracemalloc
+import zlib
+from pathlib import Path
+
+import pytest
+
+from vagus_agent.state import JsonFile, State, StateFile
+from vagus_controller import kept_files
+from vagus_controller.accounts.book import Book
+from vagus_controller.ctl import client
+from vagus_controller.history import archive
+from vagus_controller.joining import book
+from vagus_controller.maintenance import backup_file
+from vagus_controller.maintenance.backup_file import Item, Manifest
+from vagus_controller.records import Refused
+from vagus_runtime.settings import ConfigError
+
+DEEP = b'{"unknown":' + b"[" * 100_000
+NAME = Path("backup.tar.gz")
+
+
+def entry(kind: bytes, content: bytes = b"", size: int | None = None, name: str = "vagus-backup.json") -> bytes:
+    """Return a tar header, which may lie about the `size`, and its padded content."""
+    header = tarfile.TarInfo(name)
+    header.type, header.size = kind, len(content) if size is None else size
+    return header.tobuf(tarfile.GNU_FORMAT) + content + bytes(-len(content) % 512)
+
+
+def backup(contents: dict[str, bytes]) -> bytes:
+    items = tuple(
+        Item(path=path, mode=0o600, user="root", group="root", size=len(data), sha256=hashlib.sha256(data).hexdigest())
+        for path, data in contents.items()
+    )
+    stream = io.BytesIO()
+    backup_file.write(stream, Manifest(v=1, release="0.3.0", made_at="", settings=items[0].path, items=items), contents)
+    return stream.getvalue()
+
+
+HOSTILE = {
+    "huge pax header": (entry(tarfile.XHDTYPE, size=1 << 40), "the limit is 8192"),
+    "huge global header": (entry(tarfile.XGLTYPE, size=1 << 40), "not a regular file"),
+    "huge long name": (entry(tarfile.GNUTYPE_LONGNAME, size=1 << 40), "the limit is 8192"),
+    "huge long link": (entry(tarfile.GNUTYPE_LONGLINK, size=1 << 40), "not a regular file"),
+    "negative size": (entry(tarfile.REGTYPE, size=-512), "not a regular file"),
+    "chain of pax headers": (entry(tarfile.XHDTYPE, b"9 path=a\n") * 2000, "not a regular file"),
+    "chain of long names": (entry(tarfile.GNUTYPE_LONGNAME, b"a") * 2000, "not a regular file"),
+    "empty pax record": (entry(tarfile.XHDTYPE, b"0 path=a\n"), "malformed"),
+    "sparse file": (entry(tarfile.GNUTYPE_SPARSE), "not a regular file"),
+    "huge manifest": (entry(tarfile.REGTYPE, size=1 << 40), "not a vagus backup"),
+    "deep manifest": (entry(tarfile.REGTYPE, DEEP), "nested too deeply"),
+}
+
+
+@pytest.mark.parametrize("after_manifest", [False, True])
+@pytest.mark.parametrize("case", HOSTILE)
+def test_hostile_backup_is_refused_in_little_memory(case: str, after_manifest: bool) -> None:
+    tar, reason = HOSTILE[case]
+    if after_manifest:
+        sound = gzip.decompress(backup({"/etc/a": b"a"}))
+        tar = sound[: sound.index(b"etc/a\0")] + tar
+        reason = "does not match the manifest" if "manifest" in case else reason
+    # What a huge header announces really follows, as in a compression bomb.
+    stream = io.BytesIO(gzip.compress(tar, 1) + gzip.compress(bytes(1 << 20), 1) * 64)
+    tracemalloc.start()
+    try:
+        with pytest.raises(Refused, match=reason):
+            backup_file.verify(stream, NAME)
+        assert tracemalloc.get_traced_memory()[1] < 4 << 20
+    finally:
+        tracemalloc.stop()
+
+
+def test_backup_keeps_long_and_non_ascii_paths_and_empty_files() -> None:
+    contents = {"/etc/" + "long/" * 100 + "name": b"a" * 513, "/etc/Zürich = 1\n": b"b" * 512, "/etc/empty": b""}
+    stream = io.BytesIO(backup(contents))
+    assert backup_file.verify(stream, NAME)[1] == contents
+    assert {path: file.read() for path, file in backup_file.files(stream)} == contents
+    assert [path for path, _ in backup_file.files(stream)] == list(contents)
+
+
+def test_controller_names_a_deeply_nested_file(tmp_path: Path) -> None:
+    file = tmp_path / book.NAME
+    file.touch(0o600)
+    file.write_bytes(DEEP)
+    assert kept_files.own(file, 1) == file
+    for read in (lambda: book.read(tmp_path), lambda: kept_files.read(file, Book, 1)):
+        with pytest.raises(ConfigError, match=f"{file}: .*nested too deeply"):
+            read()
+
+
+def test_agent_starts_fresh_after_deeply_nested_files(tmp_path: Path) -> None:
+    for name in ("state.json", "cache.json"):
+        (tmp_path / name).write_bytes(DEEP)
+    state, trouble = StateFile(str(tmp_path)).load()
+    assert state == State()
+    assert "nested too deeply" in trouble
+    assert JsonFile(str(tmp_path), "cache.json", dict[str, object]).load() == {}
+
+
+def test_vagusctl_refuses_a_deeply_nested_response() -> None:
+    with pytest.raises(client.CtlError, match="nested too deeply"):
+        client.decode(DEEP, Book)
+
+
+def test_history_row_cannot_expand_without_limit() -> None:
+    with pytest.raises(ValueError, match="expands to more than"):
+        archive._expanded(zlib.compress(bytes(17 << 20), 1))
