@@ -5,6 +5,10 @@ packets, which begin with a type from 1 to 4: WireGuard ignores it.
 
 The tag is a BLAKE2b under the probe key, and also covers the receiver and the path. So the node that has the same
 192.168.1.10 in another home does not answer.
+
+The entries are the observed endpoint, and then either the candidates or the sender's counter, as the flags indicate.
+The counter is the sender's present nonce, which separates its new pings from recorded ones. It has the form of an IPv6
+entry with port 0. Release 0.3 ignores its flag and its entry.
 """
 
 from __future__ import annotations
@@ -20,7 +24,7 @@ MAX_CANDIDATES: Final = 10
 _TAG: Final = 12
 _HEAD: Final = struct.Struct("!4sBQQ")
 MAX_PACKET: Final = _HEAD.size + (MAX_CANDIDATES + 1) * 19 + _TAG
-_PONG, _KEEPALIVE, _OBSERVED, _CANDIDATES = 1, 2, 4, 8
+_PONG, _KEEPALIVE, _OBSERVED, _CANDIDATES, _COUNTER = 1, 2, 4, 8, 16
 
 
 class Endpoint(NamedTuple):
@@ -45,11 +49,17 @@ class Ping(NamedTuple):
     candidates: tuple[Endpoint, ...] | None = None
 
 
-def pack(ping: Ping, key: bytes, receiver: str, path: str) -> bytes:
+def pack(ping: Ping, key: bytes, receiver: str, path: str, counter: int | None = None) -> bytes:
+    """Return the packet. It includes `counter` only if the ping has no candidates."""
     observed = () if ping.observed is None else (ping.observed,)
     flags = _PONG * ping.pong | _KEEPALIVE * ping.keepalive | _OBSERVED * len(observed)
-    body = _HEAD.pack(MAGIC, flags | _CANDIDATES * (ping.candidates is not None), ping.sender, ping.nonce)
-    for address, port in (*observed, *(ping.candidates or ())[:MAX_CANDIDATES]):
+    entries: tuple[Endpoint, ...] = ()
+    if ping.candidates is not None:
+        flags, entries = flags | _CANDIDATES, ping.candidates[:MAX_CANDIDATES]
+    elif counter is not None:
+        flags, entries = flags | _COUNTER, (Endpoint(IPv6Address(counter), 0),)
+    body = _HEAD.pack(MAGIC, flags, ping.sender, ping.nonce)
+    for address, port in (*observed, *entries):
         body += bytes([len(address.packed)]) + address.packed + port.to_bytes(2)
     return body + _tag(body, key, receiver, path)
 
@@ -72,6 +82,12 @@ def unpack(data: bytes, key: bytes, receiver: str, path: str) -> Ping | None:
     observed = endpoints.pop(0) if flags & _OBSERVED and endpoints else None
     candidates = tuple(endpoints[:MAX_CANDIDATES]) if flags & _CANDIDATES else None
     return Ping(sender, nonce, bool(flags & _PONG), bool(flags & _KEEPALIVE), observed, candidates)
+
+
+def counter_in(data: bytes) -> int | None:
+    """Return the sender's counter from a packet that `unpack` has accepted, or None if it has none."""
+    port_at = len(data) - _TAG - 2
+    return int.from_bytes(data[port_at - 8 : port_at]) if data[len(MAGIC)] & _COUNTER else None
 
 
 def _tag(body: bytes, key: bytes, receiver: str, path: str) -> bytes:

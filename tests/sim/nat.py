@@ -15,7 +15,8 @@ from sim.engine import Engine, Process
 from vagus_agent.wireguard import endpoints
 from vagus_agent.wireguard.mesh import Host, Member, Mesh
 from vagus_agent.wireguard.peers import PeerState
-from vagus_protocol.discovery import Endpoint
+from vagus_agent.wireguard.replay import Freshness
+from vagus_protocol.discovery import Endpoint, pack, unpack
 
 KEY = bytes(32)
 FLOW_S = 30.0
@@ -52,6 +53,20 @@ class Sealed(NamedTuple):
     sender: str
     receiver: str
     inner: Datagram | float | None
+
+
+class OlderMesh(Mesh):
+    """Behaves like release 0.3: it takes every ping for a fresh one, and its pongs have no counter."""
+
+    def configure(self, host, members, now):
+        super().configure(host, members, now)
+        for peer in self._peers.values():
+            peer.pings.classify = lambda nonce, now: Freshness.FRESH
+
+    def _pong(self, peer, ping, to, local, candidates):
+        super()._pong(peer, ping, to, local, None if ping.candidates is None else self._own_candidates())
+        send, receiver = self.sends.pop(), (KEY, peer.member.name, "backup")
+        self.sends.append(send._replace(data=pack(unpack(send.data, *receiver), *receiver)))
 
 
 class Site:
@@ -118,8 +133,10 @@ class Node:
         if site.kind.ipv6:
             self.local += (ip_interface(f"2001:db8:{site.public.packed[2]}::{number}/64"),)
         self.agent, self.mesh, self.timer = Process(world.engine, name), None, inf
-        self.powered, self.can_ping = False, True
+        self.powered, self.can_ping, self.mesh_class = False, True, Mesh
         self.peers, self.flows, self.unacknowledged = {}, {}, {}
+        # Every discovery packet that arrived, as an eavesdropper would keep it.
+        self.recorded = []
 
     @property
     def member(self):
@@ -132,7 +149,7 @@ class Node:
             self.powered, self.flows, self.peers = True, {}, {node.name: PeerState() for node in others}
         self.agent.begin()
         cached = self.mesh.last_direct if self.mesh else {}
-        self.mesh, self.timer = Mesh(self.name, "backup", KEY, self.world.rng.getrandbits(63), cached), inf
+        self.mesh, self.timer = self.mesh_class(self.name, "backup", KEY, self.world.rng.getrandbits(63), cached), inf
         self.mesh.configure(
             Host(self.port, self.local, relays=bool(self.aliases)), [node.member for node in others], self.world.now
         )
@@ -195,6 +212,7 @@ class Node:
             return
         self.flows[packet.source] = now
         if isinstance(payload, bytes):
+            self.recorded.append(payload)
             if self.agent.running and self.can_ping:
                 self.mesh.receive(payload, packet.source, packet.to.address, now)
                 self._step()

@@ -8,14 +8,18 @@ from itertools import combinations
 
 import pytest
 
-from sim.nat import CARRIER_GRADE, VPS, Homes, Kind
+from sim.nat import CARRIER_GRADE, VPS, Homes, Kind, OlderMesh
 from vagus_agent.wireguard import mesh
 
 FIVE = {"v": VPS, "a": Kind(nodes=2), "b": Kind(delay=0.06), "c": CARRIER_GRADE}
 
 
-def settled(seed=0, **kinds):
+def settled(seed=0, older=(), **kinds):
+    """Return a fleet in which every pair has a backup. The sites in `older` run release 0.3."""
     homes = Homes(seed, **(kinds or FIVE))
+    for site in older:
+        for node in homes.sites[site].nodes:
+            node.mesh_class = OlderMesh
     homes.run(15)
     assert not homes.dead_pairs()
     return homes
@@ -41,7 +45,7 @@ def not_at_their_best(homes):
     return found
 
 
-def random_schedule(seed):
+def random_schedule(seed, older=()):
     rng = random.Random(seed)
     kinds = {"v": replace(VPS, ipv6=rng.random() < 0.5)}
     if rng.random() < 0.3:
@@ -49,7 +53,7 @@ def random_schedule(seed):
     for name in "abc":
         traits = {trait: rng.random() < 0.3 for trait in ("hard", "tracks", "ipv6")}
         kinds[name] = Kind(rng.choice((1, 1, 2)), rng.choice((1, 1, 2)), delay=rng.uniform(0.005, 0.08), **traits)
-    homes = settled(seed, **kinds)
+    homes = settled(seed, older, **kinds)
     homes.stream(*rng.sample(sorted(homes.nodes), 2), every_s=0.5)
     for _ in range(rng.randint(1, 5)):
         node, site = rng.choice([*homes.nodes.values()]), homes.sites[rng.choice("abc")]
@@ -83,6 +87,12 @@ def random_schedule(seed):
 @pytest.mark.parametrize("seed", [*range(36), 41, 451, 465, 469])
 def test_random_homes_under_random_faults(seed):
     random_schedule(seed)
+
+
+@pytest.mark.parametrize("older", ["v", "a", "abc", "vb"])
+@pytest.mark.parametrize("seed", range(2))
+def test_discovery_works_with_release_0_3(seed, older):
+    random_schedule(seed, older)
 
 
 def test_the_reference_fleet_connects_and_then_says_little():
@@ -121,6 +131,19 @@ def test_a_silent_direct_endpoint_is_left_and_taken_again_without_loss(wires):
     homes.run(45)
     assert homes.transport("a1", "b1") == "direct"
     assert not homes.lost(cut + 5)
+
+
+def test_a_relayed_pair_that_has_not_pinged_for_minutes_goes_direct_in_its_next_round():
+    homes = Homes(0, v=VPS, a=Kind(), b=Kind())
+    homes.blocked = {("a", "b"), ("b", "a")}
+    for step in range(132):
+        homes.run(9)
+        # Like the link's probes, these packets make pings unnecessary.
+        homes.dead_pairs()
+        if step == 100:
+            assert homes.transport("a1", "b1") == "v1"
+            homes.blocked = set()
+    assert homes.transport("a1", "b1") == "direct"
 
 
 def test_an_endpoint_that_passes_pings_and_no_wireguard_is_left():

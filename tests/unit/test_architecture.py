@@ -275,7 +275,7 @@ _DECIDING = (
     "vagus_controller.names",
 )
 _SHOWING = (*_DECIDING, "vagus_controller.views")
-_WIREGUARD = tuple(f"vagus_agent.wireguard.{name}" for name in ("endpoints", "peers", "mesh"))
+_WIREGUARD = tuple(f"vagus_agent.wireguard.{name}" for name in ("endpoints", "peers", "mesh", "replay"))
 _CLUSTER = tuple(f"vagus_agent.cluster.{name}" for name in ("pods", "plan", "proof", "findings"))
 _PLANNING = tuple(f"vagus_install.{name}" for name in ("machine", "names", "toml_text", "settings", "plans"))
 PURE_PACKAGES = {

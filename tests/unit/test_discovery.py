@@ -12,7 +12,7 @@ from vagus_agent.wireguard import endpoints
 from vagus_agent.wireguard.mesh import Host, Member, Mesh
 from vagus_agent.wireguard.peers import PeerState
 from vagus_protocol import discovery
-from vagus_protocol.discovery import MAGIC, MAX_CANDIDATES, MAX_PACKET, Endpoint, Ping, pack, unpack
+from vagus_protocol.discovery import MAGIC, MAX_CANDIDATES, MAX_PACKET, Endpoint, Ping, counter_in, pack, unpack
 from vagus_protocol.probe import name_hash
 
 KEY = bytes(range(32))
@@ -41,9 +41,20 @@ def test_a_members_malformed_ping_is_dropped(rest):
     assert unpack(body + discovery._tag(body, *TO), *TO) is None
 
 
+@given(PINGS, NUMBERS)
+def test_the_counter_is_an_entry_that_older_releases_ignore(ping, counter):
+    data = pack(ping, *TO, counter)
+    assert len(data) <= MAX_PACKET
+    # `unpack` reads what release 0.3 reads.
+    assert unpack(data, *TO) == ping
+    assert counter_in(data) == (counter if ping.candidates is None else None)
+    assert counter_in(pack(ping, *TO)) is None
+
+
 def test_the_formats_stay():
     ping = Ping(1, 2, pong=True, observed=Endpoint(ip_address("192.0.2.1"), 51820), candidates=())
     assert pack(ping, *TO).hex() == "766764310d0000000000000001000000000000000204c0000201ca6c346ebbe9ce7ab691d7b342a1"
+    assert pack(Ping(1, 2, pong=True), *TO, 3)[4:-12].hex() == f"11{1:016x}{2:016x}10{3:032x}0000"
     assert str(endpoints.aliases(ip_address("10.88.0.1")).of(ip_address("10.88.3.5"))) == "248.1.3.5"
 
 

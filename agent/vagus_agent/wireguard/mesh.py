@@ -7,6 +7,7 @@ Invariants:
 1. An endpoint that may carry traffic is replaced only by one that has just answered two pings.
 2. No two relays are reached through each other, which would wrap a packet for ever. A pair with a relay at one end is
    never relayed on a guess, and its pings pass only a relay that has been direct for longer than a pong counts.
+3. Only a fresh ping (`replay.py`) changes what we know of a peer, and only the endpoint in use learns our candidates.
 
     answering ─ping unanswered─► suspect ─`_MISSES` in a row─► failed ─another endpoint answers─► answering
         │                        (fallbacks are pinged too)      │
@@ -29,7 +30,8 @@ from vagus_agent.config import Address, Network
 from vagus_agent.wireguard import endpoints
 from vagus_agent.wireguard.endpoints import Aliases, Interface, Rank
 from vagus_agent.wireguard.peers import PeerState
-from vagus_protocol.discovery import Endpoint, Ping, pack, unpack
+from vagus_agent.wireguard.replay import Freshness, PingWindow
+from vagus_protocol.discovery import Endpoint, Ping, counter_in, pack, unpack
 from vagus_protocol.messages import Transport
 from vagus_protocol.probe import name_hash
 
@@ -103,6 +105,7 @@ class _Sent(NamedTuple):
     to: Endpoint
     at: float
     confirms: bool
+    asks_candidates: bool
 
 
 @dataclass(slots=True)
@@ -124,11 +127,17 @@ class _Peer:
     blocked_until: dict[Endpoint, float] = field(default_factory=dict)
     # Its IPv6 endpoint has lost full-size packets.
     avoids_ipv6: bool = False
+    pings: PingWindow = field(default_factory=PingWindow)
+    # Its pongs have no counter, as in release 0.3.
+    lacks_counter: bool = False
+    # When we last pinged the source of a ping that may be a replay.
+    challenged_at: float = -inf
     # Our own endpoint, as it sees it.
     observed: Endpoint | None = None
     rounds: int = 0
     round_at: float = -inf
     next_round: float = -inf
+    round_repeated: bool = False
     punches: list[float] = field(default_factory=list)
     next_pin: float = inf
     pinned_until: float = -inf
@@ -281,12 +290,21 @@ class Mesh:
         peer = self._by_hash.get(ping.sender) if ping is not None else None
         if ping is None or peer is None:
             return
-        if not self._may_use(peer, source, now):
-            peer.check(now)
-        elif ping.pong:
-            self._on_pong(peer, ping, source, now)
-        else:
-            self._on_ping(peer, ping, source, local, now)
+        if ping.pong:
+            self._on_pong(peer, ping, counter_in(data), source, now)
+            return
+        freshness = peer.pings.classify(ping.nonce, now)
+        if freshness is Freshness.UNKNOWN and peer.lacks_counter and source == peer.current and not peer.failed:
+            # An older peer cannot prove its count. Its address is the best evidence that we have.
+            freshness = Freshness.FRESH
+        if freshness is Freshness.FRESH:
+            peer.pings.record(ping.nonce, now)
+            if self._may_use(peer, source, now):
+                self._on_ping(peer, ping, source, local, now)
+            else:
+                peer.check(now)
+        elif freshness is Freshness.UNKNOWN and self._may_use(peer, source, now):
+            self._on_unproven_ping(peer, ping, source, local, now)
 
     def poll(self, now: float) -> None:
         while self._sent and self._sent[oldest := next(iter(self._sent))].at < now - _PONG_WITHIN_S:
@@ -325,14 +343,21 @@ class Mesh:
             peer.direct_since = inf
             peer.next_ping = now + (_OFF_S if peer.unanswered > _MISSES_OFF and not peer.busy else _BUSY_S)
 
+    def _on_unproven_ping(self, peer: _Peer, ping: Ping, source: Endpoint, local: Address | None, now: float) -> None:
+        """Answer without our addresses, and ask for proof. While the peer answers elsewhere, stay silent."""
+        if source != peer.current and not peer.failed:
+            return
+        self._pong(peer, ping, source, local, None)
+        if now - peer.challenged_at >= _BUSY_S:
+            peer.challenged_at = now
+            self._ping(peer, [source], now, source=local)
+
     def _on_ping(self, peer: _Peer, ping: Ping, source: Endpoint, local: Address | None, now: float) -> None:
         if ping.candidates is not None:
             # Not before our pong has made the peer open its router.
             self._on_candidates(peer, ping.candidates, now, punch_at=now + peer.rtt + _RETRY_S)
-        observed = source if self._rank(source) is Rank.DIRECT else None
-        candidates = self._own_candidates() if ping.candidates is not None else None
-        pong = Ping(name_hash(self._node), ping.nonce, pong=True, observed=observed, candidates=candidates)
-        self.sends.append(Send(source, pack(pong, self._key, peer.member.name, self._path), source=local))
+        asked = ping.candidates is not None and source == peer.current
+        self._pong(peer, ping, source, local, self._own_candidates() if asked else None)
         if source != peer.current:
             if now - peer.heard.get(source, -inf) >= _BUSY_S:
                 peer.heard = dict([*peer.heard.items()][-2:]) | {source: now}
@@ -345,16 +370,29 @@ class Mesh:
             # A reachable peer is pinged in any case: its pongs say what our public address is.
             peer.next_ping = now + _YIELD * peer.interval
 
-    def _on_pong(self, peer: _Peer, pong: Ping, source: Endpoint, now: float) -> None:
+    def _on_pong(self, peer: _Peer, pong: Ping, counter: int | None, source: Endpoint, now: float) -> None:
         sent = self._sent.get(pong.nonce)
         if sent is None or (sent.peer, sent.to) != (peer.member.name, source):
             return
         del self._sent[pong.nonce]
+        if counter is not None:
+            peer.pings.record(counter, now)
+        if pong.candidates is None:
+            peer.lacks_counter = counter is None
+        if not self._may_use(peer, source, now):
+            peer.check(now)
+            return
         if peer.member.configured and pong.observed not in (None, peer.observed):
             peer.observed = pong.observed
             self._reconsider_all(now)
         if pong.candidates is not None:
+            peer.round_repeated = False
             self._on_candidates(peer, pong.candidates, now, punch_at=now)
+        elif sent.asks_candidates:
+            # The peer could not rule out a replay. It is asking for our counter now, so try once more.
+            peer.round_repeated = not peer.round_repeated
+            if peer.round_repeated:
+                peer.next_round = min(peer.next_round, now + _BUSY_S)
         if source != peer.current:
             if not self._would_take(peer, source, now - sent.at):
                 return
@@ -571,10 +609,23 @@ class Mesh:
         keepalive: bool = False,
         confirms: bool = False,
         candidates: tuple[Endpoint, ...] | None = None,
+        source: Address | None = None,
     ) -> None:
         for to in dict.fromkeys(targets):
             if to is not None and peer.member.port and self._may_use(peer, to, now):
-                self._nonce += 1
-                self._sent[self._nonce] = _Sent(peer.member.name, to, now, confirms)
-                ping = Ping(name_hash(self._node), self._nonce, keepalive=keepalive, candidates=candidates)
-                self.sends.append(Send(to, pack(ping, self._key, peer.member.name, self._path), ttl))
+                ping = Ping(name_hash(self._node), self._next_nonce(), keepalive=keepalive, candidates=candidates)
+                self._sent[ping.nonce] = _Sent(peer.member.name, to, now, confirms, candidates is not None)
+                self.sends.append(Send(to, pack(ping, self._key, peer.member.name, self._path), ttl, source))
+
+    def _pong(
+        self, peer: _Peer, ping: Ping, to: Endpoint, local: Address | None, candidates: tuple[Endpoint, ...] | None
+    ) -> None:
+        observed = to if self._rank(to) is Rank.DIRECT else None
+        pong = Ping(name_hash(self._node), ping.nonce, pong=True, observed=observed, candidates=candidates)
+        self.sends.append(
+            Send(to, pack(pong, self._key, peer.member.name, self._path, self._next_nonce()), source=local)
+        )
+
+    def _next_nonce(self) -> int:
+        self._nonce += 1
+        return self._nonce

@@ -1,0 +1,54 @@
+"""Distinguishes a peer's new discovery pings from recorded ones, without a wall clock or a file.
+
+Each run of an agent counts its nonces upwards from a random start. A pong cannot be replayed, because it repeats our
+own nonce, so the counter in a pong is the peer's present one. A ping is fresh if its nonce continues that count.
+"""
+
+from __future__ import annotations
+
+from enum import Enum, auto
+from math import inf
+from typing import Final
+
+# No run sends this many pings. A nonce that is further from the count belongs to another run.
+_RUN_LENGTH: Final = 2**40
+# Pings that take different routes can overtake each other by this many seconds.
+_REORDER_S: Final = 5.0
+# The count expires after this silence, so that a ping which was intercepted cannot be delivered later. The ends of
+# a direct pair hear each other every 23 s.
+_EXPIRY_S: Final = 60.0
+
+
+class Freshness(Enum):
+    FRESH = auto()
+    REPLAYED = auto()
+    # The ping is old, or one of the two agents has restarted, or the peer has been silent.
+    UNKNOWN = auto()
+
+
+class PingWindow:
+    """The nonces that one peer has used in its present run."""
+
+    def __init__(self) -> None:
+        # Nonces up to the floor are used. Those above it are kept with the time of their arrival.
+        self._floor: int | None = None
+        self._recent: dict[int, float] = {}
+        self._heard_at = -inf
+
+    def classify(self, nonce: int, now: float) -> Freshness:
+        if self._floor is None or abs(nonce - self._floor) > _RUN_LENGTH:
+            return Freshness.UNKNOWN
+        overtaken = (used for used, at in self._recent.items() if now - at > _REORDER_S)
+        if nonce in self._recent or nonce <= max(overtaken, default=self._floor):
+            return Freshness.REPLAYED
+        return Freshness.FRESH if now - self._heard_at <= _EXPIRY_S else Freshness.UNKNOWN
+
+    def record(self, nonce: int, now: float) -> None:
+        """Record a nonce that the peer is known to have used just now."""
+        if self._floor is None or self.classify(nonce, now) is Freshness.UNKNOWN:
+            self._floor, self._recent = nonce, {}
+        else:
+            self._recent[nonce] = now
+        self._floor = max([self._floor, *(used for used, at in self._recent.items() if now - at > _REORDER_S)])
+        self._recent = {used: at for used, at in self._recent.items() if used > self._floor}
+        self._heard_at = now
