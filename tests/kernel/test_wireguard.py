@@ -111,6 +111,17 @@ def test_full_size_and_fragmented_packets_pass_the_relay(homes: Homes, network: 
         assert homes.pings("b", "c", options, network), options
 
 
+def test_relayed_packets_are_fragmented_for_a_narrow_line(homes: Homes) -> None:
+    narrow = "chain in { type filter hook ingress device wan0 priority 0; meta length > 1400 drop; }"
+    homes.run("router-c", f"nft 'table netdev line {{ {narrow}; }}'")
+    # A starting agent sends its full-size probes at once.
+    homes.systemctl("restart", "vagus-agent", "b")
+    until(homes, lambda: "mtu 1200" in homes.run("b", "ip route show dev wg-vagus"))
+    # The reply is not fragmented, and passes because only the way to c is narrow.
+    until(homes, lambda: homes.pings("b", "c", "-M do -s 1252"))
+    homes.run("router-c", "nft delete table netdev line")
+
+
 _RECEIVE = (
     "import socket; c = socket.create_server(('', 7000)).accept()[0]; c.send(b'%d' % len(c.makefile('rb').read()))"
 )
