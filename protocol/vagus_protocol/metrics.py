@@ -123,7 +123,8 @@ def _cpu(system: System) -> Value:
     return min(sum(known), 1.0) if known else None
 
 
-def _memory(system: System) -> Value:
+def memory_used(system: System) -> float | None:
+    """Return the share of memory that is not available to programs."""
     total, available = system.memory_bytes, system.memory_available_bytes
     return max(1.0 - available / total, 0.0) if total and available is not None else None
 
@@ -171,7 +172,7 @@ METRICS: Final = {
         "vagus_node_steal_ratio",
         "CPU time taken by the hypervisor (steal)",
     ),
-    "memory_used": Metric("Memory in use", SHARE, _system(_memory)),
+    "memory_used": Metric("Memory in use", SHARE, _system(memory_used)),
     "swap_used": Metric("Swap in use", SHARE, _system(_swap)),
     "temperature": Metric("CPU temperature", CELSIUS, _field("system.temperature_c"), "vagus_node_temperature_celsius"),
     "throttled": Metric(
@@ -256,9 +257,12 @@ def _limit(sensor: Sensor) -> Limit:
     )
 
 
+# The default threshold for memory. The kernel's caches do not count as used.
+MEMORY_USED: Final = 0.95
 LIMITS: Final = (
     Limit("load_per_core", "load", "Load above usual, tasks per core", 0.01, 1000),
     Limit("disk_used", "disk", "Disk in use", 0.01, 1, "%", 100),
+    Limit("memory_used", "memory", "Memory in use", 0.01, 1, "%", 100, default=MEMORY_USED),
     Limit("temperature_c", "temperature", "CPU temperature", 1, 150, "°C", units={"c": 1, "°": 1}),
     *map(_limit, SENSORS),
     Limit("link_loss", "loss", "Packet loss of links", 0.001, 1, "%", 100),

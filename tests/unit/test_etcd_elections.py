@@ -7,43 +7,10 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from unit import fleet_builders as build
 from unit.brain_world import NODES
-from unit.pager_world import Pager
+from unit.etcd_world import K3S, K3S_NAMES, NO_LEADER, TIMED_OUT, Cluster
 from vagus_controller.records import Severity
-from vagus_protocol.messages import Etcd, EtcdMember
-
-STOPPED = Etcd(answering=False, absence="gone", fault="refused", reason="127.0.0.1:2379 refused the connection")
-TIMED_OUT: dict[str, Any] = {"read_s": None, "read_error": "no answer from 127.0.0.1:2379 in 2 s"}
-NO_LEADER = TIMED_OUT | {"leader_id": ""}
-K3S: dict[str, Any] = {"heartbeat_s": 0.5, "election_s": 5.0}
-# Release 0.3 reports no timers under k3s, so the controller recognises k3s by the members' names.
-K3S_NAMES: dict[str, Any] = {"members": tuple(EtcdMember(id=f"id-{name}", name=f"{name}-3f2a91bc") for name in NODES)}
-
-
-class Cluster(Pager):
-    """Three members that start healthy. `usual` is part of every member's report."""
-
-    def __init__(self, usual: dict[str, Any]) -> None:
-        super().__init__()
-        self.usual = usual
-        self.set("abc")
-        self.run(20)
-
-    def set(self, nodes: str, **changes: Any) -> None:
-        for node in nodes:
-            self.extra[node] = {"etcd": build.member(node, *set(NODES) - {node}, **self.usual | changes)}
-
-    def stop_etcd(self, nodes: str) -> None:
-        self.extra |= {node: {"etcd": STOPPED} for node in nodes}
-
-    def seconds_until_lost(self, most_s: float) -> float | None:
-        start = self.now
-        while self.now - start < most_s:
-            self.run(0.5)
-            if self.brain.quorum_verdict.state == "lost":
-                return self.now - start
-        return None
+from vagus_protocol.messages import EtcdMember
 
 
 @pytest.mark.parametrize(

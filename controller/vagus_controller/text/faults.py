@@ -10,6 +10,7 @@ from vagus_controller.core.detect.judgement import Condition
 from vagus_controller.core.detect.verdict import QuorumFacts, Verdict
 from vagus_controller.records import FaultScope, IncidentBrief
 from vagus_controller.text.phrases import count
+from vagus_controller.text.quorum import OOM_KILLED, WRITES_REFUSED
 
 
 class Words(NamedTuple):
@@ -285,8 +286,21 @@ def etcd_advice(etcd: Etcd) -> str:
 def quorum(verdict: Verdict, etcd: Etcd) -> Words:
     silent = f"{names(etcd.missing)} {_verb(len(etcd.missing), 'does', 'do')} not answer" if etcd.missing else ""
     facts = verdict.facts if isinstance(verdict.facts, QuorumFacts) else QuorumFacts()
+    if facts.finding_leads:
+        advice = f"{_capital(facts.remedy)}. {etcd_advice(etcd)}".rstrip()
+        outcome = ", and ".join(filter(None, (WRITES_REFUSED if facts.write_alarms else "", silent)))
+        return Words(f"etcd needs attention: {facts.brief}", advice, outcome, "etcd down")
+    if facts.oom_killed and silent:
+        whole = set(facts.oom_killed) == set(etcd.missing)
+        silent += f", {OOM_KILLED}" if whole else f" ({names(facts.oom_killed)} {OOM_KILLED})"
     check = f"Check etcd: {verdict.reason}."
-    if facts.stopped:
+    if facts.oom_killed:
+        check = (
+            f"Free memory on {names(facts.oom_killed)}, and start etcd on {names(facts.stopped or facts.oom_killed)}."
+        )
+    elif facts.remedy:
+        check = f"{_capital(facts.brief)}: {facts.remedy}."
+    elif facts.stopped:
         check = f"Start etcd on {names(facts.stopped)}."
     elif etcd.missing and verdict.state in ("lost", "at-risk"):
         check = f"Check {names(etcd.missing)}."
@@ -297,4 +311,5 @@ def quorum(verdict: Verdict, etcd: Etcd) -> Words:
         "churning": "etcd keeps changing its leader",
         "unknown": "etcd quorum is unknown",
     }.get(verdict.state, "etcd needs attention")
-    return Words(f"{cause}: {silent}" if silent and verdict.state != "unknown" else cause, advice, label="etcd down")
+    detail = {"unknown": "", "healthy": silent or facts.brief}.get(verdict.state, silent)
+    return Words(f"{cause}: {detail}" if detail else cause, advice, label="etcd down")

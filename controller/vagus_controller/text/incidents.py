@@ -13,10 +13,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from vagus_controller.core.detect.verdict import RANK, ControllerFacts, LinkFacts, LoadFacts, QuorumFacts
+from vagus_controller.core.detect.verdict import RANK, ControllerFacts, Facts, LinkFacts, LoadFacts, QuorumFacts
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.incidents.scopes import CERTIFICATES, SHARE, Cause, Key, Trouble, grade, link_of, own_cause
+from vagus_controller.records import Severity
 from vagus_controller.text.phrases import count, ms, some_of
+from vagus_controller.text.quorum import OOM_KILLED, WRITES_REFUSED
 from vagus_protocol.messages import Relay
 
 _ARROW: Final = " → "
@@ -76,8 +78,9 @@ def title(cause: Cause, called: str, most: int, bad: list[Trouble], causes: list
         text = recovered(cause, called)
     quorum = next((trouble for trouble in bad if trouble.key[0] == "quorum"), None)
     if quorum is not None and cause.kind != "quorum":
-        words = name(own_cause(quorum.key), quorum.state, 1, quorum)
-        text = f"{words}: {text}" if quorum.state == "lost" else f"{text}, and {words}"
+        text = _with_quorum(text, cause, quorum)
+    elif quorum is not None:
+        text += _refused_writes(quorum.facts)
     elif not whole and not lasting:
         worst = max(bad, key=lambda trouble: RANK.index(trouble.severity))
         more = f" and {len(bad) - 1} more" if len(bad) > 1 else ""
@@ -90,6 +93,27 @@ def title(cause: Cause, called: str, most: int, bad: list[Trouble], causes: list
     if cut_off and cause.kind != "liveness":
         text += f", and {some_of(cut_off)} {'is' if len(cut_off) == 1 else 'are'} cut off from the controller"
     return text
+
+
+def _with_quorum(text: str, cause: Cause, quorum: Trouble) -> str:
+    """Return the title of another cause together with etcd's problem, the more serious of the two first."""
+    words = quorum_name(quorum.state, quorum.facts) + _refused_writes(quorum.facts)
+    critical = quorum.severity is Severity.CRITICAL
+    if isinstance(quorum.facts, QuorumFacts) and quorum.facts.finding_leads:
+        return f"{words}, and {text}" if critical else f"{text}, and {words}"
+    return f"{words}: {text}" if critical or cause.kind == "machine" else f"{text}, and {words}"
+
+
+def _refused_writes(facts: Facts) -> str:
+    refused = isinstance(facts, QuorumFacts) and facts.finding_leads and facts.write_alarms
+    return f"; {WRITES_REFUSED}" if refused else ""
+
+
+def quorum_name(state: str, facts: Facts) -> str:
+    """Return etcd's most serious problem in a few words."""
+    if state == "healthy" or (isinstance(facts, QuorumFacts) and facts.finding_leads):
+        return f"etcd needs attention: {facts.brief}" if facts.brief else "etcd needs attention"
+    return _QUORUM_WORDS.get(state, "etcd had a problem")
 
 
 def _present(cause: Cause, called: str, most: int, lasting: list[Trouble], causes: list[Trouble]) -> str:
@@ -182,10 +206,7 @@ def name(cause: Cause, state: str, many: int, first: Trouble | None) -> str:
     if cause.kind == "controller":
         alone = first is not None and isinstance(first.facts, ControllerFacts) and not first.facts.has_session
         return f"controller lost {'its MQTT broker' if alone else 'contact with the fleet'}"
-    if state == "healthy":
-        what = first.facts.brief if first is not None else ""
-        return f"etcd needs attention: {what}" if what else "etcd needs attention"
-    return _QUORUM_WORDS.get(state, "etcd had a problem")
+    return quorum_name(state, first.facts if first is not None else Facts())
 
 
 def _subject(key: Key, within: Cause) -> str:
@@ -215,6 +236,11 @@ def why(
     for (kind, state), group in rest.items():
         steps.append(_consequence(kind, state, group))
     return _ARROW.join(steps)
+
+
+def after_tailscale_oom(nodes: list[str], chain: str) -> str:
+    """Return the chain of causes with the death of Tailscale in front."""
+    return f"tailscaled on {some_of(nodes)} was {OOM_KILLED}{_ARROW}{chain}"
 
 
 def _since(cause: Cause, roots: list[Trouble]) -> float:
@@ -287,11 +313,11 @@ def _consequence(kind: str, state: str, group: list[Trouble]) -> str:
 
 def _quorum(trouble: Trouble) -> str:
     facts = trouble.facts if isinstance(trouble.facts, QuorumFacts) else QuorumFacts()
+    if trouble.state == "healthy" or facts.finding_leads:
+        return f"etcd: {_short(trouble.brief)}"
     if facts.leader_changes:
         return f"{facts.leader_changes} leader changes in 5 min"
-    if trouble.state == "healthy":
-        return f"etcd: {_short(trouble.brief)}"
-    missing = [*(f"{each} not running" for each in facts.stopped)]
+    missing = [f"{each} not running" for each in facts.stopped if each not in facts.oom_killed]
     missing += [f"{each} frozen or starved" for each in facts.stuck]
     who = f" ({some_of(missing)})" if missing else ""
     why_not = f"; {facts.unmoved}" if facts.unmoved else ""
@@ -392,7 +418,9 @@ def _which_end(fleet: Fleet, cause: Cause) -> str:
 
 def _why_missing(facts: QuorumFacts) -> list[str]:
     """Of members that are missing, and nothing else is wrong with their nodes."""
-    found = [f"why etcd on {each} stopped. Check its log there" for each in facts.stopped]
+    found = [
+        f"why etcd on {each} stopped. Check its log there" for each in facts.stopped if each not in facts.oom_killed
+    ]
     found += [
         f"whether etcd on {each} is frozen, waiting for its disk or short of CPU. Check that node"
         for each in facts.stuck

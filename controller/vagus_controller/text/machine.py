@@ -5,9 +5,20 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from vagus_controller.core.detect.facts.machine import FullDisk, High, Hot, Problem, Stalled, Throttled, Undervoltage
+from vagus_controller.core.detect.facts.machine import (
+    FullDisk,
+    High,
+    Hot,
+    LowMemory,
+    OutOfMemory,
+    Problem,
+    Stalled,
+    Throttled,
+    Undervoltage,
+)
+from vagus_controller.core.fleet.oom import SERVICE
 from vagus_controller.durations import seconds
-from vagus_controller.text.phrases import some
+from vagus_controller.text.phrases import some, some_of
 from vagus_protocol.messages import Unread, Unwritten
 
 SAVED: Final = "history is on disk"
@@ -29,6 +40,15 @@ def describe(problems: Iterable[Problem]) -> str:
     return "; ".join(map(_problem, problems)) or "no problem reported"
 
 
+def oom_remedy(node: str, found: OutOfMemory) -> str:
+    restart = f", and make sure that {_victims(found)} came back" if found.victims else ""
+    return f"run `journalctl -k -g oom` on {node} to see what was killed, free memory or raise its limit{restart}"
+
+
+def _victims(found: OutOfMemory) -> str:
+    return some_of(name.replace(SERVICE, "service ", 1) for name in found.victims)
+
+
 def _problem(problem: Problem) -> str:
     match problem:
         case Unwritten():
@@ -48,6 +68,16 @@ def _problem(problem: Problem) -> str:
             return f"{found}: {sensor.remedy}" if sensor.remedy else found
         case FullDisk(mount, used, threshold):
             return f"{mount} is {used:.0%} full (threshold {threshold:.0%}): free some space there"
+        case LowMemory(used, available_bytes, threshold):
+            return (
+                f"memory use reached {used:.0%}, with {available_bytes / 2**20:.0f} MiB available (threshold "
+                f"{threshold:.0%}): stop or move workloads before the kernel kills a process"
+            )
+        case OutOfMemory(kills, victims):
+            killed = f"the kernel killed {'1 process' if kills == 1 else f'{kills} processes'} for lack of memory (OOM)"
+            if victims:
+                return f"{killed}, which is probably why {_victims(problem)} stopped: free memory there"
+            return f"{killed}: free memory there, or raise the limit of the container that was killed"
         case Stalled(peers, longest_s, wifi):
             names = ", ".join(some(list(peers), 3))
             held = f"packets to {names} are delayed by up to {seconds(longest_s)} on all paths, without loss"

@@ -6,11 +6,12 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from vagus_controller.core.detect.judgement import UNUSABLE
+from vagus_controller.core.detect.verdict import QuorumFacts
 from vagus_controller.core.incidents.report import Fault, IncidentReport, What
 from vagus_controller.core.incidents.scopes import link_of, own_cause
 from vagus_controller.durations import seconds
 from vagus_controller.records import Severity, TroubleView
-from vagus_controller.text.incidents import name
+from vagus_controller.text.incidents import name, quorum_name
 from vagus_controller.text.phrases import count, some, some_of
 
 QUIET_HOURS: Final = "quiet hours"
@@ -48,6 +49,7 @@ def describe(
             "vagus": view.did or "no automatic action",
             "To do": remedy(view),
             "Why": view.why,
+            "Also": "; ".join(some(list(_etcd(view).others), 3)),
             "Note": "if this spike recurs, you are notified only if it has an impact or lasts much longer"
             * view.harmless,
         }
@@ -70,7 +72,14 @@ def summary(incidents: Sequence[IncidentReport], url: str) -> tuple[str, str]:
     return f"summary: {count(len(incidents), 'open incident')}", "\n".join(lines)
 
 
+def _etcd(view: IncidentReport) -> QuorumFacts:
+    """Return the facts about etcd, which are empty if etcd is no part of the incident."""
+    return next((each.facts for each in view.faults.values() if isinstance(each.facts, QuorumFacts)), QuorumFacts())
+
+
 def _fault(fault: Fault) -> str:
+    if fault.kind == "quorum":
+        return quorum_name(fault.state, fault.facts)
     problems = ", ".join(fault.facts.problems)
     if fault.kind == "machine" and problems:
         return name(own_cause((fault.kind, fault.subject)), problems, 1, None)
@@ -91,6 +100,8 @@ def impact(view: IncidentReport) -> str:
     found = []
     if view.quorum_lost:
         found.append("etcd accepts no writes")
+    elif _etcd(view).impact:
+        found.append(_etcd(view).impact)
     if away := _subjects(bad, "liveness", "node down"):
         found.append(f"{some_of(away)} cannot be reached on any path")
     if twins := _subjects(bad, "liveness", "duplicate"):
@@ -124,8 +135,14 @@ def impact(view: IncidentReport) -> str:
         return f"the state of {some_of(silent)} is unknown"
     if _subjects(bad, "quorum", "unknown"):
         return "etcd may accept no writes"
-    if _subjects(bad, "quorum", "healthy"):
+    if _etcd(view).oom_killed:
+        return f"etcd works without {some_of(_etcd(view).oom_killed)}, and tolerates fewer failures"
+    if _subjects(bad, "quorum", "healthy") or _etcd(view).finding_leads:
         return "etcd has a problem that will not clear by itself"
+    if short := _subjects(bad, "machine", "low-memory"):
+        return f"the kernel may soon kill a process on {some_of(short)}"
+    if killed := _subjects(bad, "machine", "out-of-memory"):
+        return f"services on {some_of(killed)} may have been interrupted"
     return {
         "load": "services there may be slow",
         "quorum": "etcd works, but may not survive another failure",

@@ -7,7 +7,9 @@ from typing import Final
 
 from vagus_controller.core.detect.facts.certificates import Expiring
 from vagus_controller.core.detect.facts.quorum import (
+    CORRUPT,
     LOSS,
+    NOSPACE,
     Absence,
     Alarm,
     Attention,
@@ -17,6 +19,7 @@ from vagus_controller.core.detect.facts.quorum import (
     Learner,
     MemberChange,
     Missing,
+    NearQuota,
     Note,
     Outcome,
     PastChange,
@@ -61,13 +64,16 @@ _WHY_MISSING: Final[dict[Status | Absence, str]] = {
     Status.OTHER_MEMBER: "runs another member",
     Status.NODE_DOWN: "missing",
 }
+OOM_KILLED: Final = "probably killed for lack of memory"
+WRITES_REFUSED: Final = "writes are refused"
+_SHRINK: Final = "compact etcd's history and run `etcdctl defrag` on one member at a time, or raise quota-backend-bytes"
 # alarm → meaning and remedy
 _ALARMS: Final = {
-    "NOSPACE": (
-        " (its disk quota is full: writes are refused)",
-        "writes are refused; compact, defragment, then `etcdctl alarm disarm`",
+    NOSPACE: (f" (its disk quota is full: {WRITES_REFUSED})", f"{_SHRINK}; then run `etcdctl alarm disarm`"),
+    CORRUPT: (
+        f" (its data is inconsistent: {WRITES_REFUSED})",
+        "replace the affected member, then run `etcdctl alarm disarm`",
     ),
-    "CORRUPT": (" (its data is inconsistent)", "the members' data is inconsistent; replace the affected member"),
 }
 _CHANGES: Final = {
     "member": "{name} joined as a member ({member_id})",
@@ -80,7 +86,9 @@ _HEALTHY: Final = (Outcome.HEALTHY, Outcome.SINGLE)
 _FAILING: Final = (Outcome.NO_MARGIN, Outcome.LEADERLESS, Outcome.LOST)
 
 
-def reason(tally: Tally, voters: Sequence[Voter], causes: Causes, attentions: Iterable[Attention]) -> str:
+def reason(
+    tally: Tally, voters: Sequence[Voter], causes: Causes, attentions: Iterable[Attention], *, finding_leads: bool
+) -> str:
     parts = [_headline(tally, voters)]
     missing = [f"{each.voter.name}: {why}" for each in causes.missing if (why := _why_missing(each))]
     churning = tally.outcome is Outcome.CHURNING
@@ -91,7 +99,9 @@ def reason(tally: Tally, voters: Sequence[Voter], causes: Causes, attentions: It
     elif churning:
         nothing = "the members' links, disks and load do not explain it: check etcd's log"
         parts.append(next(iter(_machines(causes)), nothing))
-    return "; ".join((*parts, *map(describe, attentions)))
+    findings = list(map(describe, attentions))
+    first = 1 if finding_leads else 0
+    return "; ".join((*findings[:first], *parts, *findings[first:]))
 
 
 def evidence(
@@ -104,8 +114,29 @@ def evidence(
     lines = [f"{voter.name}: {_status(voter)}" for voter in voters]
     lines += [f"{_blamed(each)}; {limits}" for each in causes.blamed]
     lines += [*_machines(causes), *map(describe, notes)]
-    lines += [f"{describe(each)}: {fix}" for each in attentions if (fix := remedy(each))]
-    return some(lines, 24)
+    # The remedies come first, so that a long list does not cut them off.
+    return some([*map(with_remedy, attentions), *lines], 24)
+
+
+def with_remedy(found: Attention) -> str:
+    return f"{describe(found)}: {remedy(found)}"
+
+
+def state_summary(tally: Tally, voters: Sequence[Voter]) -> str:
+    """Return the state of the quorum, for a text that a more serious finding leads."""
+    return _headline(tally, voters)
+
+
+def impact(found: Attention | None) -> str:
+    """Return what the finding means for etcd's clients, or "" if it does not affect them yet."""
+    match found:
+        case Alarm() if found.refuses_writes:
+            return f"{WRITES_REFUSED}, so nothing that etcd stores can change"
+        case NearQuota():
+            return "etcd works, but will refuse writes when its database reaches the quota"
+        case Stranger(node, _):
+            return f"clients of etcd on {node} see other data than the rest of the cluster"
+    return ""
 
 
 def brief(tally: Tally, voters: Sequence[Voter], cause: Attention | None) -> str:
@@ -119,6 +150,8 @@ def attention_brief(found: Attention) -> str:
     match found:
         case Alarm(name):
             return f"alarm {name}"
+        case NearQuota():
+            return "its database is close to its quota"
         case Unmoved(_, paths):
             whose = f"addresses that only {' or '.join(paths)} carries" if paths else "Tailscale addresses"
             return f"its members use {whose}, which cannot fail over"
@@ -131,6 +164,9 @@ def describe(note: Note) -> str:
     match note:
         case Alarm(name):
             return f"alarm {name}{_alarm(name)[0]}"
+        case NearQuota(node, db_bytes, quota_bytes, assumed):
+            quota = f"{'the default' if assumed else 'its'} quota of {quota_bytes / 2**20:.0f} MiB"
+            return f"the database of {node} has {db_bytes / 2**20:.0f} MiB, {note.used:.0%} of {quota}"
         case Stranger(node, cluster):
             if cluster is None:
                 return f"{node}: its etcd is not a member of this cluster, and is ignored"
@@ -159,6 +195,10 @@ def remedy(found: Attention | None) -> str:
     match found:
         case Alarm(name):
             return _alarm(name)[1]
+        case NearQuota():
+            return _SHRINK
+        case Split():
+            return "check the links between the members, and compare them with `etcdctl endpoint status --cluster`"
         case Stranger():
             return "delete the data of the wrong cluster, and rejoin its members to the right one"
         case Unmoved():
@@ -220,8 +260,11 @@ def _names(voters: Sequence[Voter], standing: Standing) -> list[str]:
 def _trouble(voters: Sequence[Voter]) -> str:
     """Who is no part of a quorum, and how."""
     reads, vacant = bool(_names(voters, "reads")), [each.name for each in voters if each.status is Status.VACANT]
+    killed = [each.name for each in voters if each.oom_killed]
+    vacant = [name for name in vacant if name not in killed]
     wrong = (
-        (_names(voters, "failing") + vacant * reads, "failing"),
+        (killed, OOM_KILLED),
+        ([name for name in _names(voters, "failing") if name not in killed] + vacant * reads, "failing"),
         (_names(voters, "electing"), "without a leader"),
         (vacant * (not reads), "never answered: etcd is down there, or etcd.endpoint is wrong"),
         ([each.name for each in voters if each.unreported], "unheard"),
@@ -267,6 +310,8 @@ def _starved(found: Starved) -> str:
             return f"{found.node}: all tasks wait for the disk {found.value:.0%} of the time"
         case "cpu":
             return f"{found.node}: {found.value:.0f} tasks are waiting per core"
+        case "memory":
+            return f"{found.node}: {found.value:.0%} of its memory is in use"
 
 
 def _why_missing(found: Missing) -> str:

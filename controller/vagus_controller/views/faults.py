@@ -13,7 +13,7 @@ from typing import Final, Literal, NamedTuple
 from vagus_controller.core.brain import Brain
 from vagus_controller.core.detect.facts.liveness import State
 from vagus_controller.core.detect.judgement import DEAD, UNUSABLE, Condition
-from vagus_controller.core.detect.verdict import RANK, LinkFacts, Verdict
+from vagus_controller.core.detect.verdict import RANK, LinkFacts, QuorumFacts, Verdict
 from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.records import FaultScope, IncidentBrief, Severity
 from vagus_controller.text import faults as text
@@ -348,6 +348,8 @@ def _with_etcd(brain: Brain, found: list[_Fault], now: float) -> list[_Fault]:
         return [each._replace(etcd=outcome) if each is first else each for each in found]
 
     def explains(fault: _Fault) -> bool:
+        if isinstance(verdict.facts, QuorumFacts) and verdict.facts.finding_leads:
+            return False
         if missing:
             return fault.kind == "liveness" and gone_nodes(brain) >= set(missing) <= set(fault.nodes)
         return verdict.state == "lost" and any(set(pair) <= set(working) for pair in fault.dark)

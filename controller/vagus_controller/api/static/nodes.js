@@ -23,7 +23,7 @@ const COLUMNS = [
   { title: 'Site', value: (node) => node.site || null, cell: (node) => h('span.muted', {}, text(node.site)) },
   { title: 'State', value: (node) => -rank(mark(node).severity), cell: state },
   { title: 'Load per core', value: perCore, first: 'desc', cell: load },
-  { title: 'Memory', value: (node) => memoryUsed(system(node)), first: 'desc', cell: (node) => memory(system(node)) },
+  { title: 'Memory', value: (node) => memoryUsed(system(node)), first: 'desc', cell: memory },
   { title: 'Disk', value: (node) => fullest(system(node))?.used ?? null, first: 'desc', cell: disk },
   { title: 'Temperature', value: (node) => system(node)?.temperature_c ?? null, first: 'desc', cell: temperature },
 ];
@@ -238,10 +238,11 @@ function memoryUsed(system) {
   return total && available != null ? 1 - available / total : null;
 }
 
-function memory(system) {
-  const used = memoryUsed(system);
+function memory(node) {
+  const figures = system(node);
+  const used = memoryUsed(figures);
   if (used === null) return [ABSENT];
-  return meter(`${Math.round(100 * used)} %`, used, 'ok', `${bytes(system.memory_available_bytes)} available of ${bytes(system.memory_bytes)}`);
+  return meter(`${Math.round(100 * used)} %`, used, judged(node, 'low-memory'), `${bytes(figures.memory_available_bytes)} available of ${bytes(figures.memory_bytes)}`);
 }
 
 const fullest = (system) => (system?.disks ?? []).reduce((top, one) => (top && top.used >= one.used ? top : one), null);

@@ -1,6 +1,6 @@
 """What machines report of themselves that somebody should fix, whatever their load: a disk that takes no writes, too
-little voltage, heat, a network that holds packets, a device that does not answer; and a disk or sensor above its
-threshold.
+little voltage, heat, a network that holds packets, a device that does not answer, OOM kills; and a disk, memory
+or sensor above its threshold.
 
 A network that holds packets shows at both ends of each pair. It is a finding of one node: of the one on Wi-Fi, else of
 that which has more such peers.
@@ -8,17 +8,29 @@ that which has more such peers.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from vagus_controller.core.detect.facts.machine import FullDisk, High, Hot, Problem, Stalled, Throttled, Undervoltage
+from vagus_controller.core.detect.facts.machine import (
+    FullDisk,
+    High,
+    Hot,
+    LowMemory,
+    OutOfMemory,
+    Problem,
+    Stalled,
+    Throttled,
+    Undervoltage,
+)
 from vagus_controller.core.detect.thresholds import NO_THRESHOLDS, Thresholds
-from vagus_controller.core.detect.verdict import RANK, UNKNOWN_S, Facts, Verdict, follow
+from vagus_controller.core.detect.verdict import RANK, UNKNOWN_S, Facts, Hysteresis, Verdict, follow
 from vagus_controller.core.fleet.node import NodeState
+from vagus_controller.core.fleet.oom import SERVICE, OomHistory
 from vagus_controller.records import Severity
 from vagus_controller.text import machine as text
 from vagus_protocol.messages import Report, Stalls, System
-from vagus_protocol.metrics import SENSORS
+from vagus_protocol.metrics import MEMORY_USED, SENSORS, memory_used
 
 # Voltage and heat come and go within seconds. Raising it joins more of these moments into one finding, which then ends
 # later.
@@ -32,6 +44,8 @@ _STALLS: Final = 4
 # A disk that was above its threshold is, until it has this much less.
 _FREED: Final = 0.02
 _WARM_S: Final = 60.0
+# Memory has to stay above its threshold for this long. It is freed by the same margin as a disk, for `_CALM_S`.
+_LOW_MEMORY_S: Final = 30.0
 # Where no threshold is set. A Raspberry Pi's firmware lowers the clock from here on, and a Pi 5 does not report that.
 _DEFAULT_LIMIT_C: Final = 80.0
 
@@ -50,6 +64,10 @@ class Machines:
         self._on_wifi: set[str] = set()
         # node → peer → packets that were held, of nodes that say so
         self._held: dict[str, dict[str, Stalls]] = {}
+        self._oom: defaultdict[str, OomHistory] = defaultdict(OomHistory)
+        self._low_memory: defaultdict[str, Hysteresis] = defaultdict(lambda: Hysteresis(_LOW_MEMORY_S, _CALM_S))
+        # Each node's latest figures above the threshold, which the warning shows until it ends.
+        self._shortage: dict[str, LowMemory] = {}
 
     def take_news(self) -> list[Verdict]:
         """The verdicts that changed since it was called last."""
@@ -60,7 +78,7 @@ class Machines:
         system = report.system
         flags = system.throttling if system is not None else None
         calm_s = max(_CALM_S, 2 * report.interval_s)
-        found: list[_Finding] = []
+        found = list(self._memory(node, report, now))
         if report.unwritten is not None:
             found.append(("unwritable-disk", Severity.WARNING, report.unwritten))
         dim_s = self._lasted(node, "undervoltage", flags is not None and flags.undervoltage, calm_s, now)
@@ -89,6 +107,23 @@ class Machines:
                 if each.cause == "hangs" and (each.since_s or 0.0) >= UNKNOWN_S:
                     found.append(("unresponsive-device", Severity.WARNING, each))
         self._judge(node, found, now)
+
+    def _memory(self, node: str, report: Report, now: float) -> Iterator[_Finding]:
+        """Yield the node's recent OOM kills, and a lasting shortage of memory."""
+        oom, system = self._oom[node], report.system
+        oom.observe(report, now)
+        for service in report.services:
+            if service.peer in self._oom:
+                self._oom[service.peer].track(SERVICE + service.name, now, running=service.ok)
+        if oom.is_recent(now):
+            yield "out-of-memory", Severity.WARNING, OutOfMemory(oom.kills, tuple(sorted(oom.victims)))
+        if system is None or (used := memory_used(system)) is None:
+            return
+        limit = self._thresholds.of(node).get("memory_used", MEMORY_USED)
+        if used >= limit:
+            self._shortage[node] = LowMemory(used, system.memory_available_bytes or 0, limit)
+        if self._low_memory[node].update(used >= limit, used < limit - _FREED, now):
+            yield "low-memory", Severity.WARNING, self._shortage[node]
 
     def _beyond(self, node: str, system: System, calm_s: float, now: float, *, hot: bool) -> Iterator[_Finding]:
         """What is above its threshold. `hot`: its heat is a finding already."""
@@ -135,6 +170,8 @@ class Machines:
         """An agent that said goodbye stopped, perhaps for good: what it reported would last for ever."""
         if state is not None and state.said_goodbye and state.name in self.verdicts:
             self._held.pop(state.name, None)
+            self._low_memory.pop(state.name, None)
+            self._oom[state.name].agent_left()
             self._judge(state.name, [], now)
 
     def _lasted(self, node: str, what: str, shown: bool, calm_s: float, now: float) -> float | None:
@@ -154,7 +191,8 @@ class Machines:
         state = found[0][0] if found else "well"
         severity = max((each[1] for each in found), key=RANK.index, default=Severity.OK)
         reason = text.describe(each[2] for each in found)
-        facts = Facts(problems=tuple(each[0] for each in found if each[1] is not Severity.INFO))
+        remedy = next((text.oom_remedy(node, each[2]) for each in found if isinstance(each[2], OutOfMemory)), "")
+        facts = Facts(remedy=remedy, problems=tuple(each[0] for each in found if each[1] is not Severity.INFO))
         before = self.verdicts.get(node)
         verdict = self.verdicts[node] = follow(before, "machine", node, state, severity, reason, (), now, facts)
         if verdict is not before:

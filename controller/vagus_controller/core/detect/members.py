@@ -43,6 +43,7 @@ from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.node import LinkSeen
 from vagus_controller.records import Severity
 from vagus_protocol.messages import Certificate, Etcd, EtcdMember, LinkState, System
+from vagus_protocol.metrics import MEMORY_USED, memory_used
 from vagus_protocol.usability import ALIVE
 
 # A write waits for the disk: so long for one is beyond a heartbeat, as etcd's own warnings have it.
@@ -134,7 +135,7 @@ def impaired(fleet: Fleet, nodes: list[str], now: float) -> list[Impaired]:
 
 
 def starved(fleet: Fleet, nodes: list[str], now: float) -> list[Starved]:
-    """Members whose machine keeps etcd waiting: for its disk, or for the CPU."""
+    """Members whose machine keeps etcd waiting: for its disk, the CPU or memory."""
     found = []
     for name in nodes:
         system = _system(fleet, name, now)
@@ -150,6 +151,8 @@ def starved(fleet: Fleet, nodes: list[str], now: float) -> list[Starved]:
         tasks = ((system.runnable or 0) + (system.blocked or 0)) / system.cores
         if tasks >= _TASKS_PER_CORE:
             found.append(Starved(name, "cpu", tasks))
+        if (used := memory_used(system) or 0.0) >= MEMORY_USED:
+            found.append(Starved(name, "memory", used))
     return found
 
 

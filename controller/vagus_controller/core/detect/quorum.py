@@ -12,7 +12,7 @@
 Whatever the state, alarms, members that follow different leaders for longer than an election takes, nodes whose etcd is
 of another cluster, certificates that expire soon or do not name the service address, and members that use Tailscale's
 addresses are told, and are trouble.
-`members.py` says what is behind it.
+So is a database that is close to its quota. `members.py` says what is behind it, and `etcd_ranking.py` what leads.
 
 "Unknown" is a warning after a minute, and critical if by then no member reads and one is known to fail or hang.
 
@@ -35,15 +35,18 @@ from typing import Final
 import msgspec
 
 from vagus_controller.config import Config
-from vagus_controller.core.detect import members
+from vagus_controller.core.detect import etcd_ranking, members
 from vagus_controller.core.detect.etcd_phrases import Phrase
+from vagus_controller.core.detect.etcd_quota import QuotaWatch
 from vagus_controller.core.detect.facts.certificates import Expiring, Stage
 from vagus_controller.core.detect.facts.quorum import (
+    NOSPACE,
     Alarm,
     Attention,
     Causes,
     Impaired,
     Learner,
+    NearQuota,
     Note,
     Outcome,
     Split,
@@ -59,6 +62,7 @@ from vagus_controller.core.detect.liveness import witnesses
 from vagus_controller.core.detect.verdict import RANK, UNKNOWN_S, QuorumFacts, Verdict, follow
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.node import NodeState
+from vagus_controller.core.fleet.oom import ETCD
 from vagus_controller.records import Severity
 from vagus_controller.text import quorum as text
 from vagus_protocol.messages import Etcd, EtcdMember
@@ -126,6 +130,7 @@ class Quorum:
         self._node_of: dict[str, str] = {}
         self._joined = members.Changes()
         self._certificates = members.MemberCertificates()
+        self._quota = QuotaWatch()
         # node → the agent's session in which its member answered: agents of release 0.1 do not remember it themselves
         self._answered: dict[str, str] = {}
         self._member_nodes: frozenset[str] = frozenset()
@@ -177,7 +182,8 @@ class Quorum:
         well = state in ("none", "healthy") and severity in (Severity.OK, Severity.INFO)
         causes = Causes() if well else members.causes(fleet, voters, self.timers, now)
         strangers, split = self._strangers(heard), self._split(voters, now)
-        attentions = self._attention(fleet, voters, split, strangers, now)
+        attentions = etcd_ranking.ranked(self._attention(fleet, voters, split, strangers, now))
+        facts = _facts(tally, voters, causes, attentions, severity, self.election_timers)
         severity = max((severity, *map(members.severity, attentions)), key=RANK.index)
         leader, term = self._leadership if self._leadership is not None else ("", None)
         self.findings = Findings(
@@ -190,9 +196,8 @@ class Quorum:
             blamed=tuple(each.subject for each in causes.blamed),
         )
         notes: list[Note] = [*strangers, *causes.impaired, *self._learners(heard), *self._joined.recent(now), *split]
-        reason = text.reason(tally, voters, causes, attentions)
+        reason = text.reason(tally, voters, causes, attentions, finding_leads=facts.finding_leads)
         evidence = text.evidence(voters, causes, self.timers, notes, attentions)
-        facts = _facts(tally, voters, causes, attentions)
         self._verdict = follow(self._verdict, "quorum", self._subject, state, severity, reason, evidence, now, facts)
         return self._verdict
 
@@ -368,11 +373,15 @@ class Quorum:
         unmoved = members.unmoved(fleet, self._membership, self._path_of)
         found += unmoved
         # Also of learners, and of members that do not answer: that may be why.
+        reports: dict[str, Etcd | None] = {}
         for name in self._all_members(voters):
             state = fleet.nodes.get(name)
-            etcd = _heard(fleet, state, now) if state is not None else None
+            etcd = reports[name] = _heard(fleet, state, now) if state is not None else None
             if etcd is not None:
                 found += self._certificates.check(name, etcd, now)
+        near_quota = self._quota.check(reports)
+        if not any(isinstance(each, Alarm) and each.kind == NOSPACE for each in found):
+            found += near_quota
         return [
             each
             for each in found
@@ -447,36 +456,36 @@ class Quorum:
         return Tally(Outcome.MARGIN_UNKNOWN) if any(each.excused for each in voters) else Tally(Outcome.NO_MARGIN, 0)
 
 
-def _facts(tally: Tally, voters: list[Voter], causes: Causes, attentions: list[Attention]) -> QuorumFacts:
-    whole = _STATE[tally.outcome] == "healthy" and all(each.standing == "reads" for each in voters)
-    expiring = sorted((each for each in attentions if isinstance(each, Expiring)), key=lambda each: each.left_s > 0)
-    cause: Attention | None = None
-    if whole:
-        # Of equally grave ones alarms come first, then certificates: they get worse by themselves.
-        candidates: list[Attention] = [
-            *(each for each in attentions if isinstance(each, Alarm)),
-            *expiring,
-            *attentions,
-        ]
-        cause = max(candidates, key=lambda each: RANK.index(members.severity(each)), default=None)
-    elif not any(each.status is Status.NODE_DOWN for each in voters):
-        cause = next((each for each in expiring if each.stage is Stage.EXPIRED), None)
+def _facts(
+    tally: Tally, voters: list[Voter], causes: Causes, attentions: list[Attention], severity: Severity, timers: Timers
+) -> QuorumFacts:
+    """`attentions` are ranked. `severity` is that of the state alone."""
+    cause = leading = etcd_ranking.leading(severity, attentions)
+    if leading is None and not any(each.status is Status.NODE_DOWN for each in voters):
+        cause = next((each for each in attentions if isinstance(each, Expiring) and each.stage is Stage.EXPIRED), None)
+    others = [text.with_remedy(each) for each in attentions if each is not cause]
+    if leading is not None and severity is Severity.WARNING:
+        others.insert(0, text.state_summary(tally, voters))
     return QuorumFacts(
         brief=text.brief(tally, voters, cause),
-        remedy=text.remedy(cause) if isinstance(cause, Expiring) else "",
-        problems=tuple(sorted(set(map(_code, attentions)))) if whole else (),
+        remedy=text.remedy(cause),
+        problems=tuple(sorted(set(map(etcd_ranking.code, attentions)))),
         leader_changes=len(tally.churn),
         unexplained=bool(tally.churn) and not causes.found,
         stopped=tuple(each.name for each in voters if each.absence == "stopped"),
         stuck=tuple(each.name for each in voters if each.absence == "stuck"),
         unheard=tuple(each.name for each in voters if each.unreported),
         unmoved=next((text.attention_brief(each) for each in attentions if isinstance(each, Unmoved)), ""),
-        alone=whole and isinstance(cause, Alarm | Unmoved | Unnamed | Expiring),
+        alone=isinstance(leading, Alarm | NearQuota | Unmoved | Unnamed | Expiring),
+        finding_leads=leading is not None,
+        others=tuple(others),
+        impact=text.impact(leading),
+        write_alarms=tuple(
+            sorted({each.kind for each in attentions if isinstance(each, Alarm) and each.refuses_writes})
+        ),
+        oom_killed=tuple(each.name for each in voters if each.oom_killed),
+        election_limit_s=timers.election_limit_s,
     )
-
-
-def _code(found: Attention) -> str:
-    return (found.stage.name if isinstance(found, Expiring) else type(found).__name__).lower()
 
 
 def _told(state: NodeState) -> Etcd | None:
@@ -500,7 +509,8 @@ def _stand(fleet: Fleet, name: str, state: NodeState | None, answered: dict[str,
     if etcd.absence == "unasked":
         return Voter(name, node, Status.UNASKED, etcd)
     gone = etcd.absence == "gone" or (not etcd.absence and answered.get(node) == state.session)
-    return Voter(name, node, Status.GONE if gone else Status.VACANT, etcd, members.absence(etcd))
+    status = Status.GONE if gone else Status.VACANT
+    return Voter(name, node, status, etcd, members.absence(etcd), state.oom.keeps_down(ETCD))
 
 
 def _unreported(fleet: Fleet, state: NodeState, now: float) -> Status:

@@ -64,6 +64,18 @@ class QuorumFacts(Facts, frozen=True, gc=False, kw_only=True):
     unheard: tuple[str, ...] = ()
     unmoved: str = ""
     alone: bool = False
+    # `brief` and `remedy` describe a finding, such as an alarm, that is more serious than the state.
+    finding_leads: bool = False
+    # The less serious problems, each with its remedy.
+    others: tuple[str, ...] = ()
+    # What the findings mean for etcd's clients; "" if nothing specific is known.
+    impact: str = ""
+    # The kinds of the alarms with which etcd refuses writes.
+    write_alarms: tuple[str, ...] = ()
+    # The members that the kernel has probably killed for lack of memory.
+    oom_killed: tuple[str, ...] = ()
+    # How long an ordinary election can take with the cluster's timers.
+    election_limit_s: float = 0.0
 
 
 _NO_FACTS: Final = Facts()

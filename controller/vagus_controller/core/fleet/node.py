@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 from vagus_controller.core.fleet.duplicate_sessions import DuplicateSessions
+from vagus_controller.core.fleet.oom import OomHistory
 from vagus_protocol.codec import decode
 from vagus_protocol.messages import Link, Observed, PathOffer, Presence, Report
 
@@ -46,6 +47,7 @@ class NodeState:
         "lost_reports",
         "name",
         "observed",
+        "oom",
         "payload",
         "presence",
         "presence_at",
@@ -88,6 +90,7 @@ class NodeState:
         # when its machine was found rebooted soon and without a goodbye, and how long nothing was heard of it then
         self.rebooted_at: float | None = None
         self.away_s = 0.0
+        self.oom = OomHistory()
         # the newest report: as it came, and decoded when it was asked for
         self.payload = b""
         self._report: Report | None = None
@@ -184,6 +187,7 @@ class NodeState:
         self.payload = payload
         self._report = None if payload else report
         self.report_at = now
+        self.oom.observe(report, now)
         if self.duplicates is not None:
             self.duplicates.spoke = False
         self.seq = report.seq

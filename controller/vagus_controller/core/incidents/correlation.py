@@ -8,6 +8,7 @@
 | a node | its site, when nearly all nodes of that are away; cut off from us alone: its links | bad path |
 | a link | an end or relay that is not heard; an end that is too busy to answer | silent node; busy node |
 | etcd's quorum | a missing member or its link that failed since quorum was well; a dead node first | etcd member |
+| etcd's quorum | a member's node that ran out of memory when the member stopped | etcd member |
 | load | a node that is not heard; quorum or a bad link that its processes work for | silent node; extra work |
 | heat | load of the machine | load |
 | a pair that cannot fail over | its links; an end that is not heard | bad path; silent node |
@@ -201,6 +202,10 @@ class Correlation:
             if busy is not None and self._home[busy] is not self._home[trouble.key]:
                 self._rehome(trouble, self._home[busy], at)
 
+    def cause_found(self, quorum: Trouble, now: float, at: float) -> None:
+        """Place the quorum's trouble again, because its cause became known while its state stayed the same."""
+        self._reconsider(quorum, now, at)
+
     def ended(self, trouble: Trouble, at: float) -> None:
         """It is over. What its node or pair still has may be a wider incident's: a path that is dead everywhere."""
         self.scopes.remove(trouble)
@@ -342,7 +347,10 @@ class Correlation:
             if recent or key[0] == "liveness":
                 # A member that is dead is missing whatever else it had before.
                 found.append((not recent, each.began <= trouble.before, key[0] != "liveness", each.began, key))
-        if any(key[0] == "liveness" for *_, key in found):
+        for node in trouble.facts.oom_killed if isinstance(trouble.facts, QuorumFacts) else ():
+            if (each := self.lasting(("machine", node))) is not None:
+                found.append((False, each.began <= trouble.before, False, each.began, each.key))
+        if any(key[0] in ("liveness", "machine") for *_, key in found):
             # Who lives may well be busy when others are dead.
             found = [each for each in found if each[-1][0] != "load"]
         yield from ((key, "etcd member") for *_, key in sorted(found))

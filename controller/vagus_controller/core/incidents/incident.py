@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import heapq
+import math
 from collections.abc import Callable
 from typing import Any, Final, Literal, TypeVar
 
 import msgspec
 
 from vagus_controller.core.detect.judgement import badness
-from vagus_controller.core.detect.verdict import RANK
+from vagus_controller.core.detect.verdict import RANK, QuorumFacts
 from vagus_controller.core.fleet.fleet import Fleet
+from vagus_controller.core.fleet.oom import TAILSCALE
 from vagus_controller.core.incidents import spikes
 from vagus_controller.core.incidents.report import Event, Fault, IncidentReport
 from vagus_controller.core.incidents.scopes import Cause, Key, Trouble, grade, link_of, own_cause
@@ -27,6 +29,8 @@ _NAMED: Final = 3
 _MOST_SPIKE_CAUSES: Final = 20
 # An impaired link wavers between states; its incident keeps a name for this long after that state was last found.
 _RENAME_S: Final = 60.0
+# Links that fail within this time of their Tailscale's death fail because of it.
+_OOM_EXPLAINS_S: Final = 30.0
 
 StepKind = Literal["verdict", "action", "person", "incident"]
 State = Literal["open", "over", "resolved", "merged"]
@@ -218,15 +222,30 @@ class Incident:
                 # Else it was told before a restart, and what was said then stands.
                 kept.why = text.why(self.cause, bad, self.is_cause, self._clock)
                 kept.doubts = text.doubts(fleet, self.cause, bad, self.is_cause)
+                if killed := self._tailscale_killed_on(fleet):
+                    kept.why, kept.doubts = text.after_tailscale_oom(killed, kept.why), ()
             causes = [RANK.index(trouble.severity) for trouble in bad if self.is_cause(trouble)]
             lost = self.lost_quorum() is not None
             height = (RANK.index(self.severity) + lost, max(causes, default=0), len(bad))
             # What is left when its cause is over may be worse, and is not what it is remembered by.
             replaces = self.cause.kind == "machine" or kept.called == "node down"
             renamed = replaces and height[:2] == kept.peak[:2] and kept.called != kept.peak_called
-            if renamed or (bool(causes), *height) > (kept.peak[1] > 0, *kept.peak):
+            explained = height == kept.peak and bool(self._tailscale_killed_on(fleet))
+            if renamed or explained or (bool(causes), *height) > (kept.peak[1] > 0, *kept.peak):
                 kept.peak, kept.peak_title = height, self._title(bad if causes else [], whole=True)
                 kept.peak_why, kept.peak_doubts, kept.peak_called = kept.why, kept.doubts, kept.called
+
+    def _tailscale_killed_on(self, fleet: Fleet) -> list[str]:
+        """Return the ends of the failed links whose Tailscale was probably killed for lack of memory at the time."""
+        if self.cause.kind != "link" or self.cause.scope not in ("node", "pair"):
+            return []
+        ends = (fleet.nodes[name] for name in self.cause.target.split("--") if name in fleet.nodes)
+        return [
+            end.name
+            for end in ends
+            if abs(end.oom.victims.get(TAILSCALE, math.inf) - self.since) <= _OOM_EXPLAINS_S
+            and any(self.cause.path in fleet.paths_of(pair)[:1] for pair in self.pairs)
+        ]
 
     def _in_use(self, carries: Callable[[tuple[str, str], str], bool]) -> set[Key]:
         return {each.key for each in self.bad() if each.key[0] == "link" and carries(*link_of(each.key[1]))}
@@ -399,7 +418,7 @@ class Incident:
             ":".join(each.key): Fault(
                 *each.key,
                 state=each.state,
-                grade="+".join(sorted({each.grade, *each.problems})),
+                grade=_reported_grade(each),
                 lingers=each.lingers,
                 is_cause=self.is_cause(each),
                 in_use=each.key in self.in_use,
@@ -445,6 +464,15 @@ class Incident:
     def _title(self, bad: list[Trouble], *, whole: bool = False) -> str:
         causes = list(filter(self.is_cause, self.troubles.values()))
         return text.title(self.cause, self.kept.called, self.kept.most, bad, causes, whole=whole)
+
+
+def _reported_grade(trouble: Trouble) -> str:
+    """Return what a notification states about the trouble. A channel gets an update when this changes."""
+    parts = {trouble.grade, *trouble.problems}
+    if isinstance(trouble.facts, QuorumFacts) and trouble.facts.finding_leads and trouble.state != "healthy":
+        # The state may take over the title later, while its name and the incident's severity stay the same.
+        parts.add("finding-leads")
+    return "+".join(sorted(parts))
 
 
 def _severity(trouble: Trouble, in_use: set[Key], *, stopped: bool) -> Severity:

@@ -23,7 +23,7 @@ from typing import Final
 
 import msgspec
 
-from vagus_controller.core.detect.verdict import RANK, Facts, Verdict
+from vagus_controller.core.detect.verdict import RANK, Facts, QuorumFacts, Verdict
 from vagus_controller.core.failover.policy import Failover
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.incidents import spikes
@@ -74,6 +74,8 @@ _SLOW_TO_SHOW: Final = (
     "undervoltage",
     "thermal-throttling",
     "high-temperature",
+    "low-memory",
+    "out-of-memory",
     *(each.state for each in SENSORS),
 )
 
@@ -191,6 +193,8 @@ class Incidents:
         home = self._correlation.of(key)
         trouble = home.troubles[key] if home is not None else None
         self._early.pop(key, None)
+        if verdict.kind == "machine" and verdict.facts.remedy != (trouble.facts.remedy if trouble else ""):
+            self._explain_links_again(verdict.subject)
         if how == "unsure":
             return
         if how == "good" and key in self._churned and now - self._restored_at < _CHURN_S:
@@ -210,6 +214,7 @@ class Incidents:
             if trouble.verdict is None or _differ(trouble.facts, verdict.facts):
                 home.changed = True
                 home.joined = home.joined or not {trouble.state, *trouble.problems}.issuperset(verdict.facts.problems)
+            oom_is_news = not set(_oom_killed(trouble.facts)).issuperset(_oom_killed(verdict.facts))
             trouble.verdict, trouble.problems = verdict, verdict.facts.problems
             if not same:
                 trouble.state, trouble.severity = verdict.state, verdict.severity
@@ -217,6 +222,14 @@ class Incidents:
                 home.joined = home.joined or (key[0], verdict.state) == ("quorum", "lost")
                 home.told(trouble, at)
                 self._correlation.changed(trouble, now, at)
+            elif oom_is_news:
+                self._correlation.cause_found(trouble, now, at)
+
+    def _explain_links_again(self, node: str) -> None:
+        """Refresh the incidents about the node's links, which name an OOM kill of its Tailscale."""
+        for incident in self._correlation.live.values():
+            if incident.cause.kind == "link" and node in incident.cause.target.split("--"):
+                incident.changed = True
 
     def _end(self, key: Key, how: Verdict | Ending, now: float, at: float) -> None:
         trouble, home = self._correlation.lasting(key), self._correlation.of(key)
@@ -617,12 +630,26 @@ def _differ(old: Facts, new: Facts) -> bool:
     """In what their incident shows beside the state, figures aside."""
     if causes := spikes.causes(new, every=True):
         return set(causes) != set(spikes.causes(old, every=True))
+    if isinstance(old, QuorumFacts) and isinstance(new, QuorumFacts) and _lead(old) != _lead(new):
+        return True
     return (old.brief, old.remedy, old.problems) != (new.brief, new.remedy, new.problems)
+
+
+def _lead(facts: QuorumFacts) -> tuple[object, ...]:
+    """Return the facts that decide what leads etcd's title and how soon a change is notified."""
+    return facts.finding_leads, facts.write_alarms, facts.oom_killed
+
+
+def _oom_killed(facts: Facts) -> tuple[str, ...]:
+    return facts.oom_killed if isinstance(facts, QuorumFacts) else ()
 
 
 def _grace(trouble: Trouble) -> float:
     if trouble.state == "churning":
         return _CHURN_S + _OUTLASTS_S
+    if isinstance(trouble.facts, QuorumFacts):
+        # The members need an election after their links are back.
+        return max(_OUTLASTS_S, trouble.facts.election_limit_s)
     return _LINGERS_S if trouble.lingers else _OUTLASTS_S
 
 

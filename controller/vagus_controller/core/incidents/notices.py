@@ -33,7 +33,7 @@ import msgspec
 from msgspec import Struct
 
 from vagus_controller import config
-from vagus_controller.core.detect.verdict import RANK
+from vagus_controller.core.detect.verdict import RANK, QuorumFacts
 from vagus_controller.core.failover.windows import Windows
 from vagus_controller.core.incidents.lifecycle import HOLD_MOST_S
 from vagus_controller.core.incidents.report import Fault, IncidentReport, What
@@ -338,7 +338,7 @@ class Notices:
 
     def _routed(self, channel: config.Channel, view: IncidentReport) -> bool:
         if channel.kinds and view.cause.kind not in channel.kinds:
-            return view.quorum_lost and "quorum" in channel.kinds
+            return (view.quorum_lost or bool(_etcd_losses(view))) and "quorum" in channel.kinds
         if view.quorum_lost:
             # It is the whole fleet's, whatever node it comes of.
             return True
@@ -498,7 +498,17 @@ def _losses(view: IncidentReport) -> list[str]:
         for each in view.troubles
         if each.kind in kinds and each.severity is Severity.CRITICAL and not each.over
     ]
-    return [*([_QUORUM] if view.quorum_lost else []), *lost]
+    return [*([_QUORUM] if view.quorum_lost else []), *lost, *_etcd_losses(view)]
+
+
+def _etcd_losses(view: IncidentReport) -> list[str]:
+    """Return the alarms that stop writes and the members killed for memory. They are too urgent for an update."""
+    return [
+        f"etcd:{lost}"
+        for fault in view.faults.values()
+        if isinstance(fault.facts, QuorumFacts)
+        for lost in (*fault.facts.write_alarms, *fault.facts.oom_killed)
+    ]
 
 
 def _loss(channel: str, loss: str) -> str:

@@ -33,6 +33,19 @@ class FullDisk(NamedTuple):
     threshold: float
 
 
+class LowMemory(NamedTuple):
+    used: float
+    available_bytes: int
+    threshold: float
+
+
+class OutOfMemory(NamedTuple):
+    """`victims` are the programs and services that stopped at about the same time as the kills."""
+
+    kills: int
+    victims: tuple[str, ...]
+
+
 class Stalled(NamedTuple):
     """`wifi`: the node's Wi-Fi interface, if it uses one."""
 
@@ -41,4 +54,4 @@ class Stalled(NamedTuple):
     wifi: str
 
 
-Problem = Unwritten | Unread | Undervoltage | Throttled | Hot | High | FullDisk | Stalled
+Problem = Unwritten | Unread | Undervoltage | Throttled | Hot | High | FullDisk | LowMemory | OutOfMemory | Stalled

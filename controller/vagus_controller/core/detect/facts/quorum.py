@@ -17,6 +17,9 @@ _ROUNDS: Final = 2.0
 _POLL_S: Final = 2.0
 # Three of a row of messages are lost every few minutes at this share.
 LOSS: Final = 0.05
+# The alarms with which etcd refuses writes.
+NOSPACE: Final = "NOSPACE"
+CORRUPT: Final = "CORRUPT"
 
 # reads: part of a quorum; electing: answers, knows no leader or just learnt of one; failing: cannot read or does not
 # answer, or its host is dead as its peers see it; unheard: we cannot tell.
@@ -100,6 +103,8 @@ class Voter(NamedTuple):
     status: Status
     report: Etcd | None = None
     absence: Absence = ""
+    # The member stopped at about the same time as an OOM kill on its node.
+    oom_killed: bool = False
 
     @property
     def standing(self) -> Standing:
@@ -166,10 +171,10 @@ class Impaired(NamedTuple):
 
 
 class Starved(NamedTuple):
-    """`value`: seconds per disk request, share of time under I/O pressure, or tasks per core."""
+    """`value`: seconds per disk request, share of time under I/O pressure, tasks per core, or share of memory."""
 
     node: str
-    by: Literal["disk", "pressure", "cpu"]
+    by: Literal["disk", "pressure", "cpu", "memory"]
     value: float
     device: str = ""
 
@@ -201,6 +206,27 @@ class Alarm(NamedTuple):
     """As agents report it: "NOSPACE on pi-1"."""
 
     name: str
+
+    @property
+    def kind(self) -> str:
+        return self.name.partition(" ")[0]
+
+    @property
+    def refuses_writes(self) -> bool:
+        return self.kind in (NOSPACE, CORRUPT)
+
+
+class NearQuota(NamedTuple):
+    """A database that is close to its quota. `assumed` is true if the agent found no quota, so the default is used."""
+
+    node: str
+    db_bytes: int
+    quota_bytes: int
+    assumed: bool
+
+    @property
+    def used(self) -> float:
+        return self.db_bytes / self.quota_bytes
 
 
 class Stranger(NamedTuple):
@@ -252,5 +278,5 @@ class PastChange(NamedTuple):
     age_s: float
 
 
-Attention = Alarm | Stranger | Split | Unmoved | Unnamed | Expiring
+Attention = Alarm | NearQuota | Stranger | Split | Unmoved | Unnamed | Expiring
 Note = Attention | Impaired | Learner | PastChange

@@ -1,0 +1,124 @@
+"""Follows a node's OOM kills, and finds the programs that stopped at about the same time.
+
+The kernel's counter does not name its victims, and the agent may not read the kernel's log. A program that stops
+within `_TOGETHER_S` of a kill is therefore only a likely victim.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from vagus_protocol.messages import Report, System
+
+ETCD: Final = "etcd"
+TAILSCALE: Final = "tailscaled"
+AGENT: Final = "vagus-agent"
+# This prefix keeps the name of a service check apart from a process of the same name.
+SERVICE: Final = "service:"
+
+# By default the slowest probe, a service check, notices a stop after 12 s.
+_TOGETHER_S: Final = 30.0
+# Kills that are closer together than this belong to one episode, which ends this long after the last kill.
+_EPISODE_S: Final = 300.0
+# After a longer gap between two reports, nobody knows whether a kill was recent.
+_LONGEST_GAP_S: Final = 900.0
+
+
+class OomHistory:
+    """`kills` and `victims` cover the latest episode. `victims` maps each name to the time that its stop was seen."""
+
+    def __init__(self) -> None:
+        self.kills = 0
+        self.victims: dict[str, float] = {}
+        self._killed_at: float | None = None
+        self._counter: int | None = None
+        self._boot_id = self._session = ""
+        self._report_at: float | None = None
+        self._processes: set[str] = set()
+        # When each running program was last seen.
+        self._running: dict[str, float] = {}
+        # For each stop that no kill explains yet: when the program last ran, and when the stop was seen.
+        self._stops: dict[str, tuple[float, float]] = {}
+        self._still_down: set[str] = set()
+
+    def is_recent(self, now: float) -> bool:
+        """Return whether the episode lasts. It does not end while it keeps the node's etcd member down."""
+        return self._killed_at is not None and (now - self._killed_at < _EPISODE_S or self.keeps_down(ETCD))
+
+    def keeps_down(self, name: str) -> bool:
+        """Return whether the program is a likely victim that has not run since."""
+        return name in self._still_down
+
+    def observe(self, report: Report, now: float) -> None:
+        system = report.system
+        if system is None or system.oom_kills is None:
+            self._counter = None
+            self._forget_programs()
+            return
+        if self._report_at is None or now - self._report_at > _LONGEST_GAP_S:
+            self._counter = None
+            self._running.clear()
+        elif report.boot_id != self._boot_id:
+            # The counter starts again at 0, and whatever stopped was stopped by the reboot.
+            self._counter = 0 if system.uptime_s < _EPISODE_S else None
+            self._forget_programs()
+        elif report.session != self._session:
+            self.track(AGENT, now, running=False)
+            # A new agent lists no processes in its first report.
+            self._processes.clear()
+        self._boot_id, self._session, self._report_at = report.boot_id, report.session, now
+        self._count(system.oom_kills, now)
+        self._track_programs(report, system, now)
+        self._find_victims(now)
+
+    def track(self, name: str, now: float, *, running: bool) -> None:
+        if running:
+            self._running[name] = now
+            self._still_down.discard(name)
+        elif name in self._running:
+            self._stops[name] = self._running.pop(name), now
+
+    def agent_left(self) -> None:
+        """Record that the agent stopped on purpose, so that its next start does not count as a crash."""
+        self._running.pop(AGENT, None)
+
+    def _forget_programs(self) -> None:
+        for known in (self._running, self._stops, self._still_down, self._processes):
+            known.clear()
+
+    def _count(self, counter: int, now: float) -> None:
+        new = 0 if self._counter is None else counter - self._counter
+        if new > 0:
+            if not self.is_recent(now):
+                self.kills, self.victims = 0, {}
+            self.kills += new
+            self._killed_at = now
+        # A report that arrives out of order has a lower count.
+        self._counter = max(counter, self._counter or 0)
+
+    def _track_programs(self, report: Report, system: System, now: float) -> None:
+        listed = {process.name for process in system.processes}
+        running = {name: name in listed for name in self._processes | listed} | {AGENT: True}
+        self._processes = listed
+        running |= {SERVICE + each.name: each.ok for each in report.services if not each.peer}
+        if report.tailscale is not None:
+            running[TAILSCALE] = not report.tailscale.error
+        if report.etcd is None:
+            self._still_down.discard(ETCD)
+        elif report.etcd.answering or report.etcd.fault == "refused":
+            running[ETCD] = report.etcd.answering
+        else:
+            # A member that hangs has neither stopped nor recovered.
+            running.pop(ETCD, None)
+        for name, runs in running.items():
+            self.track(name, now, running=runs)
+
+    def _find_victims(self, now: float) -> None:
+        for name, (ran_at, stopped_at) in list(self._stops.items()):
+            if now - stopped_at > _TOGETHER_S:
+                del self._stops[name]
+            elif self._killed_at is not None and self._killed_at >= ran_at - _TOGETHER_S:
+                del self._stops[name]
+                self.victims[name] = stopped_at
+                if name not in self._running:
+                    self._still_down.add(name)

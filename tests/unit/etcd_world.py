@@ -1,0 +1,47 @@
+"""Three etcd members under a controller with notifications, in virtual time."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from unit import fleet_builders as build
+from unit.brain_world import NODES
+from unit.pager_world import Pager
+from vagus_protocol.messages import Etcd, EtcdMember
+
+STOPPED = Etcd(answering=False, absence="gone", fault="refused", reason="127.0.0.1:2379 refused the connection")
+TIMED_OUT: dict[str, Any] = {"read_s": None, "read_error": "no answer from 127.0.0.1:2379 in 2 s"}
+NO_LEADER = TIMED_OUT | {"leader_id": ""}
+K3S: dict[str, Any] = {"heartbeat_s": 0.5, "election_s": 5.0}
+# Release 0.3 reports no timers under k3s, so the controller recognises k3s by the members' names.
+K3S_NAMES: dict[str, Any] = {"members": tuple(EtcdMember(id=f"id-{name}", name=f"{name}-3f2a91bc") for name in NODES)}
+
+
+class Cluster(Pager):
+    """Three members that start healthy. `usual` is part of every member's report."""
+
+    def __init__(self, usual: dict[str, Any]) -> None:
+        super().__init__()
+        self.usual = usual
+        self.set("abc")
+        self.run(6)
+
+    def set(self, nodes: str, **changes: Any) -> None:
+        for node in nodes:
+            self.include(node, etcd=build.member(node, *set(NODES) - {node}, **self.usual | changes))
+
+    def include(self, node: str, **fields: Any) -> None:
+        """Add these fields to the node's reports from now on."""
+        self.extra.setdefault(node, {}).update(fields)
+
+    def stop_etcd(self, nodes: str) -> None:
+        for node in nodes:
+            self.include(node, etcd=STOPPED)
+
+    def seconds_until_lost(self, most_s: float) -> float | None:
+        start = self.now
+        while self.now - start < most_s:
+            self.run(0.5)
+            if self.brain.quorum_verdict.state == "lost":
+                return self.now - start
+        return None

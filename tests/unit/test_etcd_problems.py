@@ -1,0 +1,210 @@
+"""The most serious of etcd's problems leads `why quorum`, the headline and the notification, alone and in pairs."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from itertools import combinations
+from typing import Any, NamedTuple, get_args
+
+import pytest
+from msgspec.structs import replace
+
+from unit.brain_world import NODES
+from unit.etcd_world import K3S, NO_LEADER, Cluster
+from vagus_controller.core.detect.facts.certificates import Expiring, Stage
+from vagus_controller.core.detect.facts.quorum import Attention
+from vagus_controller.records import Severity
+from vagus_protocol.messages import Certificate, Etcd, EtcdMember
+
+DAY, GIB = 86_400.0, 2**30
+CRITICAL, WARNING = Severity.CRITICAL, Severity.WARNING
+SETTLED_S = 7.0
+Step = Callable[[Cluster], None]
+LISTED = tuple(EtcdMember(id=f"id-{name}", name=name) for name in NODES)
+ON_TAILSCALE = tuple(replace(each, peer_urls=(f"https://100.64.0.{n}:2380",)) for n, each in enumerate(LISTED, 1))
+
+
+def change(nodes: str, **fields: Any) -> Step:
+    def apply(cluster: Cluster) -> None:
+        for node in nodes:
+            cluster.include(node, etcd=replace(cluster.extra[node]["etcd"], **fields))
+
+    return apply
+
+
+def add(field: str, item: object) -> Step:
+    return lambda cluster: change("a", **{field: (*getattr(cluster.extra["a"]["etcd"], field), item)})(cluster)
+
+
+def certificate(port: int, days: float, missing: str = "") -> Step:
+    return add("certificates", Certificate(where=f"a:{port}", expires_s=days * DAY, missing=missing))
+
+
+def churn(cluster: Cluster) -> None:
+    for term in (3, 4, 5):
+        change("abc", term=term)(cluster)
+        cluster.run(0.5)
+
+
+def unknown(fields: dict[str, Any]) -> Step:
+    """Only the agent of a can ask its member."""
+
+    def apply(cluster: Cluster) -> None:
+        change("bc", answering=False, absence="unasked", reason="no certificate")(cluster)
+        change("a", **fields)(cluster)
+
+    return apply
+
+
+class Problem(NamedTuple):
+    """`title` is in the headline and the notification's title if the problem leads, `reason` starts `why quorum`.
+
+    `code` is that of a finding, and "" for a state. `wait_s` is how long the problem takes to reach its severity.
+    """
+
+    name: str
+    apply: Step
+    severity: Severity
+    title: str
+    reason: str
+    code: str = ""
+    wait_s: float = SETTLED_S
+
+
+# The most serious first.
+PROBLEMS = (
+    Problem("lost", change("abc", **NO_LEADER), CRITICAL, "lost", "none of 3 members serves reads"),
+    Problem("unknown, failing", unknown(NO_LEADER), CRITICAL, "is unknown", "only 1 of 3 members", wait_s=70),
+    Problem("corrupt", add("alarms", "CORRUPT on a"), CRITICAL, "alarm CORRUPT", "alarm CORRUPT", "alarm"),
+    Problem("nospace", add("alarms", "NOSPACE on a"), CRITICAL, "alarm NOSPACE", "alarm NOSPACE", "alarm"),
+    Problem("other alarm", add("alarms", "BROKEN on a"), CRITICAL, "alarm BROKEN", "alarm BROKEN", "alarm"),
+    Problem("stranger", change("c", cluster_id="c2"), CRITICAL, "another cluster", "c: its etcd belongs", "stranger"),
+    Problem("expired", certificate(1, -3), CRITICAL, "has expired", "the certificate of a at a:1", "expired"),
+    Problem("expires now", certificate(2, 0.9), CRITICAL, "within 1 day", "the certificate of a at a:2", "expiring"),
+    Problem("churning", churn, WARNING, "keeps changing its leader", "3 leader changes"),
+    Problem(
+        "at risk", lambda cluster: cluster.stop_etcd("b"), WARNING, "is at risk", "2 of 3 members serve reads: one"
+    ),
+    Problem("unknown", unknown({}), WARNING, "is unknown", "reads work through a", wait_s=70),
+    Problem("split", change("c", leader_id="id-c"), WARNING, "split view", "split view", "split", 15),
+    Problem("quota", change("a", db_bytes=int(1.7 * GIB)), WARNING, "its quota", "the database of a", "nearquota"),
+    Problem("expiring", certificate(3, 9.9), WARNING, "within 10 days", "the certificate of a at a:3", "expiring"),
+    Problem("clock", certificate(4, -9999), WARNING, "probably wrong", "the certificate of a at a:4", "wrong_clock"),
+    Problem("unmoved", change("abc", members=ON_TAILSCALE), WARNING, "cannot fail over", "its members use", "unmoved"),
+    Problem("unnamed", certificate(5, 90, "10.9.0.1"), WARNING, "service address", "the certificate of a", "unnamed"),
+)
+# Pairs that three members cannot show together. Two states never can, apart from churning with a member missing.
+EXCLUSIVE = (
+    *({state, "split"} for state in ("lost", "unknown, failing", "unknown", "stranger")),
+    *({state, "stranger"} for state in ("unknown, failing", "unknown")),
+)
+PAIRS = [
+    (first, second)
+    for first, second in combinations(PROBLEMS, 2)
+    if (first.code or second.code or (first.name, second.name) == ("churning", "at risk"))
+    and {first.name, second.name} not in EXCLUSIVE
+]
+
+
+def healthy() -> Cluster:
+    return Cluster({"cluster_id": "c1"})
+
+
+def assert_leads(cluster: Cluster, problem: Problem) -> None:
+    verdict, (headline, severity), notice = cluster.brain.quorum_verdict, cluster.summary, cluster.notices[-1]
+    assert verdict.reason.startswith(problem.reason)
+    assert problem.title in headline.partition(";")[0]
+    assert problem.title in notice.title.partition(";")[0]
+    assert verdict.severity is severity is notice.severity is problem.severity
+
+
+def test_table_has_every_kind_of_finding() -> None:
+    kinds = {each.__name__ for each in get_args(Attention) if each is not Expiring} | {each.name for each in Stage}
+    assert {each.code for each in PROBLEMS} - {""} == {each.lower() for each in kinds}
+
+
+@pytest.mark.parametrize("problem", PROBLEMS, ids=lambda each: each.name)
+def test_each_problem_leads_when_it_is_alone(problem: Problem) -> None:
+    cluster = healthy()
+    problem.apply(cluster)
+    cluster.run(problem.wait_s)
+    assert_leads(cluster, problem)
+    if problem.code:
+        assert f"To do: {cluster.brain.quorum_verdict.facts.remedy}\n" in cluster.notices[-1].text
+
+
+@pytest.mark.parametrize(("first", "second"), PAIRS, ids=lambda each: each.name)
+def test_more_serious_of_two_problems_leads(first: Problem, second: Problem) -> None:
+    cluster = healthy()
+    for problem in sorted((second, first), key=lambda each: each.name != "churning"):
+        problem.apply(cluster)
+    wait_s = max(first.wait_s, second.wait_s)
+    if wait_s > SETTLED_S:
+        # A problem that shows after the first notification comes with an update, which is slower while etcd churns.
+        wait_s += 120 if first.name == "churning" else 30
+    cluster.run(wait_s)
+    assert_leads(cluster, first)
+    if second.code and (first.name, second.name) != ("nospace", "quota"):
+        assert second.code in cluster.brain.quorum_verdict.facts.problems
+        assert second.reason in cluster.brain.quorum_verdict.reason
+        assert second.reason in cluster.notices[-1].text
+
+
+@pytest.mark.parametrize("node_dies_first", [False, True])
+def test_refused_writes_lead_beside_a_dead_node(node_dies_first: bool) -> None:
+    def node_dies(cluster: Cluster) -> None:
+        cluster.mute.add("c")
+        for path in ("overlay", "backup"):
+            cluster.kill(path, "a--c", "b--c")
+
+    cluster, steps = healthy(), (add("alarms", "NOSPACE on a"), node_dies)
+    for step in steps[::-1] if node_dies_first else steps:
+        step(cluster)
+        cluster.run(40)
+    assert cluster.summary[0].startswith("etcd needs attention: alarm NOSPACE on a; writes are refused, and c does not")
+    assert any("c is down" in each.title for each in cluster.notices)
+    notice = next(each for each in cluster.notices if "NOSPACE" in each.title)
+    assert "critical: etcd needs attention: alarm NOSPACE on a; writes are refused" in notice.title
+    assert "Impact: writes are refused" in notice.text
+    assert "`etcdctl defrag` on one member at a time" in notice.text
+    assert "`etcdctl alarm disarm`" in notice.text
+
+
+def test_election_does_not_replace_a_standing_warning() -> None:
+    cluster = Cluster(K3S | {"members": ON_TAILSCALE})
+    cluster.set("abc", **NO_LEADER)
+    cluster.run(10)
+    assert cluster.summary[0] == "etcd needs attention: its members use Tailscale addresses, which cannot fail over"
+
+
+def test_learner_that_does_not_answer_is_only_a_note() -> None:
+    cluster = Cluster({"learners": ("d",)})
+    assert "d is a learner, does not answer: it does not vote" in cluster.brain.quorum_verdict.evidence
+    assert cluster.summary[1] is Severity.OK
+
+
+@pytest.mark.parametrize(
+    ("db_gib", "quota_gib", "words"),
+    [
+        (1.5, None, ""),
+        (1.7, None, "1741 MiB, 85% of the default quota of 2048 MiB"),
+        (1.7, 8, ""),
+        (7, 8, "7168 MiB, 88% of its quota of 8192 MiB"),
+        (3, None, ""),
+    ],
+)
+def test_database_is_compared_with_the_real_quota(db_gib: float, quota_gib: int | None, words: str) -> None:
+    cluster = Cluster({"db_bytes": int(db_gib * GIB), "quota_bytes": quota_gib and quota_gib * GIB})
+    assert cluster.summary[1] is (WARNING if words else Severity.OK)
+    assert words in cluster.brain.quorum_verdict.reason
+
+
+def test_quota_warning_does_not_flap() -> None:
+    cluster = healthy()
+    for share, warned in ((0.78, False), (0.81, True), (0.78, True), (None, True), (0.7, False)):
+        if share is None:
+            cluster.include("a", etcd=Etcd(answering=False))
+        else:
+            cluster.set("a", db_bytes=int(share * 2 * GIB))
+        cluster.run(1)
+        assert ("nearquota" in cluster.brain.quorum_verdict.facts.problems) is warned

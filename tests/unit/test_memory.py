@@ -1,0 +1,206 @@
+"""Low memory and OOM kills, from the reports to the headline, the incident and the notification."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from unit import fleet_builders as build
+from unit.etcd_world import K3S, TIMED_OUT, Cluster
+from vagus_controller.config import Threshold
+from vagus_controller.core.fleet.oom import OomHistory
+from vagus_controller.records import Severity
+from vagus_protocol.messages import Etcd, Process, Service, System, Tailscale
+
+TOTAL = 2 * 2**30
+KILLED = "probably killed for lack of memory"
+RUNNING, DEAD = Tailscale(backend_state="Running"), Tailscale(backend_state="", error="connection refused")
+
+
+def memory(used: float = 0.5, kills: int | None = 0, **changes: Any) -> System:
+    return build.system(memory_bytes=TOTAL, memory_available_bytes=int(TOTAL * (1 - used)), oom_kills=kills, **changes)
+
+
+@pytest.fixture
+def cluster() -> Cluster:
+    cluster = Cluster(K3S)
+    cluster.include("a", system=memory(), tailscale=RUNNING)
+    cluster.run(2)
+    return cluster
+
+
+def test_low_memory_is_a_warning_that_does_not_flap(cluster: Cluster) -> None:
+    cluster.include("a", system=memory(0.99))
+    [began] = cluster.wait(40)
+    assert began.startswith("[test] warning: low memory on a\nImpact: the kernel may soon kill a process on a")
+    assert "memory use reached 99%, with 20 MiB available (threshold 95%)" in began
+    for used, seconds in ((0.94, 120), (0.5, 20), (0.96, 20)):
+        cluster.include("a", system=memory(used))
+        assert not cluster.wait(seconds)
+        assert cluster.summary == ("Low memory on a", Severity.WARNING)
+    cluster.include("a", system=memory())
+    [over] = cluster.wait(100)
+    assert "over after" in over
+
+
+def test_short_peak_is_no_warning(cluster: Cluster) -> None:
+    cluster.include("a", system=memory(0.99))
+    cluster.run(20)
+    cluster.include("a", system=memory())
+    assert not cluster.wait(60)
+
+
+@pytest.mark.parametrize(("threshold", "used", "severity"), [(0.8, 0.85, Severity.WARNING), (1.0, 0.99, Severity.OK)])
+def test_threshold_replaces_the_default(cluster: Cluster, threshold: float, used: float, severity: Severity) -> None:
+    cluster.brain.reconfigure(replace(cluster.config, thresholds=(Threshold(memory_used=threshold),)))
+    cluster.include("a", system=memory(used))
+    cluster.run(40)
+    assert cluster.summary[1] is severity
+
+
+def test_oom_kill_is_reported_and_ends_by_itself(cluster: Cluster) -> None:
+    cluster.include("a", system=memory(kills=2))
+    [began] = cluster.wait(10)
+    assert began.startswith("[test] warning: out of memory on a")
+    assert "the kernel killed 2 processes for lack of memory (OOM): free memory" in began
+    assert "journalctl -k" in began
+    [over] = cluster.wait(330)
+    assert "over after" in over
+
+
+@pytest.mark.parametrize("low_before", [False, True])
+@pytest.mark.parametrize("counter_lag_s", [-10.0, 0.0, 2.0, 10.0])
+def test_oom_kill_is_named_as_the_cause_of_a_stopped_member(
+    cluster: Cluster, counter_lag_s: float, low_before: bool
+) -> None:
+    if low_before:
+        cluster.include("a", system=memory(0.99))
+        cluster.run(90)
+    steps = [lambda: cluster.stop_etcd("a"), lambda: cluster.include("a", system=memory(kills=1))]
+    first, second = steps if counter_lag_s >= 0 else steps[::-1]
+    first()
+    cluster.run(abs(counter_lag_s))
+    second()
+    cluster.run(40)
+    [incident] = cluster.incidents.open(cluster.now)
+    assert incident.title == "etcd quorum is at risk: out of memory on a"
+    assert "which is probably why etcd stopped" in incident.why
+    assert not incident.doubts
+    assert cluster.notices[-1].title.endswith(incident.title)
+    assert f"a {KILLED}" in cluster.notices[-1].text
+    assert f"a {KILLED}" in cluster.brain.quorum_verdict.reason
+    assert cluster.summary[0].startswith(f"etcd quorum is at risk: a does not answer, {KILLED}")
+
+
+def test_cause_stays_until_the_member_is_back(cluster: Cluster) -> None:
+    cluster.stop_etcd("a")
+    cluster.include("a", system=memory(kills=1))
+    assert len(cluster.wait(400)) == 1
+    assert KILLED in cluster.brain.quorum_verdict.reason
+    cluster.set("a")
+    [over] = cluster.wait(40)
+    assert "over after" in over
+    cluster.stop_etcd("a")
+    cluster.run(10)
+    assert KILLED not in cluster.brain.quorum_verdict.reason
+
+
+def test_lost_quorum_leads_and_names_the_kill(cluster: Cluster) -> None:
+    cluster.stop_etcd("b")
+    cluster.run(60)
+    cluster.stop_etcd("a")
+    cluster.set("c", **TIMED_OUT)
+    cluster.include("a", system=memory(kills=1))
+    [notice] = cluster.wait(6)
+    assert "critical: etcd quorum is lost: out of memory on a" in notice
+
+
+@pytest.mark.parametrize(("node", "apart_s"), [("b", 0.0), ("a", 60.0)], ids=["another node", "a minute later"])
+def test_unrelated_stop_is_not_blamed_on_the_kill(cluster: Cluster, node: str, apart_s: float) -> None:
+    cluster.include("a", system=memory(kills=1))
+    cluster.run(apart_s)
+    cluster.stop_etcd(node)
+    cluster.run(10)
+    assert KILLED not in cluster.brain.quorum_verdict.reason
+    assert {each.cause.kind for each in cluster.incidents.open(cluster.now)} == {"machine", "quorum"}
+
+
+@pytest.mark.parametrize("seen_after_s", [0.0, 10.0])
+def test_incident_of_the_dead_overlay_names_the_kill_of_tailscale(cluster: Cluster, seen_after_s: float) -> None:
+    cluster.kill("overlay", "a--b", "a--c")
+    cluster.run(seen_after_s)
+    cluster.include("a", system=memory(kills=1), tailscale=DEAD)
+    assert any("probably why tailscaled stopped" in each for each in cluster.wait(10))
+    [links] = [each for each in cluster.incidents.open(cluster.now) if each.cause.kind == "link"]
+    assert links.why.startswith(f"tailscaled on a was {KILLED} → overlay of a down")
+
+
+def test_service_that_a_peer_checks_is_a_victim_on_its_own_node(cluster: Cluster) -> None:
+    cluster.include("b", services=(Service(name="db", peer="a", ok=True),))
+    cluster.run(2)
+    cluster.include("a", system=memory(kills=1))
+    cluster.include("b", services=(Service(name="db", peer="a", ok=False),))
+    [notice] = cluster.wait(10)
+    assert "probably why service db stopped" in notice
+
+
+@pytest.mark.parametrize("goodbye", [False, True])
+def test_agent_is_a_victim_unless_it_was_stopped_on_purpose(cluster: Cluster, goodbye: bool) -> None:
+    if goodbye:
+        cluster.stop("a")
+        cluster.revive("a")
+    cluster.include("a", system=memory(kills=1), session="a-s2")
+    cluster.run(2)
+    verdict = cluster.brain.machines.verdicts["a"]
+    assert verdict.state == "out-of-memory"
+    assert ("vagus-agent stopped" in verdict.reason) is not goodbye
+
+
+K3S_PROCESS = (Process(name="k3s", count=1, cpu=0.1, rss_bytes=1),)
+ANSWERS, HANGS = Etcd(answering=True), Etcd(answering=False, fault="late")
+REBOOTED: dict[str, Any] = {"boot_id": "b2", "session": "s2"}
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "gap_s", "kills", "victims"),
+    [
+        ({"system": memory(kills=7)}, {"system": memory(kills=7)}, 2, 0, []),
+        ({"system": memory(kills=7)}, {"system": memory(kills=6)}, 2, 0, []),
+        ({"system": memory(kills=None)}, {"system": memory(kills=7)}, 2, 0, []),
+        ({"system": memory(kills=7)}, {"system": memory(kills=None)}, 2, 0, []),
+        ({"system": memory(kills=7)}, {"system": memory(kills=7), "session": "s2"}, 2, 0, []),
+        ({"system": memory(kills=7)}, {"system": memory(kills=8)}, 86_400, 0, []),
+        ({"system": memory(kills=7)}, {"system": memory(kills=0, uptime_s=40)} | REBOOTED, 60, 0, []),
+        ({"system": memory(kills=7)}, {"system": memory(kills=1, uptime_s=40)} | REBOOTED, 60, 1, []),
+        ({"system": memory(processes=K3S_PROCESS)}, {"system": memory(kills=1)}, 2, 1, ["k3s"]),
+        (
+            {"system": memory(processes=K3S_PROCESS)},
+            {"system": memory(kills=1), "session": "s2"},
+            4,
+            1,
+            ["vagus-agent"],
+        ),
+        ({"system": memory(), "etcd": ANSWERS}, {"system": memory(kills=1), "etcd": HANGS}, 2, 1, []),
+        ({"system": memory(), "tailscale": DEAD}, {"system": memory(kills=1), "tailscale": DEAD}, 2, 1, []),
+        (
+            {"system": memory(), "tailscale": RUNNING},
+            {"system": memory(kills=1), "tailscale": DEAD},
+            300,
+            1,
+            ["tailscaled"],
+        ),
+    ],
+    ids=[
+        *("old kills", "report out of order", "agent upgraded", "no counter", "agent restarted", "long absence"),
+        *("reboot", "kill after a reboot", "process", "agent", "etcd hangs", "stopped before", "slow reports"),
+    ],
+)
+def test_kills_and_victims_between_two_reports(
+    before: dict[str, Any], after: dict[str, Any], gap_s: float, kills: int, victims: list[str]
+) -> None:
+    history = OomHistory()
+    history.observe(build.report("a", **before), 0.0)
+    history.observe(build.report("a", **after), gap_s)
+    assert (history.kills, list(history.victims), history.is_recent(gap_s)) == (kills, victims, kills > 0)
