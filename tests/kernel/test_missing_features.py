@@ -1,0 +1,55 @@
+"""The agent's polls must not make the kernel start modprobe again and again for a feature that it lacks."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+
+import pytest
+
+from kernel.machine import Machine, booted
+
+POLLS = 10
+SOCKETS = """
+import socket
+from vagus_agent.ports import usage
+from vagus_agent.probes import traffic
+
+server = socket.create_server(("127.0.0.2", 2380))
+client = socket.create_connection(("127.0.0.2", 2380))
+datagrams = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+datagrams.connect(("127.0.0.3", 9))
+
+def poll():
+    assert {bytes([127, 0, 0, 2]), bytes([127, 0, 0, 3])} <= traffic.connected().keys()
+    assert usage.listeners("127.0.0.2", 2380)
+"""
+
+
+@pytest.fixture(scope="module")
+def machine(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machine]:
+    with booted(tmp_path_factory.mktemp("machine")) as machine:
+        machine.run("mountpoint -q /opt/vagus/current || mount /opt/vagus/current; ip link set lo up")
+        # The stand-in refuses the requests that a test lists in /run/missing, as modprobe does for an unknown module.
+        script = 'echo "$3" >>/run/requests\ngrep -qxF -- "$3" /run/missing || exec /sbin/modprobe "$@"\nexit 1'
+        machine.write("/count-modprobe", f"#!/bin/sh\n{script}")
+        machine.run("chmod +x /count-modprobe; touch /run/missing; echo /count-modprobe >/proc/sys/kernel/modprobe")
+        yield machine
+
+
+def module_requests(machine: Machine, program: str, *missing: str) -> Counter[str]:
+    """Call the program's `poll()` repeatedly, and count the kernel's requests for each module."""
+    machine.write("/run/missing", "\n".join(missing))
+    machine.write("/run/poll.py", f"{program}\nfor _ in range({POLLS}): poll()")
+    machine.run(": >/run/requests; PYTHONPATH=/opt/vagus/current/bin python3 /run/poll.py")
+    return Counter(machine.run("cat /run/requests").split())
+
+
+@pytest.mark.parametrize(
+    ("missing", "times"),
+    [("net-pf-16-proto-4-type-2-17", 1), ("net-pf-16-proto-4-type-2-6", 1), ("net-pf-16-proto-4-type-2", 2)],
+    ids=["udp_diag, as on a Raspberry Pi", "tcp_diag", "inet_diag"],
+)
+def test_sockets_are_listed_without_a_diag_module(machine: Machine, missing: str, times: int) -> None:
+    machine.run("modprobe --remove --all udp_diag tcp_diag inet_diag")
+    assert module_requests(machine, SOCKETS, missing)[missing] == times
