@@ -262,7 +262,8 @@ def _overload_node(lab: Lab, story: Story) -> None:
     tasks = int(2.5 * SPIKE_PER_CORE * max(os.cpu_count() or 1, 3.2))
     story.note(f'{tasks} busy processes named "k3s" start on {victim}.')
     began = time.monotonic()
-    hog = lab[victim].hog(tasks, PATIENCE_S + DETAIL_S, name="k3s")
+    # A lab host has a fraction of one machine. At normal priority, these would starve its agent and its tunnels.
+    hog = lab[victim].hog(tasks, PATIENCE_S + DETAIL_S, name="k3s", nice=19)
     try:
         reason = _until(lambda: _spike(lab, victim, tasks), f"vagus to report a load spike on {victim}")
         took_s = time.monotonic() - began
@@ -273,6 +274,8 @@ def _overload_node(lab: Lab, story: Story) -> None:
         hog.kill()
     story.check("vagus reported the load spike.", True)
     story.note(f'Its report: "{reason}".', took_s)
+    if "k3s" not in reason:
+        story.note("This machine is busy, so k3s got too little CPU to be named as the cause.")
 
 
 # --- asking the controller -----------------------------------------------------------------------------------------

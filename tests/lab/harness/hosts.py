@@ -122,8 +122,8 @@ class Host(Namespace):
                     return True
         return False
 
-    def hog(self, tasks: int = 25, seconds: float = 60.0, *, name: str = "hog") -> Process:
-        """`tasks` busy processes called `name` at nice 0, which end by themselves after `seconds`.
+    def hog(self, tasks: int = 25, seconds: float = 60.0, *, name: str = "hog", nice: int = 0) -> Process:
+        """`tasks` busy processes called `name` at that `nice` level, which end by themselves after `seconds`.
 
         One kernel: every host sees the load and the pressure; only this one sees the processes behind them.
         """
@@ -131,7 +131,7 @@ class Host(Namespace):
         busy.parent.mkdir(exist_ok=True)
         if not busy.exists():
             busy.symlink_to(shutil.which("dash") or "/bin/sh")
-        one = f"timeout --foreground {seconds} {busy} -c 'while :; do :; done'"
+        one = f"timeout --foreground {seconds} nice -n {nice} {busy} -c 'while :; do :; done'"
         script = f"i=0; while [ $i -lt {tasks} ]; do i=$((i+1)); {one} & done; wait"
         return self.spawn(["sh", "-c", script], name=name)
 
