@@ -6,21 +6,24 @@ Attributes are written by their number, in the order of each enum in linux/netfi
 from __future__ import annotations
 
 import errno
+from collections.abc import Iterator
+from math import inf
 from typing import Final, NamedTuple
 
 from vagus_agent.config import Network
 from vagus_agent.wireguard import netlink
 from vagus_agent.wireguard.netlink import ACK, APPEND, CREATE, attribute, attributes, nested
 
-INET, IPV4, NETDEV = 1, 2, 5
+INET, IPV4, NETDEV, IPV6 = 1, 2, 5, 10
 NEW_TABLE, DELETE_TABLE, NEW_CHAIN, DELETE_CHAIN, NEW_RULE, DELETE_RULE = 0, 2, 3, 5, 6, 8
 # A NEW_RULE that goes in front of the rule that it names.
 INSERT_RULE: Final = -NEW_RULE
-DROP, GOTO, RETURN = 0, -4, -5
+DROP, JUMP, GOTO, RETURN = 0, -3, -4, -5
 REGISTER: Final = 1
 NETWORK_HEADER, TRANSPORT_HEADER = 1, 2
 
-_SUBSYSTEM, _BEGIN, _END, _GET_RULE = 10, 16, 17, 7
+_SUBSYSTEM, _BEGIN, _END = 10, 16, 17
+_GET_RULE, _GET_GENERATION = 7, 16
 _FLAGS: Final = {DELETE_TABLE: 0, DELETE_CHAIN: 0, DELETE_RULE: 0, INSERT_RULE: CREATE}
 # It is gone, or this kernel could never have it.
 _ABSENT: Final = (errno.ENOENT, errno.EINVAL, errno.EOPNOTSUPP, errno.EPROTONOSUPPORT, errno.EAFNOSUPPORT)
@@ -59,14 +62,32 @@ def remove_table(family: int, table: str) -> None:
 def rules(family: int, table: str, chain: str = "") -> list[Rule]:
     """In their order; none where there is no such table or chain."""
     where = attribute(1, table) + (attribute(2, chain) if chain else b"")
+    found = dump(family, _GET_RULE, where)
+    return [Rule(each[3], each.get(4, b""), each.get(7, b"")[2:-1].decode(errors="replace")) for each in found]
+
+
+def dump(family: int, command: int, where: bytes = b"", *, max_bytes: float = inf) -> list[dict[int, bytes]]:
+    """Return the attributes of each object that a GET command lists, or nothing if the table does not exist."""
     try:
-        replies = netlink.request(netlink.NETFILTER, _message(family, _GET_RULE, netlink.DUMP, where))
+        replies = netlink.request(
+            netlink.NETFILTER, _message(family, command, netlink.DUMP, where), max_bytes=max_bytes
+        )
     except OSError as error:
         if error.errno not in _ABSENT:
             raise
         return []
-    found = (dict(attributes(reply[4:])) for reply in replies)
-    return [Rule(each[3], each.get(4, b""), each.get(7, b"")[2:-1].decode(errors="replace")) for each in found]
+    return [dict(attributes(reply[4:])) for reply in replies]
+
+
+def generation() -> int:
+    """Return a number that changes whenever any program changes the ruleset."""
+    try:
+        [reply] = netlink.request(netlink.NETFILTER, _message(0, _GET_GENERATION, ACK, b""))
+    except OSError as error:
+        if error.errno not in _ABSENT:
+            raise
+        return 0
+    return int.from_bytes(dict(attributes(reply[4:]))[1])
 
 
 def rule(table: str, chain: str, expressions: bytes, comment: str = "") -> bytes:
@@ -113,8 +134,14 @@ def expression(name: str, *parts: bytes) -> bytes:
 
 def parts(rule: Rule, name: str) -> list[dict[int, bytes]]:
     """The attributes of each of its expressions of this name."""
-    found = (dict(attributes(each)) for _, each in attributes(rule.expressions))
-    return [dict(attributes(each.get(2, b""))) for each in found if each[1] == name.encode() + b"\0"]
+    return [data for found, data in expressions(rule) if found == name]
+
+
+def expressions(rule: Rule) -> Iterator[tuple[str, dict[int, bytes]]]:
+    """Yield the name and the attributes of each of the rule's expressions."""
+    for _, each in attributes(rule.expressions):
+        expression = dict(attributes(each))
+        yield expression[1].rstrip(b"\0").decode(), dict(attributes(expression.get(2, b"")))
 
 
 def u32(kind: int, value: int) -> bytes:

@@ -6,6 +6,7 @@ import os
 import socket
 import struct
 from collections.abc import Iterator
+from math import inf
 from typing import Final
 
 ROUTE, NETFILTER, GENERIC = 0, 12, 16
@@ -41,14 +42,18 @@ def message(kind: int, flags: int, *parts: bytes) -> bytes:
     return _HEADER.pack(_HEADER.size + len(body), kind, flags | _REQUEST, 1, 0) + body
 
 
-def request(protocol: int, *messages: bytes) -> list[bytes]:
-    """The bodies of the replies. One of the messages must have the flag ACK or DUMP. Raises OSError."""
+def request(protocol: int, *messages: bytes, max_bytes: float = inf) -> list[bytes]:
+    """Send the messages and return the bodies of the replies. One message must have the flag ACK or DUMP.
+
+    A dump is cut short once it exceeds `max_bytes`. Raises OSError.
+    """
     replies: list[bytes] = []
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, protocol) as kernel:
         kernel.settimeout(_TIMEOUT_S)
         kernel.send(b"".join(messages))
-        while True:
+        while max_bytes >= 0:
             data = kernel.recv(65536)
+            max_bytes -= len(data)
             while data:
                 length, kind, _, _, _ = _HEADER.unpack_from(data)
                 if kind in (_ERROR, _DONE):
@@ -57,3 +62,4 @@ def request(protocol: int, *messages: bytes) -> list[bytes]:
                     return replies
                 replies.append(data[_HEADER.size : length])
                 data = data[(length + 3) & ~3 :]
+    return replies

@@ -1,0 +1,82 @@
+"""Finds the source networks that the host masquerades on their way to a peer."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from ipaddress import collapse_addresses, ip_network
+from typing import Final, NamedTuple
+
+from vagus_agent.config import Network
+from vagus_agent.netfilter.trace import Action, Field, Hook, Interface, Packet, Trace, address_range, trace
+
+# Bounds the search on a host whose NAT rules name very many addresses. One container network takes about 40 traces.
+MAX_TRACES: Final = 4000
+
+
+class Masquerade(NamedTuple):
+    """Connections from any of `sources` to any of `destinations` are masqueraded."""
+
+    sources: tuple[Network, ...]
+    destinations: tuple[Network, ...]
+
+
+def find(
+    hooks: tuple[Hook, ...],
+    primary: Interface,
+    destinations: Iterable[Network],
+    local_networks: Mapping[Network, Interface],
+    ignored: Sequence[Network] = (),
+) -> list[Masquerade]:
+    """Return what the rules masquerade on the primary path. All networks must be of one IP version.
+
+    The search starts with all addresses, and halves the sources or the destinations wherever a rule matches only some
+    of them. Local networks are searched again with their interface, for rules that match on that. Traffic from and to
+    `ignored` networks is left out.
+    """
+    targets = tuple(sorted(each for each in destinations if not any(map(each.overlaps, ignored))))
+    if not targets or not hooks:
+        return []
+    version = targets[0].version
+    everything = ip_network("0.0.0.0/0" if version == 4 else "::/0")
+    roots: list[tuple[Network, Interface | None]] = [(everything, None), *local_networks.items()]
+    pending = [(part, interface, targets) for root, interface in roots for part in _without(root, ignored)]
+    sources: dict[Network, set[Network]] = {}
+    for _ in range(MAX_TRACES):
+        if not pending:
+            break
+        source, interface, group = pending.pop()
+        span = address_range(group[0])[0], max(address_range(each)[1] for each in group)
+        result = trace(hooks, Packet(address_range(source), span, version, interface, primary))
+        if Field.DESTINATION in result.splits and len(group) > 1:
+            middle = len(group) // 2
+            pending += [(source, interface, group[:middle]), (source, interface, group[middle:])]
+        elif Field.SOURCE in result.splits:
+            pending += [(half, interface, group) for half in source.subnets()]
+        elif _always_masquerades(hooks, result):
+            for destination in group:
+                sources.setdefault(destination, set()).add(source)
+    groups: dict[tuple[Network, ...], list[Network]] = {}
+    for destination in sorted(sources):
+        collapsed = tuple(collapse_addresses(sources[destination]))  # type: ignore[type-var]
+        groups.setdefault(collapsed, []).append(destination)
+    return [Masquerade(networks, tuple(group)) for networks, group in groups.items()]
+
+
+def _always_masquerades(hooks: tuple[Hook, ...], result: Trace) -> bool:
+    """Return False if an earlier rule may exempt some connections, which must then keep their source address."""
+    verdict = result.verdict
+    # A return from any other chain still leads on to the masquerading rule.
+    bypassing = {(verdict.table, verdict.chain), *((hook.table, hook.chain) for hook in hooks)}
+    return verdict.action is Action.MASQUERADE and all(
+        each.action is Action.MASQUERADE or (each.action is Action.RETURN and (each.table, each.chain) not in bypassing)
+        for each in result.exceptions
+    )
+
+
+def _without(network: Network, ignored: Sequence[Network]) -> Iterator[Network]:
+    overlapping = [each for each in ignored if each.overlaps(network)]
+    if not overlapping:
+        yield network
+    elif all(each.prefixlen > network.prefixlen for each in overlapping):
+        for half in network.subnets():
+            yield from _without(half, overlapping)

@@ -1,0 +1,275 @@
+"""Reads the kernel's nftables rules over netlink and decodes them for `trace`.
+
+Calls block and raise OSError. Attribute numbers are those of linux/netfilter/nf_tables.h.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+from vagus_agent.net import nftables as nft
+from vagus_agent.netfilter.trace import (
+    INTERFACE_NAME_BYTES,
+    Action,
+    Condition,
+    Field,
+    Hook,
+    Range,
+    Rule,
+    host_order,
+)
+from vagus_agent.wireguard.netlink import attribute, attributes
+
+_GET_CHAIN, _GET_SET_ELEMENTS = 4, 13
+_FORWARD, _POSTROUTING = 2, 4
+_FAMILY_NAMES: Final = {nft.INET: "inet", nft.IPV4: "ip", nft.IPV6: "ip6"}
+_OWN_TABLES: Final = "vagus-"
+# Larger sets are block lists. Reading one would cost more memory than the agent has, so it counts as unknown.
+_MAX_SET_BYTES: Final = 64 * 1024
+_INTERVAL_END: Final = 1
+
+# Meta key -> the field and its size in bytes.
+_META: Final = {
+    3: (Field.MARK, 4),
+    4: (Field.IN_INDEX, 4),
+    5: (Field.OUT_INDEX, 4),
+    6: (Field.IN_INTERFACE, INTERFACE_NAME_BYTES),
+    7: (Field.OUT_INTERFACE, INTERFACE_NAME_BYTES),
+    15: (Field.FAMILY, 1),
+    16: (Field.PROTOCOL, 1),
+}
+# IP version -> the field, its offset in the header and its size.
+_HEADER: Final = {
+    4: ((Field.PROTOCOL, 9, 1), (Field.SOURCE, 12, 4), (Field.DESTINATION, 16, 4)),
+    6: ((Field.PROTOCOL, 6, 1), (Field.SOURCE, 8, 16), (Field.DESTINATION, 24, 16)),
+}
+_VERDICTS: Final = {0: Action.DROP, 1: Action.ACCEPT, -3: Action.JUMP, -4: Action.GOTO, -5: Action.RETURN}
+_STATEMENTS: Final = {"masq": Action.MASQUERADE, "nat": Action.SNAT, "reject": Action.DROP}
+_IPTABLES_TARGETS: Final = {"MASQUERADE": Action.MASQUERADE, "SNAT": Action.SNAT, "REJECT": Action.DROP}
+# Expressions that end a rule for some packets, and that we cannot evaluate.
+_OTHER_MATCHES: Final = ("limit", "quota", "connlimit")
+_UNKNOWN: Final = Condition(Field.UNKNOWN)
+# struct xt_conntrack_mtinfo2 and 3: match flags, inverted flags and state mask.
+_CONNTRACK_MATCH: Final = struct.Struct("=146xHHH")
+_MATCH_STATE, _STATE_ALIAS, _PLAIN_STATES = 1, 1 << 13, 0x0F
+
+_Attributes = dict[int, bytes]
+
+
+class Ruleset(NamedTuple):
+    """The base chains that see forwarded packets of one IP version, in the order in which they run."""
+
+    forward: tuple[Hook, ...] = ()
+    source_nat: tuple[Hook, ...] = ()
+
+
+class _Register(NamedTuple):
+    """A field that a rule has loaded. The loaded bytes start `offset` bytes into a field of `size` bytes."""
+
+    field: Field = Field.UNKNOWN
+    size: int = 0
+    offset: int = 0
+    mask: int = -1
+    xor: int = 0
+
+    def value(self, data: bytes) -> int:
+        """Return `data` at its position in the field."""
+        return int.from_bytes(data) << 8 * max(self.size - self.offset - len(data), 0)
+
+    def condition(self, length: int, ranges: tuple[Range, ...], negated: bool) -> Condition:
+        # A longer key is a concatenation of several fields.
+        if self.offset + length > self.size or self.xor:
+            return _UNKNOWN
+        return Condition(self.field, self.mask & self.value(b"\xff" * length), ranges, negated)
+
+
+def read(version: int) -> Ruleset:
+    """Read the rules of other programs."""
+    found: dict[tuple[int, bytes], list[tuple[int, Hook]]] = {(_FORWARD, b"filter\0"): [], (_POSTROUTING, b"nat\0"): []}
+    for family in (nft.INET, nft.IPV4 if version == 4 else nft.IPV6):
+        for chain in nft.dump(family, _GET_CHAIN):
+            hook, table, name = dict(attributes(chain.get(4, b""))), _text(chain[1]), _text(chain[3])
+            hooks = found.get((_number(hook, 1), chain.get(7, b"")))
+            if hooks is not None and not table.startswith(_OWN_TABLES):
+                chains = _Table(family, table, version).reachable_from(name)
+                policy = _VERDICTS[_number(chain, 5)]
+                hooks.append((_number(hook, 2), Hook(f"{_FAMILY_NAMES[family]} {table}", name, policy, chains)))
+    return Ruleset(*(tuple(hook for _, hook in sorted(hooks, key=lambda each: each[0])) for hooks in found.values()))
+
+
+class _Table:
+    def __init__(self, family: int, name: str, version: int) -> None:
+        self._family, self._name, self._version = family, name, version
+
+    def reachable_from(self, chain: str) -> dict[str, tuple[Rule, ...]]:
+        chains: dict[str, tuple[Rule, ...]] = {}
+        pending = [chain]
+        while pending:
+            if (name := pending.pop()) not in chains:
+                raw = enumerate(nft.rules(self._family, self._name, name), 1)
+                chains[name] = tuple(rule for number, each in raw for rule in self._decode(number, each))
+                pending += (rule.target for rule in chains[name] if rule.target)
+        return chains
+
+    def _decode(self, number: int, raw: nft.Rule) -> Iterator[Rule]:
+        """Yield the rule, or one rule for each entry of its verdict map."""
+        rule = Rule(number, ())
+        registers: dict[int, _Register] = {}
+        constants: dict[int, bytes] = {}
+        for name, data in nft.expressions(raw):
+            condition = None
+            if name == "cmp":
+                condition = _compare(registers.get(_number(data, 1), _Register()), _number(data, 2), _value(data[3]))
+            elif name == "range":
+                register, low, high = registers.get(_number(data, 1), _Register()), _value(data[3]), _value(data[4])
+                bounds = register.value(low), register.value(high)
+                condition = register.condition(len(low), (bounds,), bool(_number(data, 2)))
+            elif name == "lookup" and _number(data, 3) == 0:
+                yield from self._verdict_map(rule, registers.get(_number(data, 2), _Register()), _text(data[1]))
+                return
+            elif name == "lookup":
+                condition = self._in_set(registers.get(_number(data, 2), _Register()), data)
+                registers.pop(_number(data, 3), None)
+            elif name == "match":
+                condition = _iptables_match(_text(data[1]), _number(data, 2), data[3])
+            elif name in _OTHER_MATCHES:
+                condition = _UNKNOWN
+            elif name == "target":
+                rule = _iptables_target(rule, _text(data[1]), _number(data, 2), data[3])
+            elif name in _STATEMENTS:
+                rule = rule._replace(action=_STATEMENTS[name])
+            elif name == "immediate" and _number(data, 1) == 0:
+                rule = _with_verdict(rule, data[2])
+            elif name == "meta" and 3 in data:
+                rule = _with_meta(rule, data, registers, constants)
+            elif name == "bitwise":
+                registers[_number(data, 2)] = _masked(registers.get(_number(data, 1), _Register()), data)
+                constants.pop(_number(data, 2), None)
+            elif name not in ("counter", "log") and (target := _number(data, 2 if name == "byteorder" else 1)) > 0:
+                # Every other expression that has a result puts it into the register that its first attribute names.
+                registers[target] = self._load(name, data)
+                constants.pop(target, None)
+                if name == "immediate":
+                    constants[target] = _value(data[2])
+            if condition is not None:
+                rule = rule._replace(conditions=(*rule.conditions, condition))
+        if rule.action is not None or rule.set_mark is not None:
+            yield rule
+
+    def _load(self, name: str, data: _Attributes) -> _Register:
+        if name == "meta" and _number(data, 2) in _META:
+            return _Register(*_META[_number(data, 2)])
+        if name == "ct" and _number(data, 2) == 0:
+            return _Register(Field.STATE, 4)
+        if name == "payload" and _number(data, 2) == nft.NETWORK_HEADER:
+            offset, length = _number(data, 3), _number(data, 4)
+            for field, start, size in _HEADER[self._version]:
+                if start <= offset and offset + length <= start + size:
+                    return _Register(field, size, offset - start)
+        return _Register()
+
+    def _in_set(self, register: _Register, data: _Attributes) -> Condition:
+        entries = self._entries(register, _text(data[1]))
+        if entries is None:
+            return _UNKNOWN
+        length = entries[0][0] if entries else 0
+        return register.condition(length, tuple(bounds for _, bounds, _ in entries), _number(data, 5) == 1)
+
+    def _verdict_map(self, rule: Rule, register: _Register, name: str) -> Iterator[Rule]:
+        for length, bounds, verdict in self._entries(register, name) or ():
+            condition = register.condition(length, (bounds,), False)
+            yield _with_verdict(rule._replace(conditions=(*rule.conditions, condition)), verdict)
+
+    def _entries(self, register: _Register, name: str) -> list[tuple[int, Range, bytes]] | None:
+        """Return the key length, range and data of each entry of a set, or None if the set is too large."""
+        elements = self._elements(name)
+        if elements is None:
+            return None
+        ends = sorted(register.value(key) for key, is_end, _ in elements if is_end)
+        entries = []
+        for key, is_end, data in elements:
+            if not is_end:
+                first = last = register.value(key)
+                if ends:
+                    # An interval runs up to the next end marker, or to the largest value.
+                    last = next((end - 1 for end in ends if end > first), register.value(b"\xff" * len(key)))
+                entries.append((len(key), (first, last), data))
+        return entries
+
+    def _elements(self, name: str) -> list[tuple[bytes, bool, bytes]] | None:
+        where = attribute(1, self._name) + attribute(2, name)
+        batches = nft.dump(self._family, _GET_SET_ELEMENTS, where, max_bytes=_MAX_SET_BYTES)
+        lists = [batch.get(3, b"") for batch in batches]
+        if sum(map(len, lists)) > _MAX_SET_BYTES // 2:
+            return None
+        elements = (dict(attributes(element)) for each in lists for _, element in attributes(each))
+        return [
+            (_value(each[1]), _number(each, 3) == _INTERVAL_END, each.get(2, b"")) for each in elements if 1 in each
+        ]
+
+
+def _compare(register: _Register, operator: int, data: bytes) -> Condition:
+    value, largest = register.value(data), register.value(b"\xff" * len(data))
+    equal, less, at_most = (value, value), (0, value - 1), (0, value)
+    bounds = (equal, equal, less, at_most, (value + 1, largest), (value, largest))[operator]
+    return register.condition(len(data), (bounds,), operator == 1)
+
+
+def _masked(register: _Register, data: _Attributes) -> _Register:
+    if _number(data, 6) > 0 or 4 not in data or 5 not in data:
+        # A shift, or an operation on two registers.
+        return _Register()
+    mask, xor = register.value(_value(data[4])), register.value(_value(data[5]))
+    return register._replace(mask=register.mask & mask, xor=register.xor & mask ^ xor)
+
+
+def _with_verdict(rule: Rule, data: bytes) -> Rule:
+    verdict = dict(attributes(dict(attributes(data)).get(2, b"")))
+    return rule._replace(action=_VERDICTS.get(_number(verdict, 1)), target=_text(verdict.get(2, b"")))
+
+
+def _with_meta(rule: Rule, data: _Attributes, registers: dict[int, _Register], constants: dict[int, bytes]) -> Rule:
+    """Decode `meta mark set`. Other keys do not affect the verdict."""
+    source = _number(data, 3)
+    if _META.get(_number(data, 2)) != (Field.MARK, 4):
+        return rule
+    if source in constants:
+        return rule._replace(set_mark=(0, int.from_bytes(constants[source])))
+    register = registers.get(source, _Register())
+    return rule._replace(set_mark=(register.mask, register.xor)) if register.field is Field.MARK else rule
+
+
+def _iptables_match(name: str, revision: int, info: bytes) -> Condition | None:
+    """Decode a match that iptables-nft does not translate. Return None for one that always matches."""
+    if name == "comment":
+        return None
+    if name == "mark" and revision == 1:
+        mark = int.from_bytes(info[:4])
+        return Condition(Field.MARK, int.from_bytes(info[4:8]), ((mark, mark),), bool(info[8]))
+    if name == "conntrack" and revision >= 2:
+        flags, inverted, states = _CONNTRACK_MATCH.unpack_from(info)
+        if flags & ~_STATE_ALIAS == _MATCH_STATE and states & _PLAIN_STATES:
+            return Condition(Field.STATE, host_order(states & _PLAIN_STATES), ((0, 0),), not inverted & _MATCH_STATE)
+    return _UNKNOWN
+
+
+def _iptables_target(rule: Rule, name: str, revision: int, info: bytes) -> Rule:
+    if name == "MARK" and revision == 2:
+        return rule._replace(set_mark=(~int.from_bytes(info[4:8]), int.from_bytes(info[:4])))
+    return rule._replace(action=_IPTABLES_TARGETS.get(name))
+
+
+def _number(data: _Attributes, key: int) -> int:
+    """Return a 32-bit attribute, or -1 if it is absent."""
+    value = data.get(key, b"")
+    return int.from_bytes(value, signed=True) if len(value) == 4 else -1
+
+
+def _value(data: bytes) -> bytes:
+    return dict(attributes(data)).get(1, b"")
+
+
+def _text(data: bytes) -> str:
+    return data.rstrip(b"\0").decode(errors="replace")

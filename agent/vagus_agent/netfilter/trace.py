@@ -1,0 +1,224 @@
+"""Evaluates firewall rules for a packet whose addresses may be whole ranges.
+
+Only the matches in `Field` are understood. A rule with any other match, such as a port, is treated as not matching.
+The verdict is therefore the one for an ordinary connection, and the skipped rules are listed as `exceptions`.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from enum import Enum, auto
+from typing import Final, NamedTuple
+
+from vagus_agent.config import Network
+
+# An inclusive range of values. A value is the field's bytes as the kernel has them, read as a big-endian number.
+Range = tuple[int, int]
+
+INTERFACE_NAME_BYTES: Final = 16
+TCP, UDP = 6, 17
+# IP version -> NFPROTO_IPV4 or NFPROTO_IPV6.
+_FAMILIES: Final = {4: 2, 6: 10}
+# Bits of the conntrack state.
+_ESTABLISHED, _NEW = 2, 8
+
+
+class Field(Enum):
+    SOURCE = auto()
+    DESTINATION = auto()
+    IN_INTERFACE = auto()
+    OUT_INTERFACE = auto()
+    IN_INDEX = auto()
+    OUT_INDEX = auto()
+    FAMILY = auto()
+    PROTOCOL = auto()
+    STATE = auto()
+    MARK = auto()
+    UNKNOWN = auto()
+
+
+_INTERFACE_FIELDS: Final = (Field.IN_INTERFACE, Field.OUT_INTERFACE, Field.IN_INDEX, Field.OUT_INDEX)
+
+
+class Action(Enum):
+    ACCEPT = auto()
+    DROP = auto()
+    MASQUERADE = auto()
+    SNAT = auto()
+    JUMP = auto()
+    GOTO = auto()
+    RETURN = auto()
+
+
+class Condition(NamedTuple):
+    """Matches if the field's value, after `mask` is applied, is in one of `ranges`."""
+
+    field: Field
+    mask: int = -1
+    ranges: tuple[Range, ...] = ()
+    negated: bool = False
+
+
+class Rule(NamedTuple):
+    # Position in the chain, from 1, as `iptables --line-numbers` counts.
+    number: int
+    conditions: tuple[Condition, ...]
+    action: Action | None = None
+    # The chain that JUMP and GOTO lead to.
+    target: str = ""
+    # (mask, xor): the packet's mark becomes `mark & mask ^ xor`.
+    set_mark: tuple[int, int] | None = None
+
+
+class Hook(NamedTuple):
+    """A base chain, with all chains of its table that it can reach. `table` includes the family: "ip filter"."""
+
+    table: str
+    chain: str
+    policy: Action
+    chains: Mapping[str, tuple[Rule, ...]]
+
+
+class Interface(NamedTuple):
+    name: str
+    # 0 while the interface does not exist.
+    number: int = 0
+
+
+class Packet(NamedTuple):
+    source: Range
+    destination: Range
+    version: int
+    # None: any interface.
+    in_interface: Interface | None
+    out_interface: Interface
+    protocol: int = TCP
+    is_reply: bool = False
+
+
+class Verdict(NamedTuple):
+    """An action and the rule that takes it. Rule 0 is the chain's policy."""
+
+    action: Action
+    table: str = ""
+    chain: str = ""
+    rule: int = 0
+    # The rule applies to particular interfaces only.
+    names_interface: bool = False
+
+
+@dataclass(slots=True)
+class Trace:
+    verdict: Verdict = field(default_factory=lambda: Verdict(Action.ACCEPT))
+    # Verdicts of rules that may match some packets of this kind.
+    exceptions: list[Verdict] = field(default_factory=list)
+    # Address fields whose range some rule matched only in part.
+    splits: set[Field] = field(default_factory=set)
+
+
+def address_range(network: Network) -> Range:
+    return int(network.network_address), int(network.broadcast_address)
+
+
+def _name_value(name: str) -> int:
+    return int.from_bytes(name.encode().ljust(INTERFACE_NAME_BYTES, b"\0"))
+
+
+def host_order(number: int) -> int:
+    """Return the value of a 32-bit field that the kernel keeps in host byte order."""
+    return int.from_bytes(struct.pack("=I", number))
+
+
+def trace(hooks: tuple[Hook, ...], packet: Packet) -> Trace:
+    """Pass the packet through the base chains in order, until one drops or translates it."""
+    tracer = _Tracer(packet)
+    for hook in hooks:
+        verdict = tracer.walk(hook, hook.chain, certain=True) or Verdict(hook.policy, hook.table, hook.chain)
+        if verdict.action is not Action.ACCEPT:
+            tracer.result.verdict = verdict
+            break
+    return tracer.result
+
+
+class _Tracer:
+    def __init__(self, packet: Packet) -> None:
+        self.result = Trace()
+        self._explored: set[tuple[str, str]] = set()
+        exact = {
+            Field.OUT_INTERFACE: _name_value(packet.out_interface.name),
+            Field.OUT_INDEX: host_order(packet.out_interface.number),
+            Field.FAMILY: _FAMILIES[packet.version],
+            Field.PROTOCOL: packet.protocol,
+            Field.STATE: host_order(_ESTABLISHED if packet.is_reply else _NEW),
+            Field.MARK: 0,
+        }
+        if packet.in_interface is not None:
+            exact[Field.IN_INTERFACE] = _name_value(packet.in_interface.name)
+            exact[Field.IN_INDEX] = host_order(packet.in_interface.number)
+        self._values = {name: (value, value) for name, value in exact.items()}
+        self._values |= {Field.SOURCE: packet.source, Field.DESTINATION: packet.destination}
+
+    def walk(self, hook: Hook, chain: str, *, certain: bool) -> Verdict | None:
+        """Return the chain's verdict, or None if the packet returns from it. The kernel refuses rules that loop."""
+        for rule in hook.chains.get(chain, ()):
+            matches = self._matches(rule)
+            if matches is None:
+                self._add_exception(hook, chain, rule)
+            if not matches:
+                continue
+            if rule.set_mark is not None and certain:
+                mark = self._values[Field.MARK][0] & rule.set_mark[0] ^ rule.set_mark[1]
+                self._values[Field.MARK] = mark, mark
+            if rule.action in (Action.JUMP, Action.GOTO):
+                verdict = self.walk(hook, rule.target, certain=certain)
+                if verdict is not None or rule.action is Action.GOTO:
+                    return verdict
+            elif rule.action is not None:
+                return _verdict(hook, chain, rule)
+        return None
+
+    def _add_exception(self, hook: Hook, chain: str, rule: Rule) -> None:
+        verdict = None
+        if rule.action is Action.RETURN:
+            verdict = Verdict(Action.RETURN, hook.table, chain, rule.number)
+        elif rule.action not in (Action.JUMP, Action.GOTO):
+            verdict = _verdict(hook, chain, rule)
+        elif (hook.table, rule.target) not in self._explored:
+            self._explored.add((hook.table, rule.target))
+            verdict = self.walk(hook, rule.target, certain=False)
+        if verdict is not None:
+            self.result.exceptions.append(verdict)
+
+    def _matches(self, rule: Rule) -> bool | None:
+        """Return None if the rule may match some of the packets."""
+        undecided = set()
+        for condition in rule.conditions:
+            holds = _holds(condition, self._values.get(condition.field))
+            if holds is None:
+                undecided.add(condition.field)
+            elif not holds:
+                return False
+        if undecided <= {Field.SOURCE, Field.DESTINATION}:
+            self.result.splits |= undecided
+        return None if undecided else True
+
+
+def _verdict(hook: Hook, chain: str, rule: Rule) -> Verdict | None:
+    if rule.action is None or rule.action is Action.RETURN:
+        return None
+    names_interface = any(each.field in _INTERFACE_FIELDS for each in rule.conditions)
+    return Verdict(rule.action, hook.table, chain, rule.number, names_interface)
+
+
+def _holds(condition: Condition, value: Range | None) -> bool | None:
+    if value is None:
+        return None
+    # Address masks are prefixes, so masking both ends of a range keeps its order.
+    low, high = value[0] & condition.mask, value[1] & condition.mask
+    if any(first <= low and high <= last for first, last in condition.ranges):
+        return not condition.negated
+    if any(first <= high and low <= last for first, last in condition.ranges):
+        return None
+    return condition.negated
