@@ -148,6 +148,8 @@ class Cluster(Section, frozen=True, kw_only=True):
     rebind_vxlan: bool = False
     # An nftables table that gives pods' connections to peers this node's address on every path.
     snat_pods: bool = False
+    # An nftables table that does the same for all other masqueraded connections, such as those of Docker's containers.
+    snat_containers: bool = False
     # A routing rule that keeps Tailscale's own packets out of the pod network.
     keep_tailscale_out: bool = False
     # Move the peers' pod subnets along with them, where Tailscale routes these (k3s' --vpn-auth).

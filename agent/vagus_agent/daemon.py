@@ -57,6 +57,7 @@ from vagus_agent.restorer import Restorer
 from vagus_agent.saver import Saver, why
 from vagus_agent.state import State, StateFile
 from vagus_agent.traffic_watch import TrafficWatch
+from vagus_agent.unprotected.service import UnprotectedTraffic
 from vagus_agent.uplink import Session, Uplink
 from vagus_agent.wireguard.service import WireGuard
 from vagus_protocol import __version__, messages, topics
@@ -76,6 +77,7 @@ from vagus_protocol.messages import (
     Unwritten,
 )
 from vagus_protocol.signing import open_redirect, open_sealed
+from vagus_protocol.usability import ALIVE
 from vagus_runtime import certificates, logs, memory, threads
 from vagus_runtime.sdnotify import Notifier
 
@@ -170,6 +172,15 @@ class Agent:
         )
         self._conduct = Conduct(self.config, self._links, self.session, now)
         self._ports = Ports(self.config, self._links, lambda: self._carriers, self._sockets)
+        self._unprotected = UnprotectedTraffic(
+            self.config,
+            pod_networks=self._cluster.pod_networks,
+            open_connections=lambda: self._ports.open_connections,
+            reachable=self._reachable_peers,
+            send=lambda peer, message: self._sockets.enclose(peer, self._carriers.get(peer, ""), message),
+            on_error=partial(self._complain, "unprotected", EventKind.STEERING),
+        )
+        self._ports.on_traffic_message = self._unprotected.on_message
         self._saver = Saver(StateFile(self.config.state_dir), lambda: self._conduct.state)
         self._flush = ConntrackFlush(
             self.config,
@@ -283,6 +294,7 @@ class Agent:
             self._watch_loop(),
             self._wireguard.run(),
             self._cluster.run(lambda: self._carriers),
+            self._unprotected.run(),
             self._roster_loop(),
         ]
         if self.config.steering.flush_conntrack:
@@ -548,6 +560,10 @@ class Agent:
         """Peer → the path that carries it now."""
         return {peer: self._conduct.paths.get(peer, links[0].path) for peer, links in self._links.items() if links}
 
+    def _reachable_peers(self) -> set[str]:
+        carriers = self._carriers
+        return {link.peer for link in self._prober.links if link.state in ALIVE and link.path == carriers[link.peer]}
+
     async def _report_loop(self, etcd: EtcdProbe | None) -> None:
         seq = 0
         due = monotonic()
@@ -607,6 +623,7 @@ class Agent:
             relayed=self._wireguard.relayed,
             certificates=tuple(map(reported, self._certificates.expiring())),
             pods=self._cluster.report(now),
+            unprotected=self._unprotected.report(),
         )
 
     def _tell_unread(self, system: System) -> None:
@@ -713,7 +730,9 @@ class Agent:
         return self._cluster.join(self._membership.join(config))
 
     def _answer_doctor(self) -> Status:
-        return replace(self._ports.add_to(self._obstacles.answer_doctor()), pods=self._cluster.report(monotonic()))
+        self._unprotected.check_soon()
+        answer = self._ports.add_to(self._obstacles.answer_doctor())
+        return replace(answer, pods=self._cluster.report(monotonic()), unprotected=self._unprotected.report() or ())
 
     def _read_again(self) -> tuple[Config, Keys, frozenset[str]]:
         config = load(self._file, files=True)
@@ -741,6 +760,7 @@ class Agent:
         self._keep_tunnels()
         self._flush.reconfigure(config)
         self._cluster.reconfigure(config)
+        self._unprotected.reconfigure(config)
         self._introduce()
         self._sockets.reconfigure(config)
         self._on_outcome(outcome)

@@ -23,7 +23,8 @@ from vagus_agent.net.netlink import Kernel, Netlink, SteeringError
 from vagus_agent.net.steering import rules_ahead
 from vagus_agent.probes.etcd import EtcdProbe
 from vagus_agent.routes_command import wanted_now
-from vagus_protocol.messages import EtcdMember, Link, LinkState, Transport
+from vagus_agent.unprotected import findings as unprotected_findings
+from vagus_protocol.messages import EtcdMember, Link, LinkState, Transport, UnprotectedCode
 from vagus_runtime import threads
 
 _CAP_NET_ADMIN: Final = 12
@@ -55,7 +56,12 @@ def run(config: Config, *, json: bool = False) -> int:
         sys.stdout.write(f"{finding.state:<8} {finding.subject:<18} {finding.text}\n")
         if finding.remedy:
             sys.stdout.write(f"{'':<27} → {finding.remedy}\n")
-    sys.stdout.write(f"\n{problems} problem{'' if problems == 1 else 's'}\n" if problems else "\nready to fail over\n")
+    verdict = "ready to fail over"
+    if problems:
+        verdict = f"{problems} problem{'' if problems == 1 else 's'}"
+    elif any(finding.code in set(UnprotectedCode) for finding in findings):
+        verdict += ", except for the traffic that the notes above name"
+    sys.stdout.write(f"\n{verdict}\n")
     return 1 if problems else 0
 
 
@@ -92,7 +98,8 @@ async def examine(config: Config) -> list[Finding]:
         await kernel.close()
     findings += _traffic(config, facts)
     findings += [*_tunnels(config, facts), *_tailscale(config, facts), *_apart(config, facts)]
-    return [*findings, *_cgnat(config, facts), *_managed(config, facts), *pods(config, agent), *standbys(config, agent)]
+    findings += [*_cgnat(config, facts), *_managed(config, facts), *pods(config, agent), *unprotected(config, agent)]
+    return [*findings, *standbys(config, agent)]
 
 
 async def _ask_agent(config: Config) -> Status | None:
@@ -128,6 +135,14 @@ def pods(config: Config, agent: Status | None) -> Iterator[Finding]:
             yield Finding("note", each.subject, each.text, each.remedy, each.code)
         if proven := [link.peer for link in network.links if link.state == "up"]:
             yield Finding("ok", f"pods {network.network}", f"{network.backend}: proven to {', '.join(proven)}")
+
+
+def unprotected(config: Config, agent: Status | None) -> Iterator[Finding]:
+    """Yield a finding for each kind of traffic that would not survive a move."""
+    for found in agent.unprotected if agent is not None and config.steering.enabled else ():
+        each = unprotected_findings.describe(config, found)
+        is_problem = found.code in unprotected_findings.PROBLEMS
+        yield Finding("problem" if is_problem else "note", each.subject, each.text, each.remedy, each.code)
 
 
 def standbys(config: Config, agent: Status | None) -> Iterator[Finding]:

@@ -28,9 +28,11 @@ def tables(
     roster: Iterable[object] | None,
     tailscale: bool,
     cluster: bool,
+    containers: bool,
 ) -> dict[str, Any]:
     """`roster`: the networks of peers that come from the controller; None: there are no such peers."""
     files = {"password_file": f"{ETC}/agent/mqtt-password", "ca_file": f"{ETC}/ca.pem"}
+    host_changes = dict.fromkeys(_CLUSTER * cluster + ("snat_containers",) * containers, True)
     return {
         "fleet": fleet,
         "node": node,
@@ -41,7 +43,7 @@ def tables(
         **({"roster": {"networks": [*map(str, roster)]}} if roster is not None else {}),
         "mqtt": {**files, "brokers": [*brokers]},
         **({"tailscale": {"path": OVERLAY}} if tailscale else {}),
-        **({"cluster": dict.fromkeys(_CLUSTER, True)} if cluster else {}),
+        **({"cluster": host_changes} if host_changes else {}),
     }
 
 

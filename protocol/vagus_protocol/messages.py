@@ -429,6 +429,60 @@ class Kubernetes(Message, frozen=True, kw_only=True):
     error: Text = ""
 
 
+class UnprotectedCode(StrEnum):
+    """Why some traffic would not survive a move. It travels as text, because later releases may add codes."""
+
+    # The host masquerades connections from `networks`, and `cluster.snat_containers` is off.
+    MASQUERADED = "masqueraded"
+    # Open connections from `networks` are translated by a rule that the agent cannot evaluate.
+    TRANSLATED = "translated"
+    # `rule` would drop forwarded traffic of `networks` on `path`.
+    FORWARDING_BLOCKED = "forwarding-blocked"
+    # Peers route `networks` to this node, which does not forward packets.
+    FORWARDING_OFF = "forwarding-off"
+    # Machines in `networks` may lack a route back: Tailscale translates their traffic, and the backup does not.
+    FORWARDING_RETURN_ROUTE = "forwarding-return-route"
+    # `peer` has not checked its `networks`. Without a peer: this node cannot read its own firewall.
+    FORWARDING_UNCHECKED = "forwarding-unchecked"
+    # Tailscale SSH is on, beside another SSH server or as the only one.
+    TAILSCALE_SSH = "tailscale-ssh"
+    TAILSCALE_SSH_ONLY = "tailscale-ssh-only"
+    # tailscaled serves `ports` itself.
+    TAILSCALE_SERVE = "tailscale-serve"
+    # This node has open connections to `ports` of `peer` that end inside the peer's tailscaled.
+    TAILSCALE_SESSION = "tailscale-session"
+
+
+class FirewallRule(Message, frozen=True, kw_only=True):
+    """An nftables rule by its position in a chain. Number 0 is the chain's policy. `manager` is the tool that
+    maintains it: "ufw", "firewalld", "iptables" or "nftables"."""
+
+    table: Text
+    chain: Text
+    number: Count = 0
+    manager: Text = ""
+
+    def __str__(self) -> str:
+        which = f"rule {self.number}" if self.number else "the policy"
+        return f"{which} of chain {self.chain} in table {self.table}"
+
+
+# The most findings in one report, and the most networks or ports in one finding.
+MAX_UNPROTECTED, MAX_UNPROTECTED_ITEMS = 32, 8
+
+
+class Unprotected(Message, frozen=True, kw_only=True):
+    """Traffic of this node that would not survive a move. `code` is an `UnprotectedCode`, which explains the other
+    fields. A finding without a `peer` concerns all of the node's pairs."""
+
+    code: Text
+    peer: Text = ""
+    networks: Annotated[tuple[Text, ...], Meta(max_length=MAX_UNPROTECTED_ITEMS)] = ()
+    ports: Annotated[tuple[Count, ...], Meta(max_length=MAX_UNPROTECTED_ITEMS)] = ()
+    path: Text = ""
+    rule: FirewallRule | None = None
+
+
 class Report(Payload, frozen=True, kw_only=True):
     node: Name
     session: Text
@@ -458,6 +512,8 @@ class Report(Payload, frozen=True, kw_only=True):
     pods: tuple[PodNetwork, ...] = ()
     # Only in some reports: when it has changed, and every `KUBERNETES_REPEAT_S`.
     kubernetes: Kubernetes | None = None
+    # None: not checked, as by releases before 0.4.
+    unprotected: Annotated[tuple[Unprotected, ...], Meta(max_length=MAX_UNPROTECTED)] | None = None
 
 
 class Compressed(Payload, frozen=True, kw_only=True):

@@ -1,13 +1,17 @@
-"""What two agents exchange when a TCP probe fails: only the receiving node knows its listeners and its firewall.
+"""Queries between two agents about what only the receiving node knows: its listeners and its firewall.
 
 JSON, enclosed in a wide probe (`probe.py`), which authenticates it. Release 0.2 takes it for padding.
 """
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import Annotated, Final
 
 from msgspec import Meta, Struct
+
+# These limits keep a message within one probe packet.
+MAX_PREFIXES: Final = 24
+MAX_PORTS: Final = 64
 
 Port = Annotated[int, Meta(ge=1, le=65535)]
 # Becomes part of a command that a person pastes into a shell.
@@ -47,3 +51,15 @@ class Answer(Struct, frozen=True, kw_only=True, tag="answer"):
     route: str
     # Only if the query lists blocked ports.
     firewall: Firewall | None = None
+
+
+class TrafficQuery(Struct, frozen=True, kw_only=True, tag="traffic-query"):
+    """Names the prefixes that the sender routes to the receiver, so that the receiver checks their forwarding."""
+
+    prefixes: Annotated[tuple[str, ...], Meta(max_length=MAX_PREFIXES)] = ()
+
+
+class TrafficAnswer(Struct, frozen=True, kw_only=True, tag="traffic-answer"):
+    """Confirms a `TrafficQuery`, and names the sender's TCP ports whose connections end inside tailscaled."""
+
+    tailscale_ports: Annotated[tuple[Port, ...], Meta(max_length=MAX_PORTS)] = ()

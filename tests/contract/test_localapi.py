@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from vagus_agent import config
-from vagus_agent.core.tailscale import Connection, Own
-from vagus_agent.probes.tailscale import MAX_ANSWER, TailscaleProbe, own
+from vagus_agent.core.tailscale import Connection, Own, Services
+from vagus_agent.probes.tailscale import MAX_ANSWER, TailscaleProbe, own, services
 from vagus_protocol.messages import Relay, Tailscale
 
 PEERS = {"pi-2": (ip_address("10.118.0.2"),)}
@@ -166,3 +166,32 @@ def test_of_what_it_does_not_say_nothing_is_known(path: str, prefs: bytes | None
     answers |= {b"/localapi/v0/prefs": prefs} if prefs is not None else {}
     assert asyncio.run(ask_of_itself(path, answers)) is None
     assert asyncio.run(own(config.Tailscale(socket=path))) is None
+
+
+@pytest.mark.parametrize(
+    ("prefs", "serve_config", "expected"),
+    [
+        ({}, "null", Services()),
+        ({"RunSSH": True, "NoSNAT": False}, None, Services(ssh=True, translates_subnets=True)),
+        (
+            {"RunWebClient": True},
+            '{"TCP": {"443": {"HTTPS": true}}, "Foreground": {"a1": {"TCP": {"80": {"HTTP": true}}}}}',
+            Services(served_ports=frozenset({80, 443, 5252})),
+        ),
+        ({}, '{"TCP": {"https": {}}}', None),
+    ],
+    ids=["nothing", "built-without-serve", "serve", "malformed"],
+)
+def test_ports_that_tailscaled_serves_itself_are_found(path, prefs, serve_config, expected):
+    async def serve(reader, writer):
+        request = await reader.readuntil(b"\r\n\r\n")
+        body = json.dumps({"RouteAll": False, **prefs}) if b"/prefs " in request else serve_config
+        status = "404 Not Found" if body is None else "200 OK"
+        writer.write(f"HTTP/1.1 {status}\r\nContent-Length: {len(body or '')}\r\n\r\n{body or ''}".encode())
+        writer.close()
+
+    async def read():
+        async with await asyncio.start_unix_server(serve, path):
+            return await services(config.Tailscale(socket=path))
+
+    assert asyncio.run(read()) == expected

@@ -124,11 +124,11 @@ def test_firewalld_is_known_by_its_table_and_harmless_rules_are_not_blamed(table
 def test_only_the_client_learns_a_port(hosts: Hosts, target: Target) -> None:
     client, server, listener = hosts
     with client.inside(), socket.create_connection(target[1:], PATIENCE_S, (target.source, 0)), listener.accept()[0]:
-        assert usage.connections() == ({target}, set())
+        assert usage.connections() == ({target}, set(), {target})
         with server.inside():
             assert [one.overloaded for one in usage.listeners(*target[1:])] == [False]
             listener.close()
-            assert usage.connections() == (set(), set())
+            assert usage.connections() == (set(), set(), set())
             with socket.create_server(("::", 2381), family=socket.AF_INET6):
                 assert bool(usage.listeners(target.address, 2381)) == (target is SIX)
 

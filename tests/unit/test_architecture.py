@@ -277,10 +277,14 @@ _DECIDING = (
 _SHOWING = (*_DECIDING, "vagus_controller.views")
 _WIREGUARD = tuple(f"vagus_agent.wireguard.{name}" for name in ("endpoints", "peers", "mesh", "replay"))
 _CLUSTER = tuple(f"vagus_agent.cluster.{name}" for name in ("pods", "plan", "proof", "findings"))
+_NETFILTER = tuple(f"vagus_agent.netfilter.{name}" for name in ("trace", "masquerade", "forwarding"))
 _PLANNING = tuple(f"vagus_install.{name}" for name in ("machine", "names", "toml_text", "settings", "plans"))
 PURE_PACKAGES = {
     **dict.fromkeys(_PLANNING, ("json", "tomllib", *_PLANNING)),
     **dict.fromkeys(_CLUSTER, ("vagus_protocol", "vagus_agent.config", "vagus_agent.core", *_CLUSTER)),
+    **dict.fromkeys(_NETFILTER, ("vagus_agent.config", *_NETFILTER)),
+    "vagus_agent.unprotected.peers": ("vagus_protocol", "vagus_agent.config"),
+    "vagus_agent.unprotected.findings": ("vagus_protocol", "vagus_agent.config", "vagus_agent.core"),
     "vagus_agent.ports.proof": ("vagus_protocol",),
     "vagus_agent.ports.firewall": ("vagus_protocol",),
     "vagus_agent.ports.findings": ("vagus_protocol", "vagus_agent.core"),

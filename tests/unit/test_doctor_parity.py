@@ -19,6 +19,7 @@ OTHERWISE = {
     "standbys": "the node's liveness",
     "brokers": "the node's liveness, and Report.broker",
     "_standby": "the links' states",
+    "unprotected": "Report.unprotected",
     "etcd": "EtcdMember.path",
     "_keys": "a running agent has its keys; one that cannot start is offline",
     "_cgnat": "only that the doctor cannot read the firewall; probes show the effect",

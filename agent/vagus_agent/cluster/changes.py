@@ -10,13 +10,14 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Literal
 
-from vagus_agent.cluster import firewall, flannel, plan, snat
+from vagus_agent.cluster import containers, firewall, flannel, plan, snat
 from vagus_agent.cluster.plan import Changes
 from vagus_agent.cluster.pods import PodNetwork
 from vagus_agent.config import Cluster, Config
 from vagus_agent.core.ladder import KEEP_OUT_PRIORITY
 from vagus_agent.core.obstacles import CGNAT
 from vagus_agent.net import facts, host, nftables
+from vagus_agent.netfilter import host as netfilter_host
 from vagus_agent.wireguard import endpoints, relay
 
 
@@ -82,7 +83,9 @@ def clear(config: Config) -> list[str]:
     admit(config, Cluster(), False)
     for setting, why in protect_pods(config, Cluster(), (), adopt=False).items():
         raise OSError(0, f"cluster.{setting}: {why}")
-    return [line.change for line in _lines(before)]
+    lines = [*_lines(before), *_container_lines(containers.installed())]
+    containers.reconcile(config, [], adopt=False)
+    return [line.change for line in lines]
 
 
 def listed(config: Config) -> list[Line]:
@@ -91,7 +94,8 @@ def listed(config: Config) -> list[Line]:
     wanted = plan.wanted(config, plan.switches(config), networks, firewall.read().drops)
     # A device that flannel itself has bound to lo needs nothing.
     on_lo = {each.device.name for each in networks if each.device and each.device.lower == "lo"} - found.rebound
-    present, needed = [*_lines(found)], [*_lines(wanted, without=on_lo)]
+    present = [*_lines(found), *_container_lines(containers.installed())]
+    needed = [*_lines(wanted, without=on_lo), *_container_lines(_wanted_container_rules(config, networks))]
     return [
         *_of_installation(config),
         *(line if line in present else Line(line.change, line.setting, "missing") for line in needed),
@@ -108,6 +112,20 @@ def _lines(changes: Changes, without: set[str] | None = None) -> Iterator[Line]:
         yield Line(f"nftables table {snat.TABLE}, {len(changes.snat)} rules", "cluster.snat_pods")
     for network in sorted(changes.kept_out, key=str):
         yield Line(f"rule {KEEP_OUT_PRIORITY} to {network}", "cluster.keep_tailscale_out")
+
+
+def _wanted_container_rules(config: Config, networks: Sequence[PodNetwork]) -> list[str]:
+    if not plan.switches(config).snat_containers:
+        return []
+    interfaces = netfilter_host.read(config)
+    rulesets = containers.read_rulesets(config, interfaces)
+    found = containers.masqueraded(config, interfaces, rulesets, [each.network for each in networks])
+    return containers.described(config, found)
+
+
+def _container_lines(rules: Sequence[str]) -> Iterator[Line]:
+    if rules:
+        yield Line(f"nftables table {containers.TABLE}, {len(rules)} rules", "cluster.snat_containers")
 
 
 def _of_installation(config: Config) -> Iterator[Line]:

@@ -6,6 +6,7 @@ rebind_vxlan        The kernel deletes flannel.1 with the interface that it is b
                     without routes. Bound to lo it stays, and its packets follow the routes.
 snat_pods           Masquerading follows the outgoing interface, so a move resets the connection. SNAT to this node's
                     address is the same on every path.
+snat_containers     The same for all other masqueraded connections. `containers.py` has those rules.
 keep_tailscale_out  Tailscale would find a way to its peers through the pod network, which runs over the backup.
 route_pods          is `pods.join`: those routes go into the agent's own table.
 """
@@ -25,7 +26,7 @@ from vagus_agent.core.tailscale import is_tailscales
 
 INPUT, FORWARD = "ts-input", "ts-forward"
 EVERYTHING: Final = Cluster(
-    admit_backup=True, rebind_vxlan=True, snat_pods=True, keep_tailscale_out=True, route_pods=True
+    admit_backup=True, rebind_vxlan=True, snat_pods=True, snat_containers=True, keep_tailscale_out=True, route_pods=True
 )
 
 

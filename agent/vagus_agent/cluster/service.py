@@ -98,6 +98,9 @@ class ClusterService:
         self._survey_due.set()
         self._firewall_due.set()
 
+    def pod_networks(self) -> list[Network]:
+        return [each.network for each in self._networks]
+
     @property
     def kept_out(self) -> list[Network]:
         """The pod networks that Tailscale may not use."""

@@ -13,9 +13,12 @@ import struct
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from ipaddress import ip_address
+from math import inf
 from typing import Final
 
 from vagus_agent.cluster.plan import SnatRule
+from vagus_agent.config import Address
+from vagus_agent.core.translations import Translation
 from vagus_agent.net import nftables as nft
 from vagus_agent.wireguard import netlink
 from vagus_agent.wireguard.netlink import ACK, CREATE, DUMP, EXCLUSIVE, attribute, attributes, nested
@@ -48,20 +51,35 @@ def install(rules: Sequence[SnatRule]) -> None:
     nft.commit(
         nft.INET,
         *nft.emptied(TABLE),
-        _base_chain("postrouting", "nat", _POSTROUTING, _SNAT_PRIORITY),
+        nat_chain(TABLE),
         (nft.NEW_CHAIN, attribute(1, TABLE) + attribute(3, "translate")),
         *((nft.NEW_RULE, _rule(rule)) for rule in rules),
     )
 
 
-def _base_chain(name: str, kind: str, hook: int, priority: int) -> nft.Step:
+def nat_chain(table: str) -> nft.Step:
+    """Return the step that creates the chain "postrouting", which runs before the host's masquerading."""
+    return _base_chain(table, "postrouting", "nat", _POSTROUTING, _SNAT_PRIORITY)
+
+
+def is_family(version: int) -> bytes:
+    """Return the expressions that match packets of an IP version."""
+    return nft.meta(_META_FAMILY) + nft.equals(bytes([_FAMILIES[version]]))
+
+
+def translate_to(own: Address) -> bytes:
+    """Return the expressions that translate a connection's source to `own`."""
+    family = _FAMILIES[own.version]
+    return nft.load(own.packed) + nft.expression("nat", nft.u32(1, 0), nft.u32(2, family), nft.u32(3, nft.REGISTER))
+
+
+def _base_chain(table: str, name: str, kind: str, hook: int, priority: int) -> nft.Step:
     where = nested(4, nft.u32(1, hook), nft.u32(2, priority))
-    return nft.NEW_CHAIN, attribute(1, TABLE) + attribute(3, name) + where + attribute(7, kind)
+    return nft.NEW_CHAIN, attribute(1, table) + attribute(3, name) + where + attribute(7, kind)
 
 
 def _rule(rule: SnatRule) -> bytes:
-    family = _FAMILIES[rule.own.version]
-    match = nft.meta(_META_FAMILY) + nft.equals(bytes([family]))
+    match = is_family(rule.own.version)
     if rule.match == "to":
         match += nft.address_in(rule.network, source=False)
         return nft.rule(TABLE, "postrouting", match + nft.verdict(nft.GOTO, "translate"), str(rule))
@@ -70,8 +88,7 @@ def _rule(rule: SnatRule) -> bytes:
     else:
         match += nft.address_in(rule.network, source=True, negated=rule.match == "entering")
         match += nft.address_in(rule.network, source=False, negated=rule.match == "leaving")
-    snat = nft.expression("nat", nft.u32(1, 0), nft.u32(2, family), nft.u32(3, nft.REGISTER))
-    return nft.rule(TABLE, "translate", match + nft.load(rule.own.packed) + snat, str(rule))
+    return nft.rule(TABLE, "translate", match + translate_to(rule.own), str(rule))
 
 
 # --- adoption: linux/netfilter/nfnetlink_conntrack.h, nf_conntrack_common.h, nf_conntrack_tcp.h ----------------------
@@ -84,10 +101,13 @@ _ESTABLISHED: Final = b"\x03"
 # Flags and their mask: SACK is permitted; accept any window, since its scale was only in the handshake.
 _LIBERAL: Final = b"\x0a\x0a"
 
+# About 2,000 entries. A busy proxy has too many to decode them all twice a minute.
+_SAMPLE_BYTES: Final = 512 * 1024
+
 _End = tuple[bytes, bytes]
 
 
-def adopt(rules: Sequence[SnatRule]) -> int:
+def adopt(rules: Sequence[SnatRule], table: str = TABLE) -> int:
     """Renews the entries of TCP connections to these rules' peers that are translated to our address; how many."""
     swaps = [swap for version in (4, 6) for swap in _swaps([r for r in rules if r.own.version == version])]
     if not swaps:
@@ -98,8 +118,8 @@ def adopt(rules: Sequence[SnatRule]) -> int:
     stray += nft.payload(_TCP_FLAGS, 1, nft.TRANSPORT_HEADER) + nft.masked(_SYN) + nft.equals(b"\0")
     nft.commit(
         nft.INET,
-        *(_base_chain(name, "filter", hook, _GUARD_PRIORITY) for name, hook in _GUARDS.items()),
-        *((nft.NEW_RULE, nft.rule(TABLE, name, stray + nft.verdict(nft.DROP))) for name in _GUARDS),
+        *(_base_chain(table, name, "filter", hook, _GUARD_PRIORITY) for name, hook in _GUARDS.items()),
+        *((nft.NEW_RULE, nft.rule(table, name, stray + nft.verdict(nft.DROP))) for name in _GUARDS),
     )
     adopted = 0
     try:
@@ -109,8 +129,25 @@ def adopt(rules: Sequence[SnatRule]) -> int:
                 netlink.request(netlink.NETFILTER, delete, create)
                 adopted += 1
     finally:
-        nft.commit(nft.INET, *((nft.DELETE_CHAIN, attribute(1, TABLE) + attribute(3, name)) for name in _GUARDS))
+        nft.commit(nft.INET, *((nft.DELETE_CHAIN, attribute(1, table) + attribute(3, name)) for name in _GUARDS))
     return adopted
+
+
+def translated_connections(version: int) -> Iterator[tuple[Translation, bool]]:
+    """Yield a sample of the open TCP connections with a translated source, and whether their target is translated."""
+    for entry in _translated_entries(version, _SAMPLE_BYTES):
+        (client, service), (server, seen_as) = _ends(entry[_ORIGINAL]), _ends(entry[_REPLY])
+        yield Translation(*(ip_address(end[0]) for end in (client, seen_as, server))), server != service
+
+
+def _translated_entries(version: int, max_bytes: float = inf) -> Iterator[dict[int, bytes]]:
+    head = bytes([_FAMILIES[version], 0, 0, 0])
+    translated = nft.u32(_STATUS, _SOURCE_NAT) + nft.u32(_STATUS_MASK, _SOURCE_NAT)
+    for reply in netlink.request(netlink.NETFILTER, netlink.message(_GET, DUMP, head, translated), max_bytes=max_bytes):
+        entry = dict(attributes(reply[4:]))
+        tcp = dict(attributes(dict(attributes(entry.get(_PROTOCOL_INFO, b""))).get(1, b"")))
+        if tcp.get(1) == _ESTABLISHED and int.from_bytes(entry[_STATUS]) & _SOURCE_NAT:
+            yield entry
 
 
 def _swaps(rules: Sequence[SnatRule]) -> Iterator[tuple[bytes, bytes]]:
@@ -120,12 +157,7 @@ def _swaps(rules: Sequence[SnatRule]) -> Iterator[tuple[bytes, bytes]]:
         return
     own = rules[0].own
     head = bytes([_FAMILIES[own.version], 0, 0, 0])
-    translated = nft.u32(_STATUS, _SOURCE_NAT) + nft.u32(_STATUS_MASK, _SOURCE_NAT)
-    for reply in netlink.request(netlink.NETFILTER, netlink.message(_GET, DUMP, head, translated)):
-        entry = dict(attributes(reply[4:]))
-        tcp = dict(attributes(dict(attributes(entry.get(_PROTOCOL_INFO, b""))).get(1, b"")))
-        if tcp.get(1) != _ESTABLISHED or not int.from_bytes(entry[_STATUS]) & _SOURCE_NAT:
-            continue
+    for entry in _translated_entries(own.version):
         (client, service), (server, seen_as) = _ends(entry[_ORIGINAL]), _ends(entry[_REPLY])
         if seen_as[0] != own.packed or not any(ip_address(server[0]) in network for network in peers):
             continue

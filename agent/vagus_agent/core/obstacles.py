@@ -103,6 +103,7 @@ class Status:
     # peer whose route check fails → the path that should carry it
     lost: Mapping[str, str] = field(default_factory=dict)
     pods: tuple[messages.PodNetwork, ...] = ()
+    unprotected: tuple[messages.Unprotected, ...] = ()
 
     @property
     def answering(self) -> frozenset[str]:

@@ -27,6 +27,17 @@ class Own:
 
 
 @dataclass(frozen=True, slots=True)
+class Services:
+    """What tailscaled does itself, instead of passing packets to the kernel unchanged."""
+
+    ssh: bool = False
+    # TCP ports of `tailscale serve` and of the web client.
+    served_ports: frozenset[int] = frozenset()
+    # It translates connections that it forwards to an advertised subnet.
+    translates_subnets: bool = False
+
+
+@dataclass(frozen=True, slots=True)
 class Connection:
     """How Tailscale reaches a peer, as the fields of `messages.Link`."""
 

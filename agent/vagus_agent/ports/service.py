@@ -25,7 +25,7 @@ from vagus_agent.ports.findings import Block
 from vagus_agent.ports.proof import Health, Outcome, Paths, PortProof, Remembered, Syn, Target
 from vagus_agent.state import JsonFile
 from vagus_protocol.messages import Etcd, LinkState
-from vagus_protocol.ports import Answer, Firewall, Query
+from vagus_protocol.ports import Answer, Firewall, Query, TrafficAnswer, TrafficQuery
 from vagus_runtime import threads
 
 log = logging.getLogger("vagus")
@@ -77,6 +77,9 @@ class Ports:
         self._queries: dict[tuple[str, int], asyncio.Future[Answer]] = {}
         self._firewalls = _Firewalls()
         self._one_scan = asyncio.Lock()
+        self.open_connections: set[Target] = set()
+        # Receives the peers' messages that are not about a port.
+        self.on_traffic_message: Callable[[str, TrafficQuery | TrafficAnswer], None] = lambda _peer, _message: None
 
     def reconfigure(self, config: Config) -> None:
         self._config = config
@@ -154,7 +157,7 @@ class Ports:
             wanted = await usage.configured(self._config, etcd())
             tried: set[Target] = set()
             try:
-                made, tried = await threads.run("ports", usage.connections)
+                made, tried, self.open_connections = await threads.run("ports", usage.connections)
                 wanted += sorted(made)
             except OSError as error:
                 log.debug("cannot list TCP connections: %s", error)
@@ -250,10 +253,12 @@ class Ports:
 
     def _received(self, peer: str, path: str, payload: bytes) -> None:
         try:
-            message = msgspec.json.decode(payload, type=Query | Answer)
+            message = msgspec.json.decode(payload, type=Query | Answer | TrafficQuery | TrafficAnswer)
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
             return  # from a later release
-        if isinstance(message, Query):
+        if isinstance(message, TrafficQuery | TrafficAnswer):
+            self.on_traffic_message(peer, message)
+        elif isinstance(message, Query):
             self._start(peer, "answer", partial(self._answer, self._peers[peer], path, message))
         elif (waiting := self._queries.get((peer, message.id))) is not None and not waiting.done():
             waiting.set_result(message)

@@ -36,6 +36,14 @@ class Socket(NamedTuple):
     v6only: bool
 
 
+class Connections(NamedTuple):
+    # Open or recently closed.
+    made: set[Target]
+    # Still waiting for the handshake.
+    tried: set[Target]
+    open: set[Target]
+
+
 async def configured(config: Config, etcd: Etcd | None) -> list[Target]:
     """etcd's peer URLs and the service checks."""
     urls = [url for member in (etcd.members if etcd else ()) for url in member.peer_urls]
@@ -54,18 +62,25 @@ async def _target(config: Config, url: str) -> Target | None:
     return None
 
 
-def connections() -> tuple[set[Target], set[Target]]:
-    """Where this node has connected to, and where it is still trying. Blocks. Raises OSError."""
+def connections() -> Connections:
+    """Return this node's outgoing connections. Blocks and raises OSError."""
     low, high = map(int, Path("/proc/sys/net/ipv4/ip_local_port_range").read_text().split())
     listening = {one.port for one in _sockets(_LISTEN)}
-    made: set[Target] = set()
-    tried: set[Target] = set()
+    found = Connections(set(), set(), set())
     for one in _sockets(_ESTABLISHED, _SYN_SENT, _TIME_WAIT, _CLOSE_WAIT):
         # An accepted connection can outlive its listener.
         accepted = one.port in listening or (low <= one.remote_port <= high and not low <= one.port <= high)
         if not accepted:
-            (tried if one.state == _SYN_SENT else made).add(Target(one.address, one.remote, one.remote_port))
-    return made, tried
+            target = Target(one.address, one.remote, one.remote_port)
+            (found.tried if one.state == _SYN_SENT else found.made).add(target)
+            if one.state == _ESTABLISHED:
+                found.open.add(target)
+    return found
+
+
+def public_ports() -> set[int]:
+    """Return the TCP ports on which this node listens for other machines. Blocks and raises OSError."""
+    return {one.port for one in _sockets(_LISTEN) if not ip_address(one.address).is_loopback}
 
 
 def listeners(address: str, port: int) -> list[Socket]:

@@ -20,7 +20,7 @@ from msgspec import Struct
 
 from vagus_agent import config
 from vagus_agent.config import Address, Network
-from vagus_agent.core.tailscale import Connection, Own
+from vagus_agent.core.tailscale import Connection, Own, Services
 from vagus_agent.probes import http
 from vagus_protocol.messages import Relay, Tailscale, Transport
 
@@ -28,6 +28,7 @@ from vagus_protocol.messages import Relay, Tailscale, Transport
 MAX_ANSWER: Final = 8 << 20
 # WireGuard drops a session 180 s after its handshake (Reject-After-Time): with an older one nothing passes.
 SESSION_S: Final = 180.0
+_WEB_CLIENT_PORT: Final = 5252
 _MAX_HEALTH: Final = 16
 _TEXT: Final = 1024
 _MAX_REGION: Final = 32
@@ -68,6 +69,16 @@ class _Prefs(Struct, rename="pascal"):
 
     route_all: bool
     advertise_routes: list[str] | None = None
+    run_ssh: bool = msgspec.field(name="RunSSH", default=False)
+    run_web_client: bool = False
+    no_snat: bool = msgspec.field(name="NoSNAT", default=True)
+
+
+class _ServeConfig(Struct, rename="pascal"):
+    """ServeConfig of Tailscale's ipn. `foreground` has those of running `tailscale serve` commands."""
+
+    tcp: dict[int, msgspec.Raw] | None = msgspec.field(name="TCP", default=None)
+    foreground: dict[str, _ServeConfig] | None = None
 
 
 _decoder = msgspec.json.Decoder(_Status)
@@ -119,6 +130,24 @@ async def own(tailscale: config.Tailscale) -> Own | None:
         )
     except (OSError, http.HttpError, msgspec.MsgspecError, ValueError, RecursionError):
         return None
+
+
+async def services(tailscale: config.Tailscale) -> Services | None:
+    """Return what tailscaled serves itself, or None if it does not answer."""
+    try:
+        async with asyncio.timeout(tailscale.timeout_s):
+            prefs = msgspec.json.decode(await _get(tailscale.socket, "prefs"), type=_Prefs)
+            serve = None
+            # A build without `tailscale serve` has no such route.
+            with suppress(http.HttpError):
+                serve = msgspec.json.decode(await _get(tailscale.socket, "serve-config"), type=_ServeConfig | None)
+    except (OSError, http.HttpError, msgspec.MsgspecError, ValueError, RecursionError):
+        return None
+    configs = (serve, *(serve.foreground or {}).values()) if serve is not None else ()
+    ports = {port for each in configs for port in each.tcp or () if 0 < port < 1 << 16}
+    if prefs.run_web_client:
+        ports.add(_WEB_CLIENT_PORT)
+    return Services(prefs.run_ssh, frozenset(ports), translates_subnets=not prefs.no_snat)
 
 
 async def _get(path: str, what: str) -> bytes:

@@ -35,6 +35,7 @@ def agent(fleet: Fleet, node: Node, private_keys: Mapping[str, str] | None = Non
         roster=fleet.join.get("service_networks", []) if fleet.join is not None else None,
         tailscale=host["tailscale"],
         cluster=host["cluster_manage"],
+        containers=host["snat_containers"],
     )
     settings["mqtt"]["username"] = node.name
     settings["peers"] = [_peer(node, peer) for peer in fleet.nodes if peer is not node]

@@ -59,6 +59,7 @@ def agent_toml(
         roster=join.service_networks,
         tailscale=tailscale,
         cluster=join.keep_addresses,
+        containers=join.keep_addresses,
     )
     return _HEAD + toml_text.written(tables, _COMMENTS)
 

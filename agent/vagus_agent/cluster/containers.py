@@ -1,0 +1,93 @@
+"""The nftables table that keeps masqueraded connections to peers alive across moves (`cluster.snat_containers`).
+
+Docker, Podman and Incus masquerade their containers, and the kernel forgets a masqueraded connection when it leaves by
+another interface. The table translates the same connections to this node's service address instead, on every path. It
+translates nothing that the host's own rules would leave alone. Calls block and raise OSError.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Final
+
+from vagus_agent.cluster import snat
+from vagus_agent.cluster.plan import SnatRule
+from vagus_agent.config import Config, Network
+from vagus_agent.core import ladder
+from vagus_agent.net import nftables as nft
+from vagus_agent.netfilter import masquerade, ruleset
+from vagus_agent.netfilter.host import HostNetworks
+from vagus_agent.netfilter.masquerade import Masquerade
+from vagus_agent.netfilter.ruleset import Ruleset
+from vagus_agent.wireguard.netlink import attribute
+
+TABLE: Final = "vagus-containers"
+# Keeps the table within one netlink message.
+_MAX_SOURCES: Final = 256
+
+
+def read_rulesets(config: Config, host: HostNetworks) -> dict[int, Ruleset]:
+    """Return the ruleset of each IP version that this node both forwards and steers."""
+    return {version: ruleset.read(version) for version in sorted(host.forwarded) if ladder.own_address(config, version)}
+
+
+def masqueraded(
+    config: Config, host: HostNetworks, rulesets: Mapping[int, Ruleset], pod_networks: Sequence[Network]
+) -> list[Masquerade]:
+    """Return what the host masquerades towards its peers. Pods are left to `cluster.snat_pods`."""
+    found = []
+    for version, rules in rulesets.items():
+        destinations = [each for peer in config.peers for each in ladder.destinations(peer) if each.version == version]
+        local = {network: interface for network, interface in host.local.items() if network.version == version}
+        ignored = [each for each in pod_networks if each.version == version]
+        found += masquerade.find(rules.source_nat, host.paths[config.paths[0].name], destinations, local, ignored)
+    return found
+
+
+def installed() -> list[str]:
+    """Return the descriptions of the rules that are in the kernel."""
+    return sorted(rule.comment for rule in nft.rules(nft.INET, TABLE))
+
+
+def described(config: Config, masquerades: Sequence[Masquerade]) -> list[str]:
+    """Return what `installed` would return after `reconcile`."""
+    return sorted(comment for _, _, comment in _rules(config, masquerades))
+
+
+def reconcile(config: Config, masquerades: Sequence[Masquerade], *, adopt: bool) -> None:
+    """Make the table match. Open connections are adopted when the table changes, and always if `adopt` is set."""
+    differs = installed() != described(config, masquerades)
+    if differs and not masquerades:
+        nft.remove_table(nft.INET, TABLE)
+    elif differs:
+        if sum(len(each.sources) for each in masquerades) > _MAX_SOURCES:
+            raise OSError(0, f"the firewall masquerades more than {_MAX_SOURCES} separate networks")
+        rules = list(_rules(config, masquerades))
+        chains = sorted({chain for chain, _, _ in rules} - {"postrouting"})
+        nft.commit(
+            nft.INET,
+            *nft.emptied(TABLE),
+            snat.nat_chain(TABLE),
+            *((nft.NEW_CHAIN, attribute(1, TABLE) + attribute(3, chain)) for chain in chains),
+            *((nft.NEW_RULE, nft.rule(TABLE, *rule)) for rule in rules),
+        )
+    if differs or adopt:
+        snat.adopt([rule for each in masquerades for rule in _translations(config, each)], TABLE)
+
+
+def _translations(config: Config, group: Masquerade) -> Iterator[SnatRule]:
+    for destination in group.destinations:
+        if (own := ladder.own_address(config, destination.version)) is not None:
+            yield SnatRule("to", destination, own)
+
+
+def _rules(config: Config, masquerades: Sequence[Masquerade]) -> Iterator[tuple[str, bytes, str]]:
+    """Yield the chain, the expressions and the comment of each rule. Each group of destinations has a chain."""
+    for number, group in enumerate(masquerades, 1):
+        chain = f"peers-{number}"
+        for source in group.sources:
+            match = snat.is_family(source.version) + nft.address_in(source, source=True)
+            yield "postrouting", match + nft.verdict(nft.JUMP, chain), f"from {source} to {chain}"
+        for rule in _translations(config, group):
+            match = snat.is_family(rule.own.version) + nft.address_in(rule.network, source=False)
+            yield chain, match + snat.translate_to(rule.own), f"{chain}: {rule}"

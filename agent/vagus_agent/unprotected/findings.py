@@ -1,0 +1,87 @@
+"""The doctor's text for traffic that would not survive a move."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from vagus_agent.config import Config
+from vagus_agent.core import ladder
+from vagus_agent.core.obstacles import Obstacle
+from vagus_protocol.messages import FirewallRule, Unprotected
+from vagus_protocol.messages import UnprotectedCode as Code
+
+# These stop traffic that the user has asked vagus to move. The others are notes.
+PROBLEMS: Final = (Code.FORWARDING_BLOCKED, Code.FORWARDING_OFF)
+
+
+def describe(config: Config, found: Unprotected) -> Obstacle:
+    networks, ports = ", ".join(found.networks), ", ".join(map(str, found.ports))
+    six = any(":" in each for each in found.networks)
+    subject = "forwarding"
+    match found.code:
+        case Code.MASQUERADED:
+            subject = "containers"
+            text = f"every move resets connections from {networks} to other nodes, because they are masqueraded"
+            remedy = "set snat_containers = true under [cluster] in agent.toml, then systemctl reload vagus-agent"
+            if config.cluster.snat_containers:
+                remedy = "cluster.snat_containers is on but not applied: see journalctl -u vagus-agent"
+        case Code.TRANSLATED:
+            subject, own = "containers", ladder.own_address(config, 6 if six else 4)
+            text = f"a move may reset connections from {networks} to other nodes: vagus cannot replace their NAT rule"
+            remedy = f"for traffic to other nodes, use SNAT to {own} instead of masquerading (docs/networks.md)"
+        case Code.FORWARDING_BLOCKED if found.rule is not None:
+            interface = next((path.interface for path in config.paths if path.name == found.path), found.path)
+            text = f"{found.rule} would drop forwarded traffic of {networks} on {found.path}"
+            remedy = _open_forwarding(found.rule, interface)
+        case Code.FORWARDING_OFF:
+            text = f"other nodes route {networks} through this node, but IP forwarding is off"
+            setting = "net.ipv6.conf.all.forwarding" if six else "net.ipv4.ip_forward"
+            remedy = f"sysctl -w {setting}=1, and add it to /etc/sysctl.d"
+        case Code.FORWARDING_RETURN_ROUTE:
+            text = f"machines in {networks} need a route back through this node, which Tailscale's NAT hides"
+            remedy = "add that route, then tailscale set --snat-subnet-routes=false so that both paths behave alike"
+        case Code.FORWARDING_UNCHECKED if found.peer:
+            text = f"{found.peer} has not checked whether it forwards {networks} on the backup"
+            remedy = f"make sure that {found.peer} runs vagus 0.4 or later, then run vagus-agent doctor there"
+        case Code.FORWARDING_UNCHECKED:
+            text = f"cannot check forwarded traffic of {networks}, because this node uses iptables-legacy"
+            remedy = "make sure that the FORWARD chain admits the backup's interface in both directions"
+        case Code.TAILSCALE_SSH:
+            subject, text = (
+                "tailscale",
+                "Tailscale SSH is on: its sessions end inside tailscaled, and a move resets them",
+            )
+            remedy = "check that your key logs in to this node's own SSH server, which takes over on the backup"
+        case Code.TAILSCALE_SSH_ONLY:
+            subject = "tailscale"
+            text = "Tailscale SSH is the only way to log in: while Tailscale is down, nobody can reach this node by SSH"
+            remedy = "apt install openssh-server, and add your key to ~/.ssh/authorized_keys"
+        case Code.TAILSCALE_SERVE:
+            subject = "tailscale"
+            text = f"tailscaled serves TCP port {ports} itself (tailscale serve), and those connections cannot move"
+            remedy = "for traffic between nodes, connect to the service's own port instead"
+        case Code.TAILSCALE_SESSION:
+            subject = f"peer {found.peer}"
+            text = f"a move would reset the open connection to port {ports}, which ends inside the peer's tailscaled"
+            remedy = "close it before a drill or switchover"
+        case _:
+            text, remedy = f"the running agent reports {found.code}", "systemctl restart vagus-agent"
+    return Obstacle(found.code, subject, text, remedy)
+
+
+def _open_forwarding(rule: FirewallRule, interface: str) -> str:
+    """Return the commands that admit forwarded traffic on the interface, in both directions."""
+    match rule.manager:
+        case "ufw":
+            # ufw appends by default, which would put the new rules behind one that denies.
+            allow = "prepend allow" if rule.chain.endswith("user-forward") else "allow"
+            return f"ufw route {allow} in on {interface} && ufw route {allow} out on {interface}"
+        case "firewalld":
+            return f"put {interface} into the same firewalld zone as the primary path's interface"
+        case "iptables":
+            tool = "ip6tables" if rule.table.startswith("ip6") else "iptables"
+            commands = (f"{tool} -I FORWARD -{way} {interface} -j ACCEPT" for way in "io")
+            return f"{' && '.join(commands)} (and in /etc/iptables)"
+        case _:
+            commands = (f"nft insert rule {rule.table} {rule.chain} {way}ifname {interface} accept" for way in "io")
+            return f"{' && '.join(commands)} (and in /etc/nftables.conf)"

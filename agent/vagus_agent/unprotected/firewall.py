@@ -1,0 +1,203 @@
+"""Checks masqueraded and forwarded traffic against the host's firewall, and keeps the containers' SNAT table current.
+
+Calls block and raise OSError.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from ipaddress import ip_network
+from typing import NamedTuple
+
+from vagus_agent.cluster import containers, plan, snat
+from vagus_agent.config import Address, Config, Network, Peer
+from vagus_agent.core import ladder
+from vagus_agent.core.translations import Translation
+from vagus_agent.net import nftables
+from vagus_agent.netfilter import forwarding, host
+from vagus_agent.netfilter.forwarding import Flow
+from vagus_agent.netfilter.host import HostNetworks
+from vagus_agent.netfilter.masquerade import Masquerade
+from vagus_agent.netfilter.ruleset import Ruleset
+from vagus_agent.netfilter.trace import Action, Interface, Packet, Verdict, address_range, trace
+from vagus_agent.wireguard.sockets import source_for
+from vagus_protocol.messages import MAX_UNPROTECTED_ITEMS, FirewallRule, Unprotected, UnprotectedCode
+
+
+class Context(NamedTuple):
+    """What the running agent knows, beside the kernel's state."""
+
+    config: Config
+    pod_networks: tuple[Network, ...] = ()
+    # Peer -> the prefixes that it routes to this node.
+    prefixes: Mapping[str, Sequence[Network]] = {}
+    # Tailscale translates the connections that it forwards into a LAN.
+    tailscale_snat: bool = False
+
+
+class FirewallCheck:
+    """Reads the rules again only after they have changed, because a Kubernetes node has very many."""
+
+    def __init__(self) -> None:
+        # Why the SNAT table could not be written, or "".
+        self.error = ""
+        self._generation: object = None
+        self._inputs: object = None
+        self._rulesets: dict[int, Ruleset] = {}
+        self._masquerades: list[Masquerade] = []
+        self._forwarding: list[Unprotected] = []
+        self._reconciled = False
+
+    def run(self, context: Context) -> list[Unprotected]:
+        config, networks = context.config, host.read(context.config)
+        generation = networks.forwarded, nftables.generation() if networks.forwarded else None
+        rules_changed = generation != self._generation
+        if rules_changed:
+            self._rulesets, self._generation = containers.read_rulesets(config, networks), generation
+        inputs = context, networks, self._rulesets
+        if inputs_changed := inputs != self._inputs:
+            self._masquerades = containers.masqueraded(config, networks, self._rulesets, context.pod_networks)
+            self._forwarding = list(_forwarding(context, networks, self._rulesets, self._masquerades))
+            self._inputs = inputs
+        enabled = plan.switches(config).snat_containers
+        if rules_changed or inputs_changed or self.error:
+            try:
+                containers.reconcile(config, self._masquerades if enabled else [], adopt=not self._reconciled)
+                self.error, self._reconciled = "", True
+            except OSError as error:
+                self.error = (error.strerror or str(error)) if enabled else ""
+        sources = [source for each in self._masquerades for source in each.sources]
+        exposed = sources if self.error or not enabled else []
+        return [*_finding(UnprotectedCode.MASQUERADED, exposed), *self._forwarding]
+
+    def unexplained_translations(self, context: Context) -> list[Unprotected]:
+        """Report open connections to peers that are translated by a rule that `run` could not evaluate.
+
+        This covers iptables-legacy, and rules that match on ipsets, ports or marks.
+        """
+        networks = host.read(context.config)
+        sources = (
+            ip_network(each.source)
+            for version, rules in self._rulesets.items()
+            for each, redirected in snat.translated_connections(version)
+            # kube-proxy masquerades connections to services. Those are among the pod network's risks.
+            if not (redirected and context.pod_networks) and self._is_unexplained(each, context, networks, rules)
+        )
+        return _finding(UnprotectedCode.TRANSLATED, sources)
+
+    def _is_unexplained(
+        self, connection: Translation, context: Context, networks: HostNetworks, rules: Ruleset
+    ) -> bool:
+        source, translated, target = connection
+        config = context.config
+        if source == translated or _any_contains(context.pod_networks, source, target):
+            return False
+        if not any(_any_contains(ladder.destinations(peer), target) for peer in config.peers):
+            return False
+        if any(
+            _any_contains(each.sources, source) and _any_contains(each.destinations, target)
+            for each in self._masquerades
+        ):
+            return False
+        interface = next((each for network, each in networks.local.items() if source in network), None)
+        primary = networks.paths[config.paths[0].name]
+        result = trace(
+            rules.source_nat, Packet((int(source),) * 2, (int(target),) * 2, source.version, interface, primary)
+        )
+        # SNAT to the service address is the same on every path.
+        is_snat = any(each.action is Action.SNAT for each in (result.verdict, *result.exceptions))
+        return not (is_snat and translated in config.addresses)
+
+
+def _forwarding(
+    context: Context, networks: HostNetworks, rulesets: Mapping[int, Ruleset], masquerades: Sequence[Masquerade]
+) -> Iterator[Unprotected]:
+    """Yield one finding for each path and rule that would drop traffic, and for prefixes that cannot be checked."""
+    config = context.config
+    primary = networks.paths[config.paths[0].name]
+    blocked: dict[tuple[str, Verdict], set[Network]] = {}
+    needs_route: set[Network] = set()
+    for peer in config.peers:
+        for flow in _prefix_flows(context, networks, peer):
+            rules = rulesets.get(flow.local.version)
+            for path in config.paths_to(peer)[1:] if rules is not None else ():
+                assert rules is not None
+                backup = networks.paths[path.name]
+                if rule := (
+                    forwarding.blocking_rule(rules.forward, flow, primary, backup, inbound=True)
+                    or forwarding.blocking_rule(rules.forward, flow, primary, backup, inbound=False)
+                    or forwarding.closed_by(rules.forward, flow, backup)
+                ):
+                    blocked.setdefault((path.name, rule), set()).add(flow.local)
+                if context.tailscale_snat and not _translates_into(rules, flow, backup):
+                    needs_route.add(flow.local)
+    for flow in _container_flows(networks, masquerades):
+        for path in config.paths[1:]:
+            hooks, backup = rulesets[flow.local.version].forward, networks.paths[path.name]
+            if rule := forwarding.blocking_rule(hooks, flow, primary, backup, inbound=False):
+                blocked.setdefault((path.name, rule), set()).add(flow.local)
+    for (name, rule), affected in blocked.items():
+        where = FirewallRule(table=rule.table, chain=rule.chain, number=rule.rule, manager=_manager(rulesets, rule))
+        yield Unprotected(code=UnprotectedCode.FORWARDING_BLOCKED, networks=_listed(affected), path=name, rule=where)
+    prefixes = {flow.local for peer in config.peers for flow in _prefix_flows(context, networks, peer)}
+    disabled = {each for each in prefixes if each.version not in networks.forwarded}
+    yield from _finding(UnprotectedCode.FORWARDING_OFF, disabled)
+    yield from _finding(UnprotectedCode.FORWARDING_RETURN_ROUTE, needs_route)
+    if prefixes - disabled and host.uses_legacy_iptables():
+        yield from _finding(UnprotectedCode.FORWARDING_UNCHECKED, prefixes - disabled)
+
+
+def _prefix_flows(context: Context, networks: HostNetworks, peer: Peer) -> Iterator[Flow]:
+    for prefix in context.prefixes.get(peer.name, ()):
+        if (interface := _interface_to(prefix, networks)) is not None:
+            remotes = (each for each in ladder.destinations(peer) if each.version == prefix.version)
+            yield from (
+                Flow(prefix, interface, each) for each in remotes if not any(map(each.overlaps, context.pod_networks))
+            )
+
+
+def _interface_to(prefix: Network, networks: HostNetworks) -> Interface | None:
+    """Return the interface behind which the prefix lies, or None if its addresses belong to this node itself."""
+    address = prefix[prefix.num_addresses // 2]
+    source = source_for(address, 0)
+    if source == address and prefix.num_addresses == 1:
+        return None
+    attached = (each for network, each in networks.local.items() if network.overlaps(prefix))
+    routed = (each for network, each in networks.local.items() if source is not None and source in network)
+    return next(attached, None) or next(routed, None if source == address else Interface(""))
+
+
+def _container_flows(networks: HostNetworks, masquerades: Sequence[Masquerade]) -> Iterator[Flow]:
+    for group in masquerades:
+        for network, interface in networks.local.items():
+            if source := next((each for each in group.sources if each.overlaps(network)), None):
+                yield Flow(max(source, network, key=lambda each: each.prefixlen), interface, group.destinations[0])
+
+
+def _translates_into(rules: Ruleset, flow: Flow, path: Interface) -> bool:
+    packet = Packet(address_range(flow.remote), address_range(flow.local), flow.local.version, path, flow.interface)
+    return trace(rules.source_nat, packet).verdict.action is not Action.ACCEPT
+
+
+def _manager(rulesets: Mapping[int, Ruleset], rule: Verdict) -> str:
+    """Return the tool with which the rule is changed."""
+    hooks = [hook for rules in rulesets.values() for hook in rules.forward if hook.table == rule.table]
+    if rule.table == "inet firewalld":
+        return "firewalld"
+    if any(chain.startswith("ufw") for hook in hooks for chain in hook.chains):
+        return "ufw"
+    return "iptables" if any(hook.chain == "FORWARD" for hook in hooks) and rule.table.startswith("ip") else "nftables"
+
+
+def _any_contains(networks: Iterable[Network], *addresses: Address) -> bool:
+    return any(address in network for network in networks for address in addresses)
+
+
+def _finding(code: UnprotectedCode, networks: Iterable[Network]) -> list[Unprotected]:
+    listed = _listed(networks)
+    return [Unprotected(code=code, networks=listed)] if listed else []
+
+
+def _listed(networks: Iterable[Network]) -> tuple[str, ...]:
+    ordered = sorted(set(networks), key=lambda each: (each.version, each))
+    return tuple(map(str, ordered[:MAX_UNPROTECTED_ITEMS]))

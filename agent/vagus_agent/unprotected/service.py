@@ -1,0 +1,157 @@
+"""Runs the checks for unprotected traffic in the agent. No move ever waits for them."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import defaultdict
+from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from math import inf
+from time import monotonic
+from typing import Final
+
+import msgspec
+
+from vagus_agent.config import Config, Network, Peer
+from vagus_agent.core.tailscale import Services
+from vagus_agent.ports.proof import Target
+from vagus_agent.probes import tailscale
+from vagus_agent.unprotected import tailscale_ports
+from vagus_agent.unprotected.firewall import Context, FirewallCheck
+from vagus_agent.unprotected.peers import PeerExchange
+from vagus_protocol.messages import MAX_UNPROTECTED, Unprotected
+from vagus_protocol.ports import MAX_PORTS, TrafficAnswer, TrafficQuery
+from vagus_runtime import threads
+
+log = logging.getLogger("vagus")
+
+_CHECK_EVERY_S: Final = 5.0
+# Asking tailscaled and listing connections cost more, and their results rarely change.
+_SLOW_CHECK_EVERY_S: Final = 30.0
+
+
+class UnprotectedTraffic:
+    def __init__(
+        self,
+        config: Config,
+        *,
+        pod_networks: Callable[[], Sequence[Network]],
+        open_connections: Callable[[], Collection[Target]],
+        reachable: Callable[[], Collection[str]],
+        send: Callable[[str, bytes], None],
+        on_error: Callable[[str], object],
+    ) -> None:
+        """`reachable()` returns the peers whose path in use works. `send(peer, message)` sends over that path."""
+        self._config = config
+        self._pod_networks = pod_networks
+        self._open_connections = open_connections
+        self._reachable = reachable
+        self._send = send
+        self._on_error = on_error
+        self._firewall = FirewallCheck()
+        self._exchanges: defaultdict[str, PeerExchange] = defaultdict(PeerExchange)
+        # The last answer is kept while tailscaled is down, which is when it matters most.
+        self._services = Services()
+        self._from_firewall: list[Unprotected] | None = None
+        self._from_slow_check: list[Unprotected] = []
+        self._slow_check_at = -inf
+        self._due = asyncio.Event()
+
+    def reconfigure(self, config: Config) -> None:
+        self._config = config
+        for gone in self._exchanges.keys() - {peer.name for peer in config.peers}:
+            del self._exchanges[gone]
+        self.check_soon()
+
+    def check_soon(self) -> None:
+        self._slow_check_at = -inf
+        self._due.set()
+
+    def report(self) -> tuple[Unprotected, ...] | None:
+        """Return the findings, or None while the node has not been checked."""
+        if self._from_firewall is None:
+            return None
+        found = [*self._from_firewall, *self._from_slow_check]
+        ports = self._open_ports()
+        for peer in self._config.peers:
+            prefixes = self._prefixes(peer)
+            if prefixes or peer.name in ports:
+                found += self._exchanges[peer.name].findings(peer.name, prefixes, ports.get(peer.name, frozenset()))
+        return tuple(found[:MAX_UNPROTECTED])
+
+    def on_message(self, peer: str, message: TrafficQuery | TrafficAnswer) -> None:
+        if isinstance(message, TrafficAnswer):
+            self._exchanges[peer].on_answer(message)
+        elif self._from_firewall is not None:
+            exchange, now = self._exchanges[peer], monotonic()
+            before = exchange.own_prefixes(now)
+            exchange.on_query(message, now)
+            if exchange.own_prefixes(now) != before:
+                self._due.set()
+            ports = sorted(tailscale_ports.intercepted(self._services))[:MAX_PORTS]
+            self._send(peer, msgspec.json.encode(TrafficAnswer(tailscale_ports=tuple(ports))))
+
+    async def run(self) -> None:
+        while True:
+            self._due.clear()
+            try:
+                await self._check()
+            except OSError as error:
+                self._from_firewall = None
+                if self._config.steering.enabled:
+                    self._on_error(f"cannot check the firewall for traffic that a move would cut: {error}")
+            self._ask_peers(monotonic())
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_CHECK_EVERY_S):
+                    await self._due.wait()
+
+    async def _check(self) -> None:
+        config, now = self._config, monotonic()
+        slow = now - self._slow_check_at >= _SLOW_CHECK_EVERY_S
+        if slow:
+            self._slow_check_at = now
+            if config.tailscale is not None:
+                self._services = await tailscale.services(config.tailscale) or self._services
+        prefixes = {name: own for name, each in self._exchanges.items() if (own := each.own_prefixes(now))}
+        context = Context(config, tuple(self._pod_networks()), prefixes, self._services.translates_subnets)
+        found = await threads.run("unprotected", partial(self._firewall.run, context))
+        if self._firewall.error:
+            self._on_error(f"cannot apply cluster.snat_containers: {self._firewall.error}")
+        if slow:
+            self._from_slow_check = await threads.run("unprotected", partial(self._slow_check, context))
+        self._from_firewall = found
+
+    def _slow_check(self, context: Context) -> list[Unprotected]:
+        found = list(tailscale_ports.findings(self._services))
+        try:
+            found += self._firewall.unexplained_translations(context)
+        except OSError as error:
+            log.debug("cannot list tracked connections: %s", error)
+        return found
+
+    def _ask_peers(self, now: float) -> None:
+        ports, reachable = self._open_ports(), self._reachable()
+        for peer in (each for each in self._config.peers if each.name in reachable):
+            in_use = ports.get(peer.name, frozenset())
+            if query := self._exchanges[peer.name].next_query(self._prefixes(peer), in_use, now):
+                self._send(peer.name, msgspec.json.encode(query))
+
+    def _prefixes(self, peer: Peer) -> list[Network]:
+        """Return the peer's prefixes without its pod subnets, which are proven by pings."""
+        return [each for each in peer.prefixes if not any(map(each.overlaps, self._pod_networks()))]
+
+    def _open_ports(self) -> Mapping[str, frozenset[int]]:
+        """Return, by peer, the ports of its service addresses to which this node has open connections."""
+        connections = self._open_connections()
+        owners = (
+            {str(address): peer.name for peer in self._config.peers for address in peer.addresses}
+            if connections
+            else {}
+        )
+        ports: dict[str, frozenset[int]] = {}
+        for target in connections:
+            if (name := owners.get(target.address)) is not None:
+                ports[name] = ports.get(name, frozenset()) | {target.port}
+        return ports

@@ -1,0 +1,53 @@
+"""Finds the TCP ports that tailscaled serves itself, and whether the node has another way to log in.
+
+tailscaled takes these packets before they reach the kernel. No socket exists for such a connection, so the kernel
+resets it when its packets arrive over the backup.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from vagus_agent.core.tailscale import Services
+from vagus_agent.ports import usage
+from vagus_protocol.messages import MAX_UNPROTECTED_ITEMS, Unprotected, UnprotectedCode
+
+SSH_PORT: Final = 22
+_SSH_SETTINGS: Final = (
+    "etc/ssh/sshd_config",
+    "etc/ssh/sshd_config.d/*.conf",
+    "etc/systemd/system/ssh.socket.d/*.conf",
+    "etc/default/dropbear",
+)
+_PORT_SETTING: Final = re.compile(
+    r"""^\s*(?:Port[\s=]+|ListenAddress[\s=]+\S+:|ListenStream=(?:\S+:)?|DROPBEAR_PORT=)["']?(\d{1,5})["']?\s*(?:#.*)?$""",
+    re.IGNORECASE | re.MULTILINE,
+)
+
+
+def intercepted(services: Services) -> frozenset[int]:
+    """Return all ports whose connections end inside tailscaled."""
+    return services.served_ports | ({SSH_PORT} if services.ssh else set())
+
+
+def findings(services: Services, root: Path = Path("/")) -> Iterator[Unprotected]:
+    """Yield the findings about this node's listeners. Blocks and raises OSError."""
+    if services.ssh:
+        has_other_login = not usage.public_ports().isdisjoint(_ssh_ports(root))
+        yield Unprotected(code=UnprotectedCode.TAILSCALE_SSH if has_other_login else UnprotectedCode.TAILSCALE_SSH_ONLY)
+    if ports := sorted(services.served_ports)[:MAX_UNPROTECTED_ITEMS]:
+        yield Unprotected(code=UnprotectedCode.TAILSCALE_SERVE, ports=tuple(ports))
+
+
+def _ssh_ports(root: Path) -> set[int]:
+    """Return the ports on which OpenSSH or Dropbear may listen."""
+    ports = {SSH_PORT}
+    for pattern in _SSH_SETTINGS:
+        for file in root.glob(pattern):
+            with suppress(OSError):
+                ports.update(map(int, _PORT_SETTING.findall(file.read_text(errors="replace"))))
+    return ports

@@ -1,0 +1,386 @@
+"""Masqueraded and forwarded traffic against the real kernel. Every prediction is compared with real packets."""
+
+from __future__ import annotations
+
+import socket
+from contextlib import ExitStack
+from ipaddress import ip_address, ip_network
+from typing import NamedTuple
+
+import pytest
+from msgspec.structs import replace
+
+from contract.netns import Netns
+from patience import PATIENCE_S
+from vagus_agent import config as settings
+from vagus_agent.cluster import changes
+from vagus_agent.core.tailscale import Services
+from vagus_agent.unprotected import findings, tailscale_ports
+from vagus_agent.unprotected.firewall import Context, FirewallCheck
+
+OWN, PEER = ("100.64.0.1", "fd7a:115c:a1e0::1"), ("100.64.0.2", "fd7a:115c:a1e0::2")
+OTHER_PEER = "100.64.0.3"
+INNER, INNER_NETWORK = ("172.17.0.2", "fd17::2"), ("172.17.0.0/16", "fd17::/64")
+PORT = 7000
+
+CONFIG = settings.Config(
+    fleet="home",
+    node="a",
+    addresses=tuple(map(ip_address, OWN)),
+    paths=(settings.Path(name="overlay", interface="tailscale0"), settings.Path(name="backup", interface="wg0")),
+    peers=(
+        settings.Peer(name="b", addresses=tuple(map(ip_address, PEER))),
+        settings.Peer(name="c", addresses=(ip_address(OTHER_PEER),)),
+    ),
+    mqtt=settings.Mqtt(brokers=()),
+    keys_file="",
+    cluster=settings.Cluster(flannel_dir=""),
+)
+PROTECTED = replace(CONFIG, cluster=replace(CONFIG.cluster, snat_containers=True))
+
+
+def nat_table(rules, family="inet"):
+    return f"nft 'table {family} host {{ chain post {{ type nat hook postrouting priority 100; {rules}; }}; }}'"
+
+
+def forward_table(rules, policy="drop"):
+    chain = f"chain forwarded {{ type filter hook forward priority 0; policy {policy}; {rules}; }}"
+    return f"nft 'table inet host {{ {chain}; }}'"
+
+
+DOCKER = "iptables -t nat -A POSTROUTING -s 172.17.0.0/16 ! -o br0 -j MASQUERADE"
+# Name -> the rules, and the sources that they masquerade.
+MASQUERADING = {
+    "docker": (
+        "iptables -t nat -A POSTROUTING -s 172.17.0.2 -d 172.17.0.2 -p tcp --dport 80 -j MASQUERADE; " + DOCKER,
+        "172.17.0.0/16",
+    ),
+    "docker-ipv6": ("ip6tables -t nat -A POSTROUTING -s fd17::/64 ! -o br0 -j MASQUERADE", "fd17::/64"),
+    "docker-nftables": (
+        """nft 'table ip docker-bridges { chain out-br0 { oifname != "br0" ip saddr 172.17.0.0/16 masquerade; }
+        chain in-br0 { fib saddr type local masquerade; }
+        map in { type ifname : verdict; elements = { "br0" : jump in-br0 }; }
+        map out { type ifname : verdict; elements = { "br0" : jump out-br0 }; }
+        chain post { type nat hook postrouting priority 100; iifname vmap @out; oifname vmap @in; }; }'""",
+        "172.17.0.0/16",
+    ),
+    "podman-netavark": (
+        """iptables -t nat -N NETAVARK-1; iptables -t nat -A POSTROUTING -s 172.17.0.0/16 -j NETAVARK-1
+        iptables -t nat -A NETAVARK-1 -d 172.17.0.0/16 -j ACCEPT
+        iptables -t nat -A NETAVARK-1 ! -d 224.0.0.0/4 -j MASQUERADE""",
+        "172.17.0.0/16",
+    ),
+    "podman-cni": (
+        """iptables -t nat -N CNI-1; iptables -t nat -A CNI-1 ! -d 224.0.0.0/4 -j MASQUERADE
+        iptables -t nat -A POSTROUTING -s 172.17.0.2/32 -m comment --comment podman -j CNI-1""",
+        "172.17.0.2/32",
+    ),
+    "incus": (nat_table("ip saddr 172.17.0.0/24 ip daddr != 172.17.0.0/24 masquerade"), "172.17.0.0/24"),
+    "incus-ipv6": (nat_table("ip6 saddr fd17::/64 ip6 daddr != fd17::/64 masquerade"), "fd17::/64"),
+    "set": (nat_table("ip saddr { 172.17.0.0/20, 172.17.16.0/20 } masquerade"), "172.17.0.0/19"),
+    "range": (nat_table("ip saddr 172.17.0.2-172.17.0.3 masquerade"), "172.17.0.2/31"),
+    "interface-index": (nat_table("iif br0 masquerade", "ip"), "172.17.0.0/16"),
+    "everything-on-tailscale": ("iptables -t nat -A POSTROUTING -o tailscale+ -j MASQUERADE", "0.0.0.0/0"),
+}
+NOT_MASQUERADING = {
+    "no-rules": "true",
+    "internet-only": "iptables -t nat -A POSTROUTING -s 172.17.0.0/16 -o eth0 -j MASQUERADE",
+    "peers-exempt": f"iptables -t nat -A POSTROUTING -d 100.64.0.0/10 -j RETURN; {DOCKER}",
+    "marked-only": "iptables -t nat -A POSTROUTING -m mark --mark 0x40000/0xff0000 -j MASQUERADE",
+}
+
+TAILSCALE = """iptables -N ts-forward; iptables -I FORWARD -j ts-forward
+iptables -A ts-forward -i tailscale0 -j MARK --set-xmark 0x40000/0xff0000
+iptables -A ts-forward -m mark --mark 0x40000/0xff0000 -j ACCEPT
+iptables -A ts-forward -s 100.64.0.0/10 -o tailscale0 -j DROP; iptables -A ts-forward -o tailscale0 -j ACCEPT
+"""
+REPLIES = "iptables -A FORWARD -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT\n"
+# Name -> rules that admit the primary path only, and the rule to blame.
+BLOCKING = {
+    "policy": (TAILSCALE + "iptables -P FORWARD DROP", "the policy of chain FORWARD in table ip filter"),
+    "outbound-only": (
+        TAILSCALE + REPLIES + "iptables -A FORWARD -i wg0 -j ACCEPT; iptables -P FORWARD DROP",
+        "the policy of chain FORWARD in table ip filter",
+    ),
+    "replies": (
+        TAILSCALE + "iptables -A FORWARD -m conntrack --ctstate NEW -j ACCEPT; iptables -P FORWARD DROP",
+        "the policy of chain FORWARD in table ip filter",
+    ),
+    "reject-in-user-chain": (
+        """iptables -N DOCKER-USER; iptables -A FORWARD -j DOCKER-USER; iptables -A DOCKER-USER -j LOG
+        iptables -A DOCKER-USER -i wg+ -j REJECT""",
+        "rule 2 of chain DOCKER-USER in table ip filter",
+    ),
+    "one-port-dropped": (
+        f"iptables -A FORWARD -i wg0 -p tcp --dport {PORT} -j DROP",
+        "rule 1 of chain FORWARD in table ip filter",
+    ),
+    "nftables": (
+        forward_table(
+            "ct state vmap { established : accept, invalid : drop }; iifname { tailscale0, eth1 } accept;"
+            " oif tailscale0 accept"
+        ),
+        "the policy of chain forwarded in table inet host",
+    ),
+    "one-port-admitted": (
+        forward_table(
+            f"ct state established,related accept; iifname tailscale0 tcp dport {PORT} accept; iifname br0 accept"
+        ),
+        "the policy of chain forwarded in table inet host",
+    ),
+}
+ADMITTING = {
+    "no-rules": "true",
+    "both-admitted": TAILSCALE
+    + REPLIES
+    + "iptables -A FORWARD -i wg0 -j ACCEPT; iptables -A FORWARD -o wg0 -j ACCEPT; iptables -P FORWARD DROP",
+    "same-port-on-both": forward_table(f"ct state established accept; tcp dport {PORT} accept"),
+    "unrelated-drops": forward_table("ct state invalid drop; tcp dport 23 drop; iifname eth0 drop", "accept"),
+}
+
+
+class Network(NamedTuple):
+    """A node with two paths to its peer, and an `inner` machine behind its bridge: a container, or a host in a LAN."""
+
+    node: Netns
+    peer: Netns
+    inner: Netns
+    stack: ExitStack
+
+    def shell(self, script):
+        return self.node.run("sh", "-ec", script)
+
+    def route(self, device):
+        for host, own, others, end in ((self.node, OWN, [PEER], 2), (self.peer, PEER, [OWN, INNER], 1)):
+            for other in others:
+                host.ip(f"route replace {other[0]} via inet6 fe80::{end} dev {device} src {own[0]}")
+                host.ip(f"route replace {other[1]} via fe80::{end} dev {device} src {own[1]}")
+
+    def check(self, config=CONFIG, check=None, **context):
+        check, context = check or FirewallCheck(), Context(config, **context)
+        with self.node.inside():
+            found = [*check.run(context), *check.unexplained_translations(context)]
+        assert check.error == ""
+        return found
+
+    def check_prefix(self, **context):
+        return self.check(prefixes={"b": (ip_network(INNER_NETWORK[0]),)}, **context)
+
+    def connect(self, client_host, server_host, address, timeout_s=PATIENCE_S):
+        """Return both ends of a new connection, and the client's address as the server sees it."""
+        family = socket.AF_INET6 if ":" in address else socket.AF_INET
+        with server_host.socket(family) as listener:
+            listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            listener.bind((address, PORT))
+            listener.listen()
+            listener.settimeout(timeout_s)
+            client = self.stack.enter_context(client_host.socket(family))
+            client.settimeout(timeout_s)
+            client.connect((address, PORT))
+            server, (seen_as, *_) = listener.accept()
+        self.stack.enter_context(server).settimeout(PATIENCE_S)
+        return client, server, seen_as
+
+    def forwards_both_ways(self, timeout_s=PATIENCE_S):
+        try:
+            self.connect(self.peer, self.inner, INNER[0], timeout_s)
+            self.connect(self.inner, self.peer, PEER[0], timeout_s)
+        except OSError:
+            return False
+        return True
+
+
+@pytest.fixture
+def network():
+    with ExitStack() as stack:
+        node, peer, inner = namespaces = Netns(), Netns(), Netns()
+        for each in namespaces:
+            stack.callback(each.close)
+            each.sysctl("net.ipv6.conf.default.accept_dad", 0)
+        node.run("sysctl", "-qw", "net.ipv4.ip_forward=1", "net.ipv6.conf.all.forwarding=1")
+        for device in ("tailscale0", "wg0"):
+            node.ip(f"link add {device} type veth peer name {device} netns {peer.path}")
+            for host, end in ((node, 1), (peer, 2)):
+                host.ip(f"link set {device} up", f"address add fe80::{end}/64 dev {device}")
+        for host, own in ((node, OWN), (peer, PEER)):
+            host.ip(*(f"address add {address} dev {device}" for address in own for device in ("lo", "tailscale0")))
+        node.ip("address add 10.88.0.1/24 dev wg0", "address add fd88::1/64 dev wg0")
+        node.ip(f"link add br0 up type veth peer name eth0 netns {inner.path}")
+        node.ip("address add 172.17.0.1/16 dev br0", "address add fd17::1/64 dev br0")
+        inner.ip("link set eth0 up", "address add 172.17.0.2/16 dev eth0", "address add fd17::2/64 dev eth0")
+        inner.ip("route add default via 172.17.0.1", "route add default via fd17::1")
+        made = Network(node, peer, inner, stack)
+        made.route("tailscale0")
+        yield made
+
+
+def assert_echoes(client, server):
+    for sender, receiver in ((client, server), (server, client)):
+        sender.sendall(bytes(5000))
+        assert len(receiver.makefile("rb").read(5000)) == 5000
+
+
+def summary(found):
+    return [(each.code, *each.networks) for each in found]
+
+
+@pytest.mark.parametrize(("rules", "sources"), MASQUERADING.values(), ids=MASQUERADING)
+def test_masqueraded_connections_are_reported_and_survive_moves_once_protected(network, rules, sources):
+    six = ":" in sources
+    network.shell(rules)
+    before = network.shell("nft -s list ruleset")
+    older = network.connect(network.inner, network.peer, PEER[six])
+    assert summary(network.check()) == [("masqueraded", sources)]
+    assert network.shell("nft -s list ruleset") == before
+
+    assert network.check(PROTECTED) == []
+    network.route("wg0")
+    newer = network.connect(network.inner, network.peer, PEER[six])
+    for device in ("wg0", "tailscale0"):
+        network.route(device)
+        for client, server, seen_as in (older, newer):
+            assert seen_as == OWN[six]
+            assert_echoes(client, server)
+
+    network.check(CONFIG)
+    assert network.shell("nft -s list ruleset") == before
+
+
+@pytest.mark.parametrize("rules", NOT_MASQUERADING.values(), ids=NOT_MASQUERADING)
+def test_connections_that_the_host_does_not_masquerade_keep_their_source(network, rules):
+    network.shell(rules)
+    assert network.check() == network.check(PROTECTED) == []
+    assert "vagus" not in network.shell("nft list tables")
+    assert network.connect(network.inner, network.peer, PEER[0])[2] == INNER[0]
+
+
+def test_an_exemption_for_one_peer_is_kept(network):
+    network.shell(f"iptables -t nat -A POSTROUTING -d {PEER[0]} -j RETURN; {DOCKER}")
+    network.check(PROTECTED)
+    assert f"ip daddr {OTHER_PEER} snat" in network.shell("nft list table inet vagus-containers")
+    assert network.connect(network.inner, network.peer, PEER[0])[2] == INNER[0]
+
+
+@pytest.mark.parametrize("action", ["RETURN", "ACCEPT"])
+def test_an_exemption_for_one_port_is_kept(network, action):
+    network.shell(f"iptables -t nat -A POSTROUTING -p tcp --dport {PORT} -j {action}; {DOCKER}")
+    network.check(PROTECTED)
+    assert network.connect(network.inner, network.peer, PEER[0])[2] == INNER[0]
+
+
+def test_an_own_snat_rule_needs_no_warning(network):
+    network.shell(f"iptables -t nat -A POSTROUTING -s 172.17.0.0/16 -d 100.64.0.0/10 -j SNAT --to {OWN[0]}; {DOCKER}")
+    network.connect(network.inner, network.peer, PEER[0])
+    assert network.check() == []
+
+
+def test_pod_networks_are_left_to_their_own_setting(network):
+    network.shell(DOCKER)
+    network.connect(network.inner, network.peer, PEER[0])
+    assert network.check(PROTECTED, pod_networks=(ip_network("172.17.0.0/16"),)) == []
+    assert "vagus" not in network.shell("nft list tables")
+
+
+def test_connections_of_a_rule_that_cannot_be_evaluated_are_reported(network):
+    network.shell(f"iptables -t nat -A POSTROUTING -p tcp --dport {PORT} -j MASQUERADE")
+    assert network.check(PROTECTED) == []
+    network.connect(network.inner, network.peer, PEER[0])
+    assert summary(network.check(PROTECTED)) == [("translated", "172.17.0.2/32")]
+
+
+def test_a_large_address_set_is_not_read(network):
+    network.shell(nat_table("ip saddr 172.17.0.0/16 masquerade"))
+    addresses = ", ".join(f"10.{number // 250}.{number % 250}.1" for number in range(5000))
+    network.shell(f"nft -f - <<END\ninsert rule inet host post ip saddr {{ {addresses} }} masquerade\nEND")
+    assert summary(network.check()) == [("masqueraded", "172.17.0.0/16")]
+
+
+def test_the_table_follows_new_networks_and_returns_after_a_flush(network):
+    check = FirewallCheck()
+    network.check(PROTECTED, check)
+    for _ in range(2):
+        network.shell(f"nft flush ruleset; {DOCKER}")
+        network.check(PROTECTED, check)
+        assert "ip saddr 172.17.0.0/16" in network.shell("nft list table inet vagus-containers")
+
+
+def test_routes_show_lists_the_table_and_routes_clear_removes_it(network):
+    def states(config):
+        with network.node.inside():
+            return [line.state for line in changes.listed(config) if line.setting == "cluster.snat_containers"]
+
+    network.shell(DOCKER)
+    assert (states(CONFIG), states(PROTECTED)) == ([], ["missing"])
+    network.check(PROTECTED)
+    assert (states(CONFIG), states(PROTECTED)) == (["left-over"], ["ok"])
+    with network.node.inside():
+        assert changes.clear(PROTECTED) == ["nftables table vagus-containers, 3 rules"]
+    assert "vagus" not in network.shell("nft list tables")
+
+
+@pytest.mark.parametrize(("rules", "blamed"), BLOCKING.values(), ids=BLOCKING)
+def test_the_rule_that_drops_a_prefix_is_named_and_the_remedy_works(network, rules, blamed):
+    network.shell(rules)
+    assert network.forwards_both_ways()
+    [found] = network.check_prefix()
+    assert (found.code, found.networks, found.path) == ("forwarding-blocked", INNER_NETWORK[:1], "backup")
+    assert str(found.rule) == blamed
+
+    network.route("wg0")
+    assert not network.forwards_both_ways(timeout_s=0.2)
+    network.shell(findings.describe(CONFIG, found).remedy.partition(" (")[0])
+    assert network.check_prefix() == []
+    assert network.forwards_both_ways()
+
+
+@pytest.mark.parametrize("rules", ADMITTING.values(), ids=ADMITTING)
+def test_a_firewall_that_forwards_on_both_paths_needs_no_warning(network, rules):
+    network.shell(rules)
+    assert network.check_prefix() == []
+    network.route("wg0")
+    assert network.forwards_both_ways()
+
+
+def test_the_warning_stays_after_tailscale_has_removed_its_rules(network):
+    network.shell("iptables -P FORWARD DROP; ip link delete tailscale0")
+    assert summary(network.check_prefix()) == [("forwarding-blocked", INNER_NETWORK[0])]
+
+
+def test_containers_that_only_tailscale_lets_out_are_reported(network):
+    network.shell(f"{DOCKER}; {TAILSCALE}{REPLIES}iptables -P FORWARD DROP")
+    assert summary(network.check(PROTECTED)) == [("forwarding-blocked", INNER_NETWORK[0])]
+    network.shell("iptables -A FORWARD -i br0 -j ACCEPT")
+    assert network.check(PROTECTED) == []
+
+
+def test_a_node_that_does_not_forward_is_reported(network):
+    network.node.sysctl("net.ipv4.ip_forward", 0)
+    assert summary(network.check_prefix()) == [("forwarding-off", INNER_NETWORK[0])]
+    assert network.check(prefixes={"b": (ip_network("172.17.0.1/32"),)}) == [], "the node's own address"
+
+
+def test_tailscales_subnet_nat_is_reported_unless_the_backup_has_one_too(network):
+    assert summary(network.check_prefix(tailscale_snat=True)) == [("forwarding-return-route", INNER_NETWORK[0])]
+    network.shell(nat_table("iifname wg0 oifname br0 masquerade"))
+    assert network.check_prefix(tailscale_snat=True) == []
+
+
+@pytest.mark.parametrize(
+    ("sshd_config", "listens", "code"),
+    [
+        ("", None, "tailscale-ssh-only"),
+        ("", ("0.0.0.0", 22), "tailscale-ssh"),
+        ("", ("127.0.0.1", 22), "tailscale-ssh-only"),
+        ("#Port 2222\n", ("0.0.0.0", 2222), "tailscale-ssh-only"),
+        ("Port 2222\r\n", ("0.0.0.0", 2222), "tailscale-ssh"),
+        ("ListenAddress 172.17.0.1:2222\n", ("172.17.0.1", 2222), "tailscale-ssh"),
+    ],
+)
+def test_a_node_without_another_ssh_server_is_reported(network, tmp_path, sshd_config, listens, code):
+    (tmp_path / "etc/ssh/sshd_config.d").mkdir(parents=True)
+    (tmp_path / "etc/ssh/sshd_config.d/local.conf").write_text(sshd_config)
+    with network.node.inside(), socket.socket() as server:
+        if listens:
+            server.bind(listens)
+            server.listen()
+        assert [each.code for each in tailscale_ports.findings(Services(ssh=True), tmp_path)] == [code]
