@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import re
 
+import pytest
 from msgspec.structs import replace
 from playwright.sync_api import Page, expect
 
 from browser import samples
 from browser.board import Board, Site
 from browser.samples import BERLIN, LISBON, OSAKA, VPS
+from vagus_controller.views import MoveWarning
 
 BERLIN_OSAKA = f"{BERLIN}--{OSAKA}"
 
@@ -153,6 +155,16 @@ def test_a_recommendation_is_approved(page: Page, site: Site, board: Board) -> N
     dialog.get_by_role("button", name="Approve").click()
     expect(dialog).to_be_hidden()
     assert board.asked == [("approve", f"{LISBON}--{VPS}", "requested on the page")]
+
+
+@pytest.mark.parametrize("button", ["Drill", "Switch over to backup"])
+def test_dialogs_warn_about_traffic_that_the_move_would_cut(page, site, board, button):
+    warning = MoveWarning(code="tailscale-session", text="A move resets the open <b>session</b>.")
+    pairs = tuple(replace(pair, move_warnings=(warning,)) for pair in board.fleet().pairs)
+    site.tell("fleet", replace(board.fleet(), pairs=pairs))
+    site.open(page, f"/pairs/{BERLIN_OSAKA}")
+    page.get_by_role("button", name=button).click()
+    expect(page.get_by_role("dialog").locator(".warn-text")).to_have_text(warning.text)
 
 
 def test_a_drill_says_what_it_does(page: Page, site: Site, board: Board) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import pty
 import signal
 import socket
 import subprocess
@@ -23,7 +24,15 @@ from contract.fleet_samples import PAIR, TOKEN, Running
 from contract.vagusctl import PROGRAM
 from unit.relay_world import Homes
 from vagus_controller.records import DrillAsk, PlanAsk, Severity
-from vagus_controller.views import FleetView, WindowView
+from vagus_controller.views import FleetView, MoveWarning, WindowView
+
+SESSION_WARNING = MoveWarning(code="tailscale-session", text="A move resets the open session.")
+
+
+def with_open_session(view):
+    pairs = (replace(pair, move_warnings=(SESSION_WARNING,)) if pair.name == PAIR else pair for pair in view.pairs)
+    return replace(view, pairs=tuple(pairs))
+
 
 # --- showing --------------------------------------------------------------------------------------------------------
 
@@ -242,6 +251,37 @@ def test_drills(running: Running, ctl: Command) -> None:
     for words in (PAIR, "ok", "40 ms", "none"):
         assert words in shown
     assert f"last drill 3 d ago: ok: backup: {wording.MOVE_DONE}" in ctl("why", PAIR).stdout
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        ("drill", PAIR),
+        ("drill", "--fleet"),
+        ("switchover", PAIR, "--to", "backup"),
+        ("switchover", "--node", PAIR.partition("--")[0], "--to", "backup", "--dry-run"),
+        ("failback", PAIR),
+    ],
+)
+def test_a_move_prints_its_warnings_and_does_not_stop_a_script(running, ctl, command):
+    assert "Warning" not in ctl(*command).stderr
+    running.operator.view = with_open_session(running.operator.view)
+    done = ctl(*command)
+    assert (done.returncode, done.stderr) == (0, f"Warning: {SESSION_WARNING.text}\n")
+
+
+@pytest.mark.parametrize(("answer", "moves"), [("y", 1), ("n", 0), ("", 0)])
+def test_a_terminal_asks_before_a_move_resets_a_session(running, answer, moves):
+    running.operator.view = with_open_session(running.operator.view)
+    leader, follower = pty.openpty()
+    with open(leader, "wb", 0) as keyboard, open(follower) as terminal:
+        keyboard.write(f"{answer}\n".encode())
+        command = [PROGRAM, "drill", PAIR]
+        done = subprocess.run(
+            command, env=environment(running.url), stdin=terminal, stdout=terminal, stderr=subprocess.PIPE, check=False
+        )
+    assert b"anyway?" in done.stderr
+    assert (len(running.operator.asked), done.returncode) == (moves, 0 if moves else 1)
 
 
 def test_approve(running: Running, ctl: Command) -> None:

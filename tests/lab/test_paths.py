@@ -223,6 +223,20 @@ def test_a_lan_behind_a_node_rides_three_paths_in_order_and_home_under_live_tcp(
     assert float(back.partition(" for ")[2].partition(" s")[0]) >= FAILBACK_HOLD_S
 
 
+def test_a_rule_that_would_drop_the_lan_on_the_backup_is_named_before_a_move(three: Fleet) -> None:
+    def risks():
+        [scenario] = (each for each in three.lab.api("/api/v1/survival")["scenarios"] if each["name"] == "overlay")
+        return {each["code"]: each["text"] for each in scenario["risks"] if each["code"].startswith("forwarding")}
+
+    until(lambda: not risks(), risks)
+    router, rule = three.lab["pi2"], ["FORWARD", "-i", DEVICE["backup"], "-j", "DROP"]
+    router.run(["iptables", "-I", *rule])
+    try:
+        until(lambda: "rule 1 of chain FORWARD" in risks().get("forwarding-blocked", ""), risks)
+    finally:
+        router.run(["iptables", "-D", *rule])
+
+
 def test_a_metered_path_is_probed_seldom_and_says_so(three: Fleet) -> None:
     paths = {path["path"]: path for path in pair(three.lab, *PAIR)["paths"]}
     assert (paths["lte"]["metered"], paths["lte"]["idle_interval_s"]) == (True, 5.0)

@@ -60,7 +60,7 @@ def system(**changes: Any) -> System:
 
 
 def report(node: str, seq: int = 0, **changes: Any) -> Report:
-    fields: dict[str, Any] = {"session": f"{node}-s1", "boot_id": f"{node}-b1", "interval_s": 2.0}
+    fields: dict[str, Any] = {"session": f"{node}-s1", "boot_id": f"{node}-b1", "interval_s": 2.0, "unprotected": ()}
     return Report(v=1, node=node, seq=seq, **(fields | changes))
 
 

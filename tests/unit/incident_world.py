@@ -20,7 +20,7 @@ from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.core.incidents.lifecycle import Incidents
 from vagus_controller.core.incidents.scopes import judge
 from vagus_controller.records import IncidentView, LedgerEntry, Severity
-from vagus_protocol.messages import Link, PeerOffer, Stalls, Throttling, Unwritten
+from vagus_protocol.messages import Link, PeerOffer, Stalls, Throttling, Unprotected, Unwritten
 
 TICK_S = 0.5
 EVERY_S = 2.0
@@ -69,6 +69,7 @@ class IncidentWorld:
         self.stopped: set[str] = set()
         self.busy: set[str] = set()
         self.throttling: dict[str, Throttling] = {}
+        self.unprotected: dict[str, tuple[Unprotected, ...] | None] = {}
         self.unwritten: dict[str, Unwritten] = {}
         self.wifi: set[str] = set()
         self.held: dict[Pair, tuple[int, int]] = {}
@@ -173,6 +174,7 @@ class IncidentWorld:
                     if name in pair
                 ),
                 unwritten=self.unwritten.get(name),
+                unprotected=self.unprotected.get(name, ()),
                 etcd=self._etcd(name) if name in self.members else None,
             )
             self.fleet.on_report(report, self.now)

@@ -15,6 +15,7 @@ from unit.notice_world import NOON, Desk, channel, whats
 from vagus_controller.config import Window
 from vagus_controller.core.failover.windows import Windows
 from vagus_controller.records import Severity
+from vagus_protocol.messages import Unprotected
 
 HOUR = 3600.0
 
@@ -50,6 +51,17 @@ def test_what_vagus_did_is_told() -> None:
     desk.world.cut("overlay")
     [notice] = desk.run(60)
     assert "vagus: moved 6 pairs to backup" in notice.text.splitlines()
+
+
+@pytest.mark.parametrize("unprotected", [(Unprotected(code="masqueraded"),), None], ids=["containers", "not-checked"])
+@pytest.mark.parametrize(("path", "claims_no_loss"), [("overlay", False), ("backup", True)])
+def test_no_loss_is_claimed_only_for_traffic_that_is_known_to_survive(unprotected, path, claims_no_loss):
+    desk = Desk(world=IncidentWorld(CITIES))
+    desk.world.unprotected["tokyo-1"] = unprotected
+    desk.world.cut(path, "tokyo-1")
+    [notice] = desk.run(60)
+    impact = notice.text.splitlines()[0]
+    assert ("no traffic is lost" in impact, "tokyo-1" in impact) == (claims_no_loss, not claims_no_loss)
 
 
 def test_what_vagus_has_handled_is_a_warning_and_waits_for_the_morning() -> None:

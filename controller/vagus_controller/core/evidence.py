@@ -62,6 +62,7 @@ def _node(brain: Brain, state: NodeState, relaying: Collection[str], now: float)
         cluster_path=_primary(state) if listed and unprotected(brain.fleet, state.name, listed) else "",
         runs_api_server=listed is not None and listed.control_plane,
         pod_risks=frozenset(risk for network in report.pods for risk in network.risks),
+        unprotected=report.unprotected,
     )
 
 

@@ -7,7 +7,7 @@ to both ends. Quorum remains if one member reaches a majority. Nodes that do not
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from enum import StrEnum
 from math import inf
 from typing import Final, Literal, NamedTuple
@@ -16,6 +16,8 @@ from msgspec import Struct
 
 from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.core.fleet.pair import ordered
+from vagus_controller.core.fleet.unprotected import HARMLESS, UNPROVEN, UnprotectedAt
+from vagus_protocol.messages import Unprotected
 
 Answer = Literal["yes", "partly", "no", "unknown"]
 PodState = Literal["up", "down", "unknown"]
@@ -38,6 +40,8 @@ class Node(Struct, frozen=True, kw_only=True):
     runs_api_server: bool = False
     # The codes of `PodNetwork.risks`.
     pod_risks: frozenset[str] = frozenset()
+    # Its other traffic that would not survive a move. None if its agent has not checked.
+    unprotected: tuple[Unprotected, ...] | None = ()
 
 
 class Link(Struct, frozen=True, kw_only=True):
@@ -146,6 +150,8 @@ class Outcome(Struct, frozen=True, kw_only=True):
     quorum: Quorum | None
     api_server_lost: bool
     controlled: bool
+    # Other traffic that the move would cut, with the remaining pairs that it belongs to.
+    unprotected: Mapping[UnprotectedAt, tuple[Pair, ...]] = {}
 
     @property
     def answer(self) -> Answer:
@@ -155,9 +161,10 @@ class Outcome(Struct, frozen=True, kw_only=True):
         dark = 0 < self.pairs == len(self.lost) or (self.pod_pairs and not self.pod_pairs_left + unproven)
         if quorum is False or self.api_server_lost or dark or not self.nodes_left:
             return "no"
-        if self.lost or len(self.pods_lost) > unproven or self.pods_reset:
+        codes = {each.finding.code for each in self.unprotected}.difference(HARMLESS)
+        if self.lost or len(self.pods_lost) > unproven or self.pods_reset or codes.difference(UNPROVEN):
             return "partly"
-        return "yes" if quorum and not unproven else "unknown"
+        return "yes" if quorum and not unproven and not codes else "unknown"
 
 
 def failures(evidence: Evidence) -> list[Failure]:
@@ -201,6 +208,7 @@ def predict(evidence: Evidence, failure: Failure) -> Outcome:
         quorum=after.quorum(lost) if evidence.members else None,
         api_server_lost=bool(servers) and servers <= failure.nodes,
         controlled=after.controlled,
+        unprotected=after.unprotected(pair for pair in pairs if pair not in lost),
     )
 
 
@@ -287,6 +295,17 @@ class _After:
         """Whether an end has that pod risk, and the pair's primary path fails."""
         primary = self._evidence.pairs[pair].links[0].path
         return self._fails(primary) and any(risk in self._evidence.nodes[name].pod_risks for name in pair)
+
+    def unprotected(self, pairs: Iterable[Pair]) -> dict[UnprotectedAt, tuple[Pair, ...]]:
+        """Return the findings about the pairs whose primary path fails, and the pairs that each one concerns."""
+        found: dict[UnprotectedAt, list[Pair]] = {}
+        for pair in pairs:
+            if self._fails(self._evidence.pairs[pair].links[0].path):
+                for name in pair:
+                    for finding in self._evidence.nodes[name].unprotected or ():
+                        if (each := UnprotectedAt(name, finding)).concerns(pair):
+                            found.setdefault(each, []).append(pair)
+        return {each: tuple(concerned) for each, concerned in found.items()}
 
     def quorum(self, lost: Mapping[Pair, Loss]) -> Quorum:
         members = self._evidence.members

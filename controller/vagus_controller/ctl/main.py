@@ -15,7 +15,7 @@ from urllib.parse import quote
 import typer
 from rich.console import Console
 
-from vagus_controller.ctl import complete, incident_tables, survival_tables, tables
+from vagus_controller.ctl import complete, incident_tables, move_warnings, survival_tables, tables
 from vagus_controller.ctl import watch as watching
 from vagus_controller.ctl.accounts import secret_line, tokens, users
 from vagus_controller.ctl.client import NOT_ALLOWED, Client, CtlError, decode
@@ -96,9 +96,13 @@ class _Session:
     def __init__(self, url: str, token_file: Path | None) -> None:
         self._url = url
         self._token_file = token_file
+        self._client: Client | None = None
 
     def client(self) -> Client:
-        return Client(trimmed(self._url).rstrip("/"), _token(self._token_file))
+        # The token file may be a pipe, which can be read only once.
+        if self._client is None:
+            self._client = Client(trimmed(self._url).rstrip("/"), _token(self._token_file))
+        return self._client
 
 
 def _quick_client(context: typer.Context) -> Client:
@@ -330,10 +334,11 @@ def switchover(
     if pairs and len(pairs) == 2 and not any(map(pair_of, pairs)):
         # Two nodes: a pair that was written without its hyphens.
         pairs = ["--".join(pairs)]
+    scope, target = chosen[0] if chosen else ("", "")
+    move_warnings.warn(_client(context), scope or "pair", pairs or [target], may_ask=not (dry_run or json))
     if pairs and len(pairs) == 1 and to and not dry_run:
         _command(context, "/switchover", {"pair": pairs[0], "path": to, "reason": reason, "force": force}, json)
         return
-    scope, target = chosen[0] if chosen else ("", "")
     body = {"path": to, "pairs": pairs or [], "scope": scope, "target": target}
     data = _client(context).ask("POST", "/plans", {**body, "reason": reason, "force": force, "dry_run": dry_run})
     show(json, data, PlanView, tables.plan)
@@ -367,6 +372,7 @@ def drill(
     if len(chosen) != 1:
         raise CtlError("specify a PAIR, --site SITE or --fleet", 2)
     scope, target = chosen[0]
+    move_warnings.warn(_client(context), scope, [target], may_ask=not json)
     data = _client(context).ask("POST", "/drills", {"scope": scope, "target": target, "reason": reason})
     show(json, data, DrillView, lambda console, made: tables.drills(console, [made]))
     if not json:
@@ -383,12 +389,14 @@ def drills(context: typer.Context, json: Json = False) -> None:
 @app.command()
 def approve(context: typer.Context, pair: Pair, reason: Reason = "", json: Json = False) -> None:
     """Approve the move that is recommended for a pair."""
+    move_warnings.warn(_client(context), "pair", [pair], may_ask=not json)
     _command(context, f"/pairs/{quote(pair, safe='')}/approve", {"reason": reason}, json)
 
 
 @app.command()
 def failback(context: typer.Context, pair: Pair, reason: Reason = "", json: Json = False) -> None:
     """Move a pair's traffic back to its primary path."""
+    move_warnings.warn(_client(context), "pair", [pair], may_ask=not json)
     _command(context, "/failback", {"pair": pair, "reason": reason}, json)
 
 

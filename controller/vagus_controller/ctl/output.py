@@ -27,10 +27,10 @@ def show(json: bool, data: bytes, kind: type[T], draw: Callable[[Console, T], No
         draw(new_console(), decode(data, kind))
 
 
-def new_console() -> Console:
+def new_console(*, stderr: bool = False) -> Console:
     # Into a pipe or file a row is a line, with all its columns.
     wide = None if sys.stdout.isatty() or "COLUMNS" in os.environ else 1_000_000
-    return Console(width=wide, highlight=False, markup=False, emoji=False)
+    return Console(stderr=stderr, width=wide, highlight=False, markup=False, emoji=False)
 
 
 def seconds_of(words: str, option: str) -> float:

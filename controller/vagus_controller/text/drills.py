@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final, Literal
 
 from vagus_controller.core.detect.judgement import Judgement
@@ -9,12 +10,14 @@ from vagus_controller.core.failover.decision import PlanSummary
 from vagus_controller.core.failover.guards import Guard
 from vagus_controller.core.failover.pauses import Pause
 from vagus_controller.core.fleet.fleet import Pair
+from vagus_controller.core.fleet.unprotected import UnprotectedAt
 from vagus_controller.core.moves.facts import (
     Ailing,
     Blind,
     NoDrill,
     OnBackup,
     OnePath,
+    OpenSessions,
     OtherDrill,
     Unfit,
     Unproven,
@@ -22,7 +25,7 @@ from vagus_controller.core.moves.facts import (
 )
 from vagus_controller.core.moves.transaction import HOLD_S, Confirm, RollBack, SendBack
 from vagus_controller.records import Refused
-from vagus_controller.text import guards, link, pauses, plans, policy
+from vagus_controller.text import guards, link, pauses, plans, policy, unprotected
 from vagus_controller.text.phrases import some
 
 DUE: Final = "scheduled"
@@ -54,6 +57,8 @@ def describe(facts: NoDrill | Unfit) -> str:
             return f"already on backup: {names}: fail them back first, see `vagusctl status`"
         case OnePath():
             return "no second path is configured at both ends"
+        case OpenSessions(sessions):
+            return f"a drill would reset {unprotected.sessions(sessions)}"
         case Guard():
             return guards.describe(facts)
         case Unproven(path, standby):
@@ -96,6 +101,11 @@ def leg(action: SendBack | Confirm | RollBack) -> str:
         case RollBack():
             which = f"{step.was} was not verified again: " if back else ""
             return f"{which}{action.reason}; it is on {step.was}"
+
+
+def sessions_reset(sessions: Sequence[UnprotectedAt]) -> str:
+    """Return the end of a result for a drill that moved a pair with open sessions."""
+    return f"; the move reset {unprotected.sessions(sessions)}" if sessions else ""
 
 
 def result(state: Literal["ok", "aborted"], reason: str) -> str:

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from vagus_controller.core.detect.judgement import UNUSABLE
-from vagus_controller.core.detect.verdict import QuorumFacts
+from vagus_controller.core.detect.verdict import LinkFacts, QuorumFacts
 from vagus_controller.core.incidents.report import Fault, IncidentReport, What
 from vagus_controller.core.incidents.scopes import link_of, own_cause
 from vagus_controller.durations import seconds
@@ -126,7 +126,7 @@ def impact(view: IncidentReport) -> str:
     if view.cause.kind == "link":
         useless = any(each.grade != "impaired" for each in links)
         if useless and not any(each.in_use and each.state != "riding-backup" for each in links):
-            return "no traffic is lost, but there is no path to fail over to"
+            return _impact_of_move(links)
         unproven = any(each.in_use and each.state == "unproven" for each in links)
         return "traffic uses a path that is not proven" if unproven else "connections may be slow"
     if any(each.kind == "certificate" for each in bad):
@@ -147,8 +147,19 @@ def impact(view: IncidentReport) -> str:
         "load": "services there may be slow",
         "quorum": "etcd works, but may not survive another failure",
         "controller": "this controller moves no traffic; agents act on their own",
-        "stuck": "no traffic is lost, but this pair could not fail over",
-    }.get(view.cause.kind, "no traffic is lost")
+        "stuck": "this pair could not fail over",
+    }.get(view.cause.kind, "no effect on traffic was detected")
+
+
+def _impact_of_move(links: Sequence[Fault]) -> str:
+    """Describe the impact of dead paths that carry no traffic, claiming only what the agents have checked."""
+    nodes = sorted({node for each in links if isinstance(each.facts, LinkFacts) for node in each.facts.unproven_ends})
+    if not nodes:
+        return "no traffic is lost, but there is no path to fail over to"
+    return (
+        f"the nodes reach each other, but some connections of {some_of(nodes)} may not have survived the move (see"
+        " `vagusctl survival`), and there is no path to fail over to"
+    )
 
 
 def remedy(view: IncidentReport) -> str:

@@ -152,6 +152,13 @@ class PathView(View, frozen=True, kw_only=True):
     unusable: bool = False
 
 
+class MoveWarning(View, frozen=True, kw_only=True):
+    """Traffic that would not survive a move. `code` is stable."""
+
+    code: str
+    text: str
+
+
 class PairView(View, frozen=True, kw_only=True):
     """`name` is "a--b", a < b. `assigned`: the path that the controller wants; `observed`: the paths that a and b
     actually use. `drawn_s`: as in `NodeView`."""
@@ -167,6 +174,8 @@ class PairView(View, frozen=True, kw_only=True):
     since_s: float
     paths: tuple[PathView, ...]
     drill: LastDrill | None = None
+    # What a drill, switchover or failback of this pair would interrupt.
+    move_warnings: tuple[MoveWarning, ...] = ()
     drawn_s: float = 0.0
 
 

@@ -218,6 +218,7 @@ def _pair_news(told: PairView, view: PairView, passed: float) -> bool:
         or told.observed != view.observed
         or told.origin != view.origin
         or told.drill != view.drill
+        or told.move_warnings != view.move_warnings
         or told.since_s + passed - view.since_s > 1.0
         or len(told.paths) != len(view.paths)
         or any(_path_news(before, path) for before, path in zip(told.paths, view.paths, strict=True))

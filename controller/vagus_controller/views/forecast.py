@@ -8,9 +8,10 @@ from typing import Final
 from vagus_controller.core import evidence, survival
 from vagus_controller.core.brain import Brain
 from vagus_controller.core.fleet.fleet import Pair
+from vagus_controller.core.fleet.unprotected import HARMLESS, UNPROVEN, UnprotectedAt
 from vagus_controller.core.survival import Answer, Cause, Loss, Outcome
 from vagus_controller.records import Severity
-from vagus_controller.text import guards
+from vagus_controller.text import guards, unprotected
 from vagus_controller.text import survival as text
 from vagus_controller.text.policy import unproven
 from vagus_controller.views.survival import RemainingView, RiskView, ScenarioView, SurvivalView
@@ -66,6 +67,8 @@ class Forecast:
         known = self._evidence
         if silent := [name for name, node in known.nodes.items() if not node.reports]:
             yield text.silent(silent)
+        if unchecked := [name for name, node in known.nodes.items() if node.reports and node.unprotected is None]:
+            yield unprotected.not_checked(unchecked)
         if self._without_agent:
             yield text.without_agent(self._without_agent)
         if all(each.pods is None for each in known.pairs.values()):
@@ -118,6 +121,7 @@ class Forecast:
         if reset := outcome.pods_reset:
             node = self._end_with(reset[0], survival.RESETS_PODS)
             yield _risk("pods-reset", Severity.WARNING, text.pods_reset(reset, node), reset)
+        yield from _unprotected_risks(outcome)
         if outcome.exposed:
             yield _risk("backup-lost", Severity.INFO, text.exposed(outcome.exposed), outcome.exposed)
         if not outcome.controlled:
@@ -126,6 +130,17 @@ class Forecast:
 
     def _end_with(self, pair: Pair, pod_risk: str) -> str:
         return max(pair, key=lambda name: pod_risk in self._evidence.nodes[name].pod_risks)
+
+
+def _unprotected_risks(outcome: Outcome) -> Iterator[RiskView]:
+    """Yield one risk for each kind of finding, so that a setting that all nodes share does not fill the page."""
+    by_code: dict[str, list[UnprotectedAt]] = {}
+    for each in sorted(outcome.unprotected, key=lambda each: (each.finding.code in HARMLESS, each.node)):
+        by_code.setdefault(each.finding.code, []).append(each)
+    for code, found in by_code.items():
+        severity = Severity.INFO if code in HARMLESS else Severity.UNKNOWN if code in UNPROVEN else Severity.WARNING
+        pairs = sorted({pair for each in found for pair in outcome.unprotected[each]})
+        yield _risk(code, severity, text.Advice(unprotected.describe_all(found), unprotected.remedy(found[0])), pairs)
 
 
 def _names(pairs: Sequence[Pair]) -> tuple[str, ...]:

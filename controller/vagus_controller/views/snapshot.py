@@ -12,14 +12,17 @@ from vagus_controller.core.detect.quorum import Quorum
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.failover.decision import Candidate
 from vagus_controller.core.failover.policy import Pair
+from vagus_controller.core.fleet import unprotected
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.records import IncidentBrief, Severity
 from vagus_controller.text.policy import unproven
+from vagus_controller.text.unprotected import describe
 from vagus_controller.views import (
     AgentView,
     FleetView,
     LinkEnd,
     MemberView,
+    MoveWarning,
     NodeView,
     PairView,
     PathSetting,
@@ -242,6 +245,9 @@ def _pair(brain: Brain, pair: Pair, now: float) -> PairView:
         since_s=max(now - intent.since, 0.0) if intent.since else now - brain.started,
         paths=tuple(_path(brain, each, now) for each in failover.candidates(fleet, pair, now).values()),
         drill=brain.drills.last.get(pair),
+        move_warnings=tuple(
+            MoveWarning(code=each.finding.code, text=describe(each)) for each in unprotected.of_pair(fleet, pair)
+        ),
     )
 
 

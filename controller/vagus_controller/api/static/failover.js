@@ -8,11 +8,12 @@ import { closed, plural, sentence, text } from './format.js';
 import { asked, choices, complain, drawTargets, where } from './forms.js';
 import { aboutFleet, ledgerList, merged } from './history.js';
 import { moveButtons, onMoveClick } from './moves.js';
+import { moveWarnings } from './movewarnings.js';
 import { matches, moved, pairUrl, standing } from './pairs.js';
-import { onPauseClick, pauseMeans, pausesBody } from './pauses.js';
+import { covering, onPauseClick, pauseMeans, pausesBody } from './pauses.js';
 import { isBusy, progressBody, rehearsal } from './plans.js';
 import { page } from './shell.js';
-import { drawSoon, listen, store } from './store.js';
+import { drawSoon, listen, named, store } from './store.js';
 import { Table } from './table.js';
 import { toast } from './toast.js';
 
@@ -155,11 +156,14 @@ const forget = () => place('rehearsal').replaceChildren();
 
 function carryOut(plan, wanted) {
   const count = plan.stages.reduce((sum, stage) => sum + stage.steps.length, 0);
+  const moving = new Set(plan.stages.flatMap((stage) => stage.steps.map((step) => step.pair)));
+  const warnings = moveWarnings((store.fleet?.pairs ?? []).filter((pair) => moving.has(pair.name)));
   ask({
     title: sentence(plan.what),
     consequence: [
-      `Traffic of ${plural(count, 'pair')} moves in ${plural(plan.stages.length, 'stage')}. Each pair is verified by both ends with real packets, and goes back if that fails; open connections stay open.`,
+      `Traffic of ${plural(count, 'pair')} moves in ${plural(plan.stages.length, 'stage')}. Each pair is verified by both ends with real packets, and goes back if that fails; open connections stay open${warnings.length ? ', except those named below' : ''}.`,
       wanted.path ? 'These pairs stay there until an operator fails them back.' : 'Automatic failover then covers these pairs again.',
+      ...warnings,
       ...(wanted.force ? ['This includes paths that are not proven: traffic may be lost.'] : []),
     ],
     warn: wanted.force,
@@ -177,11 +181,14 @@ place('drill').addEventListener('submit', (event) => {
   event.preventDefault();
   const { scope, target } = asked(event.target);
   const reason = event.target.elements.reason.value.trim();
+  const inScope = (name) => covering([{ scope, target }], named(store.fleet.nodes, name) ?? { name }).length > 0;
+  const pairs = (store.fleet?.pairs ?? []).filter((pair) => (scope === 'pair' ? pair.name === target : pair.nodes.some(inScope)));
   ask({
     title: `Drill ${scope === 'pair' ? target.replace('--', ' ↔ ') : where({ scope, target })}`,
     consequence: [
       'One pair at a time moves to its standby for about 5 s and back. Both ends verify the path and measure any gap in traffic.',
       'The drill stops at the first problem, with traffic back on its primary path. It starts only in a healthy fleet.',
+      ...moveWarnings(pairs),
     ],
     confirm: 'Start the drill',
     async act() {

@@ -5,6 +5,7 @@ import { ask } from './dialog.js';
 import { h, icon } from './dom.js';
 import { isGone } from './faults.js';
 import { closed, sentence } from './format.js';
+import { moveWarnings } from './movewarnings.js';
 import { blocker, dark, home, pairUrl } from './pairs.js';
 import { covering } from './pauses.js';
 import { named, store } from './store.js';
@@ -55,7 +56,7 @@ export function askApproval(name) {
   if (!pair) return;
   ask({
     title: `Approve the move of ${pair.nodes.join(' ↔ ')}`,
-    consequence: [closed(sentence(pair.reason)), `Traffic of this pair leaves ${pair.assigned} within about a second; both ends verify the new path with real packets, and go back if it fails.`],
+    consequence: [closed(sentence(pair.reason)), `Traffic of this pair leaves ${pair.assigned} within about a second; both ends verify the new path with real packets, and go back if it fails.`, ...moveWarnings([pair])],
     reason: true,
     confirm: 'Approve',
     async act({ reason }) {
@@ -74,6 +75,7 @@ export function askDrill(name) {
     consequence: [
       'This pair moves to its standby for about 5 s and back. Both ends verify the path and measure any gap in traffic.',
       'The drill stops at the first problem, with traffic back on its primary path. It starts only in a healthy fleet.',
+      ...moveWarnings([pair]),
     ],
     reason: true,
     confirm: 'Start the drill',
@@ -103,11 +105,13 @@ export function askMove(name, to) {
   const [a, b] = pair.nodes;
   const back = to === home(pair);
   const target = pair.paths.find((path) => path.path === to);
+  const warnings = moveWarnings([pair]);
   const consequence = [
-    `Traffic between ${a} and ${b} leaves ${pair.assigned} and takes ${to}, in both directions, within about a second. Open connections stay open.`,
+    `Traffic between ${a} and ${b} leaves ${pair.assigned} and takes ${to}, in both directions, within about a second. Open connections stay open${warnings.length ? ', except those named below' : ''}.`,
     back
       ? `Automatic failover then covers this pair again.`
       : `The pair stays on ${to} until an operator fails it back to ${home(pair)}.`,
+    ...warnings,
   ];
   if (target && !target.proven) consequence.push(`${to} is not proven, because ${target.unproven || 'no reason was given'}. Traffic may be lost.`);
   ask({

@@ -20,6 +20,7 @@ from vagus_controller.core.fleet.connection import UNKNOWN, Connection, claimed,
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.fleet.node import NodeState
 from vagus_controller.core.fleet.trip import Trip
+from vagus_controller.core.fleet.unprotected import unproven_ends
 from vagus_controller.records import Severity
 from vagus_controller.text import link as text
 from vagus_protocol.messages import LinkState
@@ -156,7 +157,7 @@ class Links:
             memory.judge.remember(fleet, link)
             if link.connection != memory.connection:
                 self._connect(key, link.connection)
-            verdict = _verdict(link, memory)
+            verdict = _verdict(fleet, link, memory)
             if verdict is not memory.verdict:
                 self.verdicts[key] = memory.verdict = verdict
                 self.news.append(verdict)
@@ -200,7 +201,7 @@ class Links:
         memory.connection, memory.well = connected, False
 
 
-def _verdict(link: Judgement, memory: _Memory) -> Verdict:
+def _verdict(fleet: Fleet, link: Judgement, memory: _Memory) -> Verdict:
     healthy, obstructed, was_well = link.severity is Severity.OK, link.has_obstacle, memory.well
     # Large probes that are lost become a black hole by figures alone, which stir nothing.
     doubt = obstructed or any(end is not None and end.link.large_lost_s is not None for end in link.ends)
@@ -221,6 +222,7 @@ def _verdict(link: Judgement, memory: _Memory) -> Verdict:
         relays=() if last.tailscale_relay else last.relays,
         step=link.figures.step if link.condition in ANSWERING else None,
         starting=link.condition is Condition.UNPROVEN and _is_starting(link.ends, link.at),
+        unproven_ends=() if healthy or link.path != fleet.paths_of(link.pair)[0] else unproven_ends(fleet, link.pair),
     )
     severity = Severity.WARNING if healthy and obstructed else link.severity
     subject, evidence = f"{'--'.join(link.pair)}/{link.path}", () if healthy else text.evidence(link)

@@ -42,6 +42,8 @@ class LinkFacts(Facts, frozen=True, gc=False, kw_only=True):
     step: tuple[float, float] | None = None
     # Unproven, and its agents are still waiting for the first reply.
     starting: bool = False
+    # For a primary path that is not healthy: the ends whose traffic is not known to survive a move completely.
+    unproven_ends: tuple[str, ...] = ()
 
 
 class LoadFacts(Facts, frozen=True, gc=False, kw_only=True):

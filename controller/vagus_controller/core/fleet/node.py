@@ -208,6 +208,7 @@ class NodeState:
             before is not None
             and report.interval_s == before.interval_s
             and (report.etcd is None) is (before.etcd is None)
+            and report.unprotected == before.unprotected
             and _says_the_same(before.links, report.links)
         )
 

@@ -24,12 +24,14 @@ from vagus_controller.core.failover.decision import Decision, Situation
 from vagus_controller.core.failover.pauses import Pauses
 from vagus_controller.core.failover.policy import Failover, Pair
 from vagus_controller.core.fleet.fleet import Fleet
+from vagus_controller.core.fleet.unprotected import UnprotectedAt, open_sessions
 from vagus_controller.core.moves.facts import (
     Ailing,
     Blind,
     NoDrill,
     OnBackup,
     OnePath,
+    OpenSessions,
     OtherDrill,
     Unfit,
     Unproven,
@@ -65,6 +67,8 @@ class _Drilled:
     unfit: bool = False
     # what is wrong with the first path, while it carries nothing of the pair
     doubt: Judgement | None = None
+    # The connections inside tailscaled that were open when the pair moved.
+    sessions: Sequence[UnprotectedAt] = ()
 
 
 @dataclass(slots=True)
@@ -169,7 +173,7 @@ class Drills:
     def _begin(self, drill: _Drill, pair: Pair, each: _Drilled, now: float) -> None:
         intent = self._failover.intent(self._fleet, pair)
         each.home, each.path, each.origin = intent.path, self._standby(pair, now), intent.origin
-        each.state = "out"
+        each.state, each.sessions = "out", open_sessions(self._fleet, pair)
         name = "--".join(pair)
         reason, assigned = text.way_out(each.path, drill.reason)
         each.entry = self._outbox.decision(drill.who, "drill", name, reason, outcome=UNDER_WAY)
@@ -227,6 +231,8 @@ class Drills:
             forbidden = self._failover.forbidden(self._fleet, self._situation(now), pair, now)
             if forbidden:
                 return forbidden
+            if sessions := open_sessions(self._fleet, pair):
+                return OpenSessions(sessions)
         both = (paths[0], self._standby(pair, now))
         for path in both:
             if unproven := self._failover.limitation(self._fleet, pair, path, now):
@@ -366,6 +372,7 @@ class Drills:
 
     def _end(self, drill: _Drill, pair: Pair, each: _Drilled, state: Literal["ok", "aborted"], now: float) -> None:
         each.state = state
+        each.reason += text.sessions_reset(each.sessions)
         name, words = "--".join(pair), text.result(state, each.reason)
         gaps = [gap for gap in (each.gap_s, each.gap_back_s) if gap is not None]
         gap_s = max(gaps) if state == "ok" and gaps else None

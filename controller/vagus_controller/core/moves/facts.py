@@ -11,6 +11,7 @@ from vagus_controller.core.failover.decision import Candidate, PlanSummary
 from vagus_controller.core.failover.guards import Guard
 from vagus_controller.core.failover.pauses import Pause
 from vagus_controller.core.fleet.fleet import Pair
+from vagus_controller.core.fleet.unprotected import UnprotectedAt
 
 # What one end says of a trial. "": nothing yet; applied: its agent knows no trials.
 EndState = Literal["", "under way", "applied", "verified", "failed", "reverted", "refused"]
@@ -95,6 +96,12 @@ class OnePath(NamedTuple):
     pair: Pair
 
 
+class OpenSessions(NamedTuple):
+    """Connections that end inside tailscaled. A scheduled drill must not reset them."""
+
+    sessions: list[UnprotectedAt]
+
+
 class Unproven(NamedTuple):
     path: Candidate
     standby: bool
@@ -102,4 +109,4 @@ class Unproven(NamedTuple):
 
 # Why nothing is drilled; and why one pair is not (a Judgement: of a link that is failing).
 NoDrill = OtherDrill | PlanSummary | Blind | WeakQuorum | Pause | Ailing | OnBackup
-Unfit = OnePath | Guard | Unproven | Judgement
+Unfit = OnePath | OpenSessions | Guard | Unproven | Judgement

@@ -1,0 +1,44 @@
+"""The traffic of a pair that would not survive a move, according to the agents' last reports."""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from vagus_controller.core.fleet.fleet import Fleet, Pair
+from vagus_protocol.messages import Unprotected, UnprotectedCode
+
+# The agent cannot tell whether this traffic would survive.
+UNPROVEN: Final = (UnprotectedCode.FORWARDING_UNCHECKED, UnprotectedCode.FORWARDING_RETURN_ROUTE)
+# Only open sessions are lost, and those have a finding of their own.
+HARMLESS: Final = (UnprotectedCode.TAILSCALE_SSH,)
+
+
+class UnprotectedAt(NamedTuple):
+    """A finding, and the node that reported it."""
+
+    node: str
+    finding: Unprotected
+
+    def concerns(self, pair: Pair) -> bool:
+        return self.node in pair and self.finding.peer in ("", *pair)
+
+
+def of_pair(fleet: Fleet, pair: Pair) -> list[UnprotectedAt]:
+    reports = (state.report for name in pair if (state := fleet.nodes.get(name)) is not None)
+    found = (UnprotectedAt(report.node, each) for report in reports if report for each in report.unprotected or ())
+    return [each for each in found if each.concerns(pair)]
+
+
+def open_sessions(fleet: Fleet, pair: Pair) -> list[UnprotectedAt]:
+    """Return the pair's open connections that end inside tailscaled. Any move resets them."""
+    return [each for each in of_pair(fleet, pair) if each.finding.code == UnprotectedCode.TAILSCALE_SESSION]
+
+
+def unproven_ends(fleet: Fleet, pair: Pair) -> tuple[str, ...]:
+    """Return the ends of the pair whose traffic is not known to survive a move completely."""
+    at_risk = {each.node for each in of_pair(fleet, pair)}
+    for name in pair:
+        report = fleet.nodes[name].report if name in fleet.nodes else None
+        if report is None or report.unprotected is None or any(network.risks for network in report.pods):
+            at_risk.add(name)
+    return tuple(sorted(at_risk))

@@ -1,0 +1,46 @@
+"""Warns about the traffic that a move would interrupt, before vagusctl requests the move."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+from typing import Final
+
+import typer
+
+from vagus_controller.ctl.client import Client, CtlError, decode
+from vagus_controller.ctl.output import new_console
+from vagus_controller.names import folded, pair_of, same_name
+from vagus_controller.views import FleetView, MoveWarning
+from vagus_protocol.messages import UnprotectedCode
+
+_MAX_SHOWN: Final = 8
+
+
+def warn(client: Client, scope: str, targets: Sequence[str], *, may_ask: bool) -> None:
+    """Print the warnings for the selected pairs to stderr. `scope` is "pair", "node", "site" or "fleet".
+
+    In a terminal, the user must confirm a move that would reset an open session. Scripts are never asked.
+    """
+    warnings = _selected(decode(client.ask("GET", "/fleet"), FleetView), scope, targets)
+    warnings.sort(key=lambda each: each.code != UnprotectedCode.TAILSCALE_SESSION)
+    console = new_console(stderr=True)
+    for each in warnings[:_MAX_SHOWN]:
+        console.print(f"Warning: {each.text}")
+    if len(warnings) > _MAX_SHOWN:
+        console.print(f"There are {len(warnings) - _MAX_SHOWN} more warnings: see vagusctl survival.")
+    cuts_session = bool(warnings) and warnings[0].code == UnprotectedCode.TAILSCALE_SESSION
+    interactive = may_ask and sys.stdin.isatty() and sys.stdout.isatty()
+    if cuts_session and interactive and not typer.confirm("Move the traffic anyway?", err=True):
+        raise CtlError("cancelled: nothing was moved")
+
+
+def _selected(fleet: FleetView, scope: str, targets: Sequence[str]) -> list[MoveWarning]:
+    named_pairs = {pair_of(folded(each)) for each in targets} if scope == "pair" else set()
+    nodes = {
+        node.name
+        for node in fleet.nodes
+        if scope == "fleet" or (scope != "pair" and same_name(node.site if scope == "site" else node.name, targets[0]))
+    }
+    pairs = (pair for pair in fleet.pairs if pair.nodes in named_pairs or not nodes.isdisjoint(pair.nodes))
+    return list(dict.fromkeys(warning for pair in pairs for warning in pair.move_warnings))

@@ -1,0 +1,118 @@
+"""A container and Tailscale SSH in a fleet on Tailscale's own addresses."""
+
+from __future__ import annotations
+
+import json
+import sys
+
+from lab.fleet_helpers import SHARED_KERNEL, pair, settled_on, state, until, until_well
+from lab.harness import HostSpec
+from lab.harness.homes import HomesLab
+from lab.harness.routers import RouterSpec
+from tailscale.cluster import ClusterLab, Flow, Flows
+from tailscale.fleet import HERE
+from tailscale.flows import PORT
+from vagus_controller.joining import settings as joining
+
+# A bridge, a container and the rules that Docker writes for them.
+DOCKER = """ip netns add box; ip link add docker0 up type bridge; ip address add 172.17.0.1/16 dev docker0
+    ip link add vethbox master docker0 up type veth peer name eth0 netns box
+    ip -n box address add 172.17.0.2/16 dev eth0; ip -n box link set eth0 up; ip -n box route add default via 172.17.0.1
+    iptables -t nat -A POSTROUTING -s 172.17.0.0/16 ! -o docker0 -j MASQUERADE; iptables -P FORWARD DROP
+    iptables -A FORWARD -o docker0 -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT
+    iptables -A FORWARD -i docker0 -j ACCEPT"""
+SSH_CLIENT = """import socket, sys
+connection = socket.create_connection((sys.argv[1], 22))
+print(connection.recv(99), flush=True)
+connection.recv(99)"""
+SHORT_HOLD = {"failover": {"failback_hold_s": 2.0, "damping": {"half_life_s": 1.0, "longest_hold_s": 2.0}}}
+
+
+class VpsAndPi(ClusterLab):
+    """Two nodes with the settings of `setup --keep-addresses`, without pods and without a host firewall."""
+
+    def __init__(self):
+        specs = (HostSpec("vps", "cloud", {"broker", "controller"}), HostSpec("pi", "a"))
+        HomesLab.__init__(self, specs, {"a": RouterSpec()}, {}, controller=SHARED_KERNEL | SHORT_HOLD)
+        self.kinds, self.tunnel_port, self.without_tailscale = (), joining.TUNNEL_PORT, set()
+
+    def _network(self, host):
+        return f"{super()._network(host)}\nnft delete table ip no-loop\nnft delete table inet firewall"
+
+    def start(self):
+        self.start_broker()
+        self.start_controller()
+        self.start_agents()
+        until_well(self)
+
+    def without_tailscale_scenario(self):
+        """Return the scenario, or an empty one while an agent restarts and the fleet has no pair."""
+        scenarios = self.api("/api/v1/survival")["scenarios"]
+        return next((each for each in scenarios if each["name"] == "overlay"), {"answer": "unknown", "risks": []})
+
+    def until_risks(self, *codes):
+        def risks():
+            return {each["code"]: each for each in self.without_tailscale_scenario()["risks"]}
+
+        until(lambda: risks().keys() == set(codes), risks)
+        return risks()
+
+    def doctor_codes(self, name):
+        findings = json.loads(self.vagus_agent(self[name], "doctor", "--json"))["findings"]
+        return {each["code"] for each in findings}
+
+    def edit_settings(self, name, old, new):
+        file = self[name].directory / "agent.toml"
+        assert old in file.read_text()
+        file.write_text(file.read_text().replace(old, new))
+        self.process(name, "agent").stop()
+        self._run_agent(self[name])
+
+
+def test_a_containers_connections_survive_failover_and_failback():
+    with VpsAndPi() as lab:
+        lab["vps"].run(["sh", "-ec", DOCKER])
+        lab["pi"].python(HERE / "flows.py", "serve", name="serve")
+        until(lambda: lab["pi"].listens(PORT), "the echo server")
+        flows, flow = Flows(lab), Flow("vps", "container to host", "box", lab["pi"].service)
+        flows.open([flow], "before the installation: ")
+        flows.all_pass()
+        lab.start()
+        assert "vagus-containers" in lab.vagus_agent(lab["vps"], "routes", "show")
+        assert lab.without_tailscale_scenario()["answer"] == "yes"
+
+        lab.tailscale_dies()
+        until(lambda: settled_on(lab, "backup"), lambda: state(lab))
+        flows.open([flow], "on the backup: ")
+        flows.all_pass()
+        lab.tailscale_returns()
+        until(lambda: settled_on(lab, "overlay"), lambda: state(lab))
+        flows.all_pass()
+
+        # As after an upgrade.
+        lab.edit_settings("vps", "snat_containers = true", "")
+        lab.until_risks("masqueraded")
+        assert "masqueraded" in lab.doctor_codes("vps")
+        assert "vagus-containers" not in lab["vps"].run(["nft", "list", "tables"]).stdout
+
+
+def test_tailscale_ssh_and_serve_are_reported_before_a_move(tmp_path, monkeypatch):
+    # The test tailnet has no SSH policy. This one admits nobody, so the connection stays before the login.
+    (tmp_path / "policy").write_text('{"rules": []}')
+    monkeypatch.setenv("TS_DEBUG_SSH_POLICY_FILE", str(tmp_path / "policy"))
+    with VpsAndPi() as lab:
+        lab["pi"].run(["sh", "-c", "[ ! -d /etc/ssh ] || mount -t tmpfs none /etc/ssh"])
+        lab.tailscale(lab["pi"], "set", "--ssh")
+        lab.tailscale(lab["pi"], "serve", "--bg", "--tcp", "8443", "tcp://127.0.0.1:7000")
+        lab.start()
+        lab.until_risks("tailscale-ssh-only", "tailscale-serve")
+        assert {"tailscale-ssh-only", "tailscale-serve"} <= lab.doctor_codes("pi")
+
+        session = lab["vps"].spawn([sys.executable, "-I", "-c", SSH_CLIENT, lab["pi"].service], name="ssh")
+        until(lambda: "SSH-2.0-Tailscale" in session.tail(), session.tail)
+        lab.until_risks("tailscale-ssh-only", "tailscale-serve", "tailscale-session")
+        assert "tailscale-session" in [each["code"] for each in pair(lab, "pi", "vps")["move_warnings"]]
+
+        lab.process("pi", "tailscaled").stop()
+        until(lambda: settled_on(lab, "backup"), lambda: state(lab))
+        assert "tailscale-ssh-only" in lab.doctor_codes("pi"), "the finding outlives tailscaled"
