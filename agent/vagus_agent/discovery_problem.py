@@ -7,6 +7,8 @@ from typing import Final
 
 import msgspec
 
+from vagus_protocol.json_text import from_json
+
 FILE: Final = Path("/etc/vagus/k3s-problem.json")
 
 
@@ -19,6 +21,6 @@ class Problem(msgspec.Struct, frozen=True):
 def read() -> Problem | None:
     """Return the problem, or None if there is none or its file is unreadable."""
     try:
-        return msgspec.json.decode(FILE.read_bytes(), type=Problem)
+        return from_json(FILE.read_bytes(), Problem)
     except (OSError, ValueError, msgspec.MsgspecError):
         return None

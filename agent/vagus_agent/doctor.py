@@ -179,7 +179,10 @@ def _standby(config: Config, peer: Peer, agent: Status) -> Finding:
     elif blocked:
         remedy = "open the firewall as shown above"
     elif len(answering) > 1:
-        remedy = "lower the MTU of that path's interface on both nodes (mtu in [paths.tunnel], if vagus manages it)"
+        remedy = (
+            "check that the lines of both nodes carry packets of 1360 bytes; without Tailscale, lower the MTU of that "
+            "path's interface on both nodes (mtu in [paths.tunnel], if vagus manages it)"
+        )
     elif answered := [link.path for link in links if link not in answering and link.proven_s is not None]:
         remedy = f"restore {answered[0]}, which worked before: see any problem above, or run the doctor on {peer.name}"
     else:

@@ -116,7 +116,7 @@ def present_settings(system: System) -> settings.Table | None:
     text = system.read(AGENT_TOML)
     try:
         return None if text is None else tomllib.loads(text)
-    except tomllib.TOMLDecodeError as error:
+    except (tomllib.TOMLDecodeError, RecursionError) as error:
         raise Failed(f"nothing was changed: {AGENT_TOML}: {error}. Correct it, or delete it for a new one") from None
 
 

@@ -48,7 +48,7 @@ def read(folder: Path) -> Record:
         stored, empty = json.loads((folder / NAME).read_bytes()), Record()
         known = [each.name for each in fields(Record)]
         return Record(**{key: stored[key] for key in known if type(stored.get(key)) is type(getattr(empty, key))})
-    except (OSError, ValueError, AttributeError):
+    except (OSError, ValueError, AttributeError, RecursionError):
         return Record()
 
 

@@ -83,7 +83,7 @@ def _node(run: Run, *, keep_addresses: bool, withdraw: bool) -> Iterator[str]:
 def _addresses(text: str) -> list[str]:
     try:
         outside.routes(addresses := tomllib.loads(text)["addresses"])
-    except (KeyError, ValueError, TypeError):
+    except (KeyError, ValueError, TypeError, RecursionError):
         return []
     return list(addresses)
 

@@ -75,7 +75,7 @@ def tunnel_change(old: str, new: str) -> Literal["none", "reload", "recreate", "
     """
     try:
         before = _live(tomllib.loads(old))
-    except (KeyError, ValueError, TypeError):
+    except (KeyError, ValueError, TypeError, RecursionError):
         return "reload"
     after = _live(tomllib.loads(new))
     if before and not after:

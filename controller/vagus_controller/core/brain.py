@@ -53,6 +53,7 @@ from vagus_controller.records import LastDrill, Severity
 from vagus_controller.text import events, guards, kubernetes, pauses, policy
 from vagus_protocol import topics
 from vagus_protocol.codec import Rejected, decode, encode
+from vagus_protocol.json_text import from_json
 from vagus_protocol.messages import (
     ControllerPresence,
     Event,
@@ -173,7 +174,7 @@ class Brain:
     def restore(self, saved: bytes, now: float) -> str:
         """Take up what `saved` gave in an earlier life; "" or what is wrong with it, and then nothing is taken."""
         try:
-            before = msgspec.json.decode(saved, type=_Saved)
+            before = from_json(saved, _Saved)
         except msgspec.MsgspecError as error:
             return str(error)
         self.leadership.saw_epoch(before.epoch)

@@ -225,8 +225,8 @@ def _defect(link: Judgement, defect: Defect) -> tuple[str, str]:
     lasted = seconds((seen.link.large_lost_s or 0.0) + link.at - seen.at)
     return (
         f"full-size packets from {node} to {peer} are lost while small ones pass, for {lasted}: an MTU black hole; "
-        f"lower the MTU of {node}'s interface for {link.path} (`mtu` in [paths.tunnel] for vagus's own tunnel; 1280 "
-        "fits a 1400-byte uplink), or allow ICMP",
+        "check that the lines of both nodes carry packets of 1360 bytes. Without Tailscale, or with release 0.3, "
+        f"lower the MTU of {node}'s interface for {link.path} (`mtu` in [paths.tunnel] for vagus's own tunnel)",
         "full-size packets are lost",
     )
 

@@ -30,6 +30,7 @@ from vagus_controller.core.detect.verdict import LoadFacts, Verdict, follow
 from vagus_controller.core.fleet.node import NodeState
 from vagus_controller.records import Severity
 from vagus_controller.text import load as text
+from vagus_protocol.json_text import from_json
 from vagus_protocol.messages import Report, System
 
 # Signals beyond this add nothing; it keeps arithmetic on absurd reports finite.
@@ -183,7 +184,7 @@ class LoadDetector:
     def restore(self, saved: bytes, now: float) -> str:
         """Take up what `saved` gave in an earlier life; "" or what is wrong with it, and then nothing is taken."""
         try:
-            before = msgspec.json.decode(saved, type=_Saved)
+            before = from_json(saved, _Saved)
         except msgspec.MsgspecError as error:
             return str(error)
         self._usual = before.nodes

@@ -33,6 +33,7 @@ from vagus_controller.core.incidents.report import Ending, Event, IncidentReport
 from vagus_controller.core.incidents.scopes import Cause, Key, Trouble, judge, link_of
 from vagus_controller.records import IncidentBrief, IncidentView, LedgerEntry, Refused, Severity
 from vagus_controller.text import timeline
+from vagus_protocol.json_text import from_json
 from vagus_protocol.metrics import SENSORS
 
 # Raising it finds more consequences before anybody is woken; lowering it tells sooner.
@@ -592,7 +593,7 @@ class Incidents:
     def restore(self, saved: bytes, now: float) -> str:
         """Take up what `saved` gave in an earlier life; "" or what is wrong with it, and then nothing is taken."""
         try:
-            before = msgspec.json.decode(saved, type=list[_SavedIncident])
+            before = from_json(saved, list[_SavedIncident])
         except msgspec.MsgspecError as error:
             return str(error)
         self._restored_at = now
