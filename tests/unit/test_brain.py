@@ -692,7 +692,7 @@ def test_k3s_whose_members_use_tailscales_addresses() -> None:
         floor.say(node, "report", build.report(node, floor.seq + 1, links=floor.links(node), etcd=told))
     floor.brain.tick(floor.now)
     assert floor.brain.links.timers == (0.5, 5.0), "k3s' own"
-    assert summary(floor.brain, floor.now)[0] == "etcd needs attention"
+    assert summary(floor.brain, floor.now)[0].startswith("etcd needs attention: its members use Tailscale addresses")
 
 
 @pytest.mark.parametrize(("takes_s", "least_reading"), [(0.01, 0.97), (0.4, 0.74), (1.0, 0.59)])
