@@ -24,6 +24,23 @@ def poll():
     assert {bytes([127, 0, 0, 2]), bytes([127, 0, 0, 3])} <= traffic.connected().keys()
     assert usage.listeners("127.0.0.2", 2380)
 """
+INTERFACES = """
+import asyncio
+from vagus_agent.config import Steering
+from vagus_agent.net.netlink import Netlink
+from vagus_agent.wireguard import device
+
+async def check():
+    kernel = Netlink(Steering())
+    await kernel.open()
+    assert await kernel.interface("tailscale0") is None
+    assert (await kernel.interface("lo")).index == 1
+    await kernel.close()
+
+def poll():
+    asyncio.run(check())
+    assert device.read("lo") is None
+"""
 
 
 @pytest.fixture(scope="module")
@@ -53,3 +70,7 @@ def module_requests(machine: Machine, program: str, *missing: str) -> Counter[st
 def test_sockets_are_listed_without_a_diag_module(machine: Machine, missing: str, times: int) -> None:
     machine.run("modprobe --remove --all udp_diag tcp_diag inet_diag")
     assert module_requests(machine, SOCKETS, missing)[missing] == times
+
+
+def test_missing_interface_and_missing_wireguard_request_no_module(machine: Machine) -> None:
+    assert not module_requests(machine, INTERFACES, "net-pf-16-proto-16-family-wireguard")

@@ -111,7 +111,7 @@ _NLM_F_REPLACE: Final = 0x100
 _FIB_RULE_INVERT: Final = 2
 _RT_TABLE_COMPAT: Final = 252
 _IFF_UP: Final = 1
-_SIOCGIFNAME, _SIOCGIFFLAGS, _SIOCGIFADDR, _SIOCGIFINDEX = 0x8910, 0x8913, 0x8915, 0x8933
+_SIOCGIFNAME, _SIOCGIFFLAGS, _SIOCGIFADDR = 0x8910, 0x8913, 0x8915
 _RULE_ACTIONS: Final = {1: "lookup", 2: "goto", 3: "nop", 6: "blackhole", 7: "unreachable", 8: "prohibit"}
 _FAMILIES: Final = {4: socket.AF_INET, 6: socket.AF_INET6}
 # A netlink request is answered within a millisecond; longer than this, something is badly wrong.
@@ -208,8 +208,9 @@ class Netlink:
 
     def _index(self, name: str) -> int:
         """Raises OSError (ENODEV)."""
-        found = self._ioctl(_SIOCGIFINDEX, struct.pack("16s16x8x", name.encode()))
-        return cast("int", struct.unpack_from("i", found, 16)[0])
+        if self._routes is None:
+            raise SteeringError("netlink is not open")
+        return route_socket.interface_index(self._routes, name)
 
     def _name(self, index: int) -> str:
         try:

@@ -26,6 +26,8 @@ _NLMSG_ERROR, _NLMSG_DONE, _RTM_NEWROUTE, _RTM_DELROUTE, _RTM_GETROUTE = 2, 3, 2
 _REQUEST, _ACK, _REPLACE, _DUMP, _CREATE = 0x1, 0x4, 0x100, 0x300, 0x400
 _DST, _SRC, _IIF, _OIF, _GATEWAY, _PRIORITY, _PREFSRC, _METRICS, _TABLE, _MARK = 1, 2, 3, 4, 5, 6, 7, 8, 15, 16
 _MTU, _ADVMSS = 2, 8
+_RTM_GETLINK, _IFLA_IFNAME = 18, 3
+_IFINFOMSG: Final = struct.Struct("=4xi8x")
 _RTM_F_LOOKUP_TABLE, _RTNH_F_ONLINK = 0x1000, 0x4
 _SCOPE_UNIVERSE, _SCOPE_LINK, _SCOPE_NOWHERE = 0, 253, 255
 _SOL_NETLINK, _CAP_ACK, _EXT_ACK, _STRICT_CHECK = 270, 10, 11, 12
@@ -61,6 +63,16 @@ def open_socket() -> socket.socket:
         # The kernel filters dumps by table, so a full BGP table next door costs nothing.
         kernel.setsockopt(_SOL_NETLINK, _STRICT_CHECK, 1)
     return kernel
+
+
+def interface_index(kernel: socket.socket, name: str) -> int:
+    """Return an interface's index. Raises OSError, with ENODEV if it does not exist.
+
+    Unlike the ioctl SIOCGIFINDEX, this does not make the kernel run modprobe for a missing interface.
+    """
+    padded = struct.pack("16s", name.encode())
+    answer = _ask(kernel, _RTM_GETLINK, 0, _IFINFOMSG.pack(0) + _pack({_IFLA_IFNAME: padded}))
+    return int(_IFINFOMSG.unpack_from(answer)[0])
 
 
 def get(kernel: socket.socket, address: str, source: str = "", mark: int = 0, incoming: int = 0) -> Answer:

@@ -24,6 +24,7 @@ from vagus_agent.config import Address, Config
 from vagus_agent.core import ladder
 from vagus_agent.core.link import Change, Link
 from vagus_agent.core.prober import Gap, Prober, Proof, Send
+from vagus_agent.net import route_socket
 from vagus_agent.net.netlink import has_ipv6
 from vagus_protocol.probe import MAX_WIDE, enclosed
 
@@ -158,7 +159,8 @@ class ProbeSockets:
         self._untie()
         for path, interface in self._interface_of.items():
             try:
-                self._index_of[path] = socket.if_nametoindex(interface)
+                with route_socket.open_socket() as kernel:
+                    self._index_of[path] = route_socket.interface_index(kernel, interface)
             except OSError:
                 continue
         self._path_of = {index: path for path, index in self._index_of.items()}

@@ -40,7 +40,7 @@ def read(interface: str, timeout_s: float = _TIMEOUT_S) -> Device | None:
     try:
         if (answer := _uapi(interface, ["get=1"], timeout_s)) is not None:
             return parse_uapi(answer)
-        return parse_kernel(_kernel(interface, _GET, netlink.DUMP))
+        return parse_kernel(_kernel(interface, _GET, netlink.DUMP)) if _is_kernel_wireguard(interface) else None
     except ValueError:
         raise OSError(errno.EPROTO, "unexpected response from WireGuard") from None
     except OSError as error:
@@ -80,6 +80,16 @@ _IFNAME, _PRIVATE, _PUBLIC, _PORT, _MARK, _PEERS = 2, 3, 4, 6, 7, 8
 _KEY, _FLAGS, _ENDPOINT, _KEEPALIVE, _HANDSHAKE, _RX, _TX, _ALLOWED = 1, 3, 4, 5, 6, 7, 8, 9
 _REMOVE, _REPLACE_ALLOWED, _UPDATE_ONLY = 1, 2, 4
 _FAMILY, _ADDRESS, _MASK = 1, 2, 3
+# linux/rtnetlink.h, if_link.h
+_GET_LINK, _LINK_HEAD_BYTES, _LINK_NAME, _LINK_INFO, _LINK_KIND = 18, 16, 3, 18, 1
+
+
+def _is_kernel_wireguard(interface: str) -> bool:
+    """Check the interface's kind. A kernel without WireGuard runs modprobe for each lookup of its netlink family."""
+    request = netlink.message(_GET_LINK, netlink.ACK, bytes(_LINK_HEAD_BYTES), attribute(_LINK_NAME, interface))
+    [reply] = netlink.request(netlink.ROUTE, request)
+    info = dict(attributes(reply[_LINK_HEAD_BYTES:])).get(_LINK_INFO, b"")
+    return dict(attributes(info)).get(_LINK_KIND) == b"wireguard\0"
 
 
 def _kernel(interface: str, command: int, flags: int, *parts: bytes) -> list[bytes]:
