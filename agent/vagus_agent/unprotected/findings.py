@@ -62,7 +62,7 @@ def describe(config: Config, found: Unprotected) -> Obstacle:
             remedy = "for traffic between nodes, connect to the service's own port instead"
         case Code.TAILSCALE_SESSION:
             subject = f"peer {found.peer}"
-            text = f"a move would reset the open connection to port {ports}, which ends inside the peer's tailscaled"
+            text = f"a move would reset the open connection to port {ports} of {found.peer}, which ends in tailscaled"
             remedy = "close it before a drill or switchover"
         case _:
             text, remedy = f"the running agent reports {found.code}", "systemctl restart vagus-agent"
