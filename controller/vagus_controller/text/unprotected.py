@@ -18,11 +18,14 @@ def describe(found: UnprotectedAt) -> str:
     match finding.code:
         case Code.MASQUERADED | Code.TRANSLATED:
             return (
-                f"A move resets connections from {networks} on {node} to other nodes, because they are masqueraded, as"
-                " those of containers are."
+                f"A move resets connections from containers or other machines in {networks} to other nodes, because"
+                f" {node} masquerades them."
             )
         case Code.FORWARDING_BLOCKED:
-            return f"On {finding.path}, {node} would drop forwarded traffic of {networks} by {finding.rule}."
+            return (
+                f"The firewall of {node} would drop forwarded traffic of {networks} on {finding.path}. The cause is"
+                f" {finding.rule}."
+            )
         case Code.FORWARDING_OFF:
             return f"Traffic to {networks} is routed through {node}, which has IP forwarding turned off."
         case Code.FORWARDING_RETURN_ROUTE:

@@ -1,0 +1,41 @@
+"""The reference fleet in the middle of an upgrade from release 0.3."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import time
+
+from lab.fleet_helpers import fleet, until, until_settled, until_well
+from lab.harness import TcpStream
+from site_fleet import source_of
+from tailscale.reference import ReferenceLab
+
+RELEASE_0_3 = "e7067cb60534"
+OLD_NODES = ("a1", "c1")
+# Each pair has one node of each release.
+LAN, DIRECT, RELAYED = ("a1", "a2"), ("a1", "b1"), ("b1", "c1")
+
+
+def test_nodes_of_both_releases_find_each_other_and_fail_over(tmp_path, monkeypatch):
+    old = source_of(RELEASE_0_3, tmp_path / "old")
+    with ReferenceLab(etcd=False) as lab, contextlib.ExitStack() as stack:
+        lab.start(*(lab.hosts.keys() - set(OLD_NODES)))
+        with monkeypatch.context() as patch:
+            patch.setenv("PYTHONPATH", os.pathsep.join(str(old / part) for part in ("agent", "protocol", "runtime")))
+            lab.start_agents(*OLD_NODES)
+        until_well(lab)
+        assert {node["name"] for node in fleet(lab)["nodes"] if node["version"] == "0.3.0"} == set(OLD_NODES)
+        until(lambda: not lab.detours(), lab.detours, every_s=0.5)
+        streams = [stack.enter_context(TcpStream(lab, *pair, interval_s=0.25)) for pair in (LAN, DIRECT, RELAYED)]
+
+        lab.tailscale_dies()
+        until_settled(lab, "backup")
+        # Both homes have to find the new endpoint by discovery pings.
+        lab.router("a").reboot(new_address=True)
+        rebooted = time.monotonic()
+        until(
+            lambda: all(stream.receipts()[-1].sent > rebooted for stream in streams), "every connection to carry data"
+        )
+        until(lambda: not lab.detours(), lab.detours, every_s=0.5)
+        assert [stream.connections() for stream in streams] == [1, 1, 1]
