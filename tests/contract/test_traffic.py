@@ -86,7 +86,7 @@ def test_listeners_and_used_ports_are_listed(family: socket.AddressFamily, addre
         socket.create_connection((address, 2380), source_address=(address, 0)),
     ):
         assert [(one.address, one.overloaded) for one in usage.listeners(address, 2380)] == [(address, False)]
-        assert usage.connections() == ({usage.Target(address, address, 2380)}, set())
+        assert usage.connections().made == {usage.Target(address, address, 2380)}
 
 
 def test_a_missing_diag_module_is_queried_only_once(monkeypatch: pytest.MonkeyPatch) -> None:

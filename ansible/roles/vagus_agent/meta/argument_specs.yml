@@ -54,7 +54,9 @@ argument_specs:
       vagus_cluster_manage:
         type: bool
         default: false
-        description: Turns on the agent's `[cluster]` settings for Tailscale's firewall and for pods, which docs/k3s.md lists. `vagus_agent_settings` can turn single ones off.
+        description: >-
+          Turns on the agent's `[cluster]` settings for Tailscale's firewall and for pods, which docs/k3s.md lists.
+          `vagus_agent_settings` can turn single ones off.
       vagus_snat_containers:
         type: bool
         default: false
