@@ -1,6 +1,6 @@
-"""Incidents of a real fleet: one for each cause, told once to a real web hook, over a killed controller as well.
+"""Tests that a real fleet opens one incident per cause and notifies a real webhook, even across a controller crash.
 
-An incident is over half a minute after its last trouble: one test waits for that.
+An incident is resolved half a minute after its last trouble ends, and one test waits for that.
 """
 
 from __future__ import annotations
@@ -17,8 +17,8 @@ from lab.harness.hosts import HERE
 
 PORT = 8300
 URL = "https://vagus.example"
-# On a machine that is busy with something else every host of the lab is at load, and its links are degraded now and
-# then: both are warnings, and no part of these tests.
+# Notify only about critical incidents. On a busy machine, lab hosts report high load and degraded links now and then;
+# those warnings are irrelevant to these tests.
 CHANNEL = {"name": "ops", "url": f"json://127.0.0.1:{PORT}/hook", "severities": ["critical"]}
 
 
@@ -53,7 +53,7 @@ def the_one(lab: Lab) -> Any:
 
 
 def stays_alone(lab: Lab, number: int, seconds: float) -> None:
-    """The incident stays open, and no other one is critical."""
+    """Assert that incident `number` stays open for `seconds` and that no other incident becomes critical."""
 
     def alone() -> bool:
         every = lab.api("/api/v1/incidents")
@@ -64,7 +64,7 @@ def stays_alone(lab: Lab, number: int, seconds: float) -> None:
     holds(alone, seconds, "")
 
 
-def test_a_killed_node_is_one_incident_and_one_notice_over_a_killed_controller(lab: Lab) -> None:
+def test_killed_node_stays_one_incident_across_controller_crash(lab: Lab) -> None:
     before = len(told(lab))
     lab.kill_host("pi3")
     found = the_one(lab)
@@ -80,7 +80,7 @@ def test_a_killed_node_is_one_incident_and_one_notice_over_a_killed_controller(l
     lab.start_controller()
     until(lambda: critical(lab), "the controller knows it still")
     stays_alone(lab, found["id"], 15)
-    # Killed before the delivery was on its disk, it sends that notification again.
+    # If the controller was killed before it recorded the delivery on disk, it sends the notification again.
     assert told(lab)[before:] in (["[lab] critical: pi3 is down"] * times for times in (1, 2))
     before = len(told(lab))
     lab.boot_host("pi3")
@@ -89,8 +89,8 @@ def test_a_killed_node_is_one_incident_and_one_notice_over_a_killed_controller(l
     assert told(lab)[-1].endswith(": pi3 is down")
 
 
-def test_the_overlay_cut_everywhere_is_one_incident_and_wakes_nobody(lab: Lab) -> None:
-    """Traffic has moved: it is a warning."""
+def test_fleet_wide_overlay_cut_is_one_warning_without_notification(lab: Lab) -> None:
+    """The incident is only a warning, because traffic has moved to the backup."""
     before = len(told(lab))
     lab.cut("overlay")
 

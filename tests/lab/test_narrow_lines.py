@@ -1,4 +1,4 @@
-"""The backup carries full-size packets over lines with a small MTU, without any setting and without ICMP."""
+"""Tests that the backup carries full-size packets over lines with a small MTU, without configuration or ICMP."""
 
 from __future__ import annotations
 
@@ -33,12 +33,12 @@ def failing_addresses(lab: HomesLab, name: str) -> list[str]:
     return lab[name].run([sys.executable, "-IS", str(PROGRAM), "send", *addresses]).stdout.split()
 
 
-def test_the_backup_carries_full_packets_or_is_not_proven() -> None:
+def test_backup_is_proven_only_if_it_carries_full_size_packets() -> None:
     with HomesLab(SPECS, HOMES, controller=SHARED_KERNEL) as lab:
         drop(lab, "pppoe", "wan0", "meta length > 1492")
-        # Only IPv6 is narrow here, and only towards the home.
+        # At this site only inbound IPv6 has a small MTU.
         drop(lab, "tunnel", "wan0", "meta protocol ip6 meta length > 1280")
-        # This is too narrow for the two WireGuard headers of a relayed packet.
+        # An MTU of 1400 is too small for the two WireGuard headers of a relayed packet.
         for device in ("wan0", "lan0"):
             drop(lab, "lte", device, "meta length > 1400")
         for host in lab.hosts.values():
@@ -55,7 +55,7 @@ def test_the_backup_carries_full_packets_or_is_not_proven() -> None:
             until(lambda name=name: not failing_addresses(lab, name), lambda: state(lab))
         assert lab.transports()["pi-lte", "pi-pppoe"] == "relayed"
 
-        # A full packet needs 1340 bytes on this line, so one byte less must be noticed.
+        # A full-size packet needs 1340 bytes on this line, so vagus must detect an MTU of one byte less.
         drop(lab, "lte", "wan0", "meta length > 1339")
         until(lambda: pair(lab, "pi-lte", "vps")["paths"][1]["verdict"]["state"] == "black-hole", lambda: state(lab))
         assert not pair(lab, "pi-lte", "vps")["paths"][1]["proven"]

@@ -1,4 +1,4 @@
-"""A node that joined by the line shares its network with a VPN, systemd-networkd and NetworkManager."""
+"""Tests that a node added with the join command coexists with a VPN, systemd-networkd and NetworkManager."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def reaches(lab: HomesLab) -> bool:
 
 
 def links(lab: HomesLab) -> list[Any]:
-    """As pi1 reports them."""
+    """Return the links between pi1 and pi2, as pi1 reports them."""
     return [path["ends"][0]["link"] for path in pair(lab, "pi1", "pi2")["paths"]]
 
 
@@ -50,7 +50,7 @@ def until_no_finding(lab: HomesLab) -> None:
     until(lambda: all(one["state"] == "up" and not one.get("obstacles") for one in links(lab)), lambda: links(lab))
 
 
-def test_traffic_passes_a_full_tunnel_vpn_or_its_loss_is_critical(home: HomesLab) -> None:
+def test_traffic_bypasses_full_tunnel_vpn_and_diversion_is_critical(home: HomesLab) -> None:
     own, provider = tunnel_keys(2)
     conf, peer = home["pi1"].directory / "vpn0.conf", home["pi2"]
     services.write_private(
@@ -58,7 +58,7 @@ def test_traffic_passes_a_full_tunnel_vpn_or_its_loss_is_critical(home: HomesLab
         f"[Interface]\nPrivateKey = {own.private}\nAddress = 10.64.7.7/32, fd64::7/128\n"
         f"[Peer]\nPublicKey = {provider.public}\nAllowedIPs = 0.0.0.0/0, ::/0\nEndpoint = {INTERNET}:51999\n",
     )
-    # Nothing answers in this VPN, so the VPS is excluded from it.
+    # This VPN leads nowhere, so route the VPS around it to keep the broker reachable.
     sh(home, f"ip route add {home['vps'].underlay} $(ip route show default | cut -d' ' -f2-5)")
     up, down = (f"wg-quick {action} {conf} >/dev/null 2>&1 </dev/null" for action in ("up", "down"))
     before, since = made(home), Since(home)
@@ -79,7 +79,7 @@ def test_traffic_passes_a_full_tunnel_vpn_or_its_loss_is_critical(home: HomesLab
         sh(home, f"{down}; ip -6 rule add pref 100 to {peer.service6} blackhole")
         until(lambda: links(home)[0].get("diverted_to") == "unreachable", lambda: links(home))
         sh(home, "ip -6 rule del pref 100")
-        # A detour on which traffic arrives is no loss.
+        # A foreign rule that reroutes traffic but still delivers it must not be reported as "diverted".
         sh(home, f"ip route add {peer.service} via {peer.underlay} table 77; ip rule add pref 99 lookup 77")
         sh(home, f"nft insert rule inet firewall input ip saddr {home['pi1'].service} accept", "pi2")
         until(lambda: links(home)[0].get("obstacles") == ["rule-before-ours"], lambda: links(home))
@@ -103,7 +103,9 @@ def test_traffic_passes_a_full_tunnel_vpn_or_its_loss_is_critical(home: HomesLab
     ],
     ids=["networkd", "relay route", "peer", "firewall reload", "NetworkManager", "interface"],
 )
-def test_what_vagus_made_is_restored(home: HomesLab, name: str, damage: str, named: str) -> None:
+def test_agent_restores_network_state_removed_by_other_programs(
+    home: HomesLab, name: str, damage: str, named: str
+) -> None:
     before, since = made(home, name), Since(home)
     sh(home, damage, name)
     until(lambda: made(home, name) == before, lambda: set(before) ^ set(made(home, name)))
@@ -112,7 +114,7 @@ def test_what_vagus_made_is_restored(home: HomesLab, name: str, damage: str, nam
     until_no_finding(home)
 
 
-def test_tunnel_down_stays_and_its_finding_ends_with_tunnel_up(home: HomesLab) -> None:
+def test_tunnel_down_command_is_reported_and_lasts_until_tunnel_up(home: HomesLab) -> None:
     def tunnel(action: str) -> None:
         settings = str(home["pi1"].directory / "agent.toml")
         home["pi1"].run([*services.command("vagus-agent"), "tunnel", action, "--config", settings])

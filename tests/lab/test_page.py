@@ -1,4 +1,4 @@
-"""The page in Chromium, of a real fleet: what happens there is seen here, and what is clicked here happens there."""
+"""Tests the web page in Chromium against a real fleet: it shows what happens, and its buttons take effect."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def browser() -> Iterator[Browser]:
 
 @pytest.fixture
 def url(lab: Lab) -> Iterator[str]:
-    """Of the page, by a way that a test may cut."""
+    """Yield the URL of the web page, through a forwarded port that a test can close."""
     url = lab.publish(lab.the("controller"), HTTP_PORT)
     yield url
     lab.unpublish(url)
@@ -52,7 +52,7 @@ def url(lab: Lab) -> Iterator[str]:
 
 @pytest.fixture
 def context(browser: Browser, url: str) -> Iterator[BrowserContext]:
-    """A browser of nobody yet. No page of it may have a bug, or ask anybody else for anything."""
+    """Yield a signed-out browser context. Fail the test on any script error or request to an external host."""
     context = browser.new_context(viewport=DESK, reduced_motion="reduce")
     context.set_default_timeout(PATIENCE_MS)
     wrong: list[str] = []
@@ -65,7 +65,7 @@ def context(browser: Browser, url: str) -> Iterator[BrowserContext]:
 
 @pytest.fixture
 def page(context: BrowserContext, lab: Lab, url: str) -> Page:
-    """Of the operator."""
+    """Return a page that is signed in as the operator."""
     page = context.new_page()
     page.goto(url + "/login")
     sign_in(page, "operator", lab.password)
@@ -89,7 +89,10 @@ def visit(page: Page, address: str) -> None:
 
 
 def confirm(dialog: Locator, words: str) -> None:
-    """Again while it is refused: a standby of a busy machine is unproven now and then."""
+    """Click the dialog's button labelled `words` until the dialog closes.
+
+    The controller may refuse a click, because on a busy machine a standby path is briefly unproven now and then.
+    """
 
     def done() -> bool:
         if dialog.is_visible():
@@ -103,18 +106,19 @@ def confirm(dialog: Locator, words: str) -> None:
 
 
 def cell(page: Page, path: PathName) -> Locator:
-    """On the fleet page: that path of `PAIR`."""
+    """Return the fleet page's table cell for `PAIR` and `path`."""
     return page.locator(f'#links-pairs tr[data-key="{NAME}"] td[data-path="{path}"]')
 
 
 def alert(page: Page) -> Locator:
-    """That what is seen is old."""
+    """Return the banner that warns about stale data."""
     return page.locator("#banners").get_by_role("alert")
 
 
-# --- what happens there is seen here -------------------------------------------------------------------------------
+# --- the page shows what happens in the fleet ------------------------------------------------------------------------
 
-# When each pair's overlay was first seen to be down, by the clock that the controller has too.
+# This script records when the page first shows each pair's overlay as down. It uses the wall clock, which the browser
+# shares with the controller.
 WATCH = """() => {
   window.seen = {};
   const look = () => {
@@ -128,9 +132,7 @@ WATCH = """() => {
 }"""
 
 
-def test_a_dead_overlay_is_seen_as_soon_as_there_is_a_verdict(
-    lab: Lab, page: Page, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_page_shows_dead_overlay_and_the_failover(lab: Lab, page: Page, capsys: pytest.CaptureFixture[str]) -> None:
     since = Since(lab)
     names = {pair_name(*one) for one in pairs(lab)}
     expect(cell(page, "overlay")).to_have_attribute("data-carries", "yes")
@@ -148,7 +150,7 @@ def test_a_dead_overlay_is_seen_as_soon_as_there_is_a_verdict(
     expect(page.locator("#ledger")).to_contain_text("failover")
 
 
-def test_a_page_that_is_cut_off_says_so_and_knows_everything_when_it_is_back(lab: Lab, page: Page, url: str) -> None:
+def test_disconnected_page_warns_and_catches_up_without_reload(lab: Lab, page: Page, url: str) -> None:
     visit(page, url + "/events")
     fleet = page.context.new_page()
     visit(fleet, url + "/")
@@ -175,7 +177,7 @@ def test_a_page_that_is_cut_off_says_so_and_knows_everything_when_it_is_back(lab
         assert len(found) == len(set(found)), f"a line twice: {found}"
         return found
 
-    # The newest fill the first page.
+    # Check only the newest 40 entries, because older ones do not fit on the first page.
     def missing() -> set[str]:
         events = {str(one["id"]) for one in since.events()[-40:]} - set(shown("events"))
         return events | {str(one["id"]) for one in since.ledger()[-40:]} - set(shown("ledger"))
@@ -185,7 +187,7 @@ def test_a_page_that_is_cut_off_says_so_and_knows_everything_when_it_is_back(lab
     assert all(each.evaluate("window.stays") for each in both), "it was loaded anew"
 
 
-def test_a_controller_without_its_broker_is_said_with_how_long(lab: Lab, page: Page) -> None:
+def test_page_shows_how_long_ago_controller_lost_its_broker(lab: Lab, page: Page) -> None:
     told = alert(page)
     lost = re.compile(r"Controller lost its MQTT broker (\d+) s ago\. Automatic failover is off\.")
 
@@ -205,7 +207,7 @@ def test_a_controller_without_its_broker_is_said_with_how_long(lab: Lab, page: P
     expect(page.locator("#vitals")).to_contain_text("3 of 3 nodes reporting")
 
 
-# --- what is clicked here happens there ----------------------------------------------------------------------------
+# --- buttons on the page take effect in the fleet --------------------------------------------------------------------
 
 
 def packets(lab: Lab, path: PathName) -> int:
@@ -214,16 +216,14 @@ def packets(lab: Lab, path: PathName) -> int:
 
 
 def goes_on(lab: Lab, path: PathName, tcp: TcpStream, udp: UdpStream) -> None:
-    """Both streams, by that path."""
+    """Wait until both streams deliver new data and the interface of `path` carries it."""
     moved, before = time.monotonic(), packets(lab, path)
     until(lambda: tcp.receipts()[-1].sent > moved, "TCP goes on")
     until(lambda: udp.arrivals()[-1].sent > moved, "UDP goes on")
     until(lambda: packets(lab, path) > before + 200, f"{path} carries them")
 
 
-def test_switchover_and_failback_by_clicks_move_traffic_and_every_connection_lives(
-    lab: Lab, page: Page, url: str
-) -> None:
+def test_switchover_and_failback_buttons_move_traffic_and_keep_connections(lab: Lab, page: Page, url: str) -> None:
     since = Since(lab)
     visit(page, f"{url}/pairs/{NAME}")
     ways: list[tuple[PathName, PathName, str, str, str]] = [
@@ -250,7 +250,7 @@ def test_switchover_and_failback_by_clicks_move_traffic_and_every_connection_liv
     assert asked == [("switchover", "trying backup"), ("failback", "trying overlay")]
 
 
-def test_a_pause_by_clicks_holds_a_failover_until_it_is_ended_by_clicks(lab: Lab, page: Page, url: str) -> None:
+def test_pause_button_blocks_failover_until_resume_is_clicked(lab: Lab, page: Page, url: str) -> None:
     since = Since(lab)
     mine = [one for one in pairs(lab) if "pi1" in one]
     visit(page, f"{url}/nodes/pi1")
@@ -276,14 +276,17 @@ def test_a_pause_by_clicks_holds_a_failover_until_it_is_ended_by_clicks(lab: Lab
     assert asked == [("pause", "node pi1"), ("resume", "node pi1")]
 
 
-# --- who may come in, and do what ----------------------------------------------------------------------------------
+# --- authentication and authorization --------------------------------------------------------------------------------
 
 
 SWITCHOVER = {"pair": NAME, "path": "backup", "reason": "mischief"}
 
 
 class Elsewhere(http.server.BaseHTTPRequestHandler):
-    """Another site's page; to browsers it is the same site, since ports do not count, and our cookies go along."""
+    """Serves an empty page from another origin.
+
+    Only the port differs, so browsers treat it as the same site and send the vagus cookies with its requests.
+    """
 
     def do_GET(self) -> None:
         self.send_response(200)
@@ -303,7 +306,8 @@ def elsewhere() -> Iterator[str]:
         server.shutdown()
 
 
-# A form can send any text: here all of a JSON body but an equals sign, which stands in the reason.
+# This script forges a JSON request with a text/plain form. The form puts "=" between name and value, so the JSON body
+# must contain one equals sign.
 FORGE = """([action, body]) => {
   const form = Object.assign(document.createElement('form'), { action, method: 'post', enctype: 'text/plain' });
   const [name, value] = body.split('=');
@@ -311,7 +315,8 @@ FORGE = """([action, body]) => {
   document.body.append(form);
   form.submit();
 }"""
-# As our page's scripts ask: a browser asks us first whether it may, for another origin.
+# This script sends a request with the same headers as the vagus page. From another origin, the browser sends a CORS
+# preflight first.
 FETCH = """([address, body]) => {
   const headers = { 'Content-Type': 'application/json', 'X-Vagus-Request': 'page' };
   const how = { method: 'POST', credentials: 'include', headers, body };
@@ -319,9 +324,7 @@ FETCH = """([address, body]) => {
 }"""
 
 
-def test_another_sites_page_can_do_nothing_with_the_cookie_that_goes_along(
-    lab: Lab, page: Page, url: str, elsewhere: str
-) -> None:
+def test_cross_origin_page_cannot_act_with_the_session_cookie(lab: Lab, page: Page, url: str, elsewhere: str) -> None:
     since = Since(lab)
     order = json.dumps(SWITCHOVER | {"reason": "a=b"})
     for path, body in (("/api/v1/switchover", order), ("/logout", "a=b")):
@@ -336,19 +339,17 @@ def test_another_sites_page_can_do_nothing_with_the_cookie_that_goes_along(
     assert forger.evaluate(FETCH, [url + "/api/v1/switchover", order]) == "TypeError"
     assert not since.moves(PAIR)
     assert ends_go(lab, "overlay", [PAIR])
-    visit(page, url + "/events")  # nobody was signed out
+    visit(page, url + "/events")  # The forged logout had no effect.
 
 
-def test_a_session_that_is_over_is_said_and_who_signs_in_again_is_back_where_he_was(
-    lab: Lab, page: Page, url: str
-) -> None:
+def test_expired_session_shows_notice_and_sign_in_returns_to_same_page(lab: Lab, page: Page, url: str) -> None:
     visit(page, f"{url}/pairs/{NAME}")
     host = lab.the("controller")
     lab.process(host.name, "controller").stop()
     file = host.directory / "controller" / "sessions.json"
     notes = json.loads(file.read_text())
     for session in notes["sessions"].values():
-        session["used_at"] -= 2 * 86_400  # one that nobody uses ends after one day
+        session["used_at"] -= 2 * 86_400  # An idle session expires after one day.
     file.write_text(json.dumps(notes))
     lab.start_controller()
     expect(page).to_have_url(f"{url}/login?next=%2Fpairs%2F{NAME}&over=1")

@@ -1,4 +1,4 @@
-"""Three paths, the last of them metered, and a site's LAN behind a node: what rides the ladder, and in which order.
+"""Tests the failover order with three paths, the last one metered, and with a LAN behind a node.
 
 pi1 ══ tailscale0, wg0, lte0 ══ pi2 ── lan0 ── a machine in 192.168.30.0/24 and fd30::/64
 """
@@ -45,7 +45,7 @@ FLUSH = {"steering": {"flush_conntrack": True}}
 
 
 def lte(host: Host) -> tuple[str, str]:
-    """Its addresses in the third network."""
+    """Return the host's IPv4 and IPv6 addresses in the metered LTE network."""
     return f"10.61.0.{host.number}", f"fd61::{host.number}"
 
 
@@ -54,7 +54,7 @@ def behind(host: Host) -> list[str]:
 
 
 def agent_settings(lab: Lab, name: str) -> dict[str, Any]:
-    """The lab's, with the third path, and the LAN behind pi2."""
+    """Return the lab's agent settings, extended with the LTE path and the LAN behind pi2."""
     base = lab.agent_settings(lab[name])
     paths = [*base["paths"], {"name": "lte", "interface": "lte0", "metered": True, "networks": ["10.61.0.0/16"]}]
     peers = [
@@ -88,7 +88,7 @@ def build_third_network(lab: Lab) -> None:
 
 @contextlib.contextmanager
 def machine_behind(lab: Lab, router: Host) -> Iterator[Host]:
-    """In the router's LAN; whoever sends to the LAN over a tunnel may."""
+    """Create a machine in the LAN behind `router`, and let the other hosts' tunnels carry traffic to that LAN."""
     machine = Host(HostSpec("lan", agent=False), 99, lab.dir / "lan", None, hosts.tunnel_keys(2))
     machine.service, machine.service6 = "192.168.30.7", "fd30::7"
     machine.start()
@@ -118,7 +118,7 @@ def machine_behind(lab: Lab, router: Host) -> Iterator[Host]:
 
 
 class Fleet:
-    """The lab, and the machine behind pi2: what `TcpStream` and `UdpStream` ask a lab for."""
+    """Adds the machine behind pi2 to the lab's hosts, so that `TcpStream` and `UdpStream` can look it up by name."""
 
     def __init__(self, lab: Lab, machine: Host) -> None:
         self.lab = lab
@@ -144,7 +144,7 @@ def whole() -> Iterator[Fleet]:
 
 @pytest.fixture
 def three(whole: Fleet) -> Iterator[Fleet]:
-    """All well before a test and after it, and nothing has left a host in the clear."""
+    """Yield a healthy fleet. After the test, restore the links and check that no packet left a host unencrypted."""
     until_well(whole.lab)
     leaks = whole.lab.leaks()
     yield whole
@@ -172,12 +172,12 @@ def until_well(lab: Lab) -> None:
             and all(one["observed"] == ["overlay", "overlay"] for one in told["pairs"])
         )
 
-    # A metered path that was down is up after five of its idle probes.
+    # This can be slow: a metered path that was down needs five idle probes to be up again.
     until(well, lambda: state(lab))
 
 
 def goes_by(lab: Lab, path: str) -> bool:
-    """The pair, and what is behind pi2, by the controller's word and the kernels'."""
+    """Return whether the controller and the kernels agree that the pair, and the LAN behind pi2, use `path`."""
     one = pair(lab, *PAIR)
     if one["observed"] != [path, path] or one["status"] not in ("settled", "held"):
         return False
@@ -188,7 +188,7 @@ def goes_by(lab: Lab, path: str) -> bool:
     return devices == {DEVICE[path]}
 
 
-def test_a_lan_behind_a_node_rides_three_paths_in_order_and_home_under_live_tcp(three: Fleet) -> None:
+def test_lan_traffic_fails_over_three_paths_in_order_and_back_keeping_tcp(three: Fleet) -> None:
     lab, since = three.lab, Since(three.lab)
     with (
         three.tcp("pi1", "lan") as inward,
@@ -209,7 +209,7 @@ def test_a_lan_behind_a_node_rides_three_paths_in_order_and_home_under_live_tcp(
         lab.cut("backup", *PAIR)
         until_on("lte")
         lab.mend("backup", *PAIR)
-        until_on("backup")  # though home is dead still
+        until_on("backup")  # The primary path is still down.
         lab.mend("overlay", *PAIR)
         until_on("overlay")
         for stream in streams:
@@ -223,7 +223,7 @@ def test_a_lan_behind_a_node_rides_three_paths_in_order_and_home_under_live_tcp(
     assert float(back.partition(" for ")[2].partition(" s")[0]) >= FAILBACK_HOLD_S
 
 
-def test_a_rule_that_would_drop_the_lan_on_the_backup_is_named_before_a_move(three: Fleet) -> None:
+def test_forecast_names_firewall_rule_that_would_drop_lan_traffic_on_backup(three: Fleet) -> None:
     def risks():
         [scenario] = (each for each in three.lab.api("/api/v1/survival")["scenarios"] if each["name"] == "overlay")
         return {each["code"]: each["text"] for each in scenario["risks"] if each["code"].startswith("forwarding")}
@@ -237,13 +237,13 @@ def test_a_rule_that_would_drop_the_lan_on_the_backup_is_named_before_a_move(thr
         router.run(["iptables", "-D", *rule])
 
 
-def test_a_metered_path_is_probed_seldom_and_says_so(three: Fleet) -> None:
+def test_api_reports_metered_path_with_its_longer_probe_interval(three: Fleet) -> None:
     paths = {path["path"]: path for path in pair(three.lab, *PAIR)["paths"]}
     assert (paths["lte"]["metered"], paths["lte"]["idle_interval_s"]) == (True, 5.0)
     assert not paths["backup"]["metered"]
 
 
-def test_reports_are_rarer_while_the_broker_is_reached_by_a_metered_path_and_nobody_calls_it_silent(
+def test_node_reports_less_often_over_metered_path_and_stays_fresh(
     three: Fleet,
 ) -> None:
     lab = three.lab
@@ -261,7 +261,7 @@ def test_reports_are_rarer_while_the_broker_is_reached_by_a_metered_path_and_nob
         restart(lab, "pi1")
 
 
-def test_a_connection_that_pi2_translates_by_path_goes_on_from_the_new_address(three: Fleet) -> None:
+def test_nat_entry_is_flushed_after_move_so_udp_stream_continues(three: Fleet) -> None:
     lab, pi2 = three.lab, three.lab["pi2"]
     rules = [f"oifname {DEVICE[path]} ip saddr {LAN} snat to {pi2.tunnel_addresses(path)[0]}" for path in INTERFACE]
     chain = "type nat hook postrouting priority srcnat;"

@@ -1,4 +1,4 @@
-"""Three members of etcd over the fleet's links: their quorum, and what moves for its sake."""
+"""Tests quorum verdicts, and the moves that protect quorum, with three real etcd members."""
 
 from __future__ import annotations
 
@@ -26,13 +26,14 @@ PAIR = ("pi1", "pi2")
 
 @pytest.fixture(scope="module")
 def shared() -> Iterator[Lab]:
-    """A VPS with broker and controller, three Pis with etcd: a test that breaks something mends it."""
-    # As shipped, members leave a relay after 10 s in any case (the last test), which may come before quorum is lost.
+    """Yield a VPS with broker and controller, and three Pis with etcd. Each test must repair what it breaks."""
+    # By default, etcd members leave a relayed path after 10 s regardless of quorum (see the last test). Turn that off,
+    # because the move could happen before the test loses quorum.
     with running(FOUR_WITH_ETCD, etcd=True, controller={"failover": {"quality": {"members": "recommend"}}}) as lab:
         yield lab
 
 
-def test_quorum_at_risk_lost_and_healthy_again_and_a_relayed_pair_of_members_moves_when_it_is_lost(lab: Lab) -> None:
+def test_quorum_verdict_follows_members_and_relayed_pair_moves_on_quorum_loss(lab: Lab) -> None:
     def quorum(found: str, because: str = "") -> None:
         until(
             lambda: (one := fleet(lab)["quorum"]["verdict"])["state"] == found and because in one["reason"],
@@ -47,7 +48,7 @@ def test_quorum_at_risk_lost_and_healthy_again_and_a_relayed_pair_of_members_mov
         lab.process("pi3", "etcd").kill()
         quorum(
             "at-risk", "pi3"
-        )  # perhaps another one first: with its leader, every member loses its reads for a second
+        )  # The reason may name another member first: if the leader dies, reads fail everywhere for a second.
         assert not since.moves()
         lab.process("pi2", "etcd").freeze()
         quorum("lost", "2 must agree")
@@ -62,17 +63,17 @@ def test_quorum_at_risk_lost_and_healthy_again_and_a_relayed_pair_of_members_mov
     quorum("healthy")
 
 
-def test_a_relayed_overlay_between_members_is_left_before_quorum_goes_and_gone_home_to_when_it_is_direct(
+def test_etcd_members_leave_relayed_overlay_and_fail_back_once_direct(
     lab: Lab,
 ) -> None:
-    """The last of its fleet: the controller keeps these settings."""
-    # A lost probe counts for a minute, in the agent's memory.
+    """This test must run last in the module, because the controller keeps the changed settings."""
+    # Restart the agents, because they count a lost probe against the link for a minute.
     restart_agents(lab, *PAIR)
     lab.kill_controller()
     lab.start_controller(settings={"failover": {"quality": {"members": "auto", "for_s": 5.0}}})
     until_well(lab)
     since = Since(lab)
-    # Well above the backup, also where a busy machine makes that one jitter, and below what etcd's timers bear.
+    # The delay is well above the backup's, even with the jitter of a busy machine, but within etcd's timeouts.
     lab.degrade(*PAIR, delay_s=0.035, jitter_s=0.005)
     until_settled(lab, "backup", [PAIR])
     reasons = [entry["reason"] for entry in since.ledger("failover", pair_name(*PAIR))]

@@ -1,4 +1,4 @@
-"""A node on Wi-Fi that holds packets for a moment, those of both tunnels, and loses none."""
+"""Tests a node whose Wi-Fi briefly delays the packets of both tunnels without losing any."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ HELD_S = (0.15, 0.4, 0.6, 0.25, 2.0, 0.5, 0.3, 0.6)
 
 
 @pytest.mark.alone
-def test_a_radio_that_holds_packets_moves_nothing_and_a_cut_after_it_does(lab: Lab) -> None:
-    # A pair without traffic is seldom looked at.
+def test_wifi_stalls_cause_no_failover_but_a_real_cut_does(lab: Lab) -> None:
+    # Keep traffic flowing, because an idle pair is rarely probed.
     with TcpStream(lab, "pi1", "pi2"):
         since = Since(lab)
         tunnels = [lab.process("pi1", f"wireguard-{path}") for path in ("overlay", "backup")]
@@ -23,7 +23,7 @@ def test_a_radio_that_holds_packets_moves_nothing_and_a_cut_after_it_does(lab: L
             for tunnel in tunnels:
                 tunnel.freeze()
             time.sleep(held_s)
-            # Now the one goes first, now the other.
+            # Alternate which tunnel resumes first.
             tunnels.reverse()
             for tunnel in tunnels:
                 tunnel.thaw()

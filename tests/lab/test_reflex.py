@@ -1,4 +1,4 @@
-"""What the agents do alone: with the controller dead, the broker dead, by standing order, or not at all."""
+"""Tests the moves that agents make on their own: without a controller, without a broker, or with a permit."""
 
 from __future__ import annotations
 
@@ -22,17 +22,18 @@ from lab.fleet_helpers import (
 from lab.harness import Lab, TcpStream, UdpStream
 
 PAIR = ("pi1", "pi2")
-# Traffic that a change of hands may cost on a busy machine. What it costs on an idle one: bench/blackout.
+# Seconds of traffic that may be lost on a busy machine when the controller takes over from the agents. bench/blackout
+# measures the loss on an idle machine.
 BLIP_S = 1.5
 
 
 def until_alone_on(lab: Lab, path: str) -> None:
-    """Every kernel has moved; nobody is asked but the kernels."""
+    """Wait until every host's kernel routes use `path`, without asking the controller."""
     assert path in ("overlay", "backup")
     until(lambda: ends_go(lab, path, pairs(lab)), f"all kernels on {path}")  # type: ignore[arg-type]
 
 
-def test_orphaned_agents_move_both_ends_and_the_controller_adopts_and_brings_home(lab: Lab) -> None:
+def test_orphaned_agents_fail_over_then_controller_adopts_and_fails_back(lab: Lab) -> None:
     since = Since(lab)
     names = {pair_name(*one) for one in pairs(lab)}
     with TcpStream(lab, *PAIR) as tcp, UdpStream(lab, *PAIR, interval_s=0.02) as udp:
@@ -77,18 +78,18 @@ def test_with_reflex_off_nothing_moves_until_the_controller_is_back(lab: Lab) ->
         restart_agents(lab)
 
 
-def test_with_the_broker_dead_too_the_agents_save_their_links(lab: Lab) -> None:
+def test_agents_fail_over_while_the_broker_is_down(lab: Lab) -> None:
     since = Since(lab)
     lab.kill_broker()
     lab.cut("overlay")
     until_alone_on(lab, "backup")
     lab.start_broker()
     until_settled(lab, "backup")
-    # The controller lived on: it may also have heard that the overlay is dead before it heard of a reflex.
+    # The controller kept running, so it may have learned of the dead overlay before it learned of the reflex.
     assert {action for action, _ in since.moves()} <= {"adopt", "failover"}
 
     def told() -> set[str]:
-        # A quiet pair may find its cut only when its agents are orphans.
+        # An idle pair may detect the cut only after its agents have become orphaned, so accept both reasons.
         return {one["source"] for why in (wording.PERMITTED, wording.ORPHANED) for one in since.events("reflex", why)}
 
     until(lambda: told() == {"vps", "pi1", "pi2"}, lambda: f"what the agents did alone is told, not only by {told()}")
@@ -96,7 +97,7 @@ def test_with_the_broker_dead_too_the_agents_save_their_links(lab: Lab) -> None:
     until_settled(lab, "overlay")
 
 
-def test_with_a_permit_the_ends_move_while_the_broker_stands_still(lab: Lab) -> None:
+def test_pair_with_permit_fails_over_while_broker_is_frozen(lab: Lab) -> None:
     since, broker = Since(lab), lab.process("vps", "mosquitto")
     with TcpStream(lab, *PAIR) as tcp:
         broker.freeze()
@@ -113,7 +114,7 @@ def test_with_a_permit_the_ends_move_while_the_broker_stands_still(lab: Lab) -> 
     until_settled(lab, "overlay")
 
 
-def test_a_lone_reflex_lets_go_when_its_path_dies_and_the_assigned_one_lives(lab: Lab) -> None:
+def test_orphaned_pair_returns_to_assigned_path_when_reflex_path_dies(lab: Lab) -> None:
     lab.kill_controller()
     lab.cut("overlay", *PAIR)
     until(lambda: ends_go(lab, "backup", [PAIR]), "the reflex moves the pair")
@@ -124,7 +125,7 @@ def test_a_lone_reflex_lets_go_when_its_path_dies_and_the_assigned_one_lives(lab
     lab.start_controller()
 
 
-def test_reflex_always_acts_under_a_pause_and_waits_for_the_end_of_it_to_be_adopted(lab: Lab) -> None:
+def test_reflex_always_moves_during_pause_and_is_adopted_afterwards(lab: Lab) -> None:
     restart_agents(lab, settings={"reflex": "always"})
     try:
         until_well(lab)

@@ -1,4 +1,4 @@
-"""Daemons and hosts that die at the worst moment and come back: nothing moves, nothing is forgotten."""
+"""Tests that crashes and restarts of daemons and hosts move no traffic and lose no state."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ from vagus_protocol.codec import decode
 from vagus_protocol.messages import ControllerPresence
 
 PAIR = ("pi1", "pi2")
-# Traffic that a restart may cost on a busy machine; what moves nothing costs none.
+# Seconds of traffic that may be lost during a restart on a busy machine. The restart itself causes no loss.
 BLIP_S = 1.0
 
 
@@ -58,15 +58,15 @@ def database(lab: Lab) -> list[Path]:
 
 
 def epochs(lab: Lab) -> set[int]:
-    """The epochs of the retained desireds."""
+    """Return the epochs of the `Desired` messages retained on the broker."""
     return {desired_of(lab, name, payload).epoch for name, payload in retained(lab, "desired").items()}
 
 
 # --- the controller ------------------------------------------------------------------------------------------------
 
 
-def test_a_controller_killed_in_mid_failover_resumes_under_a_higher_epoch_without_its_database_too(lab: Lab) -> None:
-    # With the reflex off, only the restarted controller can bring it to an end.
+def test_controller_killed_mid_failover_finishes_it_with_higher_epoch(lab: Lab) -> None:
+    # Turn the reflex off, so that only the restarted controller can finish the failover.
     restart_agents(lab, settings={"reflex": "off"})
     try:
         for keeps_its_database in [False, True]:
@@ -88,7 +88,7 @@ def test_a_controller_killed_in_mid_failover_resumes_under_a_higher_epoch_withou
 
 
 def _killed_at_its_first_word(lab: Lab) -> None:
-    """The overlay dies, and the controller with the first desired that it says of it."""
+    """Cut the overlay, and kill the controller as soon as it publishes a new `Desired` message."""
     fired = threading.Event()
 
     def first_word(heard: Heard) -> None:
@@ -121,15 +121,15 @@ def test_a_controller_restarted_after_a_failover_moves_nothing(lab: Lab, keeps_i
 
 
 def leaders(lab: Lab) -> list[str]:
-    """The controllers that say that they lead."""
+    """Return the names of the online controllers that claim to be the leader."""
     with Wire(lab, "controller", f"{topics.ROOT}/{FLEET}/controllers/+") as wire:
         time.sleep(0.3)
-        # The last word of each: a leader says it again to whoever comes new.
+        # Keep only each controller's last message, because a leader republishes its presence when a client joins.
         words = {one.topic: decode(one.payload, ControllerPresence) for one in wire.heard}.values()
     return [word.controller for word in words if isinstance(word, ControllerPresence) and word.online and word.leader]
 
 
-def test_a_second_controller_stands_by_and_takes_over_and_keeps_the_lead(lab: Lab) -> None:
+def test_standby_controller_takes_over_and_stays_leader_when_first_returns(lab: Lab) -> None:
     host = lab["vps"]
     directory = host.directory / "second"
     directory.mkdir()
@@ -143,7 +143,8 @@ def test_a_second_controller_stands_by_and_takes_over_and_keeps_the_lead(lab: La
         lab.urls["controller"] = lab.publish(host, 8119)
         until(lambda: all(one["report"] for one in fleet(lab)["nodes"]), "the second one hears the fleet")
         assert leaders(lab) == ["vps-brain"]
-        # It listens before it has heard who leads, and says so; then it names the leader to whoever asks it to act.
+        # Poll, because the standby's API is up before the standby knows the leader. From then on, it rejects commands
+        # with the leader's name.
         order = {"pair": pair_name(*PAIR), "path": "backup"}
         until(
             lambda: "vps-brain is the leader" in problem(lab, "/api/v1/switchover", order)[1],
@@ -170,7 +171,7 @@ def test_a_second_controller_stands_by_and_takes_over_and_keeps_the_lead(lab: La
 # --- the broker ----------------------------------------------------------------------------------------------------
 
 
-def test_a_broker_that_lost_everything_is_told_again_and_nobody_is_declared_down(lab: Lab) -> None:
+def test_wiped_broker_is_repopulated_and_no_node_is_declared_down(lab: Lab) -> None:
     lab.cut("overlay", *PAIR)
     until_settled(lab, "backup", [PAIR])
     since = Since(lab)
@@ -184,7 +185,7 @@ def test_a_broker_that_lost_everything_is_told_again_and_nobody_is_declared_down
     until(lambda: set(retained(lab, "observed")) == set(desired), "the agents' observed is retained again")
     until(lambda: all(one["liveness"]["state"] == "fresh" for one in fleet(lab)["nodes"]), "all are heard")
     assert settled(lab, "backup", PAIR)
-    # Whether a report is late depends on how long the broker takes to start.
+    # Allow informational events: whether a report is late depends on how long the broker takes to start.
     assert not [one for one in since.events("liveness") if one["severity"] in ("warning", "critical")]
     assert not since.events("steering", subject=pair_name(*PAIR))
     assert not since.moves(PAIR)
@@ -199,7 +200,7 @@ def settled(lab: Lab, path: str, which: tuple[str, str]) -> bool:
 
 
 @pytest.mark.parametrize("keeps_its_state", [False, True])
-def test_an_agent_killed_while_failed_over_adopts_what_stands_in_the_kernel(lab: Lab, keeps_its_state: bool) -> None:
+def test_agent_killed_on_backup_adopts_installed_routes_after_restart(lab: Lab, keeps_its_state: bool) -> None:
     lab.cut("overlay", *PAIR)
     until_settled(lab, "backup", [PAIR])
     since = Since(lab)
@@ -226,7 +227,7 @@ def test_an_agent_killed_while_failed_over_adopts_what_stands_in_the_kernel(lab:
     assert not since.events("drift", subject="pi1")
 
 
-def test_on_stop_keep_leaves_the_override_and_says_so_and_clear_takes_it_away(lab: Lab) -> None:
+def test_stopping_agent_keeps_override_unless_on_stop_is_clear(lab: Lab) -> None:
     name = pair_name(*PAIR)
     body = {"pair": name, "path": "backup", "reason": "a test"}
     lab.api("/api/v1/switchover", method="POST", body=body)
@@ -251,7 +252,7 @@ def test_on_stop_keep_leaves_the_override_and_says_so_and_clear_takes_it_away(la
 # --- hosts ---------------------------------------------------------------------------------------------------------
 
 
-def test_a_frozen_host_is_down_after_its_silence_only_and_none_of_its_pairs_fails_over(lab: Lab) -> None:
+def test_frozen_host_is_declared_down_without_failing_over_its_pairs(lab: Lab) -> None:
     since = Since(lab)
     mine = [one for one in pairs(lab) if "pi3" in one]
     lab["pi3"].freeze()
@@ -267,7 +268,7 @@ def test_a_frozen_host_is_down_after_its_silence_only_and_none_of_its_pairs_fail
     until_settled(lab, "overlay")
 
 
-def test_a_host_that_lost_its_power_is_noticed_as_rebooted_and_takes_up_what_was_decided(lab: Lab) -> None:
+def test_rebooted_host_is_detected_and_resumes_its_assigned_path(lab: Lab) -> None:
     name = pair_name("pi1", "pi3")
     lab.api("/api/v1/switchover", method="POST", body={"pair": name, "path": "backup", "reason": "a test"})
     until_settled(lab, "backup", [("pi1", "pi3")])
@@ -282,7 +283,7 @@ def test_a_host_that_lost_its_power_is_noticed_as_rebooted_and_takes_up_what_was
     assert not since.moves(("pi1", "pi3"))
 
 
-def test_a_tcp_connection_outlives_the_agents_of_both_its_ends(lab: Lab) -> None:
+def test_tcp_connection_survives_restart_of_both_agents(lab: Lab) -> None:
     with TcpStream(lab, *PAIR) as stream:
         lab.cut("overlay", *PAIR)
         until_settled(lab, "backup", [PAIR])

@@ -1,4 +1,4 @@
-"""Nodes whose files name no peer find each other: by the roster that the controller signs."""
+"""Tests that nodes without configured peers discover each other through the controller's signed roster."""
 
 from __future__ import annotations
 
@@ -15,9 +15,9 @@ OPEN: Settings = {"peers": [], "roster": {"networks": ["10.118.0.0/24", "fd76::/
 
 
 def start(lab: Lab, *names: str) -> None:
-    """Agents on hosts whose backup has its key and nothing else."""
+    """Remove all WireGuard peers from each host's backup interface, then start its agent."""
     for host in map(lab.__getitem__, names):
-        # As the controller's machine is reached from everywhere, it must be reached before there is a backup.
+        # The agents must reach the controller's host before the backup has any peers.
         host.run(["sh", "-ec", "for key in $(wg show wg0 peers); do wg set wg0 peer $key remove; done"])
         paths = [
             path | ({"endpoint": f"{host.underlay}:{PORT['backup']}"} if path["name"] == "backup" else {})
@@ -36,15 +36,15 @@ def lab() -> Iterator[Lab]:
 
 
 def pairs(lab: Lab) -> set[str]:
-    """Those of which both paths are proven."""
+    """Return the names of the pairs whose paths are all proven."""
     return {pair["name"] for pair in fleet(lab)["pairs"] if all(path["proven"] for path in pair["paths"])}
 
 
-def test_nodes_find_each_other(lab: Lab) -> None:
+def test_nodes_discover_each_other_through_the_roster(lab: Lab) -> None:
     until(lambda: pairs(lab) == {"pi1--pi2", "pi1--vps", "pi2--vps"}, "three nodes are pairs")
 
 
-def test_a_new_node_is_everybodys_peer_and_no_other_file_changes(lab: Lab) -> None:
+def test_new_node_pairs_with_all_others_without_changing_their_config(lab: Lab) -> None:
     files = {name: (host.directory / "agent.toml").read_text() for name, host in lab.hosts.items() if name != "pi3"}
     since = Since(lab)
     start(lab, "pi3")
@@ -53,8 +53,8 @@ def test_a_new_node_is_everybodys_peer_and_no_other_file_changes(lab: Lab) -> No
     assert not since.unfounded()
 
 
-def test_a_tunnel_that_somebody_changes_is_as_before_and_his_own_peers_stay(lab: Lab) -> None:
-    """By hand, or by a reload of wg-quick, which knows nothing of the roster."""
+def test_agent_restores_removed_wireguard_peer_and_keeps_foreign_peers(lab: Lab) -> None:
+    """A peer can be removed by hand, or by a reload of wg-quick, which does not know the roster."""
     his = lab["vps"].key["overlay"].public
     gone = lab["pi2"].key["backup"].public
     lab["pi1"].run(["wg", "set", "wg0", "peer", his, "allowed-ips", "10.60.9.9/32"])
@@ -68,7 +68,7 @@ def test_a_tunnel_that_somebody_changes_is_as_before_and_his_own_peers_stay(lab:
     assert his in peers()
 
 
-def test_a_restart_without_a_broker_knows_the_peers_and_moves_nothing(lab: Lab) -> None:
+def test_agent_restarted_without_broker_remembers_peers_and_keeps_routes(lab: Lab) -> None:
     lab.cut("overlay", "pi1", "pi3")
     until(lambda: ends_go(lab, "backup", [("pi1", "pi3")]), "traffic has left the dead overlay")
     lab.kill_broker()

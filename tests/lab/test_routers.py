@@ -1,4 +1,4 @@
-"""The harness's routers behave like the kinds of NAT that they stand for."""
+"""Tests that the harness's routers behave like the NAT types that they model."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from lab.harness.namespaces import Namespace
 from lab.harness.routers import CARRIER_GRADE, Router, RouterSpec
 from patience import until
 
-# Answers each datagram with its source.
+# This UDP server replies to each datagram with the sender's address and port.
 SERVER = """
 import select, socket
 sockets = [socket.socket(type=socket.SOCK_DGRAM) for _ in range(3)]
@@ -66,7 +66,7 @@ def home(spec: RouterSpec, directory: Path) -> Iterator[tuple[Internet, Router, 
     [RouterSpec(tracks_unsolicited=True), RouterSpec(double=True, ipv6=True, delay_s=0.02), CARRIER_GRADE],
     ids=["tracking", "double-ipv6-far", "carrier-grade"],
 )
-def test_a_router_translates_as_its_kind_does(spec: RouterSpec, tmp_path: Path) -> None:
+def test_harness_router_translates_addresses_according_to_its_nat_type(spec: RouterSpec, tmp_path: Path) -> None:
     with home(spec, tmp_path) as (internet, router, host):
         mappings = {seen_as(host, 5000, port=port) for port in (7000, 7001, 7002)}
         if spec.hard:

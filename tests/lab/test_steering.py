@@ -1,7 +1,7 @@
-"""Steering between two real hosts: live TCP, vanishing interfaces, leaks, crashes; what doctor and `routes` say of it.
+"""Tests route steering in a real kernel: live TCP, vanishing interfaces, leaks, crashes, `doctor` and `routes`.
 
-Two namespaces joined by two veth links, `overlay0` and `backup0`; each has a default route to an ISP that must see none
-of it.
+Two veth links, `overlay0` and `backup0`, join two network namespaces. Each namespace has a default route to an ISP,
+which must never receive service traffic.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ FAMILIES = pytest.mark.parametrize("family", [4, 6], ids=["v4", "v6"])
 
 @dataclass
 class Host:
-    """One end. Its numbers: 1 and 2."""
+    """One of the two hosts under test. `number` is 1 or 2."""
 
     number: int
     netns: Netns
@@ -61,7 +61,7 @@ class Host:
         return Steering(Netlink(self.config.steering), self.config, LOG)
 
     def sent(self, device: str) -> int:
-        """Packets that left by `device`."""
+        """Return the number of packets sent through `device`."""
         [link] = json.loads(self.netns.ip(f"-j -s link show dev {device}"))
         return int(link["stats64"]["tx"]["packets"])
 
@@ -89,7 +89,7 @@ def make_config(number: int, keys: Path) -> Config:
                 name=f"n{other}",
                 addresses=(ip_address(f"10.99.0.{other}"), ip_address(f"fd99::{other}")),
                 via={
-                    # veth is no tunnel: IPv6 needs a neighbour that answers
+                    # Unlike a tunnel, a veth link needs an IPv6 next hop that answers neighbour discovery.
                     "overlay": (ip_address(f"10.7.0.{other}"), ip_address(f"fd07::{other}")),
                     "backup": (ip_address(f"10.8.0.{other}"), ip_address(f"fd08::{other}")),
                 },
@@ -107,7 +107,7 @@ def hosts(tmp_path: Path) -> Iterator[tuple[Host, Host]]:
     hosts = (Host(1, one, make_config(1, keys)), Host(2, two, make_config(2, keys)))
     try:
         for end in (one, two):
-            end.sysctl("net.ipv6.conf.default.accept_dad", 0)  # or IPv6 is not there for the first seconds
+            end.sysctl("net.ipv6.conf.default.accept_dad", 0)  # DAD would delay IPv6 by seconds.
         for device in ("overlay0", "backup0"):
             one.ip(f"link add {device} type veth peer name {device} netns {two.path}")
         for host in hosts:
@@ -139,7 +139,7 @@ def hosts(tmp_path: Path) -> Iterator[tuple[Host, Host]]:
 
 
 def steer(hosts: tuple[Host, ...], work: Callable[..., Awaitable[None]]) -> None:
-    """Run `work(steering of each host)` with each one's netlink in its own namespace."""
+    """Call `work` with one `Steering` per host, each with a netlink socket in that host's namespace."""
 
     async def inner() -> None:
         all_of_them = []
@@ -159,7 +159,7 @@ def steer(hosts: tuple[Host, ...], work: Callable[..., Awaitable[None]]) -> None
 
 
 def build(hosts: tuple[Host, ...]) -> None:
-    """The ladder stands on every host, and no agent runs."""
+    """Install the vagus routes and rules on every host, without starting an agent."""
 
     async def work(*steerings: Steering) -> None:
         for steering in steerings:
@@ -203,9 +203,7 @@ def goes_by(host: Host, device: str, conversation: Conversation) -> None:
 
 
 @FAMILIES
-def test_an_override_at_both_ends_moves_a_live_connection_and_keeps_its_source(
-    hosts: tuple[Host, Host], family: int
-) -> None:
+def test_route_override_moves_live_connection_and_keeps_source_address(hosts: tuple[Host, Host], family: int) -> None:
     one, two = hosts
 
     async def work(first: Steering, second: Steering) -> None:
@@ -228,15 +226,13 @@ def test_an_override_at_both_ends_moves_a_live_connection_and_keeps_its_source(
 
 
 @FAMILIES
-def test_when_the_overlay_interface_vanishes_the_kernel_falls_back_with_no_agent(
-    hosts: tuple[Host, Host], family: int
-) -> None:
+def test_kernel_falls_back_without_agent_when_overlay_interface_vanishes(hosts: tuple[Host, Host], family: int) -> None:
     one, two = hosts
     build(hosts)
     conversation = Conversation(one, two, family)
     try:
         goes_by(one, "overlay0", conversation)
-        one.netns.ip("link del overlay0")  # a veth takes its other end along
+        one.netns.ip("link del overlay0")  # This also deletes the veth's other end.
         goes_by(one, "backup0", conversation)
         goes_by(two, "backup0", conversation)
     finally:
@@ -260,7 +256,7 @@ def test_with_every_path_gone_nothing_leaks_to_the_default_route(hosts: tuple[Ho
         assert one.sent("isp0") < before + _MANY, "the kernel's own word to its neighbours may be among them"
 
 
-def test_a_watching_agent_repairs_a_flush_and_a_deleted_rule_under_a_live_connection(hosts: tuple[Host, Host]) -> None:
+def test_watcher_restores_flushed_routes_and_deleted_rules(hosts: tuple[Host, Host]) -> None:
     one, two = hosts
 
     async def work(first: Steering, second: Steering) -> None:
@@ -341,7 +337,7 @@ asyncio.run(main())
 """
 
 
-def test_a_killed_agent_leaves_its_routes_and_the_next_one_adopts_them(hosts: tuple[Host, Host]) -> None:
+def test_routes_survive_killed_agent_and_next_agent_adopts_them(hosts: tuple[Host, Host]) -> None:
     one, two = hosts
     build((two,))
     command = ["nsenter", f"--net={one.netns.path}", sys.executable, "-c", _AGENT, pickle.dumps(one.config).hex()]
@@ -364,11 +360,11 @@ def test_a_killed_agent_leaves_its_routes_and_the_next_one_adopts_them(hosts: tu
     conversation.close()
 
 
-# --- verification: packets that go as traffic goes --------------------------------------------------------------------
+# --- verification with packets that are routed like real traffic -----------------------------------------------------
 
 
 class Prover:
-    """The agent's probes of one host, over real sockets."""
+    """Runs the agent's prober for one host over real sockets."""
 
     def __init__(self, host: Host, boot: int) -> None:
         now = time.monotonic()
@@ -397,9 +393,7 @@ class Prover:
 
 
 @FAMILIES
-def test_a_path_is_proven_only_by_packets_that_the_kernel_itself_sends_there(
-    hosts: tuple[Host, Host], family: int
-) -> None:
+def test_verification_passes_only_on_the_path_that_the_kernel_routes_to(hosts: tuple[Host, Host], family: int) -> None:
     for host in hosts:
         addresses = tuple(ip_address(Host(number, host.netns, host.config).service(family)) for number in (1, 2))
         mine, other = addresses if host.number == 1 else addresses[::-1]
@@ -417,7 +411,7 @@ def test_a_path_is_proven_only_by_packets_that_the_kernel_itself_sends_there(
             for prover in provers:
                 await prover.up()
             assert (await one.verify("overlay")).ok
-            # Both paths are proven by pinned probes; traffic goes by one of them.
+            # Probes bound to an interface pass on both paths, but routed traffic uses only the overlay.
             elsewhere = await one.verify("backup")
             assert not elsewhere.ok
             assert "overlay" in elsewhere.reason
@@ -443,7 +437,7 @@ def test_a_path_is_proven_only_by_packets_that_the_kernel_itself_sends_there(
     steer(hosts, work)
 
 
-# --- the commands ----------------------------------------------------------------------------------------------------
+# --- the `routes` and `doctor` commands ------------------------------------------------------------------------------
 
 
 def in_host(host: Host, command: Callable[..., int], *arguments: Any) -> int:
@@ -480,17 +474,19 @@ def test_routes_show_and_clear_need_no_daemon(hosts: tuple[Host, Host], capsys: 
 
 
 def problems(host: Host) -> dict[str, tuple[str, str]]:
-    """subject → (text, remedy) of each problem that the doctor finds."""
+    """Run the doctor and return its problems as a map from subject to (text, remedy)."""
     with host.netns.inside():
         findings = asyncio.run(doctor.examine(host.config))
     for finding in findings:
         print(finding.state, finding.subject, finding.text, finding.remedy, sep=" | ")
     found = {finding.subject: (finding.text, finding.remedy) for finding in findings if finding.state == "problem"}
-    del found["agent"]  # none runs here
+    del found["agent"]  # These tests run no agent, so this problem is expected.
     return found
 
 
-def test_a_sound_node_without_an_agent_is_not_fit(hosts: tuple[Host, Host], capsys: pytest.CaptureFixture[str]) -> None:
+def test_doctor_fails_on_healthy_node_whose_agent_is_not_running(
+    hosts: tuple[Host, Host], capsys: pytest.CaptureFixture[str]
+) -> None:
     one, _ = hosts
     build((one,))
     assert problems(one) == {}
@@ -499,7 +495,7 @@ def test_a_sound_node_without_an_agent_is_not_fit(hosts: tuple[Host, Host], caps
     assert wording.FIT not in capsys.readouterr().out
 
 
-def test_the_doctor_names_each_sickness_and_its_remedy(
+def test_doctor_reports_each_problem_with_its_remedy(
     hosts: tuple[Host, Host], tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     one, _ = hosts
@@ -537,7 +533,7 @@ def test_the_doctor_names_each_sickness_and_its_remedy(
     assert problems(one)["path overlay"] == ("interface overlay0 is down", "ip link set overlay0 up")
 
 
-def test_the_doctor_finds_tailscales_cgnat_drop_when_service_addresses_are_inside(hosts: tuple[Host, Host]) -> None:
+def test_doctor_finds_tailscale_rule_that_drops_cgnat_service_addresses(hosts: tuple[Host, Host]) -> None:
     one, _ = hosts
     one.netns.ip("addr add 100.64.0.1/32 dev lo")
     peer = msgspec.structs.replace(one.config.peers[0], addresses=(ip_address("100.64.0.2"),), via={})

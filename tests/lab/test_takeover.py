@@ -1,5 +1,6 @@
-"""A controller that dies in the middle of what a person asked for, and one that takes over: a plan is brought to its
-end, a pause holds, a drill is over, and a person can read all of it.
+"""Tests a controller crash in the middle of an operator's command.
+
+The next leader must finish a plan, keep a pause and abort a drill, and report each outcome.
 """
 
 from __future__ import annotations
@@ -54,7 +55,7 @@ def fleet_of_four() -> Iterator[Lab]:
 
 
 def on_trial(lab: Lab, desireds: dict[str, bytes], path: str) -> set[str]:
-    """The pairs that the newest desireds put on trial for `path`."""
+    """Return the pairs that the given `Desired` messages put on trial for `path`."""
     found = set()
     for node, payload in desireds.items():
         words = desired_of(lab, node, payload).assignments.items()
@@ -63,7 +64,10 @@ def on_trial(lab: Lab, desireds: dict[str, bytes], path: str) -> set[str]:
 
 
 def killed_once(lab: Lab, many: bool, start: Callable[[], object]) -> bool:
-    """SIGKILLs the controller when pairs are put on trial for the backup after `start`: the canary alone, or `many`."""
+    """Call `start`, then kill the controller as soon as it puts pairs on trial for the backup.
+
+    The kill comes at the canary pair, or at the second pair if `many` is true. Return whether it happened in time.
+    """
     fired = threading.Event()
     desireds: dict[str, bytes] = {}
 
@@ -85,10 +89,13 @@ def killed_once(lab: Lab, many: bool, start: Callable[[], object]) -> bool:
 
 @contextlib.contextmanager
 def next_leader(lab: Lab, how: str, epoch: int) -> Iterator[None]:
-    """The controller is dead that led under `epoch`. "again": it starts again; "without its database"; or a "standby"
-    leads, and is asked."""
+    """Replace the dead leader of `epoch`, and wait until the new controller leads.
+
+    `how` is "again" to restart the controller, "without its database" to restart it with its database deleted, or
+    "standby" to direct API calls to the standby controller.
+    """
     if how == "standby":
-        # The one that waited all the time was started before.
+        # `standing_by` has already started the standby controller.
         with asking(lab, lab.urls["second"]):
             until(lambda: fleet(lab)["epoch"] > epoch, "the standby leads")
             yield
@@ -104,7 +111,7 @@ def next_leader(lab: Lab, how: str, epoch: int) -> Iterator[None]:
 
 @contextlib.contextmanager
 def standing_by(lab: Lab, how: str) -> Iterator[None]:
-    """With `how` "standby", a second controller that waits; afterwards the first one leads again."""
+    """Run a standby controller if `how` is "standby", and restore the first controller as leader afterwards."""
     if how != "standby":
         yield
         return
@@ -118,9 +125,7 @@ def standing_by(lab: Lab, how: str) -> Iterator[None]:
 
 
 @pytest.mark.parametrize(("when", "how"), list(product(("canary", "rest"), HOW)))
-def test_a_switchover_of_the_fleet_is_brought_to_its_end_by_whoever_leads_next(
-    fleet_of_four: Lab, when: str, how: str
-) -> None:
+def test_next_leader_finishes_interrupted_fleet_switchover(fleet_of_four: Lab, when: str, how: str) -> None:
     lab = fleet_of_four
     until_well(lab)
     every, epoch = pairs(lab), fleet(lab)["epoch"]
@@ -142,7 +147,7 @@ def test_a_switchover_of_the_fleet_is_brought_to_its_end_by_whoever_leads_next(
 
 
 @pytest.mark.parametrize("how", HOW)
-def test_nothing_moves_under_a_pause_after_a_takeover(fleet_of_four: Lab, how: str) -> None:
+def test_pause_still_blocks_failover_after_controller_takeover(fleet_of_four: Lab, how: str) -> None:
     lab = fleet_of_four
     until_well(lab)
     epoch = fleet(lab)["epoch"]
@@ -169,7 +174,7 @@ def test_nothing_moves_under_a_pause_after_a_takeover(fleet_of_four: Lab, how: s
 
 
 @pytest.mark.parametrize("how", ["again", "without its database"])
-def test_a_drill_whose_controller_dies_leaves_nothing_and_is_told_as_aborted(fleet_of_four: Lab, how: str) -> None:
+def test_drill_interrupted_by_controller_crash_is_undone_and_reported_aborted(fleet_of_four: Lab, how: str) -> None:
     lab = fleet_of_four
     until_well(lab)
     epoch = fleet(lab)["epoch"]

@@ -1,4 +1,4 @@
-"""Trials as the agents live them, with the test as the controller: proven by real packets, confirmed, or taken back."""
+"""Tests how real agents verify, confirm and roll back trials. The test plays the role of the controller."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ from vagus_protocol.messages import Assignment, Desired, Observed, Verification
 from vagus_protocol.signing import node_key, seal
 
 PAIR = ("pi1", "pi2")
-# Longer than any verification takes, on a busy machine too.
+# Seconds until a trial expires. This is longer than any verification takes, even on a busy machine.
 WITHIN_S = 6.0
 BLIP_S = 1.5
 PORT = 8000
-# In pi2: the service is not reached over the backup.
+# These nftables rules make the web service on pi2 unreachable over the backup.
 BACKUP_DROPS = f"""
 add table ip web
 add chain ip web in {{ type filter hook input priority 0; }}
@@ -30,7 +30,7 @@ add rule ip web in iifname {INTERFACE["backup"]} tcp dport {PORT} drop
 
 @pytest.fixture(scope="module")
 def shared() -> Iterator[Lab]:
-    # Nobody leads these agents: their reflex must not do what the test wants to see of the trials.
+    # No controller runs, so turn the reflex off. Otherwise it could make the moves that the tests expect from trials.
     with Lab(THREE, agent={"reflex": "off"}) as lab:
         lab.start_broker()
         lab.start_agents()
@@ -38,15 +38,15 @@ def shared() -> Iterator[Lab]:
 
 
 class Leader:
-    """The controller's side of the pair."""
+    """Plays the controller for `PAIR`: publishes assignments and reads the agents' answers."""
 
     def __init__(self, lab: Lab) -> None:
         self._lab = lab
-        # Above whatever an earlier test said.
+        # Start with an epoch higher than that of any earlier test.
         self.term = (int(time.monotonic() * 1000), 0)
 
     def say(self, path: PathName, *, trial: bool, within_s: float = WITHIN_S) -> tuple[int, int]:
-        """Tell both ends; returns the (epoch, generation)."""
+        """Assign `path` to both ends, and return the (epoch, generation) of the assignment."""
         self.term = (self.term[0], self.term[1] + 1)
         with Wire(self._lab) as wire:
             for name, peer in (PAIR, PAIR[::-1]):
@@ -65,14 +65,14 @@ class Leader:
         return self.term
 
     def observed(self, name: str) -> Observed:
-        """What the node says of itself, once it has said anything."""
+        """Wait for the node's retained `Observed` message and return it."""
         payload = until(lambda: retained(self._lab, "observed").get(name), f"a word of {name}")
         found = decode(payload, Observed)
         assert isinstance(found, Observed)
         return found
 
     def verifications(self) -> list[Verification | None]:
-        """Of both ends."""
+        """Return the verification that each end reports, or None for an end that reports none."""
         heard = {name: decode(payload, Observed) for name, payload in retained(self._lab, "observed").items()}
         words = []
         for name, peer in (PAIR, PAIR[::-1]):
@@ -81,7 +81,7 @@ class Leader:
         return words
 
     def until(self, *states: str) -> list[Verification]:
-        """Until both ends say one of `states` of the last trial."""
+        """Wait until both ends report one of `states` for the latest trial, and return their verifications."""
 
         def there() -> list[Verification]:
             words = [word for word in self.verifications() if word is not None]
@@ -99,7 +99,7 @@ def leader(shared: Lab) -> Iterator[Leader]:
     leader.say("overlay", trial=False)
     until(lambda: ends_go(shared, "overlay", [PAIR]), "the pair at home")
     until(lambda: all(leader.observed(name).generation == leader.term[1] for name in PAIR), "both ends listen")
-    # Both paths answer.
+    # Run a trial on each path to make sure that both work before the test starts.
     leader.say("backup", trial=True)
     leader.until("verified")
     leader.say("overlay", trial=True)
@@ -113,7 +113,7 @@ def leader(shared: Lab) -> Iterator[Leader]:
     assert shared.leaks() == leaks, "packets to service addresses left a host in the clear"
 
 
-def test_a_trial_is_proven_by_both_ends_and_stays_once_confirmed(shared: Lab, leader: Leader) -> None:
+def test_trial_is_verified_by_both_ends_and_stays_once_confirmed(shared: Lab, leader: Leader) -> None:
     with TcpStream(shared, *PAIR) as tcp, UdpStream(shared, *PAIR) as udp:
         at = time.monotonic()
         leader.say("backup", trial=True)
@@ -126,7 +126,7 @@ def test_a_trial_is_proven_by_both_ends_and_stays_once_confirmed(shared: Lab, le
         assert udp.lost_s(at) < BLIP_S
 
 
-def test_without_confirmation_both_ends_go_back_a_killed_agent_too(shared: Lab, leader: Leader) -> None:
+def test_unconfirmed_trial_rolls_back_even_after_agent_crash(shared: Lab, leader: Leader) -> None:
     with UdpStream(shared, *PAIR) as udp:
         at = time.monotonic()
         leader.say("backup", trial=True)
@@ -138,14 +138,14 @@ def test_without_confirmation_both_ends_go_back_a_killed_agent_too(shared: Lab, 
             assert word.path == "backup"
         assert ends_go(shared, "overlay", [PAIR])
         assert udp.lost_s(at) < BLIP_S
-    # The broker tells what is retained again to whoever comes back: that is no new trial.
+    # The broker resends the retained assignment to a restarted agent, which must not start the trial again.
     shared.process("pi2", "agent").stop()
     shared.start_agents("pi2")
     leader.until("reverted")
     holds(lambda: ends_go(shared, "overlay", [PAIR]), 2.0, "a trial that is over began again")
 
 
-def test_a_path_that_carries_nothing_fails_its_trial(shared: Lab, leader: Leader) -> None:
+def test_trial_of_a_dead_path_fails(shared: Lab, leader: Leader) -> None:
     shared.cut("backup", *PAIR)
     leader.say("backup", trial=True)
     for word in leader.until("failed"):
@@ -154,7 +154,7 @@ def test_a_path_that_carries_nothing_fails_its_trial(shared: Lab, leader: Leader
     until(lambda: ends_go(shared, "overlay", [PAIR]), "rolled back")
 
 
-def test_nobody_goes_back_onto_a_dead_path(shared: Lab, leader: Leader) -> None:
+def test_expired_trial_does_not_roll_back_to_a_dead_path(shared: Lab, leader: Leader) -> None:
     shared.cut("overlay", *PAIR)
     leader.say("backup", trial=True)
     leader.until("verified")
@@ -166,7 +166,7 @@ def test_nobody_goes_back_onto_a_dead_path(shared: Lab, leader: Leader) -> None:
     assert ends_go(shared, "backup", [PAIR])
 
 
-def test_a_service_that_does_not_answer_over_the_new_path_is_named(shared: Lab, leader: Leader) -> None:
+def test_trial_reports_service_check_that_fails_over_new_path(shared: Lab, leader: Leader) -> None:
     web = shared["pi2"]
     server = web.spawn(["python3", "-m", "http.server", "--bind", web.service, str(PORT)], name="web")
     check = {"name": "web", "http": f"http://{web.service}:{PORT}/", "peer": "pi2", "interval_s": 2.0}
@@ -192,7 +192,7 @@ def test_a_service_that_does_not_answer_over_the_new_path_is_named(shared: Lab, 
         shared.start_agents("pi1")
 
 
-def test_events_tell_what_a_trial_came_to(shared: Lab, leader: Leader) -> None:
+def test_agent_publishes_event_when_trial_rolls_back(shared: Lab, leader: Leader) -> None:
     with Wire(shared, "controller", f"{topics.ROOT}/{FLEET}/nodes/pi1/event") as wire:
         leader.say("backup", trial=True, within_s=1.0)
         until(

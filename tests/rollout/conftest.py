@@ -1,4 +1,4 @@
-"""A failure shows the logs of its hosts, as in tests/lab."""
+"""Reuses the hook from tests/lab that adds the hosts' logs to the report of a failed test."""
 
 from lab.conftest import pytest_runtest_makereport
 

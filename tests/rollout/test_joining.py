@@ -1,7 +1,7 @@
-"""docs/install.md, as a person follows it on three hosts: from nothing to a failover and its notification, on the web
-page in Chromium, without opening a file.
+"""Follows docs/install.md on three fresh hosts, up to a failover and its notification, without editing a file.
 
-The tests are one story, in the order of the manual. A line is pasted as the page or `vagusctl nodes add` shows it.
+The tests depend on each other and run in the order of the manual. They use the web page in Chromium, and paste each
+join command exactly as the page or `vagusctl nodes add` shows it.
 """
 
 from __future__ import annotations
@@ -33,14 +33,14 @@ NODES = ("austin", "tokyo", "berlin")
 SITES = {"austin": "Austin", "tokyo": "Tokyo", "berlin": "Berlin"}
 # austin is the VPS. The backup between the two homes has to be relayed.
 HOMES = {"tokyo": RouterSpec(), "berlin": CARRIER_GRADE}
-# Tailscale's own addresses.
+# The nodes use their Tailscale addresses as service addresses.
 PLACES = {
     name: Place(f"100.64.0.{number}", f"fd7a:115c:a1e0::{number}", home=name if name in HOMES else "")
     for number, name in enumerate(NODES, 1)
 }
 
 
-# A web hook at the person's computer: each notification is a line of a file.
+# This webhook server runs on the user's computer and appends each notification to a file as one line.
 HOOK = """
 import http.server, sys
 class Hook(http.server.BaseHTTPRequestHandler):
@@ -55,7 +55,7 @@ http.server.HTTPServer(("", 8080), Hook).serve_forever()
 
 
 class Person:
-    """Somebody with three machines and a release on one of them."""
+    """Plays a user who has three machines, with a vagus release on one of them."""
 
     def __init__(self, hosts: Hosts) -> None:
         self.hosts = hosts
@@ -65,11 +65,14 @@ class Person:
         return self.hosts.dir
 
     def logs(self) -> str:
-        """For a failure's report."""
+        """Return the hosts' logs, for the report of a failed test."""
         return self.hosts.logs()
 
     def follow(self, page: str, title: str, **replaced: str) -> str:
-        """The page's own commands below a heading, on austin; the line itself is no command of the page."""
+        """Run the commands under the heading `title` of a docs page on austin, and return their output.
+
+        The example join command is skipped, because the controller generates the real one.
+        """
         steps = [
             step for step in manual.steps(page, title, ("austin", "machine")) if "pinnedpubkey" not in step.commands
         ]
@@ -82,7 +85,7 @@ class Person:
         return shown
 
     def add(self, name: str, *options: str) -> str:
-        """The line."""
+        """Add a node with `vagusctl nodes add` and return its join command."""
         return self.hosts["austin"].ssh(["vagusctl", "nodes", "add", name, *options]).stdout.strip()
 
     def paste(self, name: str, line: str) -> tuple[int, str]:
@@ -90,7 +93,7 @@ class Person:
         return done.returncode, done.stdout + done.stderr
 
     def pairs(self) -> dict[str, bool]:
-        """Of each pair, whether all its paths are proven."""
+        """Map each pair's name to whether both of its paths are proven."""
         done = self.hosts["austin"].ssh("vagusctl links --json", check=False)
         found = json.loads(done.stdout) if done.returncode == 0 else []
         return {
@@ -98,7 +101,7 @@ class Person:
         }
 
     def incidents(self) -> list[str]:
-        """The kinds of those that are open."""
+        """Return the kinds of the open incidents."""
         return [
             each["cause"]["kind"] for each in json.loads(self.hosts["austin"].ssh("vagusctl incidents --json").stdout)
         ]
@@ -109,7 +112,7 @@ class Person:
         return file.read_text() if file.exists() else ""
 
     def way(self, source: str, target: str) -> str:
-        """The interface by which traffic really goes."""
+        """Return the interface through which the kernel of `source` routes traffic to `target`."""
         route = self.hosts[source].run(["ip", "route", "get", self.hosts[target].service]).stdout
         return route.split(" dev ")[1].split()[0]
 
@@ -119,7 +122,7 @@ class Person:
             assert time.monotonic() < deadline, (
                 self.hosts["austin"].ssh("vagusctl status; vagusctl links; vagusctl incidents").stdout + self.notified
             )
-            # To ask by ssh and vagusctl costs the hosts more CPU than anything that they do by themselves.
+            # Poll slowly, because ssh and vagusctl cost the hosts more CPU than everything else that they run.
             time.sleep(1)
 
 
@@ -142,7 +145,7 @@ def person(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Person]:
 
 @pytest.fixture(scope="module")
 def page(person: Person) -> Iterator[Page]:
-    """The controller's, at the person's computer, by the manual's tunnel."""
+    """Yield the controller's web page, signed in from the user's computer through the manual's SSH tunnel."""
     hosts = person.hosts
     shown = hosts["austin"].ssh("journalctl -u vagus-controller | grep password").stdout
     found = re.search(r"operator with the password (\S+),", shown)
@@ -163,7 +166,7 @@ def page(person: Person) -> Iterator[Page]:
 
 
 def leave_k3s_files(host: BootedHost) -> None:
-    """What a k3s server leaves on its disk, for root alone."""
+    """Create the root-only credential files that a k3s server keeps on disk."""
     host.write("/var/lib/rancher/k3s/server/token", "", "0600")
     folder = "/var/lib/rancher/k3s/agent"
     issue(host.directory, "server-ca", 1, ca=True)
@@ -176,16 +179,16 @@ def leave_k3s_files(host: BootedHost) -> None:
     host.write(f"{folder}/kubeproxy.kubeconfig", f"server: https://127.0.0.1:6443\n{named}", "0600")
 
 
-def test_a_controller_is_one_command(person: Person) -> None:
+def test_one_command_sets_up_the_controller_and_can_be_repeated(person: Person) -> None:
     assert "operator with the password" in person.follow("install.md", "Set up the controller")
-    # As after an upgrade.
+    # Run the setup again, as a user would after an upgrade.
     again = person.hosts["austin"].ssh("cd vagus-* && vagus-controller setup home austin.example.org").stdout
     assert ": new " not in again
     assert "nodes keep their Tailscale addresses" in again
 
 
-def test_three_machines_become_nodes(person: Person, page: Page) -> None:
-    """Each by a line of the page alone, and every path proven when it ends."""
+def test_three_machines_join_with_commands_from_the_web_page(person: Person, page: Page) -> None:
+    """Every path must be proven by the time a join command finishes."""
     leave_k3s_files(person.hosts["austin"])
     person.hosts["berlin"].ssh("mkdir -p /var/lib/rancher/k3s/server")
     for number, name in enumerate(NODES):
@@ -208,8 +211,8 @@ def test_three_machines_become_nodes(person: Person, page: Page) -> None:
     assert transports(pairs)["berlin--tokyo"] == "relayed"
 
 
-def test_the_hardened_agent_gets_k3s_credentials_and_starts_without_them(person: Person) -> None:
-    """No API server runs here: that the agent tries to connect shows that it has loaded them."""
+def test_hardened_agent_loads_k3s_credentials_and_starts_if_they_are_missing(person: Person) -> None:
+    """No API server runs here, so a connection error shows that the agent loaded the credentials."""
 
     def errors() -> list[str]:
         return json.loads(person.hosts["austin"].ssh("vagusctl kubernetes --json").stdout)["errors"]
@@ -220,7 +223,7 @@ def test_the_hardened_agent_gets_k3s_credentials_and_starts_without_them(person:
     assert "did not exist when the agent started" in berlin
 
 
-def test_traffic_leaves_a_dead_overlay_by_itself_and_the_person_is_notified(person: Person, page: Page) -> None:
+def test_dead_overlay_fails_over_automatically_and_notifies_the_user(person: Person, page: Page) -> None:
     expect(page.locator("#vitals")).to_contain_text("3 pairs connected")
     page.get_by_role("link", name="Settings").click()
     page.get_by_role("button", name="Add channel").click()
@@ -230,7 +233,7 @@ def test_traffic_leaves_a_dead_overlay_by_itself_and_the_person_is_notified(pers
     form.get_by_role("button", name="Save and send a test").click()
     expect(page.get_by_text("phone: test sent.")).to_be_visible()
     page.get_by_role("link", name="Fleet").click()
-    # A fresh fleet has no incident. Load and disk are those of this machine.
+    # A fresh fleet has no incidents, except for load and disk warnings caused by the test machine itself.
     assert set(person.incidents()) <= {"load", "machine"}, person.hosts["austin"].ssh("vagusctl incidents").stdout
     person.until(lambda: person.way("tokyo", "berlin") == "tailscale0")
     members = [person.hosts[name] for name in HOMES]
@@ -246,12 +249,12 @@ def test_traffic_leaves_a_dead_overlay_by_itself_and_the_person_is_notified(pers
     person.hosts.mend()
 
 
-def test_after_a_boot_a_node_is_there_by_itself(person: Person) -> None:
+def test_rebooted_node_reconnects_automatically(person: Person) -> None:
     person.hosts["tokyo"].reboot()
     person.until(lambda: all(person.pairs().values()))
 
 
-def test_the_broker_starts_on_a_database_of_zeros(person: Person) -> None:
+def test_broker_starts_with_a_zero_filled_database(person: Person) -> None:
     austin, database = person.hosts["austin"], "/var/lib/vagus-broker/mosquitto.db"
     austin.ssh(f"systemctl restart vagus-broker && test -s {database} && test ! -e {database}.damaged")
     austin.ssh(f"systemctl stop vagus-broker && head -c 8192 /dev/zero >{database}")
@@ -260,7 +263,7 @@ def test_the_broker_starts_on_a_database_of_zeros(person: Person) -> None:
     person.until(lambda: all(person.pairs().values()))
 
 
-def test_a_line_is_for_one_machine_and_one_name(person: Person) -> None:
+def test_join_rejects_already_joined_machine_and_duplicate_name(person: Person) -> None:
     line = person.follow("install.md", "Add a node", austin="tokyo", Austin="Tokyo --again").strip()
     code, shown = person.paste("berlin", line)
     assert code == 1
@@ -271,15 +274,15 @@ def test_a_line_is_for_one_machine_and_one_name(person: Person) -> None:
     person.until(lambda: all(person.pairs().values()))
 
 
-def test_the_controller_may_die_meanwhile_and_the_same_line_goes_on(person: Person) -> None:
-    """With a new disk, too: nothing of vagus is there."""
+def test_join_command_can_be_rerun_after_controller_crash(person: Person) -> None:
+    """The node rejoins as if it had a new disk, with no vagus files left."""
     austin, tokyo = person.hosts["austin"], person.hosts["tokyo"]
     tokyo.ssh("systemctl disable -q --now vagus-agent vagus-tunnel && vagus-agent routes clear")
     tokyo.ssh("rm -rf /opt/vagus /etc/vagus /var/lib/vagus-agent /etc/systemd/system/vagus-agent*")
     line = person.add("tokyo", "--again")
     with ThreadPoolExecutor(1) as pool:
         pasted = pool.submit(person.paste, "tokyo", line)
-        # It has its download, and not its settings.
+        # Wait until the node has downloaded the release but has not yet received its settings.
         person.until(lambda: tokyo.ssh("test -d /opt/vagus/releases", check=False).returncode == 0)
         austin.ssh("systemctl kill -s KILL vagus-controller; systemctl stop vagus-controller")
         code, shown = pasted.result()
@@ -288,7 +291,7 @@ def test_the_controller_may_die_meanwhile_and_the_same_line_goes_on(person: Pers
     austin.ssh("systemctl start vagus-controller")
     person.until(lambda: person.paste("tokyo", line)[0] == 0)
     person.until(lambda: all(person.pairs().values()))
-    # An answer that was lost on the way: the same machine gets it again.
+    # The same machine may repeat the command, in case the controller's response was lost.
     assert person.paste("tokyo", line)[0] == 0
 
 

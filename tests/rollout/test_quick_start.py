@@ -1,7 +1,8 @@
-"""The quick start in docs/ansible.md, as a person follows it: the shipped inventory, three hosts, its commands.
+"""Runs the commands of the quick start in docs/ansible.md on three hosts, with the shipped inventory.
 
-A VPS and two homes behind routers; berlin is behind carrier-grade NAT, so the backup between the homes is relayed.
-The tests are one story, in the order of the page; the last one sees that no command was left out.
+The fleet is a VPS and two homes behind routers. berlin is behind carrier-grade NAT, so the backup between the homes is
+relayed. The tests depend on each other and run in the order of the document. The last test checks that no command was
+skipped.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from snapshot import Snapshot, left_behind
 
 
 class Reader:
-    """Somebody with four hosts and a clone, who reads what the terminal shows."""
+    """Plays a user who has the hosts and a clone of the repository, and reads the terminal output."""
 
     def __init__(self, hosts: Hosts) -> None:
         self.hosts = hosts
@@ -34,7 +35,7 @@ class Reader:
         return self.hosts.dir
 
     def logs(self) -> str:
-        """For a failure's report."""
+        """Return the hosts' logs, for the report of a failed test."""
         return self.hosts.logs()
 
 
@@ -47,32 +48,32 @@ def reader() -> Iterator[Reader]:
 
 def until(reader: Reader, ready: Callable[[], bool]) -> None:
     vagusctl = "ssh root@203.0.113.7 /opt/vagus/current/bin/vagusctl"
-    # To ask by ssh and vagusctl costs the hosts more CPU than anything that they do by themselves.
+    # Poll slowly, because ssh and vagusctl cost the hosts more CPU than everything else that they run.
     patience.until(ready, lambda: reader.computer.type(f"{vagusctl} links; {vagusctl} events"), every_s=2)
 
 
-def test_a_release_is_built(reader: Reader) -> None:
+def test_quick_start_builds_a_release(reader: Reader) -> None:
     shown = reader.computer.follow("1. Build a release", online=True)
     assert "dist/vagus-" in shown
 
 
-def test_every_node_is_reached(reader: Reader) -> None:
+def test_ansible_reaches_every_node_in_the_inventory(reader: Reader) -> None:
     shown = reader.computer.follow("2. Describe your fleet")
     assert shown.count("| SUCCESS =>") == len(reader.hosts)
 
 
-def test_the_fleet_comes_up_from_nothing(reader: Reader) -> None:
+def test_playbook_installs_and_starts_agents_on_fresh_hosts(reader: Reader) -> None:
     shown = reader.computer.follow("3. Install")
     assert min(changed(shown).values()) > 0
     for host in reader.hosts.values():
         assert host.ssh("systemctl is-active vagus-agent").stdout.strip() == "active"
 
 
-def test_a_second_run_changes_nothing(reader: Reader) -> None:
+def test_second_playbook_run_changes_nothing(reader: Reader) -> None:
     assert changed(reader.computer.type("ansible-playbook site.yml")) == dict.fromkeys(reader.hosts, 0)
 
 
-def test_the_fleet_can_be_looked_at(reader: Reader) -> None:
+def test_quick_start_shows_password_and_opens_the_web_page(reader: Reader) -> None:
     shown = reader.computer.follow("4. Look at the fleet")
     assert "operator_password: " in shown
     page = reader.computer.type(
@@ -81,9 +82,9 @@ def test_the_fleet_can_be_looked_at(reader: Reader) -> None:
     assert "<title>" in page
 
 
-def test_a_failover_is_rehearsed(reader: Reader) -> None:
+def test_quick_start_drill_moves_a_pair_to_backup_and_back(reader: Reader) -> None:
     def as_the_page_says() -> bool:
-        """Both paths of every pair are proven, and the first one carries the traffic."""
+        """Return whether all paths are proven, the homes' backup is relayed, and all traffic uses the overlay."""
         pairs = json.loads(reader.hosts["vps"].ssh("/opt/vagus/current/bin/vagusctl links --json").stdout)
         relayed = transports(pairs).get("austin--berlin") == "relayed"
         return proven(pairs) and relayed and all(pair["observed"] == ["overlay", "overlay"] for pair in pairs)
@@ -93,9 +94,9 @@ def test_a_failover_is_rehearsed(reader: Reader) -> None:
     assert "austin--berlin: via backup and back" in " ".join(shown.split())
 
 
-def test_traffic_leaves_a_dead_overlay_by_itself(reader: Reader) -> None:
+def test_dead_overlay_fails_over_once_automatic_failover_is_enabled(reader: Reader) -> None:
     shown = reader.computer.follow("6. Turn on automatic failover")
-    # That host has every role, and all of them run again.
+    # The VPS has every Ansible role and all of them run again, but only the controller's settings may change.
     assert changed(shown) == {"vps": 1}, "more than the controller's settings"
     austin, berlin = reader.hosts["austin"], reader.hosts["berlin"]
 
@@ -104,7 +105,7 @@ def test_traffic_leaves_a_dead_overlay_by_itself(reader: Reader) -> None:
         return austin.run(["sh", "-c", ways]).stdout.count(f"dev {device} ") == 2
 
     until(reader, lambda: goes_by("tailscale0"))
-    # With two members, the quorum needs the pair of homes.
+    # With only two etcd members, quorum depends on the link between the two homes.
     with etcd_cluster.running(austin, berlin):
         reader.hosts.kill_overlay()
         until(reader, lambda: goes_by("wg-vagus"))
@@ -113,12 +114,12 @@ def test_traffic_leaves_a_dead_overlay_by_itself(reader: Reader) -> None:
     reader.hosts.mend()
 
 
-def test_nothing_is_left(reader: Reader) -> None:
+def test_uninstall_leaves_nothing_behind_on_the_hosts(reader: Reader) -> None:
     reader.computer.follow("Stop or remove vagus")
     for name, host in reader.hosts.items():
         assert left_behind(reader.before[name], host.snapshot()) == [], name
         assert "vagus" not in host.run(["nft", "list", "ruleset"]).stdout
 
 
-def test_the_page_has_no_other_command(reader: Reader) -> None:
+def test_every_quick_start_command_was_run(reader: Reader) -> None:
     assert reader.computer.left_out() == []

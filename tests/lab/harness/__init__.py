@@ -1,4 +1,7 @@
-"""The lab: hosts as namespaces, with real tunnels, broker and etcd, and faults by name. For tests, demo, bench."""
+"""A lab of hosts in namespaces, with real tunnels, broker and etcd, and named faults to inject.
+
+The tests, the demo and the benchmarks use it.
+"""
 
 from lab.harness.faults import FAULTS, fault_help
 from lab.harness.hosts import Host, HostSpec

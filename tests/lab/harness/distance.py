@@ -1,4 +1,7 @@
-"""distance.py SECONDS A B: two taps; what comes in by one leaves by the other, so much later."""
+"""Usage: distance.py SECONDS A B
+
+Create the tap devices A and B, and forward frames between them with a delay of SECONDS.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +29,7 @@ def main(seconds: float, one: int, two: int) -> None:
     while True:
         wait = max(0.0, under_way[0][0] - time.monotonic()) if under_way else None
         for device in select.select([one, two], [], [], wait)[0]:
-            with contextlib.suppress(OSError):  # nothing more to read; a tap that is down
+            with contextlib.suppress(OSError):  # The tap is drained or down.
                 while True:
                     frame = os.read(device, 65536)
                     under_way.append((time.monotonic() + seconds, two if device == one else one, frame))

@@ -1,4 +1,4 @@
-"""Faults by name, with words for arguments: what the demo's command line and `Lab.fault` understand."""
+"""Named faults with string arguments, for the demo's command line and `Lab.fault`."""
 
 from __future__ import annotations
 
@@ -14,7 +14,11 @@ if TYPE_CHECKING:
 
 @dataclasses.dataclass(frozen=True)
 class Fault:
-    """`usage`: its arguments, [optional]. HOST HOST: that pair; one HOST: all its pairs; none: everywhere."""
+    """A fault that can be injected into the lab.
+
+    `usage` lists the arguments, with optional ones in brackets. Two hosts select that pair, one host selects all of its
+    pairs, and no host selects every pair.
+    """
 
     usage: str
     help: str
@@ -81,7 +85,7 @@ FAULTS: Mapping[str, Fault] = {
         lambda lab, host, tasks="25", seconds="60": lab[host].hog(int(tasks), float(seconds)),
     ),
 }
-# Only in a lab with homes.
+# These faults need a `HomesLab`, because only its sites have routers.
 ROUTER_FAULTS: Mapping[str, Fault] = {
     "router-reboot": Fault("HOME", "its router forgets every connection", lambda lab, home: lab.router(home).reboot()),
     "router-address": Fault("HOME", "and gets a new public address", lambda lab, home: lab.renumber(home)),
@@ -93,7 +97,7 @@ ROUTER_FAULTS: Mapping[str, Fault] = {
 
 
 def do_fault(lab: Lab, name: str, *args: str, known: Mapping[str, Fault] = FAULTS) -> object:
-    """Does fault `name`; a wrong name, host or number is a LabError that tells what would be right."""
+    """Inject the fault `name`. Raise `LabError` with a usage hint if the name or an argument is invalid."""
     fault = known.get(name)
     if fault is None:
         raise LabError(f"no fault {name!r}; there are:\n{fault_help(known)}")

@@ -1,8 +1,8 @@
-"""A lab whose sites are homes behind routers, with agents configured exactly as the join line configures them.
+"""A lab whose sites are homes behind routers, with agents configured exactly as the join command configures them.
 
 Hosts of a site without a router have a public address. Every host has a firewall that denies by default. The agents
-create the backup network themselves. The overlay is the lab's stand-in, which gets through the routers by mapped ports;
-tests/tailscale/reference.py replaces it with Tailscale.
+create the backup network themselves. The overlay is the lab's stand-in for Tailscale, which passes the routers through
+mapped ports; tests/tailscale/reference.py replaces it with real Tailscale.
 """
 
 from __future__ import annotations
@@ -28,12 +28,15 @@ from vagus_controller.joining.registry import Entry
 
 _SERVICE_NETWORKS = ("10.118.0.0/24", "fd76::/64")
 _RELAY_ALIASES = ip_network("240.0.0.0/4")
-# IPv4, UDP and WireGuard headers.
+# Bytes that the IPv4, UDP and WireGuard headers add to a tunnelled packet.
 _TUNNEL_OVERHEAD = 60
 
 
 class HomesLab(Lab):
-    """`homes`: site → its router. `delays`: public site → its one-way delay to the internet, in seconds."""
+    """A lab with NAT routers in front of some sites.
+
+    `homes` maps a site to its router. `delays` maps a public site to its one-way delay to the internet, in seconds.
+    """
 
     interfaces = {**INTERFACE, "backup": joining.INTERFACE}  # noqa: RUF012
     tunnel_port = joining.TUNNEL_PORT
@@ -65,7 +68,10 @@ class HomesLab(Lab):
         return do_fault(self, name, *args, known={**FAULTS, **ROUTER_FAULTS})
 
     def renumber(self, site: str) -> None:
-        """Gives the home a new public address, and passes it to the overlay's stand-in, which has no servers."""
+        """Give the home a new public address, and update the overlay's endpoints.
+
+        The overlay stand-in has no coordination server that would distribute the new address.
+        """
         self.router(site).reboot(new_address=True)
         pairs = [pair for pair in self._pairs(None, None) if site in (self[name].site for name in pair)]
         self._repoint(pairs, to_relay=False)
@@ -74,7 +80,8 @@ class HomesLab(Lab):
 
     def _set_up(self, fresh: Sequence[Host]) -> None:
         if self._cgroup is not None:
-            # These work for the whole fleet: with one Pi's share of the CPU they would hold up everybody's packets.
+            # The internet and the public hosts forward packets for the whole fleet. With only one Pi's CPU share they
+            # would delay all traffic.
             for name in ("internet", *(host.name for host in fresh if host.site not in self._homes)):
                 weigh(self._cgroup / name, len(self.hosts))
         for index, (site, spec) in enumerate(self._homes.items(), 1):
@@ -97,7 +104,10 @@ class HomesLab(Lab):
         self._shell([(host, uplink_script(host.underlay, host.underlay6))])
 
     def _network(self, host: Host) -> str:
-        """The firewall admits Tailscale, and what docs/networks.md lists."""
+        """Return the script that sets up the host's service addresses and firewall.
+
+        The firewall admits Tailscale and the ports listed in docs/networks.md.
+        """
         backup = self.interfaces["backup"]
         return f"""sysctl -qw net.ipv4.ip_forward=0 net.ipv4.conf.all.rp_filter=2
 ip addr add {host.service}/32 dev lo
@@ -143,7 +153,10 @@ END"""
         return "{}:{}".format(*self._overlay_endpoint(peer))
 
     def _apply_faults(self) -> float:
-        """In each receiver, behind its tunnel: the internet sees no pair on a LAN, and cannot tell pairs behind NAT."""
+        """Install the faults as drop rules in each receiving host, and return the time of the change.
+
+        The internet namespace cannot apply them: it never sees LAN traffic and cannot distinguish hosts behind NAT.
+        """
         faults = [(flow, "") for flow in self._cut]
         faults += [(flow, f"numgen random mod 10000 < {round(share * 10000)}") for flow, share in self._loss.items()]
         faults += [(flow, f"meta length > {size - _TUNNEL_OVERHEAD}") for flow, size in self._narrow.items()]
@@ -157,7 +170,7 @@ END"""
 
     @staticmethod
     def _nft(scripts: Mapping[Host, str]) -> float:
-        """Applies the scripts in all running hosts at nearly the same moment. Returns the time just before."""
+        """Apply the nftables scripts in all running hosts almost simultaneously, and return the time just before."""
         waiting = {host: host.popen(["nft", "-f", "-"], stdin=subprocess.PIPE) for host in scripts if host.alive}
         at = time.monotonic()
         for host, nft in waiting.items():
@@ -189,7 +202,7 @@ END"""
         )
 
     def agent_settings(self, host: Host, over: services.Settings | None = None) -> dict[str, Any]:
-        """What the controller writes for a joining node, with the files moved to the host's directory."""
+        """Return the settings that the controller generates for a joining node, with paths in the host's directory."""
         broker = self.the("broker")
         entries = self._entry(host), self._entry(broker)
         text = joining.agent_toml(
@@ -204,20 +217,23 @@ END"""
         return services.merge(services.merge(settings, self._agent_settings), over or {})
 
     def controller_settings(self, over: services.Settings | None = None) -> dict[str, Any]:
-        """Without a list of nodes: they become known when they join."""
+        """Return controller settings without a list of nodes, so that nodes become known by joining."""
         return super().controller_settings({"nodes": None, **(over or {})})
 
     @staticmethod
     def _run_agent(host: Host) -> Process:
-        """The units vagus-tunnel and vagus-agent, in that order."""
+        """Bring the tunnel up and then run the agent, as the units vagus-tunnel and vagus-agent do."""
         services.write_private(host.directory / "wireguard.key", host.key["backup"].private + "\n")
-        # In its own session, so that wireguard-go outlives a signal to the agent.
+        # `tunnel up` runs in its own session, so that wireguard-go survives a signal sent to the agent.
         script = 'GOMAXPROCS=1 setsid -w "$0" tunnel up --config "$1" && exec "$0" run --config "$1"'
         argv = ["sh", "-c", script, *services.command("vagus-agent"), str(host.directory / "agent.toml")]
         return host.spawn(argv, name="agent")
 
     def transports(self) -> dict[tuple[str, str], str]:
-        """(host, peer) → "lan", "direct", "relayed" or "", by the endpoint in the host's own WireGuard device."""
+        """Map each (host, peer) to "lan", "direct" or "relayed", based on the host's WireGuard endpoint for the peer.
+
+        The value is "" if the endpoint is missing or unknown.
+        """
         found = {}
         for host in (one for one in self.hosts.values() if one.alive):
             shown = host.run(["wg", "show", self.interfaces["backup"], "endpoints"], check=False).stdout

@@ -1,4 +1,4 @@
-"""A host of the lab: its addresses, roles and tunnel keys, and the shell that sets it up."""
+"""A lab host with its addresses, roles and tunnel keys, and the shell scripts that set it up."""
 
 from __future__ import annotations
 
@@ -20,7 +20,8 @@ from patience import PATIENCE_S
 
 PathName = Literal["overlay", "backup"]
 HERE = Path(__file__).parent
-# Addresses that no fleet has for itself: the shipped inventory has 10.99.0.0/24 and fd99::/64 for its services.
+# The lab uses addresses that differ from a real fleet's. The shipped inventory uses 10.99.0.0/24 and fd99::/64 for
+# service addresses.
 INTERNET = "198.18.255.254"
 INTERNET6 = "2001:db8::ffff"
 INTERFACE: Mapping[PathName, str] = {"overlay": "tailscale0", "backup": "wg0"}
@@ -40,7 +41,11 @@ table inet lab {
 
 @dataclasses.dataclass(frozen=True)
 class HostSpec:
-    """A host to build. Roles: "etcd" (a member), "broker" (mosquitto; one host), "controller" (one host)."""
+    """Describes a host to build.
+
+    The roles are "etcd" (a cluster member), "broker" (runs mosquitto) and "controller". Only one host may be the
+    broker, and only one the controller.
+    """
 
     name: str
     site: str = ""
@@ -60,7 +65,11 @@ class TunnelKey:
 
 @dataclasses.dataclass(frozen=True)
 class Pings:
-    """Round trips in seconds, None where no answer came; ICMP errors and refusals to send, in words."""
+    """The result of a series of pings.
+
+    `rtts` holds round-trip times in seconds, with None for an unanswered ping. `errors` describes ICMP errors and
+    failures to send.
+    """
 
     rtts: list[float | None]
     errors: list[str]
@@ -71,8 +80,10 @@ class Pings:
 
 
 class Host(Namespace):
-    """A Namespace with addresses and roles. `number` counts from 1. `cgnat`: its overlay addresses are its service
-    addresses."""
+    """A `Namespace` with addresses and roles.
+
+    `number` counts from 1. If `cgnat` is true, the host uses its overlay addresses as its service addresses.
+    """
 
     def __init__(
         self,
@@ -99,7 +110,7 @@ class Host(Namespace):
             self.service, self.service6 = self.overlay, self.overlay6
         self.backup = _nth("10.60.0.0", number)
         self.backup6 = _nth("fd60::", number)
-        # Networks behind it, which both tunnels carry too.
+        # Networks behind this host. Both tunnels also carry their traffic.
         self.prefixes: Sequence[str] = ()
         self.key: Mapping[PathName, TunnelKey] = {"overlay": keys[0], "backup": keys[1]}
 
@@ -114,7 +125,7 @@ class Host(Namespace):
         return Pings(**json.loads(done.stdout))
 
     def listens(self, port: int) -> bool:
-        """Whether a TCP socket listens on `port` in the host."""
+        """Return whether a TCP socket listens on `port` in the host."""
         for table in ("tcp", "tcp6"):
             for line in Path(f"/proc/{self.pid}/net/{table}").read_text().splitlines()[1:]:
                 fields = line.split()
@@ -123,9 +134,10 @@ class Host(Namespace):
         return False
 
     def hog(self, tasks: int = 25, seconds: float = 60.0, *, name: str = "hog", nice: int = 0) -> Process:
-        """`tasks` busy processes called `name` at that `nice` level, which end by themselves after `seconds`.
+        """Start `tasks` busy-looping processes called `name`, which exit after `seconds`.
 
-        One kernel: every host sees the load and the pressure; only this one sees the processes behind them.
+        All hosts share one kernel, so every host sees the load and the CPU pressure, but only this host sees the
+        processes.
         """
         busy = self.directory / "bin" / name
         busy.parent.mkdir(exist_ok=True)
@@ -136,18 +148,18 @@ class Host(Namespace):
         return self.spawn(["sh", "-c", script], name=name)
 
     def start_tunnel(self, path: PathName) -> Process:
-        # A killed one leaves its socket behind, and would be taken for the new one.
+        # A killed wireguard-go leaves its socket behind, which would be mistaken for the new daemon's.
         Path(f"/proc/{self.pid}/root/run/wireguard/{INTERFACE[path]}.sock").unlink(missing_ok=True)
-        # One thread of Go is enough for a lab, and leaves the CPU to what is measured.
+        # One Go thread is enough for the lab, and leaves the CPU to the programs under test.
         env = {"WG_PROCESS_FOREGROUND": "1", "GOMAXPROCS": "1", "LOG_LEVEL": "error"}
         return self.spawn(["wireguard-go", INTERFACE[path]], name=f"wireguard-{path}", env=env)
 
 
-# --- the shell that sets a host up ---------------------------------------------------------------------------------
+# --- shell scripts that set up a host --------------------------------------------------------------------------------
 
 
 def network_script(host: Host, ipv6: bool, *, cgnat_drop: bool = True) -> str:
-    """Underlay, default route, service address, and what Tailscale would have put beside them."""
+    """Return a script that sets up the underlay, default route, service addresses and Tailscale's rules."""
     sysctl = "net.ipv6.conf.all.accept_dad=0 net.ipv6.conf.default.accept_dad=0 net.ipv6.conf.default.accept_ra=0"
     if not ipv6:
         sysctl = "net.ipv6.conf.all.disable_ipv6=1 net.ipv6.conf.default.disable_ipv6=1"
@@ -178,9 +190,9 @@ def network_script(host: Host, ipv6: bool, *, cgnat_drop: bool = True) -> str:
 def tunnel_script(
     host: Host, peers: Iterable[Host], path: PathName, ipv6: bool, endpoint: Callable[[Host, Host, PathName], str]
 ) -> str:
-    """Configures a tunnel whose wireguard-go was started: keys, peers, addresses, routes to tunnel addresses.
+    """Return a script that gives a started wireguard-go its keys, peers, addresses and routes.
 
-    `endpoint(host, peer, path)` is where `host` sends packets for `peer`.
+    `endpoint(host, peer, path)` returns the address to which `host` sends packets for `peer`.
     """
     peers, device = tuple(peers), INTERFACE[path]
     conf = ["[Interface]", f"PrivateKey = {host.key[path].private}", f"ListenPort = {PORT[path]}", "FwMark = 0x80000"]
@@ -189,7 +201,8 @@ def tunnel_script(
         conf += ["[Peer]", f"PublicKey = {peer.key[path].public}", f"AllowedIPs = {', '.join(allowed)}"]
         conf.append(f"Endpoint = {endpoint(host, peer, path)}")
     four, six = host.tunnel_addresses(path)
-    # Tailscale gives itself a /32 and each peer a route in table 52; plain WireGuard has its network on the interface.
+    # Tailscale uses a /32 address and one route per peer in table 52. Plain WireGuard puts its whole network on the
+    # interface.
     batch = [f"addr add {four}/{32 if path == 'overlay' else 16} dev {device}"]
     if ipv6:
         batch.append(f"addr add {six}/{128 if path == 'overlay' else 64} dev {device} nodad")
@@ -197,7 +210,7 @@ def tunnel_script(
     if path == "overlay":
         batch += [f"route add {peer.overlay} dev {device} table 52" for peer in peers]
         batch += [f"-6 route add {peer.overlay6} dev {device} table 52" for peer in peers if ipv6]
-    # As the role has it; a tunnel that starts again has it already.
+    # Add the same rule as the Ansible role. Ignore errors, because the rule already exists when a tunnel restarts.
     keep_out = [
         f"ip {family} rule add priority 5190 fwmark 0x80000/0xff0000 to {network} prohibit 2>/dev/null || true"
         for family, network in zip(("-4", "-6"), NETWORKS[path], strict=True)
@@ -205,7 +218,8 @@ def tunnel_script(
     ]
     return "\n".join(
         (
-            # Not as soon as it is there: `wg` removes a socket that does not listen yet (flag 00010000).
+            # Wait until the control socket listens (flag 00010000), because `wg` removes a socket that exists but does
+            # not listen yet.
             f"n=0; until grep -q ' 00010000 .*/{device}.sock$' /proc/net/unix; do "
             "n=$((n+1)); [ $n -lt 500 ]; sleep 0.01; done",
             f"wg setconf {device} /dev/stdin <<'END'\n" + "\n".join(conf) + "\nEND",
@@ -216,7 +230,7 @@ def tunnel_script(
 
 
 def service_routes(host: Host, peers: Iterable[Host], path: PathName, ipv6: bool) -> list[str]:
-    """`ip` commands that route the peers' service addresses over `path`, beside Tailscale's own routes."""
+    """Return `ip` commands that route the peers' service addresses over `path`, in Tailscale's table 52."""
     routes = []
     for peer in peers:
         routes.append(f"route replace {peer.service} dev {INTERFACE[path]} src {host.service} table 52")
@@ -226,7 +240,10 @@ def service_routes(host: Host, peers: Iterable[Host], path: PathName, ipv6: bool
 
 
 def ip_batch(lines: Sequence[str]) -> str:
-    """Shell for `ip` commands, those that start with -6 apart: a batch has one family."""
+    """Return a script that runs the `ip` commands in batches.
+
+    Commands that start with -6 get a separate batch, because a batch has only one address family.
+    """
     four = [line for line in lines if not line.startswith("-6 ")]
     six = [line.removeprefix("-6 ") for line in lines if line.startswith("-6 ")]
     parts = (("ip", four), ("ip -6", six))

@@ -1,7 +1,7 @@
-"""The internet between the hosts: a bridge whose one nft table decides which tunnel packets vanish, and the relay.
+"""The simulated internet between lab hosts: a bridge with an nftables table that drops packets, and a relay.
 
-A fault on a tunnel's packets is an element of a set that all of them pass. So a cut of any number of pairs is one
-transaction: simultaneous, and silent (no ICMP, no interface event).
+Each cut is an element of one nftables set that all tunnel packets pass. Cutting any number of pairs is therefore a
+single transaction: simultaneous and silent (no ICMP, no interface event).
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ ip link set inet0 up
 
 
 class Flow(NamedTuple):
-    """The packets of a path in one direction."""
+    """The packets from one host to another over one path."""
 
     path: PathName
     src: Host
@@ -58,7 +58,7 @@ class Flow(NamedTuple):
 
 
 class Subscriber(Protocol):
-    """A host or a router with a cable to the internet."""
+    """A host or router that is connected directly to the internet."""
 
     number: int
     pid: int
@@ -73,7 +73,7 @@ class Internet(Namespace):
         self.run(["sh", "-ec", _SETUP], input=_NFT)
 
     def guard(self, four: str, six: str) -> None:
-        """Counts and drops what is sent to these networks in the clear too."""
+        """Also count and drop unencrypted packets to the networks `four` (IPv4) and `six` (IPv6)."""
         lines = (
             f"add rule bridge lab prerouting ip daddr {four} goto leaked",
             f"add rule bridge lab prerouting ip6 daddr {six} goto leaked",
@@ -81,13 +81,14 @@ class Internet(Namespace):
         self.run(["nft", "-f", "-"], input="\n".join(lines) + "\n")
 
     def wire(self, hosts: Iterable[Subscriber]) -> None:
-        """Gives each host its `wan0` and plugs the other end into the bridge."""
+        """Give each host a `wan0` interface whose other end is attached to the bridge."""
         hosts = tuple(hosts)
         links = [f"link add h{host.number} type veth peer name wan0 netns {host.pid}" for host in hosts]
         links += [f"link set h{host.number} master inet0 up" for host in hosts]
-        # In our network namespace, but outside of our PID namespace: the hosts' PIDs are the lab's.
+        # Enter only the internet's network namespace, because the hosts' PIDs are not valid in its PID namespace.
         argv = ["nsenter", f"--net=/proc/{self.pid}/ns/net", "ip", "-force", "-batch", "-"]
-        # A host that was killed leaves its end until the kernel has cleared its namespace, which may take seconds.
+        # Delete old veth ends first. A killed host's end remains until the kernel has cleared its namespace, which can
+        # take seconds.
         old = "\n".join(f"link del h{host.number}" for host in hosts)
         subprocess.run(argv, check=False, input=old, capture_output=True, text=True, timeout=PATIENCE_S)
         argv.remove("-force")
@@ -98,20 +99,21 @@ class Internet(Namespace):
             raise LabError(f"internet: {done.stderr.strip()}")
 
     def route(self, prefix6: str, via: str) -> None:
-        """Routes a home's IPv6 prefix to its router. From then on the internet forwards between its subscribers."""
+        """Route a home's IPv6 prefix to its router, and enable IP forwarding between all subscribers."""
         settings = ["net.ipv4.ip_forward=1", "net.ipv6.conf.all.forwarding=1"]
         settings += [f"net.ipv4.conf.{device}.send_redirects=0" for device in ("all", "inet0")]
         settings += [f"net.bridge.bridge-nf-call-{tables}=0" for tables in ("iptables", "ip6tables")]
         self.run(["sh", "-ec", f"sysctl -eqw {' '.join(settings)}\nip route add {prefix6} via {via}"])
 
     def delay(self, subscriber: Subscriber, seconds: float) -> None:
-        """Delays each direction of a subscriber's cable. Call it after every `wire`."""
+        """Delay a subscriber's packets by `seconds` in each direction. Call this again after every `wire`."""
         n = subscriber.number
         script = f"ip link set h{n} master br{n}"
         if f"distance{n}" not in self.processes:
             self.python(HERE / "distance.py", seconds, f"a{n}", f"b{n}", name=f"distance{n}")
             until(lambda: not self.run(["ip", "link", "show", f"b{n}"], check=False).returncode, "two taps")
-            # Without arp_ignore the near end would answer for the gateway, and packets would skip the delay.
+            # Without arp_ignore this bridge would answer ARP requests for the gateway, and packets would skip the
+            # delay.
             script = f"""ip link add br{n} up type bridge forward_delay 0 mcast_snooping 0
 sysctl -qw net.ipv4.conf.br{n}.arp_ignore=1
 ip link set a{n} master br{n} up
@@ -120,10 +122,11 @@ ip link set b{n} master inet0 up
         self.run(["sh", "-ec", script])
 
     def filter(self, cut: Iterable[Flow], loss: Mapping[Flow, float], narrow: Mapping[Flow, int]) -> float:
-        """Drops the flows in `cut`, a share of those in `loss`, of those in `narrow` the packets of more bytes, and
-        lets all others pass: one transaction.
+        """Replace all drop rules in one transaction.
 
-        Returns the monotonic time just before it (it takes some milliseconds).
+        Flows in `cut` lose every packet. `loss` maps a flow to the fraction of packets to drop, and `narrow` maps a
+        flow to the largest packet, in bytes, that passes. Return the monotonic time just before the transaction, which
+        takes a few milliseconds.
         """
         lines = ["flush set bridge lab cut", "flush chain bridge lab loss"]
         if elements := [" . ".join(one) for flow in cut for one in _matches(flow)]:
@@ -144,7 +147,7 @@ ip link set b{n} master inet0 up
         return at
 
     def leaks(self) -> int:
-        """Packets to service addresses that came out of a host in the clear."""
+        """Return the number of packets to service addresses that left a host unencrypted."""
         rules = json.loads(self.run(["nft", "-j", "list", "chain", "bridge", "lab", "leaked"]).stdout)["nftables"]
         [packets] = [
             step["counter"]["packets"]
@@ -160,7 +163,10 @@ ip link set b{n} master inet0 up
     def relay(
         self, a: Host, b: Host, ends: Sequence[tuple[str, int]], delay_s: float, jitter_s: float, loss: float
     ) -> None:
-        """Relays the overlay of a pair, once their endpoints point to `relay_port`. Again: with the new numbers."""
+        """Relay a pair's overlay traffic once its endpoints point to `relay_port`.
+
+        A second call replaces the delay, jitter and loss.
+        """
         self._tell(
             op="add",
             address=INTERNET,
@@ -187,12 +193,12 @@ ip link set b{n} master inet0 up
 
 
 def relay_port(src: Host, dst: Host) -> int:
-    """The relay's port that `src` sends to for `dst`."""
+    """Return the relay port to which `src` sends its packets for `dst`."""
     return _RELAY_PORTS + (src.number - 1) * MAX_HOSTS + dst.number - 1
 
 
 def _matches(flow: Flow) -> Sequence[tuple[str, str, str]]:
-    """(source, destination, port) of the flow's packets, by the direct way and on their way to the relay."""
+    """Return the (source, destination, port) tuples that match the flow's direct and relayed packets."""
     direct = (flow.src.underlay, flow.dst.underlay, str(PORT[flow.path]))
     if flow.path == "backup":
         return (direct,)

@@ -1,13 +1,13 @@
-"""The lab: hosts, the internet between them, two real tunnels, the services on top, and what can go wrong.
+"""The lab: hosts, a simulated internet, two real tunnels, the services on top, and fault injection.
 
-    internet: a bridge, 198.18.255.254/16           every UDP packet between hosts passes its nft table: cuts and losses
+    internet: a bridge, 198.18.255.254/16           its nftables table applies cuts and packet loss
       └ wan0      198.18.0.N, 2001:db8::N           underlay, default route to the internet (so that leaks show)
     host N
       ├ lo        10.118.0.N/32, fd76::N/128        service address: both tunnels carry it
-      ├ tailscale0  100.64.0.N, fd7a:115c:a1e0::N   overlay: wireguard-go, UDP 41641, peers in table 52 like Tailscale
+      ├ tailscale0  100.64.0.N, fd7a:115c:a1e0::N   overlay: wireguard-go, UDP 41641, peers in table 52
       └ wg0       10.60.0.N/16, fd60::N/64          backup: wireguard-go, UDP 51820
 
-Nothing routes the service addresses: that is the agent's work (or `static_routes`).
+The lab does not route the service addresses unless `static_routes` is set; that is the agent's job.
 """
 
 from __future__ import annotations
@@ -46,12 +46,12 @@ _PROGRAMS = {"unshare": "util-linux", "ip": "iproute2", "nft": "nftables", "wire
 
 
 class Lab:
-    """A context manager: hosts and tunnels stand on entry, everything is gone on exit, however that comes about.
+    """A context manager that builds hosts and tunnels on entry and removes everything on exit.
 
-    `static_routes` routes the service addresses over the overlay without any agent. `agent`, `controller`: settings
-    merged into every agent's, the controller's configuration. `tls`: agents and controller use the broker's TLS
-    listener. `fair_cpu`: one CPU cgroup a host, where we may, so that a hog starves its own host only. `cgnat`: the
-    hosts' service addresses are their overlay addresses, in 100.64.0.0/10.
+    `static_routes` routes the service addresses over the overlay without an agent. `agent` and `controller` are
+    settings to merge into the configuration of every agent and of the controller. `tls` makes both use the broker's TLS
+    listener. `fair_cpu` gives each host its own CPU cgroup where permitted, so that a CPU hog starves only its own
+    host. `cgnat` makes the hosts use their overlay addresses, in 100.64.0.0/10, as service addresses.
     """
 
     interfaces: Mapping[PathName, str] = INTERFACE
@@ -76,7 +76,7 @@ class Lab:
         self.hosts: dict[str, Host] = {}
         self.urls: dict[str, str] = {}
         self.token = secrets.token_urlsafe(24)
-        # Of the user `operator`, on the page.
+        # The web page password of the user `operator`.
         self.password = secrets.token_urlsafe(9)
         self.fleet_key = secrets.token_bytes(32)
         self.passwords = {name: secrets.token_urlsafe(12) for name in (*names, "controller")}
@@ -94,14 +94,14 @@ class Lab:
         self._cgnat = cgnat
         self._drop_lifted: set[str] = set()
         self._lock = threading.RLock()
-        # URL → who forwards to the host behind it
+        # Maps each published URL to the process that forwards its connections to a host.
         self._forwards: dict[str, subprocess.Popen[bytes]] = {}
         root = cpu_cgroups() if fair_cpu else None
         self.dir = Path(tempfile.gettempdir()) / f"{_PREFIX}{secrets.token_hex(6)}"
         self._cgroup = root / self.dir.name if root is not None else None
         self._old_sigterm: Any = None
 
-    # --- life and death ----------------------------------------------------------------------------------------------
+    # --- setup and teardown ------------------------------------------------------------------------------------------
 
     def __enter__(self) -> Lab:
         if os.geteuid() != 0:
@@ -128,13 +128,16 @@ class Lab:
         self.close()
 
     def close(self) -> None:
-        """Everything goes; idempotent. Hosts die by losing their PID 1: nothing in them can refuse."""
+        """Tear the lab down. This method is idempotent.
+
+        Each host's PID 1 is killed, so no process in a host can survive.
+        """
         if not self.dir.exists():
             return
         atexit.unregister(self.close)
         for url in [*self._forwards]:
             self.unpublish(url)
-        # Backwards; each of them also where one before fails.
+        # The callbacks run in reverse order, and each one runs even if an earlier one fails.
         with contextlib.ExitStack() as rest:
             rest.callback(self._forget)
             if self._cgroup is not None:
@@ -171,7 +174,7 @@ class Lab:
         self._set_up(tuple(self.hosts.values()))
 
     def _set_up(self, fresh: Sequence[Host]) -> None:
-        """Wires hosts that are powered on to the internet, and brings up their tunnels, all side by side."""
+        """Connect running hosts to the internet and bring up their tunnels, in parallel."""
         self.internet.wire(fresh)
         for host in fresh:
             for path in INTERFACE:
@@ -198,7 +201,7 @@ class Lab:
 
     @staticmethod
     def _shell(scripts: Iterable[tuple[Host, str]]) -> None:
-        """Runs a shell script in each host, side by side."""
+        """Run a shell script in each host, in parallel."""
         running = [
             (host, host.popen(["sh", "-ec", script], stdout=subprocess.PIPE, stderr=subprocess.STDOUT))
             for host, script in scripts
@@ -209,7 +212,7 @@ class Lab:
                 raise LabError(f"{host.name}: set-up: {out.strip()[:2000]}")
 
     def logs(self, lines: int = 30) -> str:
-        """The ends of all logs, for a failure's report."""
+        """Return the last lines of every log, for the report of a failed test."""
         parts = []
         for log in sorted(self.dir.glob("*/*.log")):
             if log.stat().st_size:
@@ -226,7 +229,7 @@ class Lab:
             raise LabError(f"no host {name!r}; there are {', '.join(self.hosts)}") from None
 
     def process(self, host: str, name: str) -> Process:
-        """The host's process `name`: agent, controller, mosquitto, etcd, wireguard-overlay, wireguard-backup, …"""
+        """Return the host's process called `name`, such as "agent", "mosquitto" or "wireguard-overlay"."""
         found = self[host].processes.get(name)
         if found is None:
             raise LabError(f"{host} runs no {name!r}; it runs {', '.join(self[host].processes)}")
@@ -239,7 +242,7 @@ class Lab:
         return [host for host in self.hosts.values() if role in host.roles]
 
     def the(self, role: str) -> Host:
-        """The one host with `role`."""
+        """Return the only host with `role`. Raise `LabError` unless there is exactly one."""
         found = self.with_role(role)
         if len(found) != 1:
             raise LabError(f"exactly one host with role {role!r} is needed; there are {len(found)}")
@@ -249,7 +252,7 @@ class Lab:
         return [self[name] for name in names] if names else list(self.hosts.values())
 
     def _pairs(self, a: str | None, b: str | None) -> list[tuple[str, str]]:
-        """Pairs of `a` with `b`; of `a` with all; all."""
+        """Return the pair of `a` and `b`, all pairs of `a` if `b` is None, or every pair if `a` is None."""
         if a is None:
             return [_pair(x, y) for x in self.hosts for y in self.hosts if x < y]
         if b is None:
@@ -258,16 +261,17 @@ class Lab:
             raise LabError(f"a pair is two different hosts, not {a} twice")
         return [_pair(a, b)]
 
-    # --- faults on the networks --------------------------------------------------------------------------------------
+    # --- network faults ----------------------------------------------------------------------------------------------
 
     def fault(self, name: str, *args: str) -> object:
-        """A fault by its name and words, as on a command line: `faults.FAULTS` lists them."""
+        """Inject a fault by name, with command-line arguments. `faults.FAULTS` lists the faults."""
         return faults.do_fault(self, name, *args)
 
     def cut(self, path: PathName, a: str | None = None, b: str | None = None, *, one_way: bool = False) -> float:
-        """Drops all packets of `path` silently: of the pair, of all pairs of `a`, or everywhere; `one_way`: only a → b.
+        """Silently drop all packets of `path` for one pair, for all pairs of `a`, or for every pair.
 
-        One transaction, however many pairs. Returns the monotonic time just before it took effect (some ms).
+        With `one_way`, drop only packets from `a` to `b`. All pairs are cut in one transaction. Return the monotonic
+        time a few milliseconds before the cut took effect.
         """
         flows = self._flows(path, a, b, one_way)
         return self._filter(lambda: self._cut.update(flows))
@@ -275,7 +279,7 @@ class Lab:
     def loss(
         self, path: PathName, share: float, a: str | None = None, b: str | None = None, *, one_way: bool = False
     ) -> float:
-        """Drops a random `share` (0..1) of the packets of `path` in each direction; 0 ends it."""
+        """Drop a random fraction `share` (0 to 1) of the packets of `path` in each direction. 0 ends the loss."""
         flows = self._flows(path, a, b, one_way)
 
         def change() -> None:
@@ -289,13 +293,12 @@ class Lab:
     def narrow(
         self, path: PathName, size: int, a: str | None = None, b: str | None = None, *, one_way: bool = False
     ) -> float:
-        """An MTU black hole: drops the packets of `path` that have more than `size` bytes outside of the tunnel,
-        silently."""
+        """Create an MTU black hole: silently drop packets of `path` larger than `size` bytes outside the tunnel."""
         flows = self._flows(path, a, b, one_way)
         return self._filter(lambda: self._narrow.update(dict.fromkeys(flows, size)))
 
     def mend(self, path: PathName = "overlay", a: str | None = None, b: str | None = None) -> float:
-        """Ends cuts, losses, black holes and (overlay) the relay for the pair, for all pairs of `a`, or everywhere."""
+        """End all cuts, losses, black holes and relaying on `path` for one pair, all pairs of `a`, or every pair."""
         flows = self._flows(path, a, b, False)
         if path == "overlay":
             self._repoint([pair for pair in self._pairs(a, b) if pair in self._relayed], to_relay=False)
@@ -317,7 +320,10 @@ class Lab:
         jitter_s: float = 0.03,
         loss: float = 0.0,
     ) -> None:
-        """The DERP case: the overlay of the pair(s) goes through a relay; delay, jitter and loss are each way."""
+        """Send the selected pairs' overlay traffic through a relay, as Tailscale does with DERP.
+
+        Delay, jitter and loss apply to each direction.
+        """
         pairs = self._pairs(a, b)
         for x, y in pairs:
             ends = [self._overlay_endpoint(self[name]) for name in (x, y)]
@@ -325,7 +331,7 @@ class Lab:
         self._repoint(pairs, to_relay=True)
 
     def _overlay_endpoint(self, host: Host) -> tuple[str, int]:
-        """Where the internet reaches the host's overlay."""
+        """Return the public address and port of the host's overlay tunnel."""
         return host.underlay, PORT["overlay"]
 
     def _endpoint(self, host: Host, peer: Host, path: PathName) -> str:
@@ -334,13 +340,13 @@ class Lab:
         return f"{peer.underlay}:{PORT[path]}"
 
     def _repoint(self, pairs: Sequence[tuple[str, str]], *, to_relay: bool) -> None:
-        """Points the overlay endpoints of `pairs` to the relay, or to one another."""
+        """Point the overlay endpoints of `pairs` to the relay, or directly to each other."""
         with self._lock:
             if to_relay:
                 self._relayed.update(pairs)
             else:
                 self._relayed.difference_update(pairs)
-                for a, b in pairs:  # first, or a late packet would make an end roam back to the relay
+                for a, b in pairs:  # Stop first: a late packet would make a peer roam back to the relay.
                     self.internet.stop_relay(self[a], self[b])
             scripts: dict[str, list[str]] = {}
             for host, peer in ((self[a], self[b]) for x, y in pairs for a, b in ((x, y), (y, x))):
@@ -373,14 +379,14 @@ class Lab:
         return self.internet.filter(self._cut, self._loss, self._narrow)
 
     def static_routes(self, path: PathName, *names: str) -> None:
-        """Routes all peers' service addresses over `path` on `names` (default: all hosts), as a hand would."""
+        """Add static routes over `path` to all peers' service addresses, on the hosts `names` (default: all)."""
         self._shell(
             (host, hosts.ip_batch(hosts.service_routes(host, self.others(host), path, self.ipv6)))
             for host in self._select(names)
         )
 
     def overlay_gone(self, name: str) -> float:
-        """The host's overlay interface vanishes with its daemon; routes over it go with it. Returns the time."""
+        """Kill the host's overlay daemon, which removes its interface and routes. Return the monotonic time."""
         at = time.monotonic()
         self.process(name, "wireguard-overlay").kill()
         self._overlay_off.add(name)
@@ -388,7 +394,10 @@ class Lab:
         return at
 
     def tailscale_ends(self, name: str, how: tailscale_rules.End) -> float:
-        """The host's Tailscale ends, and leaves what it leaves when it ends so; `overlay_back` brings it back."""
+        """Simulate Tailscale being stopped, killed or logged out, with the same leftovers as the real one.
+
+        Return the monotonic time. `overlay_back` restores the overlay.
+        """
         at, script = time.monotonic(), ""
         if how == "logged out":
             script = tailscale_rules.log_out_script(self.ipv6)
@@ -404,7 +413,7 @@ class Lab:
         return at
 
     def cgnat_drop(self, drop: bool, *names: str) -> None:
-        """Tailscale's drop of 100.64.0.0/10 on other interfaces, in place or lifted, on `names` (default: all)."""
+        """Add or remove Tailscale's rule that drops 100.64.0.0/10 on other interfaces, on `names` (default: all)."""
         wanted = self._select(names)
         for host in wanted:
             (self._drop_lifted.discard if drop else self._drop_lifted.add)(host.name)
@@ -424,19 +433,19 @@ class Lab:
         return time.monotonic()
 
     def leaks(self) -> int:
-        """Packets to service addresses that left a host in the clear, by its default route, since the lab was built."""
+        """Return how many packets to service addresses have left a host unencrypted since the lab was built."""
         return self.internet.leaks()
 
-    # --- faults on hosts ---------------------------------------------------------------------------------------------
+    # --- host faults -------------------------------------------------------------------------------------------------
 
     def kill_host(self, name: str) -> float:
-        """Power cut: everything in the host is gone; its directory (disk) stays. Returns the time."""
+        """Simulate a power cut: kill everything in the host but keep its directory. Return the monotonic time."""
         at = time.monotonic()
         self[name].close()
         return at
 
     def boot_host(self, name: str) -> None:
-        """Power back on a killed host: tunnels, broker, agent. Its etcd member lost its data, and stays away."""
+        """Boot a killed host with its tunnels, broker and agent. Its etcd member has lost its data and stays down."""
         host = self[name]
         if host.alive:
             raise LabError(f"{name} is running")
@@ -460,7 +469,7 @@ class Lab:
             self._write_localapi(host)
 
     def _write_localapi(self, host: Host) -> None:
-        """Tells the host's stand-in what the lab did to its overlay."""
+        """Write the overlay's current state to the file that the host's Tailscale stand-in serves."""
         families = 2 if self.ipv6 else 1
         own = [host.overlay, host.overlay6][:families]
         routes = [f"{host.service}/32", f"{host.service6}/128"][:families]
@@ -494,7 +503,7 @@ class Lab:
     # --- broker ------------------------------------------------------------------------------------------------------
 
     def start_broker(self) -> Process:
-        """mosquitto on the host with role "broker", on all its addresses; returns once it accepts connections."""
+        """Start mosquitto on all addresses of the broker host, and wait until it accepts connections."""
         host = self.the("broker")
         directory = host.directory / "broker"
         if not directory.exists():
@@ -506,7 +515,7 @@ class Lab:
         return process
 
     def kill_broker(self) -> float:
-        """SIGKILL; `start_broker` starts it again. Returns the time."""
+        """Kill mosquitto with SIGKILL and return the monotonic time. `start_broker` restarts it."""
         at = time.monotonic()
         self.process(self.the("broker").name, "mosquitto").kill()
         return at
@@ -514,7 +523,10 @@ class Lab:
     # --- etcd --------------------------------------------------------------------------------------------------------
 
     def start_etcd(self, *flags: str, wait_s: float = PATIENCE_S) -> float:
-        """Starts all members (service addresses must be routed); returns the seconds until all are healthy."""
+        """Start all etcd members and return the seconds until all were healthy.
+
+        The service addresses must already be routed.
+        """
         began = time.monotonic()
         members = [self.restart_etcd(host.name, *flags) for host in self.with_role("etcd")]
         for host, process in zip(self.with_role("etcd"), members, strict=True):
@@ -530,7 +542,10 @@ class Lab:
         _wait(healthy, wait_s, f"{host.name}: etcd is not healthy", process)
 
     def restart_etcd(self, name: str, *flags: str) -> Process:
-        """Starts a member, with the data it has; does not wait for it. `flags`: of etcd, for it and its later lives."""
+        """Start an etcd member with its existing data, without waiting for it.
+
+        `flags` are extra etcd options, which also apply to later restarts of this member.
+        """
         self._etcd_flags[name] = flags or self._etcd_flags.get(name, ())
         members = {member.name: member.service for member in self.with_role("etcd")}
         host = self[name]
@@ -540,13 +555,13 @@ class Lab:
     # --- agents and controller ---------------------------------------------------------------------------------------
 
     def agent_settings(self, host: Host, over: Settings | None = None) -> dict[str, Any]:
-        """The host's agent.toml as a dict: the lab's, with the Lab's `agent` and then `over` merged in."""
+        """Return the host's agent.toml as a dict: the defaults, merged with the lab's `agent` and then `over`."""
         peers = [peer for peer in self.others(host) if peer.agent]
         base = services.agent_settings(host, peers, self.the("broker"), ipv6=self.ipv6, tls=self.tls)
         return merge(merge(base, self._agent_settings), over or {})
 
     def write_agent(self, host: Host, settings: Settings | None = None) -> Path:
-        """Writes the agent's configuration, keys and password; returns the configuration's path."""
+        """Write the agent's configuration, keys and password, and return the configuration's path."""
         services.write_keys(host.directory / "keys.toml", self.fleet_key, host.name)
         services.write_private(host.directory / "password", self.passwords[host.name] + "\n")
         (host.directory / "agent-state").mkdir(exist_ok=True)
@@ -555,7 +570,7 @@ class Lab:
         return config
 
     def start_agents(self, *names: str, settings: Settings | None = None) -> list[Process]:
-        """Configures and runs the real agent on `names` (default: on all agent hosts); does not wait for them."""
+        """Configure and start the real agent on `names` (default: all agent hosts), without waiting for it."""
         wanted = [host for host in self._select(names) if host.agent]
         for host in wanted:
             self.write_agent(host, settings)
@@ -567,7 +582,7 @@ class Lab:
         return host.spawn([*services.command("vagus-agent"), "run", "--config", config], name="agent")
 
     def wait_routed(self, timeout_s: float = PATIENCE_S) -> float:
-        """Waits until every agent has routed all its peers over a tunnel; returns the seconds it took."""
+        """Wait until every agent has routed all its peers over a tunnel, and return the seconds that took."""
         began = time.monotonic()
         for host in (one for one in self.hosts.values() if one.agent):
             peers = [peer for peer in self.others(host) if peer.agent]
@@ -585,13 +600,13 @@ class Lab:
         return time.monotonic() - began
 
     def controller_settings(self, over: Settings | None = None) -> dict[str, Any]:
-        """controller.toml as a dict: the lab's, with the Lab's `controller` and then `over` merged in."""
+        """Return controller.toml as a dict: the defaults, merged with the lab's `controller` and then `over`."""
         nodes = [host.name for host in self.hosts.values() if host.agent]
         base = services.controller_settings(self.the("controller"), nodes, self.the("broker"), tls=self.tls)
         return merge(merge(base, self._controller_settings), over or {})
 
     def write_controller(self, settings: Settings | None = None) -> Path:
-        """Writes the controller's configuration, fleet key, passwords and token; returns the configuration's path."""
+        """Write the controller's configuration, fleet key, passwords and token, and return the configuration's path."""
         directory = self.the("controller").directory / "controller"
         directory.mkdir(exist_ok=True)
         services.write_private(directory / "fleet.key", self.fleet_key.hex() + "\n")
@@ -603,9 +618,10 @@ class Lab:
         return config
 
     def start_controller(self, *, settings: Settings | None = None, port: int = 0, wait_s: float = PATIENCE_S) -> str:
-        """Runs the real controller; returns the address of its page, reachable from outside the lab at 127.0.0.1.
+        """Start the real controller and return the URL of its web page, reachable from outside the lab.
 
-        `port`: the port outside, 0 for a free one. A second call restarts a killed one at the same address.
+        `port` is the outside port on 127.0.0.1; 0 picks a free one. A second call restarts a killed controller at the
+        same URL.
         """
         host = self.the("controller")
         config = self.write_controller(settings)
@@ -616,16 +632,16 @@ class Lab:
         return self.urls["controller"]
 
     def kill_controller(self) -> float:
-        """SIGKILL; `start_controller` starts it again. Returns the time."""
+        """Kill the controller with SIGKILL and return the monotonic time. `start_controller` restarts it."""
         at = time.monotonic()
         self.process(self.the("controller").name, "controller").kill()
         return at
 
     def cut_controller(self, cut: bool = True) -> float:
-        """Drops the controller's broker traffic silently, or lets it pass again. Returns the time.
+        """Silently drop the controller's MQTT traffic, or let it pass again. Return the monotonic time.
 
-        Beside the broker it speaks over 127.0.0.1, so agents keep theirs; on a host of its own, that host's agent is
-        cut with it.
+        On the broker's host the controller connects over 127.0.0.1, so no agent is affected. On any other host, that
+        host's agent loses the broker too.
         """
         host = self.the("controller")
         where = "ip saddr 127.0.0.1 ip daddr 127.0.0.1" if host is self.the("broker") else "meta l4proto tcp"
@@ -638,14 +654,15 @@ class Lab:
         return at
 
     def publish(self, host: Host, inner_port: int, *, port: int = 0) -> str:
-        """Makes 127.0.0.1:`inner_port` of the host reachable from outside, at 127.0.0.1 as well; returns the URL."""
+        """Forward a local port outside the lab to 127.0.0.1:`inner_port` in the host, and return the URL."""
         try:
             server = socket.create_server(("127.0.0.1", port))
         except OSError as error:
             raise LabError(f"127.0.0.1:{port}: {error.strerror}; choose another port") from None
         with server:
             program = [sys.executable, "-I", "-S", forward.__file__, str(server.fileno()), "127.0.0.1"]
-            # In the host's network namespace only: it is not one of the host's processes.
+            # The forwarder enters only the host's network namespace, so it does not count as one of the host's
+            # processes.
             child = subprocess.Popen(
                 ["nsenter", f"--net=/proc/{host.pid}/ns/net", "--", *program, str(inner_port)],
                 pass_fds=[server.fileno()],
@@ -657,14 +674,16 @@ class Lab:
             return url
 
     def unpublish(self, url: str) -> None:
-        """Breaks all connections through a published URL, and new ones are refused; `publish` on its port brings it
-        back. Idempotent."""
+        """Close a published URL and all its connections. This method is idempotent.
+
+        Call `publish` with the same port to reopen the URL.
+        """
         if child := self._forwards.pop(url, None):
             child.kill()
             child.wait(5)
 
     def api(self, path: str, *, method: str = "GET", body: object = None, timeout_s: float = 30.0) -> Any:
-        """A call of the controller's REST API with the operator's token, decoded from JSON."""
+        """Call the controller's REST API with the operator's token, and return the decoded JSON."""
         request = urllib.request.Request(
             f"{self.urls['controller']}/{path.lstrip('/')}",
             method=method,
@@ -676,18 +695,21 @@ class Lab:
 
 
 def sweep() -> list[str]:
-    """Removes what killed runs left: directories and cgroups (hosts die with their maker). Returns the names."""
+    """Remove the directories and cgroups that killed runs left behind, and return their names.
+
+    Hosts need no cleanup, because they die with the process that created them.
+    """
     swept = []
     for owner in Path(tempfile.gettempdir()).glob(f"{_PREFIX}*/owner"):
         try:
             who: Mapping[str, Any] = json.loads(owner.read_text())
         except (OSError, ValueError):
-            continue  # another lab is writing it, or gone just now
+            continue  # Another lab is writing the file or has just removed it.
         if who["start"] == start_time(who["pid"]):
             continue
         if (root := cpu_cgroups()) is not None:
             cgroup = root / owner.parent.name
-            with contextlib.suppress(FileNotFoundError):  # there is none, or a sweep of another run was faster
+            with contextlib.suppress(FileNotFoundError):  # The cgroup never existed, or another run removed it first.
                 for child in os.listdir(cgroup):
                     if (cgroup / child).is_dir():
                         remove_cgroup(cgroup / child)

@@ -1,10 +1,14 @@
-"""STAND-IN for Tailscale's LocalAPI. This is not Tailscale: the lab's overlay is wireguard-go, which has no such API.
+"""A stand-in for Tailscale's LocalAPI, because the lab's overlay is wireguard-go, which has no such API.
 
-Serves GET /localapi/v0/status and prefs on the unix socket ARGV[1], telling what the lab did to the overlay, as the
-JSON file ARGV[2] says: `{"backend": "Running", "self": {...}, "prefs": {...}, "peers": [{"name", "ips", "routes",
-"key", "path", "endpoint", "since"}]}`. `path` is "direct", "relay" (the DERP case) or "cut"; `since` is seconds of the
-monotonic clock. Counters and handshakes are wireguard-go's own. As with Tailscale, CurAddr is set only while the direct
-path is trusted: it goes 6.5 s after a cut.
+It serves GET /localapi/v0/status and /localapi/v0/prefs on the Unix socket ARGV[1]. The lab writes the overlay's state
+to the JSON file ARGV[2]:
+
+    {"backend": "Running", "self": {...}, "prefs": {...},
+     "peers": [{"name", "ips", "routes", "key", "path", "endpoint", "since"}]}
+
+`path` is "direct", "relay" (as with DERP) or "cut". `since` is the monotonic time of the cut, in seconds. Counters and
+handshakes come from wireguard-go. As in Tailscale, CurAddr is set only while the direct path is trusted, so it is
+cleared 6.5 s after a cut.
 """
 
 from __future__ import annotations
@@ -20,13 +24,13 @@ import time
 from pathlib import Path
 from typing import Any
 
-TRUST_S = 6.5  # Tailscale's trustUDPAddrDuration
+TRUST_S = 6.5  # Same value as Tailscale's trustUDPAddrDuration.
 ACTIVE_S = 120.0
 ZERO_TIME = "0001-01-01T00:00:00Z"
 
 
 def tunnel_peers() -> dict[str, dict[str, str]]:
-    """wireguard-go's view by peer key (hex), or {} when it is gone."""
+    """Return wireguard-go's data for each peer by hex key, or {} if wireguard-go is not running."""
     peers: dict[str, dict[str, str]] = {}
     with contextlib.suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as sock:
         sock.settimeout(1.0)

@@ -1,4 +1,4 @@
-"""What the streams of `stream.py` saw: gaps, stalls, leaders. Each is a context manager that stops its processes."""
+"""Context managers that run the streams of `stream.py` in lab hosts and report gaps, stalls and etcd leaders."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class Arrival(NamedTuple):
 
 @dataclasses.dataclass(frozen=True)
 class Gap:
-    """Nothing arrived between `start` and `end` (monotonic); `lost` datagrams never did."""
+    """An interval in monotonic time in which nothing arrived. `lost` counts the datagrams that never arrived."""
 
     start: float
     end: float
@@ -47,7 +47,7 @@ class Receipt(NamedTuple):
 
 
 class _Measure:
-    """Processes in hosts, stopped on exit."""
+    """Base class for a measurement that starts processes in lab hosts on entry and kills them on exit."""
 
     def __init__(self) -> None:
         self._processes: list[Process] = []
@@ -85,7 +85,7 @@ class _Measure:
 
 
 class UdpStream(_Measure):
-    """A datagram every `interval_s` from a's to b's service address."""
+    """Sends a datagram every `interval_s` from the service address of host `a` to that of host `b`."""
 
     def __init__(self, lab: Lab, a: str, b: str, *, interval_s: float = 0.005, ipv6: bool = False) -> None:
         super().__init__()
@@ -109,14 +109,20 @@ class UdpStream(_Measure):
         return [Arrival(*one) for one in ARRIVAL.iter_unpack(data[: len(data) // ARRIVAL.size * ARRIVAL.size])]
 
     def gap(self, at: float, until: float | None = None) -> Gap:
-        """The worst gap that overlaps [at, until] (until: now). A stream that is still dead counts up to `until`."""
-        # The moment before the file is read: reading a long one takes tens of milliseconds, which are no silence.
+        """Return the longest gap that overlaps [`at`, `until`]; `until` defaults to now.
+
+        If the stream has not resumed, the gap extends to `until`.
+        """
+        # Take the time before reading the file. Reading a long file takes tens of milliseconds, which must not count as
+        # a gap.
         until = time.monotonic() if until is None else until
         return worst_gap(self.arrivals(), at, until)
 
     def lost_s(self, at: float) -> float:
-        """How long it takes to send what never arrived since the last one before `at`. A machine that stands still is
-        silent too, and loses nothing."""
+        """Return the seconds of traffic lost since `at`: the number of missing datagrams times the interval.
+
+        Unlike `gap`, this ignores stalls of the test machine, which delay datagrams but lose none.
+        """
         now = time.monotonic()
         self._wait(lambda: self.arrivals()[-1].sent > now, PATIENCE_S, f"UDP {self._a.name} → {self._b.name}")
         numbers = [one.seq for one in self.arrivals()]
@@ -125,7 +131,7 @@ class UdpStream(_Measure):
 
 
 def worst_gap(arrivals: Sequence[Arrival], at: float, until: float) -> Gap:
-    """The longest time without an arrival that overlaps [at, until], and how many numbers are missing across it."""
+    """Return the longest gap between arrivals that overlaps [`at`, `until`], with its number of lost datagrams."""
     worst = Gap(at, at)
     for one, two in itertools.pairwise(arrivals):
         if two.arrived >= at and one.arrived <= until and two.arrived - one.arrived > worst.seconds:
@@ -138,7 +144,7 @@ def worst_gap(arrivals: Sequence[Arrival], at: float, until: float) -> Gap:
 
 
 class TcpStream(_Measure):
-    """One TCP connection between service addresses, never reopened; each chunk is acknowledged by the other end."""
+    """A single TCP connection between service addresses that is never reopened. The server echoes each chunk."""
 
     def __init__(self, lab: Lab, a: str, b: str, *, interval_s: float = 0.1, ipv6: bool = False) -> None:
         super().__init__()
@@ -161,7 +167,7 @@ class TcpStream(_Measure):
 
     @property
     def alive(self) -> bool:
-        """Whether the one connection still stands."""
+        """Whether the original TCP connection is still open."""
         return self._client.alive
 
     @property
@@ -170,11 +176,11 @@ class TcpStream(_Measure):
         return (*first["from"], *first["to"])
 
     def connections(self) -> int:
-        """How many connections the server ever accepted: 1, or it was not one and the same."""
+        """Return how many connections the server has accepted. More than 1 means that the client reconnected."""
         return self._server_log.read_text().count("connection from")
 
     def ended(self) -> str:
-        """Why the connection ended, or "" while it stands."""
+        """Return why the connection ended, or "" while it is open."""
         last = self._lines()[-1]
         return str(last["ended"]) if isinstance(last, dict) and "ended" in last else ""
 
@@ -182,13 +188,17 @@ class TcpStream(_Measure):
         return [Receipt(*line) for line in self._lines() if isinstance(line, list)]
 
     def stall(self, at: float, until: float | None = None) -> Gap:
-        """The worst time without a receipt that overlaps [at, until] (until: now)."""
+        """Return the longest gap between echoes that overlaps [`at`, `until`]; `until` defaults to now."""
         until = time.monotonic() if until is None else until
         return worst_gap([Arrival(one.seq, one.received, one.sent) for one in self.receipts()], at, until)
 
 
 class Reading(NamedTuple):
-    """One look at one member. `read_s` None: the linearizable read failed (`error`). leader "": not told; "0": none."""
+    """The result of polling one etcd member once.
+
+    `read_s` is None if the linearizable read failed, and `error` then gives the reason. `leader` is "" if the member
+    did not report one, and "0" if it has no leader.
+    """
 
     member: str
     t: float
@@ -199,7 +209,7 @@ class Reading(NamedTuple):
 
 
 class EtcdWatch(_Measure):
-    """Looks at every member from its own host: a linearizable read and its leader, every `interval_s`."""
+    """Polls each etcd member from its own host every `interval_s`, with a linearizable read and a leader query."""
 
     def __init__(self, lab: Lab, *, interval_s: float = 0.2, timeout_s: float = 2.0) -> None:
         super().__init__()
@@ -228,7 +238,10 @@ class EtcdWatch(_Measure):
         return [one for one in self.readings(since, until) if one.read_s is None]
 
     def leaders(self, since: float = 0.0, until: float | None = None) -> set[tuple[str, int]]:
-        """Every (leader, term) that any member told. One element: the leader was kept. "0" is no leader."""
+        """Return every (leader, term) that any member reported.
+
+        A single element means that the leader never changed. The leader "0" means no leader.
+        """
         return {(one.leader, one.term) for one in self.readings(since, until) if one.leader}
 
 

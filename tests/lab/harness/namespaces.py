@@ -1,9 +1,9 @@
-"""A host on this machine: one process tree in its own network, mount, PID and UTS namespaces.
+"""A simulated host: one process tree in its own network, mount, PID and UTS namespaces.
 
-The host's PID 1 is a shell that waits for end of file on a pipe whose other end only we hold. So a host cannot outlive
-its maker: however that one ends, SIGKILL included, the pipe closes, PID 1 exits, and the kernel kills every process of
-the host (frozen ones too) and takes its interfaces, rules, routes and mounts away with it. Nothing has a name that
-could collide with another lab's or be left behind.
+The host's PID 1 is a shell that waits for end of file on a pipe whose other end only this process holds. A host
+therefore cannot outlive its creator. Even after SIGKILL the pipe closes, PID 1 exits, and the kernel kills every
+process of the host (frozen ones too) and removes its interfaces, rules, routes and mounts. The namespaces have no
+names, so they cannot collide with another lab's or be left behind.
 """
 
 from __future__ import annotations
@@ -26,9 +26,10 @@ _CLONE_NEWPID = 0x20000000
 _libc = ctypes.CDLL(None, use_errno=True)
 _spawning = threading.Lock()
 
-# A host's own /proc, /sys, /run, boot id and machine id, which is kept in its directory: two machines with one id are
-# clones. `/proc/self` is read before the new /proc hides the outer PID. Ports picked at random are never the tunnels'
-# (41641, 51820): a wireguard-go opens one at random before it is told its own, which may be its neighbour's.
+# This script gives a host its own /proc, /sys, /run, boot id and machine id. The machine id is stored in the host's
+# directory and must be unique, because two machines with the same id count as clones. `/proc/self` is read before the
+# new /proc hides the outer PID. The ephemeral port range excludes the tunnel ports (41641, 51820): wireguard-go binds a
+# random port until it is configured, and could otherwise take the other tunnel's port.
 _INIT = """
 set -e
 read -r pid _ < /proc/self/stat
@@ -49,7 +50,7 @@ read -r _ || true
 
 
 class LabError(Exception):
-    """Something in the lab could not be built or done; the text says what and, where known, the remedy."""
+    """A lab operation failed. The message says what failed and, if known, how to fix it."""
 
 
 def _setns(fd: int, kind: int) -> None:
@@ -59,7 +60,7 @@ def _setns(fd: int, kind: int) -> None:
 
 
 class Process:
-    """A process of a host, logging to a file. Signals go to its process group."""
+    """A process in a lab host that logs to a file. Signals go to its whole process group."""
 
     def __init__(self, name: str, argv: Sequence[str], popen: subprocess.Popen[bytes], log: Path) -> None:
         self.name = name
@@ -80,7 +81,7 @@ class Process:
         return self._popen.poll()
 
     def signal(self, number: int) -> None:
-        """Sends signal `number`; nothing when the process is gone."""
+        """Send signal `number`, unless the process has already exited."""
         if self.alive:
             try:
                 os.killpg(self.pid, number)
@@ -94,12 +95,12 @@ class Process:
         self.signal(signal.SIGCONT)
 
     def kill(self) -> None:
-        """SIGKILL, and waits until it is gone."""
+        """Send SIGKILL and wait for the process to exit."""
         self.signal(signal.SIGKILL)
         self._popen.wait(PATIENCE_S)
 
     def stop(self, timeout_s: float = PATIENCE_S) -> int:
-        """SIGTERM, then SIGKILL after `timeout_s`. Returns the exit status."""
+        """Send SIGTERM, then SIGKILL after `timeout_s`. Return the exit status."""
         self.signal(signal.SIGCONT)
         self.signal(signal.SIGTERM)
         try:
@@ -116,10 +117,10 @@ class Process:
 
 
 class Namespace:
-    """A host's namespaces, and how to run things in them.
+    """Owns a host's namespaces and runs commands in them.
 
-    `pid` is PID 1 of the host as seen from outside; `nsenter -t PID -a` is a shell in the host. `init`: what PID 1
-    does, with the host's name and then its directory as arguments.
+    `pid` is the host's PID 1 as seen from outside; `nsenter -t PID -a` opens a shell in the host. `init` is the script
+    that PID 1 runs, with the host's name and directory as arguments.
     """
 
     init = _INIT
@@ -137,7 +138,7 @@ class Namespace:
         directory.mkdir(parents=True, exist_ok=True)
 
     def start(self) -> None:
-        """Starts PID 1; `ready` waits for it. Two steps, so that many hosts start side by side."""
+        """Start the host's PID 1 without waiting, so that many hosts can start in parallel. Call `ready` next."""
         if self._cgroup is not None:
             self._cgroup.mkdir(parents=True, exist_ok=True)
         self._init = subprocess.Popen(
@@ -164,7 +165,7 @@ class Namespace:
         )
 
     def ready(self) -> None:
-        """Waits until PID 1 has its mounts and loopback."""
+        """Wait until the host's PID 1 has set up its mounts and the loopback interface."""
         assert self._init is not None
         assert self._init.stdout is not None
         assert self._init.stderr is not None
@@ -179,7 +180,7 @@ class Namespace:
     def alive(self) -> bool:
         return self._init is not None and self._pid_fd >= 0 and self._init.poll() is None
 
-    # --- running things ----------------------------------------------------------------------------------------------
+    # --- running commands --------------------------------------------------------------------------------------------
 
     def popen(
         self,
@@ -192,15 +193,15 @@ class Namespace:
         text: bool = True,
         pass_fds: Sequence[int] = (),
     ) -> subprocess.Popen[str]:
-        """`subprocess.Popen` in the host, in a session of its own; `env` is added to ours."""
+        """Run `subprocess.Popen` inside the host, in a new session. `env` is added to the current environment."""
         if not self.alive:
             raise LabError(f"{self.name} is not running")
         command = ["nsenter", f"--net=/proc/{self.pid}/ns/net", f"--uts=/proc/{self.pid}/ns/uts"]
         command += [f"--mount=/proc/{self.pid}/ns/mnt", "--", *argv]
         if self._cgroup is not None:
             command = ["sh", "-c", 'echo 0 > "$0" && exec "$@"', str(self._cgroup / "cgroup.procs"), *command]
-        # Only children enter a PID namespace, so this thread points its children there while it forks: the child's PID
-        # is then the process's own, with no nsenter in between to swallow signals.
+        # Only children can enter a PID namespace, so this thread switches the namespace for its children while it
+        # forks. The returned PID is then the command's own, with no nsenter process in between to swallow signals.
         with _spawning:
             own = os.open("/proc/thread-self/ns/pid", os.O_RDONLY)
             try:
@@ -220,7 +221,7 @@ class Namespace:
                     _setns(own, _CLONE_NEWPID)
             finally:
                 os.close(own)
-            # Under the lock: a child that another thread's list lacks is never reaped, and PID 1 cannot end.
+            # Update the list under the lock. A child lost in a race would never be reaped, and PID 1 could not exit.
             self._children = [*(one for one in self._children if one.poll() is None), child]
         return child
 
@@ -233,7 +234,7 @@ class Namespace:
         env: Mapping[str, str] | None = None,
         timeout_s: float = PATIENCE_S,
     ) -> subprocess.CompletedProcess[str]:
-        """Runs `argv` in the host to its end. With `check`, a failure is a LabError with the command's own words."""
+        """Run `argv` in the host and wait for it. With `check`, a failure raises `LabError` with the command's output."""
         child = self.popen(
             argv,
             env=env,
@@ -252,7 +253,7 @@ class Namespace:
         return subprocess.CompletedProcess(list(argv), child.returncode, out, err)
 
     def spawn(self, argv: Sequence[str], *, name: str, env: Mapping[str, str] | None = None) -> Process:
-        """Starts a daemon under `name`, logging to `<name>.log` in the host's directory."""
+        """Start a daemon called `name` that logs to `<name>.log` in the host's directory."""
         old = self.processes.get(name)
         if old is not None and old.alive:
             raise LabError(f"{self.name}: {name} is running already")
@@ -264,13 +265,13 @@ class Namespace:
         return process
 
     def python(self, script: str | Path, *args: object, name: str, env: Mapping[str, str] | None = None) -> Process:
-        """Starts a Python script that needs only the standard library (isolated mode: it starts in 20 ms)."""
+        """Start a Python script that needs only the standard library. Isolated mode makes it start in 20 ms."""
         return self.spawn([sys.executable, "-I", "-S", str(script), *map(str, args)], name=name, env=env)
 
-    # --- life and death ----------------------------------------------------------------------------------------------
+    # --- freezing and shutdown ---------------------------------------------------------------------------------------
 
     def pids(self) -> list[int]:
-        """PIDs, seen from outside, of all processes of the host but its PID 1."""
+        """Return the outside PIDs of all processes in the host except its PID 1."""
         want = os.fstat(self._pid_fd)
         found = []
         for entry in os.listdir("/proc"):
@@ -279,13 +280,13 @@ class Namespace:
             try:
                 got = os.stat(f"/proc/{entry}/ns/pid")
             except OSError:
-                continue  # it ended while we looked
+                continue  # The process exited during the scan.
             if (got.st_dev, got.st_ino) == (want.st_dev, want.st_ino):
                 found.append(int(entry))
         return found
 
     def freeze(self) -> None:
-        """SIGSTOP to every process of the host; again, until no new one shows up."""
+        """Send SIGSTOP to every process in the host, repeating until no new process appears."""
         self.frozen = True
         seen: set[int] = set()
         while fresh := set(self.pids()) - seen:
@@ -305,7 +306,7 @@ class Namespace:
                 continue
 
     def close(self) -> None:
-        """Power off: every process, interface, route and mount of the host is gone on return. Idempotent."""
+        """Power the host off and wait until its processes, interfaces, routes and mounts are gone. Idempotent."""
         init, self._init = self._init, None
         if init is None:
             return
@@ -313,8 +314,8 @@ class Namespace:
             self._signal_all({self.pid}, signal.SIGKILL)
         elif init.poll() is None:
             init.kill()
-        # The kernel lets PID 1 go only once our children among its processes are reaped.
-        # On a busy machine a tunnel's device may take many seconds to go.
+        # PID 1 can exit only after we have reaped our children in its namespace. On a busy machine, removing a tunnel
+        # device can take many seconds.
         deadline = time.monotonic() + PATIENCE_S
         while left := [one.pid for one in (*self._children, init) if one.poll() is None]:
             if time.monotonic() > deadline:
@@ -337,14 +338,14 @@ class Namespace:
 
 
 def weigh(cgroup: Path, terminals: int) -> None:
-    """On a busy machine, its processes together get as much CPU as so many terminals; by default, as one."""
+    """Set the cgroup's CPU weight to `terminals` times the default, which is the share of one terminal session."""
     for name, one in (("cpu.shares", 1024), ("cpu.weight", 100)):
         if (cgroup / name).exists():
             (cgroup / name).write_text(str(one * terminals))
 
 
 def remove_cgroup(cgroup: Path) -> None:
-    """Removes an emptied cgroup; the kernel needs a moment after its last process."""
+    """Remove an empty cgroup. Retry briefly, because the kernel needs a moment after the last process exits."""
     for _ in range(100):
         try:
             cgroup.rmdir()
@@ -357,7 +358,10 @@ def remove_cgroup(cgroup: Path) -> None:
 
 
 def start_time(pid: int) -> str:
-    """A process's start in ticks since boot: with the PID, its identity. "" when there is none."""
+    """Return the start time of a process in ticks since boot, or "" if it does not exist.
+
+    Together with the PID, the start time identifies a process uniquely.
+    """
     try:
         return Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()[19]
     except OSError:
@@ -365,7 +369,7 @@ def start_time(pid: int) -> str:
 
 
 def cpu_cgroups() -> Path | None:
-    """Where to make one CPU cgroup a host, so that a hog on one starves only that one; None where we may not."""
+    """Return the directory in which per-host CPU cgroups can be created, or None if that is not permitted."""
     for root, control in (("/sys/fs/cgroup/cpu", ""), ("/sys/fs/cgroup", "cgroup.subtree_control")):
         path = Path(root)
         if not (path / "cgroup.procs").exists() or not os.access(path, os.W_OK):

@@ -1,5 +1,6 @@
-"""A disk at DIRECTORY that answers until the file GONE exists; whoever asks it then waits, as for an NFS server that is
-switched off. FUSE's protocol, as far as statfs needs it: linux/fuse.h.
+"""A FUSE mount at DIRECTORY that hangs like a switched-off NFS server once the file GONE exists.
+
+It implements only as much of the FUSE protocol (linux/fuse.h) as statfs needs.
 
     python3 network_disk.py DIRECTORY GONE
 """
@@ -16,13 +17,13 @@ BLOCKS, FREE = 1 << 20, 600 << 10
 
 
 def attributes() -> bytes:
-    """Of the root: a directory that everybody may enter; valid for a minute."""
+    """Return the attributes of the root directory: world-readable, and cacheable for a minute."""
     times_and_sizes = struct.pack("<6Q3I", 1, 0, 0, 0, 0, 0, 0, 0, 0)
     return struct.pack("<QII", 60, 0, 0) + times_and_sizes + struct.pack("<7I", 0o40755, 2, 0, 0, 0, 4096, 0)
 
 
 def answer(kind: int) -> bytes:
-    """An error's answer has no body."""
+    """Return the reply body for a FUSE request of type `kind`, or b"" if the type is not supported."""
     if kind == INIT:
         return struct.pack("<4I2HI2H", 7, 31, 1 << 16, 0, 12, 10, 1 << 16, 1, 16).ljust(64, b"\0")
     if kind == STATFS:
@@ -41,7 +42,7 @@ def main(directory: str, gone: str) -> None:
         try:
             request = os.read(device, 1 << 20)
         except OSError:
-            return  # unmounted
+            return  # The file system was unmounted.
         _, kind, number, _ = REQUEST.unpack_from(request)
         if kind in (FORGET, BATCH_FORGET) or os.path.exists(gone):
             continue

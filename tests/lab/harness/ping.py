@@ -1,5 +1,8 @@
-"""ping, as the lab needs it: ARGV = address count interval_s timeout_s [source]. Prints one JSON object:
-`{"rtts": [seconds or null for each], "errors": ["an ICMP error or a refusal to send, in words", …]}`"""
+"""A minimal ping for the lab. Arguments: address count interval_s timeout_s [source].
+
+It prints one JSON object. "rtts" has the round-trip time of each ping in seconds, or null if there was no reply.
+"errors" describes ICMP errors and failures to send.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +38,7 @@ with socket.socket(family, socket.SOCK_RAW, protocol) as sock:
     while (now := time.monotonic()) < due + (interval_s if len(sent) < count else timeout_s) and None in rtts:
         if len(sent) < count and now >= due:
             head = struct.pack("!BBHHH", request, 0, 0, me, len(sent))
-            if not six:  # for ICMPv6 the kernel does it
+            if not six:  # The kernel computes the ICMPv6 checksum itself.
                 head = struct.pack("!BBHHH", request, 0, checksum(head), me, len(sent))
             sent.append(now)
             try:

@@ -1,12 +1,14 @@
-"""A UDP relay between pairs of hosts: what a DERP relay is to Tailscale, with a delay, jitter and loss to choose.
+"""A UDP relay between pairs of hosts, like Tailscale's DERP, with configurable delay, jitter and loss.
 
-Runs in the internet namespace; standard library only. Commands are JSON lines on stdin, each answered by one on stdout:
-`{"op": "add", "address": IP, "ends": [[IP, PORT], [IP, PORT]], "ports": [P1, P2], "delay_s": D, "jitter_s": J,
-"loss": L}`
-`{"op": "remove", "ports": [P1, P2]}`
+It runs in the internet namespace and uses only the standard library. It reads commands as JSON lines from stdin,
+acknowledges each on stdout, and exits when stdin closes:
 
-The first end sends to our port P1 and hears from it; the second end uses P2. Each direction gets the delay, a uniform
-0..J on top (so packets may overtake one another, as they do on the internet), and loses a share L. It ends with stdin.
+    {"op": "add", "address": IP, "ends": [[IP, PORT], [IP, PORT]], "ports": [P1, P2],
+     "delay_s": D, "jitter_s": J, "loss": L}
+    {"op": "remove", "ports": [P1, P2]}
+
+The first end talks to the relay's port P1, and the second end to P2. In each direction, a fraction L of the packets is
+lost. The rest are delayed by D plus a uniform 0..J seconds, so they may be reordered, as on the internet.
 """
 
 from __future__ import annotations
@@ -41,7 +43,7 @@ class Side(asyncio.DatagramProtocol):
             self.transport.sendto(data, self.end)
 
     def error_received(self, exc: Exception) -> None:
-        """A host that is off answers with ICMP; the relay does not care."""
+        """Ignore the ICMP errors that a stopped host causes."""
 
 
 async def main() -> None:
@@ -55,7 +57,7 @@ async def main() -> None:
             old = sides.pop(port, None)
             if old is not None and old.transport is not None:
                 old.transport.abort()
-                await asyncio.sleep(0)  # the socket closes in the loop's next turn
+                await asyncio.sleep(0)  # The socket closes in the event loop's next iteration.
         if command["op"] == "add":
             pair = []
             for end, port in zip(command["ends"], command["ports"], strict=True):

@@ -1,16 +1,18 @@
-"""Home routers, for the hosts of a lab and for hosts that boot.
+"""Simulated home routers, for lab hosts and for fully booted test hosts.
 
-internet  198.18.255.254                 one hop between any two routers
-  └ wan0  198.18.N.1, 2001:db8::1:N      NAT without hairpin; a stateful firewall for IPv6
-router N
-  └ lan0  192.168.1.0/24                 the same in every home, hosts from .10 on; 2001:db8:N::/64
+    internet  198.18.255.254                 one hop between any two routers
+      └ wan0  198.18.N.1, 2001:db8::1:N      NAT without hairpin; a stateful firewall for IPv6
+    router N
+      └ lan0  192.168.1.0/24                 the same in every home, hosts from .10 on; 2001:db8:N::/64
 
-router = Router("tokyo", 1, RouterSpec(), internet)
-router.lease(host)      # sets host.underlay; neither has to be running
-router.power_on()       # after internet.set_up()
-router.plug_in(host)    # at each boot of the host, instead of internet.wire([host])
-router.forward(2222, host, 22, "tcp")
-router.close()
+Usage:
+
+    router = Router("tokyo", 1, RouterSpec(), internet)
+    router.lease(host)      # sets host.underlay; neither has to be running
+    router.power_on()       # after internet.set_up()
+    router.plug_in(host)    # at each boot of the host, instead of internet.wire([host])
+    router.forward(2222, host, 22, "tcp")
+    router.close()
 """
 
 from __future__ import annotations
@@ -28,24 +30,24 @@ from lab.harness.services import need
 from patience import PATIENCE_S
 
 _LAN = "192.168.1"
-# Between the carrier's NAT and the home's own router.
+# The network between the carrier's NAT and the home's own router.
 _CARRIER = "100.72.0"
 _NO_DAD = "sysctl -qw " + " ".join(f"net.ipv6.conf.{name}.accept_dad=0" for name in ("all", "default", "wan0"))
 
 
 @dataclasses.dataclass(frozen=True)
 class RouterSpec:
-    """By default an ordinary router: it keeps a source port where it can and drops unsolicited packets."""
+    """Describes a router's NAT behaviour. By default it preserves source ports and drops unsolicited packets."""
 
-    # A random public port for each destination.
+    # If true, the NAT picks a random public port for each destination.
     hard: bool = False
-    # An unsolicited packet gets a conntrack entry, which takes that public port away from the hosts.
+    # If true, an unsolicited packet creates a conntrack entry, so LAN hosts cannot use that public port.
     tracks_unsolicited: bool = False
     ipv6: bool = False
-    # Two NATs in a row. The other fields then describe the outer one.
+    # If true, the home is behind two NATs in a row, and the other fields describe the outer NAT.
     double: bool = False
     udp_timeout_s: int = 30
-    # One way, between the router and the internet.
+    # One-way delay between the router and the internet, in seconds.
     delay_s: float = 0.0
 
 
@@ -53,7 +55,7 @@ CARRIER_GRADE = RouterSpec(hard=True, double=True)
 
 
 class Router(Namespace):
-    """The NAT that has a home's public address. `index` counts the homes from 1."""
+    """The NAT router that holds a home's public address. `index` numbers the homes from 1."""
 
     def __init__(self, site: str, index: int, spec: RouterSpec, internet: Internet) -> None:
         super().__init__(f"router-{site}", internet.directory.with_name(f"router-{site}"))
@@ -64,13 +66,13 @@ class Router(Namespace):
         self._prefix6 = f"2001:db8:{index}::"
         self._internet = internet
         self._leases: dict[str, int] = {}
-        # From the internet to the LAN.
+        # The home's NATs, ordered from the internet to the LAN.
         self._nats: list[Namespace] = [self]
         if spec.double:
             self._nats.append(Namespace(f"{self.name}-inner", self.directory.with_name(f"{self.name}-inner")))
 
     def lease(self, host: Host) -> None:
-        """Gives the host its LAN addresses as `underlay` and `underlay6`; the same ones every time."""
+        """Set the host's `underlay` and `underlay6` to its LAN addresses, which stay the same on every call."""
         last = self._leases.setdefault(host.name, 10 + len(self._leases))
         host.underlay, host.underlay6 = f"{_LAN}.{last}", f"{self._prefix6}{last}"
 
@@ -93,20 +95,20 @@ class Router(Namespace):
         _shell(inner, _client_script(_CARRIER, "fd72::", 2), _nat_script(RouterSpec(), _LAN, self._prefix6))
 
     def plug_in(self, host: Host) -> None:
-        """Gives a running host its `wan0` on the LAN, with addresses and default routes."""
+        """Connect a running host to the LAN through its `wan0`, with addresses and default routes."""
         self.lease(host)
         _cable(self._nats[-1], f"h{host.number}", host)
         _shell(host, _client_script(_LAN, self._prefix6 if self.spec.ipv6 else "", self._leases[host.name]))
 
     def forward(self, port: int, host: Host, to: int, protocol: Literal["udp", "tcp"] = "udp") -> str:
-        """Forwards a public port to the host's port `to`, through both NATs if there are two. Returns address:port."""
+        """Forward a public port through all NATs to the host's port `to`, and return the public "address:port"."""
         for nat in self._nats:
             target = f"{host.underlay}:{to}" if nat is self._nats[-1] else f"{_CARRIER}.2:{port}"
             nat.run(["nft", f"add rule inet home ports iifname wan0 {protocol} dport {port} dnat ip to {target}"])
         return f"{self.public}:{port}"
 
     def map_port(self, port: int, host: Host, to: int) -> None:
-        """A forwarded UDP port that outgoing packets use too, as NAT-PMP sets it up."""
+        """Forward a public UDP port to the host and use it for outgoing packets too, as NAT-PMP does."""
         self.forward(port, host, to)
         for nat in self._nats:
             address, source = (host.underlay, to) if nat is self._nats[-1] else (f"{_CARRIER}.2", port)
@@ -114,11 +116,11 @@ class Router(Namespace):
             nat.run(["nft", f"insert rule inet home postrouting {rule}"])
 
     def fail(self) -> None:
-        """Forwards nothing until `reboot`."""
+        """Drop all packets until `reboot` is called."""
         self.run(["nft", "add rule inet home power drop"])
 
     def reboot(self, *, new_address: bool = False, down_s: float = 0.0) -> float:
-        """Forwards nothing for `down_s` and forgets every connection. Returns the monotonic time when it is back."""
+        """Drop all packets for `down_s` and flush all NAT entries. Return the monotonic time when the router is back."""
         self.fail()
         time.sleep(down_s)
         if new_address:
@@ -130,13 +132,13 @@ class Router(Namespace):
         return time.monotonic()
 
     def block(self, other: Router) -> float:
-        """Silently drops all packets between the two homes, whatever addresses they get. Returns the time."""
+        """Silently drop all packets between the two homes, even after an address change. Return the monotonic time."""
         at = time.monotonic()
         self._blocklist("add", other)
         return at
 
     def unblock(self, other: Router) -> float:
-        self._blocklist("add", other)  # nft refuses to delete what is not there
+        self._blocklist("add", other)  # Add first, because nft cannot delete a missing element.
         self._blocklist("delete", other)
         return time.monotonic()
 
@@ -154,7 +156,10 @@ class Router(Namespace):
 
 
 def uplink_script(four: str, six: str) -> str:
-    """Public addresses on `wan0`. The gateway is the only neighbour, so the internet counts as a hop."""
+    """Return a script that puts public addresses on `wan0`.
+
+    The gateway is the only neighbour, so the internet counts as one hop.
+    """
     return f"""{_NO_DAD}
 ip link set wan0 up
 ip addr add {four}/32 dev wan0
@@ -173,7 +178,7 @@ def _client_script(network: str, prefix6: str, last: int) -> str:
 
 def _nat_script(spec: RouterSpec, network: str, prefix6: str) -> str:
     timeout = "net.netfilter.nf_conntrack_udp_timeout"
-    # A fixed MAC address: otherwise the bridge's changes when a host is plugged in.
+    # The bridge needs a fixed MAC address, which would otherwise change when a host is plugged in.
     return f"""ip link add lan0 address 02:00:00:00:00:02 type bridge forward_delay 0 mcast_snooping 0
 ip addr add {network}.1/24 dev lan0
 ip addr add {prefix6}1/64 dev lan0 nodad
@@ -211,9 +216,9 @@ def _shell(where: Namespace, *scripts: str) -> None:
 
 
 def _cable(router: Namespace, port: str, client: Namespace) -> None:
-    # The cable of a host that was killed stays until the kernel has cleared the host's namespace.
+    # Delete the old veth first. A killed host's veth remains until the kernel has cleared its namespace.
     router.run(["ip", "link", "del", port], check=False)
-    # Outside the router's PID namespace, where the client's PID means nothing.
+    # Enter only the router's network namespace, because the client's PID is not valid in the router's PID namespace.
     argv = ["nsenter", f"--net=/proc/{router.pid}/ns/net", "ip", "link", "add", port, "up", "master", "lan0"]
     argv += ["type", "veth", "peer", "wan0", "netns", str(client.pid)]
     done = subprocess.run(argv, check=False, capture_output=True, text=True, timeout=PATIENCE_S)

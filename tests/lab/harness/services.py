@@ -1,4 +1,4 @@
-"""What the hosts run: configuration files and command lines of mosquitto, etcd, the agents and the controller."""
+"""Configuration files and command lines for mosquitto, etcd, the agents and the controller in the lab."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ Settings = Mapping[str, Any]
 
 
 def merge(base: Settings, over: Settings) -> dict[str, Any]:
-    """`base` with `over` on top; tables are merged, None removes a key, everything else is replaced."""
+    """Return `base` merged with `over`. Tables merge recursively, None removes a key, and other values replace."""
     merged = dict(base)
     for key, value in over.items():
         if value is None:
@@ -54,7 +54,7 @@ def _key(key: str) -> str:
 
 
 def to_toml(settings: Settings) -> str:
-    """TOML of nested dicts, lists and scalars: tables at the top level, inline below."""
+    """Render nested dicts, lists and scalars as TOML. Tables below the top level are written inline."""
     plain = {key: value for key, value in settings.items() if not isinstance(value, Mapping)}
     lines = [f"{_key(key)} = {_value(value)}" for key, value in plain.items()]
     for key, table in settings.items():
@@ -76,7 +76,7 @@ def need(program: str, package: str) -> str:
 
 
 def command(name: str) -> list[str]:
-    """The console command `name` of the environment that runs the lab."""
+    """Return the command line of the console script `name` in the current Python environment."""
     path = Path(sys.executable).with_name(name)
     if not path.exists():
         raise LabError(f"{path} is missing: install the project into the environment of {sys.executable}")
@@ -87,7 +87,10 @@ def command(name: str) -> list[str]:
 
 
 def write_broker(directory: Path, passwords: Mapping[str, str], addresses: Sequence[str], tls: bool) -> list[str]:
-    """Writes mosquitto's files; returns its command line. With `tls`, a lab CA and a certificate for `addresses`."""
+    """Write mosquitto's files and return its command line.
+
+    With `tls`, also create a CA and a certificate for `addresses`.
+    """
     mosquitto = need("mosquitto", "mosquitto")
     password_file = directory / "passwords"
     write_private(password_file, "".join(f"{user}:{password}\n" for user, password in passwords.items()))
@@ -159,7 +162,10 @@ def _certificates(directory: Path, addresses: Sequence[str]) -> None:
 
 
 def etcd_command(name: str, address: str, members: Mapping[str, str], data: str) -> list[str]:
-    """A member with etcd's default timers (100 ms heartbeat, 1 s election), on its service address and localhost."""
+    """Return the command line of an etcd member that listens on its service address and on localhost.
+
+    The member uses etcd's default timers: a 100 ms heartbeat and a 1 s election timeout.
+    """
     cluster = ",".join(f"{member}=http://{where}:2380" for member, where in members.items())
     return [
         need("etcd", "etcd-server"),
@@ -180,7 +186,7 @@ def etcd_command(name: str, address: str, members: Mapping[str, str], data: str)
 
 
 def broker_addresses(host: Host, broker: Host, tls: bool) -> list[dict[str, Any]]:
-    """The broker as `host` reaches it, in the order to try: backup, public, overlay."""
+    """Return the broker addresses that `host` should try, in order: backup, public, overlay."""
     base = {"port": MQTT_TLS_PORT if tls else MQTT_PORT, "tls": tls}
     if host is broker:
         return [{"host": broker.backup, **base}]
@@ -192,7 +198,7 @@ def broker_addresses(host: Host, broker: Host, tls: bool) -> list[dict[str, Any]
 
 
 def agent_settings(host: Host, peers: Iterable[Host], broker: Host, *, ipv6: bool, tls: bool) -> dict[str, Any]:
-    """agent.toml as a dict; the files it names are in the host's directory."""
+    """Return agent.toml as a dict, with all files in the host's directory."""
     settings: dict[str, Any] = {
         "fleet": FLEET,
         "node": host.name,
@@ -231,9 +237,10 @@ def _addresses(host: Host, ipv6: bool) -> list[str]:
 
 
 def controller_settings(host: Host, nodes: Iterable[str], broker: Host, *, tls: bool) -> dict[str, Any]:
-    """controller.toml as a dict; the files it names are in `controller` in the host's directory."""
+    """Return controller.toml as a dict, with all files in the host's `controller` directory."""
     directory = host.directory / "controller"
-    # Beside the broker, localhost: not the address that the host's own agent uses, so that it can be cut alone.
+    # On the broker's host the controller connects to localhost. The local agent uses another address, so a test can cut
+    # off the controller alone.
     brokers = [{"host": "127.0.0.1", "port": MQTT_TLS_PORT if tls else MQTT_PORT, "tls": tls}]
     if host is not broker:
         brokers = [{key: one[key] for key in ("host", "port", "tls")} for one in broker_addresses(host, broker, tls)]
@@ -257,6 +264,6 @@ def controller_settings(host: Host, nodes: Iterable[str], broker: Host, *, tls: 
 
 
 def write_keys(path: Path, fleet_key: bytes, node: str) -> None:
-    """The agent's keys file of `node`."""
+    """Write the keys file for the agent of `node`."""
     keys = {"node": signing.node_key(fleet_key, node).hex(), "probe": signing.probe_key(fleet_key).hex()}
     write_private(path, to_toml(keys))

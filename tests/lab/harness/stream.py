@@ -1,12 +1,13 @@
-"""Traffic whose interruptions are measured: run in hosts as a script (standard library only), read by `measure.py`.
+"""Generates test traffic in lab hosts, so that `measure.py` can measure interruptions. Standard library only.
 
-    udp-send SRC DST PORT INTERVAL_S        a numbered datagram every interval
-    udp-recv ADDRESS PORT FILE              appends (seq u32, arrived f64, sent f64) for each datagram
-    tcp-serve ADDRESS PORT                  sends every 12-byte chunk back: the receipt
-    tcp-send SRC DST PORT INTERVAL_S FILE   one connection; JSON lines: its ends, [seq, sent, receipt] …, why it ended
-    etcd-watch INTERVAL_S TIMEOUT_S FILE    linearizable reads and the leader, of the member on this host; JSON lines
+    udp-send SRC DST PORT INTERVAL_S        send a numbered datagram every interval
+    udp-recv ADDRESS PORT FILE              append (seq u32, arrived f64, sent f64) for each datagram
+    tcp-serve ADDRESS PORT                  echo every 12-byte chunk as a receipt
+    tcp-send SRC DST PORT INTERVAL_S FILE   log one connection as JSON lines: addresses, receipts, final error
+    etcd-watch INTERVAL_S TIMEOUT_S FILE    log the local member's linearizable reads and leader as JSON lines
 
-Times are of the monotonic clock, which all hosts of a lab share: they are one kernel's. All run until they are killed.
+Times come from the monotonic clock, which all lab hosts share because they run on one kernel. Every command runs until
+it is killed.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from collections.abc import Callable
 ARRIVAL = struct.Struct("<Idd")
 _DATAGRAM = struct.Struct("!Id")
 _CHUNK = struct.Struct("!Id")
-# Linux's value; Python's socket module lacks it.
+# The Linux value of SO_TIMESTAMPNS, which Python's socket module does not define.
 _SO_TIMESTAMPNS = 35
 _TIMESPEC = struct.Struct("@qq")
 _CONNECT_S = 20.0
@@ -34,7 +35,7 @@ def _family(address: str) -> socket.AddressFamily:
 
 
 def _pace(interval_s: float, step: Callable[[int], None]) -> None:
-    """Calls `step` with 0, 1, 2, … every interval; a late call does not shift the ones after it."""
+    """Call `step` with 0, 1, 2, … once per interval. A late call does not delay later calls."""
     due, seq = time.monotonic(), 0
     while True:
         step(seq)
@@ -50,7 +51,7 @@ def udp_send(src: str, dst: str, port: int, interval_s: float) -> None:
         def step(seq: int) -> None:
             try:
                 sock.sendto(_DATAGRAM.pack(seq, time.monotonic()), (dst, port))
-            except OSError as error:  # no route for a moment: a datagram lost, as its absence will tell
+            except OSError as error:  # There is briefly no route; the receiver counts the datagram as lost.
                 print(f"{time.monotonic():.6f} seq {seq}: {error}", flush=True)
 
         _pace(interval_s, step)
@@ -61,7 +62,8 @@ def udp_recv(address: str, port: int, file: str) -> None:
         sock.setsockopt(socket.SOL_SOCKET, _SO_TIMESTAMPNS, 1)
         sock.bind((address, port))
         while True:
-            # When the kernel had it: this process may wait for its disk, or for a CPU, and that is no silence.
+            # Use the kernel's receive timestamp, so that time spent waiting for the disk or a CPU does not count as a
+            # gap.
             data, ancillary, _, _ = sock.recvmsg(64, socket.CMSG_SPACE(_TIMESPEC.size))
             held = 0.0
             for _, kind, value in ancillary:
@@ -110,7 +112,7 @@ def tcp_send(src: str, dst: str, port: int, interval_s: float, file: str) -> Non
         try:
             while True:
                 if time.monotonic() >= due:
-                    # 12 bytes a chunk: the send buffer takes minutes of them, so this never blocks in a stall.
+                    # The send buffer holds minutes of these 12-byte chunks, so this never blocks during a stall.
                     sock.sendall(_CHUNK.pack(seq, time.monotonic()))
                     seq += 1
                     due += interval_s
@@ -135,7 +137,10 @@ def tcp_send(src: str, dst: str, port: int, interval_s: float, file: str) -> Non
 
 
 def etcd_watch(interval_s: float, timeout_s: float, file: str) -> None:
-    """etcd's own JSON gateway: a range read is linearizable unless it says serializable; status tells the leader."""
+    """Poll the local etcd member through its JSON gateway and log the results to `file`.
+
+    A range read is linearizable by default, and the status call returns the leader.
+    """
 
     def ask(path: str, body: str) -> dict[str, object]:
         connection = http.client.HTTPConnection("127.0.0.1", 2379, timeout=timeout_s)

@@ -1,10 +1,10 @@
-"""What Tailscale puts beside its interface, and what stays of it when tailscaled ends.
+"""Reproduces Tailscale's routing and firewall rules, and what is left of them when tailscaled ends.
 
-| it …                | tailscale0 | its addresses, table 52 | ip rules | chain ts-input |
+| tailscaled …        | tailscale0 | its addresses, table 52 | ip rules | chain ts-input |
 | ------------------- | ---------- | ----------------------- | -------- | -------------- |
-| is stopped cleanly  | goes       | go                      | go       | goes           |
-| is killed           | goes       | go with it              | stay     | stays          |
-| logs out, goes down | stays      | go                      | stay     | goes           |
+| is stopped cleanly  | removed    | removed                 | removed  | removed        |
+| is killed           | removed    | removed                 | kept     | kept           |
+| logs out, goes down | kept       | removed                 | kept     | removed        |
 """
 
 from __future__ import annotations
@@ -16,14 +16,14 @@ if TYPE_CHECKING:
 
 End = Literal["stopped", "killed", "logged out"]
 
-# Its mark goes to the main table, its peers are in table 52.
+# Tailscale's ip rules: its own marked packets use the main table, and routes to its peers are in table 52.
 RULES = (
     (5210, "fwmark 0x80000/0xff0000 lookup main"),
     (5230, "fwmark 0x80000/0xff0000 lookup default"),
     (5250, "fwmark 0x80000/0xff0000 unreachable"),
     (5270, "lookup 52"),
 )
-# A source in 100.64/10 that did not come in by tailscale0 is dropped, replies included.
+# Tailscale drops packets from 100.64.0.0/10 that arrive on any interface but tailscale0, including replies.
 _DROP = 'ip saddr 100.64.0.0/10 iifname != "tailscale0" counter drop'
 _TABLE = """
 table ip filter {{
@@ -43,7 +43,7 @@ _CLEAR = "table ip filter\ndelete table ip filter\n"
 
 
 def rules_script(verb: Literal["add", "del"], ipv6: bool) -> str:
-    """Shell for its ip rules; adding those that stand, or deleting those that are gone, changes nothing."""
+    """Return an idempotent script that adds or deletes Tailscale's ip rules."""
     lines = []
     for ip in ("ip", "ip -6")[: 2 if ipv6 else 1]:
         for pref, what in RULES:
@@ -54,7 +54,10 @@ def rules_script(verb: Literal["add", "del"], ipv6: bool) -> str:
 
 
 def filter_script(*, drop: bool) -> str:
-    """Shell for the chain ts-input; without the drop it is as node attribute disable-linux-cgnat-drop-rule makes it."""
+    """Return a script that installs Tailscale's chain ts-input.
+
+    With `drop` false, the chain matches a node that has the attribute disable-linux-cgnat-drop-rule.
+    """
     return f"nft -f - <<'END'\n{_CLEAR}{_TABLE.format(drop=_DROP if drop else '')}\nEND"
 
 
@@ -63,7 +66,7 @@ def no_filter_script() -> str:
 
 
 def log_out_script(ipv6: bool) -> str:
-    """Shell for what goes by a logout: the interface stays, with nobody behind it."""
+    """Return a script that simulates a logout: the interface remains but loses its peers, addresses and routes."""
     lines = ["wg show tailscale0 peers | while read -r key; do wg set tailscale0 peer $key remove; done"]
     for ip in ("ip -4", "ip -6")[: 2 if ipv6 else 1]:
         lines += [f"{ip} addr flush dev tailscale0", f"{ip} route flush table 52"]
@@ -71,7 +74,7 @@ def log_out_script(ipv6: bool) -> str:
 
 
 def what_stands(host: Host) -> tuple[bool, bool, bool]:
-    """Whether the host has tailscale0, Tailscale's ip rules, its chain."""
+    """Return whether the host has the tailscale0 interface, Tailscale's ip rules, and the chain ts-input."""
     device = host.run(["ip", "link", "show", "tailscale0"], check=False).returncode == 0
     rules = "lookup 52" in host.run(["ip", "rule"]).stdout
     chain = host.run(["nft", "list", "chain", "ip", "filter", "ts-input"], check=False).returncode == 0

@@ -1,4 +1,4 @@
-"""A web hook: ARGV = port file. Appends the body of each POST to the file, one line each."""
+"""A webhook server that appends the body of each POST to a file as one line. Arguments: port file."""
 
 from __future__ import annotations
 
