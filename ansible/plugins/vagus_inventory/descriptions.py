@@ -1,4 +1,4 @@
-"""A host's plan → what vagus_install needs to set up one of its roles."""
+"""Converts a host's plan into the input that `vagus_install` needs to set up one of its roles."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ from vagus_install.machine import Broker, Controller, Node
 def task(
     plan: Mapping[str, Any], role: str, state: str, *, restart: bool, reloads: bool, check: bool
 ) -> dict[str, Any]:
-    """For vagus_install.playbook."""
+    """Return the task for `vagus_install.playbook` that brings `role` into `state`."""
     told: dict[str, Any] = {"role": role, "state": state, "restart": restart, "check": check}
     if state == "present":
-        # Release 0.1 lacks some.
+        # Start with this version's example files, because release 0.1 does not ship all of them.
         examples = (*(files("vagus_agent") / "examples").iterdir(), *Path(plan["release_dir"], "systemd").iterdir())
         told["shipped"] = {file.name: file.read_text() for file in examples}
         told["description"] = described(plan, role, reloads=reloads)._asdict()

@@ -1,4 +1,4 @@
-"""An inventory → the fleet in it, or everything that is wrong with it, in the words of its variables."""
+"""Builds a fleet from an Ansible inventory, and reports every problem by host and variable name."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ Address = IPv4Address | IPv6Address
 Network = IPv4Network | IPv6Network
 
 GROUPS: Final = {"vagus_brokers": "vagus_broker", "vagus_controllers": "vagus_controller", "vagus_nodes": "vagus_agent"}
-# Linux dev_valid_name().
+# Maximum length of an interface name in bytes; see dev_valid_name() in Linux.
 _LONGEST_INTERFACE: Final = 15
 _BATCH: Final = re.compile(r"[1-9][0-9]*|([1-9][0-9]?|100)%")
 
 
 class Problem(NamedTuple):
-    """`host`: "inventory" where it is none's."""
+    """An error in the inventory. `host` is "inventory" if the error belongs to no single host."""
 
     host: str
     variable: str
@@ -35,8 +35,11 @@ class Problem(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Host:
-    """A host of the inventory with all its values. `roles`: those of vagus that it gets; `broken`: the variables that
-    cannot be used as given, and have their defaults; `explicit`: those that the inventory sets."""
+    """An inventory host with the values of all its variables.
+
+    `roles` are the vagus roles that the host gets. `broken` names the variables whose values are invalid and were
+    replaced by defaults. `explicit` names the variables that the inventory sets.
+    """
 
     name: str
     roles: frozenset[str]
@@ -60,7 +63,10 @@ class Node:
 
     @property
     def port(self) -> int:
-        """WireGuard's listen port. Behind NAT it follows from the node's own address, as with the join line."""
+        """Return WireGuard's listen port.
+
+        Behind NAT, the default port is derived from the node's backup address, as for nodes added with a join command.
+        """
         if self.host["backup_endpoint"] or "vagus_backup_port" in self.host.explicit or not self.backup:
             return int(self.host["backup_port"])
         return own_port(str(self.backup[0]))
@@ -83,12 +89,12 @@ class Fleet:
 
     @property
     def join(self) -> Mapping[str, Any] | None:
-        """The table [join] of the controller beside the broker, which adds nodes by a line."""
+        """Return the `[join]` table of the controller on the broker's host, or None if joining is not configured."""
         tables = [host["controller_settings"].get("join") for host in self.brokers if host.name in self.controllers]
         return next((table for table in tables if isinstance(table, Mapping)), None)
 
     def shared(self, variable: str) -> Any:
-        """The value of what all hosts have in common: the first that can be used."""
+        """Return the value of a fleet-wide variable, taken from the first host on which it is valid."""
         hosts = list(self.hosts.values())
         return next((host for host in hosts if f"vagus_{variable}" not in host.broken), hosts[0])[variable]
 
@@ -102,10 +108,10 @@ def read(
     known: Mapping[str, Variable],
     written: Written = Written(),  # noqa: B008
 ) -> tuple[Fleet | None, list[str]]:
-    """The fleet in `groups` (group → hosts) with the variables `given` (host → name → value), and all its problems.
+    """Build the fleet from an inventory, and return it with a list of all problems.
 
-    A value that cannot be used has its default in the fleet, so that all others are judged all the same. Without any
-    host there is no fleet.
+    `groups` maps each group to its hosts, and `given` maps each host to its variables. An invalid value is replaced by
+    its default, so that all other values can still be validated. The fleet is None if there are no hosts.
     """
     empty = [f"the group {group} is empty: it needs at least one host" for group in GROUPS if not groups.get(group)]
     problems = [Problem("inventory", "", what) for what in empty]
@@ -171,16 +177,19 @@ def _node(host: Host) -> Node:
 
 
 def _controller(host: Host) -> str:
-    """The controller's name: the host's with `-controller`; the node's where a host's name cannot be part of one."""
+    """Return the controller's name, which defaults to the host name plus `-controller`.
+
+    The node's name is used instead of the host name if that would give an invalid name.
+    """
     names = [f"{name}-controller" for name in (host.name, host["node_name"]) if name]
     return host["controller_name"] or next(filter(is_name, names), names[0])
 
 
-# --- the whole -----------------------------------------------------------------------------------------------------
+# --- Fleet-wide validation -------------------------------------------------------------------------------------------
 
 
 def judge(fleet: Fleet) -> Iterator[Problem]:
-    """All that is wrong with a fleet whose every value is sound by itself."""
+    """Yield every problem of a fleet whose variables have already been parsed and type-checked."""
     for host in fleet.hosts.values():
         yield from (Problem(host.name, *what) for what in (*_of_host(host, fleet), *_of_rollout(host)))
     for node in fleet.nodes:
@@ -205,7 +214,10 @@ def _of_host(host: Host, fleet: Fleet) -> Iterator[tuple[str, str]]:
 
 
 def _of_rollout(host: Host) -> Iterator[tuple[str, str]]:
-    """What Ansible would take for "all hosts at once" (an empty list, 0), or stumble over halfway."""
+    """Yield errors in the rollout variables.
+
+    Ansible would treat an empty batch list or 0 as "all hosts at once", and fail mid-rollout on other invalid values.
+    """
     if not host["rollout_batches"]:
         yield "vagus_rollout_batches", "is empty: all nodes would be upgraded at once, without a canary"
     for batch in host["rollout_batches"]:
@@ -287,7 +299,7 @@ def _lies_in(endpoint: str, network: Network) -> bool:
     try:
         return _inside(ip_address(endpoint), network)
     except ValueError:
-        return False  # a name
+        return False  # The endpoint is a host name.
 
 
 def _with_port(endpoint: str) -> bool:
@@ -320,18 +332,18 @@ def _names(fleet: Fleet) -> Iterator[Problem]:
 
 
 def _proposed(variable: str, name: str) -> str:
-    """What to write instead of a name that cannot be one."""
+    """Return a hint that suggests a valid replacement for an invalid name."""
     near = re.sub(r"[^a-z0-9._]+", "-", name.lower())[:63].strip("-._")
     return f"use {variable}: {near}" if is_name(near) else f"set {variable} to another name"
 
 
 def _owners(nodes: Iterable[Node]) -> Iterator[Problem]:
-    """Service addresses and prefixes belong to one node each; addresses in the backup too."""
+    """Yield a problem for each service address, prefix or backup address that is assigned more than once."""
     owned: list[tuple[Network, Node, str]] = []
     for node in nodes:
         owned += [(ip_network(address), node, "vagus_service_addresses") for address in node.addresses]
         owned += [(prefix, node, "vagus_prefixes") for prefix in node.prefixes]
-    # Networks are nested or disjoint: sorted, those around the current one are a stack.
+    # Two networks are either nested or disjoint, so in sorted order the enclosing networks form a stack.
     around: list[tuple[Network, Node, str]] = []
     for network, node, variable in sorted(
         owned, key=lambda o: (o[0].version, int(o[0].network_address), o[0].prefixlen)
@@ -366,7 +378,7 @@ def _tunnels(nodes: Sequence[Node]) -> Iterator[Problem]:
 
 
 def _reachability(nodes: Sequence[Node]) -> Iterator[Problem]:
-    """Two nodes without an endpoint need a relay to find each other."""
+    """Check that nodes without an endpoint have a relay through which they can find each other."""
     behind_nat = [node for node in nodes if not node.host["backup_endpoint"]]
     if len(behind_nat) < 2 or any("vagus_backup_endpoint" in node.host.broken for node in nodes):
         return
@@ -431,7 +443,7 @@ def _listed(networks: Iterable[Network]) -> str:
 
 
 def _lines(problems: Iterable[Problem]) -> list[str]:
-    """The problems in words. What several hosts have in common, mostly by a variable of all, is told once."""
+    """Format the problems as lines of text, merging a problem that several hosts share into one line."""
     hosts: dict[tuple[str, str], list[str]] = {}
     for host, variable, what in problems:
         hosts.setdefault((variable, what), []).append(host)

@@ -1,4 +1,4 @@
-"""What the hosts themselves say before anything is changed on them, and whether the release suits them."""
+"""Gathers facts from the hosts before anything is changed, and checks that the release can run on them."""
 
 from __future__ import annotations
 
@@ -12,10 +12,11 @@ from vagus_inventory.fleet import Fleet
 from vagus_inventory.variables import declared
 
 OLDEST_PYTHON: Final = (3, 11)
-# What scripts/build-release can make a release for.
+# The platforms and Python versions that scripts/build-release supports.
 PLATFORMS: Final = ("x86_64", "aarch64", "armv7l")
 PYTHONS: Final = ("3.11", "3.12", "3.13", "3.14")
-# Run by any shell, with nothing installed: a line for each fact. %s: the host's Python.
+# Shell command that prints one line per host fact. It must work in any shell, with nothing installed. Each %s is the
+# path of the host's Python.
 _LOOK: Final = (
     "echo user=$(id -u); echo machine=$(uname -m); echo bits=$(getconf LONG_BIT);"
     " echo python=$('%s' -c 'import sys; print(*sys.version_info[:2], sep=\".\")' 2>/dev/null);"
@@ -29,13 +30,13 @@ _LOOK: Final = (
 
 
 def look(python: str) -> str:
-    """What a host's shell is to run. `python`: vagus_python, "" where it is left out."""
+    """Return the shell command that gathers a host's facts. `python` is `vagus_python`, or "" for the default."""
     python = python or str(declared()["vagus_python"].default)
     return _LOOK % (python, python)
 
 
 def facts(result: Mapping[str, Any]) -> dict[str, str]:
-    """The facts in the result of the task that ran what `look` says."""
+    """Parse the host's facts from the result of the Ansible task that ran the command from `look`."""
     if result.get("unreachable"):
         why = str(result.get("msg", "")).strip()
         for around in ("Task failed: ", "Failed to connect to the host via ssh: "):
@@ -55,7 +56,10 @@ def facts(result: Mapping[str, Any]) -> dict[str, str]:
 def problems(
     seen: Mapping[str, Mapping[str, str]], fleet: Fleet, version: str, targets: Sequence[str]
 ) -> Iterator[str]:
-    """`seen`: host → its facts; `version`, `targets`: the release's."""
+    """Yield every reason why the release cannot be installed on the hosts.
+
+    `seen` maps each host to its facts. `version` and `targets` describe the release.
+    """
     for name, said in seen.items():
         host = fleet.hosts[name]
         if "unreachable" in said:
@@ -98,23 +102,26 @@ def problems(
 
 
 def fleet_is_running(seen: Mapping[str, Mapping[str, str]]) -> list[str]:
-    """The hosts that run a release already."""
+    """Return the hosts that already have an active release."""
     return [name for name, said in seen.items() if said.get("active")]
 
 
 def platform(said: Mapping[str, str]) -> str:
-    """As a release calls it. A 32-bit system on a 64-bit kernel is armv7l."""
+    """Return the host's platform as releases name it. A 32-bit system on a 64-bit ARM kernel is armv7l."""
     machine = said.get("machine", "")
     return "armv7l" if said.get("bits") == "32" and machine in ("aarch64", "armv8l") else machine
 
 
 def target(said: Mapping[str, str]) -> str:
-    """What wheels a host needs, as a release calls it."""
+    """Return the release target whose wheels the host needs, such as `aarch64-cp311`."""
     return f"{platform(said)}-cp{said.get('python', '').replace('.', '')}"
 
 
 def has_parts(slurped: Mapping[str, Any], parts: Sequence[str]) -> bool:
-    """Whether the record that was read from a host's release, if any, has all of `parts`."""
+    """Return whether the release installed on a host includes all of `parts`.
+
+    `slurped` is Ansible's result of reading the installation record. A missing or corrupt record gives False.
+    """
     try:
         record = json.loads(base64.b64decode(slurped["content"]))
         return set(parts) <= set(record["parts"])
@@ -123,13 +130,13 @@ def has_parts(slurped: Mapping[str, Any], parts: Sequence[str]) -> bool:
 
 
 def release_version(directory: str) -> str:
-    """The version of the release in `directory`, by its name; "" when it is none."""
+    """Return the release version in the name of `directory`, or "" if it is not named like a release."""
     name = Path(directory).name
     return name.removeprefix("vagus-") if name.startswith("vagus-") else ""
 
 
 def release_in(directory: Path) -> tuple[list[str], list[str]]:
-    """(what it has wheels for, what is wrong with it) of the release in `directory`."""
+    """Return the wheel targets of the release in `directory`, and a list of problems with that release."""
     remedy = "scripts/build-release builds one in dist/vagus-VERSION"
     try:
         about = json.loads((directory / "release.json").read_text())

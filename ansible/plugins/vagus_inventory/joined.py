@@ -1,4 +1,4 @@
-"""Nodes that joined by a line while no playbook ran: what the controller's machine says of them."""
+"""Handles nodes that were added with a join command instead of a playbook, as recorded on the controller's host."""
 
 from __future__ import annotations
 
@@ -11,20 +11,26 @@ from vagus_inventory.fleet import Fleet
 
 
 def nodes(seen: Mapping[str, Mapping[str, str]]) -> list[Entry]:
-    """`seen`: host → its facts (`hosts.facts`). Also those whose line nobody has used yet: the broker knows them."""
+    """Return the nodes in the controllers' registries. `seen` maps each host to its facts (`hosts.facts`).
+
+    Nodes whose join command has not been run yet are included, because they already have a broker account.
+    """
     found: dict[str, Entry] = {}
     for said in seen.values():
         try:
             registry = msgspec.json.decode(said.get("joined") or "{}", type=Registry)
         except msgspec.MsgspecError:
-            # The controller itself says so, and starts with nothing else.
+            # The controller reports a corrupt registry itself, and refuses to start with it.
             continue
         found |= {entry.name: entry for entry in registry.nodes}
     return list(found.values())
 
 
 def problems(joined: Iterable[Entry], fleet: Fleet, *, rotates: bool) -> Iterator[str]:
-    """What the inventory may not do to nodes that it does not have."""
+    """Yield conflicts between the inventory and joined nodes that it does not list.
+
+    The inventory must not reuse their addresses, and a key rotation (`rotates`) would lock them out.
+    """
     names = {node.name for node in fleet.nodes}
     owners = {str(address): node for node in fleet.nodes for address in (*node.addresses, *node.backup)}
     for entry in joined:

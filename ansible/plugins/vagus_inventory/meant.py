@@ -1,7 +1,8 @@
-"""A value of an inventory as the kind that is due. YAML, INI and -e each make something else of what was written: what
-was meant is taken where it is certain, and told where it is not.
+"""Converts inventory values to their expected types.
 
-What does not fit at all is left as it is: who asked for the kind has the words for it.
+YAML, INI files and `-e` each parse the same text differently. A value is converted if the user's intent is certain, and
+an error is reported if it is ambiguous. A value that does not fit the type at all is returned unchanged, and the caller
+reports it.
 """
 
 from __future__ import annotations
@@ -31,11 +32,11 @@ _BOOLS: Final = {
 
 
 def meant(value: Any, kind: Any, key: str, written: Written, say: Say) -> Any:
-    """`value` as `kind`: a type of the settings' tables. `key`: the name under which it was written."""
+    """Convert `value` to `kind`, a type used in the settings. `key` is the name under which the user wrote it."""
     origin, arguments = get_origin(kind), get_args(kind)
     if origin in (Union, types.UnionType):
         kinds = [part for part in arguments if part is not types.NoneType]
-        # Addresses and networks are texts too.
+        # IP addresses and networks are written as strings too.
         return meant(value, kinds[0] if len(kinds) == 1 else str, key, written, say)
     if origin is Literal:
         return _choice(value, arguments)
@@ -64,7 +65,10 @@ def _text(value: Any, key: str, written: Written, say: Say) -> Any:
 
 
 def _choice(value: Any, choices: tuple[Any, ...]) -> Any:
-    """`off` is false in YAML, and 5 a number; an INI file gives texts for everything."""
+    """Return the one choice that `value` stands for, or `value` unchanged if there is none.
+
+    YAML parses `off` as false and 5 as a number, while an INI file gives strings for everything.
+    """
     if value in choices and not isinstance(value, bool):
         return value
     same = [each for each in choices if _same(as_yaml(str(each)), value) or _same(as_yaml(str(value)), each)]
@@ -85,7 +89,7 @@ def _number(value: Any, kind: type) -> Any:
 
 
 def _list(value: Any, kind: Any, key: str, written: Written, say: Say) -> Any:
-    """One value is a list of one; a text may be a list as YAML writes it, or parted by commas."""
+    """Convert `value` to a list. A string may be a YAML list or comma-separated; a single value becomes one item."""
     if isinstance(value, str) and value.lstrip().startswith("["):
         value, written = as_yaml(value), Written([value])
     elif isinstance(value, str):
@@ -100,7 +104,10 @@ def _list(value: Any, kind: Any, key: str, written: Written, say: Say) -> Any:
 
 
 def _table(value: Any, kind_of: Callable[[str], Any], written: Written, say: Say) -> Any:
-    """Without what has a name and no value. An unknown key is told by who reads the table, whatever its value is."""
+    """Convert `value` to a table, dropping keys that have no value.
+
+    An unknown key is kept with the value "", so that the code that loads the table reports the key.
+    """
     if isinstance(value, str) and value.lstrip().startswith("{"):
         value, written = as_yaml(value), Written([value])
     if not isinstance(value, Mapping):

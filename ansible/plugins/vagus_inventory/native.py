@@ -1,4 +1,4 @@
-"""Ansible's values as Python's own: it marks and wraps what it reads, in types that no other package knows."""
+"""Converts Ansible's tagged and wrapped values to plain Python types, which other packages can handle."""
 
 from __future__ import annotations
 
@@ -8,7 +8,10 @@ from typing import Any
 
 
 def native(value: Any) -> Any:
-    """`value` with all that is in it. Raises what Ansible raises where a template or a vaulted value cannot be read."""
+    """Convert `value` recursively to built-in types.
+
+    Ansible's own exceptions propagate if a template or a vault-encrypted value cannot be read.
+    """
     if value is None or isinstance(value, bool):
         return value
     if isinstance(value, Mapping):
@@ -20,5 +23,5 @@ def native(value: Any) -> Any:
     for kind in (int, float):
         if isinstance(value, kind):
             return kind(value)
-    # str() of a marked string may be the marked string itself; that of a vaulted one decrypts it.
+    # `str()` may return a tagged string unchanged, so `str.__str__` strips the tag. `str()` decrypts a vault value.
     return str.__str__(value if isinstance(value, str) else str(value))

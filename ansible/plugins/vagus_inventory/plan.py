@@ -1,4 +1,4 @@
-"""The whole of it: an inventory, what the hosts said, and the secrets → what each host gets, or every problem."""
+"""Combines the inventory and the secrets into a plan of everything that each host gets."""
 
 from __future__ import annotations
 
@@ -13,17 +13,17 @@ from vagus_install import authority, mosquitto
 from vagus_inventory import secrets, settings
 from vagus_inventory.fleet import Fleet, Host
 
-# A controller of release 0.2 tells by it that the broker's users are not all its own.
+# A release 0.2 controller recognises by this header that it does not manage all of the broker's users.
 _WRITTEN: Final = "# Written by Ansible (role vagus_broker).\n"
 
 
 def tunnels(fleet: Fleet) -> list[str]:
-    """The nodes whose backup is ours."""
+    """Return the names of the nodes whose backup tunnel the playbooks manage."""
     return [node.name for node in fleet.nodes if node.host["backup_manage"]]
 
 
 def certificate_hosts(fleet: Fleet) -> list[str] | None:
-    """What the broker's certificate must be for; None when there is none to make."""
+    """Return the names and addresses that the broker's certificate must cover, or None if none is generated."""
     wanted = [settings.broker_hosts(fleet, host) for host in fleet.brokers]
     return next((hosts for hosts in wanted if hosts is not None), None)
 
@@ -31,8 +31,11 @@ def certificate_hosts(fleet: Fleet) -> list[str] | None:
 def host_plan(
     fleet: Fleet, host: Host, kept: Mapping[str, Any], given_ca: str, joined: Iterable[Entry] = ()
 ) -> dict[str, Any]:
-    """All that the roles need to know of one host. `kept`: the whole secrets; `given_ca`: the authority, if given;
-    `joined`: nodes that a line added."""
+    """Return everything that the Ansible roles need to know about one host.
+
+    `kept` holds the complete secrets. `given_ca` is the user's own CA certificate, or "". `joined` lists the nodes that
+    were added with a join command.
+    """
     plan: dict[str, Any] = {"fleet": fleet.name, "vars": dict(host.values), "parts": _parts(fleet, host)}
     plan["ca"] = given_ca or kept.get("ca", {}).get("certificate", "")
     node = fleet.node_on(host.name)
@@ -69,7 +72,7 @@ def host_plan(
             plan["controller"]["join"] = {
                 "release": files["release"],
                 "certificate_file": files["certificate_file"],
-                # Another one each time: the host keeps its first.
+                # Every run generates a different certificate; the host keeps the first one it gets.
                 "certificate": authority.pinned(kept["ca"], told["join"]["address"]),
             }
             there = {entry.name for entry in joined if entry.joined_at is not None}
@@ -91,7 +94,7 @@ def host_plan(
 
 
 def _parts(fleet: Fleet, host: Host) -> list[str]:
-    """What of the release the host needs."""
+    """Return the parts of the release that the host needs."""
     parts = []
     if fleet.node_on(host.name) is not None:
         parts += ["agent", *(["etcd"] if "etcd" in host["agent_settings"] or host["discover"] else [])]

@@ -1,4 +1,4 @@
-"""Whether new settings of a daemon count by a reload, or want a restart."""
+"""Decides whether a daemon can apply new settings with a reload or needs a restart."""
 
 from __future__ import annotations
 
@@ -16,7 +16,11 @@ from vagus_runtime.settings import ConfigError
 
 
 def needs_restart(slurped: Mapping[str, Any], new: str, daemon: Literal["agent", "controller"]) -> bool:
-    """`slurped`: the host's file as it was read; without one, or with one that this version cannot read, yes."""
+    """Return whether the daemon must restart to apply the settings in `new`.
+
+    `slurped` is Ansible's result of reading the host's current settings file. Return True if that file is missing or
+    this version cannot parse it.
+    """
     with TemporaryDirectory(prefix="vagus-") as directory:
         before, after = Path(directory, "before.toml"), Path(directory, "after.toml")
         try:

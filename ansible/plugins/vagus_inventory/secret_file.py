@@ -1,4 +1,7 @@
-"""The secrets file on the control machine: YAML, mode 0600, replaced at once or not at all; encrypted if it was."""
+"""Reads and writes the secrets file on the Ansible control machine.
+
+The file is YAML with mode 0600. It is replaced atomically, and an encrypted file stays encrypted.
+"""
 
 from __future__ import annotations
 
@@ -12,10 +15,10 @@ import yaml
 
 from vagus_runtime import durable
 
-# Ansible reads no hidden folder of an inventory, and its .gitignore keeps it out of the repository.
+# The secrets go into a hidden folder, which Ansible does not load as inventory. A .gitignore keeps it out of Git.
 _FOLDER: Final = ".vagus"
 _OWN: Final = f"{_FOLDER}/secrets.yml"
-# Where fleets of release 0.1 have it.
+# Name of the secrets file in fleets that were created with release 0.1.
 _BESIDE: Final = "vagus-secrets.yml"
 _HEAD: Final = (
     "# vagus: the secrets of one fleet. Anyone who has them controls the fleet. Back this file up on another machine, "
@@ -29,11 +32,14 @@ class Vault(Protocol):
 
 
 class Unusable(Exception):
-    """Why the file cannot be used, and what to do. Shows nothing of its contents."""
+    """The secrets file cannot be used. The message gives the reason and a fix, but never the file's contents."""
 
 
 def place(folders: Iterable[Path], given: str) -> Path:
-    """The file of a fleet whose inventory is in `folders`. `given`: vagus_secrets_file, "" where it is left out."""
+    """Return the path of the secrets file for an inventory in `folders`.
+
+    `given` is `vagus_secrets_file`, or "" if that is not set.
+    """
     names = [given] if given else [_OWN, _BESIDE]
     files = list(dict.fromkeys(folder / Path(name).expanduser() for folder in folders for name in names))
     there = [file for file in files if _is_there(file)]
@@ -55,7 +61,7 @@ def _is_there(file: Path) -> bool:
 
 
 def text(file: Path) -> str:
-    """The file as it is; "" when there is none."""
+    """Return the raw contents of the secrets file, or "" if it does not exist."""
     try:
         with file.open() as stream:
             mode = stat.S_IMODE(os.fstat(stream.fileno()).st_mode)
@@ -69,7 +75,7 @@ def text(file: Path) -> str:
 
 
 def parsed(file: Path, content: str) -> dict[str, Any]:
-    """The secrets in it. What has a name and nothing more (its lines were taken out) is not there."""
+    """Parse the contents of the secrets file. A key without a value counts as missing."""
     try:
         secrets = yaml.safe_load(content)
     except yaml.YAMLError as error:
@@ -86,7 +92,7 @@ def parsed(file: Path, content: str) -> dict[str, Any]:
 def write(file: Path, secrets: dict[str, Any], vault: Vault | None) -> None:
     content = _HEAD + yaml.dump(secrets, Dumper=_Dumper, sort_keys=True, width=200)
     data = vault.encrypt(content) if vault is not None else content.encode()
-    # A link stays one.
+    # Write to a symlink's target, so that the symlink is not replaced.
     target = file.resolve()
     try:
         target.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -96,14 +102,14 @@ def write(file: Path, secrets: dict[str, Any], vault: Vault | None) -> None:
 
 
 def hide(file: Path) -> None:
-    """Keeps a folder of our own out of the repository that the inventory may be in."""
+    """Add a .gitignore to the `.vagus` folder, to keep the secrets out of the inventory's repository."""
     ignored = file.parent / ".gitignore"
     if file.parent.name == _FOLDER and not ignored.exists():
         ignored.write_text("*\n")
 
 
 class _Dumper(yaml.SafeDumper):  # type: ignore[misc]
-    """Keys and certificates line by line."""
+    """A YAML dumper that writes multi-line strings, such as keys and certificates, as literal blocks."""
 
 
 _Dumper.add_representer(

@@ -1,8 +1,8 @@
-"""The fleet's secrets: what there must be, what is missing, and what follows from them.
+"""Validates the fleet's secrets, generates missing ones, and derives each node's keys from them.
 
-The file holds, by name: `fleet_key` (64 hex digits), `passwords` (broker's user → password), `operator_password`,
-`wireguard` (node → private key), `ca` and `broker` (key and certificate in PEM), and while keys are being changed
-`next`: the `fleet_key` and `passwords` that come into force when every host has them.
+The secrets file contains `fleet_key` (64 hex digits), `passwords` (by broker user), `operator_password`, `wireguard`
+(private keys by node), and `ca` and `broker` (each a key and a certificate in PEM). During a key rotation, `next` holds
+the `fleet_key` and `passwords` that take effect once every host has them.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ _KNOWN: Final = ("fleet_key", "passwords", "operator_password", "wireguard", "ca
 
 
 def mistakes(secrets: Mapping[str, Any]) -> list[str]:
-    """What cannot be used of a secrets file, without showing any of it."""
+    """Return the errors in a secrets file. The messages never include a secret."""
     found = [f"{key}: unknown secret; valid keys are {', '.join(_KNOWN)}" for key in secrets if key not in _KNOWN]
     for where, table in (("", secrets), ("next.", secrets.get("next", {}))):
         if not isinstance(table, Mapping):
@@ -67,9 +67,12 @@ def completed(
     random: Random,
     joined: Iterable[str] = (),
 ) -> tuple[Secrets, list[str]]:
-    """`secrets` with all that is missing, and what was added or renewed, in words. `hosts`: the names and addresses
-    that the broker's certificate must carry; None: it is given. `joined`: nodes that a line added: they keep the
-    password that they have. Nothing else that is there is ever changed."""
+    """Return a copy of `secrets` with everything missing generated, and a description of each new secret.
+
+    `hosts` are the names and addresses that the broker's certificate must cover, or None if the user supplies the
+    certificate. The certificate is renewed when they change; no other existing secret is ever changed. `joined` names
+    the nodes that were added with a join command, which keep their current password.
+    """
     whole = copy.deepcopy(dict(secrets))
     users = list(users)
     if "fleet_key" in whole:
@@ -98,14 +101,17 @@ def completed(
 
 
 def staged(secrets: Mapping[str, Any], users: Iterable[str], random: Random) -> tuple[Secrets, list[str]]:
-    """`secrets` with new keys to come under `next`. Those of a change that was interrupted are kept: it goes on."""
+    """Return a copy of `secrets` with new keys staged under `next`, and a description of each new key.
+
+    Keys left by an interrupted rotation are kept, so that the rotation resumes.
+    """
     whole = copy.deepcopy(dict(secrets))
     made = _add_keys(whole.setdefault("next", {}), users, random)
     return whole, [f"next {what}" for what in made]
 
 
 def with_next(secrets: Mapping[str, Any], what: Sequence[str]) -> Secrets:
-    """The secrets as they are once `what` ("passwords", "fleet_key") of `next` is in force."""
+    """Return a copy of `secrets` with the staged entries named in `what` ("passwords", "fleet_key") in effect."""
     whole = copy.deepcopy(dict(secrets))
     coming = whole.get("next", {})
     for name in what:
@@ -117,12 +123,12 @@ def with_next(secrets: Mapping[str, Any], what: Sequence[str]) -> Secrets:
 
 
 def joined_password(secrets: Mapping[str, Any], node: str) -> str:
-    """What the controller gave to a node that a line added."""
+    """Return the broker password that the controller derived for a node added with a join command."""
     return signing.broker_password(bytes.fromhex(secrets["fleet_key"]), node)
 
 
 def node_keys(secrets: Mapping[str, Any], node: str) -> dict[str, str]:
-    """What `vagus-controller node-keys` prints for `node`."""
+    """Return the keys that `vagus-controller node-keys` prints for `node`."""
     fleet = bytes.fromhex(secrets["fleet_key"])
     return {"node": signing.node_key(fleet, node).hex(), "probe": signing.probe_key(fleet).hex()}
 
@@ -133,7 +139,7 @@ def public_key(private: str) -> str:
 
 
 def _add_keys(table: Secrets, users: Iterable[str], random: Random) -> list[str]:
-    """Fleet key and passwords where there are none yet; what was added, in words."""
+    """Add a missing fleet key and missing passwords to `table`, and return a description of each addition."""
     made = []
     if "fleet_key" not in table:
         table["fleet_key"] = random(signing.KEY_BYTES).hex()

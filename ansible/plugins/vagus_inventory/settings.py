@@ -1,4 +1,4 @@
-"""What each host gets: agent.toml and controller.toml, judged by agent and controller themselves."""
+"""Builds each host's agent.toml and controller.toml, and validates them with the daemons' own loaders."""
 
 from __future__ import annotations
 
@@ -23,7 +23,10 @@ from vagus_runtime.settings import ConfigError
 
 
 def agent(fleet: Fleet, node: Node, private_keys: Mapping[str, str] | None = None) -> dict[str, Any]:
-    """agent.toml of `node`, as tables. `private_keys`: WireGuard's, by node; None before the secrets exist."""
+    """Return the contents of agent.toml for `node`.
+
+    `private_keys` maps each node to its WireGuard private key. It is None before the secrets exist.
+    """
     host = node.host
     settings = tables(
         fleet.name,
@@ -39,7 +42,8 @@ def agent(fleet: Fleet, node: Node, private_keys: Mapping[str, str] | None = Non
     )
     settings["mqtt"]["username"] = node.name
     settings["peers"] = [_peer(node, peer) for peer in fleet.nodes if peer is not node]
-    # Lists in vagus_agent_settings replace ours. The tunnel is added afterwards, so that it survives that.
+    # Lists in `vagus_agent_settings` replace the generated ones. The tunnel settings are added afterwards, so that they
+    # are not lost.
     settings = merged(settings, {key: value for key, value in host["agent_settings"].items() if key != "paths"})
     path = backup_path(node)
     if path is not None and isinstance(settings["peers"], list):
@@ -49,7 +53,7 @@ def agent(fleet: Fleet, node: Node, private_keys: Mapping[str, str] | None = Non
 
 
 def _paths(node: Node) -> Any:
-    """The user's own `paths` may be anything: the agent's check reports that."""
+    """Return the node's `paths` setting. An invalid user value is passed on, for the agent's loader to report."""
     host = node.host
     default = [
         {"name": OVERLAY, "interface": host["overlay_interface"], "networks": host["overlay_networks"]},
@@ -67,7 +71,7 @@ def _is_backup(path: object, host: Host) -> bool:
 
 
 def backup_path(node: Node) -> Mapping[str, Any] | None:
-    """The path with the tunnel that the playbooks manage, if any."""
+    """Return the backup path whose tunnel the playbooks manage, or None if there is none."""
     paths = _paths(node)
     if not node.host["backup_manage"] or not isinstance(paths, list):
         return None
@@ -75,7 +79,7 @@ def backup_path(node: Node) -> Mapping[str, Any] | None:
 
 
 def _with_tunnel(peer: Any, path: str, fleet: Fleet, private_keys: Mapping[str, str] | None) -> Any:
-    """An entry of `peers` with its WireGuard peer, if it is a node of the inventory that uses `path`."""
+    """Add the WireGuard settings to an entry of `peers`, if that peer is in the inventory and uses `path`."""
     if not isinstance(peer, Mapping):
         return peer
     node = next((node for node in fleet.nodes if node.name == peer.get("name")), None)
@@ -91,7 +95,7 @@ def _with_tunnel(peer: Any, path: str, fleet: Fleet, private_keys: Mapping[str, 
 
 
 def controller(fleet: Fleet, host: Host) -> dict[str, Any]:
-    """controller.toml of `host`, as tables."""
+    """Return the contents of controller.toml for `host`."""
     own = dict(host["controller_settings"])
     settings: dict[str, Any] = {
         "fleet": fleet.name,
@@ -109,7 +113,8 @@ def controller(fleet: Fleet, host: Host) -> dict[str, Any]:
     if fleet.join is not None and host in fleet.brokers:
         settings["join"] = {"backup_networks": fleet.shared("backup_networks"), "broker_port": host["broker_port"]}
     elif fleet.join is not None:
-        # It does not know which nodes join while no playbook runs, and may lead them one day.
+        # This controller accepts any node: it cannot know which nodes join between playbook runs, and it may become
+        # their leader later.
         own.pop("join", None)
         settings["nodes"] = []
     return merged(settings, own)
@@ -127,7 +132,10 @@ def _peer(node: Node, peer: Node) -> dict[str, Any]:
 
 
 def _brokers(fleet: Fleet, host: Host, *, agent: bool) -> Iterator[Table]:
-    """The broker as `host` reaches it, in the order to try: itself, or over the backup, public, over the overlay."""
+    """Yield the broker's addresses in the order in which `host` should try them.
+
+    The broker's own host uses loopback. Other hosts try the backup, then the public addresses, then the overlay.
+    """
     for machine in fleet.brokers:
         port, there = machine["broker_port"], fleet.node_on(machine.name)
         if machine is host:
@@ -144,14 +152,14 @@ def _brokers(fleet: Fleet, host: Host, *, agent: bool) -> Iterator[Table]:
 
 
 def sought_brokers(fleet: Fleet) -> set[str]:
-    """Where agents and controllers look for the broker."""
+    """Return every broker address that appears in an agent's or a controller's settings."""
     told = [agent(fleet, node) for node in fleet.nodes]
     told += [controller(fleet, fleet.hosts[name]) for name in fleet.controllers]
     return {each["host"] for settings in told for each in settings["mqtt"]["brokers"]}
 
 
 def broker_hosts(fleet: Fleet, host: Host) -> list[str] | None:
-    """What the broker's certificate must be for; None: the certificate is given."""
+    """Return the names and addresses that the broker's certificate must cover, or None if the user supplies it."""
     if host["broker_certificate_file"]:
         return None
     node = fleet.node_on(host.name)
@@ -160,13 +168,16 @@ def broker_hosts(fleet: Fleet, host: Host) -> list[str] | None:
 
 
 def users(fleet: Fleet) -> list[str]:
-    """Who may speak to the broker."""
+    """Return the usernames that may log in to the broker."""
     guests = [secrets.HOME_ASSISTANT] if any(host["broker_home_assistant"] for host in fleet.brokers) else []
     return [secrets.CONTROLLER, *(node.name for node in fleet.nodes), *guests]
 
 
 def mistakes(fleet: Fleet) -> list[str]:
-    """What agent and controller would say of their settings, each with host and key; once what several hosts share."""
+    """Return the errors that agent and controller would find in their settings, each with host and key.
+
+    An error that several hosts share is listed once.
+    """
     found: dict[str, str] = {}
     with TemporaryDirectory(prefix="vagus-") as directory:
         for host in fleet.hosts.values():
@@ -181,12 +192,15 @@ def mistakes(fleet: Fleet) -> list[str]:
 
 
 def warnings(fleet: Fleet) -> list[str]:
-    """Sites in the controllers' settings that no node of the inventory has. For a fleet without mistakes."""
+    """Warn about sites that the controllers' settings mention but no inventory node belongs to.
+
+    The fleet's settings must already be free of errors.
+    """
     sites = {node.name: node.host["agent_settings"].get("site", node.host["site"]) for node in fleet.nodes}
     found = []
     with TemporaryDirectory(prefix="vagus-") as directory:
         file = Path(directory, "controller.toml")
-        # Nodes that join by a line are not in the inventory.
+        # Skip the check if nodes can be added with a join command, because those nodes are not in the inventory.
         for name in fleet.controllers if fleet.join is None else ():
             file.write_text(toml(controller(fleet, fleet.hosts[name])))
             found += [f"{name}: {each}" for each in unmatched(vagus_controller.config_file.load(file), sites)]
@@ -194,7 +208,10 @@ def warnings(fleet: Fleet) -> list[str]:
 
 
 def own_mistakes(fleet: Fleet) -> list[str]:
-    """Of a fleet with other problems: `mistakes` without what these cause, which are there without the settings too."""
+    """Return only the errors caused by `vagus_agent_settings` and `vagus_controller_settings`.
+
+    Use this for a fleet that has other problems, to avoid reporting their side effects as well.
+    """
     bare: dict[str, Any] = {"vagus_agent_settings": {}, "vagus_controller_settings": {}}
     hosts = {name: replace(host, values={**host.values, **bare}) for name, host in fleet.hosts.items()}
     nodes = tuple(replace(node, host=hosts[node.host.name]) for node in fleet.nodes)
@@ -217,7 +234,7 @@ def toml(settings: Mapping[str, Any]) -> str:
 
 
 def merged(base: Mapping[str, Any], over: Mapping[str, Any]) -> dict[str, Any]:
-    """`base` with `over` on top: tables are merged, everything else is replaced."""
+    """Merge `over` into a copy of `base`. Tables are merged recursively; all other values are replaced."""
     both = dict(base)
     for key, value in over.items():
         old = both.get(key)

@@ -1,4 +1,7 @@
-"""docs/ansible.md's table of all variables, from the roles' own argument_specs: `python3 -m vagus_inventory.table`."""
+"""Generates the table of variables in docs/ansible.md from the roles' `argument_specs`.
+
+Run it with `python3 -m vagus_inventory.table`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What Tailscale must do for a node (its service addresses carried, those of others accepted), and does not."""
+"""Checks that Tailscale advertises a node's service addresses and accepts the routes of the other nodes."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from vagus_agent.core.tailscale import Own, is_tailscales, not_given, unadvertised, unapproved
 
-# tailscale's preftype.NetfilterMode.
+# The value for "on" in Tailscale's `preftype.NetfilterMode`.
 _NETFILTER_ON: Final = 2
 _LIFTED: Final = "disable-linux-cgnat-drop-rule"
 
@@ -21,9 +21,15 @@ def judge(
     others: Sequence[str] = (),
     admits_backup: bool = False,
 ) -> dict[str, list[str]]:
-    """`prefs`: of `tailscale debug prefs`; `status`: of `tailscale status --json`. `set`: arguments of `tailscale set`
-    that put right what this machine can; `missing`: the same in words; `person`: what only a person can do;
-    `wrong`, if any: addresses that must not go onto this machine. `others`: the other nodes' addresses and prefixes."""
+    """Compare a node's Tailscale state with what the fleet needs, and return the required changes.
+
+    `prefs` is the output of `tailscale debug prefs`, and `status` that of `tailscale status --json`. `others` are the
+    other nodes' addresses and prefixes.
+
+    In the result, `set` holds the `tailscale set` arguments that fix what can be fixed on this machine, and `missing`
+    describes those fixes. `person` lists the steps that only an operator can take. `wrong`, if present, reports
+    addresses that must not be assigned to this machine.
+    """
     state = status.get("BackendState", "")
     if state != "Running":
         words = {
@@ -45,7 +51,7 @@ def judge(
     if not prefs.get("RouteAll") and not all(is_tailscales(ip_network(text)) for text in (*addresses, *others)):
         arguments.append("--accept-routes=true")
         missing.append("it does not accept the routes that other nodes advertise")
-    # Whether the node attribute is set shows in the node's capabilities.
+    # The node's capabilities show whether the attribute that disables Tailscale's CGNAT drop rule is set.
     lifted = admits_backup or _LIFTED in ((status.get("Self") or {}).get("CapMap") or {})
     dropping = not lifted and prefs.get("NetfilterMode", _NETFILTER_ON) == _NETFILTER_ON
     if dropping and any(network.version == 4 and is_tailscales(network) for network in wanted):
@@ -54,7 +60,7 @@ def judge(
             f"attribute {_LIFTED} in the tailnet policy (Tailscale 1.98)"
         )
     if waiting := unapproved(own, wanted):
-        # headscale takes the list as the whole: without those that are approved, it would withdraw them.
+        # headscale replaces the whole route list, so include the approved routes or it would withdraw them.
         whole = [network for network in advertised if network in approved or network in waiting]
         person.append(
             f"approve {_listed(waiting)}: in the admin console under Machines, this machine, Edit route settings; with "
@@ -76,7 +82,7 @@ def judge(
 
 
 def without(prefs: Mapping[str, Any], addresses: Sequence[str], prefixes: Sequence[str]) -> str:
-    """The argument of `tailscale set` that no longer advertises what is the fleet's; "" when it does not."""
+    """Return the `tailscale set` argument that stops advertising the fleet's routes, or "" if none is advertised."""
     gone = {ip_network(text) for text in (*addresses, *prefixes)}
     advertised = [ip_network(text) for text in prefs.get("AdvertiseRoutes") or ()]
     if not gone & set(advertised):

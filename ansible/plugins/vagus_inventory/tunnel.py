@@ -1,4 +1,4 @@
-"""The backup's WireGuard tunnel in agent.toml."""
+"""Builds the settings for the backup's WireGuard tunnel in agent.toml."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _LANS: Final = tuple(map(ip_network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.
 
 
 def path_settings(node: Node) -> dict[str, Any]:
-    """`endpoint` and `tunnel` of the node's backup path."""
+    """Return the `endpoint` and `tunnel` settings of the node's backup path."""
     host = node.host
     tunnel = {
         "addresses": [str(address) for address in node.backup],
@@ -29,7 +29,10 @@ def path_settings(node: Node) -> dict[str, Any]:
 
 
 def peer_settings(node: Node, path: Mapping[str, Any], public_key: str) -> dict[str, Any]:
-    """The node in its peers' `tunnels`. `path`: its own backup path, with the user's settings applied."""
+    """Return the node's entry in the `tunnels` table of its peers.
+
+    `path` is the node's own backup path, with the user's settings applied.
+    """
     table = {"key": public_key, "port": path["tunnel"]["port"]}
     if path.get("endpoint"):
         table |= {"endpoint": path["endpoint"], "relay": path["tunnel"]["relay"] and not path.get("metered")}

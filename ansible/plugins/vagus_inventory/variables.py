@@ -1,4 +1,4 @@
-"""The variables of all roles, as their argument_specs.yml declare them: the one place of types, defaults and words."""
+"""Reads the roles' variables from argument_specs.yml, the single source of their types, defaults and descriptions."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from vagus_inventory.written import Written
 
 ANSIBLE: Final = Path(__file__).parents[2]
 _PYTHON: Final[Mapping[str, Any]] = {"str": str, "path": str, "int": int, "bool": bool, "list": list, "dict": Mapping}
-# By kind; tables of settings by name.
+# The Python type to convert each Ansible type to. The two settings tables are looked up by variable name instead.
 _KINDS: Final[Mapping[str, Any]] = {
     "str": str,
     "path": str,
@@ -39,7 +39,7 @@ _WORDS: Final = {
 
 
 class Unreadable(NamedTuple):
-    """In the place of a value: why Ansible cannot tell it."""
+    """Placeholder for a value that Ansible could not evaluate, with the reason."""
 
     why: str
 
@@ -56,7 +56,7 @@ class Variable:
 
 
 def declared(ansible: Path = ANSIBLE) -> dict[str, Variable]:
-    """Every variable, by name, in the order of roles and files."""
+    """Return every declared variable by name, in the order of the roles and their files."""
     return {variable.name: variable for variable in _declared(ansible)}
 
 
@@ -80,7 +80,10 @@ def _declared(ansible: Path) -> Iterator[Variable]:
 def read(
     given: Mapping[str, Any], roles: frozenset[str], known: Mapping[str, Variable], written: Written
 ) -> tuple[dict[str, Any], list[tuple[str, str]]]:
-    """The values of a host that has `roles`, and what is wrong: (variable, what). That variable has its default."""
+    """Return the variable values of a host that has `roles`, and a list of (variable, error) pairs.
+
+    A variable with an error gets its default value.
+    """
     values: dict[str, Any] = {}
     wrong: list[tuple[str, str]] = []
     for name in given:
@@ -115,7 +118,7 @@ def _collecting(wrong: list[str]) -> Say:
 
 
 def _mistakes(value: Any, variable: Variable) -> list[str]:
-    """Why `value` is not of its declared kind."""
+    """Return an error message if `value` does not match the variable's declared type or choices."""
     kind, python = variable.kind, _PYTHON[variable.kind]
     if not isinstance(value, python) or (kind == "int" and isinstance(value, bool)):
         return [f"must be {_WORDS[kind]}, not {shown(value)}"]

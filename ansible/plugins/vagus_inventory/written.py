@@ -1,4 +1,7 @@
-"""What users wrote, where YAML made something else of it: 83 of 0123, 750 of 12:30, false of no, 1.1 of 1.10."""
+"""Recovers the text that the user wrote for a value that YAML converted.
+
+For example, YAML reads 0123 as 83, 12:30 as 750, `no` as false and 1.10 as 1.1.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +12,7 @@ from typing import Any, Final, NamedTuple
 
 import yaml
 
-# An assignment of an INI inventory; its value as shell words are quoted.
+# Matches `key=value` in an INI inventory. The value may be quoted like a shell word.
 _ASSIGNED: Final = re.compile(r"""([\w.-]+)\s*=\s*("[^"]*"|'[^']*'|[^\s"']+)""")
 
 
@@ -20,21 +23,24 @@ class Scalar(NamedTuple):
 
 
 class Written:
-    """The values without quotes in `sources`: inventories, files of variables and what -e gave."""
+    """An index of the unquoted values in `sources`: inventories, variable files and `-e` arguments."""
 
     def __init__(self, sources: Iterable[str] = ()) -> None:
         self._sources = sources
         self._scalars: list[Scalar] | None = None
 
     def texts(self, key: str, value: object) -> set[str]:
-        """Everything that was written for `key` and is read as `value`. Mostly nobody asks: then nothing is read."""
+        """Return every spelling that was written for `key` and parses as `value`.
+
+        The sources are parsed on first use, because most runs never call this method.
+        """
         if self._scalars is None:
             self._scalars = [scalar for source in self._sources for scalar in _scalars(source)]
         same = [each for each in self._scalars if type(each.value) is type(value) and each.value == value]
         own = {each.text for each in same if each.key == key}
         if own or isinstance(value, bool):
             return own
-        # It may have come from another key, by a template.
+        # A template may have copied the value from another key.
         return {each.text for each in same}
 
 
@@ -64,7 +70,7 @@ def _in_yaml(node: yaml.Node, key: str) -> Iterator[Scalar]:
 
 
 def as_yaml(text: str) -> Any:
-    """What YAML makes of a text; the text itself where it is none."""
+    """Parse `text` as YAML, or return it unchanged if it is not valid YAML."""
     try:
         return yaml.safe_load(text)
     except (yaml.YAMLError, ValueError):
