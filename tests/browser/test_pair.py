@@ -1,4 +1,4 @@
-"""The page of a pair."""
+"""Browser tests of the page that shows one pair of nodes."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from vagus_controller.views import MoveWarning
 BERLIN_OSAKA = f"{BERLIN}--{OSAKA}"
 
 
-def test_both_ends_of_both_paths_stand_side_by_side(page: Page, site: Site) -> None:
+def test_pair_page_shows_both_ends_of_each_path(page: Page, site: Site) -> None:
     site.tell("fleet", samples.bad_hour())
     site.open(page, f"/pairs/{BERLIN_OSAKA}")
     expect(page.get_by_role("heading", level=1)).to_contain_text(f"{BERLIN} ↔ {OSAKA}")
@@ -30,7 +30,7 @@ def test_both_ends_of_both_paths_stand_side_by_side(page: Page, site: Site) -> N
     expect(page.locator("#standing")).to_contain_text("On backup")
 
 
-def test_a_metered_path_says_what_that_costs(page: Page, site: Site) -> None:
+def test_metered_path_warns_about_slower_failure_detection(page: Page, site: Site) -> None:
     fleet = samples.calm()
     [pair, *others] = sorted(fleet.pairs, key=lambda one: one.name != BERLIN_OSAKA)
     [overlay, backup] = pair.paths
@@ -41,7 +41,7 @@ def test_a_metered_path_says_what_that_costs(page: Page, site: Site) -> None:
     expect(page.get_by_role("region", name="backup").get_by_text(words)).to_be_visible()
 
 
-def test_a_change_shows_without_reload_and_why_follows(page: Page, site: Site) -> None:
+def test_pair_page_updates_status_and_timeline_without_reload(page: Page, site: Site) -> None:
     site.open(page, f"/pairs/{BERLIN_OSAKA}")
     expect(page.locator("#standing")).to_contain_text("Last drill 3 d ago: ok, gap 40 ms.")
     expect(page.locator("#checks")).to_contain_text("Backup proven passes: from both ends.")
@@ -55,7 +55,7 @@ def test_a_change_shows_without_reload_and_why_follows(page: Page, site: Site) -
     expect(page.locator("#timeline li").first).to_contain_text("failback")
 
 
-def test_both_ends_are_drawn_over_time_and_the_way_of_traffic_with_its_shares(page: Page, site: Site) -> None:
+def test_pair_page_charts_both_ends_and_time_share_per_path(page: Page, site: Site) -> None:
     site.open(page, f"/pairs/{BERLIN_OSAKA}?range=1h")
     charts = page.locator("#charts")
     for title in ("Round trip, by path and end", "Loss, by path and end", "Active path, share of time"):
@@ -71,22 +71,22 @@ def test_both_ends_are_drawn_over_time_and_the_way_of_traffic_with_its_shares(pa
     expect(page).to_have_url(re.compile("range=7d"))
 
 
-def test_the_names_may_stand_in_either_order(page: Page, site: Site) -> None:
+def test_pair_url_accepts_node_names_in_either_order(page: Page, site: Site) -> None:
     site.open(page, f"/pairs/{OSAKA}--{BERLIN}")
     expect(page.locator("#standing")).to_contain_text("On primary")
 
 
-def test_a_pair_that_is_none_is_said_in_words(page: Page, site: Site, complaints: list[str]) -> None:
+def test_unknown_pair_shows_a_not_found_message(page: Page, site: Site, complaints: list[str]) -> None:
     site.open(page, f"/pairs/{BERLIN}--nobody")
     expect(page.locator("#missing")).to_contain_text(f"There is no pair {BERLIN}--nobody.")
     expect(page.locator("#known")).to_be_hidden()
     page.get_by_role("link", name="Back to the fleet").click()
     expect(page).to_have_url(site.url + "/")
-    assert all("404" in line for line in complaints)  # why there is none was asked as well
+    assert all("404" in line for line in complaints)  # The browser logs the 404 responses for the unknown pair.
     complaints.clear()
 
 
-def test_switchover_asks_first_and_then_asks_the_operator(page: Page, site: Site, board: Board) -> None:
+def test_switchover_is_sent_only_after_confirmation(page: Page, site: Site, board: Board) -> None:
     site.open(page, f"/pairs/{BERLIN_OSAKA}")
     page.get_by_role("button", name="Switch over to backup").click()
     dialog = page.get_by_role("dialog", name=f"Switch over {BERLIN} ↔ {OSAKA} to backup")
@@ -103,7 +103,9 @@ def test_switchover_asks_first_and_then_asks_the_operator(page: Page, site: Site
     assert board.asked == [("switchover", BERLIN_OSAKA, "backup", "new router", False)]
 
 
-def test_a_refusal_is_told_in_words(page: Page, site: Site, board: Board, complaints: list[str]) -> None:
+def test_refused_switchover_shows_the_reason_in_the_dialog(
+    page: Page, site: Site, board: Board, complaints: list[str]
+) -> None:
     board.refusal = "the backup of this pair is not proven; fix it, or force the move"
     site.open(page, f"/pairs/{BERLIN_OSAKA}")
     page.get_by_role("button", name="Switch over to backup").click()
@@ -111,11 +113,11 @@ def test_a_refusal_is_told_in_words(page: Page, site: Site, board: Board, compla
     dialog.get_by_role("button", name="Switch over").click()
     expect(dialog.get_by_role("alert")).to_contain_text(board.refusal)
     expect(dialog).to_be_visible()
-    assert all("Failed to load resource" in line for line in complaints)  # the browser logs every 4xx
+    assert all("Failed to load resource" in line for line in complaints)  # The browser logs every 4xx response.
     complaints.clear()
 
 
-def test_what_is_forced_needs_a_reason(page: Page, site: Site, board: Board) -> None:
+def test_forced_switchover_requires_a_reason(page: Page, site: Site, board: Board) -> None:
     fleet = samples.calm()
     [pair, *others] = sorted(fleet.pairs, key=lambda one: one.name != BERLIN_OSAKA)
     [overlay, backup] = pair.paths
@@ -135,7 +137,7 @@ def test_what_is_forced_needs_a_reason(page: Page, site: Site, board: Board) -> 
     assert board.asked == [("switchover", BERLIN_OSAKA, "backup", "the probe port is blocked", True)]
 
 
-def test_failback_of_a_path_that_is_not_proven_warns(page: Page, site: Site, board: Board) -> None:
+def test_failback_dialog_warns_when_primary_is_not_proven(page: Page, site: Site, board: Board) -> None:
     site.tell("fleet", samples.bad_hour())
     site.open(page, f"/pairs/{OSAKA}--{VPS}")
     page.get_by_role("button", name="Fail back to overlay").click()
@@ -146,7 +148,7 @@ def test_failback_of_a_path_that_is_not_proven_warns(page: Page, site: Site, boa
     assert board.asked == [("failback", f"{OSAKA}--{VPS}", "requested on the page")]
 
 
-def test_a_recommendation_is_approved(page: Page, site: Site, board: Board) -> None:
+def test_operator_can_approve_a_recommended_move(page: Page, site: Site, board: Board) -> None:
     site.tell("fleet", samples.recommended())
     site.open(page, f"/pairs/{LISBON}--{VPS}")
     page.get_by_role("button", name="Approve the move").click()
@@ -167,7 +169,7 @@ def test_dialogs_warn_about_traffic_that_the_move_would_cut(page, site, board, b
     expect(page.get_by_role("dialog").locator(".warn-text")).to_have_text(warning.text)
 
 
-def test_a_drill_says_what_it_does(page: Page, site: Site, board: Board) -> None:
+def test_drill_dialog_explains_the_drill_and_starts_it(page: Page, site: Site, board: Board) -> None:
     site.open(page, f"/pairs/{BERLIN_OSAKA}")
     page.get_by_role("button", name="Drill").click()
     dialog = page.get_by_role("dialog")

@@ -1,4 +1,4 @@
-"""A sensor of the metric registry on the page."""
+"""Tests that the web page displays the sensors defined in the metric registry."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from browser.samples import BERLIN, OSAKA, with_sensors
 from vagus_controller.config import Threshold
 
 
-def test_a_node_shows_the_sensors_that_it_has(page: Page, site: Site) -> None:
+def test_node_page_shows_only_the_sensors_the_node_has(page: Page, site: Site) -> None:
     site.tell("fleet", with_sensors(OSAKA, nvme_temperature=41.85, fan_speed=2940.0))
     site.open(page, f"/nodes/{OSAKA}")
     expect(page.locator("#machine")).to_contain_text("NVMe temperature42 °CFan speed2900 rpm")
@@ -21,7 +21,7 @@ def test_a_node_shows_the_sensors_that_it_has(page: Page, site: Site) -> None:
     expect(page.locator("#machine")).not_to_contain_text("Fan speed")
 
 
-def test_its_threshold_is_set_on_the_page(page: Page, site: Site) -> None:
+def test_sensor_threshold_can_be_set_on_the_settings_page(page: Page, site: Site) -> None:
     site.open(page, "/settings")
     field = page.locator("#threshold-form").get_by_label("NVMe temperature")
     expect(field).to_have_attribute("placeholder", "70")

@@ -1,4 +1,4 @@
-"""The settings page in Chromium: what operators set up by clicks, and what only looks."""
+"""Tests the settings page in Chromium, as an operator who edits and as a read-only viewer."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from vagus_controller.config import Failover, Threshold, Window
 OF_FILE = Window(at="sun 02:00-04:00", reason="firmware")
 
 
-def test_a_window_is_chosen_on_the_calendar_added_removed_and_back(page: Page, site: Site) -> None:
+def test_maintenance_window_can_be_added_removed_and_restored(page: Page, site: Site) -> None:
     site.settings.reread(replace(FILED, failover=Failover(windows=(OF_FILE,))))
     site.open(page, "/settings")
     windows = page.locator("#windows tbody")
@@ -30,7 +30,7 @@ def test_a_window_is_chosen_on_the_calendar_added_removed_and_back(page: Page, s
     expect(windows).to_contain_text("settings file")
     expect(windows.get_by_role("button")).to_have_count(0)
     expect(page.locator(".bar-of-window")).to_have_count(1)
-    # Next week's Tuesday, a little after noon.
+    # Click on next week's Tuesday, a little after noon.
     turn = "button => { const before = week.textContent; button.click(); return week.textContent !== before; }"
     assert page.get_by_role("button", name="Next week").evaluate(turn), "a quick click would choose the old week's day"
     line = page.locator("[data-day] > svg").nth(1)
@@ -56,7 +56,7 @@ def test_a_window_is_chosen_on_the_calendar_added_removed_and_back(page: Page, s
     assert window in site.settings.config.failover.windows
 
 
-def test_a_weekly_window_and_a_mistake(page: Page, site: Site, complaints: list[str]) -> None:
+def test_weekly_window_form_rejects_equal_start_and_end(page: Page, site: Site, complaints: list[str]) -> None:
     site.open(page, "/settings")
     form = page.locator("#window-form")
     form.get_by_label("Repeats").select_option("weekly")
@@ -74,7 +74,7 @@ def test_a_weekly_window_and_a_mistake(page: Page, site: Site, complaints: list[
     expect(page.locator("#windows tbody")).to_contain_text("Mon-wed 22:00-24:00")
 
 
-def test_hours_are_set_in_the_browsers_time_zone_and_drawn_in_the_chosen_one(browser: Browser, site: Site) -> None:
+def test_window_form_defaults_to_browser_zone_and_draws_in_selected_zone(browser: Browser, site: Site) -> None:
     # Chromium calls this zone Asia/Calcutta.
     with browser.new_context(timezone_id="Asia/Kolkata", reduced_motion="reduce") as context:
         site.let_in(context)
@@ -101,7 +101,7 @@ def hook() -> Iterator[Hook]:
     hook.stop()
 
 
-def test_a_channel_is_set_up_tried_changed_and_removed(page: Page, site: Site, hook: Hook) -> None:
+def test_notification_channel_can_be_added_tested_edited_and_removed(page: Page, site: Site, hook: Hook) -> None:
     site.open(page, "/settings")
     page.get_by_role("button", name="Add channel").click()
     form = page.locator("#channel-form")
@@ -179,7 +179,7 @@ def test_numbers_are_saved_as_typed_or_refused(page: Page, site: Site) -> None:
     assert site.settings.config.thresholds == (Threshold(load_per_core=1.5, disk_used=0.9, link_rtt_s=0.25),)
 
 
-def test_a_site_that_matches_no_node_is_shown(page: Page, site: Site) -> None:
+def test_threshold_for_an_unknown_site_shows_a_warning(page: Page, site: Site) -> None:
     thresholds = tuple(Threshold(scope="site", target=name, disk_used=0.9) for name in ("OSAKA", "osaca"))
     site.settings.reread(replace(FILED, thresholds=thresholds))
     site.open(page, "/settings")
@@ -212,7 +212,7 @@ def test_the_page_works_among_other_programs_cookies(stranger: Page, site: Site)
     expect(stranger.locator("#heartbeat")).to_contain_text("Not set")
 
 
-def test_a_viewer_sees_all_and_changes_nothing(stranger: Page, site: Site) -> None:
+def test_viewer_can_see_settings_but_not_edit_them(stranger: Page, site: Site) -> None:
     site.settings.reread(replace(FILED, failover=Failover(windows=(OF_FILE,))))
     site.sign_in(stranger, VIEWER, VIEWER_PASSWORD)
     site.open(stranger, "/settings")
@@ -222,7 +222,7 @@ def test_a_viewer_sees_all_and_changes_nothing(stranger: Page, site: Site) -> No
     expect(stranger.locator("#window-form")).to_be_hidden()
 
 
-def test_nothing_serious_is_found_by_axe(page: Page, site: Site) -> None:
+def test_settings_page_has_no_serious_accessibility_violations(page: Page, site: Site) -> None:
     site.settings.reread(replace(FILED, failover=Failover(windows=(OF_FILE,))))
     site.open(page, "/settings")
     expect(page.locator("#windows tbody")).to_have_count(1)

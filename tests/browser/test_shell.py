@@ -1,4 +1,4 @@
-"""What every page has: signing in, freshness, appearance, and nothing from elsewhere."""
+"""Tests the features common to all pages: sign-in, live updates, themes and the content security policy."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ from browser.samples import LISBON, OSAKA
 from door import PASSWORD
 from vagus_controller.api import stream
 
-# One address of each page.
+# One sample URL for each page.
 PAGES = ("/", "/nodes/pi-osaka", f"/pairs/{LISBON}--{OSAKA}", "/incidents", "/incidents/12", "/failover", "/events")
 
 
-def test_a_lost_stream_is_said_and_heals_by_itself(page: Page, site: Site, complaints: list[str]) -> None:
+def test_page_reports_lost_connection_and_reconnects(page: Page, site: Site, complaints: list[str]) -> None:
     site.open(page, "/")
     expect(page.get_by_role("alert")).to_have_count(0)
     site.stop()
@@ -35,11 +35,12 @@ def test_a_lost_stream_is_said_and_heals_by_itself(page: Page, site: Site, compl
     site.start()
     expect(lost).to_have_count(0)
     expect(page.get_by_role("heading", level=1)).to_have_text(samples.bad_hour().summary)
-    assert all("ERR_" in line for line in complaints)  # refused and broken connections, which the test made
+    # Stopping the server makes the browser log refused and broken connections.
+    assert all("ERR_" in line for line in complaints)
     complaints.clear()
 
 
-def test_a_controller_that_gives_no_stream_says_why(
+def test_page_shows_why_the_controller_refuses_live_data(
     page: Page, site: Site, complaints: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     site.open(page, "/")
@@ -56,7 +57,10 @@ def test_a_controller_that_gives_no_stream_says_why(
 
 
 def few_streams(page: Page, site: Site) -> None:
-    """So few that others have connections left; one that was given up ends at the controller a moment later."""
+    """Wait until at most four event streams are open, which leaves the browser spare connections.
+
+    The controller notices a closed stream only after a short delay.
+    """
     for _ in range(200):
         if site.streams <= 4:
             return
@@ -64,8 +68,8 @@ def few_streams(page: Page, site: Site) -> None:
     pytest.fail(f"{site.streams} streams of one browser")
 
 
-def test_many_tabs_of_one_browser_leave_each_other_connections(page: Page, site: Site, board: Board) -> None:
-    """A browser makes six to a host, and each stream keeps one."""
+def test_many_open_tabs_do_not_exhaust_browser_connections(page: Page, site: Site, board: Board) -> None:
+    """A browser opens at most six connections per host, and each event stream occupies one."""
     site.open(page, "/")
     tabs = [page]
     for _ in range(6):
@@ -96,7 +100,10 @@ NOTED = """
 
 
 def wait_noted(page: Page, count: int) -> None:
-    """The page's policy lets no predicate be evaluated in it again and again."""
+    """Wait until the page has shown `count` notifications.
+
+    This polls from Python, because the content security policy blocks polling inside the page.
+    """
     for _ in range(200):
         if page.evaluate("window.noted.length") >= count:
             return
@@ -105,13 +112,13 @@ def wait_noted(page: Page, count: int) -> None:
 
 
 def until_heard(page: Page, site: Site) -> None:
-    """The page has taken all that it was told so far: messages come in order."""
+    """Wait until the page has processed all messages so far, by sending two more; messages arrive in order."""
     for told, banners in ((samples.standby(), 1), (samples.calm(), 0)):
         site.tell("fleet", told)
         expect(page.locator("#banners > *")).to_have_count(banners)
 
 
-def test_the_browser_notifies_whoever_wants_it_of_new_incidents(page: Page, site: Site) -> None:
+def test_hidden_tab_notifies_of_new_incidents_after_opt_in(page: Page, site: Site) -> None:
     page.add_init_script(NOTED)
     site.open(page, "/")
     unwanted, incident = (replace(overlay_of_osaka(), id=number) for number in (20, 21))
@@ -135,7 +142,7 @@ def test_the_browser_notifies_whoever_wants_it_of_new_incidents(page: Page, site
     page.close()
 
 
-def test_a_controller_without_its_broker_is_said(page: Page, site: Site) -> None:
+def test_page_shows_alert_while_controller_has_no_broker(page: Page, site: Site) -> None:
     site.open(page, "/")
     site.tell("fleet", samples.blind())
     told = page.get_by_role("alert")
@@ -145,7 +152,7 @@ def test_a_controller_without_its_broker_is_said(page: Page, site: Site) -> None
     expect(told).to_have_count(0)
 
 
-def test_every_page_is_one_click_away_and_says_how_the_fleet_is(page: Page, site: Site) -> None:
+def test_header_links_to_pages_and_shows_fleet_health(page: Page, site: Site) -> None:
     site.open(page, "/")
     site.tell("fleet", samples.bad_hour())
     pages = page.get_by_role("navigation", name="Pages")
@@ -157,7 +164,7 @@ def test_every_page_is_one_click_away_and_says_how_the_fleet_is(page: Page, site
     expect(page).to_have_url(site.url + "/")
 
 
-def test_the_keyboard_reaches_the_content_first(page: Page, site: Site) -> None:
+def test_first_tab_stop_skips_to_the_main_content(page: Page, site: Site) -> None:
     site.open(page, "/")
     page.keyboard.press("Tab")
     expect(page.get_by_role("link", name="Skip to the content")).to_be_focused()
@@ -165,7 +172,7 @@ def test_the_keyboard_reaches_the_content_first(page: Page, site: Site) -> None:
     expect(page.get_by_role("main")).to_be_focused()
 
 
-def test_an_appearance_that_is_chosen_stays(page: Page, site: Site) -> None:
+def test_selected_theme_persists_across_pages(page: Page, site: Site) -> None:
     site.open(page, "/")
     brightness = "getComputedStyle(document.body).backgroundColor.match(/\\d+/g).map(Number)[0]"
     page.emulate_media(color_scheme="light")
@@ -182,7 +189,7 @@ def test_an_appearance_that_is_chosen_stays(page: Page, site: Site) -> None:
     expect(page.get_by_text("System", exact=True)).to_be_hidden()
 
 
-def test_static_files_are_kept_for_ever_and_compressed(context: BrowserContext, site: Site) -> None:
+def test_static_files_are_immutable_and_compressed(context: BrowserContext, site: Site) -> None:
     page = context.new_page()
     with page.expect_response("**/base.css") as found:
         page.goto(site.url + "/login")
@@ -196,7 +203,7 @@ def test_static_files_are_kept_for_ever_and_compressed(context: BrowserContext, 
     assert context.request.get(f"{site.url}/static/x/no-such.js").status == 404
 
 
-def test_an_address_with_a_slip_leads_back(page: Page, site: Site, complaints: list[str]) -> None:
+def test_mistyped_url_shows_not_found_page_with_link_back(page: Page, site: Site, complaints: list[str]) -> None:
     for path in ("/nodse/pi-osaka", "/incidents/twelve", "/nodes/"):
         answer = page.goto(site.url + path)
         assert answer is not None
@@ -208,7 +215,7 @@ def test_an_address_with_a_slip_leads_back(page: Page, site: Site, complaints: l
     for path, words in (("/nodes/%ff", "There is no node"), ("/pairs/%ff--a", "There is no pair")):
         site.open(page, path)
         expect(page.locator("#missing")).to_contain_text(words)
-    assert all("40" in line for line in complaints)  # what is not there was asked for
+    assert all("40" in line for line in complaints)  # The browser logs the 4xx responses for the missing pages.
     complaints.clear()
 
 
@@ -229,7 +236,7 @@ def test_reduced_motion_stops_every_animation(page: Page, site: Site) -> None:
     assert page.evaluate("document.getAnimations().length") == 0
 
 
-def test_numbers_and_durations_in_words(page: Page, site: Site) -> None:
+def test_page_formats_numbers_and_durations_with_units(page: Page, site: Site) -> None:
     site.open(page, "/")
     said = page.evaluate(
         """async () => {
@@ -256,7 +263,7 @@ def test_numbers_and_durations_in_words(page: Page, site: Site) -> None:
     ]
 
 
-def test_nobody_sees_the_fleet_without_a_password(context: BrowserContext, site: Site) -> None:
+def test_fleet_pages_require_signing_in(context: BrowserContext, site: Site) -> None:
     page = context.new_page()
     page.goto(site.url + "/events?subject=a")
     expect(page).to_have_url(site.url + "/login?next=%2Fevents%3Fsubject%3Da")
@@ -275,14 +282,14 @@ def test_nobody_sees_the_fleet_without_a_password(context: BrowserContext, site:
 
 
 def test_signing_in_works_over_plain_http_from_another_machine(context: BrowserContext, site: Site) -> None:
-    """There browsers send no Sec-Fetch-Site, and the form's Origin alone must do."""
+    """Over plain HTTP, browsers omit `Sec-Fetch-Site`, so the form's `Origin` header must be enough."""
     page = context.new_page()
     site.url = f"http://vagus.test:{site.port}"
     site.sign_in(page)
     expect(page.get_by_role("heading", level=1)).to_have_text(samples.calm().summary)
 
 
-def test_nothing_inline_and_nothing_from_elsewhere_is_allowed(context: BrowserContext, site: Site) -> None:
+def test_content_security_policy_forbids_inline_and_external_content(context: BrowserContext, site: Site) -> None:
     page = context.new_page()
     answer = page.goto(site.url + "/login")
     assert answer is not None
@@ -291,7 +298,7 @@ def test_nothing_inline_and_nothing_from_elsewhere_is_allowed(context: BrowserCo
     assert "unsafe" not in policy
 
 
-def test_axe_finds_no_serious_fault_in_a_large_fleet(page: Page, site: Site) -> None:
+def test_large_fleet_pages_have_no_serious_accessibility_violations(page: Page, site: Site) -> None:
     site.tell("fleet", samples.large(24))
     for path in ("/failover", "/nodes/austin-00", "/pairs/austin-00--berlin-02", "/"):
         site.open(page, path)
@@ -305,7 +312,7 @@ def test_axe_finds_no_serious_fault_in_a_large_fleet(page: Page, site: Site) -> 
 
 
 @pytest.mark.parametrize("path", PAGES)
-def test_a_page_is_for_every_screen_and_every_reader(page: Page, site: Site, path: str) -> None:
+def test_page_is_accessible_and_scales_from_phone_to_4k(page: Page, site: Site, path: str) -> None:
     page.set_viewport_size({"width": 360, "height": 740})
     site.tell("fleet", samples.bad_hour())
     site.open(page, path)

@@ -1,4 +1,4 @@
-"""The public status page, as the world sees it."""
+"""Tests the public status page as an anonymous visitor."""
 
 from __future__ import annotations
 
@@ -31,24 +31,24 @@ def public(board: Board, tmp_path: Path) -> Iterator[Site]:
     site.stop()
 
 
-def test_it_is_off_by_default(context: BrowserContext, site: Site) -> None:
+def test_public_status_page_is_off_by_default(context: BrowserContext, site: Site) -> None:
     answer = context.request.get(site.url + "/status", max_redirects=0)
     assert answer.status in (303, 404)
 
 
-def test_everybody_reads_it_without_signing_in_and_without_javascript(browser: Browser, public: Site) -> None:
+def test_status_page_works_without_sign_in_or_javascript(browser: Browser, public: Site) -> None:
     context = browser.new_context(java_script_enabled=False)
     page = context.new_page()
     page.goto(public.url + "/status")
     expect(page.get_by_role("heading", level=1)).to_have_text("All systems operational")
     expect(page.get_by_role("listitem").filter(has_text="Home")).to_contain_text("Working")
-    # Nothing else has opened with it.
+    # Enabling the status page must not make any other route public.
     for path in ("/", "/api/v1/fleet", "/metrics"):
         assert context.request.get(public.url + path, max_redirects=0).status in (303, 401)
     context.close()
 
 
-def test_no_name_and_no_address_is_in_it(context: BrowserContext, public: Site) -> None:
+def test_status_page_reveals_no_node_names_or_addresses(context: BrowserContext, public: Site) -> None:
     public.tell("fleet", samples.bad_hour())
     answer = context.request.get(public.url + "/status")
     text = answer.text()
@@ -63,7 +63,9 @@ def test_no_name_and_no_address_is_in_it(context: BrowserContext, public: Site) 
 
 
 @pytest.mark.parametrize("scheme", ["light", "dark"])
-def test_it_is_sound_for_everybody(context: BrowserContext, public: Site, scheme: Literal["light", "dark"]) -> None:
+def test_status_page_is_accessible_and_fits_a_phone(
+    context: BrowserContext, public: Site, scheme: Literal["light", "dark"]
+) -> None:
     page: Page = context.new_page()
     complaints: list[str] = []
     page.on("console", lambda message: complaints.append(message.text))

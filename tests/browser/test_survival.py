@@ -1,4 +1,4 @@
-"""The page that says whether the fleet would survive."""
+"""Tests the page that predicts which failures the fleet would survive."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from unit.survival_world import Homes
 from vagus_protocol.messages import KubernetesNode
 
 
-def test_it_shows_each_failure_with_its_remedy_and_follows_the_fleet(page: Page, site: Site, board: Board) -> None:
+def test_survival_page_lists_failures_with_remedies_and_updates(page: Page, site: Site, board: Board) -> None:
     site.open(page, "/survival")
     expect(page.locator("#answer")).to_contain_text("Partly.")
     tailscale = page.get_by_role("region", name="Tailscale fails")

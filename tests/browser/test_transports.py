@@ -1,4 +1,4 @@
-"""LAN, direct or relayed, on the pages of the fleet, a node and a pair."""
+"""Tests that the fleet, node and pair pages show whether a link is LAN, direct or relayed."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from unit.relay_world import EIGHTEEN, Homes
 
 
 @pytest.mark.parametrize("board", [lambda: Homes().view(AT)], indirect=True)
-def test_from_the_fleet_to_its_relay_to_a_relayed_pair(page: Page, site: Site) -> None:
+def test_fleet_page_links_to_relay_node_and_its_relayed_pairs(page: Page, site: Site) -> None:
     site.open(page, "/")
     expect(page.locator("#links-count")).to_contain_text("none needs attention")
     for pair, words in (("austin-1--austin-2", ["LAN", "LAN"]), ("lima-1--tokyo-1", ["via DERP fra", "via vps"])):

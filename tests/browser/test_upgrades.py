@@ -1,4 +1,4 @@
-"""The settings page upgrades nodes: the real vagusctl runs behind the button."""
+"""Tests node upgrades from the settings page, whose button runs the real `vagusctl`."""
 
 import time
 
@@ -31,7 +31,7 @@ def start(page):
     page.get_by_role("dialog").get_by_role("button", name="Upgrade").click()
 
 
-def test_without_a_release_there_is_no_card(page, site):
+def test_upgrade_card_is_hidden_without_a_release(page, site):
     site.open(page, "/settings")
     expect(page.locator("#heartbeat")).to_contain_text("Not set")
     expect(page.locator("#upgrades-card")).to_be_hidden()
@@ -49,7 +49,7 @@ def test_a_refused_rollout_shows_why(page, site, tmp_path):
     assert serious(page) == []
 
 
-def test_a_rollout_is_stopped(page, site, tmp_path):
+def test_operator_can_stop_a_running_rollout(page, site, tmp_path):
     offer(site, tmp_path, "99.0", "pi-osaka", started=time.monotonic() + 600)
     site.open(page, "/settings")
     start(page)

@@ -1,4 +1,4 @@
-"""views.Charts, made up: every figure is a wave of its own, the same each time it is asked for."""
+"""A fake `views.Charts` that draws each metric as its own deterministic sine wave."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _OF = {
     "net_sent": ("eth0", "tailscale0"),
     "process": ("tailscaled", "etcd"),
 }
-# What is no share, as its value at the wave's middle.
+# Midpoint of the wave for each metric that is not a fraction.
 _MIDDLE = {
     "load": 0.8,
     "runnable": 2.0,
@@ -41,11 +41,14 @@ _MIDDLE = {
 
 
 class Waves:
-    """Of the fleet that `fleet` gives. In the second sixth of any time there is nothing: the controller was off."""
+    """Generates chart data for the fleet returned by `fleet`.
+
+    The second sixth of every time range is empty, as if the controller had been off.
+    """
 
     def __init__(self, fleet: Callable[[], FleetView]) -> None:
         self._fleet = fleet
-        # Epoch seconds: before, there was no controller.
+        # Unix time at which the controller first ran. There is no data before this time.
         self.began = 0.0
 
     def knows(self, node: str) -> bool:
@@ -83,7 +86,7 @@ class Waves:
         for key in self._keys(node):
             name = key.partition(":")[0]
             scale, middle = METRICS[name].unit.scale, _MIDDLE.get(name, 0.3)
-            # Traffic goes one way at a time: all ways are of one wave.
+            # Traffic uses one path at a time, so all route metrics of a peer derive from the same wave.
             wave = f"{node} way {key.partition(':')[2]}" if name in ROUTE_METRICS else f"{node} {key}"
             values = [_wave(wave, start + offset, middle) for offset in offsets]
             if name in ROUTE_METRICS:
