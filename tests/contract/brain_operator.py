@@ -1,4 +1,4 @@
-"""A person's commands, and what is shown, by a real brain."""
+"""An `Operator` for API tests that gets its commands and views from a real controller core."""
 
 from __future__ import annotations
 
@@ -13,7 +13,10 @@ from vagus_controller.views.snapshot import Snapshot
 
 
 class BrainOperator(MemoryOperator):
-    """Incidents and notices are the samples; `floor`, with the brain, may come once there is a store."""
+    """Passes commands to a real `Brain`; incidents and notifications remain sample data.
+
+    `floor` holds the `Brain`. A test may assign it later, once the store exists.
+    """
 
     floor: Floor
 

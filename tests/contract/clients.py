@@ -1,4 +1,4 @@
-"""What clients of the API do: sign in, read errors and streams, run vagusctl."""
+"""Helpers for API clients: sign in, read errors and event streams, and run `vagusctl`."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from door import PASSWORD
 
 
 def problem(answer: httpx.Response, status: int) -> str:
-    """The detail of an error, whose form is checked."""
+    """Assert that the response is a well-formed error with this status, and return its `detail`."""
     assert answer.status_code == status, answer.text
     assert answer.headers["content-type"] == "application/problem+json"
     body = answer.json()
@@ -27,7 +27,7 @@ def problem(answer: httpx.Response, status: int) -> str:
 
 
 def read(lines: Iterator[str], count: int) -> list[tuple[str, str, Any]]:
-    """`count` messages, pings aside: (topic, id, data)."""
+    """Read `count` server-sent events, skipping pings, and return them as (topic, id, data)."""
     found: list[tuple[str, str, Any]] = []
     topic = message_id = ""
     for line in lines:
@@ -65,7 +65,7 @@ def environment(url: str, **more: str) -> dict[str, str]:
 
 
 def failed(result: subprocess.CompletedProcess[str], code: int) -> str:
-    """The one sentence of an error."""
+    """Assert that `vagusctl` exited with `code` and a one-line error, and return that line."""
     assert result.returncode == code, result.stderr
     assert result.stdout == ""
     assert result.stderr.startswith("vagusctl: ")

@@ -1,4 +1,7 @@
-"""The application over a fleet that lives in memory, and an operator's client; a file that needs others has its own."""
+"""Shared fixtures: the web application on an in-memory fleet, an operator's client, and real servers.
+
+Test files that need a different setup override these fixtures.
+"""
 
 from __future__ import annotations
 
@@ -18,13 +21,13 @@ from contract.postgresql import PostgresPlace, PostgreSQL
 from contract.vagusctl import vagusctl
 from patience import PATIENCE_S
 
-# httpx reads the world's certificates anew for each client: 30 ms of CPU, more than most of these tests.
+# httpx reloads the CA bundle for each client, which costs 30 ms of CPU: more than most of these tests take.
 httpx._transports.default.create_ssl_context = cache(httpx.create_ssl_context)
 
 
 @pytest.fixture(scope="module")
 def standing() -> Iterator[dict[str, Running]]:
-    """Test → its server, which is the last one's."""
+    """Hold the server of the most recent test function, keyed by the function's name."""
     found: dict[str, Running] = {}
     yield found
     for running in found.values():
@@ -33,7 +36,10 @@ def standing() -> Iterator[dict[str, Running]]:
 
 @pytest.fixture
 def running(request: pytest.FixtureRequest, standing: dict[str, Running], tmp_path: Path) -> Running:
-    """All cases of a test have one, with a new operator: to build the application takes longer than most of them."""
+    """Return a running server with a freshly reset operator.
+
+    All parametrized cases of a test share the server, because building the application takes longer than most cases.
+    """
     test = request.node.originalname
     if test not in standing:
         while standing:
@@ -63,7 +69,7 @@ def postgresql() -> Iterator[PostgreSQL]:
 
 @pytest.fixture
 def place(postgresql: PostgreSQL) -> PostgresPlace:
-    """A database of its own."""
+    """Create an empty PostgreSQL database for this test."""
     return PostgresPlace(postgresql)
 
 

@@ -1,4 +1,4 @@
-"""`vagus-controller run`, with a broker and a folder of its own."""
+"""Runs a real `vagus-controller run` process with its own broker and folder."""
 
 from __future__ import annotations
 
@@ -32,12 +32,15 @@ backup_networks = ["10.88.0.0/24"]
 
 
 class Controller:
-    """`brain` of the fleet `lab`. `write` its settings first; they, and it, can be others at each start."""
+    """A controller process named `brain` in the fleet `lab`.
+
+    Call `write` to create its settings before `start`. It can be restarted with different settings.
+    """
 
     process: subprocess.Popen[bytes]
 
     def __init__(self, broker: Mosquitto, folder: Path, data: Path | None = None, *, tls: bool = False) -> None:
-        """`data`: where it keeps its own files, if not there too."""
+        """`data` is the directory for the controller's token and database. It defaults to `folder`."""
         self.folder, self.port = folder, free_port()
         data = data or folder
         self._base = (
@@ -54,7 +57,7 @@ class Controller:
         (self.folder / "controller.toml").write_text(self._base + more)
 
     def start(self, environ: Mapping[str, str] | None = None, enter: Sequence[str] = ()) -> None:
-        """`enter`: the command that runs it in another namespace."""
+        """Start the process. `enter` is a command prefix that runs it in another namespace."""
         settings = str(self.folder / "controller.toml")
         argv = [*enter, sys.executable, "-m", "vagus_controller", "run", "--config", settings]
         with (self.folder / "log").open("ab") as log:
@@ -68,7 +71,7 @@ class Controller:
         self.process.wait(30)
 
     def health(self) -> str:
-        """What /healthz answers; "" until it listens."""
+        """Return the body of /healthz, or "" if the controller is not listening yet."""
         assert self.process.poll() is None, self.log
         if not answers(self.port):
             return ""
@@ -86,16 +89,16 @@ def events(controller: Controller) -> list[Any]:
         with urllib.request.urlopen(request, timeout=10) as answer:
             return list(json.load(answer))
     except urllib.error.URLError:
-        # It does not listen yet.
+        # The controller is not listening yet.
         assert controller.process.poll() is None, controller.log
         return []
 
 
 class Asked(Controller):
-    """By vagusctl."""
+    """A controller process that tests query with `vagusctl`."""
 
     def ask(self, *arguments: str, given: str = "") -> str:
-        """What it printed, as soon as the controller serves and does that."""
+        """Retry a `vagusctl` command until it succeeds, and return its output."""
         address = {"VAGUS_URL": f"http://127.0.0.1:{self.port}", "VAGUS_TOKEN": TOKEN, "PATH": "/usr/bin"}
         tries = []
 

@@ -1,5 +1,7 @@
-"""Real file systems that stop taking writes, in a mount namespace of their own: it ends with the process that holds it,
-and nothing stays behind."""
+"""Real file systems that can be made to reject or block writes.
+
+Each is mounted in a private mount namespace that ends with its holder process, so no mount is left behind.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +19,7 @@ _CLONE_FS = 0x200
 
 
 class Disk:
-    """`path`: where this process sees it."""
+    """A private mount namespace. `path` is where the test process can reach the mounted folder."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
@@ -29,18 +31,20 @@ class Disk:
         self.enter = ("nsenter", f"--target={self._holder.pid}", "--mount")
 
     def run(self, *command: str) -> str:
-        """Where the disk is mounted at `folder`."""
+        """Run a command in the mount namespace and return its output."""
         argv = [*self.enter, *command]
         done = subprocess.run(argv, capture_output=True, text=True, timeout=20, check=False)
         assert done.returncode == 0, f"{' '.join(command)}: {done.stderr or done.stdout}"
         return done.stdout.strip()
 
     def inside(self, call: Callable[[], T]) -> T:
-        """`call()` where the disk is mounted at `folder`: for whoever resolves links, as SQLite does. Threads that it
-        starts are there too."""
+        """Run `call` in a thread inside the mount namespace. Threads that it starts inherit the namespace.
+
+        Code that resolves symlinks, such as SQLite, needs this because it cannot use `path`.
+        """
 
         def enter() -> T:
-            # A thread that shares its directories with others cannot enter.
+            # A thread cannot enter a mount namespace while it shares its root and working directory with other threads.
             check(libc.unshare(_CLONE_FS), "unshare")
             with open(f"/proc/{self._holder.pid}/ns/mnt") as namespace:
                 check(libc.setns(namespace.fileno(), 0), "setns")
@@ -55,7 +59,7 @@ class Disk:
 
 
 class Memory(Disk):
-    """A small disk in memory."""
+    """A small tmpfs that can be filled or made read-only."""
 
     def __init__(self, folder: Path) -> None:
         super().__init__(folder)
@@ -77,28 +81,28 @@ class Memory(Disk):
 
 
 class Card(Disk):
-    """An ext4 as on an SD card: it can fail, and it can hang."""
+    """An ext4 file system that can fail or hang like an SD card."""
 
     def __init__(self, folder: Path, image: Path) -> None:
         super().__init__(folder)
         with image.open("wb") as file:
             file.truncate(16 << 20)
         subprocess.run(["mkfs.ext4", "-q", "-F", str(image)], check=True, timeout=20)
-        # The device goes when nobody has it mounted any more.
+        # The kernel frees the loop device when its last mount disappears.
         self.run("mount", "-o", "loop,errors=remount-ro", str(image), str(folder))
         self._device = self.run("findmnt", "--noheadings", "--output=SOURCE", str(folder))
 
     def fail(self) -> None:
-        """As after an I/O error."""
+        """Trigger a file system error, which makes the disk read-only as an I/O error would."""
         Path(f"/sys/fs/ext4/{Path(self._device).name}/trigger_fs_error").write_text("a test")
 
     def hang(self, yes: bool) -> None:
-        """Whoever writes waits."""
+        """Freeze or unfreeze the file system. Writes block while it is frozen."""
         self.run("fsfreeze", "--freeze" if yes else "--unfreeze", str(self._folder))
 
 
 class Server(Disk):
-    """A network disk whose server is gone: whoever asks it waits."""
+    """A network file system whose server is gone, so every access blocks."""
 
     def __init__(self, folder: Path) -> None:
         super().__init__(folder)
@@ -111,7 +115,7 @@ class Server(Disk):
         gone.touch()
 
     def close(self) -> None:
-        # Those who wait get an error.
+        # Killing the server makes all blocked calls fail with an error.
         self._server.kill()
         self._server.communicate()
         super().close()

@@ -1,4 +1,4 @@
-"""The API under test: an Operator in memory over the pictures of `browser.samples`, a real store, the real server."""
+"""Runs the real API server and store on an in-memory `Operator` that serves `browser.samples`."""
 
 from __future__ import annotations
 
@@ -52,7 +52,10 @@ TOKEN = "a-token-for-the-contract-tests"
 
 
 class MemoryOperator:
-    """views.Operator. `asked` holds what a person asked for; `refusal` makes every command refused."""
+    """An in-memory `views.Operator`.
+
+    `asked` records the commands received. If `refusal` is set, every command is refused with that text.
+    """
 
     def __init__(self, view: FleetView | None = None) -> None:
         self.view = view or samples.calm()
@@ -169,10 +172,10 @@ class MemoryOperator:
 
 
 class Running:
-    """The server on a free port, in a thread of its own. As a context manager it stops at the end."""
+    """Runs the API server on a free port in its own thread. Use it as a context manager."""
 
     def __init__(self, database: Path, operator: Operator | None = None, **http: Any) -> None:
-        """`operator`: another one than that in memory."""
+        """`operator` replaces the default `MemoryOperator`."""
         self.operator = MemoryOperator()
         self.store = Store(f"sqlite:///{database}", 90.0, 10_000)
         self.changes = ChangeFeed()
@@ -214,7 +217,7 @@ class Running:
         self.store.stop()
 
     def start(self) -> None:
-        """Also after a stop, on the same port."""
+        """Start the server. After `stop`, this restarts it on the same port."""
         self._ready = threading.Event()
         self._thread = threading.Thread(target=lambda: asyncio.run(self._serve()), daemon=True)
         self._thread.start()
@@ -255,7 +258,10 @@ class Running:
         topic: Literal["fleet", "event", "ledger", "incident"],
         data: FleetView | EventEntry | LedgerEntry | IncidentView,
     ) -> None:
-        """As the daemon does, in its event loop. A fleet also becomes what the API answers."""
+        """Publish a change from the server's event loop, as the daemon does.
+
+        A `FleetView` also becomes the fleet that the API returns.
+        """
         if isinstance(data, FleetView):
             self.operator.view = data
             self._loop.call_soon_threadsafe(self.changes.show, lambda: Whole(data))

@@ -1,4 +1,4 @@
-"""A web hook on loopback, for notifications."""
+"""A webhook server on loopback that receives notifications."""
 
 from __future__ import annotations
 
@@ -11,7 +11,10 @@ SECRET = "s3cretpath-of-a-hook"
 
 
 class Hook:
-    """A web hook. `manner`: takes, fails (500), hangs (takes the request, and never answers), or breaks off."""
+    """A webhook server whose behaviour is set by `manner`.
+
+    "takes" accepts and records the request, "hangs" reads it and never responds, and "fails" responds with 500.
+    """
 
     def __init__(self) -> None:
         self.manner = "takes"

@@ -1,4 +1,4 @@
-"""Clients on loopback that connect, perhaps send a little, and wait."""
+"""Idle TCP clients on loopback that connect, optionally send a few bytes, and then wait."""
 
 from __future__ import annotations
 
@@ -28,5 +28,5 @@ def idlers(
 
 
 def closed(client: socket.socket) -> bool:
-    """By the server."""
+    """Return whether the server has closed the connection."""
     return client.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1)[0] != _ESTABLISHED

@@ -1,4 +1,7 @@
-"""A kernel of routes and rules in memory. It refuses what Linux refuses; what it does not model, it raises on."""
+"""An in-memory model of the kernel's routes and rules.
+
+It rejects the same requests as Linux, and raises `NotImplementedError` for anything that it does not model.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +25,7 @@ class Entry:
 
 
 class FakeKernel:
-    """The port `Kernel`, and below it what a test does to the host."""
+    """Implements the `Kernel` interface, plus methods that let a test change the simulated host."""
 
     def __init__(self, settings: Steering) -> None:
         self._settings = settings
@@ -38,7 +41,7 @@ class FakeKernel:
         }
         self._news: asyncio.Queue[str] = asyncio.Queue()
 
-    # --- the port ---------------------------------------------------------------------------------------------------
+    # --- The Kernel interface ----------------------------------------------------------------------------------------
 
     async def open(self) -> None: ...
 
@@ -112,7 +115,7 @@ class FakeKernel:
         while True:
             yield await self._news.get()
 
-    # --- the host ---------------------------------------------------------------------------------------------------
+    # --- Methods for tests to change the host ------------------------------------------------------------------------
 
     def add_link(self, name: str, addresses: tuple[str, ...] = ()) -> None:
         self._links[name] = Interface(
@@ -132,7 +135,7 @@ class FakeKernel:
         self._news.put_nowait("an interface changed")
 
     def take_addresses(self, name: str) -> None:
-        """With its last IPv4 address an interface loses every IPv4 route."""
+        """Remove an interface's IPv4 addresses. As on Linux, this also removes all of its IPv4 routes."""
         self._links[name] = replace(self._links[name], addressed=False)
         self._entries = [each for each in self._entries if each.route.device != name or each.route.family == 6]
         self._news.put_nowait("an address was removed")
@@ -142,7 +145,10 @@ class FakeKernel:
         self._news.put_nowait("an address was added")
 
     def remove_address(self, address: str) -> None:
-        """Routes with this source stay (Linux takes IPv4's of table main along, no others); IPv6's lose it."""
+        """Remove a local address but keep the routes that use it as their source.
+
+        Linux deletes such routes only for IPv4 in the main table. IPv6 routes just lose their source.
+        """
         self._addresses.remove(address)
         self._entries = [
             replace(entry, route=replace(entry.route, source=None))
@@ -156,7 +162,7 @@ class FakeKernel:
         self._strict.add(device)
 
     def put_route(self, route: Route, protocol: int, table: int = 5180) -> None:
-        """Somebody else's `ip route replace`."""
+        """Simulate another program running `ip route replace`."""
         self._put(Entry(table, protocol, route))
         if protocol == self._settings.protocol or table == self._settings.table:
             self._news.put_nowait("a route was changed")
@@ -176,7 +182,7 @@ class FakeKernel:
         self._rules = {rule for rule in self._rules if rule.priority != priority}
         self._news.put_nowait("a rule was removed")
 
-    # --- the model --------------------------------------------------------------------------------------------------
+    # --- Model of Linux behaviour ------------------------------------------------------------------------------------
 
     def _check(self, route: Route) -> None:
         if route.family not in self.families:
@@ -193,25 +199,25 @@ class FakeKernel:
             raise SteeringError(f"cannot set route {route}: Invalid prefsrc address: is the service address on lo?")
 
     def _put(self, entry: Entry) -> None:
-        """As Linux: table, destination and metric are the key, the protocol is not."""
+        """Add or replace a route. As on Linux, the key is table, destination and metric, and excludes the protocol."""
         same = [e for e in self._entries if (e.table, e.route.key) == (entry.table, entry.route.key)]
         for old in same[:1]:
             self._entries.remove(old)
         self._entries.append(entry)
 
     def _flush_device(self, name: str) -> None:
-        """No event for the routes: Linux sends none."""
+        """Remove a device's routes. Like Linux, send no route events for them."""
         self._entries = [entry for entry in self._entries if entry.route.device != name]
         self._news.put_nowait("an interface changed")
 
     def _matches(self, rule: Rule, mark: int) -> bool:
-        """Whether a packet with `mark` meets the rule."""
+        """Return whether a packet with `mark` matches the rule."""
         if rule.selector or rule.action != "lookup":
             raise NotImplementedError(str(rule))
         return (mark & rule.mask == rule.mark) != rule.inverted
 
     def _best(self, table: int, address: str) -> Route | None:
-        """Longest prefix, then lowest metric."""
+        """Return the table's best route to `address`: longest prefix first, then lowest metric."""
         target = ip_address(address)
         candidates = [
             (-network.prefixlen, entry.route.metric, entry.route)

@@ -1,4 +1,4 @@
-"""A real mosquitto on free loopback ports, and a watcher that remembers what it saw there."""
+"""A real Mosquitto broker on free loopback ports, and a client that records its messages."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class Certificates(NamedTuple):
 
 
 def certificates(folder: Path) -> Certificates:
-    """A new CA and a server certificate for 127.0.0.1 and localhost, by the openssl command."""
+    """Create a CA and a server certificate for 127.0.0.1 and localhost with `openssl`."""
 
     def openssl(*arguments: str) -> None:
         subprocess.run(["openssl", *arguments], cwd=folder, check=True, capture_output=True, timeout=20)
@@ -47,9 +47,10 @@ def certificates(folder: Path) -> Certificates:
 
 
 class Mosquitto(ServerProcess):
-    """A broker process; nothing persists over `kill`. Use as a context; `ports` are its listeners.
+    """A Mosquitto process without persistence. Use it as a context manager.
 
-    users: name → password (nobody else gets in); acl: the text of an ACL file; options: more lines of mosquitto.conf.
+    `ports` lists its listening ports. `users` maps names to passwords; if it is given, only those users can connect.
+    `acl` is the text of an ACL file, and `options` are extra lines for mosquitto.conf.
     """
 
     def __init__(
@@ -66,7 +67,7 @@ class Mosquitto(ServerProcess):
         self._folder = tempfile.TemporaryDirectory(prefix="vagus-mosquitto-")
         folder = Path(self._folder.name)
         super().__init__(folder / "log")
-        # user root: the files are in a folder that only we may read.
+        # "user root" stops Mosquitto from dropping privileges, which it needs to read this private folder.
         lines = ["user root", "persistence false", "set_tcp_nodelay true", "max_queued_messages 100000", *options]
         lines.append(f"allow_anonymous {'false' if users else 'true'}")
         if users:
@@ -108,12 +109,12 @@ class Mosquitto(ServerProcess):
         return True
 
     def kill(self) -> None:
-        """SIGKILL: no goodbye, nothing saved."""
+        """Kill the broker with SIGKILL, so that it neither disconnects its clients nor saves anything."""
         self._end(signal.SIGKILL)
 
 
 class Relay:
-    """Another address of a broker: a TCP relay on `port` that can come up while the broker already runs."""
+    """A TCP relay on `port` that gives a running broker a second address."""
 
     def __init__(self, port: int, target: int) -> None:
         self._server = socket.create_server(("127.0.0.1", port))
@@ -161,13 +162,19 @@ class Seen(NamedTuple):
 
 
 def stop_loop(client: mqtt.Client) -> None:
-    """paho leaves its loop's socket pair to the garbage collector, whose warning fails whichever test runs then."""
+    """Stop a paho client's loop and close its socket pair.
+
+    paho leaves the sockets to the garbage collector, whose warning would fail an unrelated test.
+    """
     client.loop_stop()
     client._reset_sockets()
 
 
 class Watcher:
-    """A client that sees what passes a broker, in order. Plain paho, so that it shares nothing with what it judges."""
+    """An MQTT client that records a broker's messages in order.
+
+    It uses plain paho, so it shares no code with the clients under test.
+    """
 
     def __init__(self, port: int, topic: str = "#", *, user: str = "", password: str = "", ca: str = "") -> None:
         self._queue: queue.Queue[Seen] = queue.Queue()
@@ -198,11 +205,11 @@ class Watcher:
         self._client.publish(topic, payload, qos=1, retain=retain).wait_for_publish(PATIENCE_S)
 
     def send(self, topic: str, payload: bytes) -> None:
-        """QoS 0, without waiting."""
+        """Publish with QoS 0 and return without waiting."""
         self._client.publish(topic, payload, qos=0)
 
     def wait_for(self, wanted: Callable[[Seen], bool], what: str, timeout: float = PATIENCE_S) -> Seen:
-        """The next message that is `wanted`; those before it are passed over."""
+        """Return the next message for which `wanted` is true, discarding earlier messages."""
         deadline = time.monotonic() + timeout
         passed: list[Seen] = []
         while True:
@@ -215,7 +222,7 @@ class Watcher:
             passed.append(seen)
 
     def drain(self, quiet_s: float = 0.3) -> list[Seen]:
-        """What came until `quiet_s` pass without a message."""
+        """Return all messages received until none has arrived for `quiet_s` seconds."""
         seen: list[Seen] = []
         while True:
             try:

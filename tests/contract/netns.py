@@ -1,4 +1,4 @@
-"""A network namespace without a name: it lives as long as this object holds it open, so nothing can be left behind."""
+"""An anonymous network namespace that exists only while it is held open, so tests leave nothing behind."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def check(result: int, what: str) -> None:
 
 
 class Netns:
-    """A fresh namespace with loopback up. Sockets opened under `inside()` stay in it."""
+    """A new network namespace with loopback up. Sockets opened under `inside()` stay in the namespace."""
 
     def __init__(self) -> None:
         own = os.open("/proc/thread-self/ns/net", os.O_RDONLY)
@@ -35,12 +35,12 @@ class Netns:
 
     @property
     def path(self) -> str:
-        """For `nsenter --net=` and `ip link … netns`."""
+        """Return the namespace's path for `nsenter --net=` and `ip link … netns`."""
         return f"/proc/{os.getpid()}/fd/{self._fd}"
 
     @contextmanager
     def inside(self) -> Iterator[None]:
-        """This thread is in the namespace; other threads are not."""
+        """Move the current thread into the namespace for the duration of the block. Other threads are unaffected."""
         own = os.open("/proc/thread-self/ns/net", os.O_RDONLY)
         try:
             check(libc.setns(self._fd, 0), "setns")
@@ -59,7 +59,7 @@ class Netns:
         return done.stdout
 
     def ip(self, *lines: str) -> str:
-        """`ip` with each line as its arguments."""
+        """Run `ip` in the namespace once per line, and return the combined output."""
         return "".join(self.run("ip", *line.split()) for line in lines)
 
     def sysctl(self, name: str, value: object) -> None:

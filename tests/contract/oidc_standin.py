@@ -1,5 +1,7 @@
-"""A stand-in for an OpenID provider: real HTTP, real RS256, PKCE and one-time codes; it lets in whom the test says, and
-misbehaves as the test says."""
+"""A fake OpenID provider with real HTTP, RS256, PKCE and one-time codes.
+
+Tests choose which user signs in and how the provider misbehaves.
+"""
 
 from __future__ import annotations
 
@@ -29,13 +31,16 @@ def new_key() -> RSAKey:
     return RSAKey.generate_key(2048, {"kid": secrets.token_hex(4), "use": "sig"})
 
 
-# To make one takes longer than most tests.
+# Cache the key, because generating an RSA key takes longer than most tests.
 _first_key = cache(new_key)
 
 
 class Standin:
-    """As a context manager. `claims`: of who signs in; `userinfo`: what is told only there. `forge(claims)` may return
-    another id_token; `refusal`: why nobody is let in."""
+    """A fake OpenID provider. Use it as a context manager.
+
+    `claims` describe the user who signs in, and `userinfo` holds claims that only the userinfo endpoint returns. If
+    `forge` is set, it builds the ID token from the claims. If `refusal` is set, every sign-in is denied with that text.
+    """
 
     def __init__(self) -> None:
         self.claims: dict[str, Any] = {"sub": "1", "email": "ines@example.org", "email_verified": True}

@@ -1,4 +1,4 @@
-"""A real PostgreSQL: a cluster of its own in a temporary directory, on a unix socket there and nowhere else."""
+"""A real PostgreSQL cluster in a temporary directory that listens only on a Unix socket."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ import psycopg
 from contract.server import ServerProcess
 
 _PROGRAMS: Final = Path("/usr/lib/postgresql")
-# It refuses to run as root; the package brings this user.
+# PostgreSQL refuses to run as root. Its Debian package creates this user.
 _USER: Final = "postgres"
 _READY_S: Final = 30.0
 
 
 class PostgreSQL(ServerProcess):
-    """A server; as a context it ends, and is gone, at the end. Everybody on its socket is trusted."""
+    """A PostgreSQL server that trusts every client. As a context manager, it stops and deletes its data on exit."""
 
     def __init__(self) -> None:
         versions = sorted(_PROGRAMS.glob("*/bin/postgres"), key=lambda program: int(program.parts[-3]))
@@ -66,21 +66,21 @@ class PostgreSQL(ServerProcess):
         return True
 
     def stop(self) -> None:
-        """At once, without goodbye to its clients."""
+        """Stop the server immediately, without a clean shutdown of client connections."""
         self._end(signal.SIGQUIT)
 
     def url(self, database: str, user: str = "vagus") -> str:
         return f"postgresql://{user}@/{database}?host={self.folder}"
 
     def ask(self, database: str, text: str) -> list[tuple[Any, ...]]:
-        """By another client than SQLAlchemy's."""
+        """Run SQL directly through psycopg, bypassing SQLAlchemy, and return the rows."""
         where = {"host": str(self.folder), "user": "vagus", "dbname": database}
         with psycopg.connect(**where, autocommit=True, connect_timeout=5) as connection:
             cursor = connection.execute(text.encode())
             return cursor.fetchall() if cursor.description else []
 
     def make_database(self, more: str = "") -> str:
-        """A new one; its name."""
+        """Create a database and return its name."""
         name = f"vagus_{secrets.token_hex(4)}"
         self.ask("postgres", f"create database {name} {more}")
         return name
@@ -91,7 +91,7 @@ class PostgreSQL(ServerProcess):
 
 
 class PostgresPlace:
-    """A database of its own, as unit.store_world.Place is a file."""
+    """A test's own PostgreSQL database, the counterpart of the file-based `unit.store_world.Place`."""
 
     def __init__(self, server: PostgreSQL, more: str = "") -> None:
         self.server = server
@@ -102,10 +102,10 @@ class PostgresPlace:
         return self.server.ask(self.name, text)
 
     def content(self) -> object:
-        """All rows of the tables that are there by default."""
+        """Return the rows of every table in the `public` schema."""
         names = [name for (name,) in self.ask("select tablename from pg_tables where schemaname = 'public'")]
         return {name: self.ask(f"select * from public.{name} order by 1") for name in sorted(names)}
 
     def relation_size(self, table: str) -> int:
-        """Bytes on disk, with its indexes."""
+        """Return the table's size on disk in bytes, including its indexes."""
         return int(self.ask(f"select pg_total_relation_size('{table}')")[0][0])

@@ -1,4 +1,4 @@
-"""Comparing with what an earlier release recorded."""
+"""Compares current data with recordings made by an earlier release."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Any
 
 
 def differences(known: Any, other: Any, where: str = "") -> Iterator[str]:
-    """Where `other` has not what `known` has; it may have more fields."""
+    """Describe each value of `known` that is missing or different in `other`. Extra fields are allowed."""
     if isinstance(known, dict) and isinstance(other, dict):
         if "rejected" in other and "rejected" not in known:
             yield f"{where or 'all of it'}: rejected: {other['rejected']}"

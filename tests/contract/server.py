@@ -1,4 +1,4 @@
-"""A server's process: it is there when it answers, and may freeze, and end, at any moment."""
+"""Base class for server processes that tests start, freeze and kill."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from typing import Any
 
 
 class ServerProcess:
-    """`log`: the file for its own words."""
+    """A server subprocess whose output goes to the file `log`."""
 
     def __init__(self, log: Path) -> None:
         self._log = log
@@ -22,7 +22,7 @@ class ServerProcess:
         return self._running.pid
 
     def freeze(self) -> None:
-        """It takes connections, and does not answer them."""
+        """Suspend the process. The kernel still accepts its connections, but they get no response."""
         self._running.send_signal(signal.SIGSTOP)
 
     def thaw(self) -> None:
@@ -47,7 +47,7 @@ class ServerProcess:
     def _end(self, how: signal.Signals) -> None:
         if self._process is not None:
             self._process.send_signal(how)
-            # Of a frozen one it has the next word.
+            # A suspended process handles the signal only after it is resumed.
             self._process.send_signal(signal.SIGCONT)
             self._process.wait(30)
             self._process = None

@@ -1,4 +1,4 @@
-"""systemd, as far as a service knows it: the socket where it says how it is."""
+"""A fake of the systemd notification socket, where a service reports its status."""
 
 from __future__ import annotations
 
@@ -10,7 +10,11 @@ from pathlib import Path
 
 
 class Systemd:
-    """`environ`: what tells the service of it. Whatever does not come within `patience_s` is a TimeoutError."""
+    """Receives a service's `sd_notify` messages.
+
+    Start the service with the variables in `environ`. Waiting longer than `patience_s` for a message raises
+    `TimeoutError`.
+    """
 
     def __init__(self, folder: Path, patience_s: float) -> None:
         address = str(folder / "notify")
@@ -24,12 +28,12 @@ class Systemd:
         self._socket.close()
 
     def hears(self, words: str) -> None:
-        """Reads what comes until it has `words`."""
+        """Read notifications until one contains `words`."""
         while words not in self._socket.recv(4096).decode():
             pass
 
     def forget(self) -> None:
-        """What was said and not heard: the queue is short, and what does not fit is lost."""
+        """Discard unread notifications. The socket's queue is short, and new messages are lost once it is full."""
         self._socket.setblocking(False)
         with contextlib.suppress(BlockingIOError):
             while self._socket.recv(4096):
@@ -37,7 +41,7 @@ class Systemd:
         self._socket.settimeout(self._patience_s)
 
     def reload(self, service: subprocess.Popen[bytes]) -> None:
-        """Until it says that it is done."""
+        """Send SIGHUP and wait until the service reports that the reload is complete."""
         self.forget()
         service.send_signal(signal.SIGHUP)
         self.hears("RELOADING=1")

@@ -1,4 +1,4 @@
-"""Accounts over loopback: the real application, server and files; who may come in, and what they may do."""
+"""Tests authentication and authorization against the real application, server and account files."""
 
 from __future__ import annotations
 
@@ -35,20 +35,20 @@ from vagus_runtime.settings import ConfigError
 
 BEARER = {"Authorization": f"Bearer {TOKEN}"}
 DAY = 86_400
-# What a viewer may ask for all the same: it is about the viewer only.
+# Write requests that viewers may make, because they affect only the viewer's own account.
 FOR_VIEWERS = {("post", "/api/v1/me/password"), ("post", "/api/v1/tokens"), ("delete", "/api/v1/tokens/{token_id}")}
 
 
 @pytest.fixture
 def running(tmp_path: Path) -> Iterator[Running]:
-    """Of each case: its accounts, which others change, are in `tmp_path`."""
+    """Start a separate server for each test case, because these tests change the accounts in `tmp_path`."""
     with Running(tmp_path / "vagus.db") as running:
         yield running
 
 
 @pytest.fixture
 def browser(running: Running) -> Iterator[Callable[[], httpx.Client]]:
-    """Makes browsers: clients with cookies of their own."""
+    """Provide a factory for HTTP clients that each have their own cookie jar."""
     made = []
 
     def browser() -> httpx.Client:
@@ -66,10 +66,10 @@ def copied(client: httpx.Client) -> dict[str, str]:
 
 Browser = Callable[[], httpx.Client]
 
-# --- signing in and out ---------------------------------------------------------------------------------------------
+# --- Signing in and out ----------------------------------------------------------------------------------------------
 
 
-def test_a_session_reads_and_asks_only_from_our_page(running: Running, browser: Browser) -> None:
+def test_session_cookie_authorizes_commands_only_from_same_origin(running: Running, browser: Browser) -> None:
     client = browser()
     answer = sign_in(client)
     cookies = {cookie.partition("=")[0]: cookie for cookie in answer.headers.get_list("set-cookie")}
@@ -94,7 +94,7 @@ def test_a_session_reads_and_asks_only_from_our_page(running: Running, browser: 
     assert {asked[2] for asked in running.operator.asked} == {"operator"}
 
 
-def test_a_session_that_was_signed_out_is_over_for_every_copy(running: Running, browser: Browser) -> None:
+def test_sign_out_invalidates_copies_of_the_session_cookie(running: Running, browser: Browser) -> None:
     client = signed_in(browser())
     copy = copied(client)
     assert browser().get("/api/v1/me", headers=copy).json()["name"] == "operator"
@@ -105,7 +105,7 @@ def test_a_session_that_was_signed_out_is_over_for_every_copy(running: Running, 
     assert [line[1] for line in running.audited] == ["sign-in", "sign-out"]
 
 
-def test_who_signs_in_again_leaves_no_session_behind(browser: Browser) -> None:
+def test_signing_in_again_ends_the_previous_session(browser: Browser) -> None:
     client = signed_in(browser())
     first = copied(client)
     signed_in(client, VIEWER, VIEWER_PASSWORD)
@@ -113,7 +113,7 @@ def test_who_signs_in_again_leaves_no_session_behind(browser: Browser) -> None:
     problem(browser().get("/api/v1/me", headers=first), 401)
 
 
-def test_a_form_of_another_site_signs_nobody_in_or_out(browser: Browser) -> None:
+def test_cross_site_sign_in_and_sign_out_are_rejected(browser: Browser) -> None:
     client = signed_in(browser())
     for headers in ({"Origin": "http://evil.example"}, {"Sec-Fetch-Site": "cross-site"}):
         problem(sign_in(browser(), headers=headers), 403)
@@ -129,7 +129,7 @@ def test_an_unknown_user_and_a_wrong_password_look_the_same(running: Running, br
     assert {answer.status_code for answer in answers} == {403}
     assert len({answer.text for answer in answers}) == 1
     assert all("set-cookie" not in answer.headers for answer in answers)
-    # What was typed as a name may be a password.
+    # Unknown usernames stay out of the audit log, because a user may have typed a password in that field.
     assert [line[:3] for line in running.audited] == [("the page", "sign-in", "user operator")]
     assert "nobody" not in str(running.audited)
 
@@ -146,37 +146,37 @@ def test_an_unknown_user_and_a_wrong_password_look_the_same(running: Running, br
         ("/a\r\nSet-Cookie: x=y", "/"),
     ],
 )
-def test_one_comes_back_to_where_one_wanted_to_go(browser: Browser, wanted: str, place: str) -> None:
+def test_sign_in_redirects_only_to_local_urls(browser: Browser, wanted: str, place: str) -> None:
     client = browser()
     answer = client.post("/login", data={"user": "operator", "password": PASSWORD, "next": wanted})
     assert (answer.status_code, answer.headers["location"]) == (303, place)
     assert "x" not in client.cookies
 
 
-def test_what_the_login_page_repeats_is_no_markup(browser: Browser) -> None:
+def test_login_page_escapes_the_next_parameter(browser: Browser) -> None:
     text = browser().get("/login", params={"next": '/"><script>alert(1)</script>'}).text
     assert "<script>" not in text
     assert 'value="/&quot;&gt;' in text
 
 
-# --- guessing -------------------------------------------------------------------------------------------------------
+# --- Password guessing -----------------------------------------------------------------------------------------------
 
 
-def test_guesses_are_slowed_but_not_the_browser_that_was_here_before(running: Running, browser: Browser) -> None:
+def test_password_guessing_is_throttled_except_for_known_browsers(running: Running, browser: Browser) -> None:
     hers = signed_in(browser())
     attacker = browser()
     wrong = [sign_in(attacker, password=f"guess {number}") for number in range(int(ADDRESS[0]) + 1)]
     assert [answer.status_code for answer in wrong] == [403] * (len(wrong) - 1) + [429]
     assert 1 <= int(wrong[-1].headers["retry-after"]) <= ADDRESS[1] + 1
     assert f"try again in {wrong[-1].headers['retry-after']} s" in wrong[-1].text
-    # Also the right one, from a stranger: else it would tell that it is right.
+    # An unknown browser is throttled even with the right password. Otherwise the response would confirm the guess.
     assert sign_in(attacker).status_code == 429
     hers.post("/logout")
     signed_in(hers)
     assert len([line for line in running.audited if line[-1] == "refused"]) == 1
 
 
-def test_an_address_that_a_client_claims_does_not_count(running: Running, browser: Browser) -> None:
+def test_forged_forwarded_for_header_does_not_evade_throttling(running: Running, browser: Browser) -> None:
     client = browser()
     statuses = [
         sign_in(client, password="guess", headers={"X-Forwarded-For": f"203.0.113.{number}"}).status_code
@@ -186,7 +186,7 @@ def test_an_address_that_a_client_claims_does_not_count(running: Running, browse
     assert "from 127.0.0.1" in running.audited[0][3]
 
 
-def test_passwords_are_checked_off_the_event_loop_and_only_so_many_at_once(
+def test_password_checks_run_off_the_event_loop_with_limited_concurrency(
     running: Running, browser: Browser, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(passwords, "_MAX_WAITING", 1)
@@ -208,16 +208,16 @@ def test_passwords_are_checked_off_the_event_loop_and_only_so_many_at_once(
     assert [answer.status_code for answer in answers] == [303]
 
 
-# --- roles ----------------------------------------------------------------------------------------------------------
+# --- Roles -----------------------------------------------------------------------------------------------------------
 
 
 def routes(client: httpx.Client) -> list[tuple[str, str]]:
-    """Every route of the API with every method, as the served document has them."""
+    """Return every (method, path) in the served OpenAPI document."""
     paths = client.get("/api/v1/openapi.json", headers=BEARER).json()["paths"]
     return [(method, path) for path, methods in paths.items() for method in methods]
 
 
-def test_a_viewer_sees_everything_and_commands_nothing(running: Running, browser: Browser) -> None:
+def test_viewer_can_read_fleet_data_but_not_send_commands(running: Running, browser: Browser) -> None:
     viewer = signed_in(browser(), VIEWER, VIEWER_PASSWORD)
     token = viewer.post("/api/v1/tokens", json={"name": "board"}, headers=OURS).json()["secret"]
     commands = [each for each in routes(viewer) if each[0] != "get" and each not in FOR_VIEWERS]
@@ -236,7 +236,7 @@ def test_a_viewer_sees_everything_and_commands_nothing(running: Running, browser
     assert "only operators can list users" in problem(viewer.get("/api/v1/users"), 403)
 
 
-def test_everybody_learns_who_they_are(browser: Browser) -> None:
+def test_me_endpoint_returns_the_callers_identity_and_role(browser: Browser) -> None:
     assert signed_in(browser()).get("/api/v1/me").json() == {
         "name": "operator",
         "role": "operator",
@@ -251,10 +251,10 @@ def test_everybody_learns_who_they_are(browser: Browser) -> None:
     assert (by_file["name"], by_file["role"], by_file["via"]) == ("ines@desk", "operator", "file")
 
 
-# --- users ----------------------------------------------------------------------------------------------------------
+# --- Users -----------------------------------------------------------------------------------------------------------
 
 
-def test_an_operator_makes_changes_and_removes_users(running: Running, browser: Browser, tmp_path: Path) -> None:
+def test_operator_can_create_update_and_remove_users(running: Running, browser: Browser, tmp_path: Path) -> None:
     operator = signed_in(browser())
     bob = {"name": "bob", "role": "viewer", "password": "bobs own password"}
     assert operator.post("/api/v1/users", json=bob, headers=OURS).status_code == 201
@@ -263,7 +263,7 @@ def test_an_operator_makes_changes_and_removes_users(running: Running, browser: 
     client = signed_in(browser(), "bob", bob["password"])
     asked = {"scope": "fleet", "for_s": 60}
     problem(client.post("/api/v1/pauses", json=asked, headers=OURS), 403)
-    # It counts at once, in sessions that are open.
+    # A role change applies immediately to open sessions.
     assert operator.put("/api/v1/users/bob", json={"role": "operator"}, headers=OURS).json()["role"] == "operator"
     assert client.post("/api/v1/pauses", json=asked, headers=OURS).status_code == 201
     assert operator.put("/api/v1/users/bob", json={"password": "another one"}, headers=OURS).status_code == 200
@@ -281,7 +281,7 @@ def test_an_operator_makes_changes_and_removes_users(running: Running, browser: 
     ]
 
 
-def test_what_cannot_be_done_with_users_is_said(browser: Browser) -> None:
+def test_invalid_user_changes_return_descriptive_errors(browser: Browser) -> None:
     operator = signed_in(browser())
     new = {"name": VIEWER, "role": "viewer", "password": "a long password"}
     assert "already" in problem(operator.post("/api/v1/users", json=new, headers=OURS), 409)
@@ -294,7 +294,7 @@ def test_what_cannot_be_done_with_users_is_said(browser: Browser) -> None:
     assert "no user 'bob'" in problem(operator.put("/api/v1/users/bob", json={"role": "viewer"}, headers=OURS), 404)
 
 
-def test_one_changes_ones_own_password_and_ones_other_sessions_end(browser: Browser) -> None:
+def test_changing_own_password_ends_other_sessions(browser: Browser) -> None:
     here, there = (signed_in(browser(), VIEWER, VIEWER_PASSWORD) for _ in range(2))
     wrong = {"old": "not it", "new": "something else"}
     assert "wrong password" in problem(here.post("/api/v1/me/password", json=wrong, headers=OURS), 403)
@@ -310,7 +310,7 @@ def test_one_changes_ones_own_password_and_ones_other_sessions_end(browser: Brow
 # --- API tokens -----------------------------------------------------------------------------------------------------
 
 
-def test_a_token_is_told_once_listed_with_its_last_use_and_revoked(
+def test_api_token_is_shown_once_tracks_last_use_and_can_be_revoked(
     running: Running, browser: Browser, tmp_path: Path
 ) -> None:
     operator = signed_in(browser())
@@ -337,7 +337,7 @@ def test_a_token_is_told_once_listed_with_its_last_use_and_revoked(
     ]
 
 
-def test_a_token_ends_with_its_time_and_with_its_owner(running: Running, browser: Browser) -> None:
+def test_api_token_stops_working_on_expiry_or_owner_removal(running: Running, browser: Browser) -> None:
     operator, viewer = signed_in(browser()), signed_in(browser(), VIEWER, VIEWER_PASSWORD)
     ask = {"name": "short", "expires_in_s": 3600}
     brief = {"Authorization": f"Bearer {viewer.post('/api/v1/tokens', json=ask, headers=OURS).json()['secret']}"}
@@ -351,7 +351,7 @@ def test_a_token_ends_with_its_time_and_with_its_owner(running: Running, browser
     problem(browser().get("/api/v1/me", headers=lasting), 401)
 
 
-def test_a_token_may_never_more_than_its_owner(browser: Browser) -> None:
+def test_api_token_never_has_more_rights_than_its_owner(browser: Browser) -> None:
     operator, viewer = signed_in(browser()), signed_in(browser(), VIEWER, VIEWER_PASSWORD)
     ask = {"name": "mine", "role": "operator"}
     assert "with more rights than a viewer" in problem(viewer.post("/api/v1/tokens", json=ask, headers=OURS), 409)
@@ -362,7 +362,7 @@ def test_a_token_may_never_more_than_its_owner(browser: Browser) -> None:
     assert browser().get("/api/v1/me", headers=bearer).json()["role"] == "viewer"
 
 
-def test_nobody_sees_or_revokes_anothers_token_but_an_operator(browser: Browser) -> None:
+def test_only_operators_can_list_or_revoke_other_users_tokens(browser: Browser) -> None:
     operator, viewer = signed_in(browser()), signed_in(browser(), VIEWER, VIEWER_PASSWORD)
     theirs = operator.post("/api/v1/tokens", json={"name": "ci"}, headers=OURS).json()["token"]["id"]
     mine = viewer.post("/api/v1/tokens", json={"name": "board"}, headers=OURS).json()["token"]["id"]
@@ -372,7 +372,7 @@ def test_nobody_sees_or_revokes_anothers_token_but_an_operator(browser: Browser)
     assert operator.delete(f"/api/v1/tokens/{mine}", headers=OURS).status_code == 204
 
 
-def test_an_api_token_leaves_nothing_behind_that_outlives_it(browser: Browser) -> None:
+def test_api_token_cannot_manage_users_or_tokens(browser: Browser) -> None:
     made = browser().post("/api/v1/tokens", json={"name": "ci", "role": "operator"}, headers=BEARER).json()
     assert made["token"]["owner"] == "-"
     bearer, client = {"Authorization": f"Bearer {made['secret']}"}, browser()
@@ -387,10 +387,10 @@ def test_an_api_token_leaves_nothing_behind_that_outlives_it(browser: Browser) -
         assert f"an API token {wording.TOKEN_FORBIDDEN}" in problem(answer, 403)
 
 
-# --- how long it lasts ----------------------------------------------------------------------------------------------
+# --- Session lifetime ------------------------------------------------------------------------------------------------
 
 
-def test_a_session_survives_a_restart_and_ends_with_its_time(
+def test_session_survives_restart_and_expires_at_maximum_age(
     browser: Browser, running: Running, tmp_path: Path
 ) -> None:
     client = signed_in(browser())
@@ -407,7 +407,7 @@ def test_a_session_survives_a_restart_and_ends_with_its_time(
         problem(later.get("/api/v1/me"), 401)
 
 
-def test_a_session_that_nobody_uses_ends(browser: Browser, running: Running) -> None:
+def test_idle_session_expires_after_a_day(browser: Browser, running: Running) -> None:
     client = signed_in(browser())
     running.later_s = DAY + 120
     problem(client.get("/api/v1/me"), 401)
@@ -416,7 +416,7 @@ def test_a_session_that_nobody_uses_ends(browser: Browser, running: Running) -> 
     assert "Your session has expired." in client.get(location).text
 
 
-def test_a_stream_ends_with_the_session_that_opened_it(
+def test_event_stream_closes_when_its_session_ends(
     running: Running, browser: Browser, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(stream, "PING_AFTER_S", 0.05)
@@ -425,12 +425,14 @@ def test_a_stream_ends_with_the_session_that_opened_it(
         lines = answer.iter_lines()
         read(lines, 1)
         signed_in(browser()).delete(f"/api/v1/users/{VIEWER}", headers=OURS)
-        # It ends by itself.
+        # The server closes the stream, so this loop terminates.
         assert [line for line in lines if line.startswith("event: fleet")] == []
     problem(client.get("/api/v1/stream"), 401)
 
 
-def test_an_open_page_keeps_its_session(running: Running, browser: Browser, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_open_event_stream_keeps_its_session_alive(
+    running: Running, browser: Browser, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(stream, "PING_AFTER_S", 0.05)
     client = signed_in(browser())
     with client.stream("GET", "/api/v1/stream") as answer:
@@ -451,7 +453,7 @@ def small_disk(tmp_path: Path) -> Iterator[None]:
 
 
 @pytest.mark.usefixtures("small_disk")
-def test_a_full_disk_ends_no_session_and_says_so(running: Running, browser: Browser, tmp_path: Path) -> None:
+def test_full_disk_is_reported_and_sessions_keep_working(running: Running, browser: Browser, tmp_path: Path) -> None:
     client = signed_in(browser())
     until((tmp_path / "sessions.json").exists, "the session is on disk")
     fill(tmp_path / "ballast")
@@ -467,7 +469,7 @@ def test_a_full_disk_ends_no_session_and_says_so(running: Running, browser: Brow
     until(lambda: running.access.problems == [], "it is written again")
 
 
-# --- first start, and what the configuration says --------------------------------------------------------------------
+# --- First start and configuration -----------------------------------------------------------------------------------
 
 
 def started(directory: Path, **http: Any) -> Access:
@@ -476,7 +478,7 @@ def started(directory: Path, **http: Any) -> Access:
     return access
 
 
-def test_the_first_start_tells_a_password_once(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_initial_password_is_logged_only_on_first_start(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.ERROR, "vagus")
     started(tmp_path)
     [told] = re.findall(rf"as operator with the password (\S+), which is {wording.FIRST_PASSWORD}", caplog.text)
@@ -490,7 +492,7 @@ def test_the_first_start_tells_a_password_once(tmp_path: Path, caplog: pytest.Lo
         signed_in(client, "operator", told)
 
 
-def test_the_password_in_the_configuration_counts(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_password_file_sets_and_locks_the_operator_password(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     file = tmp_path / "password"
     file.touch(0o600)
     for password in ("the first one", "the second one"):
@@ -513,7 +515,7 @@ def test_the_password_in_the_configuration_counts(tmp_path: Path, caplog: pytest
 
 
 @pytest.mark.parametrize("damage", ["", "{", '{"users":[{"name":1}]}', "\x00" * 100])
-def test_a_damaged_file_is_left_alone_and_the_token_still_works(tmp_path: Path, damage: str) -> None:
+def test_corrupt_accounts_file_is_preserved_and_token_still_works(tmp_path: Path, damage: str) -> None:
     file = tmp_path / "accounts.json"
     file.touch(0o600)
     file.write_text(damage)
@@ -529,10 +531,10 @@ def test_a_damaged_file_is_left_alone_and_the_token_still_works(tmp_path: Path, 
     assert file.read_text() == damage
 
 
-def test_accounts_of_a_newer_release_stay_as_they_are_and_the_operator_comes_in(
+def test_accounts_from_newer_release_are_preserved_and_operator_can_sign_in(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """A rollback, a restart, and the next upgrade."""
+    """Simulate a rollback, a restart and then the next upgrade."""
     with Running(tmp_path / "vagus.db") as running, httpx.Client(base_url=running.url) as client:
         signed_in(client)
     files = [tmp_path / name for name in ("accounts.json", "sessions.json")]
@@ -558,14 +560,16 @@ def test_accounts_of_a_newer_release_stay_as_they_are_and_the_operator_comes_in(
         assert running.access.notes == []
 
 
-def test_a_directory_that_cannot_be_written_keeps_nobody_out(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_operator_account_exists_even_if_directory_is_unwritable(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     access = started(tmp_path / "nowhere")
     assert wording.FIRST_PASSWORD in caplog.text
     assert access.user("operator") is not None
     assert "users will be lost on restart" in access.problems[0]
 
 
-def test_damaged_sessions_are_none(tmp_path: Path) -> None:
+def test_corrupt_sessions_file_is_replaced(tmp_path: Path) -> None:
     file = tmp_path / "sessions.json"
     file.touch(0o600)
     file.write_text("{")
@@ -574,12 +578,12 @@ def test_damaged_sessions_are_none(tmp_path: Path) -> None:
     assert json.loads(file.read_text())["sessions"]
 
 
-# --- on the controller itself ----------------------------------------------------------------------------------------
+# --- The vagus-controller users command ------------------------------------------------------------------------------
 
 
 @pytest.fixture
 def console(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> Callable[..., Any]:
-    """`vagus-controller users …`: (exit code, what it said)."""
+    """Return a function that runs `vagus-controller users …` and returns (exit code, output)."""
     config = tmp_path / "controller.toml"
     config.write_text(
         f'fleet = "f"\nname = "c"\nfleet_key_file = "{tmp_path}/key"\n[http]\ntoken_file = "{tmp_path}/token"\n'
@@ -599,7 +603,7 @@ def console(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.Capt
     return console
 
 
-def test_users_are_made_on_the_controller_while_it_runs(
+def test_users_command_changes_accounts_of_a_running_controller(
     running: Running, browser: Browser, console: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(accounts, "_LOOK_EVERY_S", 0.0)
@@ -645,7 +649,7 @@ def test_users_are_made_on_the_controller_while_it_runs(
         (["revoke-token", "x"], "", "'x' not found"),
     ],
 )
-def test_mistakes_on_the_controller_are_told(
+def test_users_command_reports_errors_without_traceback(
     running: Running, console: Callable[..., Any], words: list[str], typed: str, told: str
 ) -> None:
     code, said = console(*words, said=typed)
@@ -654,7 +658,7 @@ def test_mistakes_on_the_controller_are_told(
     assert "Traceback" not in said
 
 
-def test_before_the_first_start_there_is_nobody_to_change(console: Callable[..., Any], tmp_path: Path) -> None:
+def test_users_command_can_add_only_operators_before_first_start(console: Callable[..., Any], tmp_path: Path) -> None:
     assert "creates the first one when it starts" in console("list")[1]
     assert "start the controller once" in console("add", "bob", "--role", "viewer", said="a long password")[1]
     code, said = console("add", "ines", "--role", "operator", said="a long password")
@@ -663,10 +667,10 @@ def test_before_the_first_start_there_is_nobody_to_change(console: Callable[...,
         signed_in(client, "ines", "a long password")
 
 
-# --- behind a proxy, and the headers ---------------------------------------------------------------------------------
+# --- Reverse proxies and security headers ----------------------------------------------------------------------------
 
 
-def test_behind_a_proxy_the_cookie_is_for_tls_only_and_the_clients_address_counts(tmp_path: Path) -> None:
+def test_behind_proxy_cookie_is_secure_and_client_address_is_logged(tmp_path: Path) -> None:
     http = {"url": "https://vagus.example.org", "proxies": ("127.0.0.1",)}
     with Running(tmp_path / "vagus.db", **http) as running, httpx.Client(base_url=running.url) as client:
         by_proxy = {"X-Forwarded-Proto": "https", "X-Forwarded-For": "203.0.113.7"}
@@ -674,14 +678,14 @@ def test_behind_a_proxy_the_cookie_is_for_tls_only_and_the_clients_address_count
         assert answer.status_code == 303
         assert all("secure" in cookie.lower() for cookie in answer.headers.get_list("set-cookie"))
         assert "from 203.0.113.7" in running.audited[0][3]
-        # A proxy that does not say that it speaks TLS: by the name that it is reached under.
+        # If the proxy omits `X-Forwarded-Proto`, the configured host name implies TLS.
         answer = sign_in(client, headers={"Host": "vagus.example.org"})
         assert "secure" in answer.headers["set-cookie"].lower()
-        # Through a tunnel to the machine itself, without TLS.
+        # A direct request, such as one through an SSH tunnel, has no TLS.
         assert "secure" not in sign_in(client).headers["set-cookie"].lower()
 
 
-def test_every_route_has_the_strict_headers(running: Running, browser: Browser) -> None:
+def test_every_route_sends_strict_security_headers(running: Running, browser: Browser) -> None:
     client = browser()
     client.headers.update(BEARER)
     places = [
@@ -707,8 +711,8 @@ def test_every_route_has_the_strict_headers(running: Running, browser: Browser) 
 PAGES = Path(stream.__file__).parent
 
 
-def test_no_page_has_anything_inline_or_from_elsewhere() -> None:
-    """What the policy forbids would be silently without effect."""
+def test_page_sources_have_no_inline_or_external_content() -> None:
+    """The content security policy would silently block such content."""
     for file in PAGES.rglob("*"):
         if file.suffix not in (".html", ".js", ".css", ".svg"):
             continue

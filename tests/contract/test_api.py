@@ -1,4 +1,4 @@
-"""The API over loopback: the real application and server, a real store, and an operator in memory."""
+"""Tests the API over loopback, with the real application, server and store and an in-memory operator."""
 
 from __future__ import annotations
 
@@ -45,8 +45,8 @@ def stranger(running: Running) -> Iterator[httpx.Client]:
         yield client
 
 
-def test_head_answers_whatever_get_does(running: Running, client: httpx.Client, stranger: httpx.Client) -> None:
-    """As monitors ask; the stream too ends at once, and the connection goes on."""
+def test_get_routes_also_answer_head_requests(running: Running, client: httpx.Client, stranger: httpx.Client) -> None:
+    """Uptime monitors use HEAD. On the event stream it must return at once and leave the connection usable."""
     routes = client.get("/api/v1/openapi.json").json()["paths"]
     places = [path for path, methods in routes.items() if "get" in methods and "{" not in path]
     assert "/api/v1/fleet" in places
@@ -64,15 +64,15 @@ def test_head_answers_whatever_get_does(running: Running, client: httpx.Client, 
     assert stranger.head("/healthz").status_code == 503
 
 
-# --- reading --------------------------------------------------------------------------------------------------------
+# --- Read-only endpoints ---------------------------------------------------------------------------------------------
 
 
-def test_the_fleet_round_trips(running: Running, client: httpx.Client) -> None:
+def test_fleet_response_decodes_to_the_original_view(running: Running, client: httpx.Client) -> None:
     answer = client.get("/api/v1/fleet")
     assert msgspec.json.decode(answer.content, type=FleetView) == running.operator.view
 
 
-def test_parts_of_the_fleet(running: Running, client: httpx.Client) -> None:
+def test_sub_resources_match_their_part_of_the_fleet_view(running: Running, client: httpx.Client) -> None:
     view = running.operator.view
     whole = json.loads(msgspec.json.encode(view))
     for path, expected in (
@@ -101,11 +101,11 @@ def test_parts_of_the_fleet(running: Running, client: httpx.Client) -> None:
         (f"why/{PAIR}/carrier-pigeon", "no path 'carrier-pigeon'; available: backup, overlay"),
     ],
 )
-def test_unknown_names_bring_suggestions(client: httpx.Client, path: str, words: str) -> None:
+def test_unknown_names_return_404_with_suggestions(client: httpx.Client, path: str, words: str) -> None:
     assert words in problem(client.get(f"/api/v1/{path}"), 404)
 
 
-def test_history_pages_and_filters(running: Running, client: httpx.Client) -> None:
+def test_events_can_be_paginated_and_filtered_by_subject(running: Running, client: httpx.Client) -> None:
     entries = [running.event(f"pi-{number % 2}", f"event {number}") for number in range(7)]
     first = client.get("/api/v1/events", params={"limit": 3}).json()
     assert [entry["id"] for entry in first] == [entry.id for entry in entries[:-4:-1]]
@@ -124,7 +124,7 @@ def test_history_pages_and_filters(running: Running, client: httpx.Client) -> No
 
 
 @pytest.mark.parametrize(("path", "part"), [("nodes", "nodes"), ("links", "pairs")])
-def test_what_has_a_name_comes_in_pages_too(running: Running, client: httpx.Client, path: str, part: str) -> None:
+def test_node_and_link_lists_are_paginated(running: Running, client: httpx.Client, path: str, part: str) -> None:
     whole = json.loads(msgspec.json.encode(running.operator.view))[part]
     found, place = [], f"/api/v1/{path}?limit=3"
     while place:
@@ -141,7 +141,7 @@ def test_what_has_a_name_comes_in_pages_too(running: Running, client: httpx.Clie
         assert query.partition("=")[0] in problem(client.get(f"/api/v1/{path}?{query}"), 400)
 
 
-def test_why_brings_findings_decisions_and_events(running: Running, client: httpx.Client) -> None:
+def test_why_endpoint_returns_verdicts_decisions_and_events(running: Running, client: httpx.Client) -> None:
     running.decision(PAIR)
     running.event(f"{PAIR}/overlay", "the overlay is down")
     running.event("someone-else", "unrelated")
@@ -157,7 +157,7 @@ def test_why_brings_findings_decisions_and_events(running: Running, client: http
         assert PAIR in [pair["name"] for pair in why["pairs"]]
         looked_at = [check["what"] for check in why["checks"]]
         assert looked_at == ([] if subject == node else ["assigned", "overlay proven", "backup proven"]), subject
-    # Who came and went explains nothing.
+    # Sign-ins are left out, because they do not explain the fleet's state.
     assert [entry["action"] for entry in client.get("/api/v1/why/fleet").json()["ledger"]] == ["failover"]
     assert client.get("/api/v1/why/quorum").json()["verdicts"][0]["kind"] == "quorum"
     assert [each["kind"] for each in client.get("/api/v1/why/fleet").json()["verdicts"]] == ["controller", "quorum"]
@@ -166,11 +166,11 @@ def test_why_brings_findings_decisions_and_events(running: Running, client: http
 @pytest.mark.parametrize(
     "query", ["limit=0", "limit=1001", "limit=x", "limit=nan", "before=-1", "before=1.5", "limit="]
 )
-def test_wrong_queries_name_the_parameter(client: httpx.Client, query: str) -> None:
+def test_invalid_query_error_names_the_parameter(client: httpx.Client, query: str) -> None:
     assert query.partition("=")[0] in problem(client.get(f"/api/v1/events?{query}"), 400)
 
 
-def test_the_openapi_document_names_every_route_and_no_other_host(client: httpx.Client) -> None:
+def test_openapi_document_lists_routes_and_no_external_urls(client: httpx.Client) -> None:
     answer = client.get("/api/v1/openapi.json")
     paths = answer.json()["paths"]
     expected = "fleet nodes nodes/{name} links links/{pair} quorum events ledger pauses pauses/{pause_id} switchover"
@@ -191,10 +191,10 @@ def test_the_openapi_document_names_every_route_and_no_other_host(client: httpx.
         assert client.get(page).status_code == 404
 
 
-# --- asking ---------------------------------------------------------------------------------------------------------
+# --- Commands --------------------------------------------------------------------------------------------------------
 
 
-def test_switchover_and_failback(running: Running, client: httpx.Client) -> None:
+def test_switchover_and_failback_requests_reach_the_operator(running: Running, client: httpx.Client) -> None:
     body = {"pair": PAIR, "path": "backup", "reason": "new router", "force": True}
     answer = client.post("/api/v1/switchover", json=body, headers={"X-Vagus-Who": "ines@desk\x1b[31m" + "x" * 99})
     assert answer.status_code == 202
@@ -208,7 +208,7 @@ def test_switchover_and_failback(running: Running, client: httpx.Client) -> None
     assert failback == ("failback", PAIR, "the API", "")
 
 
-def test_a_plan_is_made_and_rehearsed(running: Running, client: httpx.Client) -> None:
+def test_plan_can_be_created_or_dry_run(running: Running, client: httpx.Client) -> None:
     turned = "--".join(reversed(PAIR.split("--")))
     body = {"path": "backup", "pairs": [turned], "reason": "router", "dry_run": True}
     answer = client.post("/api/v1/plans", json=body)
@@ -227,7 +227,7 @@ def test_a_plan_is_made_and_rehearsed(running: Running, client: httpx.Client) ->
     assert "path" in problem(client.post("/api/v1/plans", json={"scope": "fleet"}), 400)
 
 
-def test_a_drill_of_a_pair_a_site_or_all(running: Running, client: httpx.Client) -> None:
+def test_drill_can_target_a_pair_a_site_or_the_fleet(running: Running, client: httpx.Client) -> None:
     turned = "--".join(reversed(PAIR.split("--")))
     answer = client.post("/api/v1/drills", json={"scope": "pair", "target": turned, "reason": "to know"})
     assert answer.status_code == 202
@@ -249,14 +249,14 @@ def test_a_drill_of_a_pair_a_site_or_all(running: Running, client: httpx.Client)
     assert "an incident" in problem(client.post("/api/v1/drills", json={"scope": "fleet"}), 409)
 
 
-def test_a_recommendation_is_approved(running: Running, client: httpx.Client) -> None:
+def test_approve_endpoint_approves_a_recommended_move(running: Running, client: httpx.Client) -> None:
     turned = "--".join(reversed(PAIR.split("--")))
     answer = client.post(f"/api/v1/pairs/{turned}/approve", json={"reason": "seen"})
     assert answer.status_code == 202
     assert running.operator.asked == [("approve", PAIR, "the API", "seen")]
 
 
-def test_pause_and_resume(running: Running, client: httpx.Client) -> None:
+def test_pause_can_be_created_listed_and_deleted(running: Running, client: httpx.Client) -> None:
     made = client.post("/api/v1/pauses", json={"scope": "node", "target": "pi-osaka", "reason": "disk", "for_s": 60})
     assert made.status_code == 201
     assert running.operator.asked == [("pause", "node", "pi-osaka", "the API", "disk", 60.0)]
@@ -270,7 +270,7 @@ def test_pause_and_resume(running: Running, client: httpx.Client) -> None:
     assert "target" in problem(client.post("/api/v1/pauses", json={"scope": "fleet", "target": "x", "for_s": 60}), 409)
 
 
-def test_a_refusal_is_a_conflict_in_its_own_words(running: Running, client: httpx.Client) -> None:
+def test_refused_command_returns_409_with_the_reason(running: Running, client: httpx.Client) -> None:
     running.operator.refusal = "the backup of this pair is not proven; fix it, or force the move"
     answer = client.post("/api/v1/switchover", json={"pair": PAIR, "path": "backup"})
     assert problem(answer, 409) == running.operator.refusal
@@ -303,7 +303,7 @@ def test_a_refusal_is_a_conflict_in_its_own_words(running: Running, client: http
         ("nodes/pi-osaka/history?range=2h", None, 'range: must be one of 1h, 24h, 7d, 30d, not "2h"'),
     ],
 )
-def test_a_mistake_is_told_with_what_is_allowed_and_what_was_given(
+def test_validation_error_shows_allowed_and_given_values(
     client: httpx.Client, path: str, body: dict[str, Any] | None, words: str
 ) -> None:
     answer = client.get(f"/api/v1/{path}") if body is None else client.post(f"/api/v1/{path}", json=body)
@@ -338,7 +338,7 @@ def test_a_mistake_is_told_with_what_is_allowed_and_what_was_given(
         ("pauses", b"\xff\xfe{}", ""),
     ],
 )
-def test_bad_bodies_name_what_is_wrong(
+def test_invalid_request_body_returns_400_naming_the_problem(
     running: Running, client: httpx.Client, path: str, body: str | bytes, field: str
 ) -> None:
     answer = client.post(f"/api/v1/{path}", content=body, headers={"Content-Type": "application/json"})
@@ -352,7 +352,7 @@ def test_a_large_body_is_refused(client: httpx.Client) -> None:
     assert "limited to 16384 bytes" in problem(answer, 413)
 
 
-def test_a_plan_may_name_as_many_pairs_as_the_document_says(running: Running, client: httpx.Client) -> None:
+def test_plan_request_accepts_up_to_1000_pair_names(running: Running, client: httpx.Client) -> None:
     long = f"{'x' * 63}--{'y' * 63}"
     answer = client.post("/api/v1/plans", json={"path": "backup", "pairs": [PAIR] * 500 + [long] * 500})
     assert "no pair 'xxx" in problem(answer, 404)
@@ -361,20 +361,22 @@ def test_a_plan_may_name_as_many_pairs_as_the_document_says(running: Running, cl
     assert running.operator.asked == []
 
 
-def test_other_methods_and_paths_are_problems_too(client: httpx.Client) -> None:
+def test_unknown_method_or_path_returns_problem_json(client: httpx.Client) -> None:
     answer = client.put("/api/v1/pauses")
     assert "openapi.json" in problem(answer, 405)
     assert set(answer.headers["allow"].split(", ")) == {"GET", "POST", "OPTIONS"}
     assert "openapi.json" in problem(client.get("/api/v1/nothing"), 404)
 
 
-def test_a_bug_shows_no_traceback(running: Running, client: httpx.Client, caplog: pytest.LogCaptureFixture) -> None:
+def test_internal_error_is_logged_but_hidden_from_the_client(
+    running: Running, client: httpx.Client, caplog: pytest.LogCaptureFixture
+) -> None:
     running.operator.fleet = lambda: 1 / 0  # type: ignore[assignment, method-assign, return-value]
     assert problem(client.get("/api/v1/fleet"), 500) == "internal error; see the controller's log"
     assert "ZeroDivisionError" in caplog.text
 
 
-# --- the door -------------------------------------------------------------------------------------------------------
+# --- Authentication --------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -392,7 +394,9 @@ def test_a_bug_shows_no_traceback(running: Running, client: httpx.Client, caplog
         {"Cookie": f"{auth.COOKIE}=\xff.\xfe".encode("latin-1")},
     ],
 )
-def test_nothing_without_the_token(running: Running, stranger: httpx.Client, headers: dict[str, Any]) -> None:
+def test_requests_without_valid_credentials_are_rejected(
+    running: Running, stranger: httpx.Client, headers: dict[str, Any]
+) -> None:
     for method, path in (
         *(("GET", f"/api/v1/{each}") for each in ("fleet", "nodes", "events", "openapi.json", "stream", "why/fleet")),
         *(
@@ -406,7 +410,7 @@ def test_nothing_without_the_token(running: Running, stranger: httpx.Client, hea
         assert "Bearer" in problem(answer, 401), path
         assert answer.headers["www-authenticate"] == "Bearer"
         assert TOKEN not in answer.text
-    # A cookie that opens nothing is of a session that is over.
+    # An invalid cookie is treated as an expired session.
     over = {"over": ["1"]} if "Cookie" in headers else {}
     for path, asked in (("/", {}), ("/account?x=1", {"next": ["/account?x=1"]})):
         page = stranger.get(path, headers=headers)
@@ -415,7 +419,7 @@ def test_nothing_without_the_token(running: Running, stranger: httpx.Client, hea
     assert running.operator.asked == []
 
 
-def test_healthz_needs_no_token_and_tells_trouble(running: Running, stranger: httpx.Client) -> None:
+def test_healthz_needs_no_token_and_reports_problems(running: Running, stranger: httpx.Client) -> None:
     answer = stranger.get("/healthz")
     assert (answer.status_code, answer.json()) == (200, {"status": "ok", "problems": [], "notes": []})
     running.notes.append("charts are kept elsewhere")
@@ -426,7 +430,7 @@ def test_healthz_needs_no_token_and_tells_trouble(running: Running, stranger: ht
     assert (answer.status_code, answer.json()) == (503, told)
 
 
-def test_every_answer_has_the_strict_headers(client: httpx.Client) -> None:
+def test_every_response_has_strict_security_headers(client: httpx.Client) -> None:
     for path in (
         "/",
         "/login",
@@ -445,7 +449,7 @@ def test_every_answer_has_the_strict_headers(client: httpx.Client) -> None:
         assert "server" not in headers
 
 
-def test_the_token_file_is_made_kept_and_judged(tmp_path: Path) -> None:
+def test_token_file_is_created_reused_and_validated(tmp_path: Path) -> None:
     file = tmp_path / "token"
     token = load_token(str(file))
     assert len(token) >= 32
@@ -466,10 +470,10 @@ def test_the_token_file_is_made_kept_and_judged(tmp_path: Path) -> None:
         load_token(str(tmp_path / "nowhere" / "token"))
 
 
-# --- metrics --------------------------------------------------------------------------------------------------------
+# --- Metrics ---------------------------------------------------------------------------------------------------------
 
 
-def test_metrics_are_read_by_prometheus_own_parser(running: Running, client: httpx.Client) -> None:
+def test_metrics_parse_with_the_official_prometheus_parser(running: Running, client: httpx.Client) -> None:
     running.operator.view = samples.hostile()
     assert list(text_string_to_metric_families(client.get("/metrics").text))
     running.operator.view = samples.bad_hour()
@@ -498,10 +502,10 @@ def test_every_metric_is_documented() -> None:
         assert f"`{name}`" in documented, name
 
 
-# --- the stream -----------------------------------------------------------------------------------------------------
+# --- Event stream ----------------------------------------------------------------------------------------------------
 
 
-def test_a_new_client_gets_the_fleet_and_then_what_changes(running: Running, client: httpx.Client) -> None:
+def test_stream_sends_full_fleet_first_and_then_changes(running: Running, client: httpx.Client) -> None:
     running.event("pi-1", "before")
     with client.stream("GET", "/api/v1/stream") as answer:
         assert answer.headers["content-type"].startswith("text/event-stream")
@@ -523,7 +527,7 @@ def test_a_new_client_gets_the_fleet_and_then_what_changes(running: Running, cli
     assert [node["name"] for node in change["nodes"]] == [samples.OSAKA]
 
 
-def test_answers_are_compressed_for_who_takes_that(client: httpx.Client) -> None:
+def test_responses_are_gzipped_only_if_the_client_accepts_gzip(client: httpx.Client) -> None:
     packed = client.get("/api/v1/fleet", headers={"Accept-Encoding": "gzip"})
     assert packed.headers["content-encoding"] == "gzip"
     plain = client.get("/api/v1/fleet", headers={"Accept-Encoding": "identity"})
@@ -531,15 +535,15 @@ def test_answers_are_compressed_for_who_takes_that(client: httpx.Client) -> None
     assert packed.json() == plain.json()
 
 
-def test_a_stream_is_compressed_for_who_takes_that(running: Running, client: httpx.Client) -> None:
-    """Each message stands for itself, so that it is compressed once for all; together they are one gzip stream."""
+def test_stream_is_gzipped_only_if_the_client_accepts_gzip(running: Running, client: httpx.Client) -> None:
+    """Each message is compressed once for all clients; together the messages form one gzip stream."""
     for encoding in ("gzip, deflate", "identity"):
         with client.stream("GET", "/api/v1/stream", headers={"Accept-Encoding": encoding}) as answer:
             assert answer.headers.get("content-encoding") == ("gzip" if "gzip" in encoding else None)
             lines = answer.iter_lines()
             assert read(lines, 1)[0][2]["fleet"] == "harbour"
             running.publish("event", running.event("pi-1", "news"))
-            # What changed since the last client's picture may come first.
+            # Changes since the snapshot cached for the previous client may arrive first.
             while (message := read(lines, 1)[0])[0] == "change":
                 pass
             assert message[2]["text"] == "news"
@@ -549,7 +553,7 @@ def test_a_stream_is_compressed_for_who_takes_that(running: Running, client: htt
             assert read(lines, 1)[0][0] == "change"
 
 
-def test_a_returning_client_gets_what_it_missed_in_order_and_once(running: Running, client: httpx.Client) -> None:
+def test_reconnecting_client_receives_missed_events_once_in_order(running: Running, client: httpx.Client) -> None:
     seen = running.event("pi-1", "seen")
     missed = [running.event("pi-1", "missed 1"), running.event("pi-1", "missed 2")]
     decided = running.decision(PAIR)
@@ -568,7 +572,7 @@ def test_a_returning_client_gets_what_it_missed_in_order_and_once(running: Runni
 
 
 @pytest.mark.parametrize("mark", ["", "x", "1", "-", "1-", "-1", "²-1", "1-2-3", "9" * 50 + "-1", "1 -2", "0x1-1"])
-def test_a_foreign_last_event_id_is_no_id(mark: str) -> None:
+def test_malformed_last_event_id_is_ignored(mark: str) -> None:
     assert parse_marks(mark) is None
 
 
@@ -580,7 +584,7 @@ def test_an_idle_stream_pings(running: Running, client: httpx.Client, monkeypatc
         assert next(line for line in lines if line.startswith("event")) == "event: ping"
 
 
-def test_a_stream_that_ends_is_forgotten_and_too_many_are_refused(
+def test_stream_limit_is_enforced_and_closed_streams_are_released(
     running: Running, client: httpx.Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(stream, "MAX_SUBSCRIBERS", 1)
@@ -592,7 +596,7 @@ def test_a_stream_that_ends_is_forgotten_and_too_many_are_refused(
     until(lambda: running.changes.subscribers == 0, "the client that went is forgotten")
 
 
-def test_a_client_that_does_not_read_holds_up_nobody_and_is_dropped(
+def test_stalled_stream_client_is_dropped_without_blocking_others(
     running: Running, client: httpx.Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(stream, "SEND_WITHIN_S", 0.5)
@@ -611,7 +615,7 @@ def test_a_client_that_does_not_read_holds_up_nobody_and_is_dropped(
             assert read(lines, 1)[0][2]["text"] == "still here"
 
 
-def test_stopping_ends_streams_within_seconds(running: Running, client: httpx.Client) -> None:
+def test_stopping_the_server_closes_open_streams(running: Running, client: httpx.Client) -> None:
     with client.stream("GET", "/api/v1/stream") as answer:
         lines = answer.iter_lines()
         read(lines, 1)
@@ -619,7 +623,7 @@ def test_stopping_ends_streams_within_seconds(running: Running, client: httpx.Cl
         assert [line for line in lines if line.startswith("event: fleet")] == []
 
 
-# --- the feed, without a network -------------------------------------------------------------------------------------
+# --- ChangeFeed without a network ------------------------------------------------------------------------------------
 
 
 def entry(number: int) -> EventEntry:
@@ -627,7 +631,10 @@ def entry(number: int) -> EventEntry:
 
 
 def on_a_loop_that_jumps(run: Callable[[asyncio.AbstractEventLoop], Awaitable[None]]) -> None:
-    """Runs on an event loop whose clock stands still, but for jumps to the next timer; nothing there takes CPU time."""
+    """Run a coroutine on an event loop whose fake clock jumps straight to the next timer.
+
+    The CPU time that the stream measures is also fixed at zero.
+    """
 
     class Jumping(asyncio.SelectorEventLoop):
         jumped = 0.0
@@ -654,7 +661,7 @@ def numbered(number: int) -> FleetView:
 
 
 def told(data: bytes) -> list[tuple[str, str]]:
-    """(topic, summary) of each message about the fleet."""
+    """Return (topic, summary) for each fleet snapshot or change message in `data`."""
     found = []
     for message in data.decode().split("\n\n"):
         topic, _, body = message.partition("\ndata: ")
@@ -664,7 +671,7 @@ def told(data: bytes) -> list[tuple[str, str]]:
     return found
 
 
-def test_changes_are_told_at_most_every_quarter_second_and_the_last_one_is() -> None:
+def test_fleet_changes_are_throttled_but_the_last_is_delivered() -> None:
     async def run(loop: asyncio.AbstractEventLoop) -> None:
         feed = ChangeFeed()
         clients = [Subscriber() for _ in range(5)]
@@ -681,13 +688,13 @@ def test_changes_are_told_at_most_every_quarter_second_and_the_last_one_is() -> 
         feed.show(lambda: Whole(numbered(100)))
         await asyncio.sleep(1)
         assert told(clients[0].take()) == [("change", "picture 100")]
-        # One second of pictures, the first at once.
+        # One second of updates yields one message at once, then one every 250 ms.
         assert 4 <= len(first) <= 6
 
     on_a_loop_that_jumps(run)
 
 
-def test_nothing_is_drawn_when_nobody_looks() -> None:
+def test_no_snapshot_is_built_without_subscribers() -> None:
     async def run(loop: asyncio.AbstractEventLoop) -> None:
         ChangeFeed().show(lambda: pytest.fail("drawn for nobody"))
         await asyncio.sleep(1)
@@ -695,7 +702,7 @@ def test_nothing_is_drawn_when_nobody_looks() -> None:
     on_a_loop_that_jumps(run)
 
 
-def test_the_page_that_another_page_leads_to_is_given_what_was_kept_up_meanwhile_and_later_nothing_is_drawn() -> None:
+def test_feed_keeps_its_cache_briefly_after_last_client_leaves() -> None:
     class Counting(Whole):
         drawn = 0
 
@@ -726,7 +733,7 @@ def test_the_page_that_another_page_leads_to_is_given_what_was_kept_up_meanwhile
     on_a_loop_that_jumps(run)
 
 
-def test_a_large_picture_reads_the_same_packed_and_what_changes_while_it_is_packed_is_told_after_it() -> None:
+def test_changes_during_snapshot_compression_are_delivered_afterwards() -> None:
     words = random.Random(1).randbytes(600_000).hex()
 
     async def run() -> None:
@@ -747,7 +754,7 @@ def test_a_large_picture_reads_the_same_packed_and_what_changes_while_it_is_pack
     asyncio.run(run())
 
 
-def test_what_one_client_was_told_is_not_kept_however_long_it_stays() -> None:
+def test_delivered_messages_are_freed_while_client_stays_connected() -> None:
     async def run(loop: asyncio.AbstractEventLoop) -> None:
         feed, client = ChangeFeed(), Subscriber()
         feed.subscribe(client)
@@ -763,7 +770,7 @@ def test_what_one_client_was_told_is_not_kept_however_long_it_stays() -> None:
     on_a_loop_that_jumps(run)
 
 
-def test_a_client_with_too_many_changes_waiting_is_given_the_whole_picture() -> None:
+def test_lagging_client_gets_a_full_snapshot_instead_of_changes() -> None:
     async def run(loop: asyncio.AbstractEventLoop) -> None:
         feed, slow, quick = ChangeFeed(), Subscriber(), Subscriber()
         for each in (slow, quick):
@@ -777,13 +784,13 @@ def test_a_client_with_too_many_changes_waiting_is_given_the_whole_picture() -> 
         assert told(slow.take()) == []
         assert told(await feed.picture(slow, lambda: Whole(numbered(77)))) == [("fleet", "picture 77")]
         assert not slow.behind
-        # The others learn what that picture knew and they did not.
+        # The other clients receive the changes that the new snapshot revealed.
         assert told(quick.take()) == [("change", "picture 77")]
 
     on_a_loop_that_jumps(run)
 
 
-def test_who_comes_soon_after_another_is_given_its_picture_and_what_changed_since() -> None:
+def test_clients_connecting_close_together_share_one_snapshot() -> None:
     async def run(loop: asyncio.AbstractEventLoop) -> None:
         feed, one, two, later = ChangeFeed(), Subscriber(), Subscriber(), Subscriber()
         for each in (one, two, later):
@@ -800,7 +807,7 @@ def test_who_comes_soon_after_another_is_given_its_picture_and_what_changed_sinc
     on_a_loop_that_jumps(run)
 
 
-def test_a_subscriber_with_too_much_waiting_is_cut_off_and_resumes_where_it_was() -> None:
+def test_overflowing_subscriber_is_dropped_and_keeps_its_resume_position() -> None:
     async def run(loop: asyncio.AbstractEventLoop) -> None:
         feed, subscriber = ChangeFeed(), Subscriber()
         feed.subscribe(subscriber)
@@ -815,10 +822,10 @@ def test_a_subscriber_with_too_much_waiting_is_cut_off_and_resumes_where_it_was(
     on_a_loop_that_jumps(run)
 
 
-# --- the server -----------------------------------------------------------------------------------------------------
+# --- HTTP server -----------------------------------------------------------------------------------------------------
 
 
-def test_a_port_in_use_is_told_in_words(running: Running) -> None:
+def test_bind_errors_name_the_setting_to_change(running: Running) -> None:
     app = create_app(
         MemoryOperator(),
         running.store,
@@ -837,8 +844,8 @@ def test_a_port_in_use_is_told_in_words(running: Running) -> None:
         asyncio.run(serve(app, Http(host="203.0.113.1", port=running.port)))
 
 
-def test_the_server_leaves_signals_alone(running: Running) -> None:
-    """They are the daemon's: a server that took SIGTERM would keep it from its own clean stop."""
+def test_http_server_installs_no_signal_handlers(running: Running) -> None:
+    """The daemon handles signals. If the server caught SIGTERM, the daemon could not shut down cleanly."""
     numbers = (signal.SIGINT, signal.SIGTERM)
     app = create_app(
         MemoryOperator(),
@@ -856,7 +863,7 @@ def test_the_server_leaves_signals_alone(running: Running) -> None:
         serving = asyncio.ensure_future(serve(app, Http(host="127.0.0.2", port=running.port)))
         found["before"] = [signal.getsignal(number) for number in numbers]
         async with httpx.AsyncClient(base_url=f"http://127.0.0.2:{running.port}") as http:
-            # It listens from its first step on; the answer comes when it serves.
+            # The server starts listening as soon as its task first runs, so the request waits until it is served.
             await asyncio.sleep(0)
             assert (await http.get("/healthz")).status_code == 200
         found["serving"] = [signal.getsignal(number) for number in numbers]

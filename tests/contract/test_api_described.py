@@ -1,5 +1,7 @@
-"""The API as its own OpenAPI document describes it, tried by schemathesis: every answer is one that the document
-promises, with the body that it promises; what the document allows is accepted, and what it forbids refused."""
+"""Checks the API against its own OpenAPI document with schemathesis.
+
+Every response must have a documented status and body. Valid requests must be accepted and invalid ones rejected.
+"""
 
 from __future__ import annotations
 
@@ -24,12 +26,12 @@ from unit.brain_world import Floor
 POSITIVE, NEGATIVE = schemathesis.GenerationMode.POSITIVE, schemathesis.GenerationMode.NEGATIVE
 BEARER = {"Authorization": f"Bearer {TOKEN}"}
 load_all_checks()
-# Too long a body (413) is a refusal as well.
+# Any 4xx status counts as a rejection, including 413 for an oversized body.
 REFUSALS = {"checks": {"negative_data_rejection": {"expected-statuses": ["4xx"]}}}
 
 
 def leading() -> BrainOperator:
-    """Of the nodes a, b and c."""
+    """Return an operator whose controller leads the nodes a, b and c."""
     operator = BrainOperator()
     operator.floor = Floor()
     return operator
@@ -44,16 +46,16 @@ def running(operator: MemoryOperator, tmp_path: Path) -> Iterator[Running]:
         yield running
 
 
-# The stream never ends: test_api.py reads it.
+# The event stream never ends, so test_api.py tests it instead.
 LEFT_OUT = {"/api/v1/stream"}
 
 
 @pytest.mark.parametrize(("operator", "examples"), [(leading(), 8), (MemoryOperator(), 2)], ids=["brain", "samples"])
-def test_every_answer_is_one_that_the_document_promises(
+def test_every_response_conforms_to_the_openapi_document(
     running: Running, operator: MemoryOperator, examples: int
 ) -> None:
     first = operator.fleet().pairs[0]
-    # What is there: made up names lead to 404 only.
+    # Names that exist in the fleet. Generated names would only ever produce 404.
     known = {"name": first.nodes[0], "pair": first.name, "subject": first.name, "path": "backup", "pause_id": 1}
     known |= {"incident_id": 12, "pairs": [first.name], "target": ""}
     described = schemathesis.openapi.from_url(
@@ -75,7 +77,7 @@ def test_every_answer_is_one_that_the_document_promises(
             except (FailureGroup, Failure, Unsatisfiable) as failure:
                 found.append(f"{operation.label} ({mode.value}): {failure}")
         if isinstance(operator, BrainOperator):
-            # Time goes on: trials end, plans go to their next stage.
+            # Advance the clock so that trials finish and plans reach their next stage.
             operator.floor.run(1)
     assert not found, "\n\n".join(found)
 
@@ -96,7 +98,7 @@ def _try(
         for part in (case.path_parameters, case.body):
             if isinstance(part, dict):
                 part.update({key: value for key, value in over.items() if key in part})
-        # Which parameters go together, OpenAPI cannot say.
+        # OpenAPI cannot express which combinations of history parameters are valid.
         untold = [positive_data_acceptance] if operation.path.endswith(("/history", "/history.csv")) else []
         case.call_and_validate(headers=BEARER, timeout=PATIENCE_S, checks=CHECKS.get_all(), excluded_checks=untold)
 

@@ -1,4 +1,4 @@
-"""Incidents over the API and in vagusctl: listing, paging, one, and what persons do about them."""
+"""Tests listing, showing and acting on incidents through the API and `vagusctl`."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def ids(answer: httpx.Response) -> list[int]:
     return [each["id"] for each in answer.json()]
 
 
-def test_the_open_ones_and_all_page_and_filter(running: Running, client: httpx.Client) -> None:
+def test_incident_list_supports_filters_and_pagination(running: Running, client: httpx.Client) -> None:
     for number in range(1, 8):
         running.store.record_incident(incident_samples.spike_of_last_week(number))
     stale = msgspec.structs.replace(incident_samples.overlay_of_osaka(), title="as it was")
@@ -47,7 +47,7 @@ def test_the_open_ones_and_all_page_and_filter(running: Running, client: httpx.C
     assert "limit" in problem(client.get("/api/v1/incidents?limit=0"), 400)
 
 
-def test_one_as_it_is_now_or_as_it_was(running: Running, client: httpx.Client) -> None:
+def test_incident_endpoint_returns_open_and_stored_incidents(running: Running, client: httpx.Client) -> None:
     running.store.record_incident(incident_samples.spike_of_last_week())
     answer = client.get(f"/api/v1/incidents/{OPEN}")
     assert msgspec.json.decode(answer.content, type=IncidentView) == incident_samples.overlay_of_osaka()
@@ -58,7 +58,7 @@ def test_one_as_it_is_now_or_as_it_was(running: Running, client: httpx.Client) -
     problem(client.get("/api/v1/incidents/x"), 404)
 
 
-def test_acknowledge_note_and_resolve(running: Running, client: httpx.Client) -> None:
+def test_incident_can_be_acknowledged_annotated_and_resolved(running: Running, client: httpx.Client) -> None:
     where = f"/api/v1/incidents/{OPEN}"
     assert client.post(f"{where}/acknowledge").json()["acknowledged_by"] == "ines"
     assert client.post(f"{where}/note", json={"text": "the provider knows"}).status_code == 200
@@ -81,13 +81,13 @@ def test_acknowledge_note_and_resolve(running: Running, client: httpx.Client) ->
     assert "is over" in problem(client.post(f"{where}/acknowledge"), 409)
 
 
-def test_a_stranger_is_told_nothing(running: Running) -> None:
+def test_incident_endpoints_require_authentication(running: Running) -> None:
     for path in ("", f"/{OPEN}"):
         problem(httpx.get(f"{running.url}/api/v1/incidents{path}", timeout=10), 401)
     problem(httpx.post(f"{running.url}/api/v1/incidents/{OPEN}/acknowledge", timeout=10), 401)
 
 
-def test_the_stream_brings_changes(running: Running, client: httpx.Client) -> None:
+def test_event_stream_delivers_incident_updates(running: Running, client: httpx.Client) -> None:
     with client.stream("GET", "/api/v1/stream") as answer:
         lines = answer.iter_lines()
         assert next(line for line in lines if line.startswith("event:")) == "event: fleet"
@@ -97,7 +97,7 @@ def test_the_stream_brings_changes(running: Running, client: httpx.Client) -> No
         assert msgspec.json.decode(data, type=IncidentView) == incident_samples.overlay_of_osaka()
 
 
-def test_metrics_count_the_open_ones_by_severity(running: Running, client: httpx.Client) -> None:
+def test_metrics_count_open_incidents_by_severity(running: Running, client: httpx.Client) -> None:
     briefs = (incident_samples.brief(incident_samples.overlay_of_osaka()),)
     running.operator.view = msgspec.structs.replace(running.operator.view, incidents=briefs)
     text = client.get("/metrics").text
@@ -105,7 +105,7 @@ def test_metrics_count_the_open_ones_by_severity(running: Running, client: httpx
     assert 'vagus_incidents{severity="warning"} 0.0' in text
 
 
-def test_vagusctl_lists_shows_and_acts(running: Running, ctl: Command) -> None:
+def test_vagusctl_lists_shows_and_updates_incidents(running: Running, ctl: Command) -> None:
     running.store.record_incident(incident_samples.spike_of_last_week())
     listed = ctl("incidents")
     assert "overlay of pi-osaka is dead" in listed.stdout
@@ -127,7 +127,7 @@ def test_vagusctl_lists_shows_and_acts(running: Running, ctl: Command) -> None:
     assert msgspec.json.decode(ctl("incidents", "--json").stdout)[0]["id"] == OPEN
 
 
-def test_the_store_keeps_the_newest_of_each_over_a_restart(running: Running) -> None:
+def test_store_keeps_latest_incident_version_and_allocates_increasing_ids(running: Running) -> None:
     first = incident_samples.overlay_of_osaka()
     later = msgspec.structs.replace(first, state="over", ended_at=5.0, severity=Severity.WARNING)
     running.store.record_incident(first)
@@ -143,10 +143,10 @@ def test_the_store_keeps_the_newest_of_each_over_a_restart(running: Running) -> 
     assert running.store.new_incident_id(number + 10) == number + 11
 
 
-# --- notifications --------------------------------------------------------------------------------------------------
+# --- Notifications ---------------------------------------------------------------------------------------------------
 
 
-def test_channels_are_shown_and_tried(running: Running, client: httpx.Client) -> None:
+def test_notification_channels_can_be_listed_and_tested(running: Running, client: httpx.Client) -> None:
     answer = client.get("/api/v1/notifications")
     assert msgspec.json.decode(answer.content, type=tuple[ChannelView, ...]) == incident_samples.channels()
     assert client.post("/api/v1/notifications/test", json={"channel": "ops"}).json()["delivered"] is True
@@ -160,7 +160,7 @@ def test_channels_are_shown_and_tried(running: Running, client: httpx.Client) ->
     assert 'vagus_notify_waiting{channel="team"} 1.0' in text
 
 
-def test_vagusctl_notify(running: Running, ctl: Command) -> None:
+def test_vagusctl_notify_lists_and_tests_channels(running: Running, ctl: Command) -> None:
     shown = ctl("notify", "channels").stdout
     assert "Telegram" in shown
     assert "Failed to send Email" in shown

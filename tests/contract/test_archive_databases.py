@@ -1,4 +1,4 @@
-"""Charts are kept in a real PostgreSQL as in SQLite, and within their bounds there too."""
+"""Runs the chart archive's SQLite tests against a real PostgreSQL, and checks its size limit there."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from vagus_controller.history.rollup import LEVELS, MINUTE, RAW
 
 __all__ = ["_breathless", "site"]
 
-# What is about files and their disks is in tests/unit alone.
+# Tests that concern files and disks run only in tests/unit.
 SUITE: tuple[Callable[..., None], ...] = (
     suite.test_one_figure_in_ten_seconds_at_once_and_on_disk,
     suite.test_minutes_and_hours_are_made_as_they_end,
@@ -35,8 +35,8 @@ SUITE: tuple[Callable[..., None], ...] = (
 globals().update({test.__name__: test for test in SUITE})
 
 
-def test_its_bytes_are_bounded_on_the_disk_of_a_server_too(postgresql: PostgreSQL) -> None:
-    """Where nobody else cleans up: this server's autovacuum is off."""
+def test_archive_size_stays_bounded_in_postgresql(postgresql: PostgreSQL) -> None:
+    """The test server has autovacuum off, so the archive must reclaim space by itself."""
     place = PostgresPlace(postgresql)
     here = Archive(place.url, History(raw_hours=200.0, minute_days=9.0))
     here._most_bytes = most = 3_000_000
@@ -47,7 +47,7 @@ def test_its_bytes_are_bounded_on_the_disk_of_a_server_too(postgresql: PostgreSQ
         for _ in range(12):
             with here._engine.begin() as connection:
                 number = here._number(connection, "a")
-                # Also such that PostgreSQL keeps beside their table.
+                # Include rows large enough for PostgreSQL to store them out of line (TOAST).
                 for level, step, size in ((RAW, RAW.row_s, 700), (MINUTE, MINUTE.row_s, 2600)):
                     times = range(at, at + 60_000, step)
                     rows = [{"id": _id(number, time), "data": os.urandom(size)} for time in times]
@@ -55,7 +55,7 @@ def test_its_bytes_are_bounded_on_the_disk_of_a_server_too(postgresql: PostgreSQ
             at += 60_000
             here._prune(at)
             taken.append(sum(place.relation_size(f"history_{level.name}") for level in LEVELS))
-        # Two thirds of what came had to go; between two prunings a twelfth comes.
+        # Two thirds of the data had to be pruned. A twelfth of it arrives between two prunings.
         assert max(taken) <= 1.4 * most
         assert here._used_bytes() <= most
         [(oldest, newest)] = place.ask("select min(id), max(id) from history_raw")

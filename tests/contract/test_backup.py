@@ -1,4 +1,7 @@
-"""Backups and bug reports of the real controller. On booted hosts: tests/ansible/test_second_day.py."""
+"""Tests backups and bug reports of the real controller.
+
+tests/ansible/test_second_day.py covers them on booted hosts.
+"""
 
 from __future__ import annotations
 
@@ -64,7 +67,7 @@ def backup(controller: Asked, tmp_path_factory: pytest.TempPathFactory) -> Path:
     return file
 
 
-def test_a_running_controller_is_backed_up_and_comes_back_whole(controller: Asked, tmp_path: Path) -> None:
+def test_backup_of_running_controller_restores_all_state(controller: Asked, tmp_path: Path) -> None:
     folder, file = controller.folder, tmp_path / "vagus.tar.gz"
     before, channels = until(lambda: events(controller)), controller.ask("notify", "channels")
     with closing(sqlite3.connect(folder / "state/vagus.db")) as writer:
@@ -90,7 +93,7 @@ def test_a_running_controller_is_backed_up_and_comes_back_whole(controller: Aske
     assert controller.ask("notify", "channels") == channels
     after = events(controller)
     assert [event for event in before if event not in after] == []
-    # The accounts came back: no new operator was made.
+    # The accounts were restored, so the controller did not create a new initial operator.
     assert controller.log.count("first start") == 1
 
 
@@ -121,7 +124,7 @@ def other_archive(_data: bytes) -> bytes:
         (inside(lambda tar: tar.replace(f'"{__version__}'.encode(), f'"9{__version__[1:]}'.encode(), 1)), "vagus 9."),
     ],
 )
-def test_a_file_that_is_not_sound_is_refused(
+def test_restore_refuses_corrupt_foreign_or_newer_backups(
     backup: Path, tmp_path: Path, change: Callable[[bytes], bytes], why: str
 ) -> None:
     file = tmp_path / "bad.tar.gz"
@@ -134,7 +137,7 @@ def test_a_file_that_is_not_sound_is_refused(
     ("name", "old", "new", "why"),
     [("controller.toml", '"lab"', '"shop"', "controller of fleet shop"), ("fleet.key", "ab", "cd", "other keys")],
 )
-def test_another_controller_is_replaced_only_by_force(
+def test_restoring_over_a_different_controller_requires_force(
     controller: Asked, backup: Path, name: str, old: str, new: str, why: str
 ) -> None:
     with backup.open("rb") as stream:
@@ -151,7 +154,7 @@ def test_another_controller_is_replaced_only_by_force(
         file.write_text(text)
 
 
-def test_a_backup_that_fails_leaves_the_last_one(controller: Asked, backup: Path) -> None:
+def test_failed_backup_preserves_the_previous_backup(controller: Asked, backup: Path) -> None:
     settings, key, before = controller.folder / "controller.toml", controller.folder / "fleet.key", backup.read_bytes()
     with pytest.raises(Refused, match="exists and is not a backup"):
         back_up(settings, key, quiet)
@@ -169,13 +172,13 @@ def test_a_backup_that_fails_leaves_the_last_one(controller: Asked, backup: Path
 
 
 def journal(folder: Path, monkeypatch: pytest.MonkeyPatch, *files: Path) -> None:
-    """A `journalctl` that shows these files: as if secrets had been logged."""
+    """Install a fake `journalctl` that prints `files`, to simulate secrets in the log."""
     (folder / "journalctl").write_text(f"#!/bin/sh\ncat {' '.join(map(str, files))}\n")
     (folder / "journalctl").chmod(0o755)
     monkeypatch.setenv("PATH", f"{folder}:{os.environ['PATH']}")
 
 
-def test_a_controllers_bug_report_has_its_state_and_no_secret(
+def test_controller_bug_report_includes_state_but_no_secrets(
     controller: Asked, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     folder, report = controller.folder, tmp_path / "report.txt"
@@ -192,7 +195,7 @@ def test_a_controllers_bug_report_has_its_state_and_no_secret(
 
 
 @pytest.mark.parametrize("rest", ["", "not = = TOML"])
-def test_a_nodes_bug_report_works_with_broken_settings(
+def test_agent_bug_report_works_with_broken_settings(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, rest: str
 ) -> None:
     (tmp_path / "agent").mkdir()
@@ -215,7 +218,7 @@ def test_controller_bug_report_hides_misplaced_secrets(tmp_path: Path, monkeypat
         'mqtt = { brokers = [{ host = "127.0.0.1" }], pasword = "battery staple" }\n'
         'notify.channel = [{ name = "ops", url_file = "tgram://123456:secret-of-the-bot/42" }]\n'
     )
-    # Release 0.3 logged these lines. The second secret has been removed from the settings since.
+    # Release 0.3 logged lines like these. The second secret appears only in the log, not in the settings.
     (tmp_path / "log").write_text(
         f'{settings}: notify.channel[1] "ops".url_file: tgram:/123456:secret-of-the-bot/42: does not exist\n'
         f'{settings}: mqtt.password_file: must be an absolute path, not "correct horse"\n'
@@ -238,5 +241,8 @@ def test_controller_bug_report_hides_misplaced_secrets(tmp_path: Path, monkeypat
 
 
 def only(run: Callable[[Sequence[str]], str], *programs: str) -> Callable[[Sequence[str]], str]:
-    """Skip the other commands: with broken settings, vagusctl would ask whatever listens on the default port."""
+    """Wrap `run` so that it runs only `programs`.
+
+    With broken settings, `vagusctl` would contact whatever listens on the default port.
+    """
     return lambda command: run(command) if Path(command[0]).name in programs else ""

@@ -1,4 +1,4 @@
-"""A certificate's end and names, read from a real TLS server that nobody vouches for."""
+"""Tests reading a certificate's expiry and names from a real, untrusted TLS server."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def read(port: int, wanted: list[str], timeout_s: float = PATIENCE_S) -> Certifi
 
 
 @pytest.mark.parametrize("days", [13, 400, 20_000, -1])
-def test_its_end_is_told_also_when_it_is_past(tmp_path: Path, days: int) -> None:
+def test_certificate_expiry_is_reported_even_if_already_expired(tmp_path: Path, days: int) -> None:
     with server(tmp_path, days, "IP:127.0.0.1") as port:
         found = read(port, ["127.0.0.1"])
     assert found is not None
@@ -36,19 +36,19 @@ def test_its_end_is_told_also_when_it_is_past(tmp_path: Path, days: int) -> None
     assert found.missing == ""
 
 
-def test_a_service_address_that_it_does_not_name(tmp_path: Path) -> None:
+def test_service_address_missing_from_certificate_is_reported(tmp_path: Path) -> None:
     with server(tmp_path, 90, "IP:127.0.0.1,DNS:pi-1") as port:
         found = read(port, ["10.118.0.1", "fd76::1"])
     assert found is not None
     assert found.missing == "10.118.0.1"
 
 
-def test_a_server_that_asks_for_ours(tmp_path: Path) -> None:
+def test_certificate_is_read_from_server_that_requires_client_certificate(tmp_path: Path) -> None:
     with server(tmp_path, 90, "IP:127.0.0.1", client=True) as port:
         assert read(port, ["127.0.0.1"]) is not None
 
 
-def test_nobody_there_or_no_tls_is_nothing_to_tell() -> None:
+def test_closed_or_silent_port_yields_no_certificate() -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent:
         assert read(silent.getsockname()[1], [], 0.2) is None
         port = silent.getsockname()[1]
@@ -66,7 +66,9 @@ def test_nobody_there_or_no_tls_is_nothing_to_tell() -> None:
         ([], "127.0.0.1", [], ""),
     ],
 )
-def test_what_counts_as_named(names: list[tuple[str, str]], host: str, wanted: list[str], found: str) -> None:
+def test_certificate_names_are_matched_by_address_or_hostname(
+    names: list[tuple[str, str]], host: str, wanted: list[str], found: str
+) -> None:
     assert missing(names, host, wanted) == found
 
 
@@ -74,7 +76,7 @@ def broker_files(root: Path) -> Certificates:
     return Certificates(root / "ca.crt", root / "broker.crt", root / "broker.key")
 
 
-def test_only_the_cas_of_the_servers_chain_count(tmp_path: Path) -> None:
+def test_ca_expiry_considers_only_the_servers_own_chain(tmp_path: Path) -> None:
     def pem(name: str, days: int, by: str = "") -> str:
         return Path(issue(tmp_path, name, days, by, ca=name != "broker")).read_text()
 
@@ -95,7 +97,7 @@ def test_only_the_cas_of_the_servers_chain_count(tmp_path: Path) -> None:
             assert (ca.role, ca.where, round(ca.left_s / DAY)) == ("ca", where, days)
 
 
-def test_the_brokers_certificate_is_announced_named_as_the_cause_and_renewed(tmp_path: Path) -> None:
+def test_broker_certificate_expiry_notifies_before_during_and_after_outage(tmp_path: Path) -> None:
     ca, hook = issue(tmp_path, "ca", 900, ca=True), Hook()
     issue(tmp_path, "broker", 3, "ca")
 

@@ -1,4 +1,7 @@
-"""What `[cluster]` changes, against the kernel and iptables: a node with a pod, joined to a peer by two links."""
+"""Tests the host changes of the `[cluster]` settings against a real kernel and iptables.
+
+The setup is a node with one pod, connected to a peer by two links.
+"""
 
 from __future__ import annotations
 
@@ -122,7 +125,7 @@ def echoes(client: socket.socket, server: socket.socket) -> bool:
 
 
 @pytest.mark.parametrize("six", [False, True], ids=["IPv4", "IPv6"])
-def test_a_pods_connections_outlive_installation_moves_and_removal(world: World, six: bool) -> None:
+def test_pod_connections_survive_installation_path_changes_and_removal(world: World, six: bool) -> None:
     family = socket.AF_INET6 if six else socket.AF_INET
     with ExitStack() as stack:
         listener = stack.enter_context(world.peer.socket(family))
@@ -165,9 +168,9 @@ def test_a_pods_connections_outlive_installation_moves_and_removal(world: World,
         assert "vagus" not in world.shell("nft list ruleset")
 
 
-def test_the_backup_passes_tailscales_drop_and_meets_the_hosts_firewall(world: World) -> None:
+def test_backup_traffic_bypasses_tailscale_drop_but_not_host_firewall(world: World) -> None:
     def arrives() -> bool:
-        """Judged by a second datagram, which Tailscale accepts."""
+        """Return whether a datagram over wg0 arrives. A second one over tailscale0 ends the wait if it does not."""
         with world.node.socket(socket.AF_INET, socket.SOCK_DGRAM) as receiver:
             receiver.bind((OWN[0], 7))
             receiver.settimeout(PATIENCE_S)
@@ -194,7 +197,7 @@ def test_the_backup_passes_tailscales_drop_and_meets_the_hosts_firewall(world: W
     added = [line for line in world.shell("iptables -S").splitlines() if line not in before]
     assert sorted(added) == [f"-A ts-forward {rule}", f"-A ts-input {rule}"]
 
-    # As Kubernetes' network policies rewrite the table.
+    # Rewrite the whole table, as the Kubernetes network policy controller does.
     world.shell("iptables-save -t filter | iptables-restore")
     world.apply()
     assert world.shell("iptables -S").count("vagus") == 2
@@ -207,8 +210,8 @@ def test_the_backup_passes_tailscales_drop_and_meets_the_hosts_firewall(world: W
     assert world.shell("iptables -S") == before
 
 
-def test_a_chain_that_tailscale_has_emptied_stays_empty(world: World) -> None:
-    """Tailscale could not delete it."""
+def test_no_rule_is_added_to_a_chain_that_tailscale_flushed(world: World) -> None:
+    """A rule in the flushed chain would prevent Tailscale from deleting that chain."""
     world.shell(f"iptables-restore --noflush <<END\n{TAILSCALE}END")
     with world.node.inside():
         chains = firewall.read()
@@ -217,7 +220,7 @@ def test_a_chain_that_tailscale_has_emptied_stays_empty(world: World) -> None:
     assert "vagus" not in world.shell("iptables -S")
 
 
-def test_flannels_devices_outlive_tailscale0_and_go_back_to_it(world: World) -> None:
+def test_flannel_devices_survive_tailscale0_removal_and_can_be_restored(world: World) -> None:
     for name, own, peer, subnet, other in (
         ("flannel.1", OWN[0], PEER[0], "10.42.1.0/32", "10.42.2.0"),
         ("flannel-v6.1", OWN[1], PEER[1], "fd42:0:0:1::/128", "fd42:0:0:2::"),
@@ -260,7 +263,7 @@ def test_tailscale_may_reach_a_pod_by_tcp_but_not_by_udp(world: World) -> None:
     assert "Permission denied" in world.shell(lookup.format("udp"))
 
 
-def test_the_rule_can_be_copied_ahead_of_a_vpn(world: World) -> None:
+def test_pod_routing_rule_can_be_copied_ahead_of_vpn_rules(world: World) -> None:
     async def copy() -> bool:
         kernel = Netlink(world.config.steering)
         await kernel.open()
@@ -276,9 +279,9 @@ def test_the_rule_can_be_copied_ahead_of_a_vpn(world: World) -> None:
         assert asyncio.run(copy())
 
 
-def test_with_every_setting_off_nothing_changes(world: World) -> None:
+def test_host_is_unchanged_when_all_cluster_settings_are_off(world: World) -> None:
     world.shell(f"iptables-restore --noflush <<END\n{TAILSCALE}END")
-    # Somebody's own remedies.
+    # An administrator's own workarounds, which vagus must leave alone.
     world.node.ip("rule add priority 5190 fwmark 0x80000/0xff0000 to 10.42.0.0/16 prohibit")
     world.node.ip(f"link add flannel.1 type vxlan id 1 local {OWN[0]} dev lo dstport 8472")
     everything = "nft -s list ruleset; ip rule; ip -d link show flannel.1"
@@ -288,7 +291,7 @@ def test_with_every_setting_off_nothing_changes(world: World) -> None:
 
 
 @pytest.mark.parametrize(("own", "pod"), [("10.42.1.1", "10.42.1.2"), ("fd42:0:0:1::1", "fd42:0:0:1::2")])
-def test_a_ping_is_answered(world: World, own: str, pod: str) -> None:
+def test_pinger_receives_a_reply_from_a_pod(world: World, own: str, pod: str) -> None:
     async def ping() -> object:
         replies = asyncio.Queue()
         with world.node.inside():

@@ -1,4 +1,4 @@
-"""Idle and slow clients on the port of the page."""
+"""Tests how the web server handles idle and slow clients."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ UNFINISHED = {
 
 
 @pytest.mark.parametrize("sent", UNFINISHED)
-def test_idle_clients_displace_nobody(
+def test_idle_connections_do_not_lock_out_other_clients(
     running: Running, client: httpx.Client, sent: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     with (
@@ -39,13 +39,13 @@ def test_idle_clients_displace_nobody(
     assert not [record.message for record in caplog.records if record.levelname == "ERROR"]
 
 
-def test_clients_with_a_token_leave_room_too(running: Running, client: httpx.Client) -> None:
+def test_idle_authenticated_connections_do_not_block_new_requests(running: Running, client: httpx.Client) -> None:
     request = f"GET /api/v1/me HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {TOKEN}\r\n\r\n".encode()
     with idlers(running.port, 350, request):
         assert client.get("/api/v1/fleet").status_code == 200
 
 
-def test_only_a_few_huge_requests_are_held(running: Running) -> None:
+def test_number_of_oversized_pending_requests_is_limited(running: Running) -> None:
     with idlers(running.port, connections.MAX_LARGE + 5, UNFINISHED["headers"] + b"Cookie: " + b"x" * 70_000) as idle:
         until(lambda: sum(map(closed, idle)) >= 5, "the oldest are dropped")
         assert not all(map(closed, idle))

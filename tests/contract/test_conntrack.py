@@ -1,7 +1,9 @@
-"""What a move leaves in the kernel's connection tracking, and that it is forgotten: real NAT, real packets.
+"""Tests that stale NAT entries are flushed from conntrack after a move, using real NAT and packets.
 
-client ── lan0 ROUTER overlay0 ══ far ══ backup0: the router translates the client's source, by a rule a path, to its
-own address there. `far` has the peer's service address and prefix, and tells where packets come from.
+  client ── lan0 ROUTER overlay0 ══ far ══ backup0
+
+The router has one SNAT rule per path, which rewrites the client's source to the router's address on that path. `far`
+holds the peer's service address and prefix, and reports the source address of each packet.
 """
 
 from __future__ import annotations
@@ -69,7 +71,7 @@ table inet t {
   }
 }
 """
-# (client's address, the router's on the overlay, on the backup, where the client sends to)
+# Each case is (client address, router's overlay address, router's backup address, destination).
 WAYS = [
     pytest.param("192.168.1.9", "10.7.0.1", "10.8.0.1", "10.99.0.2", id="service address"),
     pytest.param("192.168.1.9", "10.7.0.1", "10.8.0.1", "192.168.30.7", id="prefix"),
@@ -85,7 +87,7 @@ class Net:
     far: Netns
 
     def new_flows(self) -> int:
-        """How often conntrack took the router's own flow for a new one."""
+        """Return how many times conntrack classified the router's own flow as new."""
         found = re.search(
             r"sport 7777 counter packets (\d+)", self.router.run("nft", "list", "chain", "inet", "t", "out")
         )
@@ -133,7 +135,7 @@ def net() -> Iterator[Net]:
 
 
 class Flow:
-    """One UDP flow: the same two ends, packet after packet."""
+    """A UDP flow whose packets all use the same addresses and ports."""
 
     def __init__(self, sender: Netns, source: tuple[str, int], receiver: Netns, target: str) -> None:
         family = socket.AF_INET6 if ":" in target else socket.AF_INET
@@ -153,19 +155,19 @@ class Flow:
         self._receiver.close()
 
     def comes_from(self) -> str:
-        """The source address of its next packet, as the receiver sees it."""
+        """Send a packet and return the source address that the receiver sees."""
         self._sender.sendto(b"x", self._target)
         self._from = self._receiver.recvfrom(100)[1]
         return str(self._from[0])
 
     def is_answered(self) -> None:
-        """From here on conntrack takes the flow for established."""
+        """Send a reply, so that conntrack marks the flow as established."""
         self._receiver.sendto(b"y", self._from)
         assert self._sender.recv(100) == b"y"
 
 
 def run(net: Net, work: Callable[[Steering], Awaitable[None]]) -> None:
-    """Netlink, of steering and of conntrack, in the router."""
+    """Run `work` in the router's namespace, with the routes installed."""
 
     async def inner() -> None:
         steering = Steering(Netlink(CONFIG.steering), CONFIG, logging.getLogger("test"))
@@ -182,7 +184,7 @@ def run(net: Net, work: Callable[[Steering], Awaitable[None]]) -> None:
 
 
 @pytest.mark.parametrize(("client", "overlay", "backup", "target"), WAYS)
-def test_a_translated_flow_is_translated_anew_once_its_peer_has_moved(
+def test_nat_flow_gets_new_source_address_after_peer_moves(
     net: Net, client: str, overlay: str, backup: str, target: str
 ) -> None:
     own, peer = ("fd99::1", "fd99::2") if ":" in target else ("10.99.0.1", "10.99.0.2")
@@ -217,8 +219,11 @@ def test_a_translated_flow_is_translated_anew_once_its_peer_has_moved(
     run(net, work)
 
 
-def test_translations_that_hold_on_every_path_stay(net: Net) -> None:
-    """To our service address, or in the direction from the peer into our LAN: a new one would break the connection."""
+def test_nat_entries_valid_on_every_path_are_not_flushed(net: Net) -> None:
+    """Keep entries that translate to our service address, or that lead from the peer into our LAN.
+
+    Recreating such an entry would break its connection.
+    """
     net.router.run(
         "nft", "insert", "rule", "inet", "t", "post", "udp", "sport", "5555", "snat", "ip", "to", "10.99.0.1"
     )
@@ -243,7 +248,7 @@ def test_translations_that_hold_on_every_path_stay(net: Net) -> None:
 
 
 def tracked(net: Net) -> set[tuple[str, ...]]:
-    """(source, translated, target) of what has a translated source; nothing of it is forgotten."""
+    """Return (source, translated source, target) for each SNAT entry, without flushing any."""
     found: set[tuple[str, ...]] = set()
 
     def note(connection: conntrack.Translation) -> str:
@@ -257,7 +262,7 @@ def tracked(net: Net) -> set[tuple[str, ...]]:
     return found
 
 
-def test_the_doctor_says_whether_it_can_be_done_here(net: Net) -> None:
+def test_doctor_reports_whether_nat_entries_can_be_flushed(net: Net) -> None:
     def findings(config: Config) -> list[tuple[str, str]]:
         with net.router.inside():
             found = asyncio.run(doctor.examine(config))
@@ -291,7 +296,7 @@ asyncio.run(main())
 """
 
 
-def test_where_it_cannot_be_done_that_is_a_complaint_and_nothing_else(net: Net) -> None:
+def test_flush_without_net_admin_warns_and_keeps_running(net: Net) -> None:
     drop = ["setpriv", "--bounding-set", "-net_admin", "--inh-caps", "-net_admin"]
     done = net.router.run(*drop, sys.executable, "-c", _UNPRIVILEGED, pickle.dumps(CONFIG).hex())
     why = "not permitted: needs CAP_NET_ADMIN"
@@ -299,8 +304,8 @@ def test_where_it_cannot_be_done_that_is_a_complaint_and_nothing_else(net: Net) 
     assert f"stale NAT entries {wording.CONNTRACK_FAILED}: {why}\nstill runs\n" in done
 
 
-def test_a_kernel_without_it_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
-    """This machine's kernel has it: its refusal is played."""
+def test_error_names_the_missing_conntrack_kernel_module(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The test machine's kernel has the module, so the socket error is simulated."""
     real = socket.socket
 
     def without(family: int = -1, kind: int = -1, proto: int = -1, *rest: object) -> socket.socket:

@@ -1,4 +1,4 @@
-"""The controller's broker session against real mosquitto."""
+"""Tests the controller's broker session against a real Mosquitto."""
 
 import asyncio
 import time
@@ -25,7 +25,7 @@ REPORT = topics.node("lab", "pi", "report")
 
 
 class Inbox:
-    """What a BrokerSession told, in order."""
+    """Records the callbacks of a `BrokerSession` in order."""
 
     def __init__(self) -> None:
         self.messages: list[tuple[str, bytes, bool]] = []
@@ -86,7 +86,7 @@ async def controller(
 
 
 @pytest.mark.parametrize("protocol", ["5", "3.1.1"])
-def test_after_the_barrier_every_retained_message_has_come(protocol: Literal["5", "3.1.1"]) -> None:
+def test_all_retained_messages_arrive_before_the_barrier_returns(protocol: Literal["5", "3.1.1"]) -> None:
     async def run() -> None:
         async with controller(at(broker.port), protocol=protocol) as (session, inbox):
             await asyncio.wait_for(session.barrier(), PATIENCE_S)
@@ -106,7 +106,7 @@ def test_after_the_barrier_every_retained_message_has_come(protocol: Literal["5"
 
 
 @pytest.mark.parametrize("protocol", ["5", "3.1.1"])
-def test_orders_of_the_largest_size_are_retained_and_there_before_the_next_leader_is_settled(
+def test_maximum_size_orders_are_retained_for_the_next_leader(
     protocol: Literal["5", "3.1.1"],
 ) -> None:
     orders = b"x" * MAX_ORDERS
@@ -128,7 +128,7 @@ def test_orders_of_the_largest_size_are_retained_and_there_before_the_next_leade
 
 
 @pytest.mark.parametrize("protocol", ["5", "3.1.1"])
-def test_a_message_is_the_same_with_and_without_properties_and_at_any_quality_of_service(
+def test_payloads_arrive_intact_with_any_qos_and_properties(
     protocol: Literal["5", "3.1.1"],
 ) -> None:
     with_properties = Properties(PacketTypes.PUBLISH)
@@ -150,7 +150,7 @@ def test_a_message_is_the_same_with_and_without_properties_and_at_any_quality_of
             for topic, payload, qos, properties in sent:
                 publisher.publish(topic, payload, qos=qos, properties=properties)
             await inbox.until(lambda: len(inbox.messages) >= len(sent), "all of them")
-            # A message of QoS 2 is passed on when its sender has confirmed it: later than those after it.
+            # The broker forwards a QoS 2 message only after its handshake, so later messages may overtake it.
             assert sorted(inbox.messages) == sorted((topic, payload, False) for topic, payload, _, _ in sent)
             assert inbox.connected() == 1
 
@@ -165,8 +165,8 @@ def test_a_message_is_the_same_with_and_without_properties_and_at_any_quality_of
             stop_loop(publisher)
 
 
-def test_a_publish_is_in_the_kernel_when_it_returns() -> None:
-    """The loop is blocked right after: only what was written at once can reach the watcher."""
+def test_publish_writes_to_the_socket_before_returning() -> None:
+    """The test blocks the event loop after publishing, so only an immediate write reaches the watcher."""
 
     async def run() -> None:
         async with controller(at(broker.port)) as (session, _):
@@ -179,10 +179,10 @@ def test_a_publish_is_in_the_kernel_when_it_returns() -> None:
         asyncio.run(run())
 
 
-def test_last_will_and_goodbye() -> None:
+def test_last_will_is_published_on_crash_but_not_clean_stop() -> None:
     async def run() -> None:
         with Mosquitto() as second:
-            # Leaving for another broker without a word is what a crash looks like to the first one.
+            # Closing the connection without a DISCONNECT looks like a crash to the first broker.
             async with controller(at(broker.port), at(second.port)) as (session, inbox):
                 await asyncio.wait_for(session.barrier(), PATIENCE_S)
                 client = session._client
@@ -202,7 +202,7 @@ def test_last_will_and_goodbye() -> None:
         asyncio.run(run())
 
 
-def test_after_a_broker_restart_it_is_back_and_the_barrier_holds_again() -> None:
+def test_session_reconnects_and_republishes_presence_after_broker_restart() -> None:
     async def run() -> None:
         async with controller(at(broker.port)) as (session, inbox):
             await asyncio.wait_for(session.barrier(), PATIENCE_S)
@@ -214,14 +214,14 @@ def test_after_a_broker_restart_it_is_back_and_the_barrier_holds_again() -> None
             broker.start()
             await asyncio.wait_for(session.barrier(), PATIENCE_S)
             assert inbox.connected() == 2
-            # It said again what it last said of itself.
+            # The session republished its latest presence message.
             assert inbox.messages[-1] == (OWN, b"presence", False)
 
     with Mosquitto() as broker:
         asyncio.run(run())
 
 
-def test_a_frozen_broker_is_left_for_the_next() -> None:
+def test_session_switches_to_next_broker_when_first_freezes() -> None:
     async def run() -> None:
         async with controller(at(first.port), at(second.port)) as (session, inbox):
             await asyncio.wait_for(session.barrier(), PATIENCE_S)
@@ -252,7 +252,7 @@ def test_connecting_to_a_frozen_broker_never_blocks_the_loop() -> None:
         asyncio.run(run())
 
 
-def test_back_home_to_the_first_address_of_the_same_broker(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_session_returns_to_preferred_address_of_the_same_broker(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(brokers, "RETURN_S", 1.0)
 
     async def run() -> None:
@@ -264,7 +264,7 @@ def test_back_home_to_the_first_address_of_the_same_broker(monkeypatch: pytest.M
             with Relay(first, broker.ports[0]):
                 await inbox.until(lambda: session.broker == f"127.0.0.1:{first}", "return")
                 await asyncio.wait_for(session.barrier(), PATIENCE_S)
-                # The will of the session that was taken over came before, and is corrected.
+                # The broker published the replaced session's last will, and the new presence has overwritten it.
                 with Watcher(broker.port, OWN) as late:
                     assert late.wait_for(lambda seen: True, "presence").payload == b"presence"
                 assert all(connected for connected, _ in inbox.sessions)
@@ -273,7 +273,7 @@ def test_back_home_to_the_first_address_of_the_same_broker(monkeypatch: pytest.M
         asyncio.run(run())
 
 
-def test_what_on_message_raises_is_told_and_ends_nothing(caplog: pytest.LogCaptureFixture) -> None:
+def test_message_handler_exception_is_logged_once_and_session_continues(caplog: pytest.LogCaptureFixture) -> None:
     class Failing(Inbox):
         def message(self, topic: str, payload: bytes, retained: bool) -> None:
             super().message(topic, payload, retained)
@@ -294,7 +294,7 @@ def test_what_on_message_raises_is_told_and_ends_nothing(caplog: pytest.LogCaptu
     assert len(lines) == 1
 
 
-def test_a_burst_is_taken_whole_and_the_loop_keeps_its_turns() -> None:
+def test_message_burst_is_fully_processed_without_starving_the_loop() -> None:
     class Slow(Inbox):
         def message(self, topic: str, payload: bytes, retained: bool) -> None:
             super().message(topic, payload, retained)
@@ -311,7 +311,7 @@ def test_a_burst_is_taken_whole_and_the_loop_keeps_its_turns() -> None:
                 await asyncio.sleep(0)
                 most, handled = max(most, len(inbox.messages) - handled), len(inbox.messages)
             assert [int(payload.rstrip(b"x")) for _, payload, _ in inbox.messages[before:]] == list(range(2000))
-            # In one turn of the loop: what was left in the buffer, and what the socket has after that.
+            # One loop iteration handles at most two batches: one from the buffer and one from the socket.
             assert most <= 2 * BATCH
 
     with Mosquitto() as broker, Watcher(broker.port, "nothing") as watcher:
@@ -319,7 +319,7 @@ def test_a_burst_is_taken_whole_and_the_loop_keeps_its_turns() -> None:
 
 
 @pytest.mark.parametrize("protocol", ["5", "3.1.1"])
-def test_tls_with_our_own_ca_and_payloads_larger_than_a_record(protocol: Literal["5", "3.1.1"], tmp_path: Path) -> None:
+def test_tls_session_with_private_ca_carries_large_payloads(protocol: Literal["5", "3.1.1"], tmp_path: Path) -> None:
     made = certificates(tmp_path)
 
     async def run() -> None:
@@ -334,7 +334,7 @@ def test_tls_with_our_own_ca_and_payloads_larger_than_a_record(protocol: Literal
         asyncio.run(run())
 
 
-def test_a_wrong_password_is_told_once_with_what_to_check(tmp_path: Path) -> None:
+def test_wrong_broker_password_is_reported_once_with_hints(tmp_path: Path) -> None:
     (tmp_path / "password").write_text("wrong")
 
     async def run() -> None:

@@ -1,4 +1,4 @@
-"""SIGHUP to the real controller, with a real broker: thresholds and channels change, and nothing is interrupted."""
+"""Tests that SIGHUP reloads the real controller's settings without interrupting its broker session."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from vagus_protocol import topics
 
 
 class Watched(Controller):
-    """It runs, and says to systemd how it is."""
+    """A running controller that reports its status to a fake systemd."""
 
     def __init__(self, broker: Mosquitto, folder: Path) -> None:
         super().__init__(broker, folder)
@@ -49,7 +49,7 @@ class Watched(Controller):
             except urllib.error.HTTPError as error:
                 raise AssertionError(f"{path}: {error}\n{self.log}") from None
             except urllib.error.URLError:
-                # It was ready before its page was.
+                # The controller reports readiness before its web server listens.
                 assert time.monotonic() < end, self.log
                 time.sleep(0.05)
 
@@ -61,7 +61,7 @@ def controller(broker: Mosquitto, tmp_path: Path) -> Iterator[Watched]:
     controller.close()
 
 
-def test_thresholds_and_channels_change_while_it_leads(broker: Mosquitto, controller: Watched) -> None:
+def test_reload_applies_settings_without_losing_leadership(broker: Mosquitto, controller: Watched) -> None:
     presence = topics.controller("lab", "brain")
     with Watcher(broker.port) as fleet:
         leads = fleet.wait_for(
@@ -103,7 +103,7 @@ BROKEN = {
 }
 
 
-def test_a_broken_file_leaves_the_old_settings_and_says_what_is_wrong(controller: Watched) -> None:
+def test_reload_of_invalid_file_keeps_old_settings_and_logs_error(controller: Watched) -> None:
     for text, words in BROKEN.items():
         before = len(controller.log)
         controller.write('failover.mode = "recommend"\n' + text)

@@ -1,4 +1,4 @@
-"""What keeps the real controller from its work is told in words: in its log, and where somebody looks."""
+"""Tests that the real controller reports startup problems clearly in its log and events."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from contract.mosquitto import Mosquitto
 from patience import PATIENCE_S, until
 
 
-def test_a_port_that_is_taken_is_one_line(tmp_path: Path) -> None:
+def test_port_in_use_logs_one_line_and_exits(tmp_path: Path) -> None:
     with Mosquitto() as broker:
         controller = Controller(broker, tmp_path)
         controller.write("")
@@ -25,7 +25,7 @@ def test_a_port_that_is_taken_is_one_line(tmp_path: Path) -> None:
         assert "Traceback" not in controller.log
 
 
-def test_a_broker_that_refuses_the_password_is_an_event(tmp_path: Path) -> None:
+def test_rejected_broker_password_creates_a_warning_event(tmp_path: Path) -> None:
     with Mosquitto(users={"brain": "right"}) as broker:
         controller = Controller(broker, tmp_path)
         (tmp_path / "password").write_text("wrong\n")

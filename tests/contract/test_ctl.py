@@ -1,4 +1,4 @@
-"""vagusctl as a person runs it: the real command, in a process of its own, against the real API."""
+"""Tests the `vagusctl` command against the real API."""
 
 from __future__ import annotations
 
@@ -34,10 +34,10 @@ def with_open_session(view):
     return replace(view, pairs=tuple(pairs))
 
 
-# --- showing --------------------------------------------------------------------------------------------------------
+# --- Read-only commands ----------------------------------------------------------------------------------------------
 
 
-def test_status_says_how_the_fleet_is(running: Running, ctl: Command) -> None:
+def test_status_shows_fleet_summary_problems_and_standby(running: Running, ctl: Command) -> None:
     calm = ctl("status")
     assert calm.returncode == 0
     assert samples.calm().summary in calm.stdout
@@ -54,7 +54,7 @@ def test_status_says_how_the_fleet_is(running: Running, ctl: Command) -> None:
     assert f"this controller is on standby and makes no decisions: brain-1 {wording.LEADER} 3" in ctl("status").stdout
 
 
-def test_pauses_and_windows_come_first(running: Running, ctl: Command) -> None:
+def test_status_lists_pauses_and_maintenance_windows_first(running: Running, ctl: Command) -> None:
     window = WindowView(scope="site", target="osaka", at="sun 02:00-04:00", reason="router firmware")
     running.operator.view = replace(samples.bad_hour(), windows=(window,))
     lines = ctl("status").stdout.splitlines()
@@ -63,7 +63,7 @@ def test_pauses_and_windows_come_first(running: Running, ctl: Command) -> None:
     assert lines[3] == "site osaka in maintenance (router firmware): sun 02:00-04:00 UTC"
 
 
-def test_nodes_links_and_quorum(running: Running, ctl: Command) -> None:
+def test_nodes_links_and_quorum_commands_list_every_entry(running: Running, ctl: Command) -> None:
     view = running.operator.view = samples.bad_hour()
     nodes = ctl("nodes").stdout
     assert all(node.name in nodes and node.site in nodes for node in view.nodes)
@@ -76,13 +76,13 @@ def test_nodes_links_and_quorum(running: Running, ctl: Command) -> None:
     assert all(member.node in quorum for member in view.quorum.members)
 
 
-def test_links_and_nodes_show_what_a_relay_carries(running: Running, ctl: Command) -> None:
+def test_links_and_nodes_commands_show_relay_traffic(running: Running, ctl: Command) -> None:
     running.operator.view = Homes().view()
     for command in ("links", "nodes"):
         assert ctl(command).stdout.endswith("vps relays 3 pairs on backup: 2.0 KiB/s, 4.0 MiB in total\n")
 
 
-def test_events_and_why(running: Running, ctl: Command) -> None:
+def test_events_and_why_commands_show_history_of_a_subject(running: Running, ctl: Command) -> None:
     assert "no events yet" in ctl("events").stdout
     running.event(f"{PAIR}/overlay", "the overlay is down")
     running.event("pi-9", "another thing")
@@ -109,14 +109,16 @@ def test_events_and_why(running: Running, ctl: Command) -> None:
         (("quorum",), "quorum"),
     ],
 )
-def test_json_is_what_the_api_says(running: Running, ctl: Command, arguments: tuple[str, ...], path: str) -> None:
+def test_json_output_matches_the_api_response(
+    running: Running, ctl: Command, arguments: tuple[str, ...], path: str
+) -> None:
     running.operator.view = samples.hostile()
     whole = json.loads(msgspec.json.encode(running.operator.view))
     found = json.loads(ctl(*arguments, "--json").stdout)
     assert found == (whole if path == "fleet" else whole[path])
 
 
-def test_json_of_history(running: Running, ctl: Command) -> None:
+def test_events_and_why_commands_support_json_output(running: Running, ctl: Command) -> None:
     entry = running.event("pi-1", "news")
     assert json.loads(ctl("events", "--json").stdout) == [json.loads(msgspec.json.encode(entry))]
     assert json.loads(ctl("why", PAIR, "--json").stdout)["subject"] == PAIR
@@ -133,7 +135,7 @@ def test_tables_fit_the_terminal(running: Running, ctl: Command, columns: str) -
 
 
 @pytest.mark.parametrize("columns", ["60", "80"])
-def test_state_and_names_stay_whole_where_names_are_long(running: Running, ctl: Command, columns: str) -> None:
+def test_narrow_tables_do_not_truncate_names_or_states(running: Running, ctl: Command, columns: str) -> None:
     view = samples.bad_hour()
     longer = {node.name: f"{node.name}-raspberry-pi-4-rack-2" for node in view.nodes}
     text = msgspec.json.encode(view).decode()
@@ -152,13 +154,13 @@ def test_state_and_names_stay_whole_where_names_are_long(running: Running, ctl: 
     assert max(map(len, (nodes + links).splitlines())) <= int(columns)
 
 
-def test_into_a_pipe_a_row_is_a_line(running: Running, ctl: Command) -> None:
+def test_piped_output_does_not_wrap_rows(running: Running, ctl: Command) -> None:
     running.event("pi-1", "a long story, " * 60 + "and its end")
     [line] = [line for line in ctl("events").stdout.splitlines() if "pi-1" in line]
     assert line.endswith("and its end")
 
 
-def test_hostile_text_is_text(running: Running, ctl: Command) -> None:
+def test_escape_sequences_and_markup_in_data_are_not_interpreted(running: Running, ctl: Command) -> None:
     hostile = "\x1b]0;owned\x07\x1b[31m[bold]red[/bold] \x9b31m\u202e"
     view = samples.bad_hour()
     running.operator.view = msgspec.structs.replace(
@@ -177,14 +179,14 @@ def test_hostile_text_is_text(running: Running, ctl: Command) -> None:
         assert not set("\x1b\x07\x9b\u202e") & set(result.stdout)
 
 
-def test_a_terminal_without_utf8(running: Running, ctl: Command) -> None:
+def test_ascii_terminal_gets_replacement_characters(running: Running, ctl: Command) -> None:
     running.event("pi-1", "Zürich ⇄ Ōsaka")
     result = ctl("events", PYTHONIOENCODING="ascii")
     assert result.returncode == 0
     assert "Z?rich" in result.stdout
 
 
-def test_a_reader_that_has_seen_enough(running: Running) -> None:
+def test_closed_output_pipe_causes_no_error_message(running: Running) -> None:
     for _ in range(900):
         running.event("pi-1", "x" * 300)
     result = subprocess.run(
@@ -199,10 +201,10 @@ def test_a_reader_that_has_seen_enough(running: Running) -> None:
     assert result.stderr == ""
 
 
-# --- asking ---------------------------------------------------------------------------------------------------------
+# --- Commands that change state --------------------------------------------------------------------------------------
 
 
-def test_switchover_and_failback(running: Running, ctl: Command) -> None:
+def test_switchover_and_failback_commands_reach_the_controller(running: Running, ctl: Command) -> None:
     done = ctl("switchover", PAIR, "--to", "backup", "--reason", "new router", "--force")
     assert done.returncode == 0
     assert f"switchover {PAIR}: new router (started)" in done.stdout
@@ -213,7 +215,7 @@ def test_switchover_and_failback(running: Running, ctl: Command) -> None:
     assert failback[:2] == ("failback", PAIR)
 
 
-def test_a_plan_is_shown_before_it_is_made(running: Running, ctl: Command) -> None:
+def test_switchover_of_many_pairs_creates_or_previews_a_plan(running: Running, ctl: Command) -> None:
     dry = ctl("switchover", "--fleet", "--to", "backup", "--dry-run")
     assert dry.returncode == 0
     canary, other = (pair.name for pair in running.operator.view.pairs[:2])
@@ -234,7 +236,7 @@ def test_a_plan_is_shown_before_it_is_made(running: Running, ctl: Command) -> No
     assert "switchover of 2 pairs to backup" in shown
 
 
-def test_drills(running: Running, ctl: Command) -> None:
+def test_drill_command_starts_drills_and_results_are_listed(running: Running, ctl: Command) -> None:
     begun = ctl("drill", PAIR, "--reason", "to know")
     assert begun.returncode == 0
     assert "vagusctl drills" in begun.stdout
@@ -284,13 +286,13 @@ def test_a_terminal_asks_before_a_move_resets_a_session(running, answer, moves):
     assert (len(running.operator.asked), done.returncode) == (moves, 0 if moves else 1)
 
 
-def test_approve(running: Running, ctl: Command) -> None:
+def test_approve_command_approves_a_recommended_move(running: Running, ctl: Command) -> None:
     done = ctl("approve", PAIR, "--reason", "seen")
     assert f"failover {PAIR}: seen (on trial at both ends)" in done.stdout
     assert running.operator.asked[0][:2] == ("approve", PAIR)
 
 
-def test_pause_and_resume(running: Running, ctl: Command) -> None:
+def test_pause_and_resume_commands_create_and_end_pauses(running: Running, ctl: Command) -> None:
     paused = ctl("pause", "--node", "pi-osaka", "--for", "1h30m", "--reason", "a new disk")
     assert paused.returncode == 0
     assert "node pi-osaka" in paused.stdout
@@ -349,37 +351,39 @@ def test_pause_and_resume(running: Running, ctl: Command) -> None:
         (("--token-file",), 2, "requires an argument. See vagusctl --help"),
     ],
 )
-def test_mistakes_are_told_in_a_sentence(ctl: Command, arguments: tuple[str, ...], code: int, words: str) -> None:
+def test_invalid_arguments_print_a_one_line_error(
+    ctl: Command, arguments: tuple[str, ...], code: int, words: str
+) -> None:
     assert words in failed(ctl(*arguments), code)
 
 
-def test_no_command_shows_what_there_is(ctl: Command) -> None:
+def test_running_without_a_command_prints_usage(ctl: Command) -> None:
     result = ctl()
     assert result.returncode == 2
     assert result.stderr.startswith("Usage: vagusctl")
     assert "watch" in result.stderr
 
 
-def test_the_help_says_in_a_whole_line_what_each_command_does(ctl: Command) -> None:
+def test_help_does_not_truncate_command_summaries(ctl: Command) -> None:
     result = ctl("--help", COLUMNS="80")
     assert result.returncode == 0
     assert "..." not in result.stdout.partition("Commands:")[2]
 
 
-def test_a_name_that_nobody_has_is_no_quiet_node(ctl: Command) -> None:
+def test_empty_result_for_unknown_name_mentions_the_name(ctl: Command) -> None:
     assert "no events about nobody; `vagusctl nodes`" in ctl("events", "nobody").stdout
     assert "no incident about nobody" in ctl("incidents", "nobody").stdout
 
 
-def test_a_refusal_is_told_as_it_is(running: Running, ctl: Command) -> None:
+def test_refused_command_prints_the_controllers_reason(running: Running, ctl: Command) -> None:
     running.operator.refusal = "the backup is not proven; fix it, or force the move"
     assert running.operator.refusal in failed(ctl("switchover", PAIR, "--to", "backup"), 1)
 
 
-# --- what stands between --------------------------------------------------------------------------------------------
+# --- Connection problems ---------------------------------------------------------------------------------------------
 
 
-def test_no_controller(ctl: Command) -> None:
+def test_unreachable_controller_error_suggests_what_to_check(ctl: Command) -> None:
     with socket.socket() as silent:
         silent.bind(("127.0.0.1", 0))
         words = failed(ctl("status", VAGUS_URL=f"http://127.0.0.1:{silent.getsockname()[1]}"), 3)
@@ -391,14 +395,14 @@ def test_no_controller(ctl: Command) -> None:
 @pytest.mark.parametrize(
     "url", ["", "127.0.0.1:8118", "ftp://x", "http://", "http://[", "http://a b", "http://x:99999"]
 )
-def test_a_wrong_url(ctl: Command, url: str) -> None:
+def test_invalid_url_error_mentions_the_url_option(ctl: Command, url: str) -> None:
     result = ctl("--url", url, "status")
     assert result.returncode in (2, 3)
     assert result.stderr.startswith("vagusctl: ")
     assert "--url" in result.stderr
 
 
-def test_a_server_that_is_no_controller(ctl: Command) -> None:
+def test_foreign_server_error_asks_whether_it_is_a_controller(ctl: Command) -> None:
     class Other(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
             self.send_response(200 if self.path.endswith("fleet") else 500)
@@ -422,7 +426,7 @@ def test_a_server_that_is_no_controller(ctl: Command) -> None:
             thread.join()
 
 
-def test_an_old_controller_and_one_that_sends_elsewhere(ctl: Command) -> None:
+def test_missing_route_and_redirect_errors_are_explained(ctl: Command) -> None:
     class Old(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
             moved = self.path.endswith("fleet")
@@ -449,11 +453,11 @@ def test_an_old_controller_and_one_that_sends_elsewhere(ctl: Command) -> None:
             thread.join()
 
 
-# --- completing -----------------------------------------------------------------------------------------------------
+# --- Shell completion ------------------------------------------------------------------------------------------------
 
 
 def completed(ctl: Command, line: str, **more: str) -> list[str]:
-    """What bash is offered at the end of a line."""
+    """Return the completions that bash is offered at the end of `line`."""
     words = line.split(" ")
     asked = {"_VAGUSCTL_COMPLETE": "complete_bash", "COMP_WORDS": line, "COMP_CWORD": str(len(words) - 1)}
     result = ctl(**asked, **more)
@@ -480,7 +484,7 @@ def test_names_are_completed_from_the_controller(running: Running, ctl: Command)
     assert completed(ctl, f"vagusctl --url {running.url} why vps", VAGUS_URL="http://127.0.0.1:1") == ["vps-fra"]
 
 
-def test_completion_is_silent_where_nobody_answers(ctl: Command, tmp_path: Path) -> None:
+def test_completion_is_silent_when_controller_is_unavailable(ctl: Command, tmp_path: Path) -> None:
     assert completed(ctl, "vagusctl failback ", VAGUS_URL="http://127.0.0.1:1") == []
     assert completed(ctl, "vagusctl failback ", VAGUS_URL="no url") == []
     assert completed(ctl, "vagusctl failback ", VAGUS_TOKEN="another-token-altogether") == []
@@ -488,7 +492,7 @@ def test_completion_is_silent_where_nobody_answers(ctl: Command, tmp_path: Path)
 
 
 @pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])
-def test_no_shell_is_offered_what_it_would_run(running: Running, ctl: Command, shell: str) -> None:
+def test_completions_contain_no_shell_metacharacters(running: Running, ctl: Command, shell: str) -> None:
     hostile = "$(reboot)`reboot`;'\"\x1b[31m"
     [incident] = running.operator.open.values()
     running.operator.open = {12: msgspec.structs.replace(incident, title=hostile)}
@@ -509,16 +513,16 @@ def test_no_shell_is_offered_what_it_would_run(running: Running, ctl: Command, s
 
 
 @pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])
-def test_the_completion_script_is_shown(ctl: Command, shell: str) -> None:
+def test_completion_script_is_printed_for_each_shell(ctl: Command, shell: str) -> None:
     result = ctl(_VAGUSCTL_COMPLETE=f"source_{shell}")
     assert result.returncode == 0
     assert "vagusctl" in result.stdout
 
 
-# --- what stands between, with a token ------------------------------------------------------------------------------
+# --- Tokens ----------------------------------------------------------------------------------------------------------
 
 
-def test_a_viewers_token_looks_and_commands_nothing(running: Running, ctl: Command) -> None:
+def test_viewer_token_can_read_but_not_send_commands(running: Running, ctl: Command) -> None:
     body = {"name": "board", "role": "viewer"}
     made = httpx.post(f"{running.url}/api/v1/tokens", json=body, headers={"Authorization": f"Bearer {TOKEN}"})
     viewer = {"VAGUS_TOKEN": made.json()["secret"]}
@@ -527,7 +531,7 @@ def test_a_viewers_token_looks_and_commands_nothing(running: Running, ctl: Comma
     assert running.operator.asked == []
 
 
-def test_the_token(ctl: Command, tmp_path: Path) -> None:
+def test_token_errors_are_explained_and_token_file_takes_precedence(ctl: Command, tmp_path: Path) -> None:
     assert wording.UNKNOWN_TOKEN in failed(ctl("status", VAGUS_TOKEN="another-token-altogether"), 4)
     assert "contains spaces or non-ASCII" in failed(ctl("status", VAGUS_TOKEN="zwei wörter"), 4)
     file = tmp_path / "token"
@@ -538,11 +542,11 @@ def test_the_token(ctl: Command, tmp_path: Path) -> None:
     assert "line 1 is not valid UTF-8" in failed(ctl("--token-file", str(file), "status"), 4)
 
 
-# --- watching -------------------------------------------------------------------------------------------------------
+# --- The watch command -----------------------------------------------------------------------------------------------
 
 
 class Watch:
-    """`vagusctl watch` in a process of its own; `expect` reads lines until one holds some words."""
+    """Runs `vagusctl watch` in a subprocess. `expect` reads output until a line contains the given text."""
 
     def __init__(self, url: str, *arguments: str) -> None:
         self.process = subprocess.Popen(
@@ -585,7 +589,7 @@ def watch(running: Running) -> Iterator[Callable[..., Watch]]:
         each.close()
 
 
-def test_watch_shows_what_comes_and_returns_after_a_restart(running: Running, watch: Callable[..., Watch]) -> None:
+def test_watch_prints_updates_and_reconnects_after_restart(running: Running, watch: Callable[..., Watch]) -> None:
     watching = watch()
     watching.expect(samples.calm().summary)
     running.publish("event", running.event("pi-1", "the overlay is down"))
@@ -605,7 +609,7 @@ def test_watch_shows_what_comes_and_returns_after_a_restart(running: Running, wa
     assert "Traceback" not in watching.process.stdout.read()
 
 
-def test_watch_in_json(running: Running, watch: Callable[..., Watch]) -> None:
+def test_watch_json_prints_one_message_per_line(running: Running, watch: Callable[..., Watch]) -> None:
     watching = watch("--json")
     first = json.loads(watching.expect('"topic":"fleet"'))
     told = msgspec.convert(first["data"], FleetView)
@@ -616,6 +620,6 @@ def test_watch_in_json(running: Running, watch: Callable[..., Watch]) -> None:
     assert json.loads(watching.expect('"topic":"event"'))["data"]["text"] == "news"
 
 
-def test_watch_says_at_once_what_is_wrong(ctl: Command) -> None:
+def test_watch_exits_at_once_on_bad_token_or_unreachable_controller(ctl: Command) -> None:
     assert wording.UNKNOWN_TOKEN in failed(ctl("watch", VAGUS_TOKEN="another-token-altogether"), 4)
     assert "cannot be reached" in failed(ctl("watch", VAGUS_URL="http://127.0.0.1:1"), 3)

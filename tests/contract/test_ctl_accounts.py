@@ -1,4 +1,4 @@
-"""`vagusctl users` and `tokens`, against the real API."""
+"""Tests `vagusctl users` and `vagusctl tokens` against the real API."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def test_a_token_works_until_it_is_revoked(running: Running, ctl: Command) -> No
     (token,) = json.loads(ctl("tokens", "list", "--json").stdout)
     assert (token["name"], token["role"]) == ("grafana", "viewer")
     assert secret not in ctl("tokens", "list").stdout
-    # What an API token leaks must not make others.
+    # A leaked API token must not be able to create more tokens.
     assert wording.TOKEN_FORBIDDEN in failed(ctl("tokens", "create", "more", VAGUS_TOKEN=secret), 4)
     assert ctl("tokens", "revoke", token["id"]).stdout == f"token {token['id']} revoked\n"
     assert httpx.get(f"{running.url}/api/v1/fleet", headers=headers).status_code == 401

@@ -1,5 +1,7 @@
-"""vagusctl where something is in the way: an output that takes nothing, a server that is none, a slip of the hand. Each
-is one sentence, with the exit status that `vagusctl --help` promises."""
+"""Tests `vagusctl` with unwritable output, foreign servers and mistyped arguments.
+
+Each error must be one sentence and have the exit status that `vagusctl --help` documents.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +39,7 @@ def sentence(result: subprocess.CompletedProcess[str], code: int) -> str:
 
 @contextmanager
 def answering(answer: bytes, *, hold: bool = False) -> Iterator[str]:
-    """The URL of a server that says this to whoever asks, once, and hangs up; or does not (`hold`)."""
+    """Yield the URL of a server that sends `answer` to one client and hangs up, unless `hold` is set."""
     with socket.create_server(("127.0.0.1", 0)) as server:
 
         def serve() -> None:
@@ -83,17 +85,19 @@ HTML = b"Content-Type: text/html\r\nContent-Length: 14\r\n\r\n<html>Hi</html"
     ids=["page", "bad gateway", "failure", "redirect", "half", "half, closed", "no HTTP", "nothing"],
 )
 @pytest.mark.parametrize("arguments", [("status",), ("status", "--json")], ids=["words", "json"])
-def test_another_answer_than_a_controllers(arguments: tuple[str, ...], answer: bytes, code: int, words: str) -> None:
+def test_unexpected_http_response_prints_a_one_line_error(
+    arguments: tuple[str, ...], answer: bytes, code: int, words: str
+) -> None:
     with answering(answer) as url:
         assert words in sentence(run(url, *arguments), code)
 
 
-def test_watch_and_a_page_that_is_no_stream() -> None:
+def test_watch_rejects_a_response_that_is_not_an_event_stream() -> None:
     with answering(b"HTTP/1.1 200 OK\r\n" + HTML) as url:
         assert " instead of an event stream" in sentence(run(url, "watch"), 1)
 
 
-def test_ctrl_c_while_a_server_hangs() -> None:
+def test_ctrl_c_exits_quietly_while_the_server_hangs() -> None:
     with answering(b"", hold=True) as url:
         asking = subprocess.Popen(
             [PROGRAM, "status"], env=environment(url), stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
@@ -105,7 +109,7 @@ def test_ctrl_c_while_a_server_hangs() -> None:
     assert (asking.returncode, said[0].strip(), said[1].strip()) == (130, "", "")
 
 
-def test_an_output_that_takes_nothing(running: Running) -> None:
+def test_full_or_closed_output_causes_no_traceback(running: Running) -> None:
     def shell(line: str) -> tuple[int, str]:
         result = subprocess.run(
             ["bash", "-c", line], env=environment(running.url), capture_output=True, text=True, timeout=60, check=False
@@ -120,7 +124,7 @@ def test_an_output_that_takes_nothing(running: Running) -> None:
     assert shell(f"{PROGRAM} nodes | true") == (0, "")
 
 
-def test_help_and_version_everywhere() -> None:
+def test_version_flag_and_short_help_flag_work() -> None:
     asked = run("", "--version")
     assert (asked.returncode, asked.stdout) == (0, f"vagusctl {__version__}\n")
     whole = run("", "-h", COLUMNS="80")
@@ -132,11 +136,11 @@ def test_help_and_version_everywhere() -> None:
         assert short.stdout == run("", *command, "--help").stdout
 
 
-# --- slips ----------------------------------------------------------------------------------------------------------
+# --- Mistyped arguments ----------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("written", [f"{OTHER}--{ONE}", f"{ONE} ↔ {OTHER}", f"{OTHER} {ONE}", f"{ONE}<->{OTHER}"])
-def test_a_pair_is_known_however_it_is_written(running: Running, written: str) -> None:
+def test_pair_name_is_accepted_in_any_order_and_notation(running: Running, written: str) -> None:
     running.event(f"{PAIR}/overlay", "the overlay is down")
     assert run(running.url, "failback", written).returncode == 0
     assert run(running.url, "switchover", written, "--to", "backup").returncode == 0
@@ -145,7 +149,7 @@ def test_a_pair_is_known_however_it_is_written(running: Running, written: str) -
     assert "the overlay is down" in run(running.url, "events", f"{written}/overlay").stdout
 
 
-def test_two_nodes_are_a_pair(running: Running) -> None:
+def test_two_node_arguments_are_treated_as_one_pair(running: Running) -> None:
     assert run(running.url, "switchover", OTHER, ONE, "--to", "backup").returncode == 0
     assert running.operator.asked[0][:2] == ("switchover", PAIR)
 
@@ -173,13 +177,15 @@ def test_two_nodes_are_a_pair(running: Running) -> None:
         (("notify", "test", ""), 1, "channel: must not be empty"),
     ],
 )
-def test_slips(running: Running, arguments: tuple[str, ...], code: int, words: str) -> None:
+def test_invalid_values_print_an_error_and_change_nothing(
+    running: Running, arguments: tuple[str, ...], code: int, words: str
+) -> None:
     assert words in sentence(run(running.url, *arguments), code)
     assert running.operator.asked == []
 
 
 @pytest.mark.parametrize("program", ["vagus-agent", "vagus-controller"])
-def test_the_daemons_commands_and_an_output_that_takes_nothing(program: str) -> None:
+def test_daemon_commands_handle_full_or_closed_output(program: str) -> None:
     def shell(line: str) -> tuple[int, str]:
         command = str(Path(PROGRAM).with_name(program))
         result = subprocess.run(

@@ -1,4 +1,4 @@
-"""`vagusctl watch` on a terminal: the real command under a real pty, against the real API."""
+"""Tests `vagusctl watch` on a real pseudo-terminal against the real API."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ _CODES = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]")
 
 
 class Terminal:
-    """A command on a terminal of its own; `screen` is what stands on it now, when it draws from the top each time."""
+    """Runs `vagusctl` on its own pseudo-terminal and records the output."""
 
     def __init__(self, running: Running, *arguments: str, **more: str) -> None:
         self._output = b""
@@ -52,7 +52,7 @@ class Terminal:
             try:
                 data = os.read(self._master, 65536)
             except OSError:
-                return  # Nobody has the other side any more.
+                return  # The process has closed its end of the terminal.
             self._output += data
 
     @property
@@ -61,7 +61,7 @@ class Terminal:
 
     @property
     def screen(self) -> str:
-        """Of the last drawing that another one followed: that one is whole."""
+        """Return the last complete frame as plain text. A frame is complete once the next one has begun."""
         drawings = self.raw.split(_HOME)
         return _CODES.sub("", drawings[-2] if len(drawings) > 1 else "")
 
@@ -97,7 +97,7 @@ def terminal(running: Running) -> Iterator[Callable[..., Terminal]]:
         each.close()
 
 
-def test_the_screen_follows_the_fleet_the_terminal_and_a_restart(
+def test_watch_screen_follows_fleet_changes_resizes_and_restarts(
     running: Running, terminal: Callable[..., Terminal]
 ) -> None:
     running.event("pi-1", "before anybody looked")
@@ -137,9 +137,7 @@ def test_the_screen_follows_the_fleet_the_terminal_and_a_restart(
     assert "Traceback" not in watching.raw
 
 
-def test_a_terminal_is_left_as_it_was_when_the_command_is_ended(
-    running: Running, terminal: Callable[..., Terminal]
-) -> None:
+def test_watch_restores_the_terminal_on_sigterm(running: Running, terminal: Callable[..., Terminal]) -> None:
     watching = terminal("watch")
     watching.until(samples.calm().summary)
     assert watching.end(signal.SIGTERM) == 128 + signal.SIGTERM
@@ -148,14 +146,16 @@ def test_a_terminal_is_left_as_it_was_when_the_command_is_ended(
     assert "Traceback" not in watching.raw
 
 
-def test_an_unknown_token_is_told_in_a_sentence(running: Running, terminal: Callable[..., Terminal]) -> None:
+def test_watch_with_unknown_token_fails_before_entering_full_screen(
+    running: Running, terminal: Callable[..., Terminal]
+) -> None:
     watching = terminal("watch", VAGUS_TOKEN="another-token-altogether")
     assert watching.process.wait(20) == 4
     until(lambda: wording.UNKNOWN_TOKEN in watching.raw, "the sentence")
     assert ENTER not in watching.raw
 
 
-def test_no_colour_where_none_is_wanted(running: Running, terminal: Callable[..., Terminal]) -> None:
+def test_watch_respects_the_no_color_variable(running: Running, terminal: Callable[..., Terminal]) -> None:
     watching = terminal("watch", NO_COLOR="1")
     running.publish("fleet", samples.bad_hour())
     watching.until("PAUSED  site lisbon")
@@ -163,7 +163,7 @@ def test_no_colour_where_none_is_wanted(running: Running, terminal: Callable[...
 
 
 @pytest.mark.parametrize(("arguments", "environ"), [(("--lines",), {}), ((), {"TERM": "dumb"})])
-def test_lines_on_a_terminal(
+def test_watch_prints_plain_lines_on_request_or_dumb_terminal(
     running: Running, terminal: Callable[..., Terminal], arguments: tuple[str, ...], environ: dict[str, str]
 ) -> None:
     watching = terminal("watch", *arguments, **environ)

@@ -1,4 +1,4 @@
-"""The demo's broker, when agents and controller all start at the same moment."""
+"""Tests the demo's broker when the agents and the controller all start at once."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from patience import until
 from ports import answers, free_port
 
 
-def test_a_client_that_connects_while_others_subscribe_is_heard() -> None:
+def test_demo_broker_delivers_messages_while_many_clients_subscribe() -> None:
     port = free_port()
     with ExitStack() as stack:
         broker = stack.enter_context(

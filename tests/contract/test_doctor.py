@@ -1,4 +1,4 @@
-"""What the doctor finds of other people's and of forgotten routes and rules, on a real kernel."""
+"""Tests on a real kernel that `vagus-agent doctor` finds foreign and leftover routes and rules."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ Found = set[tuple[str, str, str]]
 
 @pytest.fixture
 def host() -> Iterator[Netns]:
-    """The ladder stands, and no agent runs."""
+    """Create a namespace with the agent's routes installed but no agent running."""
 
     async def build() -> None:
         steering = Steering(Netlink(CONFIG.steering), CONFIG, logging.getLogger("test"))
@@ -72,7 +72,7 @@ def host() -> Iterator[Netns]:
 
 
 def findings(host: Netns) -> Found:
-    """Without those that every node has, well or not."""
+    """Return the doctor's notes and problems, except for subjects that do not depend on the test."""
     with host.inside():
         found = asyncio.run(doctor.examine(CONFIG))
     return {
@@ -83,7 +83,7 @@ def findings(host: Netns) -> Found:
     }
 
 
-def test_a_sound_node(host: Netns) -> None:
+def test_doctor_finds_nothing_on_a_healthy_node(host: Netns) -> None:
     assert findings(host) == set()
 
 
@@ -93,7 +93,7 @@ def test_missing_k3s_files_are_reported(host: Netns, tmp_path: pathlib.Path, mon
     assert findings(host) == {("note", "k3s", "no data")}
 
 
-def test_what_another_configuration_left(host: Netns) -> None:
+def test_doctor_reports_leftover_routes_and_rules(host: Netns) -> None:
     host.ip(
         "rule add pref 4900 lookup 6000 protocol 118",
         "route add 10.99.0.9/32 dev backup0 metric 10 proto 118",
@@ -106,7 +106,7 @@ def test_what_another_configuration_left(host: Netns) -> None:
     }
 
 
-def test_a_rule_that_catches_a_prefix(host: Netns) -> None:
+def test_doctor_reports_foreign_rule_that_captures_a_peer_prefix(host: Netns) -> None:
     host.ip("route add default dev lan0 table 77", "rule add pref 4000 to 192.168.30.0/25 lookup 77 protocol static")
     rule = "IPv4 rule 4000: from all to 192.168.30.0/25 lookup 77"
     assert findings(host) == {
@@ -120,7 +120,7 @@ def test_a_rule_that_catches_a_prefix(host: Netns) -> None:
     [("ipproto tcp", " ipproto 6"), ("fwmark 0x100/0x3f00", " fwmark 0x100/0x3f00")],
     ids=["protocol", "mark"],
 )
-def test_a_rule_that_no_lookup_meets_is_named(host: Netns, condition: str, shown: str) -> None:
+def test_doctor_notes_earlier_rule_with_protocol_or_mark_condition(host: Netns, condition: str, shown: str) -> None:
     host.ip("route add default dev lan0 table 77", f"rule add pref 4000 {condition} lookup 77 protocol static")
     text = (
         f"IPv4 rule 4000: from all{shown} lookup 77 (protocol 4, static) comes before our rule: traffic that matches "
@@ -129,7 +129,7 @@ def test_a_rule_that_no_lookup_meets_is_named(host: Netns, condition: str, shown
     assert findings(host) == {("note", "rule", text)}
 
 
-def test_a_prefix_that_is_this_machines_own_network(host: Netns) -> None:
+def test_doctor_reports_peer_prefix_overlapping_a_local_network(host: Netns) -> None:
     host.ip("addr add 192.168.30.5/25 dev lan0")
     text = (
         "its prefix 192.168.30.0/24 overlaps 192.168.30.0/25 on lan0: traffic for that local network goes to the peer"
@@ -137,7 +137,7 @@ def test_a_prefix_that_is_this_machines_own_network(host: Netns) -> None:
     assert findings(host) == {("problem", "peer tokyo", text)}
 
 
-def test_the_commands_in_json(host: Netns, capsys: pytest.CaptureFixture[str]) -> None:
+def test_doctor_and_routes_commands_support_json_output(host: Netns, capsys: pytest.CaptureFixture[str]) -> None:
     host.ip(
         "route del 10.99.0.2/32 table 5180 metric 100",
         "route add 10.99.0.9/32 dev backup0 metric 10 table 6000 proto 118",
@@ -168,7 +168,7 @@ def test_the_commands_in_json(host: Netns, capsys: pytest.CaptureFixture[str]) -
 @pytest.mark.parametrize(
     ("paths", "state"), [(("backup", ""), "problem"), (("", "backup"), "ok"), (("backup",), "ok"), (("", ""), "ok")]
 )
-def test_a_member_of_etcd_on_an_address_that_one_path_carries(
+def test_doctor_flags_etcd_member_whose_address_cannot_fail_over(
     paths: tuple[str, ...], state: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     members = tuple(
@@ -182,9 +182,9 @@ def test_a_member_of_etcd_on_an_address_that_one_path_carries(
     assert ("cannot fail over" in found.text) is (state == "problem")
 
 
-def test_the_agents_status_is_for_root_and_ends_with_the_agent(host: Netns) -> None:
+def test_agent_status_socket_is_root_only_and_closes_on_exit(host: Netns) -> None:
     link = messages.Link(peer="tokyo", path="backup", state=messages.LinkState.UP, reason="x" * 1000)
-    # More than a socket's buffer holds.
+    # Make the status larger than a socket buffer.
     told = Status(links=(link,) * 500, faults={"backup": {"relay": "no"}}, silent=frozenset({"key"}))
     as_nobody = (
         "import os, socket; os.setuid(65534); s = socket.socket(socket.AF_UNIX);"

@@ -1,4 +1,4 @@
-"""The doctor tries the broker: each step that can fail has its own cause and remedy."""
+"""Tests that the doctor's broker check gives a specific cause and remedy for each kind of failure."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def at(port: int, *, tls: bool = False, path: str = "") -> Broker:
 
 
 @pytest.mark.parametrize("protocol", ["5", "3.1.1"])
-def test_credentials_over_tls(tmp_path: Path, protocol: str) -> None:
+def test_doctor_checks_broker_credentials_over_tls(tmp_path: Path, protocol: str) -> None:
     files, password = certificates(tmp_path), tmp_path / "password"
     mqtt = {"username": "a", "password_file": str(password), "ca_file": str(files.ca), "protocol": protocol}
     with Mosquitto(users={"a": "right"}, tls=files) as broker:
@@ -52,25 +52,27 @@ def test_credentials_over_tls(tmp_path: Path, protocol: str) -> None:
 @pytest.mark.parametrize(
     ("days", "name", "remedy"), [(-1, "IP:127.0.0.1", "renew"), (2, "DNS:x", "certificate for 127.0.0.1")]
 )
-def test_a_bad_certificate(tmp_path: Path, days: int, name: str, remedy: str) -> None:
+def test_doctor_reports_expired_or_mismatched_broker_certificate(
+    tmp_path: Path, days: int, name: str, remedy: str
+) -> None:
     with server(tmp_path, days, name) as port:
         found = problem(at(port, tls=True), ca_file=str(tmp_path / "c.pem"))
     assert found.code == "broker-certificate"
     assert remedy in found.remedy
 
 
-def test_a_name_without_a_name_server() -> None:
+def test_doctor_reports_unresolvable_broker_name() -> None:
     with closing(Netns()) as host, host.inside():
         assert problem(Broker(host="broker.invalid")).code == "broker-dns"
 
 
-def test_a_frozen_broker() -> None:
+def test_doctor_reports_a_broker_that_never_responds() -> None:
     with socket.create_server(("127.0.0.1", 0)) as frozen:
         port = frozen.getsockname()[1]
         assert [one.code for one in findings(at(port), at(port, tls=True))] == ["broker-mqtt", "broker-unreachable"]
 
 
-def test_a_dead_address_is_a_problem_unless_another_would_survive_the_overlay() -> None:
+def test_dead_broker_address_is_a_problem_unless_another_avoids_the_overlay() -> None:
     dead = at(free_port())
     with Mosquitto() as broker, Watcher(broker.port) as watcher:
         assert problem(dead).code == "broker-unreachable"

@@ -1,4 +1,4 @@
-"""The etcd probe against real etcd on loopback: one member and three, frozen, killed, with TLS, users and alarms."""
+"""Tests the etcd probe against real etcd clusters, including failures, TLS, authentication and alarms."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def free_ports(count: int) -> list[int]:
 
 @dataclass
 class Cluster:
-    """Members pi-1, pi-2, … in processes of their own; `flags` go to each."""
+    """An etcd cluster with one process per member, named pi-1, pi-2 and so on. Every member gets `flags`."""
 
     root: Path
     size: int
@@ -45,7 +45,8 @@ class Cluster:
     scheme: str = "http"
     peer_scheme: str = "http"
     etcdctl_flags: tuple[str, ...] = ()
-    # The agent finds a member's process by its name, and other tests run members at the same time.
+    # Prefix of the member names. The agent finds a member's process by name, so tests that rely on that need a unique
+    # prefix.
     prefix: str = "pi"
     processes: list[subprocess.Popen[bytes]] = field(default_factory=list)
 
@@ -98,7 +99,7 @@ class Cluster:
 
 
 class Watched:
-    """A running probe and every change it told of."""
+    """Runs an `EtcdProbe` and records every change that it reports."""
 
     def __init__(self, settings: config.Etcd) -> None:
         self.changes: list[Etcd] = []
@@ -157,7 +158,7 @@ def read_works(etcd: Etcd) -> bool:
     return etcd.read_s is not None
 
 
-def test_a_single_member(single: Cluster, watch: Watch) -> None:
+def test_probe_reports_full_status_of_a_single_member(single: Cluster, watch: Watch) -> None:
     etcd = watch(single.settings()).until(read_works, "a read")
     assert (etcd.answering, etcd.reason, etcd.read_error) == (True, "", "")
     assert etcd.version.startswith("3.")
@@ -183,7 +184,7 @@ def test_a_single_member(single: Cluster, watch: Watch) -> None:
     )
 
 
-def test_nothing_listens_then_etcd_comes_and_goes(tmp_path: Path, watch: Watch) -> None:
+def test_probe_follows_etcd_starting_crashing_and_restarting(tmp_path: Path, watch: Watch) -> None:
     cluster = Cluster(tmp_path, 1)
     watched = watch(cluster.settings())
     endpoint = cluster.clients[0]
@@ -202,7 +203,7 @@ def test_nothing_listens_then_etcd_comes_and_goes(tmp_path: Path, watch: Watch) 
     assert [change.answering for change in watched.changes][:4] == [False, True, False, True]
 
 
-def test_a_frozen_member_is_told_in_words_and_blocks_nobody(single: Cluster, watch: Watch) -> None:
+def test_frozen_member_is_reported_as_timeout_without_blocking(single: Cluster, watch: Watch) -> None:
     watched = watch(single.settings())
     watched.until(read_works, "a read")
     single.processes[0].send_signal(signal.SIGSTOP)
@@ -216,7 +217,7 @@ def test_a_frozen_member_is_told_in_words_and_blocks_nobody(single: Cluster, wat
     watched.until(read_works, "a read after the thaw")
 
 
-def test_stop_while_frozen_returns_at_once(single: Cluster) -> None:
+def test_probe_stops_promptly_while_etcd_is_frozen(single: Cluster) -> None:
     settings = config.Etcd(endpoint=single.clients[0], interval_s=0.05, timeout_s=30.0)
     watched = Watched(settings)
     watched.until(read_works, "a read")
@@ -228,7 +229,7 @@ def test_stop_while_frozen_returns_at_once(single: Cluster) -> None:
     assert watched.now().answering, "a stop is no observation"
 
 
-def test_quorum_lost_found_again_and_another_leader(three: Cluster, watch: Watch) -> None:
+def test_probe_follows_leader_change_quorum_loss_and_recovery(three: Cluster, watch: Watch) -> None:
     first = watch(three.settings()).until(read_works, "a read")
     assert [member.name for member in sorted(first.members, key=lambda m: m.name)] == ["pi-1", "pi-2", "pi-3"]
     names = {member.id: int(member.name[-1]) - 1 for member in first.members}
@@ -258,7 +259,7 @@ def test_quorum_lost_found_again_and_another_leader(three: Cluster, watch: Watch
     watched.until(lambda e: read_works(e) and bool(e.leader_id), "quorum again")
 
 
-def test_a_follower_reads_seldom_while_nothing_is_in_doubt(three: Cluster) -> None:
+def test_probe_reads_less_often_on_a_healthy_follower(three: Cluster) -> None:
     def reads(probe: EtcdProbe, probes: int) -> int:
         with mock.patch.object(probe, "_read", wraps=probe._read) as read:
             assert all(read_works(probe.look()) for _ in range(probes))
@@ -276,7 +277,7 @@ def test_a_follower_reads_seldom_while_nothing_is_in_doubt(three: Cluster) -> No
     assert reads(follower, 15) == 15
 
 
-def test_a_learner(single: Cluster, watch: Watch, tmp_path: Path) -> None:
+def test_probe_recognizes_a_learner_member(single: Cluster, watch: Watch, tmp_path: Path) -> None:
     extra = Cluster(tmp_path / "learner", 1)
     extra.root.mkdir()
     single.ctl("member", "add", "pi-9", "--learner", "--peer-urls", extra.peers[0])
@@ -297,7 +298,7 @@ def test_a_learner(single: Cluster, watch: Watch, tmp_path: Path) -> None:
 
 
 def test_the_space_alarm_names_its_member(tmp_path: Path, watch: Watch, monkeypatch: pytest.MonkeyPatch) -> None:
-    # The status names them: no list is asked for, which would be an entry in the log of every member.
+    # The status response includes the alarms. Listing them instead would add an entry to every member's Raft log.
     monkeypatch.setattr(etcd_probe, "_THOROUGH_EVERY", 10**9)
     with running(Cluster(tmp_path, 1, flags=("--quota-backend-bytes", "20000"))) as cluster:
         watched = watch(cluster.settings())
@@ -308,7 +309,7 @@ def test_the_space_alarm_names_its_member(tmp_path: Path, watch: Watch, monkeypa
     assert etcd.alarms == ("NOSPACE on pi-1",)
 
 
-def test_watching_makes_no_entry_in_the_log_of_the_members(
+def test_probing_adds_no_entries_to_the_raft_log(
     single: Cluster, watch: Watch, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(etcd_probe, "_THOROUGH_EVERY", 1)
@@ -320,8 +321,8 @@ def test_watching_makes_no_entry_in_the_log_of_the_members(
     assert watched.now().raft_index == before.raft_index
 
 
-def test_a_status_that_is_refused_leaves_the_read(watch: Watch) -> None:
-    """As etcd 3.4.42, 3.5.28 and 3.6.0 with authentication answer who is not root."""
+def test_read_check_works_when_status_request_is_denied(watch: Watch) -> None:
+    """With authentication on, etcd 3.4.42, 3.5.28 and 3.6.0 respond like this to users other than root."""
 
     def refuse(code: grpc.StatusCode, words: str) -> grpc.RpcMethodHandler:
         return grpc.unary_unary_rpc_method_handler(lambda _, context: context.abort(code, f"etcdserver: {words}"))
@@ -348,15 +349,15 @@ def test_a_status_that_is_refused_leaves_the_read(watch: Watch) -> None:
     assert "etcd.username" in etcd.reason
 
 
-def test_a_new_channel_has_a_connection_of_its_own(single: Cluster, watch: Watch) -> None:
-    """Else it may get one that is dead, and take a member that is gone for one that wants TLS."""
+def test_each_grpc_channel_opens_its_own_connection(single: Cluster, watch: Watch) -> None:
+    """A shared connection may be dead, which makes a stopped member look like one that requires TLS."""
     for _ in range(2):
         watch(single.settings()).until(read_works, "a read")
     port = int(single.clients[0].rpartition(":")[2])
     assert sum(each.raddr[1:] == (port,) for each in psutil.Process().net_connections()) >= 2
 
 
-def test_the_doctor_says_how_the_member_is(single: Cluster) -> None:
+def test_doctor_reports_whether_the_etcd_member_answers(single: Cluster) -> None:
     [found] = doctor.etcd(A, single.settings())
     assert (found.state, found.text) == ("ok", f"its member at {single.clients[0]} answers and serves reads")
     single.stop()
@@ -367,7 +368,7 @@ def test_the_doctor_says_how_the_member_is(single: Cluster) -> None:
 
 @pytest.fixture
 def secured(three: Cluster, tmp_path: Path) -> Cluster:
-    """Three members with auth on: root, and vagus, who may read nothing."""
+    """Enable authentication on three members, with the users root and vagus. vagus has no permissions."""
     (tmp_path / "password").write_text("right\n")
     (tmp_path / "wrong").write_text("wrong\n")
     three.ctl("user", "add", "root:secret")
@@ -377,10 +378,10 @@ def secured(three: Cluster, tmp_path: Path) -> Cluster:
     return three
 
 
-def test_auth_with_a_user_who_may_read_nothing(secured: Cluster, watch: Watch, tmp_path: Path) -> None:
+def test_user_without_permissions_can_still_detect_quorum(secured: Cluster, watch: Watch, tmp_path: Path) -> None:
     settings = secured.settings(username="vagus", password_file=str(tmp_path / "password"))
     watched = watch(settings)
-    # Each question has a deadline of its own, which a busy machine may miss once.
+    # Each request has its own deadline, which a busy machine may occasionally miss.
     watched.until(lambda e: read_works(e) and (e.reason, len(e.members)) == ("", 3), "a refused read, and members")
     for process in secured.processes[1:]:
         process.send_signal(signal.SIGSTOP)
@@ -391,7 +392,7 @@ def test_auth_with_a_user_who_may_read_nothing(secured: Cluster, watch: Watch, t
     watched.until(read_works, "quorum again")
 
 
-def test_auth_with_a_wrong_password_or_no_user(secured: Cluster, watch: Watch, tmp_path: Path) -> None:
+def test_quorum_is_detected_with_wrong_password_or_no_user(secured: Cluster, watch: Watch, tmp_path: Path) -> None:
     wrong = watch(secured.settings(username="vagus", password_file=str(tmp_path / "wrong")))
     etcd = wrong.until(read_works, "a read")
     assert "etcd.username 'vagus'" in etcd.reason
@@ -403,21 +404,21 @@ def test_auth_with_a_wrong_password_or_no_user(secured: Cluster, watch: Watch, t
     wrong.until(lambda e: e.read_s is None and e.answering, "no quorum")
 
 
-def test_a_user_where_auth_is_off(single: Cluster, watch: Watch, tmp_path: Path) -> None:
+def test_configured_user_is_harmless_when_etcd_auth_is_off(single: Cluster, watch: Watch, tmp_path: Path) -> None:
     (tmp_path / "password").write_text("right\n")
     watched = watch(single.settings(username="vagus", password_file=str(tmp_path / "password")))
     assert watched.until(read_works, "a read").reason == ""
 
 
 def certificates(root: Path, member_days: int = 2) -> None:
-    """Two authorities, and certificates for 127.0.0.1: member and client by ca, stranger by other."""
+    """Create certificates for 127.0.0.1: member and client signed by the CA "ca", stranger by the CA "other"."""
     for authority in ("ca", "other"):
         issue(root, authority, 900, ca=True)
     for name, authority in (("member", "ca"), ("client", "ca"), ("stranger", "other")):
         issue(root, name, member_days if name == "member" else 90, authority)
 
 
-def test_tls_with_client_certificates(tmp_path: Path, watch: Watch) -> None:
+def test_probe_uses_client_certificates_and_explains_tls_failures(tmp_path: Path, watch: Watch) -> None:
     certificates(tmp_path)
 
     def tls(ca: str, name: str) -> dict[str, str]:
@@ -458,7 +459,7 @@ def test_tls_with_client_certificates(tmp_path: Path, watch: Watch) -> None:
         assert refusal() == f"{endpoint} closed the connection: does it require TLS (etcd.ca_file)?"
 
 
-def test_a_certificate_that_is_over_is_read_where_it_keeps_the_probe_out(tmp_path: Path, watch: Watch) -> None:
+def test_expired_member_certificate_is_reported_despite_failed_handshake(tmp_path: Path, watch: Watch) -> None:
     certificates(tmp_path, member_days=-1)
     cluster = Cluster(
         tmp_path,
@@ -479,7 +480,7 @@ def test_a_certificate_that_is_over_is_read_where_it_keeps_the_probe_out(tmp_pat
         assert shown.expires_s < 0
 
 
-def test_files_that_are_missing_are_named(single: Cluster, watch: Watch, tmp_path: Path) -> None:
+def test_missing_or_inconsistent_tls_files_are_named_in_errors(single: Cluster, watch: Watch, tmp_path: Path) -> None:
     def reason(**settings: str) -> str:
         return watch(single.settings(**settings)).until(lambda e: e.reason != "nothing yet", "an observation").reason
 
@@ -493,10 +494,8 @@ def test_files_that_are_missing_are_named(single: Cluster, watch: Watch, tmp_pat
     assert "does it use TLS" in reason(ca_file=existing)
 
 
-def test_members_that_restart_without_a_quorum_are_failing_and_an_expired_peer_certificate_is_why(
-    tmp_path: Path, watch: Watch
-) -> None:
-    """As in k3s, the peers have a CA of their own, and refuse the agent's certificate."""
+def test_quorum_loss_is_attributed_to_expired_peer_certificate(tmp_path: Path, watch: Watch) -> None:
+    """As in k3s, the peers use a separate CA and reject the agent's certificate."""
     certificates(tmp_path, member_days=90)
     ca, peer = str(tmp_path / "ca.crt"), issue(tmp_path, "peer", 5, "other")
     flags = (

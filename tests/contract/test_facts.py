@@ -1,4 +1,4 @@
-"""The facts behind obstacles, read from a real kernel, firewall and interfaces in a network namespace of their own."""
+"""Tests reading the host facts that explain obstacles, with a real kernel and firewall in a namespace."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ CONFIG = Config(
 
 @pytest.fixture
 def host() -> Iterator[Netns]:
-    """Two interfaces, a service address in 100.64.0.0/10 on lo; nothing is in the way."""
+    """Create a healthy host with two interfaces and a service address from 100.64.0.0/10 on lo."""
     netns = Netns()
     try:
         netns.sysctl("net.ipv4.conf.all.rp_filter", 0)
@@ -54,7 +54,7 @@ def host() -> Iterator[Netns]:
 
 
 def read(host: Netns, *, steer: bool = True) -> Facts:
-    """As the agent: steering has done its work, then the facts are read."""
+    """Install the routes if `steer` is set, then read the facts, as the agent does."""
 
     async def inside() -> Facts:
         if steer:
@@ -79,7 +79,7 @@ def codes(found: Facts, path: Path = BACKUP) -> list[str]:
     return [each.code for each in obstacles.of_link(CONFIG, PEER, path, found)]
 
 
-def test_a_sound_host(host: Netns) -> None:
+def test_healthy_host_has_no_obstacles(host: Netns) -> None:
     found = read(host)
     assert (codes(found, OVERLAY), codes(found, BACKUP)) == ([], [])
     assert found.devices == {"overlay": Device(True, 1500), "backup": Device(True, 1500)}
@@ -91,7 +91,7 @@ def test_a_sound_host(host: Netns) -> None:
     assert found.firewall == ()
 
 
-def test_strict_rp_filter_is_seen_where_the_way_back_is_another(host: Netns) -> None:
+def test_strict_rp_filter_is_detected_on_the_standby_path(host: Netns) -> None:
     host.sysctl("net.ipv4.conf.overlay0.rp_filter", 1)
     host.sysctl("net.ipv4.conf.backup0.rp_filter", 1)
     found = read(host)
@@ -102,7 +102,7 @@ def test_strict_rp_filter_is_seen_where_the_way_back_is_another(host: Netns) -> 
     assert codes(read(host)) == [], "the larger of both counts, and 2 is loose"
 
 
-def test_a_small_mtu_and_an_interface_that_is_down_or_missing(host: Netns) -> None:
+def test_small_mtu_and_down_or_missing_interface_are_detected(host: Netns) -> None:
     host.ip("link set backup0 mtu 1000")
     found = read(host)
     assert (codes(found), found.devices["backup"]) == (["small-mtu"], Device(True, 1000))
@@ -114,21 +114,21 @@ def test_a_small_mtu_and_an_interface_that_is_down_or_missing(host: Netns) -> No
     assert codes(found, OVERLAY) == []
 
 
-def test_a_tunnel_that_tailscale_may_use_itself(host: Netns) -> None:
+def test_tunnel_that_tailscale_could_route_through_is_detected(host: Netns) -> None:
     assert read(host).tailscale_exits == {}, "a LAN is no tunnel"
     host.ip("link del backup0", "tuntap add dev backup0 mode tun", "addr add 10.8.0.1/24 dev backup0")
     host.ip("link set backup0 up")
     found = read(host)
     assert found.tailscale_exits == {"10.8.0.2": "backup0"}
     [obstacle] = obstacles.shared(CONFIG, PEER, OVERLAY, found)
-    # The remedy is a command, and it helps.
+    # The suggested remedy is a valid command that removes the obstacle.
     host.ip(obstacle.remedy.removeprefix("ip ").partition(" (")[0])
     found = read(host)
     assert found.tailscale_exits == {"10.8.0.2": ""}
     assert (codes(found, OVERLAY), codes(found, BACKUP)) == ([], [])
 
 
-def test_somebodys_rule_before_ours(host: Netns) -> None:
+def test_foreign_rule_with_higher_priority_is_detected(host: Netns) -> None:
     host.ip("route add 100.64.0.2/32 dev overlay0 table 77", "rule add pref 100 lookup 77")
     found = read(host)
     assert codes(found) == ["rule-before-ours"]
@@ -136,20 +136,20 @@ def test_somebodys_rule_before_ours(host: Netns) -> None:
     assert codes(read(host), OVERLAY) == [], "it goes the same way"
 
 
-def test_routes_that_do_not_stand(host: Netns) -> None:
+def test_missing_routes_are_reported_as_refused(host: Netns) -> None:
     read(host)
     host.ip("route flush table 5180", "route add unreachable 100.64.0.2 table 5180 metric 9999 proto 118")
     assert "route-refused" in codes(read(host, steer=False))
 
 
-def test_an_address_that_is_nowhere_or_only_on_the_overlay(host: Netns) -> None:
+def test_misplaced_or_missing_service_address_is_detected(host: Netns) -> None:
     host.ip("addr add 100.64.0.1/32 dev overlay0", "addr del 100.64.0.1/32 dev lo")
     assert "address-misplaced" in codes(read(host))
     host.ip("addr del 100.64.0.1/32 dev overlay0")
     assert "address-missing" in codes(read(host))
 
 
-def test_tailscales_drop(host: Netns) -> None:
+def test_tailscale_cgnat_drop_rule_is_detected_when_active(host: Netns) -> None:
     for command in (
         "nft add table ip filter",
         "nft add chain ip filter ts-input",
@@ -171,14 +171,14 @@ def test_tailscales_drop(host: Netns) -> None:
         ("10.7.0.2", "overlay"),
         ("10.8.0.2", "backup"),
         ("192.168.30.7", "backup"),
-        # steered; a way of the machine's own; none; a name
+        # In order: a service address, a LAN address, an unroutable address and a host name.
         ("100.64.0.2", ""),
         ("10.9.0.2", ""),
         ("192.0.2.1", ""),
         ("tokyo.example", ""),
     ],
 )
-def test_an_address_that_one_path_alone_carries(host: Netns, address: str, path: str) -> None:
+def test_only_path_names_the_single_path_that_carries_an_address(host: Netns, address: str, path: str) -> None:
     host.ip(
         "link add lan0 type veth peer name lan0-far",
         "addr add 10.9.0.1/24 dev lan0",
@@ -189,7 +189,9 @@ def test_an_address_that_one_path_alone_carries(host: Netns, address: str, path:
         assert facts.only_path(CONFIG, address) == path
 
 
-def test_no_tool_is_no_knowledge_and_no_error(host: Netns, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_firewall_tools_leave_firewall_unknown_without_error(
+    host: Netns, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("PATH", "/nowhere")
     found = read(host)
     assert found.firewall is None

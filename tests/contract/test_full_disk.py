@@ -1,4 +1,4 @@
-"""The controller on a real disk that is full or read-only."""
+"""Tests the controller on a real disk that is full or read-only."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ __all__ = ["_breathless", "opened"]
 
 @pytest.fixture
 def small_disk(tmp_path: Path) -> Iterator[Path]:
-    """A disk of 1 MiB of its own."""
+    """Mount a 1 MiB tmpfs for the test."""
     disk = tmp_path / "disk"
     disk.mkdir()
     subprocess.run(["mount", "-t", "tmpfs", "-o", "size=1m", "vagus-test", disk], check=True, timeout=10)
@@ -36,7 +36,7 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
     subprocess.run(["umount", "--lazy", disk], check=True, timeout=10)
 
 
-def test_a_full_disk_is_told_outlived_and_recovered_from(
+def test_store_reports_full_disk_keeps_working_and_recovers(
     opened: Opener, small_disk: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     store = opened(Place(small_disk / "vagus.db"))
@@ -66,7 +66,7 @@ def test_a_full_disk_is_told_outlived_and_recovered_from(
     assert [entry.id for entry in again.events(Wanted(1000))] == ids[:-1001:-1]
 
 
-def test_memory_is_bounded_while_the_disk_is_away(
+def test_write_queue_is_bounded_while_disk_is_read_only(
     opened: Opener, small_disk: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(journals, "WAITING", 100)
@@ -81,7 +81,7 @@ def test_memory_is_bounded_while_the_disk_is_away(
     assert event(store).id > entries[-1].id
 
 
-def test_a_disk_that_turns_read_only(opened: Opener, small_disk: Path) -> None:
+def test_store_reports_read_only_disk_and_recovers(opened: Opener, small_disk: Path) -> None:
     store = opened(Place(small_disk / "vagus.db"))
     first = event(store)
     assert saved(store, b"1")

@@ -1,4 +1,4 @@
-"""The heartbeat, against a monitor on loopback."""
+"""Tests the controller's heartbeat against a monitor on loopback."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from vagus_controller.config_file import mistakes_in
 from vagus_controller.heartbeat import HeartbeatSender
 
 
-def test_a_controller_sends_it_while_it_works(broker: Mosquitto, hook: Hook, tmp_path: Path) -> None:
+def test_controller_sends_heartbeat_only_while_it_has_a_broker(broker: Mosquitto, hook: Hook, tmp_path: Path) -> None:
     controller = Asked(broker, tmp_path)
     controller.write('log_level = "debug"\n')
 
@@ -54,13 +54,13 @@ def test_a_controller_sends_it_while_it_works(broker: Mosquitto, hook: Hook, tmp
         controller.stop(crash=True)
 
 
-def test_only_a_steady_controller_sends_and_a_failure_is_retried(hook: Hook) -> None:
+def test_heartbeat_waits_for_stable_controller_and_retries_failures(hook: Hook) -> None:
     async def run() -> list[int]:
         sender, sent = HeartbeatSender(time.time), []
         sender.reconfigure(Heartbeat(url=hook.http_url))
         for now in range(220):
             hook.manner = "fails" if now == 35 else "takes"
-            # Works, loses its broker, flaps, works.
+            # The controller works, loses its broker, flaps, and then works again.
             sender.tick(now, working=now < 60 or (now > 120 and now % 4 != 3) or now >= 200)
             if requests := asyncio.all_tasks() - {asyncio.current_task()}:
                 await asyncio.wait(requests)
@@ -80,7 +80,7 @@ def test_only_a_steady_controller_sends_and_a_failure_is_retried(hook: Hook) -> 
         ("gone", b"", "connection refused"),
     ],
 )
-def test_a_failure_has_its_cause(
+def test_failed_heartbeat_reports_its_cause(
     hook: Hook, monkeypatch: pytest.MonkeyPatch, manner: str, reply: bytes, failure: str
 ) -> None:
     hook.manner, hook.reply = manner, reply
@@ -99,7 +99,7 @@ def test_a_failure_has_its_cause(
 @pytest.mark.parametrize(
     "start", ["", "file:///", "http:///", "http://[/", "http://a.example:x/", "curl http://a.example/"]
 )
-def test_a_wrong_url_is_refused_without_quoting_it(start: str) -> None:
+def test_invalid_heartbeat_url_is_rejected_without_echoing_it(start: str) -> None:
     (mistake,) = mistakes_in(Heartbeat(url=start + SECRET))
     assert mistake.startswith("url: must be a single http")
     assert SECRET not in mistake

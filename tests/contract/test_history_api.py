@@ -1,4 +1,4 @@
-"""Charts over the real API: what nodes reported, and what is said about a question that makes no sense."""
+"""Tests the API's chart data and its errors for invalid queries."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ A, B = PAIR.split("--")
 
 
 def history(running: Running, began: float, seconds: int) -> None:
-    """Both nodes of PAIR have reported for so long, up to now."""
+    """Archive one report per second from both nodes of `PAIR`, starting at Unix time `began`."""
     fleet = Fleet(config())
     for second in range(seconds):
         for node, peer in ((A, B), (B, A)):
@@ -47,7 +47,7 @@ def get(client: httpx.Client, path: str, **asked: Any) -> Any:
     return answer.json()
 
 
-def test_a_nodes_chart(running: Running, client: httpx.Client) -> None:
+def test_node_history_returns_reported_metrics_and_links(running: Running, client: httpx.Client) -> None:
     began = time.time() - 300
     history(running, began, 300)
     body = get(client, f"nodes/{A}/history", range="1h")
@@ -77,7 +77,7 @@ def table(client: httpx.Client, path: str, **asked: Any) -> list[dict[str, str]]
     return list(csv.DictReader(answer.text.splitlines()))
 
 
-def test_charts_as_tables(running: Running, client: httpx.Client) -> None:
+def test_history_can_be_exported_as_csv(running: Running, client: httpx.Client) -> None:
     began = time.time() - 300
     history(running, began, 300)
     asked = {"since": began, "until": began + 300, "step": 60}
@@ -91,7 +91,7 @@ def test_charts_as_tables(running: Running, client: httpx.Client) -> None:
     assert rows[1][f"direct {A}"] == "1.0"
 
 
-def test_a_pairs_chart_in_either_order(running: Running, client: httpx.Client) -> None:
+def test_pair_history_accepts_node_names_in_either_order(running: Running, client: httpx.Client) -> None:
     history(running, time.time() - 120, 120)
     body = get(client, f"links/{PAIR}/history", range="1h")
     assert body["pair"] == PAIR
@@ -109,7 +109,7 @@ def test_a_node_without_history_has_an_empty_chart(client: httpx.Client) -> None
     assert get(client, f"links/{PAIR}/history")["ends"][0]["shares"]["direct"] is None
 
 
-def test_sparklines_of_the_whole_fleet(running: Running, client: httpx.Client) -> None:
+def test_sparklines_cover_every_reporting_node(running: Running, client: httpx.Client) -> None:
     assert get(client, "sparklines")["nodes"] == {}
     last = time.time()
     history(running, last - 239, 240)
@@ -138,17 +138,17 @@ def test_sparklines_of_the_whole_fleet(running: Running, client: httpx.Client) -
     ],
 )
 @pytest.mark.parametrize("where", [f"nodes/{A}/history", f"links/{PAIR}/history"])
-def test_a_bad_question_is_told_what_is_wrong(
+def test_invalid_history_query_returns_400_with_explanation(
     client: httpx.Client, where: str, asked: dict[str, Any], words: str
 ) -> None:
     assert words in problem(client.get(f"/api/v1/{where}", params=asked), 400)
 
 
-def test_the_longest_time_is_answered(client: httpx.Client) -> None:
+def test_history_query_since_time_zero_is_accepted(client: httpx.Client) -> None:
     assert get(client, f"nodes/{A}/history", since=0)["at"] == []
 
 
-def test_who_is_not_there_and_who_may_not_ask(running: Running, client: httpx.Client) -> None:
+def test_history_rejects_unknown_names_and_anonymous_clients(running: Running, client: httpx.Client) -> None:
     assert wording.SUGGESTION in problem(client.get(f"/api/v1/nodes/{A}x/history"), 404)
     assert "no pair" in problem(client.get("/api/v1/links/a--b/history"), 404)
     with httpx.Client(base_url=running.url, timeout=PATIENCE_S) as stranger:
@@ -157,7 +157,7 @@ def test_who_is_not_there_and_who_may_not_ask(running: Running, client: httpx.Cl
     assert TOKEN
 
 
-def test_events_and_decisions_of_a_time(running: Running, client: httpx.Client) -> None:
+def test_events_and_ledger_can_be_filtered_by_time(running: Running, client: httpx.Client) -> None:
     first, second = running.event(A, "one"), running.event(A, "two")
     decided = running.decision(PAIR)
     at = second.at
@@ -170,7 +170,7 @@ def test_events_and_decisions_of_a_time(running: Running, client: httpx.Client) 
     assert "since" in problem(client.get("/api/v1/events", params={"since": "soon"}), 400)
 
 
-def test_a_real_controller_charts_what_comes_by_the_broker_and_remembers_it(tmp_path: Path) -> None:
+def test_controller_charts_mqtt_reports_and_keeps_them_across_restart(tmp_path: Path) -> None:
     def chart() -> Any:
         with contextlib.suppress(httpx.TransportError):
             url = f"http://127.0.0.1:{controller.port}/api/v1/nodes/pi/history?range=1h"

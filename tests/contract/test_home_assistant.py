@@ -1,4 +1,4 @@
-"""Home Assistant's discovery: the real controller and mosquitto, seen by a client as Home Assistant is one."""
+"""Tests Home Assistant's MQTT discovery with the real controller and Mosquitto."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def start(controller: Controller, *nodes: str, enabled: bool = True) -> None:
 
 
 def kept(broker: Mosquitto) -> dict[str, bytes]:
-    """What somebody who comes now would be told of ours."""
+    """Return the retained discovery and state messages that a new subscriber receives."""
     with Watcher(broker.port) as late:
         return {
             seen.topic: seen.payload
@@ -50,7 +50,7 @@ def kept(broker: Mosquitto) -> dict[str, bytes]:
 
 
 def until(broker: Mosquitto, *things: str) -> dict[str, bytes]:
-    """What is retained, once its discovery is of exactly these."""
+    """Wait until discovery lists exactly the entities `things`, and return the retained messages."""
     deadline = time.monotonic() + PATIENCE_S
     while True:
         found = kept(broker)
@@ -67,7 +67,7 @@ def leads(seen: Seen) -> bool:
     return seen.topic == PRESENCE and bool(json.loads(seen.payload).get("leader"))
 
 
-def test_discovery_comes_follows_and_goes(broker: Mosquitto, controller: Controller) -> None:
+def test_discovery_entities_are_published_updated_and_removed(broker: Mosquitto, controller: Controller) -> None:
     with Watcher(broker.port) as fleet:
         for node, peer in (("a", "b"), ("b", "a")):
             fleet.publish(topics.node("lab", node, "presence"), encode(presence(node, peer)), retain=True)
@@ -80,16 +80,16 @@ def test_discovery_comes_follows_and_goes(broker: Mosquitto, controller: Control
         config = json.loads(found[f"{PREFIX}/sensor/vagus_lab/pair_a--b/config"])
         assert json.loads(found[config["state_topic"]])["path"] == "overlay"
         assert config["availability_topic"] == PRESENCE
-        # It dies: what it said is unavailable, by its last will.
+        # When the controller crashes, its last will marks the entities as unavailable.
         controller.stop(crash=True)
         will = fleet.wait_for(lambda seen: seen.topic == PRESENCE and b'"online":false' in seen.payload, "the will")
         assert not json.loads(will.payload).get("leader")
-        # Meanwhile b is taken out of the fleet.
+        # Remove node b from the fleet while the controller is down.
         fleet.publish(topics.node("lab", "b", "presence"), b"", retain=True)
         start(controller, "a")
         found = until(broker, *FLEET, *A, "temperature")
         assert not [topic for topic in found if topic.endswith(("/nodes/b", "/pairs/a--b"))]
-        # Switched off, all of it goes, and what is not ours stays.
+        # Disabling the integration removes all vagus entities and leaves the others.
         controller.stop()
         start(controller, "a", enabled=False)
         deadline = time.monotonic() + PATIENCE_S
@@ -98,7 +98,7 @@ def test_discovery_comes_follows_and_goes(broker: Mosquitto, controller: Control
 
 
 def bridge(**replaced: str) -> tuple[str, ...]:
-    """The manual's settings for the home's mosquitto, with what it says to replace."""
+    """Return the Mosquitto bridge settings from the documentation, with their placeholders replaced."""
     page = (Path(__file__).parents[2] / "docs/interfaces.md").read_text()
     [text] = re.findall(r"^```text\n(connection vagus\n.*?)^```", page, re.MULTILINE | re.DOTALL)
     for old, new in replaced.items():
@@ -108,7 +108,7 @@ def bridge(**replaced: str) -> tuple[str, ...]:
 
 
 def available(home: Mosquitto) -> bool:
-    """As Home Assistant would judge the health sensor if it started now."""
+    """Return whether a freshly started Home Assistant would show the health sensor as available."""
     with Watcher(home.port) as late:
         retained = {seen.topic: seen.payload for seen in late.drain() if seen.retained}
     config = json.loads(retained[f"{PREFIX}/sensor/vagus_lab/health/config"])
@@ -116,10 +116,10 @@ def available(home: Mosquitto) -> bool:
     return jinja2.Template(config["availability_template"]).render(value_json=value) == "online"
 
 
-def test_the_manuals_bridge_brings_the_fleet_to_the_homes_broker(
+def test_documented_bridge_forwards_entities_to_home_assistant_broker(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """vagus' broker has the certificate, users and ACL that `provision` makes."""
+    """The vagus broker uses the certificate, users and ACL that `provision` creates."""
     monkeypatch.setattr(provision, "_owners", lambda *names: dict.fromkeys(names, (os.geteuid(), os.getegid())))
     made, ca = tmp_path / "broker", tmp_path / "ca.pem"
     broker = Mosquitto(
@@ -146,13 +146,13 @@ def test_the_manuals_bridge_brings_the_fleet_to_the_homes_broker(
             found = until(home, *FLEET, *A, *B)
             config = json.loads(found[f"{PREFIX}/binary_sensor/vagus_lab/node_a_online/config"])
             patience.until(lambda: config["state_topic"] in kept(home) and available(home), lambda: controller.log)
-            # A removed node disappears there too.
+            # A removed node also disappears from Home Assistant's broker.
             controller.stop()
             patience.until(lambda: not available(home), lambda: controller.log)
             controller.write(f'nodes = ["a"]\n{settings}')
             controller.start()
             until(home, *FLEET, *A)
-            # A home's broker that starts with nothing fetches all of it.
+            # When Home Assistant's broker restarts empty, the bridge fetches all entities again.
             home.kill()
             home.start()
             until(home, *FLEET, *A)

@@ -1,4 +1,4 @@
-"""Where machines come in that become nodes: by real TLS, as curl and the program on them see it."""
+"""Tests the HTTPS server through which new machines join the fleet, using real TLS and curl."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ MACHINE, OTHER = ("1" * 64, "2" * 64)
 
 
 class Door:
-    """A controller's, whose clock a test sets; `told`: its ledger."""
+    """A controller's join server. Tests set its clock through `now`; `told` collects its ledger entries."""
 
     def __init__(self, directory: Path) -> None:
         self.now = 1000.0
@@ -113,7 +113,7 @@ def door(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Door]:
 
 
 def curl(line: str, path: str = "", *options: str) -> tuple[int, bytes]:
-    """The line's own curl, with more after its address, and without the shell."""
+    """Run the join line's curl command without a shell, with `path` appended to its URL."""
     *command, url = shlex.split(line.removeprefix("(").partition(" || ")[0])
     done = subprocess.run(
         [*command, *options, "--path-as-is", url + path], capture_output=True, timeout=30, check=False
@@ -212,7 +212,7 @@ def test_corrupt_release_manifest_is_named(door: Door, manifest: str) -> None:
     assert door.upgrades.offer().version == ""
 
 
-def test_the_line_gives_a_script_for_the_shell_and_only_by_the_right_key(door: Door) -> None:
+def test_join_line_downloads_script_only_with_matching_key_pin(door: Door) -> None:
     line = door.line("tokyo")
     status, script = curl(line)
     assert status == 0
@@ -222,7 +222,7 @@ def test_the_line_gives_a_script_for_the_shell_and_only_by_the_right_key(door: D
     assert curl(line.replace(pin, "A" * 43))[0] == 90, "curl's own number for another key"
 
 
-def test_a_line_that_does_not_work_says_so_by_the_same_shell(door: Door) -> None:
+def test_expired_join_line_returns_a_script_that_prints_the_error(door: Door) -> None:
     line = door.line("tokyo")
     door.now += VALID_S
     done = subprocess.run(["sh"], input=curl(line)[1], capture_output=True, check=False)
@@ -230,7 +230,7 @@ def test_a_line_that_does_not_work_says_so_by_the_same_shell(door: Door) -> None
     assert done.stderr.startswith(b"vagus: nothing was changed: this line has expired: it is valid for an hour; ")
 
 
-def test_a_line_that_reaches_nobody_fails(door: Door) -> None:
+def test_join_line_fails_when_the_controller_is_unreachable(door: Door) -> None:
     line = door.line("tokyo")
     door.stop()
     done = subprocess.run(line.replace("sudo ", ""), shell=True, capture_output=True, check=False)
@@ -239,7 +239,7 @@ def test_a_line_that_reaches_nobody_fails(door: Door) -> None:
     door.start()
 
 
-def test_only_files_of_the_release_are_given_and_only_for_a_line(door: Door) -> None:
+def test_only_release_files_are_served_and_only_with_valid_secret(door: Door) -> None:
     line = door.line("tokyo")
     assert curl(line, "/release/wheels/a.whl") == (0, b"wheel" * 200_000)
     for path in ("/release/../secret", "/release/%2e%2e/secret", "/release/secret", "/release/", "/x", "/claim"):
@@ -247,7 +247,7 @@ def test_only_files_of_the_release_are_given_and_only_for_a_line(door: Door) -> 
     assert curl(line[: line.index(" || ") - 5] + "AAAAA || x", "/release/wheels/a.whl")[0] == 22
 
 
-def test_one_machine_gets_the_keys_and_the_settings(door: Door) -> None:
+def test_only_the_first_claiming_machine_gets_keys_and_settings(door: Door) -> None:
     line = door.line("tokyo")
     status, archive = claim(line, MACHINE, addresses=["127.0.0.1"])
     assert status == 200
@@ -265,7 +265,7 @@ def test_one_machine_gets_the_keys_and_the_settings(door: Door) -> None:
     assert door.told[-1] == ("ann", "add node", "tokyo", "joined from 127.0.0.1")
 
 
-def test_a_controller_that_starts_again_knows_who_has_joined(door: Door) -> None:
+def test_joined_nodes_are_remembered_after_controller_restart(door: Door) -> None:
     line = door.line("tokyo")
     claim(line, MACHINE)
     again = Joiner(door.config, b"k" * 32, door.joiner._around, lambda: door.now, lambda *_told: None)
@@ -275,13 +275,13 @@ def test_a_controller_that_starts_again_knows_who_has_joined(door: Door) -> None
     assert again.progress(secret).heard
 
 
-def test_what_is_no_claim_is_refused_in_words(door: Door) -> None:
+def test_invalid_or_oversized_claim_is_rejected_with_explanation(door: Door) -> None:
     line = door.line("tokyo").replace("-fsSk", "-sSk")
     assert b"invalid join request" in curl(line, "/claim", "--data", "{")[1]
     assert b"is limited to" in curl(line, "/claim", "--data", "x" * 20_000)[1]
 
 
-def test_without_a_release_or_a_table_no_line_is_made(door: Door) -> None:
+def test_join_line_requires_a_release_and_join_settings(door: Door) -> None:
     (Path(door.join.release) / "SHA256SUMS").unlink()
     with pytest.raises(Refused, match="there is no release for new nodes"):
         door.line("tokyo")
@@ -292,7 +292,7 @@ def test_without_a_release_or_a_table_no_line_is_made(door: Door) -> None:
         none.add("tokyo", "", "", again=False, who="ann")
 
 
-def test_the_broker_has_a_user_for_each_node_and_none_for_who_left(door: Door, tmp_path: Path) -> None:
+def test_broker_users_follow_added_removed_and_expired_nodes(door: Door, tmp_path: Path) -> None:
     def users() -> list[str]:
         provision.provision(door.config, tmp_path, (), lambda _text: None)
         return [line.partition(":")[0] for line in (tmp_path / "broker/passwords").read_text().splitlines()]
@@ -306,7 +306,7 @@ def test_the_broker_has_a_user_for_each_node_and_none_for_who_left(door: Door, t
     assert users() == ["controller"]
 
 
-def test_a_change_is_written_again_for_who_was_busy_with_the_one_before(door: Door) -> None:
+def test_node_list_is_rewritten_twice_in_case_a_change_was_missed(door: Door) -> None:
     list_of_nodes = Path(door.config.http.accounts) / "nodes.json"
     door.line("tokyo")
     written = []
@@ -318,14 +318,14 @@ def test_a_change_is_written_again_for_who_was_busy_with_the_one_before(door: Do
     assert written == [5, 30]
 
 
-def test_the_pin_is_that_of_the_certificate(door: Door) -> None:
+def test_join_line_pins_the_certificates_public_key(door: Door) -> None:
     show = "openssl x509 -pubkey -noout | openssl pkey -pubin -outform DER | openssl dgst -sha256 -binary | base64"
     with Path(door.join.certificate_file).open() as file:
         pin = subprocess.run(["sh", "-c", show], stdin=file, capture_output=True, text=True, check=True).stdout.strip()
     assert f"sha256//{pin}" in door.line("tokyo")
 
 
-def test_no_line_is_made_for_an_unusable_endpoint(door: Door) -> None:
+def test_join_line_is_refused_for_an_unusable_endpoint(door: Door) -> None:
     for endpoint, words in (("192.0.2.10:", "expected HOST:PORT"), ("100.64.0.5:51820", "inside Tailscale's network")):
         with pytest.raises(Refused, match=words):
             door.joiner.add("tokyo", "", endpoint, again=False, who="ann")
@@ -333,12 +333,12 @@ def test_no_line_is_made_for_an_unusable_endpoint(door: Door) -> None:
 
 
 @pytest.mark.parametrize(("name", "site"), [("controller", ""), ("homeassistant", ""), ("pi", "New\u00a0York")])
-def test_no_line_is_made_for_a_user_of_the_broker_or_a_site_that_the_agent_refuses(door: Door, name, site) -> None:
+def test_join_line_is_refused_for_reserved_name_or_invalid_site(door: Door, name, site) -> None:
     with pytest.raises(Refused):
         door.joiner.add(name, site, "", again=False, who="ann")
 
 
-def test_a_corrected_address_gets_into_both_certificates_and_the_pin_stays(door: Door, tmp_path: Path) -> None:
+def test_changed_join_address_updates_certificates_but_keeps_the_pin(door: Door, tmp_path: Path) -> None:
     file = Path(door.join.certificate_file)
     pin = file.read_text().partition("\n")[0]
     provision.provision(replace(door.config, join=replace(door.join, address="new.example.org")), tmp_path, (), len)

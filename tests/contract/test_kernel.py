@@ -1,4 +1,4 @@
-"""One suite for the fake kernel and the real one (in a network namespace of its own): the port, and Steering on it."""
+"""Tests the `Kernel` interface and `Steering` against both the fake kernel and the real one in a namespace."""
 
 from __future__ import annotations
 
@@ -24,10 +24,10 @@ from vagus_agent.core.ladder import Route, Rule, Stray, our_rule, wanted
 from vagus_agent.net.netlink import Kernel, Netlink, SteeringError
 from vagus_agent.net.steering import Outcome, Steering, clear
 
-# Longer than a test waits: what is repaired was heard from the kernel.
+# The periodic recheck never runs during a test, so every repair must come from a kernel event.
 SETTINGS = Settings(recheck_s=3600.0)
 LOG = logging.getLogger("test")
-STATIC = 4  # RTPROT_STATIC: what `ip route add` by a person is not, and a foreign daemon is
+STATIC = 4  # RTPROT_STATIC, which these tests use for other daemons' routes
 
 
 class Host(Protocol):
@@ -142,7 +142,10 @@ def host(request: pytest.FixtureRequest) -> Iterator[Host]:
 
 
 async def at_rest(steering: Steering) -> None:
-    """Its watch is between two looks. What changes in the middle of one is told in part, and whole by the next."""
+    """Wait until the watch task is between two checks.
+
+    A change made during a check would be reported partly by that check and fully by the next.
+    """
     await asyncio.sleep(0.2)
     async with steering._lock:
         pass
@@ -170,10 +173,10 @@ PREFIX = Route(4, "192.168.20.0/24", 100, device="overlay0", source="10.99.0.1")
 LADDER = (DIRECT, VIA, NONE, DIRECT6, VIA6, NONE6, PREFIX)
 
 
-# --- the port --------------------------------------------------------------------------------------------------------
+# --- The Kernel interface --------------------------------------------------------------------------------------------
 
 
-def test_a_route_reads_back_as_it_was_set_and_goes_when_removed(host: Host) -> None:
+def test_routes_can_be_added_read_back_and_removed_idempotently(host: Host) -> None:
     async def work() -> None:
         kernel = host.kernel
         assert (await kernel.routes()).ours == frozenset()
@@ -190,7 +193,7 @@ def test_a_route_reads_back_as_it_was_set_and_goes_when_removed(host: Host) -> N
 
 
 @pytest.mark.parametrize("host", [RealHost], indirect=True)
-def test_a_route_carries_its_segment_size(host: RealHost) -> None:
+def test_route_mss_is_set_as_advmss(host: RealHost) -> None:
     async def work() -> None:
         for route in (VIA, VIA6):
             await host.kernel.replace(route)
@@ -202,7 +205,7 @@ def test_a_route_carries_its_segment_size(host: RealHost) -> None:
     run(host, work)
 
 
-def test_the_key_is_destination_and_metric(host: Host) -> None:
+def test_route_replaces_one_with_same_destination_and_metric(host: Host) -> None:
     async def work() -> None:
         for direct, via in ((DIRECT, VIA), (DIRECT6, VIA6)):
             moved = Route(via.family, via.destination, direct.metric, "unicast", via.device, via.gateway, via.source)
@@ -210,7 +213,7 @@ def test_the_key_is_destination_and_metric(host: Host) -> None:
             await host.kernel.replace(moved)
             await host.kernel.replace(via)
             assert (await host.kernel.routes()).ours == {moved, via}
-            await host.kernel.remove(direct)  # not there any more: another stands in its place
+            await host.kernel.remove(direct)  # no effect: `moved` has replaced this route
             assert (await host.kernel.routes()).ours == {moved, via}
             await host.kernel.remove(moved)
             await host.kernel.remove(via)
@@ -218,7 +221,7 @@ def test_the_key_is_destination_and_metric(host: Host) -> None:
     run(host, work)
 
 
-def test_another_protocols_route_is_told_apart_and_survives_our_remove(host: Host) -> None:
+def test_foreign_route_is_listed_separately_and_never_removed(host: Host) -> None:
     async def work() -> None:
         theirs = Route(4, "10.99.0.2/32", 100, device="overlay0")
         host.put_route(theirs, protocol=STATIC)
@@ -239,7 +242,7 @@ def test_another_protocols_route_is_told_apart_and_survives_our_remove(host: Hos
         (Route(4, "10.99.0.2/32", 100, device="overlay0", source="10.99.0.9"), "service address on lo"),
     ],
 )
-def test_what_the_kernel_cannot_hold_is_refused_in_words(host: Host, route: Route, words: str) -> None:
+def test_invalid_route_raises_a_descriptive_steering_error(host: Host, route: Route, words: str) -> None:
     host.add_link("down0")
     host.set_link("down0", False)
 
@@ -250,7 +253,7 @@ def test_what_the_kernel_cannot_hold_is_refused_in_words(host: Host, route: Rout
     run(host, work)
 
 
-def test_link_down_takes_the_routes_along_and_only_the_link_tells(host: Host) -> None:
+def test_link_down_removes_the_routes_on_that_interface(host: Host) -> None:
     async def work() -> None:
         for route in LADDER:
             await host.kernel.replace(route)
@@ -283,7 +286,7 @@ def test_rules_read_back_and_are_idempotent(host: Host) -> None:
     run(host, work)
 
 
-def test_lookup_answers_with_the_lowest_rung_that_stands(host: Host) -> None:
+def test_lookup_returns_the_installed_route_with_lowest_metric(host: Host) -> None:
     async def work() -> None:
         kernel = host.kernel
         assert (await kernel.lookup("10.99.0.2", "10.99.0.1")).error
@@ -309,7 +312,7 @@ def test_lookup_answers_with_the_lowest_rung_that_stands(host: Host) -> None:
     run(host, work)
 
 
-def test_strict_reverse_path_filtering_is_foretold(host: Host) -> None:
+def test_drops_by_strict_reverse_path_filtering_are_predicted(host: Host) -> None:
     async def work() -> None:
         kernel = host.kernel
         await kernel.add_rule(our_rule(SETTINGS, 4))
@@ -323,7 +326,7 @@ def test_strict_reverse_path_filtering_is_foretold(host: Host) -> None:
     run(host, work)
 
 
-def test_events_tell_what_others_do_and_not_what_we_do(host: Host) -> None:
+def test_kernel_events_report_external_changes_but_not_our_own(host: Host) -> None:
     async def work() -> None:
         heard: list[str] = []
 
@@ -334,7 +337,7 @@ def test_events_tell_what_others_do_and_not_what_we_do(host: Host) -> None:
         listener = asyncio.create_task(listen())
         try:
             await asyncio.sleep(0.2)
-            heard.clear()  # the links that the fixture made
+            heard.clear()  # discard the events for the fixture's links
             for rule in (our_rule(SETTINGS, 4), our_rule(SETTINGS, 6)):
                 await host.kernel.add_rule(rule)
             for route in LADDER:
@@ -361,8 +364,8 @@ def test_events_tell_what_others_do_and_not_what_we_do(host: Host) -> None:
     run(host, work)
 
 
-def test_the_library_keeps_no_answer_that_nobody_reads() -> None:
-    """An agent asks some 40,000 times a day: pyroute2 keeps the acknowledgements of requests that are done for ever."""
+def test_netlink_acknowledgements_do_not_accumulate_in_pyroute2() -> None:
+    """pyroute2 keeps unread acknowledgements forever, and an agent makes about 40,000 requests a day."""
     host = RealHost()
 
     async def work() -> None:
@@ -388,7 +391,7 @@ def test_the_library_keeps_no_answer_that_nobody_reads() -> None:
         host.destroy()
 
 
-def test_without_the_right_to_change_routes_the_error_names_it() -> None:
+def test_permission_error_names_cap_net_admin() -> None:
     command = [
         "setpriv",
         "--bounding-set",
@@ -450,7 +453,7 @@ async def assert_in_place(host: Host, overrides: dict[str, str]) -> None:
     assert await host.kernel.rules() >= OURS
 
 
-def test_reconcile_builds_the_ladder_once(host: Host) -> None:
+def test_reconcile_installs_all_routes_and_is_idempotent(host: Host) -> None:
     async def work() -> None:
         steering = Steering(host.kernel, CONFIG, LOG)
         first = await steering.reconcile({}, "start")
@@ -474,7 +477,7 @@ def test_routes_of_an_earlier_release_get_their_mtu_without_drift(host: Host) ->
     run(host, work)
 
 
-def test_override_moves_one_peer_there_and_back(host: Host) -> None:
+def test_override_moves_only_one_peer_to_backup_and_back(host: Host) -> None:
     async def work() -> None:
         steering = Steering(host.kernel, CONFIG, LOG)
         await steering.reconcile({}, "start")
@@ -504,7 +507,7 @@ def test_moves_do_not_wait_for_a_busy_event_loop(host: Host) -> None:
     run(host, work)
 
 
-def test_override_before_the_first_look_builds_everything(host: Host) -> None:
+def test_override_before_first_reconcile_installs_all_routes(host: Host) -> None:
     async def work() -> None:
         outcome = await Steering(host.kernel, CONFIG, LOG).override("berlin", "backup")
         assert outcome == Outcome(True, {"berlin": "backup", "oslo": "overlay"})
@@ -513,7 +516,7 @@ def test_override_before_the_first_look_builds_everything(host: Host) -> None:
     run(host, work)
 
 
-def test_an_override_over_an_interface_that_is_gone_fails_in_words_and_nothing_is_lost(host: Host) -> None:
+def test_override_via_missing_interface_fails_and_keeps_primary_route(host: Host) -> None:
     async def work() -> None:
         steering = Steering(host.kernel, CONFIG, LOG)
         await steering.reconcile({}, "start")
@@ -526,19 +529,19 @@ def test_an_override_over_an_interface_that_is_gone_fails_in_words_and_nothing_i
     run(host, work)
 
 
-def test_going_home_sets_the_first_rung_again_before_the_override_goes(host: Host) -> None:
+def test_failback_reinstalls_the_missing_primary_route(host: Host) -> None:
     async def work() -> None:
         steering = Steering(host.kernel, CONFIG, LOG)
         await steering.reconcile({"berlin": "backup"}, "start")
-        host.set_link("overlay0", False)  # its rungs go, unannounced …
-        host.set_link("overlay0", True)  # … and do not come back by themselves
+        host.set_link("overlay0", False)  # the kernel silently removes the interface's routes
+        host.set_link("overlay0", True)  # the kernel does not restore the removed routes
         outcome = await steering.override("berlin", "overlay")
         assert outcome.paths["berlin"] == "overlay"
 
     run(host, work)
 
 
-def test_a_restart_adopts_what_stands_and_sweeps_what_is_stale(host: Host) -> None:
+def test_restart_keeps_valid_routes_and_removes_stale_ones(host: Host) -> None:
     async def work() -> None:
         await Steering(host.kernel, CONFIG, LOG).reconcile({"berlin": "backup"}, "first life")
         ghost = Route(4, "10.99.0.9/32", 100, device="overlay0")
@@ -560,7 +563,7 @@ def test_a_restart_adopts_what_stands_and_sweeps_what_is_stale(host: Host) -> No
     run(host, work)
 
 
-def test_what_an_earlier_configuration_left_in_another_table_is_swept_and_told(host: Host) -> None:
+def test_our_leftover_routes_in_other_tables_are_removed_and_reported(host: Host) -> None:
     strays = (
         Stray(77, Route(4, "10.99.0.2/32", 10, device="overlay0")),
         Stray(77, Route(4, "10.99.0.2/32", 9999, "unreachable")),
@@ -601,9 +604,7 @@ def test_what_an_earlier_configuration_left_in_another_table_is_swept_and_told(h
     ],
     ids=["path", "gateway", "metric", "path6"],
 )
-def test_an_override_that_no_configuration_offers_and_a_stale_metric_are_swept_and_told(
-    host: Host, stale: Route
-) -> None:
+def test_unconfigured_override_or_metric_is_removed_and_reported(host: Host, stale: Route) -> None:
     host.add_link("nobody0")
 
     async def work() -> None:
@@ -631,7 +632,7 @@ def test_an_override_that_no_configuration_offers_and_a_stale_metric_are_swept_a
     run(host, work)
 
 
-def test_a_new_agent_learns_from_the_kernel_which_overrides_stand(host: Host) -> None:
+def test_restarted_agent_reads_existing_overrides_from_the_kernel(host: Host) -> None:
     async def work() -> None:
         assert await Steering(host.kernel, CONFIG, LOG).standing_overrides() is None
         await Steering(host.kernel, CONFIG, LOG).reconcile({"berlin": "backup"}, "first life")
@@ -642,7 +643,7 @@ def test_a_new_agent_learns_from_the_kernel_which_overrides_stand(host: Host) ->
     run(host, work)
 
 
-def test_another_protocols_route_in_our_place_is_loud_and_untouched(host: Host) -> None:
+def test_conflicting_foreign_route_is_reported_but_not_replaced(host: Host) -> None:
     async def work() -> None:
         theirs = Route(4, "10.99.0.2/32", 10, device="backup0")
         host.put_route(theirs, protocol=STATIC)
@@ -654,7 +655,7 @@ def test_another_protocols_route_in_our_place_is_loud_and_untouched(host: Host) 
     run(host, work)
 
 
-def test_a_rule_that_catches_our_traffic_first_is_named(host: Host) -> None:
+def test_foreign_rule_that_captures_peer_traffic_is_named(host: Host) -> None:
     async def work() -> None:
         host.put_route(Route(4, "10.99.0.0/24", 1, device="backup0"), protocol=STATIC, table=77)
         thief = Rule(4, 100, 77, protocol=STATIC)
@@ -668,7 +669,7 @@ def test_a_rule_that_catches_our_traffic_first_is_named(host: Host) -> None:
 
 
 @pytest.mark.parametrize("destination", ["10.99.0.2/32", "192.168.20.0/25"], ids=["better metric", "more specific"])
-def test_another_protocols_route_that_is_better_than_ours_is_named_and_untouched(host: Host, destination: str) -> None:
+def test_foreign_route_that_outranks_ours_is_reported_but_kept(host: Host, destination: str) -> None:
     theirs = Route(4, destination, 5, device="backup0")
     which = "10.99.0.2" if destination.endswith("/32") else "192.168.20.0/24"
 
@@ -686,7 +687,7 @@ def test_another_protocols_route_that_is_better_than_ours_is_named_and_untouched
     run(host, work)
 
 
-def test_a_rule_that_catches_only_a_prefix_is_told_and_keeps_no_service_address_from_moving(host: Host) -> None:
+def test_rule_capturing_a_prefix_is_reported_but_does_not_block_moves(host: Host) -> None:
     async def work() -> None:
         host.put_route(Route(4, "192.168.20.0/24", 1, device="backup0"), protocol=STATIC, table=77)
         steering = Steering(host.kernel, CONFIG, LOG)
@@ -705,8 +706,8 @@ def test_a_rule_that_catches_only_a_prefix_is_told_and_keeps_no_service_address_
     run(host, work)
 
 
-def test_a_route_of_ours_that_comes_into_another_table_is_told_and_swept_at_once(host: Host) -> None:
-    """As somebody's restore of all tables does; another protocol's route there is none of ours."""
+def test_watch_removes_our_route_when_it_appears_in_another_table(host: Host) -> None:
+    """Restoring all routing tables can cause this. Routes of other protocols in that table must stay."""
     ours, theirs = Route(4, "10.99.0.9/32", 7, device="backup0"), Route(4, "10.99.0.8/32", 7, device="backup0")
 
     async def work() -> None:
@@ -732,7 +733,7 @@ def test_a_route_of_ours_that_comes_into_another_table_is_told_and_swept_at_once
     run(host, work)
 
 
-def test_a_rule_that_comes_to_catch_our_traffic_is_told_at_once_and_until_it_goes(host: Host) -> None:
+def test_watch_reports_when_a_capturing_rule_appears_and_disappears(host: Host) -> None:
     async def work() -> None:
         host.put_route(Route(4, "10.99.0.0/24", 1, device="backup0"), protocol=STATIC, table=77)
         steering = Steering(host.kernel, CONFIG, LOG)
@@ -757,11 +758,11 @@ def test_a_rule_that_comes_to_catch_our_traffic_is_told_at_once_and_until_it_goe
     run(host, work)
 
 
-def test_one_broken_family_does_not_hold_up_the_other(host: Host) -> None:
+def test_ipv6_route_failure_does_not_block_ipv4_moves(host: Host) -> None:
     config = Config(
         fleet="f",
         node="austin",
-        addresses=(ip_address("10.99.0.1"), ip_address("fd99::77")),  # this one is not on lo
+        addresses=(ip_address("10.99.0.1"), ip_address("fd99::77")),  # fd99::77 is not on lo
         paths=CONFIG.paths,
         mqtt=CONFIG.mqtt,
         keys_file=CONFIG.keys_file,
@@ -781,7 +782,7 @@ def test_one_broken_family_does_not_hold_up_the_other(host: Host) -> None:
     run(host, work)
 
 
-def test_watch_repairs_what_others_break_and_tells_once(host: Host) -> None:
+def test_watch_repairs_external_changes_and_reports_them_once(host: Host) -> None:
     async def work() -> None:
         steering = Steering(host.kernel, CONFIG, LOG)
         told: list[Outcome] = []
@@ -827,8 +828,8 @@ def test_watch_repairs_what_others_break_and_tells_once(host: Host) -> None:
     run(host, work)
 
 
-def test_a_tunnel_that_is_stopped_and_keeps_its_interface_is_no_drift(host: Host) -> None:
-    """As `tailscale down` does."""
+def test_routes_lost_with_a_stopped_tunnels_address_are_not_drift(host: Host) -> None:
+    """`tailscale down` keeps the interface but removes its addresses."""
 
     async def work() -> None:
         host.remove_link("overlay0")
@@ -846,7 +847,7 @@ def test_a_tunnel_that_is_stopped_and_keeps_its_interface_is_no_drift(host: Host
 
 
 @pytest.mark.parametrize("address", ["10.99.0.1", "fd99::1"])
-def test_a_service_address_that_goes_is_told_and_its_return_repairs_all_at_once(host: Host, address: str) -> None:
+def test_lost_service_address_is_reported_and_routes_return_with_it(host: Host, address: str) -> None:
     async def work() -> None:
         steering = Steering(host.kernel, CONFIG, LOG)
         told: list[Outcome] = []
@@ -866,7 +867,7 @@ def test_a_service_address_that_goes_is_told_and_its_return_repairs_all_at_once(
     run(host, work)
 
 
-def test_clear_takes_the_overrides_or_everything_of_ours_only(host: Host) -> None:
+def test_clear_removes_overrides_or_all_routes_but_never_foreign_ones(host: Host) -> None:
     async def work() -> None:
         theirs = Route(4, "10.99.0.9/32", 50, device="overlay0")
         host.put_route(theirs, protocol=STATIC)
@@ -885,7 +886,7 @@ def test_clear_takes_the_overrides_or_everything_of_ours_only(host: Host) -> Non
     run(host, work)
 
 
-def test_switched_off_it_sweeps_its_own_and_only_watches(host: Host) -> None:
+def test_disabled_steering_removes_its_routes_and_adds_none(host: Host) -> None:
     async def work() -> None:
         await Steering(host.kernel, CONFIG, LOG).reconcile({}, "on")
         off = Config(

@@ -1,4 +1,7 @@
-"""The agent's reading of Nodes, with files and servers that are wrong. tests/kubernetes has the real API server."""
+"""Tests how the agent reads Kubernetes Nodes when the kubeconfig or the server is faulty.
+
+tests/kubernetes uses a real API server.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,7 @@ from vagus_protocol.messages import KUBERNETES_REPEAT_S, Kubernetes, KubernetesN
 OK = b"HTTP/1.1 200 OK\r\n\r\n"
 NODE = {"metadata": {"name": "pi"}, "status": {"conditions": [{"type": "Ready", "status": "False"}]}}
 ONE_NODE = OK + json.dumps({"metadata": {}, "items": [NODE]}).encode()
-# As k3s writes it: the files that it names are for root alone.
+# A kubeconfig as k3s writes it. Only root can read the files that it references.
 K3S = """clusters:
 - cluster:
     server: https://127.0.0.1:PORT
@@ -74,7 +77,7 @@ def first_report(probe: kubernetes.KubernetesProbe, folder: Path, kubeconfig: st
     return asyncio.run(run())
 
 
-def test_systemds_credentials_are_enough_and_an_unchanged_list_is_sent_seldom(probe, credentials) -> None:
+def test_probe_uses_systemd_credentials_and_rarely_repeats_unchanged_nodes(probe, credentials) -> None:
     found = first_report(probe, credentials, K3S, ONE_NODE)
     assert found == Kubernetes(nodes=(KubernetesNode(name="pi", ready=False),))
     assert [probe.take(KUBERNETES_REPEAT_S - 1), probe.take(KUBERNETES_REPEAT_S)] == [None, found]
@@ -99,7 +102,7 @@ def test_systemds_credentials_are_enough_and_an_unchanged_list_is_sent_seldom(pr
     ],
     ids=lambda each: each[-20:].strip().replace("\0", ""),
 )
-def test_a_wrong_kubeconfig_is_an_error_in_the_report(probe, credentials, kubeconfig: str, words: str) -> None:
+def test_invalid_kubeconfig_is_reported_as_an_error(probe, credentials, kubeconfig: str, words: str) -> None:
     assert words in first_report(probe, credentials, kubeconfig, ONE_NODE).error
 
 
@@ -113,12 +116,14 @@ def test_a_wrong_kubeconfig_is_an_error_in_the_report(probe, credentials, kubeco
         (b"", "does not answer within"),
     ],
 )
-def test_a_wrong_answer_is_an_error_in_the_report(probe, credentials, monkeypatch, answer: bytes, words: str) -> None:
+def test_invalid_api_server_response_is_reported_as_an_error(
+    probe, credentials, monkeypatch, answer: bytes, words: str
+) -> None:
     monkeypatch.setattr(kubernetes, "_TIMEOUT_S", 60.0 if answer else 0.2)
     assert words in first_report(probe, credentials, K3S, answer).error
 
 
-def test_nodes_join_a_report_only_if_it_stays_acceptable() -> None:
+def test_kubernetes_nodes_are_omitted_if_report_would_be_too_large() -> None:
     payload, nodes = report.payload(build.report("a")), Kubernetes(nodes=(KubernetesNode(name="a"),))
     assert decode(report.with_nodes(payload, nodes), Report) == build.report("a", kubernetes=nodes)
     full = payload.ljust(MAX_PAYLOAD - 10)

@@ -1,4 +1,4 @@
-"""The Tailscale probe against an HTTP server on a real unix socket: every framing, every way to fail."""
+"""Tests the Tailscale probe against an HTTP server on a real Unix socket, with valid and broken responses."""
 
 from __future__ import annotations
 
@@ -28,13 +28,16 @@ STATUS = json.dumps(
 
 @pytest.fixture
 def path() -> Iterator[str]:
-    # Short: a unix socket's path has 107 bytes.
+    # Use a short directory, because a Unix socket path is limited to 107 bytes.
     with tempfile.TemporaryDirectory(prefix="vagus-") as folder:
         yield str(Path(folder) / "tailscaled.sock")
 
 
 async def ask(path: str, answer: bytes | None, *, hold: bool = False) -> tuple[Tailscale, dict[str, Connection], bytes]:
-    """The probe's result against a server that answers so, and the request it saw. None: nobody listens."""
+    """Run the probe against a server that sends `answer`, and return its results and the raw request.
+
+    If `answer` is None, no server listens. `hold` keeps the connection open after the response.
+    """
     requests: list[bytes] = []
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -79,7 +82,7 @@ def chunked(body: bytes) -> bytes:
         (b"HTTP/1.0 200 OK\r\n\r\n" + STATUS, False),
     ],
 )
-def test_every_framing(path: str, answer: bytes, hold: bool) -> None:
+def test_status_is_read_with_every_kind_of_http_body_framing(path: str, answer: bytes, hold: bool) -> None:
     told, relays, request = asyncio.run(ask(path, answer, hold=hold))
     assert told == Tailscale(backend_state="Running", health=("a warning",))
     assert relays == {"pi-2": Connection(Relay.RIDING_BACKUP)}
@@ -111,7 +114,7 @@ def test_every_framing(path: str, answer: bytes, hold: bool) -> None:
         (with_length(b'{"BackendState": 1}'), "cannot parse"),
     ],
 )
-def test_every_failure_is_told_in_words(path: str, answer: bytes | None, words: str) -> None:
+def test_each_localapi_failure_gives_a_descriptive_error(path: str, answer: bytes | None, words: str) -> None:
     told, relays, _ = asyncio.run(ask(path, answer))
     assert told.backend_state == ""
     assert words in told.error
@@ -119,18 +122,18 @@ def test_every_failure_is_told_in_words(path: str, answer: bytes | None, words: 
 
 
 @pytest.mark.parametrize("answer", [b"", b"HTTP/1.1 200 OK\r\nContent-Length: 500\r\n\r\n{"])
-def test_a_server_that_goes_silent_costs_the_timeout(path: str, answer: bytes) -> None:
+def test_silent_tailscaled_causes_a_timeout_error(path: str, answer: bytes) -> None:
     told, _, _ = asyncio.run(ask(path, answer, hold=True))
     assert told.error == f"{path}: tailscaled did not answer in 0.5 s"
 
 
-def test_a_socket_that_is_a_file(path: str) -> None:
+def test_regular_file_at_socket_path_is_reported_as_error(path: str) -> None:
     Path(path).touch()
     told, _, _ = asyncio.run(ask(path, None))
     assert told.error.startswith(path)
 
 
-# As tailscaled 1.102 has them, shortened.
+# Shortened responses of tailscaled 1.102.
 SELF = {
     "AllowedIPs": ["100.64.0.1/32", "fd7a:115c:a1e0::1/128", "10.118.0.1/32"],
     "KeyExpiry": "2020-01-01T00:00:00Z",
@@ -148,7 +151,7 @@ async def ask_of_itself(path: str, answers: dict[bytes, bytes]) -> Own | None:
         return await own(config.Tailscale(socket=path, timeout_s=0.5))
 
 
-def test_what_it_says_of_this_node(path: str) -> None:
+def test_own_tailscale_state_is_read_from_status_and_prefs(path: str) -> None:
     status = json.dumps({"BackendState": "Running", "Self": SELF}).encode()
     answers = {b"/localapi/v0/status?peers=false": status, b"/localapi/v0/prefs": json.dumps(PREFS).encode()}
     found = asyncio.run(ask_of_itself(path, answers))
@@ -161,7 +164,7 @@ def test_what_it_says_of_this_node(path: str) -> None:
 
 
 @pytest.mark.parametrize("prefs", [None, b"[]", b"{}", b"\xff", b'{"RouteAll": true, "AdvertiseRoutes": ["x"]}'])
-def test_of_what_it_does_not_say_nothing_is_known(path: str, prefs: bytes | None) -> None:
+def test_own_tailscale_state_is_unknown_without_valid_prefs(path: str, prefs: bytes | None) -> None:
     answers = {b"/localapi/v0/status?peers=false": b'{"BackendState": "Running"}'}
     answers |= {b"/localapi/v0/prefs": prefs} if prefs is not None else {}
     assert asyncio.run(ask_of_itself(path, answers)) is None

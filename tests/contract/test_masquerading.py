@@ -30,7 +30,7 @@ def nftables(chain: str, rule: str) -> str:
 
 IPV4_RULES = iptables("iptables-nft", "10.42.0.0/16", "224.0.0.0/4")
 IPV6_RULES = iptables("ip6tables-nft", "fd42::/56", "ff00::/8")
-# With this table present, only flannel's other rules can show that it does not use iptables-legacy.
+# When this table exists, only flannel's rules in nftables can prove that it does not use iptables-legacy.
 LEGACY_TABLE = "ip6tables-legacy -t nat -N OTHER\n"
 FORWARDING = "ip6tables-nft -N FLANNEL-FWD; ip6tables-nft -A FLANNEL-FWD -s fd42::/56 -j ACCEPT\n"
 POSTROUTING = "ip6tables-nft -t nat -A POSTROUTING"

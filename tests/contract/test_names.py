@@ -1,4 +1,4 @@
-"""Hosts by name, whatever the name servers do."""
+"""Tests host name resolution when DNS is slow or failing."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from patience import PATIENCE_S
 from vagus_runtime import names
 
 
-def test_a_name_server_that_hangs_costs_a_moment_and_known_addresses_last(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_hanging_dns_times_out_and_cached_addresses_are_used(monkeypatch: pytest.MonkeyPatch) -> None:
     addresses, answers, questions = ["127.0.0.2", "127.0.0.1"], threading.Event(), []
 
     def ask(host: str) -> list[str]:
@@ -32,9 +32,9 @@ def test_a_name_server_that_hangs_costs_a_moment_and_known_addresses_last(monkey
         for _ in range(2):
             with pytest.raises(socket.gaierror, match="no DNS server responds"):
                 reached(0.2)
-        assert questions == ["broker.example"]  # once for both
+        assert questions == ["broker.example"]  # both attempts share one lookup
         answers.set()
-        assert reached() == "127.0.0.1"  # nobody listens at the first address
+        assert reached() == "127.0.0.1"  # nothing listens on the first address
         answers.clear()
         assert reached(1.0) == "127.0.0.1"
         assert asyncio.run(names.look_up("broker.example", 0.2)) == addresses
@@ -44,8 +44,8 @@ def test_a_name_server_that_hangs_costs_a_moment_and_known_addresses_last(monkey
             reached()
 
 
-def test_many_names_at_once_are_few_threads(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Of 64 that systemd allows the agent."""
+def test_many_concurrent_lookups_use_at_most_eight_threads(monkeypatch: pytest.MonkeyPatch) -> None:
+    """systemd limits the agent to 64 threads in total."""
     before, most = threading.active_count(), 0
 
     def ask(host: str) -> list[str]:

@@ -1,4 +1,4 @@
-"""Notices by Apprise to a real HTTP server on loopback: one that takes them, refuses, hangs, comes back."""
+"""Tests notification delivery through Apprise to a local HTTP server that accepts, fails or hangs."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def notice(incident: int = 1, what: str = "began", **changes: Any) -> Notice:
     return Notice(**(fields | changes))
 
 
-def test_a_notice_arrives_once_with_title_text_and_look(hook: Hook, desk_of: Callable[..., Desk]) -> None:
+def test_notification_arrives_once_with_title_text_and_type(hook: Hook, desk_of: Callable[..., Desk]) -> None:
     desk = desk_of(Channel(name="ops", url=hook.url))
     desk.messenger.send([notice()])
     until(lambda: bool(desk.sent), "it is sent")
@@ -68,17 +68,15 @@ def test_a_notice_arrives_once_with_title_text_and_look(hook: Hook, desk_of: Cal
     assert desk.persisted >= 1, "on disk before it is sent"
 
 
-def test_a_notice_whose_title_says_it_all_arrives_and_holds_up_no_other(
-    hook: Hook, desk_of: Callable[..., Desk]
-) -> None:
-    """So is the end of an incident in which nothing moved, without `http.url`."""
+def test_notification_with_empty_text_does_not_block_the_queue(hook: Hook, desk_of: Callable[..., Desk]) -> None:
+    """The text is empty when an incident ends without any move and `http.url` is not set."""
     desk = desk_of(Channel(name="ops", url=hook.url))
     desk.messenger.send([notice(1, "over", text=""), notice(2)])
     until(lambda: len(desk.sent) == 2 or desk.view.failed)
     assert [taken["message"] for taken in hook.taken] == ["Incident 1", "Cause: a cable"]
 
 
-def test_a_channel_that_fails_is_tried_again_and_shown(
+def test_failing_channel_is_retried_and_shown_as_failing(
     hook: Hook, desk_of: Callable[..., Desk], caplog: pytest.LogCaptureFixture
 ) -> None:
     hook.manner = "fails"
@@ -103,7 +101,7 @@ def test_a_channel_that_fails_is_tried_again_and_shown(
     assert len(complaints) == 1, "told once, not at each attempt"
 
 
-def test_a_channel_that_hangs_delays_no_other(hook: Hook, desk_of: Callable[..., Desk]) -> None:
+def test_hanging_channel_does_not_delay_other_channels(hook: Hook, desk_of: Callable[..., Desk]) -> None:
     other = Hook()
     try:
         hook.manner = "hangs"
@@ -119,7 +117,7 @@ def test_a_channel_that_hangs_delays_no_other(hook: Hook, desk_of: Callable[...,
         other.stop()
 
 
-def test_what_ended_meanwhile_is_told_once_as_over(hook: Hook, desk_of: Callable[..., Desk]) -> None:
+def test_incident_that_ends_before_delivery_sends_only_its_resolution(hook: Hook, desk_of: Callable[..., Desk]) -> None:
     hook.manner = "fails"
     desk = desk_of(Channel(name="ops", url=hook.url))
     desk.messenger.send([notice(1)])
@@ -132,7 +130,7 @@ def test_what_ended_meanwhile_is_told_once_as_over(hook: Hook, desk_of: Callable
     assert desk.view.waiting == 0
 
 
-def test_the_queue_is_bounded_and_the_oldest_goes(hook: Hook, desk_of: Callable[..., Desk]) -> None:
+def test_full_notification_queue_drops_the_oldest(hook: Hook, desk_of: Callable[..., Desk]) -> None:
     hook.manner = "hangs"
     desk = desk_of(Channel(name="ops", url=hook.url))
     desk.messenger.send([notice(0)])
@@ -144,7 +142,7 @@ def test_the_queue_is_bounded_and_the_oldest_goes(hook: Hook, desk_of: Callable[
     assert unsent == list(range(51, 151))
 
 
-def test_what_is_being_sent_is_kept_for_a_next_life(hook: Hook, desk_of: Callable[..., Desk]) -> None:
+def test_notification_in_flight_still_counts_as_unsent(hook: Hook, desk_of: Callable[..., Desk]) -> None:
     hook.manner = "hangs"
     desk = desk_of(Channel(name="ops", url=hook.url))
     desk.messenger.send([notice(1), notice(2)])
@@ -152,7 +150,7 @@ def test_what_is_being_sent_is_kept_for_a_next_life(hook: Hook, desk_of: Callabl
     assert [each.incident for each in desk.messenger.unsent()] == [1, 2]
 
 
-def test_the_test_button(hook: Hook, desk_of: Callable[..., Desk]) -> None:
+def test_channel_test_reports_success_or_failure(hook: Hook, desk_of: Callable[..., Desk]) -> None:
     desk = desk_of(Channel(name="ops", url=hook.url))
     assert desk.messenger.test("ops").result(30).delivered
     assert f"{wording.TEST_NOTIFICATION}, ops works." in hook.taken[0]["message"]
@@ -165,14 +163,14 @@ def test_the_test_button(hook: Hook, desk_of: Callable[..., Desk]) -> None:
         desk.messenger.test("nobody")
 
 
-def test_nobody_listens(desk_of: Callable[..., Desk]) -> None:
+def test_unreachable_channel_fails_without_revealing_its_url(desk_of: Callable[..., Desk]) -> None:
     desk = desk_of(Channel(name="ops", url=f"json://127.0.0.1:1/{SECRET}"))
     found = desk.messenger.test("ops").result(30)
     assert not found.delivered
     assert SECRET not in found.detail
 
 
-def test_the_url_may_lie_in_a_file_that_only_we_read(hook: Hook, desk_of: Callable[..., Desk], tmp_path: Path) -> None:
+def test_channel_url_file_must_not_be_world_readable(hook: Hook, desk_of: Callable[..., Desk], tmp_path: Path) -> None:
     file = tmp_path / "hook"
     file.write_text(hook.url + "\n")
     file.chmod(0o644)
@@ -183,7 +181,7 @@ def test_the_url_may_lie_in_a_file_that_only_we_read(hook: Hook, desk_of: Callab
     assert desk.messenger.test("ops").result(30).delivered
 
 
-def test_a_url_whose_file_is_another_since_or_gone_is_not_told_and_ends_nothing(
+def test_changed_or_deleted_url_file_leaks_no_url_and_sender_survives(
     hook: Hook, desk_of: Callable[..., Desk], tmp_path: Path
 ) -> None:
     file = tmp_path / "hook"
@@ -210,14 +208,14 @@ def test_a_url_whose_file_is_another_since_or_gone_is_not_told_and_ends_nothing(
         ("json://", "json://{host}"),
     ],
 )
-def test_a_wrong_url_is_told_without_its_secrets(url: str, words: str) -> None:
+def test_invalid_channel_url_error_omits_its_secrets(url: str, words: str) -> None:
     with pytest.raises(ConfigError) as caught:
         service_of(url)
     assert words in str(caught.value)
     assert "hunter2" not in str(caught.value)
 
 
-def test_no_part_of_a_url_is_told() -> None:
+def test_error_text_is_scrubbed_of_url_host_and_password() -> None:
     url = "mailto://ines:p%40ssword@mail.example.org?to=ops@example.org"
     words = f"could not reach mail.example.org as ines: {url}: p@ssword refused\nTraceback"
     told = scrubbed(words, url)

@@ -1,4 +1,4 @@
-"""What Apprise sends to mail and chat servers on loopback, and the files that a URL could make it read."""
+"""Tests the content that Apprise sends to local mail and chat servers, and its access to local files."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def send(url: str) -> None:
 
 @pytest.fixture
 def chat(hook: Hook, monkeypatch: pytest.MonkeyPatch) -> Hook:
-    """In the place of the services whose address is fixed."""
+    """Redirect the chat services that have fixed addresses to the local webhook."""
     for scheme, setting in (("tgram", "notify_url"), ("discord", "notify_url"), ("slack", "webhook_url")):
         monkeypatch.setattr(apprise.NotificationManager()[scheme], setting, hook.http_url)
     hook.reply = b"ok"
@@ -48,7 +48,7 @@ def chat(hook: Hook, monkeypatch: pytest.MonkeyPatch) -> Hook:
 
 
 def displayed(markup: str) -> str:
-    """What a reader sees of HTML."""
+    """Return the text that a reader sees when this HTML is rendered."""
     lines = re.sub(r"<br ?/?>|</h1>", "\n", re.sub(r"[\r\n\u200b]", "", markup))
     return html.unescape(re.sub(r"<.*?>", "", lines))
 
@@ -76,13 +76,13 @@ def test_mail_keeps_lines_and_text(option: str, subtype: str) -> None:
     assert (displayed(body.get_content()) if option else body.get_content()).splitlines() == TEXT.splitlines()
 
 
-def test_telegram(chat: Hook) -> None:
+def test_telegram_message_is_escaped_in_html_and_markdown(chat: Hook) -> None:
     send(TELEGRAM)
     send(f"{TELEGRAM}?format=markdown&mdv=2")
     as_html, as_markdown = (each["text"] for each in chat.taken)
     assert re.findall("<.*?>", as_html) == ["<b>", "</b>"]
     assert displayed(as_html.replace("\n", "<br>")) == f"{TITLE}\n{TEXT}"
-    # Telegram refuses a message with a reserved character that is neither escaped nor markup.
+    # Telegram rejects messages that contain unescaped reserved characters outside of markup.
     assert re.findall(r"[][_*()~`>#+=|{}.!-]", re.sub(r"\\.", "", as_markdown)) == ["*", "*"]
     assert re.sub(r"\\(.)|\u200b| +$", r"\1", as_markdown, flags=re.MULTILINE).endswith(TEXT)
 
@@ -96,7 +96,7 @@ def test_telegram(chat: Hook) -> None:
         ("gotify://HOST/token?format=markdown", "message"),
     ],
 )
-def test_markdown_services_show_the_text_as_it_is(chat: Hook, url: str, field: str) -> None:
+def test_markdown_services_display_the_text_literally(chat: Hook, url: str, field: str) -> None:
     send(url.replace("HOST", f"127.0.0.1:{chat.server.server_port}"))
     sent = chat.taken[0][field]
     shown = displayed(MarkdownIt().enable("strikethrough").render(sent))
@@ -106,14 +106,14 @@ def test_markdown_services_show_the_text_as_it_is(chat: Hook, url: str, field: s
     assert "@everyone" not in sent
 
 
-def test_slack(chat: Hook) -> None:
+def test_slack_message_is_escaped_with_markup_disabled(chat: Hook) -> None:
     send(SLACK)
     assert chat.taken[0]["mrkdwn"] is False
     assert chat.taken[0]["attachments"][0]["text"] == html.escape(TEXT, quote=False)
 
 
 MAIL = "mailto://127.0.0.1?from=a@vagus.example&pgp=encrypt"
-# By Apprise's module.
+# URL prefixes that make Apprise read a local file, keyed by plugin module.
 WITH_FILES = {
     "discord": [f"{DISCORD}?template=", f"{DISCORD}?TEMPL%41TE=file://", "guilded://123456/abcdef?template="],
     "telegram": [f"{TELEGRAM}?template="],
@@ -125,8 +125,8 @@ WITH_FILES = {
 }
 
 
-def test_the_table_has_every_plugin_that_loads_files() -> None:
-    """A new version of Apprise may bring more."""
+def test_all_apprise_plugins_that_read_files_are_covered() -> None:
+    """A new Apprise version may add more plugins that read files."""
     plugins = Path(apprise.__file__).with_name("plugins")
     loading = (
         file for file in plugins.rglob("*.py") if re.search(r"Apprise(Attachment|P..Controller)\(", file.read_text())
@@ -134,7 +134,7 @@ def test_the_table_has_every_plugin_that_loads_files() -> None:
     assert {file.relative_to(plugins).parts[0].removesuffix(".py") for file in loading} == {"base", *WITH_FILES}
 
 
-def test_no_url_from_the_api_names_a_file(client: httpx.Client, hook: Hook, tmp_path: Path) -> None:
+def test_api_rejects_channel_urls_that_reference_local_files(client: httpx.Client, hook: Hook, tmp_path: Path) -> None:
     client.post("/api/v1/notifications", json={"name": "old", "url": hook.url}).raise_for_status()
     file = tmp_path / "named"
     for url in (f"{start}{file}" for starts in WITH_FILES.values() for start in starts):
@@ -145,8 +145,8 @@ def test_no_url_from_the_api_names_a_file(client: httpx.Client, hook: Hook, tmp_
     assert client.post("/api/v1/notifications", json={"name": "new", "url_file": str(file)}).status_code == 400
 
 
-def test_a_stored_url_reads_no_file_and_the_settings_file_may(chat: Hook, tmp_path: Path) -> None:
-    """Release 0.2 let some through, and a restore can bring them back."""
+def test_only_urls_from_the_settings_file_may_read_local_files(chat: Hook, tmp_path: Path) -> None:
+    """Release 0.2 accepted some such URLs through the API, and restoring a backup can reintroduce them."""
     (tmp_path / "template").write_text('{"content": "from the template"}')
     url, settings = f"{DISCORD}?template={tmp_path}/template", keeper(tmp_path)
     asyncio.run(settings.add_channel(Channel(name="ops", url=url), who="ann"))

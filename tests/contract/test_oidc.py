@@ -1,4 +1,4 @@
-"""Signing in by OpenID Connect, against a stand-in provider over loopback."""
+"""Tests OpenID Connect sign-in against a fake provider on loopback."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def running(standin: Standin, tmp_path: Path) -> Iterator[Running]:
 
 
 def there_and_back(running: Running, client: httpx.Client, wanted: str = "") -> httpx.Response:
-    """What a browser does: our link, the provider, the way back. The answer of the last step."""
+    """Follow the sign-in redirects to the provider and back like a browser, and return the last response."""
     left = client.get("/login/oidc", params={"next": wanted} if wanted else None)
     if left.status_code != 303:
         return left
@@ -54,7 +54,7 @@ def client(running: Running) -> Iterator[httpx.Client]:
         yield client
 
 
-def test_an_operator_of_the_provider_commands(running: Running, client: httpx.Client, standin: Standin) -> None:
+def test_oidc_operator_can_sign_in_and_send_commands(running: Running, client: httpx.Client, standin: Standin) -> None:
     assert "Sign in with 127.0.0.1" in client.get("/login").text
     answer = there_and_back(running, client, "/events?subject=a")
     assert (answer.status_code, answer.headers["location"]) == (303, "/events?subject=a")
@@ -77,7 +77,7 @@ def test_an_operator_of_the_provider_commands(running: Running, client: httpx.Cl
     )
 
 
-def test_a_viewer_of_the_provider_does_not(running: Running, client: httpx.Client, standin: Standin) -> None:
+def test_oidc_viewer_cannot_send_commands(running: Running, client: httpx.Client, standin: Standin) -> None:
     standin.claims["email"] = "vera@example.org"
     assert there_and_back(running, client).headers["location"] == "/"
     body = {"pair": running.operator.view.pairs[0].name}
@@ -88,7 +88,7 @@ def test_a_viewer_of_the_provider_does_not(running: Running, client: httpx.Clien
 @pytest.mark.parametrize(
     "claims", [{"email": "mallory@example.org"}, {"email_verified": False}, {"email": {"ines@example.org": 1}}]
 )
-def test_who_is_nobody_here_stays_out(
+def test_oidc_user_without_a_role_is_rejected(
     running: Running, client: httpx.Client, standin: Standin, claims: dict[str, Any]
 ) -> None:
     standin.claims |= claims
@@ -98,7 +98,7 @@ def test_who_is_nobody_here_stays_out(
     assert COOKIE not in client.cookies
 
 
-def test_whom_the_provider_refuses_is_told_why(running: Running, client: httpx.Client, standin: Standin) -> None:
+def test_providers_refusal_reason_is_shown_escaped(running: Running, client: httpx.Client, standin: Standin) -> None:
     standin.refusal = "not at <b>night</b>"
     answer = there_and_back(running, client)
     assert answer.status_code == 403
@@ -128,7 +128,7 @@ def by_our_secret(_standin: Standin, claims: dict[str, Any]) -> str:
 
 
 def by_its_public_key(standin: Standin, claims: dict[str, Any]) -> str:
-    """The old trick: the public key as the secret of an HMAC."""
+    """Forge a token by algorithm confusion: use the provider's public key as an HMAC secret."""
     return jwt.encode(
         {"alg": "HS256", "kid": standin.key.kid}, claims, OctKey.import_key(standin.key.as_bytes(private=False))
     )
@@ -173,7 +173,7 @@ def changed(**how: Any) -> Callable[[Standin, dict[str, Any]], str]:
     ],
 )
 @pytest.mark.filterwarnings("ignore::joserfc.errors.SecurityWarning")
-def test_what_the_provider_did_not_sign_for_us_now_lets_nobody_in(
+def test_forged_or_invalid_id_tokens_are_rejected(
     running: Running, client: httpx.Client, standin: Standin, forge: Callable[[Standin, dict[str, Any]], str]
 ) -> None:
     standin.forge = lambda claims: forge(standin, claims)
@@ -184,10 +184,10 @@ def test_what_the_provider_did_not_sign_for_us_now_lets_nobody_in(
     problem(client.get("/api/v1/me"), 401)
 
 
-def test_an_answer_without_its_beginning_lets_nobody_in(
+def test_callback_without_matching_sign_in_attempt_is_rejected(
     running: Running, client: httpx.Client, standin: Standin
 ) -> None:
-    """Another's answer given to a victim's browser, twice the same one, an old one."""
+    """Covers a callback from another browser, a replayed callback and an expired one."""
     left = client.get("/login/oidc")
     back = httpx.get(left.headers["location"]).headers["location"].removeprefix(NAME)
     with httpx.Client(base_url=running.url) as victim:
@@ -207,9 +207,7 @@ def test_an_answer_without_its_beginning_lets_nobody_in(
     assert "did not start in this browser" in client.get(back, headers={"Cookie": f"{LEAVING}=zz"}).text
 
 
-def test_keys_that_the_provider_changed_are_fetched_anew(
-    running: Running, client: httpx.Client, standin: Standin
-) -> None:
+def test_provider_keys_are_refetched_after_rotation(running: Running, client: httpx.Client, standin: Standin) -> None:
     assert there_and_back(running, client).status_code == 303
     standin.key = new_key()
     standin.public = [standin.key]
@@ -218,7 +216,7 @@ def test_keys_that_the_provider_changed_are_fetched_anew(
     assert standin.asked.count("/.well-known/openid-configuration") == 1
 
 
-def test_groups_may_be_told_only_by_userinfo(standin: Standin, tmp_path: Path) -> None:
+def test_role_can_come_from_groups_in_userinfo(standin: Standin, tmp_path: Path) -> None:
     http = settings(standin, tmp_path, claim="groups", operators=("admins",), viewers=("*",))
     standin.userinfo = {"groups": ["users", "admins"]}
     with Running(tmp_path / "vagus.db", **http) as running, httpx.Client(base_url=running.url) as client:
@@ -229,7 +227,7 @@ def test_groups_may_be_told_only_by_userinfo(standin: Standin, tmp_path: Path) -
         assert client.get("/api/v1/me").json()["role"] == "viewer"
 
 
-def test_a_change_of_the_settings_ends_what_they_gave(standin: Standin, tmp_path: Path) -> None:
+def test_changing_oidc_settings_revokes_its_sessions_and_tokens(standin: Standin, tmp_path: Path) -> None:
     http = settings(standin, tmp_path)
     with Running(tmp_path / "vagus.db", **http) as running, httpx.Client(base_url=running.url) as client:
         there_and_back(running, client)
@@ -246,7 +244,7 @@ def test_a_change_of_the_settings_ends_what_they_gave(standin: Standin, tmp_path
             assert client.get("/api/v1/me", headers=token).status_code == status
 
 
-def test_a_provider_that_is_away_or_calls_itself_otherwise(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_unreachable_provider_or_issuer_mismatch_returns_502(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     with Standin() as standin:
         http = settings(standin, tmp_path)
     with Running(tmp_path / "vagus.db", **http) as running, httpx.Client(base_url=running.url) as client:
@@ -261,7 +259,7 @@ def test_a_provider_that_is_away_or_calls_itself_otherwise(tmp_path: Path, caplo
     assert "set http.oidc.issuer to that" in caplog.text
 
 
-def test_a_secret_that_others_may_read_is_refused(standin: Standin, running: Running, tmp_path: Path) -> None:
+def test_world_readable_client_secret_file_is_rejected(standin: Standin, running: Running, tmp_path: Path) -> None:
     (tmp_path / "oidc-secret").chmod(0o644)
     with pytest.raises(ConfigError, match="chmod 0640"):
         Running(tmp_path / "another.db", **settings(standin, tmp_path))
@@ -274,14 +272,14 @@ OIDC = Oidc(issuer="https://id.example.org", client_id="vagus", operators=("a@b"
     ("claims", "name"),
     [
         ({"sub": "7", "email": "a@b", "email_verified": True}, "a@b"),
-        # Who calls himself as another does is not taken for him.
+        # An unverified email or a self-chosen username must not let one user pose as another.
         ({"sub": "7", "email": "a@b"}, "7@id.example.org"),
         ({"sub": "7", "preferred_username": "operator"}, "operator@id.example.org"),
         ({"sub": "7\x1b[31m", "preferred_username": " "}, "7[31m@id.example.org"),
         ({"sub": "x" * 500}, "x" * 64 + "@id.example.org"),
     ],
 )
-def test_whom_the_ledger_names(claims: dict[str, Any], name: str) -> None:
+def test_audit_name_is_verified_email_or_qualified_by_issuer(claims: dict[str, Any], name: str) -> None:
     assert name_of(OIDC, claims) == name
 
 
@@ -299,6 +297,6 @@ def test_whom_the_ledger_names(claims: dict[str, Any], name: str) -> None:
         ("groups", {}, None),
     ],
 )
-def test_what_the_claim_makes_of_somebody(claim: str, claims: dict[str, Any], role: str | None) -> None:
+def test_role_is_derived_from_the_configured_claim(claim: str, claims: dict[str, Any], role: str | None) -> None:
     oidc = Oidc(**{each: getattr(OIDC, each) for each in OIDC.__struct_fields__} | {"claim": claim})
     assert role_of(oidc, claims) == role

@@ -1,4 +1,4 @@
-"""The agent's state, and the controller's history, on real disks that stop taking writes."""
+"""Tests the agent's state file and the controller's history on real disks that stop accepting writes."""
 
 from __future__ import annotations
 
@@ -54,7 +54,10 @@ def quick(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def run(path: Path, story: Callable[[Saver, Callable[[str], None]], None]) -> None:
-    """`story` gets the saver, and what waits until its trouble has a cause; "" is none."""
+    """Run a `Saver` on `path` and call `story(saver, wait)` in a thread.
+
+    `wait(cause)` blocks until the saver reports trouble with that cause, or no trouble if the cause is "".
+    """
 
     async def main() -> None:
         subject = Saver(StateFile(str(path)), lambda: STATE)
@@ -87,7 +90,7 @@ def until_written(path: Path) -> int:
     return written(path)
 
 
-def test_a_disk_that_turns_read_only_is_noticed_and_so_is_its_end(memory: Memory) -> None:
+def test_saver_detects_read_only_disk_and_its_recovery(memory: Memory) -> None:
     def story(subject: Saver, wait: Callable[[str], None]) -> None:
         until_written(memory.path)
         wait("")
@@ -99,7 +102,7 @@ def test_a_disk_that_turns_read_only_is_noticed_and_so_is_its_end(memory: Memory
     run(memory.path, story)
 
 
-def test_a_full_disk_is_noticed_and_the_state_is_written_once_there_is_room(memory: Memory) -> None:
+def test_saver_detects_full_disk_and_saves_once_space_is_free(memory: Memory) -> None:
     memory.fill()
 
     def story(subject: Saver, wait: Callable[[str], None]) -> None:
@@ -111,7 +114,7 @@ def test_a_full_disk_is_noticed_and_the_state_is_written_once_there_is_room(memo
     run(memory.path, story)
 
 
-def test_a_card_that_failed_is_noticed_although_it_is_mounted_writable(card: Card) -> None:
+def test_saver_detects_file_system_error_on_writable_mount(card: Card) -> None:
     def story(subject: Saver, wait: Callable[[str], None]) -> None:
         until_written(card.path)
         wait("")
@@ -121,7 +124,7 @@ def test_a_card_that_failed_is_noticed_although_it_is_mounted_writable(card: Car
     run(card.path, story)
 
 
-def test_a_disk_that_hangs_is_noticed_and_holds_up_no_end(card: Card, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_hanging_disk_is_detected_and_does_not_block_shutdown(card: Card, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(saver, "_PATIENCE_S", 0.3)
     monkeypatch.setattr(saver, "_LAST_S", 0.3)
 
@@ -143,9 +146,7 @@ def test_a_disk_that_hangs_is_noticed_and_holds_up_no_end(card: Card, monkeypatc
         card.hang(False)
 
 
-def test_a_disk_that_does_not_answer_at_the_start_keeps_no_agent_from_it(
-    folder: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_agent_starts_without_state_if_disk_does_not_respond(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(saver, "_START_S", 0.3)
     disk = Server(folder)
     try:
@@ -156,7 +157,7 @@ def test_a_disk_that_does_not_answer_at_the_start_keeps_no_agent_from_it(
     assert ": the disk is not responding; starting without it" in trouble
 
 
-def test_looking_at_a_healthy_disk_writes_nothing(card: Card) -> None:
+def test_health_check_writes_nothing_to_a_healthy_disk(card: Card) -> None:
     looked = []
 
     def story(subject: Saver, wait: Callable[[str], None]) -> None:
@@ -171,7 +172,7 @@ def test_looking_at_a_healthy_disk_writes_nothing(card: Card) -> None:
     assert not any(looked)
 
 
-def test_history_on_a_disk_that_hangs_goes_on_in_memory(
+def test_history_continues_in_memory_while_disk_hangs(
     card: Card, folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(database, "_HANGS_S", 0.5)
@@ -194,7 +195,7 @@ def test_history_on_a_disk_that_hangs_goes_on_in_memory(
     assert (card.path / "vagus.db").exists()
 
 
-def test_a_controller_starts_without_a_disk_that_hangs(card: Card, folder: Path, tmp_path: Path) -> None:
+def test_controller_starts_even_if_its_disk_hangs(card: Card, folder: Path, tmp_path: Path) -> None:
     with Mosquitto() as broker, Watcher(broker.port) as watcher:
         controller = Controller(broker, tmp_path, folder)
         controller.write("")
@@ -214,7 +215,7 @@ def test_a_controller_starts_without_a_disk_that_hangs(card: Card, folder: Path,
     assert (card.path / "vagus.db").exists()
 
 
-def test_a_disk_that_hangs_holds_a_few_of_those_who_read(
+def test_hanging_disk_blocks_only_a_limited_number_of_readers(
     card: Card, folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(database, "_HANGS_S", 0.5)
@@ -235,7 +236,7 @@ def test_a_disk_that_hangs_holds_a_few_of_those_who_read(
     store.stop()
 
 
-def test_a_disk_is_found_behind_the_mounts_of_many_pods(memory: Memory, folder: Path) -> None:
+def test_disk_usage_is_found_among_many_pod_mounts(memory: Memory, folder: Path) -> None:
     pods = 'for pod in $(seq 150); do mkdir "$0/$pod"; mount -t tmpfs -o size=4k tmpfs "$0/$pod"; done'
     memory.run("sh", "-ec", f'{pods}; echo >"$0/150/full"', str(folder))
     probe = (

@@ -1,6 +1,6 @@
-"""vagus as somebody has it who has only pip: the wheel in an environment of its own, outside of this tree.
+"""Tests vagus as installed by pip: the wheel in a fresh virtual environment outside the source tree.
 
-The libraries are this environment's, so nothing is fetched.
+Dependencies come from the test environment, so nothing is downloaded.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from wheelhouse import Wheelhouse, default_cache
 
 REPOSITORY = Path(__file__).parents[2]
 LIBRARIES = Path(sysconfig.get_path("purelib"))
-# Of a node that has no extra: what `dependencies` in pyproject.toml brings.
+# The libraries that `dependencies` in pyproject.toml installs when no extra is selected.
 PLAIN = ("msgspec", "paho", "psutil", "pyroute2")
 _BUILD = "import sys, hatchling.build as build; print(getattr(build, sys.argv[1])(sys.argv[2]))"
 
@@ -32,7 +32,7 @@ def tools() -> Path:
 
 @pytest.fixture(scope="module")
 def source(tools: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The source distribution, unpacked."""
+    """Build the source distribution and return its unpacked directory."""
     folder = tmp_path_factory.mktemp("source")
     subprocess.run(["tar", "xf", _built(tools, "build_sdist", REPOSITORY, folder)], cwd=folder, timeout=60, check=True)
     (tree,) = (each for each in folder.iterdir() if each.is_dir())
@@ -41,7 +41,7 @@ def source(tools: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module")
 def wheel(tools: Path, source: Path) -> Path:
-    """Made of the source distribution: so that has all it needs."""
+    """Build the wheel from the source distribution, which proves that the latter is complete."""
     return source.parent / _built(tools, "build_wheel", source, source.parent)
 
 
@@ -53,7 +53,7 @@ def _built(tools: Path, what: str, tree: Path, out: Path) -> str:
 
 
 def install(tools: Path, wheel: Path, folder: Path) -> Path:
-    """The site-packages of a new environment that has vagus alone."""
+    """Install the wheel without dependencies into a new environment, and return its site-packages."""
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", folder], timeout=60, check=True)
     command = [tools, "-m", "pip", "--python", folder, "install", "-q", "--no-deps", "--no-index", wheel]
     subprocess.run(command, capture_output=True, timeout=120, check=True)
@@ -62,7 +62,7 @@ def install(tools: Path, wheel: Path, folder: Path) -> Path:
 
 
 def run(folder: Path, program: str, *arguments: str) -> subprocess.CompletedProcess[str]:
-    """By its path, as in an environment that is not activated, and from another folder."""
+    """Run an installed program by its full path from /, without activating the environment."""
     return subprocess.run(
         [folder / "bin" / program, *arguments],
         cwd="/",
@@ -95,13 +95,13 @@ def test_the_wheel_has_every_file_of_the_packages(wheel: Path) -> None:
     licences = [f"{about.rpartition('/')[0]}/licenses/{path}" for path in metadata.get_all("License-File", [])]
     assert len(licences) == 2
     assert set(licences) <= held
-    # Nothing that leads nowhere from a package's page.
+    # The description must have no Markdown links, because they would be broken on the package index.
     assert "](" not in metadata.get_payload()
 
 
-def test_one_command_runs_a_fleet_that_fails_over(tools: Path, wheel: Path, tmp_path: Path) -> None:
+def test_installed_demo_command_runs_a_fleet_that_fails_over(tools: Path, wheel: Path, tmp_path: Path) -> None:
     packages = install(tools, wheel, tmp_path / "there")
-    # Not its *.pth: that would bring this tree.
+    # Add only the libraries. The test environment's own .pth files would put the source tree on the path.
     (packages / "libraries.pth").write_text(f"{LIBRARIES}\n")
     done = run(tmp_path / "there", "vagus-demo", "--once", "--json", str(tmp_path / "story.json"))
     assert done.returncode == 0, done.stdout + done.stderr
@@ -113,7 +113,7 @@ def test_one_command_runs_a_fleet_that_fails_over(tools: Path, wheel: Path, tmp_
     assert not list((tmp_path / "there").glob("vagus-demo-*"))
 
 
-def test_a_program_without_its_extra_says_what_to_install(tools: Path, wheel: Path, tmp_path: Path) -> None:
+def test_missing_extra_error_shows_the_pip_command(tools: Path, wheel: Path, tmp_path: Path) -> None:
     packages = install(tools, wheel, tmp_path / "node")
     for name in PLAIN:
         (packages / name).symlink_to(LIBRARIES / name)

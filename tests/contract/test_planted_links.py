@@ -1,4 +1,4 @@
-"""Root reads and writes in the controller's folder, which the controller's user can fill with links."""
+"""Tests that root does not follow symlinks that the controller's user has planted in its own folder."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import pytest
 from vagus_runtime import durable, text
 
 
-def test_root_follows_no_link_in_a_services_folder(tmp_path, monkeypatch):
+def test_root_does_not_follow_symlinks_in_a_service_folder(tmp_path, monkeypatch):
     monkeypatch.setattr(pwd, "getpwuid", lambda _: SimpleNamespace(pw_name="vagus-controller"))
     folder, other = tmp_path / "state", tmp_path / "other"
     folder.mkdir()

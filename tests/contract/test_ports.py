@@ -1,4 +1,4 @@
-"""Probes of TCP ports and the printed remedies, against real firewalls between two network namespaces."""
+"""Tests TCP port probes and the suggested fixes against real firewalls between two network namespaces."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ families = pytest.mark.parametrize("target", [FOUR, SIX], ids=["IPv4", "IPv6"])
 
 @pytest.fixture
 def hosts() -> Iterator[Hosts]:
-    """Client, server and its listener. Both route over ts0."""
+    """Yield the client host, the server host and its listening socket. Both hosts route over ts0."""
     with closing(Netns()) as client, closing(Netns()) as server:
         for device in ("ts0", "wg0"):
             ends = f"{device} address 02:00:00:00:00:01 type veth peer name {device} address 02:00:00:00:00:02"
@@ -58,7 +58,7 @@ def expect(client: Netns, target: Target, interface: str, outcome: Outcome) -> N
 
 
 @families
-def test_the_service_never_sees_a_probe(hosts: Hosts, target: Target) -> None:
+def test_syn_probe_never_reaches_the_listening_service(hosts: Hosts, target: Target) -> None:
     client, _, listener = hosts
     expect(client, target, "wg0", Outcome.OPEN)
     expect(client, target._replace(port=2381), "wg0", Outcome.RESET)
@@ -90,7 +90,7 @@ FIREWALLS = [
 
 @pytest.mark.parametrize(("kind", "outcome", "setup"), FIREWALLS, ids=range(len(FIREWALLS)))
 @pytest.mark.parametrize(("target", "tunnel"), [(FOUR, True), (SIX, False)], ids=["IPv4 tunnel", "IPv6 LAN"])
-def test_the_firewall_is_named_and_the_command_opens_it(
+def test_blocking_firewall_is_identified_and_suggested_command_opens_it(
     hosts: Hosts, tmp_path: Path, target: Target, tunnel: bool, kind: str, outcome: Outcome, setup: str
 ) -> None:
     client, server, _ = hosts
@@ -121,7 +121,7 @@ def test_firewalld_is_known_by_its_table_and_harmless_rules_are_not_blamed(table
 
 
 @families
-def test_only_the_client_learns_a_port(hosts: Hosts, target: Target) -> None:
+def test_ports_in_use_are_learned_only_on_the_client_side(hosts: Hosts, target: Target) -> None:
     client, server, listener = hosts
     with client.inside(), socket.create_connection(target[1:], PATIENCE_S, (target.source, 0)), listener.accept()[0]:
         assert usage.connections() == ({target}, set(), {target})
@@ -133,7 +133,7 @@ def test_only_the_client_learns_a_port(hosts: Hosts, target: Target) -> None:
                 assert bool(usage.listeners(target.address, 2381)) == (target is SIX)
 
 
-def test_etcd_and_checks_name_their_ports() -> None:
+def test_ports_to_probe_come_from_etcd_members_and_service_checks() -> None:
     checks = (Check(name="db", tcp="[fd76::2]:2380"), Check(name="web", http="https://10.99.0.2/"))
     own = (ip_address(FOUR.source), ip_address(SIX.source))
     config = Config(fleet="f", node="a", addresses=own, paths=(), mqtt=Mqtt(brokers=()), keys_file="", checks=checks)

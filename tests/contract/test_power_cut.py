@@ -1,4 +1,4 @@
-"""Broker and controller start on the files that a power cut leaves."""
+"""Tests that the broker and the controller start with files damaged by a power cut."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ DAMAGE: dict[str, Callable[[bytes], bytes]] = {
 
 @contextmanager
 def broker(folder: Path) -> Iterator[list[str]]:
-    """Started by the commands of the shipped unit. Yields the arguments for its clients."""
+    """Start Mosquitto with the commands of the shipped systemd unit, and yield arguments for its clients."""
     port = free_port()
     (folder / "mosquitto.conf").write_text(
         f"user root\nlistener {port} 127.0.0.1\nallow_anonymous true\n"
@@ -53,7 +53,7 @@ def retain(folder: Path, text: str) -> None:
 
 
 @pytest.mark.parametrize("damage", DAMAGE)
-def test_the_broker_starts_and_retains_again(tmp_path: Path, damage: str) -> None:
+def test_broker_starts_and_persists_messages_after_database_damage(tmp_path: Path, damage: str) -> None:
     database = tmp_path / "mosquitto.db"
     retain(tmp_path, "before" * 100)
     damaged = DAMAGE[damage](database.read_bytes())
@@ -61,7 +61,7 @@ def test_the_broker_starts_and_retains_again(tmp_path: Path, damage: str) -> Non
     retain(tmp_path, "after")
     with broker(tmp_path) as client:
         assert subprocess.check_output(["mosquitto_sub", *client, "-C", "1"], timeout=PATIENCE_S) == b"after\n"
-    # mosquitto itself copes with the others.
+    # Mosquitto starts by itself on an empty or half-zeroed database, so those are not moved aside.
     if damage not in ("empty", "half zeros"):
         assert (tmp_path / "mosquitto.db.damaged").read_bytes() == damaged
 

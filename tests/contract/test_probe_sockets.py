@@ -1,4 +1,4 @@
-"""Probe sockets on a kernel that lacks what they ask for, as under an emulator."""
+"""Tests the UDP probe sockets, including on kernels without receive timestamps, as under an emulator."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ from vagus_agent.net import udp
 
 
 @pytest.mark.parametrize("address", ["127.0.0.1", "::1"])
-def test_without_receive_times_it_says_so_and_probes(
+def test_socket_without_timestamp_support_logs_it_and_still_receives(
     address: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    # An option that no kernel has.
+    # Use an option number that no kernel supports.
     monkeypatch.setattr(udp, "_SO_TIMESTAMPNS", 9999)
     own = ip_address(address)
     with udp._socket(own, 0) as sock:
@@ -36,7 +36,7 @@ def test_without_receive_times_it_says_so_and_probes(
     assert udp._ancillary(own.version, ancillary) == (socket.if_nametoindex("lo"), 0.0)
 
 
-def test_with_them_a_datagram_says_how_long_it_waited() -> None:
+def test_receive_timestamp_gives_the_datagrams_queueing_time() -> None:
     with udp._socket(ip_address("127.0.0.1"), 0) as sock:
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as other:
             other.sendto(b"probe", sock.getsockname())
@@ -48,15 +48,15 @@ def test_with_them_a_datagram_says_how_long_it_waited() -> None:
     assert 0 < hold < 5
 
 
-def test_a_32_bit_program_is_told_it_in_half_the_bytes() -> None:
-    """As on armv7l."""
+def test_32_bit_receive_timestamp_is_parsed() -> None:
+    """32-bit systems such as armv7l use two 4-byte fields for the timestamp."""
     data = struct.pack("@ii", int(time.time()) - 1, 0)
     index, hold = udp._ancillary(4, [(socket.SOL_SOCKET, udp._SO_TIMESTAMPNS, data)])
     assert index == 0
     assert 1 <= hold < 3
 
 
-def test_whoever_wants_to_know_of_a_wake_up_is_told_before_its_probes_go() -> None:
+def test_wake_callback_runs_before_probes_are_sent() -> None:
     config = Config(
         fleet="f",
         node="a",

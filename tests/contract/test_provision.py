@@ -1,4 +1,4 @@
-"""`vagus-controller provision`, as a user runs it on the example's settings; mosquitto judges what it makes."""
+"""Tests `vagus-controller provision` on the example settings, and checks its output with a real Mosquitto."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ Fleet = Callable[..., int]
 
 @pytest.fixture
 def fleet(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Fleet:
-    """Runs it below tmp_path, which stands for /etc/vagus; the services' users are whoever runs the test."""
+    """Return a function that runs `provision` in `tmp_path` instead of /etc/vagus, as the test's own user."""
     monkeypatch.setattr(provision, "_owners", lambda *names: dict.fromkeys(names, (os.geteuid(), os.getegid())))
 
     def run(*arguments: str, change: tuple[str, str] = ("", "")) -> int:
@@ -43,7 +43,7 @@ def fleet(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Fleet:
 
 
 def unpacked(directory: Path, node: str) -> dict[str, tarfile.TarInfo]:
-    """What `tar -x -C /` puts on the node, here below DIRECTORY/on-NODE."""
+    """Extract a node's archive into DIRECTORY/on-NODE, and return its members by name."""
     file, root = directory / f"nodes/{node}.tar", directory / f"on-{node}"
     root.mkdir()
     subprocess.run(["tar", "-x", "-C", str(root), "-f", str(file)], check=True)
@@ -58,7 +58,7 @@ def answers(port: int) -> bool:
 
 @pytest.fixture
 def broker(fleet: Fleet, tmp_path: Path) -> Iterator[int]:
-    """The port of a mosquitto that runs with all that provision made, but for port, place and user."""
+    """Run Mosquitto with the provisioned files and yield its port. Only the port, paths and user are changed."""
     assert fleet("broker.example.org", "10.88.0.2") == 0
     port = free_port()
     conf = tmp_path / "broker/mosquitto.conf"
@@ -74,12 +74,12 @@ def broker(fleet: Fleet, tmp_path: Path) -> Iterator[int]:
             time.sleep(0.02)
         yield port
         run.terminate()
-    # Each line wears an SD card out.
+    # Routine saves must not be logged, because every log line wears the SD card.
     assert "Saving in-memory database" not in (tmp_path / "log").read_text()
 
 
 def may(port: int, etc: Path, service: str, user: str, topic: str) -> bool:
-    """Whether `user` may say something there, with the password of `service` and the authority in its /etc/vagus."""
+    """Return whether `user` may publish to `topic`, with the password of `service` and the CA found in `etc`."""
     password = (etc / service / "mqtt-password").read_text().strip()
     who = ["-h", "127.0.0.1", "-p", str(port), "--cafile", str(etc / "ca.pem"), "-u", user, "-P", password]
     said = ["mosquitto_pub", *who, "-V", "5", "-q", "1", "-t", topic, "-m", "x"]
@@ -87,7 +87,7 @@ def may(port: int, etc: Path, service: str, user: str, topic: str) -> bool:
     return done.returncode == 0 and "Not authorized" not in done.stderr
 
 
-def test_the_broker_lets_each_say_what_is_its_own(broker: int, tmp_path: Path) -> None:
+def test_acl_limits_each_node_to_its_own_topics(broker: int, tmp_path: Path) -> None:
     unpacked(tmp_path, "tokyo")
     tokyo = tmp_path / "on-tokyo/etc/vagus"
     assert may(broker, tokyo, "agent", "tokyo", "vagus/1/home/nodes/tokyo/report")
@@ -96,7 +96,7 @@ def test_the_broker_lets_each_say_what_is_its_own(broker: int, tmp_path: Path) -
     assert may(broker, tmp_path, "controller", "controller", "vagus/1/home/nodes/austin/desired")
 
 
-def test_the_certificate_is_for_the_addresses_and_from_the_year_2000(fleet: Fleet, tmp_path: Path) -> None:
+def test_broker_certificate_names_all_addresses_and_is_valid_from_2000(fleet: Fleet, tmp_path: Path) -> None:
     assert fleet("broker.example.org", "10.88.0.2", "fd88::2") == 0
     context = ssl.create_default_context(cafile=str(tmp_path / "broker/ca.pem"))
     [authority] = context.get_ca_certs()
@@ -110,7 +110,7 @@ def test_the_certificate_is_for_the_addresses_and_from_the_year_2000(fleet: Flee
     assert set(re.findall(r"(?:DNS|IP Address):(\S+?)(?:,|\s)", told)) == names
 
 
-def test_a_node_gets_what_the_examples_settings_name(fleet: Fleet, tmp_path: Path) -> None:
+def test_node_archive_contains_the_files_that_example_settings_reference(fleet: Fleet, tmp_path: Path) -> None:
     assert fleet("10.88.0.2") == 0
     members = unpacked(tmp_path, "austin")
     assert {name: (m.uname, m.gname, oct(m.mode)) for name, m in members.items()} == {
@@ -131,7 +131,7 @@ def contents(directory: Path) -> dict[str, bytes]:
     return {str(file.relative_to(directory)): file.read_bytes() for file in directory.rglob("*") if file.is_file()}
 
 
-def test_again_it_changes_nothing_and_a_new_node_changes_nobody_elses(fleet: Fleet, tmp_path: Path) -> None:
+def test_provision_is_idempotent_and_new_node_leaves_others_unchanged(fleet: Fleet, tmp_path: Path) -> None:
     assert fleet("10.88.0.2") == 0
     before = contents(tmp_path)
     assert fleet() == 0
@@ -161,7 +161,7 @@ def test_a_new_fleet_key_changes_every_password_and_key(fleet: Fleet, tmp_path: 
         (("10.88.0.2",), ("ca_file = ", "# ca_file = "), "mqtt.ca_file: missing from the settings"),
     ],
 )
-def test_what_is_wrong_is_told_before_anything_is_made(
+def test_invalid_input_is_reported_before_any_file_is_written(
     fleet: Fleet,
     tmp_path: Path,
     capsys: pytest.CaptureFixture[str],
@@ -174,7 +174,7 @@ def test_what_is_wrong_is_told_before_anything_is_made(
     assert set(contents(tmp_path)) == {"controller.toml"}
 
 
-def test_without_openssl_nothing_is_made(
+def test_provision_without_openssl_fails_and_writes_nothing(
     fleet: Fleet, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
@@ -183,7 +183,7 @@ def test_without_openssl_nothing_is_made(
     assert set(contents(tmp_path)) == {"controller.toml"}
 
 
-def test_the_broker_of_a_playbook_is_left_alone(
+def test_provision_refuses_a_broker_managed_by_ansible(
     fleet: Fleet, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     (tmp_path / "broker").mkdir()
@@ -193,11 +193,11 @@ def test_the_broker_of_a_playbook_is_left_alone(
     assert set(contents(tmp_path)) == {"controller.toml", "broker/acl"}
 
 
-def test_who_joins_a_playbooks_fleet_gets_a_user_beside_the_inventorys(fleet: Fleet, tmp_path: Path) -> None:
+def test_joined_node_is_added_to_ansible_managed_broker_users(fleet: Fleet, tmp_path: Path) -> None:
     assert fleet("10.88.0.2") == 0
     passwords, acl = tmp_path / "broker/passwords", tmp_path / "broker/acl"
     made = dict(line.split(":", 1) for line in passwords.read_text().splitlines())
-    # As a playbook leaves them, with passwords of the secrets file.
+    # Rewrite the files as the playbook leaves them, with passwords from its secrets file.
     given = {name: mosquitto.password_line(name, "the playbook's").partition(":")[2] for name in made}
     passwords.chmod(0o600)
     passwords.write_text("".join(f"{name}:{line}\n" for name, line in given.items()))
@@ -219,7 +219,7 @@ def test_who_joins_a_playbooks_fleet_gets_a_user_beside_the_inventorys(fleet: Fl
     assert contents(tmp_path).keys() - before.keys() == {"nodes.json"}
 
 
-def test_home_assistant_has_a_user_where_it_is_enabled(fleet: Fleet, tmp_path: Path) -> None:
+def test_home_assistant_gets_a_broker_user_when_enabled(fleet: Fleet, tmp_path: Path) -> None:
     assert fleet("10.88.0.2", change=("enabled = false", "enabled = true")) == 0
     assert "\nuser homeassistant\ntopic readwrite homeassistant/#\n" in (tmp_path / "broker/acl").read_text()
     assert "\nhomeassistant:$7$" in (tmp_path / "broker/passwords").read_text()

@@ -16,7 +16,7 @@ from vagus_agent.core.prober import Prober
 from vagus_agent.net.udp import ProbeSockets
 
 
-def test_a_node_without_peers_hears_a_redirect() -> None:
+def test_node_without_peers_receives_a_redirect() -> None:
     port = free_port()
     config = Config(
         fleet="home",

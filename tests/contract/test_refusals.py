@@ -1,5 +1,7 @@
-"""What a person must not ask for is refused in a sentence that says what to do instead: vagusctl and the API, before a
-real brain over a fleet in virtual time, with what it decides in a real store."""
+"""Tests that `vagusctl` and the API refuse unsafe commands and explain what to do instead.
+
+The tests use a real controller core and store, with a simulated fleet in virtual time.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +29,7 @@ from vagus_protocol.messages import ControllerPresence
 
 
 class _Outbox(EventLog, Outbox):
-    """Ledger and events as the daemon keeps them; the rest in memory."""
+    """Writes the ledger and events to the store like the daemon, and keeps all other output in memory."""
 
     def __init__(self, running: Running) -> None:
         Outbox.__init__(self)
@@ -42,7 +44,7 @@ class Told(NamedTuple):
 
 @contextlib.contextmanager
 def closed_clients() -> Iterator[None]:
-    """A process that ends closes its connections; a command in this one does not."""
+    """Close the HTTP clients that an in-process command opens, as the exit of a real process would."""
     made: list[Client] = []
 
     class Closed(Client):
@@ -58,14 +60,14 @@ def closed_clients() -> Iterator[None]:
 
 
 class Place:
-    """A fleet of a, b and c, its controller, and a person with both tools."""
+    """A controller for the nodes a, b and c, with access through both `vagusctl` and the API."""
 
     def __init__(self, running: Running, operator: BrainOperator, client: httpx.Client) -> None:
         self.running, self.client = running, client
         self.floor = operator.floor
 
     def ctl(self, *arguments: str) -> Told:
-        """vagusctl in this process: `test_ctl.py` runs it as a person does."""
+        """Run `vagusctl` in this process. test_ctl.py covers the command more fully."""
         with closed_clients():
             result = CliRunner().invoke(app, list(arguments), env=environment(self.running.url))
         if isinstance(result.exception, CtlError):
@@ -74,7 +76,7 @@ class Place:
         return Told(result.exit_code, result.stdout, result.stderr)
 
     def refused(self, arguments: str, path: str, body: dict[str, Any], *words: str, status: int = 409) -> None:
-        """Both ways are refused, in the same words; nothing is decided."""
+        """Assert that `vagusctl` and the API both refuse a command with `words`, and that the ledger is unchanged."""
         before = self.client.get("/ledger?limit=1000").json()
         done = self.ctl(*arguments.split())
         assert (done.returncode, done.stdout) == (1, ""), done
@@ -106,7 +108,7 @@ def place(tmp_path: Path) -> Iterator[Place]:
         yield Place(running, operator, client)
 
 
-def test_pairs_that_nobody_knows(place: Place) -> None:
+def test_commands_for_unknown_pairs_or_nodes_return_404(place: Place) -> None:
     body = {"path": "backup", "pairs": ["a--z", "a--b"]}
     place.refused(
         "switchover a--z a--b --to backup", "/plans", body, "no pair 'a--z'; did you mean", "a--b", status=404
@@ -119,7 +121,7 @@ def test_pairs_that_nobody_knows(place: Place) -> None:
     place.refused("switchover --node z --to backup", "/plans", body, "no node 'z'; available: a, b, c", status=404)
 
 
-def test_paths_that_a_node_does_not_offer(place: Place) -> None:
+def test_switchover_to_unavailable_or_current_path_is_refused(place: Place) -> None:
     words = ("'lte' is not a path between a and b; available: overlay, backup",)
     place.refused("switchover a--b --to lte", "/switchover", {"pair": "a--b", "path": "lte"}, *words)
     place.refused("switchover a--b a--c --to lte", "/plans", {"path": "lte", "pairs": ["a--b", "a--c"]}, *words)
@@ -130,7 +132,7 @@ def test_paths_that_a_node_does_not_offer(place: Place) -> None:
     assert place.client.post("/switchover", json=body).status_code in (202, 409)
 
 
-def test_plans_that_do_nothing_or_are_unclear(place: Place) -> None:
+def test_plans_with_nothing_to_move_or_ambiguous_scope_are_refused(place: Place) -> None:
     body = {"path": "overlay", "scope": "fleet"}
     place.refused("switchover --fleet --to overlay", "/plans", body, "nothing to move to overlay", "already")
     place.refused("failback a--b", "/failback", {"pair": "a--b"}, "a--b is already on primary (overlay)")
@@ -142,7 +144,7 @@ def test_plans_that_do_nothing_or_are_unclear(place: Place) -> None:
         answer = place.client.post("/plans", json=body | {"path": "backup", "target": "a"})
         assert answer.status_code == 409
         assert "takes no target: omit 'a', or plan for that site or node" in answer.json()["detail"]
-    # Nodes without a site are none.
+    # Nodes without a site do not form a site named "".
     place.floor.say("c", "presence", build.presence("c", "a", "b", site=""))
     place.floor.run(1)
     for path, asked in (("/plans", {"path": "backup"}), ("/drills", {})):
@@ -150,7 +152,7 @@ def test_plans_that_do_nothing_or_are_unclear(place: Place) -> None:
         assert (answer.status_code, answer.json()["detail"]) == (404, "no site ''; available: a, b")
 
 
-def test_a_switchover_to_an_unproven_backup_is_refused_and_forced_with_a_reason_that_the_ledger_keeps(
+def test_switchover_to_unproven_backup_needs_force_and_a_recorded_reason(
     place: Place,
 ) -> None:
     place.floor.kill("backup", "a--b")
@@ -175,7 +177,7 @@ def test_a_switchover_to_an_unproven_backup_is_refused_and_forced_with_a_reason_
     assert f"the probe port is blocked (forced although backup {wording.NOT_PROVEN}" in entry["reason"]
 
 
-def test_a_move_of_what_is_on_trial_and_a_plan_beside_another(place: Place) -> None:
+def test_commands_are_refused_during_a_trial_or_another_plan(place: Place) -> None:
     body = {"path": "backup", "scope": "fleet", "reason": "work"}
     assert place.client.post("/plans", json=body).status_code == 202
     place.refused("failback a--b", "/failback", {"pair": "a--b"}, "a--b is on trial", "try again in a few seconds")
@@ -190,7 +192,7 @@ def test_a_move_of_what_is_on_trial_and_a_plan_beside_another(place: Place) -> N
     place.refused("drill b--c", "/drills", drill, wording.PLAN_UNDER_WAY, "try again when it has finished; see")
 
 
-def test_a_drill_during_an_incident(place: Place) -> None:
+def test_drill_is_refused_while_fleet_is_unhealthy_or_paused(place: Place) -> None:
     floor = place.floor
     fleet = {"scope": "fleet"}
     floor.kill("backup", "a--b")
@@ -215,7 +217,7 @@ def test_a_drill_during_an_incident(place: Place) -> None:
     place.refused("drill --fleet", "/drills", fleet, "lost contact with the fleet", "wait until contact is restored")
 
 
-def test_pauses_that_contradict_each_other(place: Place) -> None:
+def test_conflicting_or_invalid_pauses_are_refused(place: Place) -> None:
     assert place.ctl("pause", "--node", "a", "--for", "2h", "--reason", "new disk").returncode == 0
     shorter = {"scope": "node", "target": "a", "for_s": 60}
     place.refused("pause --node a --for 1m", "/pauses", shorter, "pause 1 by", "covers node a for ", "end that pause")
@@ -236,12 +238,12 @@ def test_pauses_that_contradict_each_other(place: Place) -> None:
     assert "no pause 77; active pauses: 1, 2" in place.ctl("resume", "77").stderr
 
 
-def test_nothing_to_approve(place: Place) -> None:
+def test_approve_is_refused_without_a_recommendation(place: Place) -> None:
     words = ("nothing is recommended for a--b", "use a switchover")
     place.refused("approve a--b", "/pairs/a--b/approve", {}, *words)
 
 
-def test_one_that_stands_by_sends_everybody_to_the_one_that_leads(place: Place) -> None:
+def test_standby_controller_refuses_commands_and_names_the_leader(place: Place) -> None:
     assert place.ctl("pause", "--node", "a", "--for", "2h").returncode == 0
     rival = ControllerPresence(v=1, controller="zz", session="zz", online=True, leader=True, epoch=99)
     place.floor.brain.on_message("vagus/1/test/controllers/zz", encode(rival), place.floor.now)
@@ -256,7 +258,7 @@ def test_one_that_stands_by_sends_everybody_to_the_one_that_leads(place: Place) 
         assert word in place.ctl("resume", "1").stderr
 
 
-def test_what_was_asked_for_is_in_the_ledger_with_who_asked(place: Place) -> None:
+def test_ledger_records_each_command_with_its_author(place: Place) -> None:
     assert place.ctl("pause", "--node", "a", "--for", "2h", "--reason", "new disk").returncode == 0
     assert place.ctl("resume", "1").returncode == 0
     assert place.ctl("switchover", "a--b", "--to", "backup", "--reason", "new keys").returncode == 0

@@ -1,5 +1,8 @@
-"""Discovery and the relay against the real kernel and wireguard-go: three nodes whose settings files name each other,
-without broker or controller. `a` and `b` cannot reach each other until a test lets them; all deny by default."""
+"""Tests endpoint discovery and the relay against the real kernel and wireguard-go.
+
+Three nodes are configured as each other's peers, without a broker or controller. `a` and `b` cannot reach each other
+directly until a test allows it. All host firewalls drop by default.
+"""
 
 from __future__ import annotations
 
@@ -100,7 +103,7 @@ class Node:
             self._thread.join()
 
     def reaches(self, other, size=100, to=None):
-        """The source address with which a datagram arrives; None if it is lost."""
+        """Send a datagram to `other` and return the source address that it arrives with, or None if it is lost."""
         udp, data = (socket.AF_INET, socket.SOCK_DGRAM), secrets.token_bytes(size)
         with self.netns.socket(*udp) as near, other.netns.socket(*udp) as far:
             far.bind((other.inner, 9))
@@ -134,7 +137,7 @@ def nodes(internet, tmp_path):
         yield found
 
 
-def test_the_relay_carries_all_sizes_outlives_the_agents_and_is_restored(nodes):
+def test_relay_carries_all_sizes_self_heals_and_works_without_agents(nodes):
     vps, a, b = nodes
     assert a.wireguard.transport("b", "backup") == ("relayed", "vps")
     for size in (1332, 1392, 20_000):
@@ -152,7 +155,7 @@ def test_the_relay_carries_all_sizes_outlives_the_agents_and_is_restored(nodes):
     until(lambda: a.reaches(b), "it works without agents")
 
 
-def test_a_peer_that_answers_pings_and_gets_no_session_is_made_anew(nodes):
+def test_reachable_peer_without_wireguard_session_is_recreated(nodes):
     vps, a, b = nodes
     for node in (a, b):
         node.stop()
@@ -164,11 +167,11 @@ def test_a_peer_that_answers_pings_and_gets_no_session_is_made_anew(nodes):
     until(lambda: a.reaches(b))
 
 
-def test_the_relay_serves_members_only(nodes):
+def test_relay_forwards_only_for_fleet_members(nodes):
     vps, a, b = nodes
     alias = {node: str(ALIASES.of(ip_address(node.inner))) for node in nodes}
     assert until(lambda: a.reaches(b, to=alias[b])) == alias[a]
-    # `a` stays on the interface as a peer that somebody made by hand; another member takes its place.
+    # Remove `a` from the fleet, but leave it on the interface as if it had been added by hand.
     vps.stop()
     (vps.directory / "tunnel-peers.json").write_text(f'{{"{vps.interface}": ["{b.key}"]}}')
     other = a.peer(key=device.public_key(bytes(range(32))))
@@ -178,7 +181,7 @@ def test_the_relay_serves_members_only(nodes):
     assert not b.reaches(a, to=alias[a])
 
 
-def test_a_pair_goes_direct_and_then_to_ipv6(internet, nodes):
+def test_pair_switches_from_relay_to_direct_and_then_to_ipv6(internet, nodes):
     vps, a, b = nodes
 
     def endpoints_are(*wanted):
@@ -195,7 +198,7 @@ def test_a_pair_goes_direct_and_then_to_ipv6(internet, nodes):
     until(lambda: endpoints_are("2001:db8:2::2", "2001:db8:3::2"))
 
 
-def test_a_bad_endpoint_is_named_and_its_node_is_relayed(nodes, caplog, monkeypatch):
+def test_invalid_endpoint_is_logged_and_its_peer_is_relayed(nodes, caplog, monkeypatch):
     vps, a, b = nodes
     monkeypatch.setattr(names, "_ask", {"vps.test": ["198.18.1.2"], "magic.test": ["100.64.0.3"]}.get)
     a.netns.ip("link add cni0 up type veth peer pod", "link set pod up", "addr add 10.42.0.1/16 dev cni0")

@@ -1,4 +1,4 @@
-"""A real release of this tree, installed into real environments: switched, extended, damaged, killed."""
+"""Builds real releases of this tree and tests installing, switching, extending and repairing them."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def house() -> Wheelhouse:
 
 
 def copy_of_the_tree(folder: Path, version: str, *, broken: bool = False) -> Path:
-    """This tree as another version of vagus; `broken`: its agent does not load."""
+    """Copy the source tree and set its version. If `broken` is set, the agent fails on import."""
     ignore = shutil.ignore_patterns("__pycache__", "*.pyc")
     for name in ("protocol", "runtime", "agent", "controller", "install", "demo", "packaging"):
         shutil.copytree(REPOSITORY / name, folder / name, ignore=ignore)
@@ -53,7 +53,7 @@ def copy_of_the_tree(folder: Path, version: str, *, broken: bool = False) -> Pat
 
 @pytest.fixture(scope="module")
 def releases(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
-    """Three releases by their versions: 1.0, 2.0, and 3.0, whose agent does not load."""
+    """Build the releases 1.0, 2.0 and 3.0, keyed by version. The agent of 3.0 fails on import."""
     folder = tmp_path_factory.mktemp("releases")
     made = {}
     for version in ("1.0", "2.0", "3.0"):
@@ -64,7 +64,7 @@ def releases(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
 
 @pytest.fixture(scope="module")
 def place(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Of all these tests: an environment works only where it was made."""
+    """Return the installation path that all tests share, because a virtual environment cannot be relocated."""
     return tmp_path_factory.mktemp("place") / "opt"
 
 
@@ -76,19 +76,19 @@ def root(place: Path) -> Iterator[Path]:
 
 @pytest.fixture(scope="module")
 def first(releases: dict[str, Path], place: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """What there is when the agent of 1.0 was installed and activated: made once, to be copied."""
+    """Install and activate the agent of release 1.0 once, as a template for tests to copy."""
     assert install(place, releases["1.0"], *AGENT, "--activate") == FIRST
     return place.rename(tmp_path_factory.mktemp("first") / "opt")
 
 
 @pytest.fixture
 def installed(first: Path, root: Path) -> None:
-    """The agent of 1.0 is active in `root`."""
+    """Make the agent of release 1.0 the active installation in `root`."""
     subprocess.run(["cp", "--archive", first, root], check=True, timeout=60)
 
 
 def run(root: Path, release: Path | None, *arguments: str) -> subprocess.CompletedProcess[str]:
-    """The release's own program, as a node runs it; with a network that leads nowhere and settings that mislead."""
+    """Run `install-release` as a node does, with an unreachable index and misleading environment variables."""
     program = release or REPOSITORY
     script = program / "install-release" if release else REPOSITORY / "packaging/release/install_release.py"
     command = [sys.executable, str(script), "--root", str(root), *arguments]
@@ -114,7 +114,7 @@ def run(root: Path, release: Path | None, *arguments: str) -> subprocess.Complet
 
 
 def install(root: Path, release: Path | None, *arguments: str) -> dict[str, Any]:
-    """What it answers, in its one line."""
+    """Run `install-release`, assert that it succeeds, and return its one line of JSON."""
     done = run(root, release, *arguments)
     assert done.returncode == 0, done.stderr
     (line,) = done.stdout.splitlines()
@@ -137,9 +137,9 @@ def version_of(root: Path) -> str:
 
 
 @pytest.mark.usefixtures("installed")
-def test_two_versions_side_by_side(releases: dict[str, Path], root: Path) -> None:
+def test_two_versions_can_be_installed_activated_and_rolled_back(releases: dict[str, Path], root: Path) -> None:
     assert install(root, releases["1.0"], *AGENT, "--activate") == {**FIRST, "changed": False}
-    # Installed, and not yet active.
+    # Installing without --activate leaves the old version active.
     assert install(root, releases["2.0"], *AGENT)["active"] == "1.0"
     assert version_of(root) == "1.0"
     assert install(root, releases["2.0"], *AGENT, "--activate")["previous"] == "1.0"
@@ -152,8 +152,8 @@ def test_two_versions_side_by_side(releases: dict[str, Path], root: Path) -> Non
 
 
 @pytest.mark.usefixtures("installed")
-def test_everybody_may_read_it_and_it_is_compiled(root: Path) -> None:
-    """The agent runs as a user of its own, who cannot write byte code; the test's umask is root's strictest."""
+def test_installed_files_are_world_readable_and_byte_compiled(root: Path) -> None:
+    """The agent's user cannot write bytecode itself. The test installs with the strict umask 077."""
     venv = root / "releases/1.0"
     closed = [
         path for path in (root, *root.rglob("*")) if not path.is_symlink() and path.stat().st_mode & 0o044 != 0o044
@@ -165,7 +165,7 @@ def test_everybody_may_read_it_and_it_is_compiled(root: Path) -> None:
 
 
 @pytest.mark.usefixtures("installed")
-def test_etcd_is_unknown_to_an_agent_without_its_part_and_the_remedy_it_names_works(
+def test_agent_without_etcd_part_reports_unknown_and_a_working_remedy(
     releases: dict[str, Path], root: Path, tmp_path: Path
 ) -> None:
     def ask(*command: str) -> subprocess.CompletedProcess[str]:
@@ -185,7 +185,7 @@ def test_etcd_is_unknown_to_an_agent_without_its_part_and_the_remedy_it_names_wo
     found = ask("vagus-agent", "check-config", "--no-files", "--config", str(settings))
     assert found.returncode == 0, found.stderr
     assert "note: etcd: this node's member cannot be monitored: etcd3 cannot be imported" in found.stderr
-    # What such agents report is no loss of quorum.
+    # Reports from agents without the etcd part must not count as a lost quorum.
     look = "import msgspec; from vagus_agent.config import Etcd; from vagus_agent.probes.etcd import EtcdProbe\n"
     told = ask("python", "-c", look + "print(msgspec.json.encode(EtcdProbe(Etcd()).look()).decode())")
     world = World("a", "b", "c")
@@ -201,9 +201,7 @@ def test_etcd_is_unknown_to_an_agent_without_its_part_and_the_remedy_it_names_wo
 
 
 @pytest.mark.usefixtures("installed")
-def test_an_agent_alone_brings_nothing_of_the_controller_and_what_is_missing_comes_later(
-    releases: dict[str, Path], root: Path
-) -> None:
+def test_agent_only_install_omits_controller_which_can_be_added_later(releases: dict[str, Path], root: Path) -> None:
     packages = root / f"releases/1.0/lib/python{NODE.python}/site-packages"
     assert {"msgspec", "psutil", "paho", "pyroute2"} <= {path.name for path in packages.iterdir()}
     assert not (packages / "litestar").exists()
@@ -215,7 +213,7 @@ def test_an_agent_alone_brings_nothing_of_the_controller_and_what_is_missing_com
     assert whole == {"version": "1.0", "whole": True, "parts": ["agent", "etcd", "controller", "oidc"]}
     for program in ("vagus-controller", "vagusctl"):
         subprocess.run([root / "current/bin" / program, "--help"], capture_output=True, timeout=60, check=True)
-    # Fewer parts asked for: what is there stays.
+    # Requesting fewer parts does not remove the installed ones.
     assert install(root, releases["1.0"], *AGENT)["changed"] is False
 
 
@@ -231,7 +229,7 @@ def test_a_tampered_wheel_is_refused_and_nothing_is_changed(
     assert not (root / "releases").exists()
 
 
-def test_a_wheel_that_was_changed_along_with_its_sum_is_refused_too(
+def test_tampered_wheel_is_refused_even_with_updated_checksum_file(
     releases: dict[str, Path], root: Path, tmp_path: Path
 ) -> None:
     copy = tmp_path / "copy"
@@ -254,7 +252,7 @@ def test_a_release_whose_agent_does_not_load_is_never_active(releases: dict[str,
     assert "is incomplete" in refusal(root, None, "--activate", "3.0")
 
 
-# What install-release is about to do when it is killed: where in make() or after it.
+# Points at which the test kills `install-release`, during or after `make()`.
 STAGES = {
     "after the environment": "module.fill = die",
     "after pip": "module.trouble_of = die",
@@ -264,10 +262,8 @@ STAGES = {
 
 
 @pytest.mark.usefixtures("installed")
-def test_killed_in_the_middle_it_is_half_made_and_run_again_it_is_finished(
-    releases: dict[str, Path], root: Path
-) -> None:
-    """Again and again: each run finds what one left that was killed a stage before."""
+def test_killed_installation_stays_inactive_and_completes_on_rerun(releases: dict[str, Path], root: Path) -> None:
+    """Each run starts from the leftovers of the previous run, which was killed one stage earlier."""
     arguments = ["--root", str(root), "--release", str(releases["2.0"]), *AGENT, "--activate"]
     for stage in STAGES.values():
         program = f"""
@@ -293,22 +289,22 @@ sys.exit(module.main(sys.argv[1:]))
 
 
 @pytest.mark.usefixtures("installed")
-def test_other_files_under_the_same_version_do_not_replace_what_is_active(
+def test_different_build_of_the_active_version_is_refused(
     releases: dict[str, Path], root: Path, tmp_path: Path
 ) -> None:
     source = copy_of_the_tree(tmp_path / "source", "1.0")
     (source / "agent/vagus_agent/extra.py").write_text("CHANGED = True\n")
     other = build(house(), source, tmp_path, [TARGET], may_compile=False)
     assert "installed from different files (vagus)" in refusal(root, other, *AGENT)
-    # Where it is not active, it is made anew.
+    # Once that version is inactive, it can be reinstalled from the other build.
     install(root, releases["2.0"], *AGENT, "--activate")
     assert install(root, other, *AGENT)["changed"] is True
     assert (root / f"releases/1.0/lib/python{NODE.python}/site-packages/vagus_agent/extra.py").exists()
 
 
 @pytest.mark.usefixtures("installed")
-def test_an_environment_whose_python_is_gone_is_made_anew(releases: dict[str, Path], root: Path) -> None:
-    """As after an upgrade of the system."""
+def test_environment_is_rebuilt_when_its_python_is_gone(releases: dict[str, Path], root: Path) -> None:
+    """A system upgrade can remove the interpreter that the environment links to."""
     python = root / "releases/1.0/bin/python"
     python.unlink()
     python.symlink_to("/nowhere/python3")
@@ -317,11 +313,11 @@ def test_an_environment_whose_python_is_gone_is_made_anew(releases: dict[str, Pa
     assert version_of(root) == "1.0"
 
 
-def test_it_is_prepared_for_newer_pythons(root: Path, tmp_path: Path) -> None:
-    """tests/ansible/test_system_upgrade.py starts it on one."""
+def test_installation_includes_packages_for_newer_python_versions(root: Path, tmp_path: Path) -> None:
+    """tests/ansible/test_system_upgrade.py runs such an installation on a newer Python."""
     wanted = targets([NODE.platform], PYTHONS[PYTHONS.index(NODE.python) :])
     release = build(house(), copy_of_the_tree(tmp_path / "source", "1.0"), tmp_path, wanted, may_compile=False)
-    # As a node downloads it: only what the installer asks for.
+    # Like a node, fetch only the files that the installer asks for.
     fetched, missing = tmp_path / "fetched", ["SHA256SUMS", "install-release", "release.json"]
     while missing:
         for name in missing:
@@ -338,8 +334,8 @@ def test_it_is_prepared_for_newer_pythons(root: Path, tmp_path: Path) -> None:
         assert Path((packages / "vagus.pth").read_text().splitlines()[0], "vagus_agent").is_dir()
 
 
-def test_the_same_tree_makes_the_same_bytes(releases: dict[str, Path], tmp_path: Path) -> None:
-    """Even elsewhere, at another time, under another umask."""
+def test_release_build_is_byte_for_byte_reproducible(releases: dict[str, Path], tmp_path: Path) -> None:
+    """The directory, the time and the umask must not affect the result."""
     old = os.umask(0o077)
     try:
         source = copy_of_the_tree(tmp_path / "elsewhere", "1.0")
@@ -351,7 +347,7 @@ def test_the_same_tree_makes_the_same_bytes(releases: dict[str, Path], tmp_path:
     assert modes == {path.name: oct(path.stat().st_mode) for path in releases["1.0"].iterdir()}
 
 
-def test_it_has_units_and_example_settings(releases: dict[str, Path]) -> None:
+def test_release_contains_systemd_units_and_example_settings(releases: dict[str, Path]) -> None:
     found = {name: {file.name for file in (releases["1.0"] / name).iterdir()} for name in ("systemd", "examples")}
     assert found == {
         "systemd": {
@@ -364,13 +360,13 @@ def test_it_has_units_and_example_settings(releases: dict[str, Path]) -> None:
     }
 
 
-def test_the_lock_also_serves_by_hand(releases: dict[str, Path], tmp_path: Path) -> None:
-    """As its own first lines say."""
+def test_lock_file_works_with_plain_pip(releases: dict[str, Path], tmp_path: Path) -> None:
+    """Run the pip command that the lock file's header documents."""
     lock = releases["1.0"] / f"locks/{TARGET}.txt"
     command = lock.read_text().splitlines()[1].removeprefix("# pip ").split()
     venv = tmp_path / "venv"
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", venv], check=True, timeout=60)
-    # All but the unpacking, which install-release does by the same file.
+    # A dry run is enough, because `install-release` already installs from the same lock file.
     pip = [sys.executable, "-m", "pip", f"--python={venv}", *command, "--dry-run", "--report=-", "--quiet"]
     done = subprocess.run(pip, cwd=lock.parent, check=True, capture_output=True, timeout=300)
     assert {"vagus", "litestar", "etcd3"} <= {each["metadata"]["name"] for each in json.loads(done.stdout)["install"]}

@@ -1,4 +1,4 @@
-"""SIGHUP to real agents: two in network namespaces of their own, with real routes and probes between them."""
+"""Tests reloading by SIGHUP with two real agents that route and probe between network namespaces."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from contract.netns import Netns
 from contract.systemd import Systemd
 from patience import PATIENCE_S, until
 
-# Time enough for the links of a stopped session to be called down.
+# Seconds to wait, long enough for an interruption in probing to mark the links as down.
 WATCH_S = 2.0
 CONFIG = """
 fleet = "f"
@@ -33,7 +33,7 @@ BERLIN, AUSTIN, OSAKA = PEER.format("berlin", 2), PEER.format("austin", 1), PEER
 
 
 class Node:
-    """An agent on a host of its own, and what systemd and an onlooker see of it."""
+    """An agent in its own network namespace, with access to its log, systemd messages and route changes."""
 
     def __init__(self, name: str, number: int, directory: Path) -> None:
         self.host = Netns()
@@ -59,7 +59,7 @@ class Node:
             self.process = self._popen(agent, log, env)
 
     def look_on(self) -> None:
-        """From now on every change of a route or rule is written down."""
+        """Start recording every route and rule change, which `seen` then returns."""
         with self.seen_file.open("wb") as seen:
             self._popen(["ip", "monitor", "route", "rule"], seen, dict(os.environ))
 
@@ -127,7 +127,7 @@ def nodes(tmp_path: Path) -> Iterator[tuple[Node, Node]]:
         berlin.close()
 
 
-def test_peers_and_thresholds_change_and_no_route_and_no_session_is_lost(nodes: tuple[Node, Node]) -> None:
+def test_reload_changes_peers_without_disturbing_existing_routes_or_links(nodes: tuple[Node, Node]) -> None:
     austin, _ = nodes
     austin.look_on()
     before = austin.routes_to(2)
@@ -151,7 +151,7 @@ def test_peers_and_thresholds_change_and_no_route_and_no_session_is_lost(nodes: 
         assert [line for line in node.log.splitlines() if "down" in line and "osaka" not in line] == [], node.log
 
 
-def test_what_needs_a_restart_is_told_by_its_name_and_the_rest_counts(nodes: tuple[Node, Node]) -> None:
+def test_reload_names_settings_that_need_restart_and_applies_the_rest(nodes: tuple[Node, Node]) -> None:
     austin, _ = nodes
     austin.write("probe.port = 5181\n", 'site = "Texas"\n', "steering.table = 5181\n", BERLIN)
     austin.reload()
@@ -168,7 +168,7 @@ BROKEN = {
 }
 
 
-def test_a_broken_file_leaves_the_old_settings_and_says_what_is_wrong(nodes: tuple[Node, Node]) -> None:
+def test_reload_of_invalid_file_keeps_old_settings_and_logs_error(nodes: tuple[Node, Node]) -> None:
     austin, _ = nodes
     austin.look_on()
     for text, words in BROKEN.items():
@@ -183,13 +183,13 @@ def test_a_broken_file_leaves_the_old_settings_and_says_what_is_wrong(nodes: tup
     austin.forget()
     austin.hears("STATUS=2 of 2 links up")
     assert "10.99.0" not in austin.seen
-    # And once it is mended, it counts.
+    # Once the file is fixed, the next reload applies it.
     austin.write(BERLIN, OSAKA)
     austin.reload()
     assert "dev backup0" in austin.routes_to(3)
 
 
-def test_a_signal_while_it_waits_for_its_addresses_does_not_end_it(tmp_path: Path) -> None:
+def test_sighup_while_waiting_for_addresses_reloads_instead_of_exiting(tmp_path: Path) -> None:
     node = Node("austin", 1, tmp_path / "austin")
     try:
         node.host.ip("link add overlay0 type veth peer name far0", "link set overlay0 up")

@@ -1,4 +1,4 @@
-"""Who may use which route, and that no route grants what another refuses."""
+"""Tests which callers may use each route, and that no route bypasses another route's restrictions."""
 
 from __future__ import annotations
 
@@ -26,7 +26,8 @@ COMMANDS = (
     *("incidents/1/acknowledge", "incidents/1/note", "incidents/1/resolve"),
     *("notifications/test", "heartbeat/test", "settings/restore"),
 )
-# Every route that changes something must be here, with a body that gets as far as its check.
+# The allowed callers of each route, and a body valid enough to reach the permission check. Every route that changes
+# state must be listed.
 RIGHTS = {
     **{f"post {path}": (OPERATORS, {}) for path in COMMANDS},
     **{f"delete {path}/1": (OPERATORS, None) for path in ("pauses", "windows", "joining")},
@@ -71,7 +72,7 @@ def test_every_route_admits_only_its_callers(callers: Callers) -> None:
                     assert (reply.status_code not in (401, 403)) == (name in allowed), (route, name)
 
 
-def test_a_token_restores_only_what_it_could_set(callers: Callers, hook: Hook) -> None:
+def test_api_token_can_restore_only_settings_it_may_change(callers: Callers, hook: Hook) -> None:
     operator, token = callers["operator"], callers["operator token"]
     for method, path, body, status in (
         ("POST", "notifications", {"name": "ops", "url": hook.url}, 403),
@@ -87,7 +88,7 @@ def test_a_token_restores_only_what_it_could_set(callers: Callers, hook: Hook) -
     assert operator.post("settings/restore", json={"version": 1}).status_code == 200
 
 
-def test_ledger_and_stream_show_accounts_only_to_those_who_may_list_users(running: Running, callers: Callers) -> None:
+def test_account_entries_in_ledger_and_stream_are_hidden_from_viewers(running: Running, callers: Callers) -> None:
     running.store.record_ledger(
         at=time.time(), who="ann", action="accounts", subject="user ines", reason="made", evidence=(), outcome="done"
     )
@@ -99,7 +100,7 @@ def test_ledger_and_stream_show_accounts_only_to_those_who_may_list_users(runnin
         assert ("user ines" in first) == (name in OPERATORS)
 
 
-def test_a_session_works_among_any_cookies(callers: Callers, running: Running) -> None:
+def test_session_works_alongside_malformed_foreign_cookies(callers: Callers, running: Running) -> None:
     ours = b"vagus_session=" + callers["viewer"].cookies["vagus_session"].encode()
     for foreign in (
         *(b'prefs={"a": [1, 2]}', b"nameless", b"a b=c d", b'quote="open', b"a[b]=c", b"path=/", b"$x=1", b"="),

@@ -1,4 +1,4 @@
-"""The modules of rollout.yml and drill.yml, as Ansible runs them, against the real API."""
+"""Tests the Ansible modules of rollout.yml and drill.yml against the real API."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ NAMES = [node.name for node in samples.calm().nodes]
 
 
 class Operator(MemoryOperator):
-    """A calm fleet where nothing is under way, and drills are what a test says."""
+    """An operator for a healthy fleet with no running plans. Tests set its drills through `drilled`."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -44,13 +44,13 @@ def operator() -> Operator:
 
 @pytest.fixture
 def api(tmp_path: Path, operator: Operator) -> Iterator[dict[str, str]]:
-    """How a module reaches it."""
+    """Start the API server and yield the arguments that a module needs to reach it."""
     (tmp_path / "token").write_text(TOKEN + "\n")
     with Running(tmp_path / "vagus.db", operator) as running:
         yield {"url": running.url, "token_file": str(tmp_path / "token")}
 
 
-# As Ansible does once it has brought a module to its host; to bring it takes four times as long.
+# Runs a module as Ansible does on the target host. Going through Ansible itself would take four times as long.
 _RUN = """
 import runpy, sys
 import ansible.module_utils
@@ -63,7 +63,7 @@ runpy.run_path(f"{plugins}/modules/{module}.py", run_name="__main__")
 
 
 def run(module: str, arguments: dict[str, Any]) -> dict[str, Any]:
-    """The module's answer; `failed` tells whether the task would have."""
+    """Run a module and return its result. `failed` is true if the Ansible task would have failed."""
     done = subprocess.run(
         [sys.executable, "-c", _RUN, str(PLUGINS), module],
         input=json.dumps({"ANSIBLE_MODULE_ARGS": arguments}),
@@ -103,7 +103,7 @@ def brief(number: int) -> IncidentBrief:
     )
 
 
-def test_a_rollout_from_its_beginning_to_a_healthy_batch(operator: Operator, api: dict[str, str]) -> None:
+def test_rollout_orders_outdated_nodes_and_checks_batch_health(operator: Operator, api: dict[str, str]) -> None:
     asked = {"nodes": NAMES, "version": NEW, "canary": NAMES[-1], "last": [NAMES[0]]}
     began = run("vagus_rollout", {"state": "begin", **asked, **api})
     assert not began["failed"]
@@ -120,7 +120,7 @@ def test_a_rollout_from_its_beginning_to_a_healthy_batch(operator: Operator, api
     assert f"{NAMES[0]} runs {OLD}, not {NEW}" in ill["why"]
 
 
-def test_an_open_incident_refuses_it_and_a_reason_is_noted(operator: Operator, api: dict[str, str]) -> None:
+def test_open_incident_blocks_rollout_unless_forced_with_a_reason(operator: Operator, api: dict[str, str]) -> None:
     operator.view = msgspec.structs.replace(operator.view, incidents=(brief(12),))
     asked = {"state": "begin", "nodes": NAMES, "version": NEW, **api}
     refused = run("vagus_rollout", asked)
@@ -139,7 +139,7 @@ def test_an_open_incident_refuses_it_and_a_reason_is_noted(operator: Operator, a
     assert "rollout.yml" in who
 
 
-def test_a_blind_controller_refuses_whatever_the_reason(operator: Operator, api: dict[str, str]) -> None:
+def test_rollout_cannot_be_forced_while_controller_has_no_broker(operator: Operator, api: dict[str, str]) -> None:
     operator.view = samples.blind()
     refused = run("vagus_rollout", {"state": "begin", "nodes": NAMES, "version": NEW, "force": "because", **api})
     assert refused["failed"]
@@ -147,7 +147,7 @@ def test_a_blind_controller_refuses_whatever_the_reason(operator: Operator, api:
     assert "has reconnected; this cannot be forced" in refused["msg"]
 
 
-def test_what_keeps_the_controller_from_being_asked_is_said_with_a_remedy(api: dict[str, str], tmp_path: Path) -> None:
+def test_rollout_explains_unreachable_controller_and_token_errors(api: dict[str, str], tmp_path: Path) -> None:
     begin = {"state": "begin", "nodes": NAMES, "version": NEW}
     nobody = run("vagus_rollout", {**begin, **api, "url": "http://127.0.0.1:9"})
     assert "cannot be reached" in nobody["msg"]
@@ -157,14 +157,14 @@ def test_what_keeps_the_controller_from_being_asked_is_said_with_a_remedy(api: d
     assert wording.UNKNOWN_TOKEN in stranger["msg"]
     missing = run("vagus_rollout", {**begin, **api, "token_file": str(tmp_path / "none")})
     assert "none: No such file or directory" in missing["msg"]
-    # While a batch is watched, that is no healthy batch, and no failure either.
+    # While waiting for a batch, an unreachable controller means "not healthy" but does not fail the task.
     gone = {"state": "wait", "versions": {NAMES[0]: NEW}, "timeout_s": 0, "url": "http://127.0.0.1:9"}
     unhealthy = run("vagus_rollout", {**gone, "token_file": api["token_file"]})
     assert (unhealthy["failed"], unhealthy["healthy"]) == (False, False)
     assert "cannot be reached" in unhealthy["why"][0]
 
 
-def test_a_drill_is_asked_for_and_told(operator: Operator, api: dict[str, str]) -> None:
+def test_drill_module_starts_a_drill_and_reports_its_result(operator: Operator, api: dict[str, str]) -> None:
     pair = samples.calm().pairs[0].name
     done = run("vagus_drill", {"scope": "pair", "target": pair, "reason": "a test", **api})
     assert not done["failed"]
@@ -174,7 +174,7 @@ def test_a_drill_is_asked_for_and_told(operator: Operator, api: dict[str, str]) 
     assert "drill.yml" in who
 
 
-def test_a_drill_that_is_refused_or_stopped_fails(operator: Operator, api: dict[str, str]) -> None:
+def test_drill_module_fails_if_drill_is_refused_or_stopped(operator: Operator, api: dict[str, str]) -> None:
     operator.refusal = "cannot start a drill: a plan is under way"
     assert run("vagus_drill", {"scope": "fleet", **api})["msg"] == operator.refusal
     operator.refusal = ""

@@ -1,4 +1,4 @@
-"""What people restore or feed to a daemon, as their editor and system saved it; and what release 0.1 made of it."""
+"""Tests reading hand-edited files with a byte order mark, UTF-16 or CRLF, and password hashes from 0.1."""
 
 from __future__ import annotations
 
@@ -37,9 +37,9 @@ def private(file: Path, data: bytes) -> Path:
     [MARK + b"its correct-horse\n", b"its correct-horse \r\n", "its\u00a0correct–horse\n".encode()],
     ids=["a mark", "a blank", "a typographic dash and blank"],
 )
-def test_whom_release_0_1_gave_another_password_signs_in_with_the_one_in_the_file(line: bytes, tmp_path: Path) -> None:
+def test_password_file_works_despite_unnormalized_hash_from_release_0_1(line: bytes, tmp_path: Path) -> None:
     file = private(tmp_path / "password", line)
-    # It hashed the line as it stood there.
+    # Release 0.1 hashed the line without normalizing it.
     old = passwords._HASHER.hash(line.strip(b"\r\n"))
     user = {"name": "operator", "role": "operator", "password": old, "serial": "1", "made_at": 0}
     private(tmp_path / "accounts.json", json.dumps({"v": 1, "users": [user]}).encode())
@@ -50,7 +50,7 @@ def test_whom_release_0_1_gave_another_password_signs_in_with_the_one_in_the_fil
 
 
 @pytest.mark.parametrize("saved", SAVED)
-def test_accounts_and_state_that_somebody_restores_are_read(saved: str, tmp_path: Path) -> None:
+def test_accounts_and_state_are_read_with_bom_utf16_or_crlf(saved: str, tmp_path: Path) -> None:
     user = {"name": "ines", "role": "operator", "password": passwords.hash_password("a long password"), "serial": "1"}
     accounts = json.dumps({"v": 1, "users": [user | {"made_at": 0}]}, indent=1).encode()
     private(tmp_path / "accounts.json", SAVED[saved](accounts))
@@ -61,7 +61,7 @@ def test_accounts_and_state_that_somebody_restores_are_read(saved: str, tmp_path
 
 
 @pytest.mark.parametrize("saved", SAVED)
-def test_a_password_from_a_file_is_the_one_that_people_type(saved: str, tmp_path: Path) -> None:
+def test_piped_password_is_decoded_from_bom_utf16_or_crlf(saved: str, tmp_path: Path) -> None:
     settings = tmp_path / "controller.toml"
     settings.write_text(
         f'fleet = "f"\nname = "c"\nfleet_key_file = "{tmp_path}/key"\n[http]\ntoken_file = "{tmp_path}/token"\n'

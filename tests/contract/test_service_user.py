@@ -1,4 +1,4 @@
-"""Files are judged with the rights of the service, also when root asks: `check-config` by hand."""
+"""Tests that `check-config` checks files with the service user's permissions, even when run as root."""
 
 from __future__ import annotations
 
@@ -17,19 +17,19 @@ from vagus_runtime.service_user import acting_as
 from vagus_runtime.settings import ConfigError, read_toml
 
 EXAMPLE = Path(__file__).parents[2] / "agent/vagus_agent/examples/agent.toml"
-# Everywhere there, without a shell, and owner of nothing, as the service's user is.
+# Like the real service user, `nobody` has no shell and owns no files. It exists on every system.
 SERVICE = "nobody"
 
 
 @pytest.fixture
 def folder() -> Iterator[Path]:
-    """A folder that anybody may enter, as /etc/vagus is, and as pytest's are not."""
+    """Create a folder that every user can enter, like /etc/vagus and unlike pytest's `tmp_path`."""
     with tempfile.TemporaryDirectory() as name:
         Path(name).chmod(0o755)
         yield Path(name)
 
 
-def test_root_sees_what_the_service_may_not_read(folder: Path) -> None:
+def test_root_detects_files_that_the_service_user_cannot_read(folder: Path) -> None:
     file = folder / "agent.toml"
     file.write_text("")
     file.chmod(0o600)
@@ -41,7 +41,7 @@ def test_root_sees_what_the_service_may_not_read(folder: Path) -> None:
     read_toml(file)
 
 
-def test_check_config_names_each_file_that_is_closed_to_the_service(
+def test_check_config_names_each_file_unreadable_by_the_service(
     folder: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(agent, "SERVICE_USER", SERVICE)
@@ -57,7 +57,7 @@ def test_check_config_names_each_file_that_is_closed_to_the_service(
         change(raw, where, str(folder / name))
     settings = folder / "agent.toml"
     settings.write_text(to_toml(raw))
-    # A draft that only root may read is judged all the same.
+    # The settings file is still checked if only root can read it, because it may be a draft.
     settings.chmod(0o600)
     code = agent.main(["check-config", "--config", str(settings)])
     told = re.sub(r"chgrp \S+ ", "chgrp GROUP ", capsys.readouterr().err).splitlines()

@@ -19,12 +19,12 @@ from vagus_agent.config import Address, Check
 from vagus_agent.probes.services import ServiceChecks, run_check
 from vagus_protocol.messages import Service
 
-# Of the addresses of loopback, one that no kernel would choose by itself.
+# The service addresses. The kernel would never choose 127.0.0.9 as a source by itself.
 OURS: tuple[Address, ...] = (ip_address("127.0.0.9"), ip_address("::1"))
 
 
 class Server:
-    """Listens on loopback; answers the first line of a request with `answer`; remembers who asked, and what."""
+    """A loopback server that replies with `answer` and records each client's address and request."""
 
     def __init__(self, answer: bytes) -> None:
         self.answer = answer
@@ -66,7 +66,7 @@ async def checked(source: Sequence[Address] = OURS, *, timeout_s: float = PATIEN
 
 
 @pytest.mark.parametrize(("host", "text", "own"), [("127.0.0.1", "127.0.0.1", "127.0.0.9"), ("::1", "[::1]", "::1")])
-def test_tcp_from_the_service_address_of_the_right_family(host: str, text: str, own: str) -> None:
+def test_tcp_check_connects_from_service_address_of_matching_family(host: str, text: str, own: str) -> None:
     async def main() -> None:
         async with serving(host=host) as server:
             service = await checked(tcp=f"{text}:{server.port}", peer="pi-2")
@@ -79,7 +79,7 @@ def test_tcp_from_the_service_address_of_the_right_family(host: str, text: str, 
     asyncio.run(main())
 
 
-def test_http_status() -> None:
+def test_http_check_compares_response_status_with_expected_status() -> None:
     async def main() -> None:
         async with serving(http("200 OK")) as server:
             address = f"127.0.0.1:{server.port}"
@@ -97,7 +97,7 @@ def test_http_status() -> None:
     asyncio.run(main())
 
 
-def test_a_name_is_looked_up() -> None:
+def test_service_check_resolves_host_names() -> None:
     async def main() -> None:
         async with serving(http("200 OK")) as server:
             assert (await checked(http=f"http://localhost:{server.port}/", source=OURS[:1])).ok
@@ -108,7 +108,7 @@ def test_a_name_is_looked_up() -> None:
     asyncio.run(main())
 
 
-def test_failures_in_words() -> None:
+def test_failed_checks_give_descriptive_reasons() -> None:
     async def main() -> None:
         port = free_port()
         assert (await checked(tcp=f"127.0.0.1:{port}")).reason == f"127.0.0.1:{port} refused the connection"
@@ -124,7 +124,7 @@ def test_failures_in_words() -> None:
 
 @pytest.fixture
 def certificate(tmp_path: Path) -> Path:
-    """A certificate for 127.0.0.1 that signs itself."""
+    """Create a self-signed certificate for 127.0.0.1."""
     done = subprocess.run(
         [
             *("openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"),
@@ -140,7 +140,7 @@ def certificate(tmp_path: Path) -> Path:
     return tmp_path / "web.crt"
 
 
-def test_https(certificate: Path) -> None:
+def test_https_check_verifies_the_certificate_against_ca_file(certificate: Path) -> None:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(certificate, certificate.with_suffix(".key"))
 
@@ -159,7 +159,7 @@ def test_https(certificate: Path) -> None:
     asyncio.run(main())
 
 
-def test_checks_run_each_on_its_own_and_tell_of_changes() -> None:
+def test_checks_run_independently_and_report_state_changes() -> None:
     async def main() -> None:
         changes: list[tuple[str, bool]] = []
         async with serving(http("200 OK")) as web, serving() as silent:
@@ -190,7 +190,7 @@ def test_checks_run_each_on_its_own_and_tell_of_changes() -> None:
     asyncio.run(main())
 
 
-def test_a_verification_asks_the_peer_s_services_at_once_and_tells_which_broke() -> None:
+def test_verify_runs_peer_checks_at_once_and_reports_new_failures() -> None:
     async def main() -> None:
         told: list[tuple[str, ...]] = []
         async with serving(http("200 OK")) as web, serving(http("500 Oops")) as broken:
@@ -208,7 +208,7 @@ def test_a_verification_asks_the_peer_s_services_at_once_and_tells_which_broke()
             web.answer = http("500 Oops")
             checks.verify("pi-2", told.append)
             await eventually(lambda: told[1:] == [("web",)])
-            # What failed before the move says nothing about it.
+            # A check that was already failing before the move does not count against the move.
             checks.verify("pi-2", told.append)
             await eventually(lambda: told[2:] == [()])
 
@@ -225,7 +225,7 @@ def test_a_verification_asks_the_peer_s_services_at_once_and_tells_which_broke()
     asyncio.run(main())
 
 
-def test_nothing_to_check_runs_until_cancelled() -> None:
+def test_empty_check_list_runs_until_cancelled() -> None:
     async def main() -> None:
         with pytest.raises(TimeoutError):
             async with asyncio.timeout(0.05):

@@ -1,4 +1,4 @@
-"""What operators set up without the settings file: by the API, by vagusctl, and in the controller that runs."""
+"""Tests the settings that operators change at run time through the API and `vagusctl`."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def ctl(running: Running) -> Callable[..., subprocess.CompletedProcess[str]]:
     return lambda *arguments: vagusctl(*arguments, env=environment)
 
 
-def test_a_window_is_added_and_removed(running: Running, api: httpx.Client) -> None:
+def test_maintenance_window_can_be_added_and_removed(running: Running, api: httpx.Client) -> None:
     made = api.post("/windows", json=WINDOW)
     assert made.status_code == 201
     minutes = {"weekly": True, "spans": [[8760, 8880]]}
@@ -77,7 +77,7 @@ def test_a_window_is_added_and_removed(running: Running, api: httpx.Client) -> N
         ({"scope": "node"}, 404, "no node 'osaka'"),
     ],
 )
-def test_a_mistake_is_told_as_in_the_settings_file(
+def test_invalid_window_is_rejected_with_a_specific_error(
     api: httpx.Client, change: dict[str, str], status: int, words: str
 ) -> None:
     refused = api.post("/windows", json=WINDOW | change)
@@ -86,7 +86,7 @@ def test_a_mistake_is_told_as_in_the_settings_file(
     assert api.get("/settings/versions").json() == []
 
 
-def test_a_viewer_may_look_and_not_change(running: Running) -> None:
+def test_viewer_can_read_settings_but_not_change_them(running: Running) -> None:
     with httpx.Client(base_url=running.url) as client:
         assert client.post("/login", data={"user": VIEWER, "password": VIEWER_PASSWORD}).status_code == 303
         page = {"X-Vagus-Request": "page", "Sec-Fetch-Site": "same-origin"}
@@ -95,7 +95,9 @@ def test_a_viewer_may_look_and_not_change(running: Running) -> None:
         assert client.post("/api/v1/settings/restore", json={"version": 0}, headers=page).status_code == 403
 
 
-def test_the_same_by_vagusctl(ctl: Callable[..., subprocess.CompletedProcess[str]]) -> None:
+def test_vagusctl_adds_removes_and_restores_maintenance_windows(
+    ctl: Callable[..., subprocess.CompletedProcess[str]],
+) -> None:
     assert "no windows; add one with `vagusctl windows add`" in ctl("windows").stdout
     day = str(date.today() + timedelta(days=7))
     made = ctl("windows", "add", f"{day} 22:00-02:00", "--node", "pi-osaka", "--reason", "new disk")
@@ -116,7 +118,9 @@ def test_the_same_by_vagusctl(ctl: Callable[..., subprocess.CompletedProcess[str
 CHANNEL = {"name": "ops", "severities": ["critical"], "quiet": ["* 22:00-06:00"]}
 
 
-def test_a_channels_url_goes_in_and_never_comes_out(running: Running, api: httpx.Client, tmp_path: Path) -> None:
+def test_channel_url_is_stored_privately_and_never_returned(
+    running: Running, api: httpx.Client, tmp_path: Path
+) -> None:
     url = f"json://127.0.0.1:9/{SECRET}"
     assert api.post("/notifications", json=CHANNEL | {"url": url}).status_code == 204
     (kept,) = running.settings.config.notify.channel
@@ -145,7 +149,7 @@ def test_a_channels_url_goes_in_and_never_comes_out(running: Running, api: httpx
         ({"url": "discord://123456/abcdef?template=/etc/hostname"}, "url: refers to a local file"),
     ],
 )
-def test_a_wrong_channel_is_told_as_in_the_settings_file(
+def test_invalid_channel_is_rejected_with_a_specific_error(
     running: Running, api: httpx.Client, change: dict[str, Any], words: str
 ) -> None:
     refused = api.post("/notifications", json=CHANNEL | {"url": "json://127.0.0.1:9/x"} | change)
@@ -155,7 +159,7 @@ def test_a_wrong_channel_is_told_as_in_the_settings_file(
     assert running.settings.versions == ()
 
 
-def test_channels_of_the_file_are_changed_there(running: Running, api: httpx.Client) -> None:
+def test_channels_from_settings_file_cannot_be_changed_by_api(running: Running, api: httpx.Client) -> None:
     filed = Channel(name="ops", url="json://127.0.0.1:9/x")
     running.settings.reread(replace(FILED, notify=Notify(channel=(filed,))))
     assert [(each["name"], each["in_file"]) for each in api.get("/notifications").json()] == [
@@ -171,8 +175,8 @@ def test_channels_of_the_file_are_changed_there(running: Running, api: httpx.Cli
         assert "in the settings file" in answer.json()["detail"]
 
 
-def test_an_api_token_sets_up_no_channel(running: Running, api: httpx.Client) -> None:
-    """Who leaks one would go on reading what happens when it is revoked."""
+def test_api_token_cannot_add_a_notification_channel(running: Running, api: httpx.Client) -> None:
+    """Otherwise, anyone with a leaked token could keep receiving notifications after it is revoked."""
     secret = api.post("/tokens", json={"name": "ci", "role": "operator"}).json()["secret"]
     answer = httpx.post(
         f"{running.url}/api/v1/notifications",
@@ -182,7 +186,9 @@ def test_an_api_token_sets_up_no_channel(running: Running, api: httpx.Client) ->
     assert answer.status_code == 403
 
 
-def test_thresholds(running: Running, api: httpx.Client, ctl: Callable[..., subprocess.CompletedProcess[str]]) -> None:
+def test_thresholds_can_be_set_exported_and_removed(
+    running: Running, api: httpx.Client, ctl: Callable[..., subprocess.CompletedProcess[str]]
+) -> None:
     assert "no thresholds" in ctl("thresholds").stdout
     made = ctl("thresholds", "set", "--node", "pi-osaka", "--disk", "90", "--temperature", "75", "--round-trip", "250")
     assert made.returncode == 0, made.stderr
@@ -206,7 +212,7 @@ def test_thresholds(running: Running, api: httpx.Client, ctl: Callable[..., subp
     assert "the thresholds for the fleet" in api.put("/thresholds", json={"disk_used": 0.8}).text
 
 
-def test_names_hours_and_numbers_mean_what_was_typed(
+def test_names_hours_and_numbers_are_normalized_from_user_input(
     running: Running, api: httpx.Client, ctl: Callable[..., subprocess.CompletedProcess[str]], hook: Hook
 ) -> None:
     window = api.post("/windows", json=WINDOW | {"at": "Sunday 10pm – 2am UTC", "target": " OSAKA"}).json()
@@ -231,7 +237,7 @@ def test_names_hours_and_numbers_mean_what_was_typed(
     )
 
 
-def test_the_running_controller_keeps_to_it(broker: Mosquitto, hook: Hook, tmp_path: Path) -> None:
+def test_added_windows_and_channels_survive_a_controller_restart(broker: Mosquitto, hook: Hook, tmp_path: Path) -> None:
     controller = Asked(broker, tmp_path)
     controller.write('failover.windows = [{ at = "mon 01:00-02:00", reason = "of the file" }]\n')
     try:
@@ -251,7 +257,7 @@ def test_the_running_controller_keeps_to_it(broker: Mosquitto, hook: Hook, tmp_p
         controller.stop(crash=True)
 
 
-def test_a_window_holds_when_another_controller_takes_over(broker: Mosquitto, tmp_path: Path) -> None:
+def test_maintenance_windows_are_replicated_between_controllers(broker: Mosquitto, tmp_path: Path) -> None:
     first, second = (Asked(broker, tmp_path / name) for name in ("a", "b") if not (tmp_path / name).mkdir())
     first.write("")
     second.write("")

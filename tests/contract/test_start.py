@@ -1,4 +1,4 @@
-"""An agent that comes before its addresses, as at boot: the real process in a network namespace of its own."""
+"""Tests a real agent process that starts before its service addresses exist, as happens at boot."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ peers = [{{ name = "berlin", addresses = ["10.99.0.2", "fd99::2"] }}]
 """
 
 
-# The agent on a kernel that was booted with ipv6.disable=1, as far as a process can see that.
+# Runs the agent with IPv6 sockets failing, as on a kernel booted with ipv6.disable=1.
 WITHOUT_IPV6 = """
 import errno, socket, sys
 
@@ -45,7 +45,7 @@ sys.exit(main())
 
 
 class Waiting:
-    """The agent, and what systemd would hear of it."""
+    """An agent process with a fake systemd that receives its status messages."""
 
     def __init__(self, host: Netns, directory: Path, *program: str) -> None:
         self._host = host
@@ -73,7 +73,7 @@ class Waiting:
         self.until(lambda: words in self._log.read_text(), words)
 
     def steers(self) -> bool:
-        """Whether it has begun its work."""
+        """Return whether the agent has installed its routing rule."""
         return "5180" in self._host.ip("rule show")
 
     def until(self, done: Callable[[], bool], what: str) -> None:
@@ -99,7 +99,7 @@ def agent(host: Netns, tmp_path: Path) -> Iterator[Waiting]:
     agent.close()
 
 
-def test_it_waits_for_its_addresses_and_begins_as_soon_as_they_are_there(host: Netns, agent: Waiting) -> None:
+def test_agent_waits_for_service_addresses_and_then_starts(host: Netns, agent: Waiting) -> None:
     agent.hears("STATUS=waiting for service address 10.99.0.1 and fd99::1, which this machine does not have yet")
     agent.hears("READY=1")
     for _ in range(3):
@@ -116,21 +116,21 @@ def test_it_waits_for_its_addresses_and_begins_as_soon_as_they_are_there(host: N
     assert agent.process.wait(PATIENCE_S) == 0
 
 
-def test_an_address_on_any_interface_will_do(host: Netns, agent: Waiting) -> None:
-    """In a prefix, too, and after duplicate address detection."""
+def test_agent_accepts_service_address_on_any_interface(host: Netns, agent: Waiting) -> None:
+    """The address may also have a shorter prefix, or become usable only after duplicate address detection."""
     agent.hears("STATUS=waiting")
     host.ip("addr add 10.99.0.1/24 dev overlay0", "addr add fd99::1/64 dev overlay0")
     agent.hears("STATUS=0 of 1 links up")
 
 
-def test_it_can_be_stopped_while_it_waits(agent: Waiting) -> None:
+def test_agent_stops_cleanly_while_waiting_for_addresses(agent: Waiting) -> None:
     agent.hears("STATUS=waiting")
     agent.process.send_signal(signal.SIGTERM)
     assert agent.process.wait(PATIENCE_S) == 0
     assert not agent.steers()
 
 
-def test_a_host_without_ipv6_waits_for_no_ipv6_address_and_works_by_ipv4(host: Netns, tmp_path: Path) -> None:
+def test_agent_on_host_without_ipv6_starts_with_ipv4_only(host: Netns, tmp_path: Path) -> None:
     host.ip("addr add 10.99.0.1/32 dev lo")
     agent = Waiting(host, tmp_path, sys.executable, "-c", WITHOUT_IPV6)
     try:

@@ -1,4 +1,4 @@
-"""The state file: what survives a restart, also a damaged one and one of an older version."""
+"""Tests loading the agent's state file, including damaged files and files from other versions."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from vagus_agent.core.trial import Kept
 from vagus_agent.state import State, StateFile
 
 
-def test_what_was_saved_is_loaded(tmp_path: Path) -> None:
+def test_saved_agent_state_is_loaded_unchanged(tmp_path: Path) -> None:
     file = StateFile(str(tmp_path / "new"))
     assert file.load() == (State(), "")
     state = State(
@@ -26,14 +26,14 @@ def test_what_was_saved_is_loaded(tmp_path: Path) -> None:
     assert StateFile(str(tmp_path / "new")).load() == (state, "")
 
 
-def test_a_file_of_the_version_before_trials_is_loaded(tmp_path: Path) -> None:
+def test_state_file_without_trials_field_is_loaded(tmp_path: Path) -> None:
     (tmp_path / "state.json").write_text('{"epoch":3,"generation":4,"assignments":{"b":"backup"},"reflex":{"c":"lte"}}')
     state, trouble = StateFile(str(tmp_path)).load()
     assert trouble == ""
     assert state == State(epoch=3, generation=4, assignments={"b": "backup"}, reflex={"c": "lte"})
 
 
-def test_a_damaged_file_is_put_aside_and_said(tmp_path: Path) -> None:
+def test_damaged_state_file_is_moved_aside_and_reported(tmp_path: Path) -> None:
     (tmp_path / "state.json").write_bytes(b'{"epoch":3,"trials":{"b":{"path"')
     state, trouble = StateFile(str(tmp_path)).load()
     assert state == State()
@@ -42,8 +42,8 @@ def test_a_damaged_file_is_put_aside_and_said(tmp_path: Path) -> None:
     assert StateFile(str(tmp_path)).load() == (State(), "")
 
 
-def test_of_a_newer_release_s_file_the_fence_stays(tmp_path: Path) -> None:
-    """After a rollback: an older decision does not count, and the last one does once more."""
+def test_epoch_and_generation_are_kept_from_newer_state_format(tmp_path: Path) -> None:
+    """After a rollback, the agent still rejects older decisions but accepts the latest one again."""
     newer = b'{"epoch":3,"generation":7,"author":"brain 1f","assignments":{"b":{"path":"backup"}},"moves":[]}'
     (tmp_path / "state.json").write_bytes(newer)
     state, trouble = StateFile(str(tmp_path)).load()

@@ -1,4 +1,4 @@
-"""What happened is kept in a real PostgreSQL as in SQLite, and that may go away, be another's, or be unfit."""
+"""Runs the store's SQLite tests against a real PostgreSQL, and tests server outages and misconfiguration."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from vagus_controller.views import Wanted
 
 __all__ = ["opened"]
 
-# What is about files and their disks is in tests/unit alone.
+# Tests that concern files and disks run only in tests/unit.
 SUITE: tuple[Callable[..., None], ...] = (
     suite.test_what_is_recorded_is_read_at_once_and_after_a_restart,
     suite.test_rows_are_on_disk_without_a_stop,
@@ -38,7 +38,7 @@ SUITE: tuple[Callable[..., None], ...] = (
 globals().update({test.__name__: test for test in SUITE})
 
 
-# --- a server that does not work ------------------------------------------------------------------------------------
+# --- Unavailable or misconfigured server -----------------------------------------------------------------------------
 
 
 @pytest.fixture
@@ -46,7 +46,7 @@ def base(postgresql: PostgreSQL) -> PostgresPlace:
     return PostgresPlace(postgresql)
 
 
-def test_a_server_that_stops_is_told_outlived_and_recovered_from(
+def test_store_reports_database_outage_buffers_rows_and_recovers(
     opened: Opener, base: PostgresPlace, caplog: pytest.LogCaptureFixture
 ) -> None:
     store = opened(base)
@@ -69,7 +69,7 @@ def test_a_server_that_stops_is_told_outlived_and_recovered_from(
     assert bytes(base.ask("select value from state")[0][0]) == b"while away"
 
 
-def test_a_server_that_restarts_between_two_rows_costs_none(opened: Opener, base: PostgresPlace) -> None:
+def test_database_restart_between_writes_loses_no_rows(opened: Opener, base: PostgresPlace) -> None:
     store = opened(base)
     first = event(store)
     until(lambda: not store._events.waiting, "the row is written")
@@ -81,9 +81,7 @@ def test_a_server_that_restarts_between_two_rows_costs_none(opened: Opener, base
     assert base.ask("select count(*) from events") == [(2,)]
 
 
-def test_a_server_that_answers_nothing_does_not_keep_the_controller_from_starting(
-    opened: Opener, base: PostgresPlace
-) -> None:
+def test_frozen_database_server_does_not_block_startup(opened: Opener, base: PostgresPlace) -> None:
     base.server.freeze()
     try:
         starting = threading.Thread(target=lambda: opened(base), daemon=True)
@@ -94,7 +92,7 @@ def test_a_server_that_answers_nothing_does_not_keep_the_controller_from_startin
         base.server.thaw()
 
 
-def test_a_database_that_is_not_there_yet(opened: Opener, base: PostgresPlace) -> None:
+def test_store_recovers_once_missing_database_is_created(opened: Opener, base: PostgresPlace) -> None:
     base.ask("select 1")
     base.server.ask("postgres", f"drop database {base.name}")
     store = opened(base)
@@ -106,7 +104,7 @@ def test_a_database_that_is_not_there_yet(opened: Opener, base: PostgresPlace) -
     assert base.ask("select count(*) from events") == [(1,)]
 
 
-def test_a_user_who_may_make_no_tables_is_told_what_to_do(opened: Opener, base: PostgresPlace) -> None:
+def test_missing_create_permission_is_reported_with_a_remedy(opened: Opener, base: PostgresPlace) -> None:
     base.server.ask("postgres", "drop role if exists guest")
     base.server.ask("postgres", "create role guest login")
     base.url = base.server.url(base.name, "guest")
@@ -117,7 +115,7 @@ def test_a_user_who_may_make_no_tables_is_told_what_to_do(opened: Opener, base: 
     until(lambda: store.problem == "", "the store recovers")
 
 
-def test_a_database_of_another_encoding_is_refused(opened: Opener, postgresql: PostgreSQL) -> None:
+def test_database_without_utf8_encoding_is_refused(opened: Opener, postgresql: PostgreSQL) -> None:
     place = PostgresPlace(postgresql, "encoding 'LATIN1' template template0")
     assert "its encoding is LATIN1: create the database with ENCODING 'UTF8'" in opened(place).problem
     assert place.ask("select count(*) from pg_tables where schemaname = 'public'") == [(0,)]
@@ -140,7 +138,7 @@ def test_two_controllers_do_not_share_a_database(opened: Opener, base: PostgresP
     assert {each.id for each in theirs.events(Wanted(10))} == {entry.id, other.id}
 
 
-def test_what_the_url_says_of_the_connection_stands(base: PostgresPlace) -> None:
+def test_connection_options_in_the_url_take_effect(base: PostgresPlace) -> None:
     store = Store(f"{base.url}&options=-c%20statement_timeout%3D4321&connect_timeout=7", 90.0, 1000)
     store.start()
     try:

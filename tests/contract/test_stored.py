@@ -1,6 +1,6 @@
-"""What an earlier release stored opens whole: rows, charts, incidents, users, tokens, sessions, pauses, and the rest.
+"""Tests that this release can read everything that earlier releases stored.
 
-Each directory of tests/contract/stored is a release: files that its own programs wrote, and what it showed of them.
+Each directory in tests/contract/stored holds the files that one release wrote and the API responses that it gave.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ def about(release: Path) -> dict[str, Any]:
 
 @pytest.fixture
 def folder(release: Path, tmp_path: Path) -> Path:
-    """The controller's state directory, after a crash: with the -wal of each database."""
+    """Unpack the controller's state directory as a crash left it, including each database's -wal file."""
     with tarfile.open(fileobj=io.BytesIO(lzma.decompress((release / "controller.tar.xz").read_bytes()))) as packed:
         for name in packed.getnames():
             (tmp_path / name).touch(0o600)
@@ -73,12 +73,12 @@ def folder(release: Path, tmp_path: Path) -> Path:
     return tmp_path
 
 
-def test_there_is_an_earlier_release() -> None:
+def test_stored_files_of_an_earlier_release_exist() -> None:
     assert RELEASES
 
 
 @pytest.mark.parametrize("kind", ["sqlite", "postgresql"])
-def test_the_api_shows_all_of_it(
+def test_api_shows_all_data_stored_by_earlier_release(
     request: pytest.FixtureRequest, release: Path, folder: Path, about: dict[str, Any], kind: str
 ) -> None:
     store = restored(request.getfixturevalue("postgresql"), release) if kind == "postgresql" else ""
@@ -94,7 +94,7 @@ def test_the_api_shows_all_of_it(
 
 
 def restored(server: PostgreSQL, release: Path) -> str:
-    """The URL of a database with the release's dump."""
+    """Load the release's dump into a new database and return its URL."""
     place = PostgresPlace(server)
     psql = ["psql", "-q", "-v", "ON_ERROR_STOP=1", "-h", str(server.folder), "-U", "vagus", place.name]
     dump = lzma.decompress((release / "postgresql.sql.xz").read_bytes())
@@ -103,14 +103,14 @@ def restored(server: PostgreSQL, release: Path) -> str:
 
 
 def lost(was: Any, now: Any) -> list[str]:
-    """Lists of things with an id are compared by it: there may be more of them."""
+    """Describe the data in `was` that `now` lacks. List items with an id are matched by id; extras are allowed."""
     if isinstance(was, list) and was and isinstance(was[0], dict) and "id" in was[0]:
         known = {each["id"]: each for each in now}
         return [found for each in was for found in differences(each, known.get(each["id"]), f": {each['id']}")]
     return list(differences(was, now))
 
 
-def test_who_was_signed_in_still_is(folder: Path, about: dict[str, Any]) -> None:
+def test_session_from_earlier_release_stays_valid(folder: Path, about: dict[str, Any]) -> None:
     access = Access(Http(token_file=str(folder / "token")), "a-token", no_audit, lambda: about["at"])
     access.start()
     session = access.session(about["session"])
@@ -118,15 +118,15 @@ def test_who_was_signed_in_still_is(folder: Path, about: dict[str, Any]) -> None
     assert (session.name, session.role, access.problems) == (about["user"][0], "viewer", [])
 
 
-def test_an_earlier_release_loses_nothing_of_accounts_that_it_writes_anew(folder: Path) -> None:
-    """It drops fields that it does not know: whoever adds one raises the version, and it leaves the file alone."""
+def test_account_file_fields_change_only_with_a_version_bump(folder: Path) -> None:
+    """Earlier releases drop unknown fields on rewrite. A higher version makes them leave the file alone."""
     for name, kind in ((files.ACCOUNTS, Book), (files.SESSIONS, Notes)):
         kept = json.loads((folder / name).read_text())
         anew = json.loads(msgspec.json.encode(msgspec.convert(kept, kind)))
         assert anew == kept or kept["v"] < files.VERSION, f"raise VERSION in accounts/files.py: {name} has other fields"
 
 
-def test_an_agent_goes_on_with_its_state(release: Path, tmp_path: Path) -> None:
+def test_agent_loads_state_file_of_earlier_release(release: Path, tmp_path: Path) -> None:
     shutil.copy(release / "agent/state.json", tmp_path)
     state, trouble = StateFile(str(tmp_path)).load()
     written = json.loads((release / "agent/state.json").read_text())
@@ -152,7 +152,7 @@ def test_the_secrets_file_is_read_plain_and_encrypted(release: Path, tmp_path: P
     assert secret_file.parsed(file, opened) == found
 
 
-def test_a_release_and_its_installation_are_read(release: Path, tmp_path: Path) -> None:
+def test_manifest_and_install_record_of_earlier_release_are_readable(release: Path, tmp_path: Path) -> None:
     made = Release(release / "release")
     assert made.version.startswith(f"{release.name}.")
     for target in made.targets:
@@ -167,13 +167,13 @@ def test_a_release_and_its_installation_are_read(release: Path, tmp_path: Path) 
     tree.write_record(made.version, this_node(), noted["parts"], noted["wheels"])
 
 
-# --- a fleet that joined by the line --------------------------------------------------------------------------------
+# --- A fleet whose nodes were added with the join command ------------------------------------------------------------
 
 
 @pytest.fixture(params=sorted(record.STORED.glob("*/joined.json")), ids=lambda path: path.parent.name)
 def joined_fleet(request: pytest.FixtureRequest, tmp_path: Path) -> dict[str, Any]:
-    """Its files are in `tmp_path`, and name that place."""
-    # All namespaces share the directory of wireguard-go's sockets.
+    """Write a recorded fleet's files into `tmp_path`, with their paths rewritten to match."""
+    # Use a unique interface name, because all namespaces share wireguard-go's socket directory.
     text = request.param.read_text().replace("wg-vagus", f"vt-{secrets.token_hex(4)}")
     for place in (joined.STATE, "/var/lib/vagus-agent", "/etc/vagus"):
         text = text.replace(place, str(tmp_path))
@@ -185,7 +185,9 @@ def joined_fleet(request: pytest.FixtureRequest, tmp_path: Path) -> dict[str, An
     return found
 
 
-def test_added_nodes_and_settings_of_the_page_are_shown(joined_fleet: dict[str, Any], tmp_path: Path) -> None:
+def test_joined_nodes_and_web_settings_of_earlier_release_are_shown(
+    joined_fleet: dict[str, Any], tmp_path: Path
+) -> None:
     read = json.loads(msgspec.json.encode(book.read(tmp_path)))
     assert lost(json.loads((tmp_path / "nodes.json").read_text()), read) == []
     join = joined.JOIN.format(address="vps.example") + f'host = "127.0.0.1"\nport = {free_port()}\n'
@@ -223,7 +225,7 @@ def test_a_joined_node_keeps_its_peers_without_a_broker(joined_fleet: dict[str, 
         until(lambda: before <= allowed(netns.run("wg", "show", interface, "allowed-ips")), "its peers are as before")
 
 
-# --- files that releases record from 0.3 on -------------------------------------------------------------------------
+# --- Files recorded by release 0.3 and later -------------------------------------------------------------------------
 
 WITH_BACKUP = sorted(path.parent for path in record.STORED.glob("*/backup.tar.gz"))
 since_0_3 = pytest.mark.parametrize("release", WITH_BACKUP, ids=lambda path: path.name)
@@ -298,10 +300,10 @@ def test_agent_knows_the_pod_subnets_before_flannel_starts(release: Path, tmp_pa
     assert {link.peer: link.subnet for link in network.links} == {"vps": "10.42.1.0/24", "pi2": "10.42.3.0/24"}
 
 
-# --- a newer release wrote it ---------------------------------------------------------------------------------------
+# --- Files written by a newer release --------------------------------------------------------------------------------
 
 
-def test_after_a_rollback_the_controller_leads_and_leaves_all_as_it_is(folder: Path, about: dict[str, Any]) -> None:
+def test_rolled_back_controller_leads_and_leaves_newer_files_untouched(folder: Path, about: dict[str, Any]) -> None:
     for name, table in (("vagus.db", "schema"), ("vagus-history.db", "history_schema")):
         with contextlib.closing(sqlite3.connect(folder / name)) as database, database:
             database.execute(f"update {table} set version = version + 1")
@@ -312,7 +314,7 @@ def test_after_a_rollback_the_controller_leads_and_leaves_all_as_it_is(folder: P
         before = {name: (own / name).read_bytes() for name in record.KEPT if (own / name).exists()}
 
         def told() -> list[str]:
-            """As an event, for who reads the page."""
+            """Return the severities of the events that report a newer file format."""
             events = record.answers(controller, ["/api/v1/events"])["/api/v1/events"]
             return [each["severity"] for each in events if wording.NEWER_FORMAT in each["text"]]
 

@@ -1,7 +1,7 @@
-"""What an earlier release offered, this one offers: commands, settings, routes, metrics, Ansible variables.
+"""Tests that commands, settings, routes, metrics and Ansible variables stay backward compatible.
 
-Each file of tests/contract/surface is a release, as tests/contract/surface/record.py found it. More is welcome; what is
-gone, or takes less, fails with a sentence that says what was promised.
+Each file in tests/contract/surface describes one release, as recorded by record.py there. Additions are allowed.
+Anything removed or restricted fails with a sentence that describes what the earlier release offered.
 """
 
 from __future__ import annotations
@@ -18,7 +18,8 @@ import pytest
 from contract.surface.record import REPOSITORY, SURFACE, judge, surface
 
 RELEASES = sorted(SURFACE.glob("*.json"))
-# Sentence → why the earlier release was wrong. Nothing else may stand here: what works is not changed.
+# Accepted incompatibilities, mapped to why the earlier release was wrong. List only bug fixes here; behaviour that
+# worked must not change.
 CORRECTED: dict[str, str] = {
     "variable vagus_secrets_file was 'vagus-secrets.yml' by default, not ''": (
         "Ansible read it as an inventory there; where a file of that name is, it is still the one that counts"
@@ -42,22 +43,22 @@ def today() -> dict[str, Any]:
     return surface(REPOSITORY)
 
 
-def test_there_is_an_earlier_release() -> None:
+def test_recorded_interface_of_an_earlier_release_exists() -> None:
     assert RELEASES
 
 
-def test_all_that_an_earlier_release_offered_is_there(release: dict[str, Any]) -> None:
+def test_public_interface_of_earlier_release_is_still_supported(release: dict[str, Any]) -> None:
     assert [each for each in broken(release, today()) if each not in CORRECTED] == []
 
 
-def test_no_correction_is_left_over() -> None:
+def test_every_listed_incompatibility_still_occurs() -> None:
     found = {sentence for file in RELEASES for sentence in broken(read(file), today())}
     assert set(CORRECTED) <= found
 
 
 @pytest.mark.parametrize("program", ["agent", "controller"])
-def test_what_settings_could_hold_they_can_hold(release: dict[str, Any], program: str) -> None:
-    """A file that an earlier release took is taken, with each value that it took there."""
+def test_setting_values_of_earlier_release_are_still_accepted(release: dict[str, Any], program: str) -> None:
+    """Check the release's example file, and each value that the release accepted in it."""
     example = release["examples"][program]
     assert judge(program, example, "", None) == ""
     refused = [
@@ -69,18 +70,18 @@ def test_what_settings_could_hold_they_can_hold(release: dict[str, Any], program
     assert [each for each in refused if each not in CORRECTED] == []
 
 
-# --- what is less than it was -------------------------------------------------------------------------------------
+# --- Finding incompatibilities ---------------------------------------------------------------------------------------
 
 
 def broken(was: dict[str, Any], now: dict[str, Any]) -> Iterator[str]:
-    """A sentence for each thing that `was` offers and `now` does not."""
+    """Yield a sentence for each feature that `was` offers and `now` does not."""
     for command, options in was["commands"].items():
         yield from _command(command, options, now["commands"].get(command))
     for program, settings in was["settings"].items():
         for key, default in settings.items():
             yield from _value(f"setting {key} of the {program}", default, now["settings"][program], key)
         for key in now["settings"][program].keys() - settings.keys():
-            # In a table that is new, it may be.
+            # A new setting may be required if its whole table is new.
             table = key.rpartition(".")[0]
             if now["settings"][program][key] == "required" and any(each.startswith(f"{table}.") for each in settings):
                 yield f"setting {key} of the {program} is required, and an earlier file does not have it"
@@ -154,7 +155,7 @@ def _variable(what: str, about: dict[str, Any], now: dict[str, Any] | None) -> I
 
 
 class Schemas:
-    """Compares what clients send and get, of two OpenAPI documents."""
+    """Compares the request and response schemas of two OpenAPI documents."""
 
     def __init__(self, was: dict[str, Any], now: dict[str, Any]) -> None:
         self._was, self._now = was, now
@@ -177,7 +178,11 @@ class Schemas:
                 yield f"{route} went without a body"
 
     def less(self, what: str, was: Any, now: Any, *, sent: bool) -> Iterator[str]:
-        """`sent` by clients: what was taken must be taken. Else what they get must be of the kind that they know."""
+        """Yield the incompatibilities between two schemas.
+
+        For requests (`sent`), every value accepted before must still be accepted. Responses may contain only types that
+        old clients know.
+        """
         if isinstance(was, str) and isinstance(now, str) and was[0] == now[0] == "@":
             if (sent, was, now) in self._seen:
                 return
@@ -225,7 +230,7 @@ class Schemas:
             yield f"{what} had the pattern {was.get('pattern')}, not {now['pattern']}"
 
     def _fields(self, what: str, was: dict[str, Any], now: dict[str, Any], *, sent: bool) -> Iterator[str]:
-        """A `?` ends the name of one that may be left out."""
+        """Yield the incompatibilities between two sets of fields. Names of optional fields end in `?`."""
         known = {name.rstrip("?"): (name, schema) for name, schema in now.items()}
         for name, schema in was.items():
             field = name.rstrip("?")
@@ -239,11 +244,14 @@ class Schemas:
             yield from (f"{what} went without {name}" for name in now if name[-1] != "?" and name not in was)
 
 
-# --- changes that must be seen ------------------------------------------------------------------------------------
+# --- Tests of the compatibility check itself -------------------------------------------------------------------------
 
 
 def changed(where: str, value: Any) -> dict[str, Any]:
-    """What is offered today, with one change; ` > ` leads from one name to the next."""
+    """Return the current interface with one value replaced, or deleted if `value` is None.
+
+    `where` is a path of keys separated by ` > `.
+    """
     found = copy.deepcopy(today())
     *parents, last = where.split(" > ")
     table = found
@@ -277,7 +285,7 @@ def changed(where: str, value: Any) -> dict[str, Any]:
         ("ansible > variables > vagus_town", {"type": "str", "required": True}, "variable vagus_town is required"),
     ],
 )
-def test_what_is_less_is_found(where: str, value: Any, sentence: str) -> None:
+def test_compatibility_check_detects_breaking_changes(where: str, value: Any, sentence: str) -> None:
     found = [each for file in RELEASES for each in broken(read(file), changed(where, value))]
     assert any(sentence in each for each in found), found
 
@@ -294,5 +302,5 @@ def test_what_is_less_is_found(where: str, value: Any, sentence: str) -> None:
         ("ansible > variables > vagus_town", {"type": "str", "default": ""}),
     ],
 )
-def test_more_is_welcome(where: str, value: Any) -> None:
+def test_compatibility_check_allows_additions(where: str, value: Any) -> None:
     assert set(broken(today(), changed(where, value))) == set()

@@ -1,4 +1,4 @@
-"""A certificate that is refused for its dates: the clock may be what is wrong."""
+"""Tests that errors about certificate dates point out that the local clock may be wrong."""
 
 from __future__ import annotations
 
@@ -24,19 +24,19 @@ def refusal(port: int, ca: Path) -> ssl.SSLError:
     return found.value
 
 
-def test_an_expired_certificate_names_the_time_by_which_it_is(tmp_path: Path) -> None:
+def test_expired_certificate_error_shows_the_local_time(tmp_path: Path) -> None:
     with server(tmp_path, -1, "IP:127.0.0.1") as port:
         error = refusal(port, tmp_path / "c.pem")
     assert tls.clock_trouble(error).startswith("the certificate has expired according to this machine's clock (20")
 
 
-def test_a_certificate_of_the_future_means_a_clock_of_the_past() -> None:
+def test_not_yet_valid_certificate_blames_the_local_clock() -> None:
     error = ssl.SSLCertVerificationError(1, "certificate verify failed")
     error.verify_code = 9
     assert tls.clock_trouble(error).startswith("this machine's clock is behind: it shows ")
 
 
-def test_a_stranger_is_no_matter_of_clocks(tmp_path: Path) -> None:
+def test_untrusted_certificate_is_not_blamed_on_the_clock(tmp_path: Path) -> None:
     (tmp_path / "other").mkdir()
     with server(tmp_path, 2, "IP:127.0.0.1") as port, server(tmp_path / "other", 2, "IP:127.0.0.1"):
         error = refusal(port, tmp_path / "other" / "c.pem")
@@ -44,7 +44,9 @@ def test_a_stranger_is_no_matter_of_clocks(tmp_path: Path) -> None:
     assert tls.reason(error)
 
 
-def test_vagusctl_says_so_too(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_vagusctl_mentions_the_clock_for_an_expired_certificate(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     with server(tmp_path, -1, "IP:127.0.0.1") as port:
         monkeypatch.setattr(certifi, "where", lambda: str(tmp_path / "c.pem"))
         with pytest.raises(CtlError, match=r"has expired according to this machine's clock \(20"):

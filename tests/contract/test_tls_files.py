@@ -1,4 +1,4 @@
-"""Certificates and keys as people save them, and OpenSSL's own."""
+"""Tests loading certificates and keys that were saved in unusual encodings or formats."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from vagus_runtime.text import Unusable
 
 @pytest.fixture(scope="module")
 def files(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Two authorities: a.crt with a.key, b.crt with b.key."""
+    """Create two CAs: a.crt with a.key, and b.crt with b.key."""
     folder = tmp_path_factory.mktemp("tls")
     for name in "ab":
         openssl(
@@ -35,7 +35,7 @@ SAVED = {
 
 
 @pytest.mark.parametrize("saved", SAVED)
-def test_every_authority_of_a_bundle_counts(saved: str, files: Path, tmp_path: Path) -> None:
+def test_all_cas_in_a_bundle_are_loaded_in_any_encoding(saved: str, files: Path, tmp_path: Path) -> None:
     bundle, own, key = tmp_path / "bundle", tmp_path / "own", tmp_path / "key"
     bundle.write_bytes(SAVED[saved]((files / "a.crt").read_bytes() + (files / "b.crt").read_bytes()))
     own.write_bytes(SAVED[saved]((files / "a.crt").read_bytes()))
@@ -45,7 +45,7 @@ def test_every_authority_of_a_bundle_counts(saved: str, files: Path, tmp_path: P
     assert names == {"a", "b"}
 
 
-def test_what_cannot_be_used_is_named_with_its_remedy(files: Path, tmp_path: Path) -> None:
+def test_unusable_tls_file_error_names_file_and_cause(files: Path, tmp_path: Path) -> None:
     a, b, key = (str(files / name) for name in ("a.crt", "b.crt", "a.key"))
     binary, locked, broken = (str(tmp_path / name) for name in ("binary", "locked", "broken"))
     openssl("x509", "-in", a, "-outform", "der", "-out", binary)

@@ -1,4 +1,4 @@
-"""Whom this machine talks to, by the real kernel; what its tunnels carry, in the kernel's and wireguard-go's words."""
+"""Tests listing this machine's connections, and parsing traffic counters from both WireGuard variants."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from vagus_agent.wireguard.device import parse_kernel, parse_uapi
 from vagus_agent.wireguard.peers import PeerState
 from vagus_protocol.discovery import Endpoint
 
-# What this machine itself has on loopback stays out of the way.
+# Unusual loopback addresses, so that the test machine's own connections do not interfere.
 SERVER, CLIENT, FAR = "127.77.0.1", "127.77.0.2", "127.77.0.3"
 
 
@@ -36,7 +36,7 @@ def either_source(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatc
 
 
 @pytest.mark.usefixtures("either_source")
-def test_connections_of_both_ends_are_seen_and_over_when_they_are() -> None:
+def test_both_ends_of_a_tcp_connection_are_listed() -> None:
     assert not {far(SERVER), far(CLIENT)} & connected().keys()
     with (
         socket.create_server((SERVER, 0)) as server,
@@ -47,7 +47,7 @@ def test_connections_of_both_ends_are_seen_and_over_when_they_are() -> None:
 
 
 @pytest.mark.usefixtures("either_source")
-def test_a_connection_that_retransmits_is_told_from_an_idle_one() -> None:
+def test_retransmitting_connection_is_distinguished_from_idle_one() -> None:
     with (
         closing(Netns()) as host,
         host.inside(),
@@ -90,7 +90,7 @@ def test_listeners_and_used_ports_are_listed(family: socket.AddressFamily, addre
 
 
 def test_a_missing_diag_module_is_queried_only_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Queries for UDP go out with a protocol number that has no module, so the kernel answers as a Pi's does."""
+    """Send the UDP queries with an unassigned protocol number, so that they fail as on a Raspberry Pi kernel."""
     protocols = []
 
     class Request(struct.Struct):
@@ -117,7 +117,7 @@ def test_a_temporary_error_does_not_disable_sock_diag(monkeypatch: pytest.Monkey
     assert not traffic._unsupported_protocols
 
 
-def test_wireguard_go_tells_what_it_carried() -> None:
+def test_wireguard_go_traffic_counters_are_parsed() -> None:
     answer = (
         "listen_port=51820\n"
         "public_key=aa\nendpoint=198.18.0.2:51820\nlast_handshake_time_sec=0\ntx_bytes=1000\nrx_bytes=20\n"
@@ -131,8 +131,8 @@ def test_wireguard_go_tells_what_it_carried() -> None:
     ]
 
 
-def test_the_kernels_wireguard_tells_the_same_in_as_many_messages_as_it_needs() -> None:
-    """Its messages are made by pyroute2's encoder: this machine's kernel may have no WireGuard."""
+def test_kernel_wireguard_peer_split_across_messages_is_merged() -> None:
+    """pyroute2 encodes the messages, because the test machine's kernel may lack WireGuard."""
 
     def message(*allowed: str, **counts: int) -> bytes:
         networks = []

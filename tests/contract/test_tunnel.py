@@ -1,5 +1,7 @@
-"""`vagus-agent tunnel` and the peers of its interface, by the real wireguard-go; the kernel's own WireGuard answers the
-same calls by netlink, and this machine's kernel may have none."""
+"""Tests `vagus-agent tunnel` and peer management against the real wireguard-go.
+
+Kernel WireGuard serves the same calls over netlink, but the test machine's kernel may lack it.
+"""
 
 from __future__ import annotations
 
@@ -42,7 +44,7 @@ host = "127.0.0.1"
 
 class Tunnel:
     def __init__(self, netns: Netns, directory: Path) -> None:
-        # Its socket is in a directory that all namespaces share.
+        # The name must be unique, because all namespaces share wireguard-go's socket directory.
         self.interface = f"vt-{secrets.token_hex(4)}"
         self._netns = netns
         self._file = directory / "agent.toml"
@@ -70,7 +72,7 @@ def tunnel(netns: Netns, tmp_path: Path) -> Iterator[Tunnel]:
     found.command("down")
 
 
-def test_an_interface_is_made_once_and_goes_with_its_rules(netns: Netns, tunnel: Tunnel) -> None:
+def test_tunnel_up_and_down_are_idempotent_and_manage_rules(netns: Netns, tunnel: Tunnel) -> None:
     for _ in range(2):
         assert "up, with 10.88.0.4 and fd88::4, UDP port 51999" in tunnel.command("up")
     shown = netns.ip(f"-br address show dev {tunnel.interface}")
@@ -83,7 +85,7 @@ def test_an_interface_is_made_once_and_goes_with_its_rules(netns: Netns, tunnel:
     assert "prohibit" not in netns.ip("rule", "-6 rule")
 
 
-def test_single_peers_come_change_and_go(tunnel: Tunnel) -> None:
+def test_wireguard_peers_can_be_added_changed_and_removed(tunnel: Tunnel) -> None:
     tunnel.command("up")
     four, six = ip_network("10.88.0.2/32"), ip_network("fd88::2/128")
     near, far = map(device.parse_endpoint, ("198.18.0.2:51820", "[2001:db8::2]:51820"))
@@ -97,15 +99,15 @@ def test_single_peers_come_change_and_go(tunnel: Tunnel) -> None:
     assert both == {PEER: ({four, six}, 25, near), OTHER: (set(), 0, far)}
     assert device.read(tunnel.interface)[:3] == (device.public_key(tunnel.private), 51999, 0x80000)
     after(Change(PEER, {six}), Change(OTHER, remove=True), Change(OTHER, remove=True), Change(OTHER, endpoint=near))
-    # Its settings again: peers stay.
+    # Applying the tunnel's settings again keeps the peers.
     tunnel.command("up")
     assert after() == {PEER: ({six}, 25, near)}
 
 
-def test_a_disk_that_takes_no_writes_keeps_no_new_member_out(
+def test_new_peer_is_added_even_if_disk_is_unwritable(
     netns: Netns, tunnel: Tunnel, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """What was not noted then is noted once it can be."""
+    """The list of peers is saved later, once the disk accepts writes."""
     monkeypatch.setattr("vagus_agent.wireguard.service._SAVE_EVERY_S", 0.1)
     tunnel.command("up")
     disk = tmp_path / "disk"
@@ -140,23 +142,26 @@ def test_a_disk_that_takes_no_writes_keeps_no_new_member_out(
         asyncio.run(keep())
 
 
-def test_what_is_no_wireguard_has_no_peers() -> None:
+def test_reading_a_non_wireguard_interface_returns_none() -> None:
     assert device.read("lo") is None
 
 
-def test_a_public_key_is_the_one_that_wg_has(netns: Netns) -> None:
+def test_derived_public_key_matches_wg_pubkey(netns: Netns) -> None:
     for _ in range(5):
         private = secrets.token_bytes(32)
         done = netns.run("sh", "-c", f"echo {b64encode(private).decode()} | wg pubkey")
         assert device.public_key(private) == done.strip()
 
 
-# --- what the agent restores ---------------------------------------------------------------------------------------
+# --- Restoring the tunnel and service addresses ----------------------------------------------------------------------
 
 
 @pytest.fixture
 def restore(netns: Netns, tunnel: Tunnel, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[], list[str]]:
-    """One pass of an agent that has seen everything in place. A unit runs while its file is in `tmp_path`."""
+    """Return a function that runs one restore pass, after a first pass on an intact host.
+
+    A systemd unit counts as running while a file with its name exists in `tmp_path`.
+    """
     monkeypatch.setattr("vagus_agent.net.facts._RUNNING", f"{tmp_path}/")
     netns.ip("address add 10.99.0.4 dev lo")
     tunnel.command("up")
@@ -188,7 +193,7 @@ def test_the_tunnel_is_restored_without_its_key_file(netns: Netns, tunnel: Tunne
     assert restore() == []
 
 
-def test_changed_settings_are_not_undone(netns: Netns, tunnel: Tunnel, restore, tmp_path: Path) -> None:
+def test_restorer_does_not_undo_changed_settings(netns: Netns, tunnel: Tunnel, restore, tmp_path: Path) -> None:
     file = tmp_path / "agent.toml"
     file.write_text(file.read_text().replace("port = 51999", "mtu = 1300").replace("10.99.0.4", "10.99.0.5"))
     tunnel.command("up")
@@ -201,7 +206,7 @@ def test_a_service_address_is_restored_until_its_unit_stops(netns: Netns, restor
     (tmp_path / unit).touch()
     netns.ip("address del 10.99.0.4/32 dev lo")
     assert restore() == ["service address 10.99.0.4 on lo"]
-    # It was the unit's own ExecStop, on a slow machine.
+    # On a slow machine, the unit's own ExecStop removes the address before the unit shows as stopped.
     (tmp_path / unit).unlink()
     for _ in range(3):
         assert restore() == []

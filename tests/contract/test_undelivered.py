@@ -1,4 +1,4 @@
-"""A real controller is killed while its channel hangs, and again while it fails: the notification still arrives."""
+"""Tests that a notification still arrives after the controller is killed twice during failed deliveries."""
 
 from __future__ import annotations
 
@@ -10,9 +10,7 @@ from contract.mosquitto import Mosquitto
 from patience import until
 
 
-def test_a_notification_survives_kills_of_a_controller_that_never_reached_its_broker(
-    hook: Hook, tmp_path: Path
-) -> None:
+def test_undelivered_notification_survives_controller_crashes(hook: Hook, tmp_path: Path) -> None:
     with Mosquitto() as broker:
         controller = Controller(broker, tmp_path)
     url = tmp_path / "url"

@@ -49,7 +49,7 @@ def forward_table(rules, policy="drop"):
 
 
 DOCKER = "iptables -t nat -A POSTROUTING -s 172.17.0.0/16 ! -o br0 -j MASQUERADE"
-# Name -> the rules, and the sources that they masquerade.
+# Each case has the firewall commands and the source network that they masquerade.
 MASQUERADING = {
     "docker": (
         "iptables -t nat -A POSTROUTING -s 172.17.0.2 -d 172.17.0.2 -p tcp --dport 80 -j MASQUERADE; " + DOCKER,
@@ -95,7 +95,7 @@ iptables -A ts-forward -m mark --mark 0x40000/0xff0000 -j ACCEPT
 iptables -A ts-forward -s 100.64.0.0/10 -o tailscale0 -j DROP; iptables -A ts-forward -o tailscale0 -j ACCEPT
 """
 REPLIES = "iptables -A FORWARD -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT\n"
-# Name -> rules that admit the primary path only, and the rule to blame.
+# Each case has rules that admit only the primary path, and the rule that the finding should name.
 BLOCKING = {
     "policy": (TAILSCALE + "iptables -P FORWARD DROP", "the policy of chain FORWARD in table ip filter"),
     "outbound-only": (
@@ -268,13 +268,13 @@ def test_an_exemption_for_one_port_is_kept(network, action):
     assert network.connect(network.inner, network.peer, PEER[0])[2] == INNER[0]
 
 
-def test_an_own_snat_rule_needs_no_warning(network):
+def test_users_own_snat_rule_causes_no_warning(network):
     network.shell(f"iptables -t nat -A POSTROUTING -s 172.17.0.0/16 -d 100.64.0.0/10 -j SNAT --to {OWN[0]}; {DOCKER}")
     network.connect(network.inner, network.peer, PEER[0])
     assert network.check() == []
 
 
-def test_pod_networks_are_left_to_their_own_setting(network):
+def test_pod_networks_are_excluded_from_container_snat(network):
     network.shell(DOCKER)
     network.connect(network.inner, network.peer, PEER[0])
     assert network.check(PROTECTED, pod_networks=(ip_network("172.17.0.0/16"),)) == []
@@ -288,14 +288,14 @@ def test_connections_of_a_rule_that_cannot_be_evaluated_are_reported(network):
     assert summary(network.check(PROTECTED)) == [("translated", "172.17.0.2/32")]
 
 
-def test_a_large_address_set_is_not_read(network):
+def test_large_nftables_address_set_is_skipped(network):
     network.shell(nat_table("ip saddr 172.17.0.0/16 masquerade"))
     addresses = ", ".join(f"10.{number // 250}.{number % 250}.1" for number in range(5000))
     network.shell(f"nft -f - <<END\ninsert rule inet host post ip saddr {{ {addresses} }} masquerade\nEND")
     assert summary(network.check()) == [("masqueraded", "172.17.0.0/16")]
 
 
-def test_the_table_follows_new_networks_and_returns_after_a_flush(network):
+def test_container_snat_table_follows_new_networks_and_survives_flush(network):
     check = FirewallCheck()
     network.check(PROTECTED, check)
     for _ in range(2):
@@ -341,7 +341,7 @@ def test_a_firewall_that_forwards_on_both_paths_needs_no_warning(network, rules)
     assert network.forwards_both_ways()
 
 
-def test_the_warning_stays_after_tailscale_has_removed_its_rules(network):
+def test_forwarding_warning_stays_after_tailscale_removes_its_rules(network):
     network.shell("iptables -P FORWARD DROP; ip link delete tailscale0")
     assert summary(network.check_prefix()) == [("forwarding-blocked", INNER_NETWORK[0])]
 
@@ -353,7 +353,7 @@ def test_containers_that_only_tailscale_lets_out_are_reported(network):
     assert network.check(PROTECTED) == []
 
 
-def test_a_node_that_does_not_forward_is_reported(network):
+def test_node_with_ip_forwarding_off_is_reported(network):
     network.node.sysctl("net.ipv4.ip_forward", 0)
     assert summary(network.check_prefix()) == [("forwarding-off", INNER_NETWORK[0])]
     assert network.check(prefixes={"b": (ip_network("172.17.0.1/32"),)}) == [], "the node's own address"

@@ -1,4 +1,4 @@
-"""A node asks its controller for releases and orders, by real TLS."""
+"""Tests how a node fetches releases and upgrade orders from its controller over real TLS."""
 
 from __future__ import annotations
 
@@ -86,7 +86,7 @@ def site(tmp_path):
     thread.join(PATIENCE_S)
 
 
-def test_a_node_gets_the_offer_and_only_files_of_the_release(site):
+def test_node_can_fetch_only_verified_files_of_the_offered_release(site):
     source = site.source()
     offer = source.ask()
     assert (offer.version, source.fetch("SHA256SUMS", offer.digest)) == ("9.9", b"00  release.json\n")
@@ -96,7 +96,7 @@ def test_a_node_gets_the_offer_and_only_files_of_the_release(site):
         source.fetch("../join.pem", hashlib.sha256(site.authority.read_bytes()).hexdigest())
 
 
-def test_an_order_goes_only_to_its_node_and_only_when_that_asks_for_orders(site):
+def test_upgrade_order_goes_only_to_its_node_on_request(site):
     tokyo, berlin = site.source(), site.source("berlin")
     assert tokyo.ask(State()).order is None
     site.upgrades.order("tokyo", ORDER, "ann", time.monotonic())
@@ -104,14 +104,14 @@ def test_an_order_goes_only_to_its_node_and_only_when_that_asks_for_orders(site)
 
 
 @pytest.mark.parametrize(("node", "key_of"), [("tokyo", "berlin"), ("removed", "removed")])
-def test_another_key_and_an_unknown_node_get_nothing(site, node, key_of):
+def test_wrong_key_or_unknown_node_is_refused(site, node, key_of):
     source = site.source(node, key_of)
     for ask in (source.ask, lambda: source.fetch("SHA256SUMS", "")):
         with pytest.raises(UpgradeError, match="not one of this fleet"):
             ask()
 
 
-def test_a_recorded_or_changed_order_is_refused(site, monkeypatch):
+def test_replayed_or_tampered_upgrade_order_is_refused(site, monkeypatch):
     source, real, recorded = site.source(), site.upgrades.answer, []
     source.ask(State())
     site.upgrades.order("tokyo", ORDER, "ann", time.monotonic())
@@ -124,7 +124,7 @@ def test_a_recorded_or_changed_order_is_refused(site, monkeypatch):
         source.ask(State())
 
 
-def test_a_server_of_another_authority_is_refused(site):
+def test_upgrade_server_signed_by_another_ca_is_refused(site):
     with pytest.raises(UpgradeError, match="certificate"):
         site.source(authority=certificate(site.folder / "other.pem")).ask()
 
@@ -137,6 +137,6 @@ def test_an_older_release_is_not_installed(site):
 
 
 @pytest.mark.parametrize("text", ["a b", "a:b", "a:99999", "https://a", "a\nExecStart=x", ":1", "fd88::1"])
-def test_a_wrong_address_is_refused(text):
+def test_malformed_controller_address_is_refused(text):
     with pytest.raises(UpgradeError, match="HOST:PORT"):
         address_of(text)

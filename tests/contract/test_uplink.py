@@ -1,4 +1,4 @@
-"""The agent's uplink against real mosquitto."""
+"""Tests the agent's MQTT uplink against a real Mosquitto."""
 
 import asyncio
 import queue
@@ -39,7 +39,7 @@ def event(seq: int) -> Event:
 
 
 class Agent:
-    """An Uplink on an event loop in a thread, so that a test can block on what it waits for."""
+    """Runs an `Uplink` on an event loop in a thread, so that tests can use blocking waits."""
 
     def __init__(
         self,
@@ -95,7 +95,7 @@ class Agent:
         asyncio.run_coroutine_threadsafe(self.uplink.stop(encode(GOODBYE)), self._loop).result(PATIENCE_S)
 
     def session(self) -> Session:
-        """The next session that stands."""
+        """Wait for the next established broker session and return it."""
         deadline = time.monotonic() + PATIENCE_S
         while True:
             session, _ = self.sessions.get(timeout=max(deadline - time.monotonic(), 0.001))
@@ -134,7 +134,7 @@ def seq_of(seen: Seen) -> int:
 
 
 @pytest.mark.parametrize("protocol", ["5", "3.1.1"])
-def test_birth_reports_events_and_desired_pass(protocol: Literal["5", "3.1.1"]) -> None:
+def test_uplink_publishes_and_receives_every_message_type(protocol: Literal["5", "3.1.1"]) -> None:
     with Mosquitto() as broker, Watcher(broker.port) as watcher, Agent(at(broker.port), protocol=protocol) as agent:
         assert agent.session().index == 0
         birth = watcher.wait_for(presence(True), "birth")
@@ -149,7 +149,7 @@ def test_birth_reports_events_and_desired_pass(protocol: Literal["5", "3.1.1"]) 
         assert agent.controllers.get(timeout=PATIENCE_S) == (topics.controller("lab", "brain"), b"{}")
 
 
-def test_the_last_will_says_offline_and_a_clean_stop_says_goodbye() -> None:
+def test_lost_connection_publishes_will_and_clean_stop_publishes_goodbye() -> None:
     with Mosquitto() as broker, Watcher(broker.port) as watcher:
         with Agent(at(broker.port)) as agent:
             agent.session()
@@ -164,7 +164,7 @@ def test_the_last_will_says_offline_and_a_clean_stop_says_goodbye() -> None:
 
 
 def _take_over(port: int) -> None:
-    """End the agent's session from the broker's side: another client comes under its id, and goes."""
+    """Make the broker drop the agent's session by briefly connecting with the same client ID."""
     thief = mqtt.Client(CallbackAPIVersion.VERSION2, client_id="vagus-lab-pi")
     thief.connect("127.0.0.1", port)
     deadline = time.monotonic() + PATIENCE_S
@@ -173,7 +173,7 @@ def _take_over(port: int) -> None:
     thief.disconnect()
 
 
-def test_a_broker_that_lost_everything_is_told_again() -> None:
+def test_retained_messages_are_republished_after_broker_restart() -> None:
     with Mosquitto() as broker, Agent(at(broker.port)) as agent:
         agent.session()
         agent.call(lambda: agent.uplink.publish_retained("observed", b"observed 1"))
@@ -186,7 +186,7 @@ def test_a_broker_that_lost_everything_is_told_again() -> None:
         assert {one.topic: one.payload for one in seen} == {PRESENCE: encode(BIRTH), OBSERVED: b"observed 2"}
 
 
-def test_events_wait_in_order_with_their_age_and_the_oldest_are_dropped_and_counted() -> None:
+def test_event_backlog_keeps_order_and_age_and_drops_the_oldest() -> None:
     with (
         Mosquitto() as broker,
         Watcher(broker.port) as watcher,
@@ -209,7 +209,7 @@ def test_events_wait_in_order_with_their_age_and_the_oldest_are_dropped_and_coun
         assert ages[3] < min(ages[:3])
 
 
-def test_a_frozen_broker_is_left_and_its_unconfirmed_events_go_to_the_next() -> None:
+def test_unacknowledged_events_go_to_next_broker_when_first_freezes() -> None:
     with (
         Mosquitto() as first,
         Mosquitto() as second,
@@ -227,14 +227,16 @@ def test_a_frozen_broker_is_left_and_its_unconfirmed_events_go_to_the_next() -> 
         message = decode(seen.payload, Event)
         assert isinstance(message, Event)
         assert message.seq == 1
-        # Its age is that of the event, not of the second sending.
+        # The age counts from when the event happened, not from when it was resent.
         assert took - 0.5 <= message.age_s <= time.monotonic() - frozen + 0.5
 
 
 @pytest.mark.parametrize("named", [False, True])
-def test_a_black_hole_is_given_up(named: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    """First in the list, or first of the addresses of a name, as IPv6 is in many homes: a listener whose queue is full.
-    The kernel drops further SYNs, as a dead path does, and would try for minutes."""
+def test_uplink_skips_a_broker_address_that_drops_packets(named: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The dead address comes first in the broker list or in a name's DNS results, like broken home IPv6.
+
+    A listener with a full queue simulates it: the kernel drops further SYNs, and a connect would retry for minutes.
+    """
     with Mosquitto() as broker, socket.socket() as hole:
         where = ("127.0.0.2", broker.port)
         hole.bind(where)
@@ -254,8 +256,8 @@ def test_a_black_hole_is_given_up(named: bool, monkeypatch: pytest.MonkeyPatch) 
             filler.close()
 
 
-def test_a_hint_moves_the_session_at_once_and_no_last_will_overwrites_the_new_birth() -> None:
-    """Both addresses are one broker, so the new session takes the old one over."""
+def test_path_down_switches_broker_address_and_node_stays_online() -> None:
+    """Both addresses lead to the same broker, so the new session replaces the old one."""
     with Mosquitto(listeners=2) as broker, Watcher(broker.port) as watcher:
         backup, overlay = (at(port, peer="hub", path=path) for port, path in zip(broker.ports, ("b", "o"), strict=True))
         with Agent(backup, overlay) as agent:
@@ -268,8 +270,8 @@ def test_a_hint_moves_the_session_at_once_and_no_last_will_overwrites_the_new_bi
         watcher.wait_for(presence(False), "goodbye")
 
 
-def test_back_home_while_the_session_goes_on(monkeypatch: pytest.MonkeyPatch) -> None:
-    """From the second address of a broker to the first: the session is handed over, nothing is lost between."""
+def test_uplink_returns_to_preferred_broker_address_once_reachable(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The session moves from the broker's second address to its first without losing messages."""
     monkeypatch.setattr(brokers, "RETURN_S", 1.0)
     with Mosquitto(listeners=2) as broker, Watcher(broker.ports[1]) as watcher:
         with Mosquitto() as closed:
@@ -287,7 +289,7 @@ def test_back_home_while_the_session_goes_on(monkeypatch: pytest.MonkeyPatch) ->
                     assert presence(True)(late.wait_for(lambda seen: True, "retained presence"))
 
 
-def test_an_offline_presence_of_ours_that_comes_last_is_answered() -> None:
+def test_stale_offline_presence_is_corrected_by_republishing() -> None:
     with Mosquitto() as broker, Watcher(broker.port) as watcher, Agent(at(broker.port)) as agent:
         agent.session()
         watcher.wait_for(presence(True), "birth")
@@ -297,7 +299,7 @@ def test_an_offline_presence_of_ours_that_comes_last_is_answered() -> None:
         assert not watcher.drain(1.3)
 
 
-def test_a_wrong_password_is_told_once_with_what_to_check(tmp_path: Path) -> None:
+def test_wrong_broker_password_is_reported_once_with_hints(tmp_path: Path) -> None:
     password_file = tmp_path / "password"
     password_file.write_text("wrong\n")
     with (
@@ -314,7 +316,7 @@ def test_a_wrong_password_is_told_once_with_what_to_check(tmp_path: Path) -> Non
             assert word in told
 
 
-def test_refused_everywhere_it_lives_on_and_comes_in_when_the_password_is_right(
+def test_uplink_keeps_retrying_and_connects_once_password_is_fixed(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setattr(brokers, "REFUSED_FIRST_S", 0.4)
@@ -331,7 +333,7 @@ def test_refused_everywhere_it_lives_on_and_comes_in_when_the_password_is_right(
 
 
 @pytest.mark.parametrize("protocol", ["5", "3.1.1"])
-def test_tls_with_our_own_ca(protocol: Literal["5", "3.1.1"], tmp_path: Path) -> None:
+def test_uplink_delivers_events_over_tls_with_private_ca(protocol: Literal["5", "3.1.1"], tmp_path: Path) -> None:
     made = certificates(tmp_path)
     with (
         Mosquitto(tls=made) as broker,
@@ -344,7 +346,7 @@ def test_tls_with_our_own_ca(protocol: Literal["5", "3.1.1"], tmp_path: Path) ->
         until(lambda: agent.uplink.waiting_events == 0, "no event waits")
 
 
-def test_events_that_nobody_listens_to_wait_for_a_controller() -> None:
+def test_events_without_subscribers_are_held_until_a_controller_appears() -> None:
     with Mosquitto() as broker, Agent(at(broker.port)) as agent:
         agent.session()
         for seq in range(20):
@@ -355,7 +357,7 @@ def test_events_that_nobody_listens_to_wait_for_a_controller() -> None:
             assert [seq_of(watcher.wait_for(is_event, f"event {seq}")) for seq in range(20)] == list(range(20))
 
 
-def test_a_certificate_of_a_stranger_is_refused_in_words(caplog: pytest.LogCaptureFixture, tmp_path: Path) -> None:
+def test_untrusted_broker_certificate_is_rejected_and_logged(caplog: pytest.LogCaptureFixture, tmp_path: Path) -> None:
     for name in ("ours", "theirs"):
         (tmp_path / name).mkdir()
     ours, theirs = certificates(tmp_path / "ours"), certificates(tmp_path / "theirs")
@@ -368,7 +370,7 @@ def test_a_certificate_of_a_stranger_is_refused_in_words(caplog: pytest.LogCaptu
     assert any("TLS failed" in record.getMessage() and "ca_file" in record.getMessage() for record in caplog.records)
 
 
-def test_what_fails_in_a_callback_ends_nothing(caplog: pytest.LogCaptureFixture) -> None:
+def test_callback_exception_is_logged_and_session_continues(caplog: pytest.LogCaptureFixture) -> None:
     def fail(payload: bytes) -> None:
         raise ValueError(f"cannot take {len(payload)} bytes")
 
@@ -383,7 +385,7 @@ def test_what_fails_in_a_callback_ends_nothing(caplog: pytest.LogCaptureFixture)
     assert any("cannot take 1 bytes" in record.getMessage() for record in caplog.records)
 
 
-def test_a_forbidden_publish_is_told(caplog: pytest.LogCaptureFixture, tmp_path: Path) -> None:
+def test_publish_denied_by_acl_is_logged(caplog: pytest.LogCaptureFixture, tmp_path: Path) -> None:
     (tmp_path / "password").write_text("p")
     acl = f"user pi\ntopic readwrite {PRESENCE}\n"
     with (
@@ -396,7 +398,7 @@ def test_a_forbidden_publish_is_told(caplog: pytest.LogCaptureFixture, tmp_path:
     assert any("does not allow user 'pi' to publish" in record.getMessage() for record in caplog.records)
 
 
-def test_it_stops_without_any_broker() -> None:
+def test_uplink_stops_cleanly_without_a_reachable_broker() -> None:
     with Mosquitto() as closed:
         port = closed.port
     with Agent(at(port)) as agent:
@@ -405,7 +407,7 @@ def test_it_stops_without_any_broker() -> None:
 
 
 def report_topics(agent: Agent, watcher: Watcher) -> list[str]:
-    """Where three reports arrive that may be compressed. None is lost."""
+    """Publish three compressible reports, assert that each arrives, and return the topics that they used."""
     found = []
     for number in range(3):
         payload = b"report %d" % number
@@ -413,7 +415,7 @@ def report_topics(agent: Agent, watcher: Watcher) -> list[str]:
         seen = watcher.wait_for(lambda seen: seen.topic in (REPORT, COMPRESSED) and bool(seen.payload), "a report")
         assert (seen.payload if seen.topic == REPORT else compression.expand(seen.payload)) == payload
         found.append(seen.topic)
-        # Once this has passed the broker both ways, so has the answer to all before it.
+        # Once this event is acknowledged, the broker has also responded to all earlier messages.
         agent.publish(event(number + 1))
         watcher.wait_for(is_event, "the event")
         until(lambda: not agent.uplink.waiting_events, "the broker has confirmed it")
@@ -423,7 +425,7 @@ def report_topics(agent: Agent, watcher: Watcher) -> list[str]:
 @pytest.mark.parametrize(
     ("protocol", "allowed", "later"), [("5", True, COMPRESSED), ("5", False, REPORT), ("3.1.1", True, REPORT)]
 )
-def test_reports_are_compressed_once_the_broker_is_known_to_take_them(protocol, allowed, later) -> None:
+def test_reports_are_compressed_only_after_broker_accepts_the_topic(protocol, allowed, later) -> None:
     written = (REPORT, EVENT, PRESENCE, *[COMPRESSED] * allowed)
     acl = "topic read #\n" + "".join(f"topic write {topic}\n" for topic in written)
     with (
@@ -435,7 +437,7 @@ def test_reports_are_compressed_once_the_broker_is_known_to_take_them(protocol, 
         assert report_topics(agent, watcher) == [REPORT, later, later]
 
 
-def test_a_broker_that_ends_the_session_at_the_question_is_not_asked_again() -> None:
+def test_compression_stays_off_if_its_probe_ended_the_session() -> None:
     with Mosquitto() as broker, Agent(at(broker.port)) as agent:
         agent.session()
         broker.freeze()
@@ -449,7 +451,7 @@ def test_a_broker_that_ends_the_session_at_the_question_is_not_asked_again() -> 
 
 
 @pytest.mark.parametrize(("host", "family"), [("127.0.0.1", socket.AF_INET), ("::1", socket.AF_INET6)])
-def test_the_broker_sends_segments_that_fit_a_narrow_line(host: str, family: socket.AddressFamily) -> None:
+def test_broker_connection_limits_tcp_segment_size_for_small_mtus(host: str, family: socket.AddressFamily) -> None:
     with (
         socket.create_server((host, 0), family=family) as server,
         Agent(config.Broker(host=host, port=server.getsockname()[1])),

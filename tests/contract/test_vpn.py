@@ -1,4 +1,4 @@
-"""Steering beside a full-tunnel VPN, on a real kernel."""
+"""Tests route steering alongside a full-tunnel VPN on a real kernel."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from vagus_agent.net import facts
 from vagus_agent.net.netlink import Netlink
 from vagus_agent.net.steering import Outcome, Steering
 
-# wg-quick's own commands
+# The rule commands that wg-quick runs.
 UP = ("rule add not fwmark 51820 table 51820", "rule add table main suppress_prefixlength 0")
 DOWN = ("rule del table 51820", "rule del table main suppress_prefixlength 0")
 PEER = config.Peer(name="tokyo", addresses=(ip_address("10.99.0.2"),))
@@ -72,7 +72,7 @@ def keeps_tailscale_out(node: Node) -> bool:
 
 
 @pytest.mark.parametrize("priority", [5180, 900])
-def test_every_reconnect_is_overtaken_and_leaves_nothing(start, priority: int) -> None:
+def test_agent_stays_ahead_of_reconnecting_vpn_without_leftover_rules(start, priority: int) -> None:
     node = start(priority=priority)
     before = node.ip("rule")
     for _ in range(12):
@@ -91,7 +91,7 @@ def test_every_reconnect_is_overtaken_and_leaves_nothing(start, priority: int) -
     assert "proto 118" not in node.ip("rule")
 
 
-def test_a_vpn_that_started_before_the_agent_does_not_open_the_backup_to_tailscale(start) -> None:
+def test_backup_stays_closed_to_tailscale_if_vpn_started_first(start) -> None:
     assert keeps_tailscale_out(start(*UP))
 
 
@@ -102,7 +102,7 @@ def test_loose_rp_filter_is_not_blamed_for_a_blackhole_rule(start) -> None:
     assert (found.code, "rule 100" in found.text) == ("misrouted", True)
 
 
-def test_a_race_for_the_first_place_ends(start) -> None:
+def test_agent_gives_up_competing_for_rule_priority_after_nine_rounds(start) -> None:
     node = start()
     failed = [bool(node.after(UP[0]).failed) for _ in range(12)]
     assert failed == [False] * 9 + [True] * 3
@@ -120,7 +120,7 @@ def test_a_race_for_the_first_place_ends(start) -> None:
         ({}, "100 prohibit", "unreachable"),
     ],
 )
-def test_what_is_not_overtaken_is_named_when_traffic_is_lost(start, settings, rule: str, device: str) -> None:
+def test_rule_that_stays_ahead_is_named_when_traffic_is_lost(start, settings, rule: str, device: str) -> None:
     node = start(**settings)
     assert not node.after(f"rule add pref {rule}").changed
     found = node.run(facts.read(node.config, node.kernel, [(PEER, PATH)]))

@@ -1,7 +1,6 @@
-"""Version skew: agent N with controller N-1, and the reverse. What earlier releases wrote is read today with the
-meaning that it had, and what is written today they read with the meaning that it has.
+"""Tests that this release and earlier releases understand each other's messages in both directions.
 
-Each directory of tests/contract/wire is a release: what it wrote, byte for byte, and the schemas of what it reads.
+Each directory in tests/contract/wire holds the exact bytes that one release wrote and the schemas that it accepts.
 """
 
 from __future__ import annotations
@@ -34,11 +33,11 @@ def release(request: pytest.FixtureRequest) -> Path:
     return path
 
 
-def test_there_is_an_earlier_release() -> None:
+def test_recorded_messages_of_an_earlier_release_exist() -> None:
     assert RELEASES
 
 
-# --- the bytes -------------------------------------------------------------------------------------------------------
+# --- Message encoding ------------------------------------------------------------------------------------------------
 
 
 def recorded(release: Path, what: str) -> Any:
@@ -46,8 +45,10 @@ def recorded(release: Path, what: str) -> Any:
 
 
 def misread(release: Path, protocol: Path, samples: list[list[str]]) -> Iterator[str]:
-    """Where `protocol` reads messages otherwise than the release, or one of them not at all. The release knows fewer
-    kinds and fields: those are what must agree."""
+    """Yield the differences in how `protocol` and the recorded release decode `samples`.
+
+    Only the message types and fields that the release knows have to agree.
+    """
     schemas = recorded(release, "schemas")
     reader = Reader(schemas)
     asked = [["read", kind, payload] for kind, payload in samples if kind in schemas]
@@ -58,7 +59,7 @@ def misread(release: Path, protocol: Path, samples: list[list[str]]) -> Iterator
 
 
 def backward(release: Path, protocol: Path) -> list[str]:
-    """What the release wrote, and `protocol` misunderstands."""
+    """List the release's recorded messages that `protocol` misreads."""
     said = recorded(release, "messages")
     return [
         *misread(release, protocol, said["samples"]),
@@ -67,7 +68,10 @@ def backward(release: Path, protocol: Path) -> list[str]:
 
 
 def forward(release: Path, protocol: Path) -> list[str]:
-    """What `protocol` writes, and the release misunderstands. Seals, packets and topics must be the release's own."""
+    """List the messages of `protocol` that the release would misread.
+
+    Signed messages, probe packets and topics must be identical to the release's own.
+    """
     said, says = recorded(release, "messages"), written(protocol)
     resealed = ask(protocol, [["reseal", *each] for each in said["sealed"]])
     return [
@@ -78,15 +82,15 @@ def forward(release: Path, protocol: Path) -> list[str]:
     ]
 
 
-def test_what_an_earlier_release_wrote_is_read_with_its_meaning(release: Path) -> None:
+def test_messages_of_earlier_release_keep_their_meaning(release: Path) -> None:
     assert backward(release, PROTOCOL) == []
 
 
-def test_what_is_written_today_an_earlier_release_reads_with_its_meaning(release: Path) -> None:
+def test_earlier_release_understands_current_messages(release: Path) -> None:
     assert forward(release, PROTOCOL) == []
 
 
-def test_a_recording_of_today_reads_as_today_does(tmp_path: Path) -> None:
+def test_fresh_recording_is_compatible_with_current_protocol(tmp_path: Path) -> None:
     record(tmp_path / "today")
     assert backward(tmp_path / "today", PROTOCOL) == []
 
@@ -101,11 +105,11 @@ def test_pings_beats_compressed_reports_and_upgrade_orders_keep_their_format(fil
             assert today[name].hex() == sample["bytes"], name
 
 
-# --- changes that must be seen ---------------------------------------------------------------------------------------
+# --- Tests of the compatibility check itself -------------------------------------------------------------------------
 
 
 def changed(directory: Path, was: str, becomes: str, file: str = "messages.py") -> Path:
-    """Today's protocol with one change."""
+    """Copy the current protocol package to `directory`, replacing the text `was` with `becomes` in `file`."""
     shutil.copytree(PROTOCOL / "vagus_protocol", directory / "vagus_protocol")
     source = directory / "vagus_protocol" / file
     text = source.read_text()
@@ -122,7 +126,7 @@ def changed(directory: Path, was: str, becomes: str, file: str = "messages.py") 
     ],
     ids=["a field", "a map"],
 )
-def test_what_may_be_absent_can_be_added(tmp_path: Path, release: Path, was: str, becomes: str) -> None:
+def test_adding_optional_message_fields_is_compatible(tmp_path: Path, release: Path, was: str, becomes: str) -> None:
     new = changed(tmp_path, was, becomes)
     assert backward(release, new) == []
     assert forward(release, new) == []
@@ -148,23 +152,23 @@ def test_what_may_be_absent_can_be_added(tmp_path: Path, release: Path, was: str
         ('ROOT = "vagus/1"', 'ROOT = "vagus/2"', "topics.py"),
     ],
 )
-def test_what_an_earlier_release_cannot_read_is_found(
+def test_breaking_protocol_changes_are_detected(
     tmp_path: Path, release: Path, was: str, becomes: str, file: str
 ) -> None:
     new = changed(tmp_path, was, becomes, file)
     assert backward(release, new) or forward(release, new)
 
 
-# --- what they mean to each other ------------------------------------------------------------------------------------
+# --- Behaviour with mixed versions -----------------------------------------------------------------------------------
 
 
 def conversation(release: Path) -> dict[str, bytes]:
-    """Topic → what was said there last."""
+    """Return the last recorded payload of each topic."""
     return {topic: payload.encode() for topic, payload in recorded(release, "conversation")}
 
 
 class Heir(Floor):
-    """Today's controller, without a database, at the broker of an earlier fleet; its agents answer as they did."""
+    """A current controller without a database that takes over an earlier release's fleet from the broker."""
 
     def __init__(self, said: dict[str, bytes]) -> None:
         self.said = said
@@ -180,7 +184,7 @@ class Heir(Floor):
         self.brain.settled(self.now)
 
 
-def test_a_controller_of_today_goes_on_with_an_earlier_fleet(release: Path) -> None:
+def test_current_controller_takes_over_fleet_of_earlier_release(release: Path) -> None:
     floor = Heir(conversation(release))
     view = Snapshot(floor.brain, floor.now).whole()
     assert [(node.name, node.version, node.liveness.state) for node in view.nodes] == [
@@ -206,8 +210,8 @@ def test_a_controller_of_today_goes_on_with_an_earlier_fleet(release: Path) -> N
 
 @pytest.mark.parametrize("release", RELEASES[1:], ids=lambda path: path.name)
 @pytest.mark.parametrize("source", ["cards", "orders"])
-def test_the_members_of_an_earlier_fleet_stay(release: Path, source: str) -> None:
-    """Release 0.1 had no roster."""
+def test_roster_of_earlier_release_survives_controller_upgrade(release: Path, source: str) -> None:
+    """Release 0.1 is skipped, because it had no roster."""
     said = conversation(release)
     earlier = open_roster(said.pop(topics.roster("test", "a")), node_key(KEY, "a"), "test", "a")
     assert isinstance(earlier, Roster)
@@ -221,7 +225,7 @@ def test_the_members_of_an_earlier_fleet_stay(release: Path, source: str) -> Non
     assert body["members"] == json.loads(conversation(release)[topics.roster("test", "a")])["body"]["members"]
 
 
-def test_an_agent_of_today_does_what_an_earlier_controller_says(release: Path) -> None:
+def test_current_agent_follows_assignments_of_earlier_controller(release: Path) -> None:
     said = conversation(release)
     payload = said[topics.node("test", "a", "desired")]
     desired = open_sealed(payload, node_key(KEY, "a"), "test", "a")
@@ -237,8 +241,8 @@ def test_an_agent_of_today_does_what_an_earlier_controller_says(release: Path) -
     assert (trial.assignments["c"].trial, trial.assignments["a"].trial) == (True, False)
 
 
-def test_an_earlier_agent_reads_what_a_controller_of_today_tells(release: Path) -> None:
-    """A trial, then its confirmation."""
+def test_earlier_agent_understands_assignments_of_current_controller(release: Path) -> None:
+    """Check both the message that starts a trial and the message that confirms it."""
     floor = Floor()
     floor.kill("overlay", "a--b")
     floor.event("a", "b")

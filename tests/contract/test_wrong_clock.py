@@ -1,4 +1,4 @@
-"""`vagus-controller` on a machine whose wall clock is decades or hours wrong, until it is set."""
+"""Tests `vagus-controller` on a machine whose wall clock is hours or decades off and is later corrected."""
 
 from __future__ import annotations
 
@@ -17,14 +17,17 @@ from vagus_controller.api.auth import COOKIE
 
 
 def faked(clock: Path) -> dict[str, str]:
-    """The environment in which the wall clock is as the file says; the others stay true, as on a Raspberry Pi."""
+    """Return environment variables that offset the wall clock by the amount in the file `clock`.
+
+    Monotonic clocks stay correct, as on a Raspberry Pi that booted with the wrong time.
+    """
     [library] = Path("/usr/lib").glob("*/faketime/libfaketime.so.1")
     return {
         "LD_PRELOAD": str(library),
         "FAKETIME_TIMESTAMP_FILE": str(clock),
         "FAKETIME_NO_CACHE": "1",
         "FAKETIME_DONT_FAKE_MONOTONIC": "1",
-        # With its workaround for other programs, threads that wait for the GIL spin.
+        # Disable this libfaketime workaround, because it makes threads spin while they wait for the GIL.
         "FAKETIME_FORCE_MONOTONIC_FIX": "0",
     }
 
@@ -33,7 +36,7 @@ until = partial(patience.until, every_s=0.2, despite=(httpx.TransportError,))
 
 
 @pytest.mark.parametrize("off", ["+43y", "+5h"])
-def test_nobody_and_nothing_is_lost(tmp_path: Path, off: str) -> None:
+def test_history_tokens_and_sessions_survive_a_wrong_clock(tmp_path: Path, off: str) -> None:
     clock = tmp_path / "clock"
     clock.write_text("+0\n")
     with (
@@ -46,7 +49,7 @@ def test_nobody_and_nothing_is_lost(tmp_path: Path, off: str) -> None:
         get = lambda path: client.get(f"/api/v1/{path}").raise_for_status().json()  # noqa: E731
         controller.start(faked(clock))
         try:
-            # Accounts are read beside its start.
+            # Retry, because accounts load in the background during startup.
             asked = {"name": "x", "role": "viewer", "expires_in_s": 86400}
             made = until(lambda: (one := client.post("/api/v1/tokens", json=asked)).is_success and one.json())
             password = controller.log.partition("with the password ")[2].partition(",")[0]
@@ -60,7 +63,7 @@ def test_nobody_and_nothing_is_lost(tmp_path: Path, off: str) -> None:
             controller.start(faked(clock))
             told = until(lambda: [each for each in get("events") if each["kind"] == "clock"])
             assert len(told) == 1
-            # As soon as it leads.
+            # Retry until the controller has become the leader.
             pause = {"scope": "fleet", "for_s": 60, "reason": "x"}
             until(lambda: client.post("/api/v1/pauses", json=pause).is_success)
 

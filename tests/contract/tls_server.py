@@ -1,4 +1,4 @@
-"""Certificates made by openssl, and a server that shows one."""
+"""Creates test certificates with `openssl` and serves them over TLS."""
 
 from __future__ import annotations
 
@@ -17,7 +17,10 @@ def openssl(*arguments: object) -> None:
 
 
 def issue(root: Path, name: str, days: int, by: str = "", *, ca: bool = False) -> str:
-    """Writes NAME.crt for 127.0.0.1, signed `by` a CA or by itself. A renewal keeps NAME.key."""
+    """Write NAME.crt for 127.0.0.1, signed by the CA `by` or self-signed, and return its path.
+
+    An existing NAME.key is reused, as in a renewal.
+    """
     key, request, extensions, out = (root / f"{name}.{suffix}" for suffix in ("key", "csr", "ext", "crt"))
     if not key.exists():
         openssl("genpkey", "-algorithm", "EC", "-pkeyopt", "ec_paramgen_curve:P-256", "-out", key)
@@ -31,7 +34,10 @@ def issue(root: Path, name: str, days: int, by: str = "", *, ca: bool = False) -
 
 @contextlib.contextmanager
 def server(root: Path, days: int, names: str, *, client: bool = False) -> Iterator[int]:
-    """A TLS server on 127.0.0.1 with a certificate for so many days; `client`: it asks for the client's own."""
+    """Run a TLS server on 127.0.0.1 with a certificate valid for `days`, and yield its port.
+
+    If `client` is set, the server requires a client certificate.
+    """
     key, csr, crt, san = root / "k.pem", root / "r.pem", root / "c.pem", root / "san"
     san.write_text(f"subjectAltName={names}\nextendedKeyUsage=serverAuth,clientAuth\n")
     openssl(

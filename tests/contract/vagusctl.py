@@ -1,4 +1,4 @@
-"""vagusctl as a person runs it, many times: each in a process of its own, forked from one that has imported it."""
+"""Runs `vagusctl` quickly in tests, by forking each command from a process that has already imported it."""
 
 from __future__ import annotations
 
@@ -21,10 +21,10 @@ _TIMEOUT_S = 60
 
 
 def vagusctl(*arguments: str, env: dict[str, str], given: str = "") -> subprocess.CompletedProcess[str]:
-    """`given`: its input."""
+    """Run `vagusctl` in its own process, with `given` as its standard input."""
     command = [PROGRAM, *arguments]
     if any(name.startswith("PYTHON") and os.environ.get(name) != value for name, value in env.items()):
-        # The interpreter reads these as it starts.
+        # Python reads PYTHON* variables only at startup, so this needs a new interpreter.
         return subprocess.run(
             command, env=env, input=given, capture_output=True, text=True, timeout=_TIMEOUT_S, check=False
         )
@@ -75,19 +75,19 @@ def _become(command: list[str], env: dict[str, str], files: list[str]) -> NoRetu
 
 
 def _serve() -> None:
-    """A line a command; its exit code is the answer."""
+    """Run the fork server: read one command per line, and reply with its exit code."""
     from vagus_controller.ctl import main
 
-    # A first command, before anybody's: it imports what only commands need.
+    # Run a warm-up command to load the modules that commands import lazily.
     sys.argv, before = [PROGRAM, "status"], (sys.stdout, sys.stderr)
     os.environ |= {"VAGUS_URL": "http://127.0.0.1:1", "VAGUS_TOKEN": "nobodys-token"}
     sys.stdout, sys.stderr = (io.TextIOWrapper(io.BytesIO()) for _ in before)
     with suppress(SystemExit):
         main()
     sys.stdout, sys.stderr = before
-    # What a child does not touch, it need not copy.
+    # Keep the garbage collector away from existing objects, so that children need not copy their memory pages.
     gc.freeze()
-    # Not by sys.stdin: what it has read ahead, a child would have too.
+    # Avoid `sys.stdin`, because a child would inherit its read-ahead buffer.
     requests: Any = os.fdopen(os.dup(0), "rb")
     while line := requests.readline():
         child = os.fork()

@@ -1,7 +1,8 @@
-"""joined.json: the files of a fleet whose nodes joined by the line, at their usual paths, and what the API showed.
-backup.tar.gz: that fleet's backup.
+"""Records a fleet whose nodes were added with the join command.
 
-Each host has its own /etc and /var/lib, so that the files name no path of the machine that records them.
+joined.json holds the fleet's files by their usual paths, and the API's responses. backup.tar.gz is that fleet's backup.
+
+Each host has its own /etc and /var/lib, so the files contain no paths of the recording machine.
 """
 
 from __future__ import annotations
@@ -91,13 +92,13 @@ def record(folder: Path) -> None:
         until(lambda: sum(path["proven"] for pair in fleet(lab)["pairs"] for path in pair["paths"]) == 3, lab.logs)
         _use_the_page(lab)
         shown = {question: lab.api(question) for question in QUESTIONS}
-        # Whether a window is open depends on when one asks.
+        # Whether a window is open depends on the time of the request, so do not record it.
         del shown["/api/v1/windows"][0]["open"]
         until(lambda: f"{AGENT_STATE}/pod-subnets.json" in _files(node, AGENT_STATE), lab.logs)
         history = {question: lab.api(question) for question in ("/api/v1/ledger", "/api/v1/users")}
         vps.run([*command("vagus-controller"), "backup", "/run/backup.tar.gz"])
         (folder / "backup.tar.gz").write_bytes(base64.b64decode(vps.run(["base64", "/run/backup.tar.gz"]).stdout))
-        # What else nodes.json holds: lines that were replaced, and a removed node.
+        # Also record replaced join lines and a removed node in nodes.json.
         for _ in range(2):
             lab.api("/api/v1/joining", method="POST", body={"name": "gone"})
         lab.api("/api/v1/joining/gone", method="DELETE")

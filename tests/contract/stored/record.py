@@ -1,15 +1,17 @@
-"""Keeps what this release stores, for the tests of every later one. As root: a fleet of three lives for a minute.
+"""Records the files that this release stores, so that later releases can test reading them.
 
-controller.tar.xz  a controller's state directory after a SIGKILL: both databases with what was in their -wal, accounts,
-                   sessions
-shown.json         what its API answered of that, and the secrets to ask with
-postgresql.sql.xz  the same databases in PostgreSQL, by pg_dump
-agent/             an agent's state: a pair on its backup
-joined.json        nodes.json and settings.json; a joined node's settings, keys, units, roster.json, tunnel-peers.json,
-                   installed.json, pod-subnets.json
-backup.tar.gz      the backup of that fleet's controller
-secrets.yml, secrets-vaulted.yml   the secrets file, plain and encrypted
-release/           a release without its wheels, and the note of its installation
+It needs root, and runs a fleet of three nodes for a few minutes. It writes:
+
+  controller.tar.xz    the controller's state after a SIGKILL: databases, -wal files, accounts, sessions
+  shown.json           the API's responses for that state, and the credentials to request them
+  postgresql.sql.xz    the same databases as a PostgreSQL dump
+  agent/               an agent's state with one pair on its backup
+  joined.json          nodes.json and settings.json; a joined node's settings, keys, units, roster.json,
+                       tunnel-peers.json, installed.json and pod-subnets.json
+  backup.tar.gz        the backup of that fleet's controller
+  secrets.yml          the secrets file
+  secrets-vaulted.yml  the secrets file, encrypted
+  release/             a release without its wheels, and its installation record
 """
 
 from __future__ import annotations
@@ -39,7 +41,7 @@ PASSWORD = "a password of ben's"
 VAULT_PASSWORD = "the vault's password"
 
 
-# --- asking a controller for what it has --------------------------------------------------------------------------
+# --- Querying a controller -------------------------------------------------------------------------------------------
 
 
 def ask(url: str, token: str, path: str) -> Any:
@@ -49,7 +51,7 @@ def ask(url: str, token: str, path: str) -> Any:
 
 
 def same(one: Any, other: Any) -> Any:
-    """What two answers have in common: ages and countdowns go."""
+    """Return the parts that two responses share, which drops changing values such as ages and countdowns."""
     if isinstance(one, dict) and isinstance(other, dict):
         return {
             key: same(value, other[key]) for key, value in one.items() if key in other and _alike(value, other[key])
@@ -65,17 +67,20 @@ def _alike(one: Any, other: Any) -> bool:
     return bool(one == other)
 
 
-# --- a life worth keeping -----------------------------------------------------------------------------------------
+# --- Generating data to record ---------------------------------------------------------------------------------------
 
 
 def live(folder: Path) -> dict[str, Any]:
-    """Fills `folder` with what controller and agents leave behind; the questions, and the secrets to ask with."""
+    """Run a fleet and copy its controller's and an agent's files to `folder`.
+
+    Return the API paths to request and the credentials for them.
+    """
     from lab.fleet_helpers import THREE, begin, running, settled_on, until, until_settled
 
     charts = tempfile.mkdtemp()
     hours = _hours(Path(charts))
     with running(THREE, controller={"load": {"enter_per_core": 1000.0}}) as lab:
-        # Charts of eight hours in 2023 are part of what this controller finds.
+        # Give the controller eight hours of chart data from 2023.
         lab.kill_controller()
         directory = lab.the("controller").directory / "controller"
         for file in directory.glob("vagus-history.db*"):
@@ -113,7 +118,7 @@ def live(folder: Path) -> dict[str, Any]:
         for file in (lab["pi1"].directory / "agent-state").glob("*.json"):
             shutil.copy(file, folder / "agent")
         now = int(time.time())
-    # What a controller adds at its next start is not part of it.
+    # Exclude the entries that a controller adds at its next start.
     events, decisions = (newest(folder, table) + 1 for table in ("events", "ledger"))
     return {
         "at": now,
@@ -145,7 +150,7 @@ def newest(folder: Path, table: str) -> int:
 
 
 def _hours(folder: Path) -> int:
-    """Charts of eight hours, made in virtual time; when they begin."""
+    """Generate eight hours of chart data in virtual time, and return their start time."""
     from unit import archive_world
     from vagus_controller.history import archive
 
@@ -160,7 +165,7 @@ def _hours(folder: Path) -> int:
 
 
 def sign_in(url: str, user: str, password: str) -> str:
-    """The secret that the browser keeps."""
+    """Sign in and return the session cookie's value."""
     cookies = http.cookiejar.CookieJar()
     browser = urllib.request.build_opener(urllib.request.HTTPCookieProcessor(cookies))
     form = urllib.parse.urlencode({"user": user, "password": password, "next": "/account"}).encode()
@@ -169,12 +174,12 @@ def sign_in(url: str, user: str, password: str) -> str:
     return next(each.value or "" for each in cookies if each.path == "/")
 
 
-# --- and what its own release shows of it -------------------------------------------------------------------------
+# --- Recording the API's responses -----------------------------------------------------------------------------------
 
 
 @contextlib.contextmanager
 def controller(folder: Path, fleet_key: str, store: str = "", more: str = "") -> Iterator[Any]:
-    """A controller on a copy of what is in `folder`, that has a broker and no fleet. `more`: settings."""
+    """Run a controller with a broker but no nodes on a copy of `folder`. `more` holds extra settings."""
     from contract.controller import Controller
     from contract.mosquitto import Mosquitto
 
@@ -185,7 +190,7 @@ def controller(folder: Path, fleet_key: str, store: str = "", more: str = "") ->
                 shutil.copy(folder / each, own)
         one = Controller(broker, own)
         (own / "fleet.key").write_text(fleet_key + "\n")
-        # Nothing is too old to be shown, whenever this is run.
+        # Use very long retention, so that the recorded data has not expired when a test runs years later.
         one.write(
             "store.keep_days = 36500\nhistory = { raw_hours = 168, minute_days = 366, hour_days = 36500 }\n" + more
         )
@@ -200,7 +205,7 @@ def controller(folder: Path, fleet_key: str, store: str = "", more: str = "") ->
 
 
 def answers(one: Any, questions: list[str]) -> dict[str, Any]:
-    """Without what is said anew of an incident that goes on."""
+    """Request each API path and return the responses, without the fields that an open incident regenerates."""
     from contract.controller import TOKEN
 
     url, deadline = f"http://127.0.0.1:{one.port}", time.monotonic() + 30
@@ -230,11 +235,11 @@ def shown(folder: Path, about: dict[str, Any]) -> dict[str, Any]:
     return {question: same(answer, found[1][question]) for question, answer in found[0].items()}
 
 
-# --- the rest -----------------------------------------------------------------------------------------------------
+# --- Other stored files ----------------------------------------------------------------------------------------------
 
 
 def postgresql(folder: Path) -> bytes:
-    """Tables as this release makes them, with the rows of `folder`."""
+    """Return a PostgreSQL dump of this release's tables, filled with the SQLite rows in `folder`."""
     import sqlalchemy as sa
 
     from contract.postgresql import PostgresPlace, PostgreSQL
@@ -287,7 +292,7 @@ def secrets(folder: Path) -> None:
 
 
 def release(folder: Path) -> None:
-    """What is small of a release for this node, and the note that its installation leaves."""
+    """Build a release for this machine, and save its metadata and installation record to `folder`."""
     from build_release import SOURCE, build
     from install_release import RECORD, Tree, this_node
     from wheelhouse import Target, Wheelhouse, default_cache

@@ -1,6 +1,6 @@
-"""What a release offers, as data: commands, settings, routes, metrics, Ansible variables.
+"""Records a release's public interface: commands, settings, routes, metrics and Ansible variables.
 
-tests/contract/test_surface.py holds later releases to it.
+tests/contract/test_surface.py checks later releases against the recording.
 
     scripts/record-release 0.2          # at a release: also writes tests/contract/surface/0.2.json
 """
@@ -30,7 +30,7 @@ import yaml
 SURFACE = Path(__file__).parent
 REPOSITORY = SURFACE.parents[2]
 PROGRAMS = ("agent", "controller")
-# What the examples leave out.
+# Optional settings that the example files omit.
 MORE: dict[str, dict[str, Any]] = {
     "agent": {
         "etcd": {"endpoint": "127.0.0.1:2379"},
@@ -50,7 +50,7 @@ MORE: dict[str, dict[str, Any]] = {
 
 
 def surface(tree: Path) -> dict[str, Any]:
-    """All of it but what settings may hold, which is tried: `accepted`."""
+    """Describe the public interface, except for the allowed values of settings, which `accepted` finds."""
     described, metrics = served()
     found = {
         "commands": commands(tree),
@@ -62,11 +62,11 @@ def surface(tree: Path) -> dict[str, Any]:
     return dict(json.loads(json.dumps(found)))
 
 
-# --- commands -----------------------------------------------------------------------------------------------------
+# --- Commands --------------------------------------------------------------------------------------------------------
 
 
 class _Caught(BaseException):
-    """The parser of a program that was about to use it."""
+    """Aborts a program just before it parses its arguments, and carries its parser."""
 
 
 def _catch(parser: Any, *_: Any, **__: Any) -> None:
@@ -89,7 +89,7 @@ def parser_of(start: Callable[[], object]) -> Any:
 
 
 def commands(tree: Path) -> dict[str, Any]:
-    """Command → its options and arguments."""
+    """Return the options and arguments of every command, keyed by command name."""
     import typer
 
     found: dict[str, Any] = {}
@@ -146,12 +146,12 @@ def _click(command: Any, name: str) -> dict[str, Any]:
 
 
 def _next(found: dict[str, Any]) -> str:
-    """Arguments count by their place."""
+    """Return the name of the next positional argument. These are identified by position."""
     return f"argument {1 + sum(each.startswith('argument') for each in found)}"
 
 
 def _choices(parameter: Any) -> Any:
-    """Typer of today has a type's annotation, earlier ones click's types."""
+    """Return a parameter's choices. Newer Typer versions use type annotations, older ones Click's types."""
     if hasattr(parameter, "type"):
         return getattr(parameter.type, "choices", None)
     kind = parameter.type_descriptor.annotation
@@ -169,11 +169,11 @@ def _about(takes: str, required: bool, choices: Any, default: Any) -> dict[str, 
     return about
 
 
-# --- settings -----------------------------------------------------------------------------------------------------
+# --- Settings --------------------------------------------------------------------------------------------------------
 
 
 def settings(name: str) -> Iterator[tuple[str, Any]]:
-    """Key → its default; `required` where there is none. `[]` stands for each table of a list."""
+    """Yield each setting's key and default, or "required" if it has none. `[]` marks a list of tables."""
     yield from _keys(importlib.import_module(f"vagus_{name}.config").Config, "")
 
 
@@ -196,7 +196,7 @@ def _table(kind: Any) -> type[msgspec.Struct] | None:
 
 
 def judge(name: str, example: dict[str, Any], key: str, value: Any) -> str:
-    """What `check-config` says against `value` for `key` in `example`; "" when nothing."""
+    """Run `check-config` on `example` with `key` set to `value`. Return the error, or "" if it passes."""
     import tomli_w
 
     document: Any = json.loads(json.dumps(example))
@@ -219,7 +219,7 @@ def judge(name: str, example: dict[str, Any], key: str, value: Any) -> str:
 
 
 def accepted(name: str, example: dict[str, Any]) -> dict[str, list[Any]]:
-    """Key → values that count in `example`, of numbers the least and the greatest, of words each."""
+    """Return accepted values for each key: the minimum and maximum of a number, and every valid choice."""
     found: dict[str, list[Any]] = {}
 
     def try_all(kind: type[msgspec.Struct], within: str) -> None:
@@ -246,7 +246,7 @@ def accepted(name: str, example: dict[str, Any]) -> dict[str, list[Any]]:
 
 
 def _extremes(name: str, example: dict[str, Any], key: str, kind: type) -> list[Any]:
-    """By the numbers that a refusal names."""
+    """Find a numeric setting's minimum and maximum from the numbers in its out-of-range error."""
     found = []
     for beyond, pick in ((-(10**12), min), (10**12, max)):
         said = judge(name, example, key, kind(beyond))
@@ -256,11 +256,11 @@ def _extremes(name: str, example: dict[str, Any], key: str, kind: type) -> list[
     return found
 
 
-# --- what the controller serves -----------------------------------------------------------------------------------
+# --- Routes and metrics ----------------------------------------------------------------------------------------------
 
 
 def served() -> tuple[dict[str, Any], dict[str, list[str]]]:
-    """Routes and their schemas; metrics with their labels, of a fleet that has everything."""
+    """Return the routes with their schemas, and the metrics with their labels for a fleet that has them all."""
     import httpx
     from prometheus_client.core import GaugeMetricFamily
 
@@ -316,7 +316,7 @@ def _operation(operation: dict[str, Any]) -> dict[str, Any]:
 
 
 def _schema(schema: dict[str, Any]) -> Any:
-    """A JSON schema without its words; short where it is simple: "string", "@Name", ["one", "or", "another"]."""
+    """Condense a JSON schema and drop its descriptions. A plain type becomes "string", a reference "@Name"."""
     if "$ref" in schema:
         return "@" + schema["$ref"].rpartition("/")[2]
     for key in ("anyOf", "oneOf"):
@@ -346,7 +346,7 @@ def _schema(schema: dict[str, Any]) -> Any:
 
 
 def ansible(tree: Path) -> dict[str, Any]:
-    """Playbooks, and every variable."""
+    """Return the playbooks and the specification of every Ansible variable."""
     files = [*sorted((tree / "ansible/roles").glob("*/meta/argument_specs.yml")), tree / "ansible/variables.yml"]
     variables = {
         name: {key: about[key] for key in ("type", "elements", "required", "choices", "default") if key in about}
@@ -362,11 +362,11 @@ def ansible(tree: Path) -> dict[str, Any]:
     return {"playbooks": plays, "variables": dict(sorted(variables.items()))}
 
 
-# --- a file that people can read ----------------------------------------------------------------------------------
+# --- Writing a readable file -----------------------------------------------------------------------------------------
 
 
 def text_of(value: Any, depth: int = 3) -> str:
-    """JSON with a line for each thing down to `depth`."""
+    """Format `value` as JSON with one line per key, down to `depth` levels."""
     if depth == 0 or not isinstance(value, dict) or not value:
         return json.dumps(value, ensure_ascii=False)
     lines = (f"{json.dumps(key, ensure_ascii=False)}: {text_of(each, depth - 1)}" for key, each in value.items())

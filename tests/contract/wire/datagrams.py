@@ -22,7 +22,7 @@ PATH = "backup"
 
 
 def written() -> dict[str, bytes]:
-    """Return one sample of each format. The first word of its name selects the reader."""
+    """Return one sample of each format. The first word of a sample's name tells `meaning` how to decode it."""
     sender, receiver = probe.name_hash("austin"), probe.name_hash(NODE)
     four, six = Endpoint(ip_address("192.0.2.1"), 51820), Endpoint(ip_address("2001:db8::1"), 51821)
     pings = {
@@ -57,7 +57,7 @@ def written() -> dict[str, bytes]:
 
 
 def meaning(name: str, data: bytes) -> Any:
-    """Return what this release reads from a sample, as JSON values."""
+    """Decode a sample with this release's code, and return it as JSON values."""
     match name.split()[0]:
         case "ping":
             read: Any = discovery.unpack(data, PROBE_KEY, NODE, PATH)

@@ -1,6 +1,6 @@
-"""Reads messages as a release did, from the JSON Schema that was recorded of it.
+"""Decodes messages as an earlier release did, using its recorded JSON Schema.
 
-A release decodes with msgspec and its types alone, so the same types accept, refuse and fill in the same.
+Releases decode only with msgspec and their types, so rebuilding the types reproduces validation and defaults.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ class Reader:
         self._named = cache(lambda name: self._type(schemas[name]))
 
     def read(self, kind: str, payload: str) -> Any:
-        """As side.py answers ["read", kind, payload]."""
+        """Decode a payload, and return the same form as side.py does for ["read", kind, payload]."""
         try:
             return dump(msgspec.json.decode(payload, type=self._named(kind)))
         except msgspec.ValidationError as error:
@@ -55,6 +55,6 @@ class Reader:
                 return bytes
             case _:
                 base = _PLAIN[schema["type"]]
-        # A keyword that is not known here fails: to ignore it would accept more than the release does.
+        # Raise on unknown schema keywords, because ignoring one would accept more than the release does.
         bounds = {_BOUNDS[keyword]: schema[keyword] for keyword in schema.keys() - _OTHER}
         return Annotated[base, msgspec.Meta(**bounds)] if bounds else base

@@ -1,13 +1,15 @@
-"""Keeps what this release says, and how it reads, for the tests of every later one.
+"""Records the messages that this release writes and accepts, for the tests of later releases.
 
     scripts/record-release 0.2       # at a release: also writes tests/contract/wire/0.2
 
-messages.json      what it writes: messages, sealed ones, probe packets, topics
-schemas.json       the messages that it accepts, with bounds and defaults
-meanings.json      what it reads from its own sealed messages, probe packets and topics
-conversation.json  a fleet of three under its controller: a--b is held on the backup, b--c on trial, node c paused;
-                   with their cards and rosters
-datagrams.json     discovery pings, beats, compressed reports and upgrade orders, each with its meaning
+It writes these files:
+
+  messages.json      sample messages, signed messages, probe packets and topics
+  schemas.json       the schemas of accepted messages, with bounds and defaults
+  meanings.json      the decoded form of the signed messages, probe packets and topics
+  conversation.json  the last messages of a three-node fleet, including cards and rosters: a--b is held
+                     on the backup, b--c is on trial, and node c is paused
+  datagrams.json     discovery pings, beats, compressed reports and upgrade orders, raw and decoded
 """
 
 from __future__ import annotations
@@ -33,7 +35,7 @@ WRITTEN = ("samples", "sealed", "packets", "topics")
 
 
 def ask(protocol: Path, requests: list[Any]) -> list[Any]:
-    """What the release answers whose vagus_protocol is in the directory `protocol`."""
+    """Run side.py with the `vagus_protocol` package in the directory `protocol`, and return its responses."""
     done = subprocess.run(
         [sys.executable, "-B", str(WIRE / "side.py")],
         input=json.dumps(requests),
@@ -53,7 +55,7 @@ def written(protocol: Path) -> dict[str, Any]:
 
 
 def frames(said: dict[str, Any]) -> list[list[str]]:
-    """Requests to read what no schema describes."""
+    """Return side.py requests that decode the formats without a schema: signed messages, packets and topics."""
     return [
         *(["open", kind, payload] for kind, payload in said["sealed"]),
         *(["unpack", packet] for packet in said["packets"]),
@@ -68,7 +70,7 @@ def member(node: str) -> Member:
 
 
 class Recorded(Floor):
-    """A floor that keeps the newest of each topic."""
+    """A simulated fleet that keeps the latest message of each node topic."""
 
     def __init__(self) -> None:
         self.broker: dict[str, bytes] = {}
@@ -95,7 +97,7 @@ def conversation() -> list[tuple[str, str]]:
 
 
 def record_reader(directory: Path, protocol: Path) -> None:
-    """One line for each type, and for each meaning."""
+    """Write schemas.json and meanings.json, with one line per entry."""
     schemas, *meanings = ask(protocol, [["schemas"], *frames(written(protocol))])
     types = ",\n".join(f'"{name}": {json.dumps(schema)}' for name, schema in schemas.items())
     (directory / "schemas.json").write_text("{\n" + types + "\n}\n")

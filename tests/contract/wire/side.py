@@ -1,9 +1,9 @@
-"""One release's side of the wire, as a program that imports only that release's protocol:
+"""Encodes and decodes messages in a subprocess that imports only one release's protocol package.
 
     PYTHONPATH=<the directory that holds its vagus_protocol> python side.py <requests.json >answers.json
 
-Requests are lists: see `answer`. What is read is answered with every field, the defaults too; what is not, as
-{"rejected": why}.
+Each request is a list; see `answer`. A decoded message is returned with all fields, including defaults. An invalid one
+is returned as {"rejected": reason}.
 """
 
 from __future__ import annotations
@@ -25,13 +25,13 @@ FLEET, NODE = "home", "tokyo"
 
 
 def schemas() -> dict[str, Any]:
-    """The JSON Schema of every message and of its parts, by name."""
+    """Return the JSON Schema of every message and nested type, by name."""
     _, found = msgspec.json.schema_components([getattr(messages, kind) for kind in KINDS], ref_template="{name}")
     for name, schema in found.items():
         part = getattr(messages, name)
         assert not hasattr(part, "__post_init__"), f"{name} checks what no schema records"
         if "prefixItems" in schema:
-            # It travels as a list: the names say what each place means.
+            # This struct is encoded as an array, so record the field name of each position.
             schema["names"] = part.__struct_fields__
         del schema["title"]
         schema.pop("description", None)
@@ -39,8 +39,11 @@ def schemas() -> dict[str, Any]:
 
 
 def samples() -> list[tuple[str, str]]:
-    """Every message with every field, with none that may be absent, and then each other value of each field alone:
-    every alternative, and what is at a bound."""
+    """Return (type, JSON) samples of every message.
+
+    Each message appears with all fields, with only the required fields, and once for every alternative or boundary
+    value of each field.
+    """
     return [
         (kind, encode(value).decode())
         for kind in KINDS
@@ -49,7 +52,7 @@ def samples() -> list[tuple[str, str]]:
 
 
 def _values(info: Any) -> list[Any]:
-    """Values of a type; the first is a plain one."""
+    """Return sample values of a type, with a typical value first."""
     match info:
         case inspect.StructType():
             return _structs(info)
@@ -122,7 +125,7 @@ def opened(kind: str, payload: bytes) -> Any:
 
 
 def packets() -> list[str]:
-    """Each kind that goes to any release: with a view of each state, and with none."""
+    """Return probe packets of each kind that all releases accept, with and without link states."""
     key, views = signing.probe_key(KEY), tuple((probe.path_hash(state), state) for state in messages.LinkState)
     made = []
     for kind in (each for each in probe.Kind if each.name != "BEAT"):
@@ -140,7 +143,7 @@ def all_topics() -> list[str]:
 
 
 def dump(value: Any) -> Any:
-    """All of a value, defaults too, as JSON has it."""
+    """Convert a value to JSON types, including the fields that have their default."""
     if isinstance(value, Rejected):
         return {"rejected": value.reason}
     if isinstance(value, msgspec.Struct):
