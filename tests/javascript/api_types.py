@@ -17,7 +17,7 @@ from vagus_controller import records, views
 from vagus_controller.history import chart_views
 
 _PLAIN = {"string": "string", "integer": "number", "number": "number", "boolean": "boolean", "null": "null"}
-# store.js adds when the page received them.
+# Views to which store.js adds `heard`, the time at which the page received them.
 _HEARD = ("FleetView", "NodeView", "PairView", "QuorumView")
 
 

@@ -1,4 +1,4 @@
-"""Runs inside the machine: takes a shell script per line of JSON, and answers with its status and output."""
+"""Runs inside the virtual machine: executes one shell script per JSON line and returns status and output."""
 
 import json
 import subprocess

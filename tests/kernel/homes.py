@@ -1,11 +1,13 @@
-"""A VPS and three homes inside the machine. Each node is a network namespace with its own copy of the shipped units.
+"""Builds a VPS and three homes inside the virtual machine.
+
+Each node is a network namespace with its own copy of the shipped systemd units.
 
     vps                 public, the relay; forwards nothing
     a1, a2 ─ router a   one LAN
     b      ─ router b
     c      ─ router c   a random port for each destination, so it has to be relayed
 
-The overlay is a plain bridge. Peers stand in each node's file, as Ansible writes them; there is no broker.
+The overlay is a plain bridge. Each node's settings file lists its peers, as Ansible writes it. There is no broker.
 """
 
 from __future__ import annotations
@@ -70,7 +72,7 @@ mkdir /etc/vagus/{name}; cd /etc/vagus/{name}; umask 077
 printf 'node = "%064d"\\nprobe = "%064d"\\n' {number} 9 >keys.toml; chown vagus-agent keys.toml
 wg genkey | tee wireguard.key | wg pubkey
 """
-# The watchdog's limit is for real processors.
+# The watchdog is disabled, because its timeout is too short for an emulated CPU.
 _DROP_IN: Final = """\
 [Service]
 NetworkNamespacePath=/run/netns/%i
@@ -85,7 +87,7 @@ class Homes:
         self.keys: dict[str, str] = {}
 
     def build(self) -> None:
-        """Everything but starting the units."""
+        """Create the networks, settings and systemd units, without starting the units."""
         run = self.machine.run
         run(_INTERNET + "".join(f"ip netns add {name}\n" for name in {*NODES, *PUBLIC}))
         for name, address in PUBLIC.items():
@@ -115,12 +117,12 @@ class Homes:
         return json.loads(self.run(name, f"{AGENT} doctor --json --config /etc/vagus/{name}/agent.toml", check=False))
 
     def wg(self, name: str, field: str) -> dict[str, str]:
-        """A field of `wg show`, by the peer's name."""
+        """Return one field of `wg show` on a node, keyed by peer name."""
         shown = dict(line.split("\t", 1) for line in self.run(name, f"wg show wg-vagus {field}").splitlines())
         return {peer: shown[key] for peer, key in self.keys.items() if key in shown}
 
     def transports(self, name: str) -> dict[str, str]:
-        """By the kernel's endpoints, whatever the agent reports."""
+        """Return each peer's transport, derived from the kernel's endpoints instead of the agent's report."""
         kinds = {"192": "lan", "198": "direct", "(no": ""}
         return {peer: kinds.get(endpoint[:3], "relayed") for peer, endpoint in self.wg(name, "endpoints").items()}
 

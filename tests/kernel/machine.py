@@ -1,6 +1,6 @@
-"""Debian with its own kernel and systemd under QEMU's emulation, with this tree's agent in /opt/vagus/current.
+"""Boots Debian with its own kernel and systemd in QEMU, with this tree's agent in /opt/vagus/current.
 
-The machine has no network card. Commands reach it over a virtio port (guest.py), and its disks forget every change.
+The machine has no network card. Commands reach it over a virtio port (guest.py), and disk changes are discarded.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from lab.harness.namespaces import LabError
 from lab.harness.services import need
 
 AGENT: Final = "/opt/vagus/current/bin/vagus-agent"
-# Emulation is some twenty times slower than this machine.
+# Timeout in seconds. The emulated machine is about twenty times slower than the host.
 PATIENCE_S: Final = 600.0
 
 _PACKAGES: Final = (
@@ -49,7 +49,7 @@ class Machine:
         self._console = console
 
     def run(self, script: str, *, check: bool = True) -> str:
-        """Runs a shell script as root; returns all that it printed."""
+        """Run a shell script as root and return its combined output."""
         self._port.write(json.dumps(script) + "\n")
         self._port.flush()
         status, output = self.answer()
@@ -96,7 +96,7 @@ def booted(folder: Path) -> Iterator[Machine]:
 
 
 def _system() -> Path:
-    """The folder with kernel, initrd and root disk, built once on each machine."""
+    """Return the folder with the kernel, initrd and root disk, building and caching it on first use."""
     cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "vagus-tests"
     cache.mkdir(parents=True, exist_ok=True)
     target = cache / f"kernel-{own_suite()}-{hashlib.sha256(repr((_PACKAGES, _SET_UP)).encode()).hexdigest()[:12]}"

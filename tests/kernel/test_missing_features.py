@@ -47,7 +47,7 @@ def poll():
 def machine(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machine]:
     with booted(tmp_path_factory.mktemp("machine")) as machine:
         machine.run("mountpoint -q /opt/vagus/current || mount /opt/vagus/current; ip link set lo up")
-        # The stand-in refuses the requests that a test lists in /run/missing, as modprobe does for an unknown module.
+        # This modprobe wrapper logs each request and fails those listed in /run/missing, as for an unknown module.
         script = 'echo "$3" >>/run/requests\ngrep -qxF -- "$3" /run/missing || exec /sbin/modprobe "$@"\nexit 1'
         machine.write("/count-modprobe", f"#!/bin/sh\n{script}")
         machine.run("chmod +x /count-modprobe; touch /run/missing; echo /count-modprobe >/proc/sys/kernel/modprobe")

@@ -1,4 +1,4 @@
-"""The backup on the kernel's WireGuard. The tests share one machine, and the last one takes the tunnels down."""
+"""Tests the backup on kernel WireGuard. The tests share one machine; the last one takes the tunnels down."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def connected(homes: Homes, a: str, b: str, transport: str) -> None:
 
 
 def findings(homes: Homes, name: str) -> dict[str, str]:
-    """Code → remedy."""
+    """Return the remedy for each of the doctor's findings on a node, keyed by code."""
     return {each["code"]: each["remedy"] for each in homes.doctor(name)["findings"]}
 
 
@@ -42,7 +42,7 @@ def test_every_pair_gets_its_best_transport(homes: Homes) -> None:
         connected(homes, a, b, "lan" if a[0] == b[0] else "relayed" if b == "c" and a != "vps" else "direct")
 
 
-def test_the_units_set_key_and_peers_by_netlink(homes: Homes) -> None:
+def test_systemd_units_configure_kernel_wireguard_key_and_peers(homes: Homes) -> None:
     assert "wg-vagus" in homes.run("a1", "ip link show type wireguard")
     _, *device = homes.run("a1", "wg show wg-vagus dump").splitlines()[0].split()
     assert device == [homes.keys["a1"], "52002", "0x80000"]
@@ -72,7 +72,7 @@ print(json.dumps([found.key, peers]))
 """
 
 
-def test_a_device_that_fills_several_netlink_messages_is_read_as_wg_reads_it(homes: Homes) -> None:
+def test_device_spanning_several_netlink_messages_matches_wg_show(homes: Homes) -> None:
     homes.run("internet", "ip link add many type wireguard")
     key, peers = json.loads(homes.python("internet", _MANY_PEERS))
     own, *rows = (line.split() for line in homes.run("internet", "wg show many dump").splitlines())
@@ -81,10 +81,10 @@ def test_a_device_that_fills_several_netlink_messages_is_read_as_wg_reads_it(hom
     assert (len(rows), rows[0][2], rows[0][7], rows[1][3]) == (63, "[2001:db8::1]:65535", "25", "10.1.0.0/16")
 
 
-def test_the_doctor_asks_the_confined_agent(homes: Homes) -> None:
+def test_doctor_gets_transports_from_the_sandboxed_agent(homes: Homes) -> None:
     def said() -> bool:
         found = homes.doctor("a1")
-        # This fleet has no broker.
+        # This fleet has no broker, so that is the only expected problem.
         fit = {each["code"] for each in found["findings"] if each["state"] == "problem"} == {"broker-unreachable"}
         return fit and all(f"({how}," in str(found) for how in ("LAN", "direct", "relayed by vps"))
 
@@ -117,7 +117,7 @@ def test_relayed_packets_are_fragmented_for_a_narrow_line(homes: Homes) -> None:
     # A starting agent sends its full-size probes at once.
     homes.systemctl("restart", "vagus-agent", "b")
     until(homes, lambda: "mtu 1200" in homes.run("b", "ip route show dev wg-vagus"))
-    # The reply is not fragmented, and passes because only the way to c is narrow.
+    # The unfragmented reply passes, because only the direction towards c has the small MTU.
     until(homes, lambda: homes.pings("b", "c", "-M do -s 1252"))
     homes.run("router-c", "nft delete table netdev line")
 
@@ -183,7 +183,7 @@ def test_a_missing_kernel_module_is_named_and_the_remedy_works(homes: Homes) -> 
     connected(homes, "b", "c", "relayed")
 
 
-def test_a_node_with_the_unit_of_release_0_2_is_relayed_and_told_what_it_lacks(homes: Homes) -> None:
+def test_node_with_0_2_unit_is_relayed_and_reports_missing_capability(homes: Homes) -> None:
     units = json.loads((REPOSITORY / "tests/contract/stored/0.2/joined.json").read_text())["units"]
     homes.systemctl("stop", "vagus-agent", "b")
     homes.machine.write("/etc/systemd/system/vagus-agent@b.service", units["vagus-agent.service"])
@@ -194,7 +194,7 @@ def test_a_node_with_the_unit_of_release_0_2_is_relayed_and_told_what_it_lacks(h
     assert "CAP_NET_RAW" in findings(homes, "b")["discovery-refused"]
 
 
-def test_tunnel_down_leaves_nothing(homes: Homes) -> None:
+def test_tunnel_down_leaves_no_interface_rule_route_or_socket(homes: Homes) -> None:
     assert "Main process exited" not in homes.machine.run("journalctl -u 'vagus-*'"), homes.logs()
     homes.systemctl("stop", "vagus-agent", "vps", "c")
     homes.systemctl("stop", "vagus-tunnel", "vps", "c")

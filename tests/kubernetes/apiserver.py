@@ -26,7 +26,10 @@ _NEW_KEY: Final = ("-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nod
 
 
 class ApiServer:
-    """On `host`, at its service address and 127.0.0.1. Without `etcd`, a URL, it starts an etcd of its own."""
+    """A kube-apiserver that listens on `host`'s service address and on 127.0.0.1.
+
+    `etcd` is the URL of an existing etcd. If it is empty, the server gets its own.
+    """
 
     def __init__(self, lab: Lab, host: Host, etcd: str = "") -> None:
         self.host = host
@@ -76,13 +79,16 @@ class ApiServer:
         subprocess.run([*command, *files], cwd=self.folder, check=True, capture_output=True)
 
     def certificate(self, name: str, subject: str, names: str = "") -> tuple[Path, Path]:
-        """NAME.crt and NAME.key, signed by the cluster's authority."""
+        """Create NAME.crt and NAME.key, signed by the cluster's CA, and return their paths."""
         signed = ["-CA", "server-ca.crt", "-CAkey", "server-ca.key", "-addext", "basicConstraints=CA:FALSE"]
         self._openssl("-subj", subject, *signed, *(["-addext", f"subjectAltName={names}"] if names else []), name=name)
         return self.folder / f"{name}.crt", self.folder / f"{name}.key"
 
     def kubeconfig(self, name: str, subject: str, *, url: str = "", embedded: bool = False) -> Path:
-        """For a client certificate. k3s names the files; kubeadm has them `embedded`."""
+        """Write a kubeconfig with a new client certificate, and return its path.
+
+        It references the certificate files as k3s does, or embeds them as kubeadm does if `embedded` is set.
+        """
         certificate, key = self.certificate(f"client-{name}", subject)
 
         def entry(field: str, file: Path) -> str:
@@ -113,7 +119,7 @@ users:
         return file
 
     def api(self, path: str, body: object = None, *, method: str = "") -> Any:
-        """As the administrator: GET, or with a body POST. PATCH merges."""
+        """Send a request as the administrator: GET by default, or POST with a body. PATCH is a merge patch."""
         return json.loads(self._send(method or ("GET" if body is None else "POST"), path, body))
 
     def _send(self, method: str, path: str, body: object = None) -> bytes:
@@ -128,7 +134,7 @@ users:
                 raise OSError(f"{method} {path}: {error.code} {error.read()[:500]!r}") from None
 
     def add_node(self, name: str, address: str, pod_network: str = "", *roles: str) -> None:
-        """A Node that is Ready."""
+        """Create a Node whose status is Ready."""
         labels = {f"node-role.kubernetes.io/{role}": "true" for role in roles}
         status = {"addresses": [{"type": "InternalIP", "address": address}], **_ready("True")}
         node = {"metadata": {"name": name, "labels": labels}, "spec": {"podCIDR": pod_network}, "status": status}

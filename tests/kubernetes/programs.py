@@ -1,4 +1,4 @@
-"""Kubernetes' own programs, as conda-forge builds them. Debian has no package of them."""
+"""Installs the Kubernetes programs from conda-forge, because Debian does not package them."""
 
 from __future__ import annotations
 
@@ -14,7 +14,10 @@ VERSION: Final = "1.34.3"
 
 
 def programs() -> Path:
-    """The folder with kube-apiserver, kube-controller-manager and kube-proxy. The first call installs 500 MB."""
+    """Return the folder with kube-apiserver, kube-controller-manager and kube-proxy.
+
+    The first call installs 500 MB.
+    """
     caches = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "vagus-tests"
     caches.mkdir(parents=True, exist_ok=True)
     prefix = caches / f"kubernetes-{VERSION}"

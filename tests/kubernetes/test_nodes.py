@@ -1,4 +1,4 @@
-"""The cluster's Nodes, from a real kube-apiserver, beside what the fleet's packets say."""
+"""Tests reading Nodes from a real kube-apiserver and comparing them with the fleet's own observations."""
 
 from __future__ import annotations
 
@@ -43,14 +43,14 @@ def read(server: ApiServer, kubeconfig: Path) -> Any:
 
 
 @pytest.mark.parametrize(("subject", "embedded"), [(KUBE_PROXY, False), ("/CN=system:kube-scheduler", True)])
-def test_the_identities_of_k3s_and_kubeadm_list_the_nodes(server: ApiServer, subject: str, embedded: bool) -> None:
+def test_k3s_and_kubeadm_credentials_can_list_nodes(server: ApiServer, subject: str, embedded: bool) -> None:
     nodes = read(server, server.kubeconfig("user", subject, embedded=embedded))["nodes"]
     assert [each["name"] for each in nodes] == ["k-pi1", "k-pi2", "k-vps"]
     own = {"addresses": [server.host.service], "pod_networks": [f"10.42.{server.host.number}.0/24"]}
     assert nodes[2] == {"name": "k-vps", "ready": True, "control_plane": True, **own}
 
 
-def test_a_token_lists_the_nodes_and_a_wrong_one_is_named(server: ApiServer) -> None:
+def test_service_account_token_lists_nodes_and_wrong_token_is_reported(server: ApiServer) -> None:
     accounts, rbac = "/api/v1/namespaces/default/serviceaccounts", "/apis/rbac.authorization.k8s.io/v1"
     server.api(accounts, {"metadata": {"name": "vagus"}})
     rule = {"apiGroups": [""], "resources": ["nodes"], "verbs": ["list"]}
@@ -71,7 +71,7 @@ def test_a_kubelets_identity_is_refused_with_a_remedy(server: ApiServer) -> None
     assert "use kube-proxy's" in found["error"]
 
 
-def test_a_long_list_is_read_in_pages_up_to_the_limit(server: ApiServer) -> None:
+def test_node_list_is_paginated_and_limited_to_100_nodes(server: ApiServer) -> None:
     file, names = server.kubeconfig("user", KUBE_PROXY), [f"many-{number}" for number in range(98)]
     for name in names:
         server.add_node(name, "192.0.2.1")
@@ -84,7 +84,7 @@ def test_a_long_list_is_read_in_pages_up_to_the_limit(server: ApiServer) -> None
             server.api(f"/api/v1/nodes/{name}", method="DELETE")
 
 
-def test_vagus_reports_where_kubernetes_differs(lab: Lab, server: ApiServer) -> None:
+def test_differences_between_kubernetes_nodes_and_fleet_are_reported(lab: Lab, server: ApiServer) -> None:
     def view() -> Any:
         return lab.api("/api/v1/kubernetes")
 

@@ -1,4 +1,4 @@
-"""vagus under kube-apiserver, kube-proxy and flannel themselves, on the reference fleet, with etcd 3.5 and 3.6."""
+"""Tests vagus on the reference fleet with the real kube-apiserver, kube-proxy, flannel and etcd 3.5 and 3.6."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ CLIENT, SERVER, OUTSIDER = "a1", "b1", "a2"
 
 class KubernetesLab(ClusterLab):
     def _start_services(self, host: Host) -> None:
-        """kube-proxy does, once there is an API server."""
+        """Do nothing, because the real kube-proxy sets up the services once the API server runs."""
 
     def start_kubernetes(self, proxy_mode: str) -> ApiServer:
         [kind], there = self.kinds, self[SERVER]
@@ -42,7 +42,7 @@ class KubernetesLab(ClusterLab):
             api.api("/apis/discovery.k8s.io/v1/namespaces/default/endpointslices", endpoints)
         client = self[CLIENT]
         api.add_node(client.name, client.service, f"10.{KINDS[kind]}.{client.number}.0/24")
-        # These limits belong to the whole machine.
+        # These conntrack limits are machine-wide, so kube-proxy must not change them.
         untouched = ("conntrack-max-per-core", "conntrack-tcp-timeout-established", "conntrack-tcp-timeout-close-wait")
         proxy = client.spawn(
             [
@@ -61,7 +61,7 @@ class KubernetesLab(ClusterLab):
 
 
 def watch_from_a_pod(lab: KubernetesLab, api: ApiServer) -> Path:
-    """Through the service `kubernetes`. Returns the file that gets the events."""
+    """Watch ConfigMaps from a pod through the `kubernetes` service, and return the file that logs the events."""
     certificate, key = api.certificate("watcher", "/O=system:masters/CN=watcher")
     curl = ["curl", "-sSN", "--noproxy", "*", "--cacert", api.ca, "--cert", certificate, "--key", key]
     curl += ["--connect-to", f":{API_PORT}:10.43.0.1:443", f"{api.url}/api/v1/namespaces/default/configmaps?watch=1"]
@@ -79,7 +79,9 @@ def cluster(request, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterato
         yield lab, lab.start_kubernetes(proxy_mode), version
 
 
-def test_a_running_cluster_notices_nothing(cluster: tuple[KubernetesLab, ApiServer, str]) -> None:
+def test_cluster_connections_survive_installation_failover_and_failback(
+    cluster: tuple[KubernetesLab, ApiServer, str],
+) -> None:
     lab, api, version = cluster
     flows, events, names = Flows(lab), watch_from_a_pod(lab, api), (f"change-{number}" for number in range(99))
     flows.open(list(lab.flows(CLIENT, SERVER, OUTSIDER)))
@@ -112,7 +114,7 @@ def test_a_running_cluster_notices_nothing(cluster: tuple[KubernetesLab, ApiServ
     all_pass()
 
 
-def test_a_node_that_boots_without_tailscale_is_reached_and_has_no_pod_network() -> None:
+def test_node_booted_without_tailscale_is_reachable_but_has_no_pod_network() -> None:
     with ClusterLab(["vxlan"], controller=CONTROLLER) as lab:
         lab.start_cluster()
         lab.install()
@@ -132,7 +134,7 @@ def test_a_node_that_boots_without_tailscale_is_reached_and_has_no_pod_network()
         lab.until_pods_are_proven()
 
 
-def test_pods_that_are_predicted_to_be_lost_are_and_no_others() -> None:
+def test_predicted_pod_connectivity_matches_a_real_tailscale_outage() -> None:
     with ClusterLab(["tailscale"], controller=CONTROLLER) as lab:
 
         def answers(a: str, b: str) -> bool:
