@@ -1,6 +1,6 @@
-"""Lab tests need root and the Debian packages: without them they fail, loudly; they are never skipped.
+"""Shared fixtures for lab tests, which fail instead of skipping without root or the Debian packages.
 
-A test that fails shows the logs of its labs, which are gone with the lab.
+A failing test prints the logs of its labs, because those are deleted with the lab.
 """
 
 from __future__ import annotations
@@ -16,13 +16,13 @@ import pytest
 from lab.fleet_helpers import THREE, healed, running
 from lab.harness import Lab
 
-# Fleets get the CPU before the other tiers. With an equal share their round trips are hundreds of milliseconds: they
-# probe more, move traffic and take longer. In the environment, so that it holds for the demo that a test starts.
+# Give fleets CPU priority over other test tiers. With an equal share, round trips take hundreds of milliseconds, so
+# fleets probe more, move traffic and run longer. An environment variable also reaches a demo that a test starts.
 os.environ.setdefault("VAGUS_LAB_WEIGHT", "12")
 
-# Several files run at a time, in this order: nobody is left with a long one alone at the end.
+# Test files run in parallel and start in this order, longest first, so that no worker finishes long after the rest.
 LONGEST = (
-    # Where Tailscale has to be built first.
+    # This file may have to build Tailscale first.
     "homes",
     "cgnat",
     "crash_matrix",
@@ -51,7 +51,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 @runtime_checkable
 class Logged(Protocol):
-    """A lab, or hosts that boot: its logs are there as long as its directory is."""
+    """A lab or a set of booted hosts. Its logs are available as long as its directory exists."""
 
     @property
     def dir(self) -> Path: ...
@@ -61,14 +61,14 @@ class Logged(Protocol):
 
 @pytest.fixture(scope="module")
 def shared() -> Iterator[Lab]:
-    """A VPS with broker and controller, and two Pis; a module that needs another fleet has its own."""
+    """Run a VPS with broker and controller, and two Pis. Modules that need another fleet override this."""
     with running(THREE) as lab:
         yield lab
 
 
 @pytest.fixture
 def lab(shared: Lab) -> Iterator[Lab]:
-    """The module's fleet: all well before a test, and after it."""
+    """Provide the module's shared fleet, and make sure that it is healthy before and after the test."""
     with healed(shared) as lab:
         yield lab
 

@@ -45,11 +45,11 @@ HOSTS = (
     HostSpec("tokyo-pi", "tokyo", frozenset({"etcd"})),
 )
 HOMES = {"austin": RouterSpec(), "berlin": RouterSpec(), "tokyo": CARRIER_GRADE}
-# The best that these routers allow: pairs by how their backup connects.
+# Expected number of pairs for each backup transport: the best result that these routers allow.
 TRANSPORTS = {"lan": 1, "direct": 6, "relayed": 3}
 PAIRS = sum(TRANSPORTS.values())
 STREAM = ("austin-pi", "tokyo-pi")
-# Shorter than the default of 60 s, because somebody is watching.
+# Seconds before failback. This is shorter than the default of 60 s, so that the viewer need not wait.
 FAILBACK_HOLD_S = 6.0
 # All hosts share one kernel, so each counts the other hosts' daemons as its own load.
 SPIKE_PER_CORE = 4.0
@@ -63,7 +63,7 @@ CONTROLLER = {
 }
 # The timers that k3s gives its etcd, in milliseconds.
 ETCD_TIMERS = ("--heartbeat-interval=500", "--election-timeout=5000")
-# Seconds to wait for a detail that only improves the story, such as a direct path in place of a relayed one.
+# Seconds to wait for an optional detail of the demo, such as a direct path in place of a relayed one.
 DETAIL_S = 5.0
 COLUMNS = 80
 
@@ -108,7 +108,7 @@ Commands at the prompt:
 
 
 class Broken(Exception):
-    """Something that the story needs did not happen."""
+    """A required step of the demo did not happen in time."""
 
 
 @dataclass
@@ -122,7 +122,7 @@ class Step:
 
 
 class Story:
-    """Prints the steps as they happen, and keeps them for the JSON file."""
+    """Prints the demo's steps as they happen, and records them for the JSON file."""
 
     def __init__(self) -> None:
         self.began = time.monotonic()
@@ -139,7 +139,7 @@ class Story:
         print(_wrap(text, "   "), flush=True)
 
     def check(self, claim: str, held: bool, **figures: Any) -> None:
-        """Print a fact that the exit status depends on."""
+        """Print the result of a check. A failed check makes the demo exit with status 1."""
         self.steps.append(Step("claim", self._elapsed_s(), None, claim, held, figures))
         print(_wrap(claim, "   ✓ " if held else "   ✗ FAILED: ", "     "), flush=True)
 
@@ -158,7 +158,7 @@ class Traffic(NamedTuple):
 
 
 def run_story(lab: Lab, story: Story, port: int) -> None:
-    """Run the whole story. Raises Broken if it cannot go on."""
+    """Run all steps of the demo. Raise `Broken` if a step does not complete."""
     _start_fleet(lab, story, port)
     with UdpStream(lab, *STREAM) as udp, TcpStream(lab, *STREAM, interval_s=0.02) as tcp, EtcdWatch(lab) as etcd:
         traffic = Traffic(udp, tcp, etcd)
@@ -232,7 +232,7 @@ def _restore_overlay(lab: Lab, story: Story, traffic: Traffic) -> None:
 
 
 def _check_traffic(story: Story, traffic: Traffic, since: float, leaders_before: set[tuple[str, int]]) -> None:
-    """Check that the TCP connection and etcd work now, and that neither had to start over after `since`."""
+    """Check that the TCP connection and etcd work now, with no reconnect or election after `since`."""
     tcp, now = traffic.tcp, time.monotonic()
     _until(lambda: not tcp.alive or tcp.receipts()[-1].sent > now, "the TCP connection to carry data again")
     story.check("The TCP connection survived.", tcp.alive and tcp.connections() == 1, ended=tcp.ended())
@@ -262,7 +262,8 @@ def _overload_node(lab: Lab, story: Story) -> None:
     tasks = int(2.5 * SPIKE_PER_CORE * max(os.cpu_count() or 1, 3.2))
     story.note(f'{tasks} busy processes named "k3s" start on {victim}.')
     began = time.monotonic()
-    # A lab host has a fraction of one machine. At normal priority, these would starve its agent and its tunnels.
+    # A lab host gets only part of one machine. At normal priority, the busy processes would starve its agent and
+    # tunnels.
     hog = lab[victim].hog(tasks, PATIENCE_S + DETAIL_S, name="k3s", nice=19)
     try:
         reason = _until(lambda: _spike(lab, victim, tasks), f"vagus to report a load spike on {victim}")
@@ -278,7 +279,7 @@ def _overload_node(lab: Lab, story: Story) -> None:
         story.note("This machine is busy, so k3s got too little CPU to be named as the cause.")
 
 
-# --- asking the controller -----------------------------------------------------------------------------------------
+# --- Querying the controller -----------------------------------------------------------------------------------------
 
 
 def _page(lab: Lab) -> str:
@@ -308,7 +309,7 @@ def _failovers(lab: Lab) -> dict[str, str]:
 
 
 def _backups(lab: Lab) -> dict[str, list[str]]:
-    """Transport → the pairs whose backup uses it."""
+    """Return the pairs grouped by the transport that their backup uses."""
     found: dict[str, list[str]] = {}
     for pair in _fleet(lab)["pairs"]:
         found.setdefault(pair["paths"][-1]["transport"], []).append(" ↔ ".join(pair["nodes"]))
@@ -372,11 +373,11 @@ def _rounded(seconds: float | None) -> float | None:
     return None if seconds is None else round(seconds, 4)
 
 
-# --- the prompt ----------------------------------------------------------------------------------------------------
+# --- Interactive prompt ----------------------------------------------------------------------------------------------
 
 
 def play(lab: Lab) -> None:
-    """Break and mend by words until `quit`, end of input or a signal."""
+    """Read and run fault commands until `quit`, end of input or a signal."""
     print(f"\nThe fleet keeps running.\n{_page(lab)}")
     if not sys.stdin.isatty():
         print("Press Ctrl-C to stop.", flush=True)
@@ -427,9 +428,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
             socket.create_server(("127.0.0.1", options.port)).close()
         except OSError as error:
             parser.error(f"--port {options.port}: {os.strerror(error.errno or 0)}")
-    # A shell that starts it in the background has Ctrl-C ignored.
+    # Restore Ctrl-C handling, because a shell starts background jobs with SIGINT ignored.
     signal.signal(signal.SIGINT, signal.default_int_handler)
-    # Also when the terminal goes away, unless nohup says otherwise.
+    # Also clean up on SIGTERM and when the terminal closes, unless the signal is ignored, as under nohup.
     for ends in (signal.SIGTERM, signal.SIGHUP):
         if signal.getsignal(ends) is not signal.SIG_IGN:
             signal.signal(ends, lambda number, _frame: sys.exit(128 + number))

@@ -1,4 +1,4 @@
-"""A whole running fleet on a lab, and what the tests ask of it: the controller's word, the kernels', the broker's."""
+"""Helpers that run a whole fleet in a lab and query its controller, kernels and broker."""
 
 from __future__ import annotations
 
@@ -32,13 +32,13 @@ THREE = (VPS, HostSpec("pi1", "tokyo"), HostSpec("pi2", "austin"))
 FOUR = (*THREE, HostSpec("pi3", "berlin"))
 FOUR_WITH_ETCD = (VPS, *(HostSpec(spec.name, spec.site, {"etcd"}) for spec in FOUR[1:]))
 
-# Agents run with the shipped settings, of which tests need to know these.
+# Agent defaults that tests depend on, in seconds. Lab agents run with the shipped settings.
 REPORT_S = 2.0
 ORPHANED_AFTER_S = 5.0
-# All hosts share one kernel, and each takes the whole machine's load for its own.
+# Disable load alerts, because all hosts share one kernel and each sees the whole machine's load.
 SHARED_KERNEL: Settings = {"load": {"enter_per_core": 1000.0}}
-# A fleet that takes one fault after another is flapping: the shipped damping would keep it on its backup for an hour.
-# test_defaults.py fails over and back with the shipped hold and damping.
+# Tests inject many faults in a row, so the default flap damping would keep a pair on its backup for an hour.
+# test_defaults.py covers the default hold time and damping.
 FAILBACK_HOLD_S = 1.0
 CONTROLLER: Settings = {
     **SHARED_KERNEL,
@@ -49,13 +49,16 @@ CONTROLLER: Settings = {
 }
 
 
-# A controller that is away for the moment is no answer.
+# Keep polling while the controller is temporarily unreachable.
 until = partial(patience.until, every_s=0.15, despite=(urllib.error.URLError, ConnectionError, TimeoutError))
 
 
 def begin(lab: Lab, what: str, body: object) -> None:
-    """Asks for one of the controller's `what` (/api/v1/…), again while it is refused: a standby of a busy machine is
-    unproven now and then. When the controller dies before it answers, the caller sees what had begun."""
+    """POST `body` to /api/v1/`what`, retrying while the controller refuses it.
+
+    On a busy machine, a standby path is occasionally unproven. If the controller dies before it responds, this returns,
+    and the caller can check what had started.
+    """
     refusals: list[str] = []
 
     def begun() -> bool:
@@ -73,7 +76,7 @@ def begin(lab: Lab, what: str, body: object) -> None:
 
 
 def holds(condition: Callable[[], object], seconds: float, what: str) -> None:
-    """The condition stays true for so long: what must not happen does not."""
+    """Assert that `condition` stays true for `seconds`."""
     end = time.monotonic() + seconds
     while time.monotonic() < end:
         assert condition(), what
@@ -81,7 +84,7 @@ def holds(condition: Callable[[], object], seconds: float, what: str) -> None:
 
 
 def shake_hands(lab: Lab) -> None:
-    """One end opens each tunnel. For experiments that want the handshakes done; tests start without it."""
+    """Trigger the WireGuard handshake of every tunnel. Experiments use this; tests start without it."""
     hosts = list(lab.hosts.values())
     for turn, host in enumerate(hosts[:-1], 1):
         peers = [address for peer in hosts[turn:] for address in (peer.overlay, peer.backup)]
@@ -97,7 +100,10 @@ def running(
     etcd: bool = False,
     cgnat: bool = False,
 ) -> Iterator[Lab]:
-    """A lab with broker, agents and controller, all well. `cgnat`: on 100.x addresses, Tailscale's drop lifted."""
+    """Run a lab with broker, agents and controller, and yield it once the fleet is healthy.
+
+    With `cgnat`, nodes use their 100.x addresses and Tailscale's CGNAT drop rule is disabled.
+    """
     with Lab(specs, cgnat=cgnat, agent=agent, controller=merge(CONTROLLER, controller or {})) as lab:
         if cgnat:
             lab.cgnat_drop(False)
@@ -115,7 +121,7 @@ def running(
         yield lab
 
 
-# --- the controller's word -----------------------------------------------------------------------------------------
+# --- Querying the controller -----------------------------------------------------------------------------------------
 
 
 def fleet(lab: Lab) -> Any:
@@ -135,12 +141,12 @@ def pair(lab: Lab, a: str, b: str) -> Any:
 
 
 def verdict(lab: Lab, a: str, b: str, path: PathName) -> Any:
-    """The link verdict of one path of a pair."""
+    """Return the controller's verdict on one path of a pair."""
     return next(one["verdict"] for one in pair(lab, a, b)["paths"] if one["path"] == path)
 
 
 def problem(lab: Lab, path: str, body: object) -> tuple[int, str]:
-    """(status, detail) of a request that must not succeed."""
+    """POST a request that must fail, and return its status and error detail."""
     try:
         answer = lab.api(path, method="POST", body=body)
     except urllib.error.HTTPError as error:
@@ -150,7 +156,7 @@ def problem(lab: Lab, path: str, body: object) -> tuple[int, str]:
 
 
 class Since:
-    """What the controller wrote down from here on."""
+    """Gives access to the ledger entries and events recorded after this object was created."""
 
     def __init__(self, lab: Lab) -> None:
         self._lab = lab
@@ -165,29 +171,31 @@ class Since:
         return [one for one in reversed(found) if one["id"] > self._ids[what]]
 
     def ledger(self, action: str = "", subject: str = "") -> list[Any]:
-        """Oldest first."""
+        """Return the new ledger entries that match, oldest first."""
         found = self._entries("ledger")
         return [one for one in found if action in ("", one["action"]) and subject in ("", one["subject"])]
 
     def moves(self, *which: tuple[str, str]) -> set[tuple[str, str]]:
-        """(action, pair) of everything that moved traffic, of all pairs or of `which`."""
+        """Return (action, pair) for each new ledger entry that moved traffic, limited to `which` if given."""
         names = {pair_name(*one) for one in which}
         moving = ("failover", "failback", "switchover", "adopt", "revert")
         found = [one for one in self.ledger() if one["action"] in moving]
         return {(one["action"], one["subject"]) for one in found if not names or one["subject"] in names}
 
     def unfounded(self) -> set[str]:
-        """Pairs that failed over although neither end called the overlay down. (On a starved machine a tunnel may stand
-        still for longer than an overlay may: a pair that nobody cut moves too, and rightly so.)"""
+        """Return the pairs that failed over although neither end reported the overlay as down.
+
+        On an overloaded machine, a tunnel can stall long enough for a pair to fail over correctly without being cut.
+        """
         failed_over = {subject for action, subject in self.moves() if action == "failover"}
         return {name for name in failed_over if not self.downs(f"{name}/overlay")}
 
     def downs(self, link: str = "") -> list[Any]:
-        """Events in which an agent calls a link down."""
+        """Return the new events in which an agent reports a link as down."""
         return self.events("link", "is down", link)
 
     def events(self, kind: str = "", text: str = "", subject: str = "") -> list[Any]:
-        """Oldest first."""
+        """Return the new events that match, oldest first."""
         found = self._entries("events")
         return [
             one
@@ -196,11 +204,11 @@ class Since:
         ]
 
 
-# --- the kernels' word ---------------------------------------------------------------------------------------------
+# --- Querying the kernels --------------------------------------------------------------------------------------------
 
 
 def routes(lab: Lab, host: str, peers: Iterable[str]) -> dict[str, tuple[str, str]]:
-    """Peer → the devices of the host's routes to its service addresses, IPv4 and IPv6; "" without a route."""
+    """Return the devices that `host` uses to reach each peer, as (IPv4, IPv6). "" means no route."""
     wanted = {peer: (lab[peer].service, lab[peer].service6) for peer in peers}
     asked = "".join(f"route get {address}\n" for addresses in wanted.values() for address in addresses)
     done = lab[host].run(["ip", "-force", "-json", "-batch", "-"], check=False, input=asked)
@@ -218,7 +226,7 @@ def kernel_goes(lab: Lab, host: str, peer: str, path: PathName) -> bool:
 
 
 def table(lab: Lab, host: str, peer: str = "") -> list[str]:
-    """The host's rules and the agent's routes, as `ip` prints them: all, or the routes to one peer."""
+    """Return the host's rules and the agent's routes as `ip` prints them, or only the routes to `peer`."""
     commands = ("ip rule", "ip -6 rule", "ip route show table 5180", "ip -6 route show table 5180")
     lines = sorted(line.strip() for line in lab[host].run(["sh", "-c", "; ".join(commands)]).stdout.splitlines())
     if not peer:
@@ -236,7 +244,7 @@ def pairs(lab: Lab) -> list[tuple[str, str]]:
 
 
 def ends_go(lab: Lab, path: PathName, which: Iterable[tuple[str, str]]) -> bool:
-    """Whether both ends' kernels of every pair use `path`, for IPv4 and IPv6."""
+    """Return whether the kernels at both ends of every pair use `path`, for IPv4 and IPv6."""
     peers: dict[str, list[str]] = {}
     for a, b in which:
         peers.setdefault(a, []).append(b)
@@ -245,7 +253,7 @@ def ends_go(lab: Lab, path: PathName, which: Iterable[tuple[str, str]]) -> bool:
 
 
 def settled_on(lab: Lab, path: PathName, which: Iterable[tuple[str, str]] | None = None) -> bool:
-    """Whether the pairs (default: all) are settled on `path`, by the controller's word and by their kernels'."""
+    """Return whether the controller and the kernels agree that the pairs (default: all) have settled on `path`."""
     wanted = list(which if which is not None else pairs(lab))
     told = {one["name"]: one for one in fleet(lab)["pairs"]}
     for a, b in wanted:
@@ -261,12 +269,12 @@ def until_settled(lab: Lab, path: PathName, which: Iterable[tuple[str, str]] | N
 
 
 def until_well(lab: Lab) -> None:
-    """Every node reports, every path of every pair is proven, and traffic is on the overlay."""
+    """Wait until every node reports, every path is proven, and all traffic is on the overlay."""
 
     def well() -> bool:
         told = fleet(lab)
         ready = [one["name"] for one in told["nodes"] if one["liveness"]["state"] == "fresh"]
-        # Not "up": a minute of loss leaves a link degraded, and busy cores lose probes.
+        # Check "proven" instead of "up": busy CPUs lose probes, which leaves a link degraded for a minute.
         proven = [path["proven"] for one in told["pairs"] for path in one["paths"]]
         return (
             told["observer"]["state"] == "connected"
@@ -280,7 +288,7 @@ def until_well(lab: Lab) -> None:
 
 
 def failback(lab: Lab, a: str, b: str) -> None:
-    """By hand, once the overlay is proven."""
+    """Wait until the overlay is proven, then fail the pair back as an operator would."""
     name = pair_name(a, b)
     until(lambda: next(one["proven"] for one in pair(lab, a, b)["paths"] if one["path"] == "overlay"), "overlay proven")
     lab.api("/api/v1/failback", method="POST", body={"pair": name})
@@ -288,7 +296,7 @@ def failback(lab: Lab, a: str, b: str) -> None:
 
 
 def heal(lab: Lab) -> None:
-    """Mends both networks and waits until all is as `running` gave it."""
+    """Restore both networks, fail back held pairs, and wait until the fleet is healthy."""
     lab.mend("overlay")
     lab.mend("backup")
     for one in fleet(lab)["pairs"]:
@@ -299,7 +307,7 @@ def heal(lab: Lab) -> None:
 
 @contextlib.contextmanager
 def healed(lab: Lab) -> Iterator[Lab]:
-    """All well before and after what a test does, and nothing has left a host in the clear."""
+    """Ensure that the fleet is healthy before and after a test, and that no packet left a host unencrypted."""
     until_well(lab)
     leaks = lab.leaks()
     yield lab
@@ -308,7 +316,7 @@ def healed(lab: Lab) -> Iterator[Lab]:
 
 
 def state(lab: Lab) -> str:
-    """For a failure's report."""
+    """Describe the fleet's current state for an assertion message."""
     try:
         told = fleet(lab)
     except OSError as error:
@@ -327,14 +335,14 @@ def state(lab: Lab) -> str:
 
 
 def restart_agents(lab: Lab, *names: str, settings: Settings | None = None) -> None:
-    """SIGTERM and start again, with other settings perhaps."""
+    """Stop the agents (default: all) with SIGTERM and start them again, optionally with other settings."""
     names = names or tuple(agents(lab))
     with ThreadPoolExecutor() as side_by_side:
         list(side_by_side.map(lambda name: lab.process(name, "agent").stop(), names))
     lab.start_agents(*names, settings=settings)
 
 
-# --- the broker's word ---------------------------------------------------------------------------------------------
+# --- Querying the broker ---------------------------------------------------------------------------------------------
 
 
 class Heard(NamedTuple):
@@ -344,7 +352,7 @@ class Heard(NamedTuple):
 
 
 class Wire:
-    """A client of the lab's broker from outside, with one user's password: what anybody with it could do."""
+    """An external MQTT client of the lab's broker that logs in with `user`'s password."""
 
     def __init__(self, lab: Lab, user: str = "controller", *subscribe: str) -> None:
         broker = lab.the("broker")
@@ -385,15 +393,15 @@ class Wire:
         self.on_heard(heard)
 
     def publish(self, topic: str, payload: bytes, *, retain: bool = False) -> None:
-        """QoS 1; returns once the broker has it."""
+        """Publish with QoS 1 and wait for the broker's acknowledgement."""
         self._client.publish(topic, payload, qos=1, retain=retain).wait_for_publish(PATIENCE_S)
 
 
 def retained(lab: Lab, leaf: topics.NodeLeaf) -> dict[str, bytes]:
-    """node → what the broker retains of it."""
+    """Return each node's retained message on the topic `leaf`, keyed by node name."""
     wanted, echo = f"{topics.ROOT}/{FLEET}/nodes/+/{leaf}", f"{topics.ROOT}/{FLEET}/echo/{secrets.token_hex(4)}"
     with Wire(lab, "controller", wanted, echo) as wire:
-        # What is retained comes before anything that is published afterwards.
+        # Retained messages arrive before any later message, so the echo marks their end.
         wire.publish(echo, b"that is all")
         until(lambda: any(one.topic == echo for one in wire.heard), "the broker's echo")
         found = {}
@@ -413,8 +421,10 @@ def desired_of(lab: Lab, name: str, payload: bytes) -> Desired:
 def sealed(
     lab: Lab, name: str, term: tuple[int, int], assignments: Mapping[str, str], *, key: bytes | None = None
 ) -> bytes:
-    """A desired as a controller called "mallory" would send it; `key`: the fleet key that it has, by default the real
-    one."""
+    """Return a signed `Desired` message from a rogue controller named "mallory".
+
+    `key` is the fleet key that it signs with, and defaults to the real one.
+    """
     body = Desired(
         v=1,
         fleet=FLEET,

@@ -1,7 +1,7 @@
-"""Sends the largest packets that the kernel allows. Standard library only.
+"""Sends the largest packets that the kernel allows. Uses only the standard library.
 
-serve           answers UDP datagrams with their length, and echoes TCP
-send ADDRESS…   prints the addresses that did not get a full datagram, or 50 kB both ways on a new connection
+serve           replies to UDP datagrams with their length, and echoes TCP
+send ADDRESS…   prints the addresses for which a full-size datagram or a 50 kB TCP echo failed
 """
 
 from __future__ import annotations

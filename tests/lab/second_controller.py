@@ -1,4 +1,4 @@
-"""A second controller beside a lab's own."""
+"""Runs a second controller alongside a lab's own controller."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from lab.harness.services import command, to_toml, write_private
 
 @contextlib.contextmanager
 def second(lab: Lab, name: str) -> Iterator[str]:
-    """Another controller of the fleet, with a store of its own; its URL. `lab.api` stays with the first."""
+    """Run another controller with its own store, and yield its URL. `lab.api` still queries the first one."""
     host = lab["vps"]
     directory = host.directory / "second"
     shutil.rmtree(directory, ignore_errors=True)
@@ -35,7 +35,7 @@ def second(lab: Lab, name: str) -> Iterator[str]:
 
 @contextlib.contextmanager
 def asking(lab: Lab, url: str) -> Iterator[None]:
-    """`lab.api` asks the controller at `url`."""
+    """Temporarily make `lab.api` query the controller at `url`."""
     before = lab.urls["controller"]
     lab.urls["controller"] = url
     try:

@@ -1,4 +1,4 @@
-"""Holds the controller's answer to "would it survive?" against what packets do after the real failure."""
+"""Compares the controller's survival forecast with real traffic after the failure has happened."""
 
 from __future__ import annotations
 
@@ -11,7 +11,10 @@ from lab.harness import EtcdWatch, Lab
 
 
 def predicted(lab: Lab, name: str, *lost: str) -> Any:
-    """The scenario in which `name` fails, once it loses these pairs: a busy machine is without a proof now and then."""
+    """Wait until the forecast for the failure of `name` loses exactly the pairs `lost`, and return it.
+
+    Waiting is needed because paths are occasionally unproven on a busy machine.
+    """
     found: list[Any] = []
 
     def settled() -> bool:
@@ -23,7 +26,7 @@ def predicted(lab: Lab, name: str, *lost: str) -> Any:
 
 
 def comes_true(lab: Lab, scenario: Any, etcd: EtcdWatch) -> None:
-    """After the failure: the predicted pairs answer and no others, and so many etcd members serve reads."""
+    """Assert that exactly the predicted pairs respond and the predicted number of etcd members serve reads."""
     since = time.monotonic()
     left = [pair for pair in pairs(lab) if not set(pair) & set(scenario["nodes"])]
     kept = [pair for pair in left if "--".join(pair) not in scenario["lost_pairs"]]

@@ -1,4 +1,4 @@
-"""A wg-quick tunnel as release 0.2 installed it: names that change or are unknown, and Tailscale's packets."""
+"""Tests a wg-quick tunnel as release 0.2 installed it: endpoint names and blocking Tailscale's packets."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from patience import until
 ROOT = Path(__file__).parents[2]
 EXAMPLES = ROOT / "agent/vagus_agent/examples"
 KEYS = tunnel_keys(4)
-# What tailscaled does: its sockets have this mark.
+# Sends a UDP packet with a firewall mark, as tailscaled does.
 SEND = """
 import socket, sys
 address, mark = sys.argv[1], int(sys.argv[2], 0)
@@ -30,14 +30,14 @@ with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket
 
 
 class Node(Namespace):
-    """A host with the tunnel wg-vagus; its names are those of /etc/hosts."""
+    """A host with the tunnel wg-vagus that resolves names only through /etc/hosts."""
 
     def __init__(self, directory: Path, number: int) -> None:
         super().__init__(f"node{number}", directory / f"node{number}")
         self.number = number
         for name in ("wireguard", "bin"):
             (self.directory / name).mkdir()
-        # The program waits half a minute between its rounds.
+        # Replace `sleep`, because wg-endpoints waits half a minute between lookups.
         sleep = self.directory / "bin/sleep"
         sleep.write_text("#!/bin/sh\nexec /usr/bin/sleep 0.3\n")
         sleep.chmod(0o755)
@@ -92,19 +92,19 @@ class Node(Namespace):
         return json.loads(done.stdout)["rtts"] != [None]
 
     def sends(self, address: str, mark: int) -> str:
-        """What the kernel says to a packet with `mark`; "" when it takes it."""
+        """Send a packet with `mark`, and return the error message, or "" if the kernel accepts the packet."""
         done = self.run(["/usr/bin/python3", "-c", SEND, address, str(mark)], check=False)
         return done.stderr.strip().rpartition("\n")[2]
 
 
 @pytest.fixture
 def nodes(tmp_path: Path) -> Iterator[tuple[Node, Node]]:
-    """Two on one network: 198.51.100.1 and .2."""
+    """Start two nodes on one network, at 198.51.100.1 and 198.51.100.2."""
     one, two = Node(tmp_path, 1), Node(tmp_path, 2)
     try:
         for node in (one, two):
             node.boot()
-        # From outside of their PID namespaces, where these numbers are theirs.
+        # Run this outside the nodes' PID namespaces, where `one.pid` and `two.pid` are valid.
         cable = f"ip link add wan0 type veth peer name wan0 netns {two.pid}"
         subprocess.run(["nsenter", f"--net=/proc/{one.pid}/ns/net", *cable.split()], check=True, timeout=30)
         for node in (one, two):
@@ -116,9 +116,9 @@ def nodes(tmp_path: Path) -> Iterator[tuple[Node, Node]]:
         two.close()
 
 
-def test_a_name_costs_its_own_peer_only_and_is_looked_up_again(nodes: tuple[Node, Node]) -> None:
+def test_unresolved_endpoint_affects_only_its_peer_and_is_retried(nodes: tuple[Node, Node]) -> None:
     one, two = nodes
-    two.configure(one="", two="")  # behind a router: it only answers
+    two.configure(one="", two="")  # no endpoints, like a node behind a router
     two.run(["wg-quick", "up", "wg-vagus"])
     one.configure(one="", two="two.example.org:51820", ghost="ghost.example.org:51820")
     one.run(["wg-quick", "up", "wg-vagus"])
@@ -140,13 +140,13 @@ def test_tailscales_packets_stay_out_of_the_tunnel(nodes: tuple[Node, Node]) -> 
     one, _ = nodes
     one.configure(one="", two="198.51.100.2:51820")
     one.run(["wg-quick", "up", "wg-vagus"])
-    # Its file names an address: no program is needed for that.
+    # wg-quick sets an endpoint that is an IP address by itself, without wg-endpoints.
     assert one.endpoints() == {KEYS[2].public: "198.51.100.2:51820"}
     for address in ("10.88.0.2", "fd88::2"):
         assert "Permission denied" in one.sends(address, 0x80000)
         assert one.sends(address, 0) == ""
     assert one.sends("198.51.100.2", 0x80000) == ""
-    # An interface that went by itself has left its rules: it still starts.
+    # The tunnel must start again even if its interface vanished and left its rules behind.
     one.run(["ip", "link", "del", "wg-vagus"])
     until(lambda: one.run(["test", "-e", "/run/wireguard/wg-vagus.sock"], check=False).returncode, lambda: "it ends")
     one.run(["wg-quick", "up", "wg-vagus"])

@@ -1,5 +1,6 @@
-"""What comes in is garbage, forged, replayed, too much, or from a stranger, or disks are full or hang: it is told, and
-stops no failover.
+"""Tests that bad input and disk failures are reported and do not prevent failover.
+
+The input is malformed, forged, replayed, oversized or from unknown nodes. The disks are full or hang.
 """
 
 from __future__ import annotations
@@ -61,12 +62,12 @@ KINDS: dict[topics.NodeLeaf, type[Payload]] = {
     "event": Event,
     "observed": Observed,
 }
-# Different complaints about one sender in a minute; beyond that the next minute is waited for.
+# Maximum number of distinct warnings about one sender per minute.
 MOST_COMPLAINTS = 10
 
 
 class Unmoved:
-    """Every daemon lives on as it was, with nothing that it did not expect, and no kernel's routes have changed."""
+    """Checks that no daemon has exited or logged an exception, and that no route or assignment has changed."""
 
     def __init__(self, lab: Lab) -> None:
         self._lab = lab
@@ -90,11 +91,11 @@ class Unmoved:
         assert not self._since.moves()
 
 
-# --- garbage -------------------------------------------------------------------------------------------------------
+# --- Malformed messages ----------------------------------------------------------------------------------------------
 
 
 def samples(lab: Lab) -> dict[topics.NodeLeaf, bytes]:
-    """A true payload of each of pi1's topics."""
+    """Return a valid payload for each of pi1's topics."""
     with Wire(lab, "controller", f"{topics.ROOT}/{FLEET}/nodes/pi1/+") as wire:
 
         def heard() -> dict[topics.NodeLeaf, bytes]:
@@ -112,7 +113,7 @@ def samples(lab: Lab) -> dict[topics.NodeLeaf, bytes]:
 
 
 def mutant(chance: random.Random, payload: bytes) -> bytes:
-    """Something that is, or once was, like `payload`."""
+    """Return a randomly corrupted variant of `payload`, or random garbage."""
     kind = chance.randrange(7)
     if kind == 0:
         return chance.randbytes(chance.randrange(1, 400))
@@ -133,7 +134,7 @@ def mutant(chance: random.Random, payload: bytes) -> bytes:
 
 
 def _spoil(chance: random.Random, message: Any) -> None:
-    """Puts nonsense somewhere into nested JSON."""
+    """Replace a random value in nested JSON with a nonsensical one."""
     nonsense: list[Any] = [None, -1, 2**63, 1e308, True, "", "x" * 2000, [], {}, [[[]]], {"v": {}}, "2", "\ud800", 0.5]
     keys = list(message) if isinstance(message, dict) else list(range(len(message)))
     if not keys:
@@ -145,7 +146,7 @@ def _spoil(chance: random.Random, message: Any) -> None:
         message[key] = chance.choice(nonsense)
 
 
-def test_garbage_on_every_topic_that_a_node_may_write_is_refused_and_told_in_few_words(lab: Lab) -> None:
+def test_garbage_from_a_node_is_rejected_with_few_warnings(lab: Lab) -> None:
     chance = random.Random(1)
     truth = samples(lab)
     unmoved, since = Unmoved(lab), Since(lab)
@@ -157,7 +158,8 @@ def test_garbage_on_every_topic_that_a_node_may_write_is_refused_and_told_in_few
             garbage += [b"x" * (MAX_PAYLOAD + 1), truth[leaf] + b" " * 2 * MAX_PAYLOAD, b"[" * 60_000]
             garbage.append(truth[leaf].replace(b'"pi1"', b'"pi2"', 1))
             for one in garbage:
-                # Not retained: the broker would keep it for the next controller in place of the agent's own word.
+                # Do not retain it, or the next controller would receive the garbage instead of the agent's real
+                # message.
                 wire.publish(topics.node(FLEET, "pi1", leaf), one)
     until(lambda: since.events("refused", subject="pi1"), "it is told")
     unmoved.check()
@@ -167,7 +169,7 @@ def test_garbage_on_every_topic_that_a_node_may_write_is_refused_and_told_in_few
     until_well(lab)
 
 
-def test_garbage_to_the_agents_is_refused_and_told_in_few_words(lab: Lab) -> None:
+def test_garbage_sent_to_agents_is_rejected_with_few_warnings(lab: Lab) -> None:
     chance = random.Random(2)
     truth = retained(lab, "desired")["pi2"]
     presence = encode(ControllerPresence(v=1, controller="x", session="s", online=True))
@@ -189,8 +191,8 @@ def test_garbage_to_the_agents_is_refused_and_told_in_few_words(lab: Lab) -> Non
     until_well(lab)
 
 
-def test_true_messages_with_nonsense_in_them_end_no_daemon_and_are_outlived(lab: Lab) -> None:
-    """A node's own word is believed, so a node that talks nonsense looks strange: but only itself, and not for ever."""
+def test_fleet_recovers_from_messages_with_nonsensical_values(lab: Lab) -> None:
+    """The controller trusts a node's reports about itself, so nonsense affects only that node, and only briefly."""
     chance = random.Random(3)
     truth = samples(lab)
     unmoved = Unmoved(lab)
@@ -199,11 +201,11 @@ def test_true_messages_with_nonsense_in_them_end_no_daemon_and_are_outlived(lab:
             for leaf in KINDS:
                 message = json.loads(truth[leaf])
                 _spoil(chance, message)
-                # A message of this moment, not an echo: as if the agent had gone mad.
+                # Publish it as a live message, as a malfunctioning agent would.
                 wire.publish(topics.node(FLEET, "pi1", leaf), json.dumps(message).encode())
     for process in (lab.process("vps", "controller"), *(lab.process(name, "agent") for name in lab.hosts)):
         assert process.alive, process.tail()
-    # A session that was made up is believed until it has been silent for five reports.
+    # The controller trusts a fake session until it has been silent for five report intervals.
     time.sleep(6 * REPORT_S)
     until_well(lab)
     unmoved.check()
@@ -228,22 +230,22 @@ for number in range(1500):
 """
 
 
-def test_garbage_on_the_probe_port_is_counted_and_told_once(lab: Lab) -> None:
+def test_garbage_on_the_probe_port_is_reported_once(lab: Lab) -> None:
     unmoved, since = Unmoved(lab), Since(lab)
     for target, source in ((lab["pi1"].service, lab["pi2"].service), (lab["pi1"].service6, lab["pi2"].service6)):
         lab["pi2"].run([sys.executable, "-c", _STORM, target, source])
     until(lambda: since.events("refused", "on the probe port", "pi1"), "it is told")
     unmoved.check()
     assert len(since.events("refused", "on the probe port")) == 1
-    # A machine that is busy with other tests may stand still for long enough to be suspected, for a moment.
+    # On a busy machine a link may briefly become suspect, but it must never be reported as down.
     assert not since.downs(), "a link was called down"
 
 
-# --- who may command -----------------------------------------------------------------------------------------------
+# --- Authenticity of commands ----------------------------------------------------------------------------------------
 
 
 def refused(lab: Lab, payload: bytes, words: str) -> None:
-    """Publishes a desired for pi1 as the real controller's user: it is refused with `words`, and changes nothing."""
+    """Publish a `Desired` message to pi1, and assert that it is refused with `words` and changes nothing."""
     unmoved, since = Unmoved(lab), Since(lab)
     before = node(lab, "pi1")
     with Wire(lab) as wire:
@@ -255,7 +257,7 @@ def refused(lab: Lab, payload: bytes, words: str) -> None:
     holds(lambda: kernel_goes(lab, "pi1", "pi2", "overlay"), 1.0, "it was obeyed")
     unmoved.check()
     after = node(lab, "pi1")
-    # A leader that sees another use its epoch takes a greater one.
+    # The leader raises its epoch when it sees another controller use the same one.
     assert after["epoch"] > before["epoch"] or after["generation"] == before["generation"]
 
 
@@ -264,7 +266,7 @@ def term_of(lab: Lab) -> tuple[int, int]:
     return found.epoch, found.generation
 
 
-def test_a_replayed_desired_is_refused_and_the_controller_puts_its_own_back(lab: Lab) -> None:
+def test_replayed_assignment_is_refused_and_current_one_republished(lab: Lab) -> None:
     name = pair_name(*PAIR)
     old = retained(lab, "desired")["pi1"]
     lab.api("/api/v1/switchover", method="POST", body={"pair": name, "path": "backup", "reason": "for an old one"})
@@ -293,18 +295,19 @@ def observed(lab: Lab) -> Any:
 
 
 def of_the_leader(lab: Lab, ahead: int, assignments: dict[str, str]) -> bytes:
-    """A desired for pi1 as if the leading controller itself had gone mad, so many generations ahead."""
+    """Return a validly signed `Desired` message for pi1 that is `ahead` generations past the leader's."""
     true = desired_of(lab, "pi1", retained(lab, "desired")["pi1"])
     words = {peer: Assignment(path=path, reason="madness") for peer, path in assignments.items()}
     mad = msgspec.structs.replace(true, generation=true.generation + ahead, assignments=words)
     return seal(mad, node_key(lab.fleet_key, "pi1"))
 
 
-def test_forged_and_impossible_desireds_are_refused(lab: Lab) -> None:
+def test_forged_or_impossible_assignments_are_refused(lab: Lab) -> None:
     epoch, generation = term_of(lab)
     later = (epoch, generation + 1000)
     refused(lab, sealed(lab, "pi1", later, {"pi2": "backup"}, key=b"m" * 32), "signature does not match")
-    # The same complaint is not told twice in a minute: a desired signed for another node is here for what it changes.
+    # The agent does not repeat a warning within a minute, so for this message signed for another node, check only that
+    # nothing changes.
     with Wire(lab) as wire:
         wire.publish(desired_topic("pi1"), sealed(lab, "pi2", later, {"pi1": "backup"}))
     nobody, pigeon = {"nobody": "backup"}, {"pi2": "carrier-pigeon"}
@@ -317,7 +320,7 @@ def test_forged_and_impossible_desireds_are_refused(lab: Lab) -> None:
     assert {peer: word.path for peer, word in true.assignments.items()} == {"pi2": "overlay", "vps": "overlay"}
 
 
-def test_a_node_that_claims_an_absurd_epoch_does_not_unsettle_the_fleet(lab: Lab) -> None:
+def test_absurd_epoch_claimed_by_a_node_does_not_break_failover(lab: Lab) -> None:
     before = fleet(lab)["epoch"]
     claim = Observed(
         v=1,
@@ -341,10 +344,10 @@ def test_a_node_that_claims_an_absurd_epoch_does_not_unsettle_the_fleet(lab: Lab
     assert fleet(lab)["epoch"] < before + 10
 
 
-# --- strangers, full disks, disks that hang --------------------------------------------------------------------------
+# --- Unknown nodes and disk failures ---------------------------------------------------------------------------------
 
 
-def test_a_node_that_the_fleet_does_not_know_is_refused_and_told(lab: Lab) -> None:
+def test_unlisted_node_is_refused_and_reported_once(lab: Lab) -> None:
     lab.kill_controller()
     lab.start_controller(settings={"nodes": ["vps", "pi1"]})
     try:
@@ -361,7 +364,7 @@ def test_a_node_that_the_fleet_does_not_know_is_refused_and_told(lab: Lab) -> No
 
 
 def _events(lab: Lab) -> list[Any]:
-    """Of this life of the controller: the store remembers the ones before."""
+    """Return the events since the controller last started; the store also holds older ones."""
     started = time.time() - fleet(lab)["uptime_s"] - 0.5
     return [one for one in lab.api("/api/v1/events?limit=1000") if one["at"] >= started]
 
@@ -370,7 +373,7 @@ def _fill(host: Host, directory: str) -> None:
     host.run(["sh", "-c", f"cat /dev/zero > {directory}/ballast; true"])
 
 
-def test_a_full_disk_under_the_store_is_told_and_stops_no_failover(lab: Lab) -> None:
+def test_full_controller_disk_is_reported_and_failover_still_works(lab: Lab) -> None:
     host = lab["vps"]
     directory = host.directory / "tiny"
     directory.mkdir()
@@ -380,7 +383,7 @@ def test_a_full_disk_under_the_store_is_told_and_stops_no_failover(lab: Lab) -> 
     try:
         until_well(lab)
         _fill(host, str(directory))
-        # A clean log from here on.
+        # Check only the log lines written from here on.
         log = lab.process("vps", "controller").log
         size = log.stat().st_size
         lab.cut("overlay")
@@ -417,7 +420,7 @@ def _problems(lab: Lab) -> list[str]:
             return list(json.loads(error.read())["problems"])
 
 
-def test_a_full_disk_under_an_agents_state_is_told_and_stops_no_failover(lab: Lab) -> None:
+def test_full_agent_disk_is_reported_and_failover_still_works(lab: Lab) -> None:
     host = lab["pi1"]
     directory = host.directory / "agent-state"
     lab.process("pi1", "agent").stop()
@@ -442,7 +445,7 @@ def test_a_full_disk_under_an_agents_state_is_told_and_stops_no_failover(lab: La
 NAS, NAS_GONE = "/run/nas", "/run/nas-gone"
 
 
-def test_a_network_disk_that_hangs_costs_its_figure_and_no_failover(lab: Lab) -> None:
+def test_hanging_network_disk_is_reported_and_failover_still_works(lab: Lab) -> None:
     def read(name: str) -> tuple[list[str], list[tuple[str, str]]]:
         system = node(lab, name)["report"]["system"]
         return [disk["mount"] for disk in system["disks"]], [
@@ -454,7 +457,7 @@ def test_a_network_disk_that_hangs_costs_its_figure_and_no_failover(lab: Lab) ->
         host.run(["mkdir", NAS])
         disk = host.python(HERE / "network_disk.py", NAS, NAS_GONE, name="nas")
         until(lambda disk=disk: "mounted" in disk.tail(), disk.tail)  # type: ignore[misc]
-    # That of pi2 hangs before its agent starts.
+    # On pi2, the disk already hangs when the agent starts.
     lab["pi2"].run(["touch", NAS_GONE])
     try:
         restart_agents(lab, *PAIR, settings={"report": {"mounts": ["/", NAS]}})
@@ -479,13 +482,13 @@ def _later(log: Callable[[], str], words: str) -> None:
     until(lambda: words in log(), lambda: f"{words!r} in the log:\n{log()[-2000:]}")
 
 
-def test_a_broker_that_refuses_the_password_is_named_and_retried(lab: Lab) -> None:
+def test_rejected_broker_password_is_reported_and_retried(lab: Lab) -> None:
     agent_password, password = lab["pi1"].directory / "password", lab["vps"].directory / "controller" / "password"
     lab.process("pi1", "agent").kill()
     lab.kill_controller()
     good = {file: file.read_text() for file in (agent_password, password)}
     controller, name = lab["vps"], "controller"
-    # `start_agents` and `start_controller` would write the right passwords again.
+    # Spawn the daemons directly, because `start_agents` and `start_controller` would restore the passwords.
     for file in good:
         file.write_text("wrong\n")
     agent = lab["pi1"].spawn(lab["pi1"].processes["agent"].argv, name="agent")

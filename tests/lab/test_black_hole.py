@@ -1,4 +1,4 @@
-"""An overlay that drops large packets: traffic leaves it, with a controller and without."""
+"""Tests that traffic leaves an overlay that drops large packets, with and without a controller."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from lab.harness import HostSpec, Lab, TcpStream
 
 
 @pytest.mark.parametrize("led", [True, False], ids=["controller", "reflex"])
-def test_traffic_leaves_a_black_hole(led):
+def test_traffic_fails_over_when_overlay_drops_large_packets(led):
     with Lab((VPS, HostSpec("pi1", "tokyo")), controller=SHARED_KERNEL) as lab:
         lab.start_broker()
         lab.start_controller()

@@ -1,4 +1,7 @@
-"""What the controller's settings change on all nodes: what they report, and which brokers they use. One story."""
+"""Tests how the controller's settings change what nodes report and which brokers they use.
+
+The tests share one fleet and build on each other in order.
+"""
 
 from __future__ import annotations
 
@@ -97,20 +100,20 @@ def sites(lab: Lab) -> tuple[Site, Site]:
     (vps.host.directory / "SHA256SUMS").touch()
     lab.write_controller()
     shutil.copytree(vps.folder, new.folder)
-    # Where a backup looks for the authority.
+    # The backup looks for the CA in this folder.
     shutil.copytree(broker, vps.folder / "broker")
     vps.write()
     vps.start()
     mqtt = {"brokers": [{"host": vps.address, "port": MQTT_TLS_PORT, "tls": True}]}
     lab.start_agents("pi1", settings={"mqtt": mqtt})
     lab.start_agents("pi2", settings={"mqtt": mqtt, "report": {"mounts": ["/"]}})
-    # Any machine of the tailnet reaches the nodes' addresses.
+    # Add routes, because on a real tailnet every machine can reach the nodes' addresses.
     lab.static_routes("overlay", "vps", "new")
     until(lambda: vps.hears_all_at(vps) and vps.api("links"), "the nodes are a pair")
     return vps, new
 
 
-def test_nodes_report_what_the_controller_says_unless_their_own_file_does(sites: tuple[Site, Site]) -> None:
+def test_controller_report_settings_apply_unless_node_overrides_them(sites: tuple[Site, Site]) -> None:
     vps, _ = sites
 
     def reported() -> list[tuple[list[str], list[str]]]:
@@ -137,7 +140,7 @@ def test_nodes_find_a_controller_that_was_restored_at_another_address(lab: Lab, 
     shutil.rmtree(vps.folder)
     with file.open("rb") as stream:
         unpack(stream, read(stream, file, new.address))
-    # The hosts share one file system, so the files are where they were.
+    # The hosts share one file system, so the restore wrote the files to the old host's paths.
     own, new.file = new.file, vps.file
     new.start()
     new.file = own
@@ -145,7 +148,7 @@ def test_nodes_find_a_controller_that_was_restored_at_another_address(lab: Lab, 
     until_rosters_name(lab, new)
     assert all(len(roster(lab, node)["members"]) == 2 for node in NODES)
     assert roster(lab, "pi1")["former_brokers"] == [vps.address]
-    # As after a key change that it missed: its file names only the old address, and it knows no peer.
+    # Simulate a node that missed a key change: it knows only the old broker address and has no peers.
     lab.process("pi1", "agent").stop()
     (lab["pi1"].directory / "agent-state/roster.json").unlink()
     lab.start_agents("pi1", settings={"mqtt": {"brokers": [{"host": vps.address, "port": MQTT_TLS_PORT, "tls": True}]}})
@@ -153,10 +156,8 @@ def test_nodes_find_a_controller_that_was_restored_at_another_address(lab: Lab, 
     new.crash()
 
 
-def test_a_standby_takes_over_adds_and_removes_nodes_and_hands_the_list_back(
-    lab: Lab, sites: tuple[Site, Site]
-) -> None:
-    # The nodes know only the new address now; the old machine becomes its standby.
+def test_standby_takes_over_and_its_node_list_changes_sync_back(lab: Lab, sites: tuple[Site, Site]) -> None:
+    # The nodes know only the new address by now, and the old machine becomes the standby.
     standby, first = sites
     for site, name in ((first, "brain"), (standby, "standby")):
         site.write(name=name, brokers=[first.address, standby.address])

@@ -1,7 +1,7 @@
-"""A cluster that lives on its 100.x addresses: the service addresses are the overlay's own, with a copy on lo.
+"""Tests a cluster whose service addresses are its Tailscale 100.x addresses, copied to lo.
 
-What stands in its way is named with the remedy, and what is in place is never failed over to; the remedies themselves
-are tried: the one of each test is taken from the controller's own words.
+Each obstacle must be reported with a remedy and must prevent failover to the blocked path. The tests run the remedies
+that the controller suggests.
 """
 
 from __future__ import annotations
@@ -35,36 +35,36 @@ SPECS = [
     HostSpec("pi2"),
 ]
 PAIR = ("pi1", "pi2")
-# Remedies.
+# Patterns that match the remedies for the CGNAT drop rule and for missing allowed IPs.
 LIFT, ALLOW = "disable-linux-cgnat-drop-rule", r"wg set wg0 peer \S+ allowed-ips \S+"
 OF_PI1 = [("pi1", "pi2"), ("pi1", "vps")]
 
 
 @pytest.fixture(scope="module")
 def shared() -> Iterator[Lab]:
-    """Hosts on 100.x addresses, the CGNAT drop lifted everywhere."""
+    """Run hosts on 100.x addresses, with Tailscale's CGNAT drop rule disabled on all of them."""
     with running(SPECS, cgnat=True) as lab:
         yield lab
 
 
 def unproven(lab: Lab, a: str, b: str) -> str:
-    """Why the backup of the pair is not proven; "" when it is."""
+    """Return why the pair's backup is not proven, or "" if it is proven."""
     return str(next(one["unproven"] for one in pair(lab, a, b)["paths"] if one["path"] == "backup"))
 
 
 def obstacles(lab: Lab) -> dict[str, list[str]]:
-    """End → the codes of what it finds in the way of the pair's backup, if any."""
+    """Return the obstacle codes on the pair's backup, for each end that reports any."""
     ends = next(one["ends"] for one in pair(lab, *PAIR)["paths"] if one["path"] == "backup")
     return {end["node"]: codes for end in ends if (codes := (end["link"] or {}).get("obstacles"))}
 
 
 def until_not_proven(lab: Lab, code: str, remedy: str) -> str:
-    """Until pi1 alone has this obstacle, and the controller gives its remedy (a pattern); returns that."""
+    """Wait until only pi1 reports the obstacle `code`, and return the text that matches the regex `remedy`."""
     until(lambda: obstacles(lab) == {"pi1": [code]}, lambda: obstacles(lab))
     return until(lambda: re.search(remedy, unproven(lab, *PAIR)), lambda: unproven(lab, *PAIR)).group()
 
 
-def test_with_the_drop_lifted_it_fails_over_and_back_under_live_tcp(lab: Lab) -> None:
+def test_tcp_survives_failover_and_failback_without_cgnat_drop_rule(lab: Lab) -> None:
     since = Since(lab)
     with TcpStream(lab, *PAIR) as four, TcpStream(lab, *PAIR, ipv6=True) as six:
         lab.cut("overlay")
@@ -82,7 +82,7 @@ def test_with_the_drop_lifted_it_fails_over_and_back_under_live_tcp(lab: Lab) ->
     assert ("failback", pair_name(*PAIR)) in since.moves(PAIR)
 
 
-def test_with_the_drop_in_place_the_standby_is_not_proven_because_of_it_and_nothing_moves(lab: Lab) -> None:
+def test_cgnat_drop_rule_keeps_backup_unproven_and_prevents_failover(lab: Lab) -> None:
     lab.cgnat_drop(True, "pi1")
     try:
         since = Since(lab)
@@ -105,7 +105,7 @@ def test_with_the_drop_in_place_the_standby_is_not_proven_because_of_it_and_noth
     ("how", "interface", "rules", "chain"),
     [("stopped", False, False, False), ("killed", False, True, True), ("logged out", True, True, False)],
 )
-def test_however_tailscale_ends_connections_live_on_over_the_backup_and_go_home(
+def test_connections_survive_tailscale_stop_kill_or_logout(
     lab: Lab, how: End, interface: bool, rules: bool, chain: bool
 ) -> None:
     with TcpStream(lab, *PAIR) as four, TcpStream(lab, *PAIR, ipv6=True) as six:
@@ -126,8 +126,8 @@ def test_however_tailscale_ends_connections_live_on_over_the_backup_and_go_home(
             assert stream.connections() == 1
 
 
-def test_a_killed_tailscaled_leaves_its_drop_behind_and_a_stopped_one_does_not(lab: Lab) -> None:
-    """The drop at pi1 alone: killed, nothing passes pi1's backup; stopped cleanly, the drop is gone with it."""
+def test_cgnat_drop_rule_outlives_killed_but_not_stopped_tailscaled(lab: Lab) -> None:
+    """Only pi1 has the drop rule. It blocks pi1's backup after a kill, and a clean stop removes it."""
     lab.cgnat_drop(True, "pi1")
     try:
         lab.tailscale_ends("pi1", "killed")
@@ -141,7 +141,7 @@ def test_a_killed_tailscaled_leaves_its_drop_behind_and_a_stopped_one_does_not(l
     until_settled(lab, "overlay", OF_PI1)
 
 
-def test_strict_rp_filter_at_the_receiver_is_named_and_its_remedy_mends_it(lab: Lab) -> None:
+def test_strict_rp_filter_is_reported_and_its_remedy_works(lab: Lab) -> None:
     before = {name: _sysctl(lab, name) for name in ("all", "wg0")}
     _sysctl(lab, "all", "0")
     _sysctl(lab, "wg0", "1")
@@ -153,7 +153,7 @@ def test_strict_rp_filter_at_the_receiver_is_named_and_its_remedy_mends_it(lab: 
             _sysctl(lab, name, value)
 
 
-def test_a_missing_allowed_ip_is_named_and_its_remedy_mends_it(lab: Lab) -> None:
+def test_missing_allowed_ip_is_reported_and_its_remedy_works(lab: Lab) -> None:
     key = lab["pi2"].key["backup"].public
     inner = f"{lab['pi2'].backup}/32,{lab['pi2'].backup6}/128"
     lab["pi1"].run(["wg", "set", "wg0", "peer", key, "allowed-ips", f"{inner},{lab['pi2'].service6}/128"])
@@ -161,8 +161,8 @@ def test_a_missing_allowed_ip_is_named_and_its_remedy_mends_it(lab: Lab) -> None
     until(lambda: not unproven(lab, *PAIR), lambda: unproven(lab, *PAIR))
 
 
-def test_what_the_probes_cannot_meet_is_a_warning_on_a_path_that_is_up(lab: Lab) -> None:
-    """Probes go by IPv4; IPv6 would be lost on the day."""
+def test_obstacle_that_probes_miss_is_a_warning_on_proven_path(lab: Lab) -> None:
+    """Probes use IPv4, so the path stays proven although a failover would lose IPv6 traffic."""
     key = lab["pi2"].key["backup"].public
     inner = f"{lab['pi2'].backup}/32,{lab['pi2'].backup6}/128"
     lab["pi1"].run(["wg", "set", "wg0", "peer", key, "allowed-ips", f"{inner},{lab['pi2'].service}/32"])
@@ -183,7 +183,7 @@ def _sysctl(lab: Lab, interface: str, value: str = "") -> str:
     return lab["pi1"].run(["sysctl", "-n", name] if not value else ["sysctl", "-w", f"{name}={value}"]).stdout.strip()
 
 
-def test_the_doctor_says_the_same_words(lab: Lab) -> None:
+def test_doctor_reports_cgnat_drop_rule_with_the_same_remedy(lab: Lab) -> None:
     lab.cgnat_drop(True, "pi1")
     try:
         status, found = _doctor(lab)

@@ -1,6 +1,6 @@
-"""vagus comes under a running cluster on Tailscale's own addresses, and goes again: no connection notices.
+"""Tests that installing, using and removing vagus breaks no connection of a running cluster.
 
-One story on the reference fleet, with all three kinds of pod network. bench/pods measures the times.
+The reference fleet uses Tailscale's own addresses and all three kinds of pod network. bench/pods measures the timing.
 """
 
 from __future__ import annotations
@@ -16,9 +16,9 @@ from lab.survival import predicted
 from tailscale.cluster import ClusterLab, Flows
 from vagus_agent.cluster.snat import TABLE
 
-# Client, server, and who uses the client's NodePorts: a pair on a LAN, a direct one and a relayed one.
+# Each entry is (client, server, user of the client's NodePorts). They cover a LAN, a direct and a relayed pair.
 WAYS = (("a2", "a1", "vps"), ("a1", "b1", "a2"), ("b1", "c1", "a1"))
-# One in each of Tailscale's firewall modes.
+# The nodes on which Tailscale fails, one for each of its firewall modes.
 FAILING = ("a1", "c1")
 
 
@@ -40,7 +40,7 @@ def test_no_connection_breaks_from_installation_to_removal() -> None:
             now = time.monotonic()
             until(lambda: len({one.member for one in etcd.readings(now) if one.read_s is not None}) == 3, "etcd reads")
 
-        # One node first, while its peers still run vagus.
+        # Uninstall from one node first, while its peers still run vagus.
         lab.uninstall(lab["a1"])
         flows.all_pass()
         with ThreadPoolExecutor() as pool:
@@ -74,7 +74,8 @@ def survives_four_failures(lab: ClusterLab, flows: Flows) -> None:
         lab.tailscale(host, "up")
     fails_back()
 
-    # flannel makes a new device, bound to tailscale0 again. That would reset its NodePorts' connections; c1 has none.
+    # Restarting flannel creates a new device bound to tailscale0. That resets NodePort connections, so use c1, which
+    # has none.
     lab.start_flannel(lab["c1"], "vxlan")
     until(lambda: " dev lo " in lab["c1"].run(["ip", "-d", "link", "show", "flannel.1"]).stdout, "flannel.1 is on lo")
     for host in failing:

@@ -1,5 +1,7 @@
-"""SIGKILL of every part at every step of a move: whatever dies and when, the pair ends on the path that lives, both
-ends agree, connections go on, and once all is mended the kernels hold what they held before.
+"""Kills each component with SIGKILL at each step of a failover.
+
+In every case both ends must settle on the working path and connections must survive. After the overlay is restored, the
+kernels must have their original routes.
 """
 
 from __future__ import annotations
@@ -34,7 +36,7 @@ from vagus_protocol.codec import decode
 from vagus_protocol.messages import Observed
 
 A, B = PAIR = ("pi1", "pi2")
-# A daemon that systemd starts again is away for so long.
+# Seconds that a killed daemon stays down, like a restart by systemd.
 AWAY_S = 1.0
 
 Step = Callable[[Lab, Heard], bool]
@@ -78,7 +80,7 @@ VICTIMS = ("agent of a", "agent of b", "controller", "broker")
 
 @pytest.fixture(scope="module")
 def lab() -> Iterator[Lab]:
-    # It dies again and again here: no case may be held by what the one before did.
+    # The overlay fails in every case, so disable flap damping to keep the cases independent.
     quick = {"failback_hold_s": 0.5, "damping": {"half_life_s": 1.0, "suppress": 100_000.0, "longest_hold_s": 0.5}}
     with running(THREE, controller={"failover": quick}) as lab:
         yield lab
@@ -103,7 +105,7 @@ def _start_again(lab: Lab, victim: str) -> None:
 
 
 @pytest.mark.parametrize(("step", "victim"), list(product(STEPS, VICTIMS)))
-def test_killed_in_mid_failover(lab: Lab, step: str, victim: str) -> None:
+def test_failover_completes_when_any_component_is_killed_midway(lab: Lab, step: str, victim: str) -> None:
     until_well(lab)
     before = (table(lab, A), table(lab, B))
     with TcpStream(lab, *PAIR) as stream:
@@ -126,7 +128,7 @@ def test_killed_in_mid_failover(lab: Lab, step: str, victim: str) -> None:
 
 
 def _when(lab: Lab, step: Step, act: Callable[[], object], start: Callable[[], object]) -> bool:
-    """Acts at the first message that `step` recognises after `start`; whether it came within 20 s."""
+    """Call `start`, then call `act` on the first message that matches `step`. Return whether one came in time."""
     fired = threading.Event()
 
     def look(heard: Heard) -> None:

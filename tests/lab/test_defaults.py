@@ -1,6 +1,6 @@
-"""A fleet of ten, with shipped settings: it comes up, is quiet, and a node that is cut off fails over and back.
+"""Tests a fleet of ten nodes with the default settings, including failover and failback of one node.
 
-What eighteen nodes cost and may do is tested in virtual time, by tests/unit/test_pace.py and test_failover.py.
+tests/unit/test_pace.py and test_failover.py cover larger fleets in virtual time.
 """
 
 from __future__ import annotations
@@ -33,11 +33,11 @@ def ten() -> Iterator[Lab]:
 
 
 def watched(lab: Lab) -> set[str]:
-    """Pairs that are probed at full rate."""
+    """Return the pairs that are probed at the full rate."""
     return {pair["name"] for pair in fleet(lab)["pairs"] if pair["paths"][0]["idle_interval_s"] < 1}
 
 
-def test_only_the_pair_with_traffic_is_watched_and_watches_for_its_nodes(ten: Lab) -> None:
+def test_fast_probing_of_one_busy_pair_fails_over_its_whole_node(ten: Lab) -> None:
     until(lambda: not watched(ten), lambda: f"no pair is in use: {watched(ten)}")
     with TcpStream(ten, "pi01", "pi02") as stream:
         until(lambda: watched(ten) == {"pi01--pi02"}, lambda: f"the one in use is watched: {watched(ten)}")
@@ -51,7 +51,7 @@ def test_only_the_pair_with_traffic_is_watched_and_watches_for_its_nodes(ten: La
         assert stream.connections() == 1
 
 
-def test_reports_travel_compressed_and_a_program_still_reads_each_as_json(ten: Lab) -> None:
+def test_compressed_reports_are_also_available_as_plain_json(ten: Lab) -> None:
     plain, compressed = topics.node("lab", "pi03", "report"), topics.compressed("lab", "pi03")
     with Wire(ten, "controller", plain, compressed) as wire:
 

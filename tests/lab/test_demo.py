@@ -1,4 +1,4 @@
-"""The README's first command, as a user runs it."""
+"""Tests the demo, the first command in the README, as a user runs it."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ ROOT = Path(__file__).parents[2]
 
 
 @pytest.mark.alone
-def test_the_demo_tells_its_story_and_what_it_claims_holds(tmp_path: Path) -> None:
+def test_demo_runs_to_completion_and_all_its_checks_pass(tmp_path: Path) -> None:
     figures, port = tmp_path / "story.json", free_port()
     done = subprocess.run(
         [ROOT / "scripts/demo", "--once", "--port", str(port), "--json", str(figures)],
@@ -40,8 +40,8 @@ def test_the_demo_tells_its_story_and_what_it_claims_holds(tmp_path: Path) -> No
     assert max(map(len, done.stdout.splitlines())) <= 80
 
 
-def test_what_the_demo_started_ends_with_it_however_it_is_ended(tmp_path: Path) -> None:
-    """Also where SIGINT comes ignored, as to what a script starts in the background."""
+def test_demo_cleans_up_processes_and_files_on_any_exit_signal(tmp_path: Path) -> None:
+    """This must also work if the demo inherits an ignored SIGINT, as background jobs of a script do."""
     signals = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
     background = ["sh", "-c", 'trap "" INT; exec "$0" "$@"', ROOT / ".venv/bin/python", ROOT / "tests/lab/demo.py"]
     with contextlib.ExitStack() as stack:
@@ -71,7 +71,7 @@ def test_what_the_demo_started_ends_with_it_however_it_is_ended(tmp_path: Path) 
             assert [each.name for each in (tmp_path / ends.name).iterdir()] == ["told"]
 
 
-def test_at_its_prompt_the_overlay_is_cut_and_mended() -> None:
+def test_demo_prompt_cuts_and_restores_the_overlay() -> None:
     ours, theirs = os.openpty()
     try:
         demo = subprocess.Popen(
@@ -88,7 +88,7 @@ def test_at_its_prompt_the_overlay_is_cut_and_mended() -> None:
     assert len([line for line in mended if line.endswith("traffic on overlay")]) == 3
 
 
-def test_without_privileges_or_any_network_this_machine_is_the_fleet() -> None:
+def test_demo_runs_without_network_namespaces_or_network() -> None:
     bare = "ip link set lo up && exec setpriv --bounding-set=-sys_admin --inh-caps=-all "
     done = subprocess.run(
         ["unshare", "--net", "sh", "-c", f'{bare} "$0" --once', ROOT / ".venv/bin/vagus-demo"],
@@ -101,12 +101,12 @@ def test_without_privileges_or_any_network_this_machine_is_the_fleet() -> None:
     assert "network namespaces on this system (Operation not permitted)" in done.stdout
 
 
-def test_without_root_the_demo_is_local() -> None:
-    """As nobody, with the environment that root has prepared, and may have where only root may look, as in /root."""
+def test_demo_falls_back_to_local_mode_without_root() -> None:
+    """Run as `nobody`, with a capability to read root's virtual environment, which may be under /root."""
     may_look = ("--inh-caps", "+dac_read_search", "--ambient-caps", "+dac_read_search")
     nobody = ["setpriv", "--reuid", "nobody", "--regid", "nogroup", "--clear-groups", *may_look]
     port = free_port()
-    # Not under pytest's own directory, which only root may enter.
+    # Avoid pytest's `tmp_path`, which only root can enter.
     with tempfile.TemporaryDirectory(prefix="vagus-nobody-") as directory:
         shutil.chown(directory, "nobody")
         done = subprocess.run(
@@ -132,13 +132,13 @@ def test_without_root_the_demo_is_local() -> None:
 
 
 @pytest.mark.parametrize("arguments", [["--json", "/no/such/place/story.json"], ["--port", "80000"]])
-def test_what_could_only_fail_at_the_end_is_told_at_once(arguments: list[str]) -> None:
+def test_demo_rejects_invalid_arguments_before_starting(arguments: list[str]) -> None:
     done = subprocess.run([ROOT / "scripts/demo", *arguments], capture_output=True, text=True, timeout=60, check=False)
     assert done.returncode == 2
     assert done.stderr.splitlines()[-1].startswith(f"scripts/demo: error: {' '.join(arguments)}: ")
 
 
-def test_help_tells_how_to_break_and_mend() -> None:
+def test_demo_help_lists_fault_commands_within_80_columns() -> None:
     done = subprocess.run([ROOT / "scripts/demo", "--help"], capture_output=True, text=True, timeout=60, check=True)
     assert "overlay-cut" in done.stdout
     assert "overlay-mend" in done.stdout

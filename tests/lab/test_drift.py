@@ -1,4 +1,4 @@
-"""What others change in our table and rules is repaired where it is ours and told where it is not, in a live fleet."""
+"""Tests that a live agent repairs external changes to its routes and rules, and reports foreign ones."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from lab.harness.hosts import INTERFACE
 
 PAIR = ("pi1", "pi2")
 BACKUP = INTERFACE["backup"]
-# Anything that differs is found within this; most of it at once.
+# Seconds within which the agent must detect a change. It detects most changes immediately.
 FOUND_S = 30.0
 
 
@@ -39,14 +39,14 @@ def observed(lab: Lab, name: str) -> Any:
     "damage",
     [
         ("route flush table 5180", "-6 route flush table 5180"),
-        # As systemd-networkd does with rules that it did not write, whenever it is reloaded.
+        # systemd-networkd deletes rules that it did not create whenever it is reloaded.
         ("rule del pref 5180", "-6 rule del pref 5180"),
         ("route add 10.99.99.99/32 dev lo table 5180 proto 118 metric 10",),
         ("-6 route add fd99::9999/128 dev lo table 5180 proto 118 metric 77",),
     ],
     ids=["table flushed", "rules deleted", "a route in our name", "a stale metric"],
 )
-def test_what_is_ours_is_repaired_and_told(lab: Lab, damage: tuple[str, ...]) -> None:
+def test_changes_to_our_routes_and_rules_are_repaired_and_reported(lab: Lab, damage: tuple[str, ...]) -> None:
     before, since = table(lab, "pi1"), Since(lab)
     ip(lab, "pi1", *damage)
     until(lambda: since.events("drift", subject="pi1"), "it is told", FOUND_S)
@@ -54,7 +54,7 @@ def test_what_is_ours_is_repaired_and_told(lab: Lab, damage: tuple[str, ...]) ->
     assert not since.moves()
 
 
-def test_a_route_in_our_name_in_another_table_is_removed_and_told(lab: Lab) -> None:
+def test_route_with_our_protocol_in_another_table_is_removed_and_reported(lab: Lab) -> None:
     since = Since(lab)
     ip(lab, "pi1", "route add 10.99.99.99/32 dev lo table 300 proto 118", "route add 10.99.99.98/32 dev lo table 300")
     try:
@@ -71,7 +71,7 @@ def test_a_route_in_our_name_in_another_table_is_removed_and_told(lab: Lab) -> N
     assert not since.moves()
 
 
-def test_a_rule_of_another_daemon_is_told_with_its_owner_and_left_alone(lab: Lab) -> None:
+def test_foreign_rule_is_reported_with_its_owner_and_kept(lab: Lab) -> None:
     since = Since(lab)
     address = lab["pi2"].service
     ip(lab, "pi1", f"route add {address} dev {BACKUP} table 77", "rule add pref 4000 lookup 77 protocol static")
@@ -90,18 +90,18 @@ def test_a_rule_of_another_daemon_is_told_with_its_owner_and_left_alone(lab: Lab
     assert not since.moves(PAIR)
 
 
-def test_what_a_crashed_agent_of_another_configuration_left_is_swept_at_the_start_and_told(lab: Lab) -> None:
+def test_leftovers_of_an_earlier_configuration_are_removed_at_startup(lab: Lab) -> None:
     lab.api("/api/v1/switchover", method="POST", body={"pair": "pi1--pi2", "path": "backup", "reason": "a test"})
     until_settled(lab, "backup", [PAIR])
     before = table(lab, "pi1")
     lab.process("pi1", "agent").stop()
     lab.start_agents("pi1", settings={"steering": {"table": 6000, "priority": 4900}})
-    # It sweeps what the first one left, and takes over what was decided.
+    # The restarted agent removes the old table and rules, and keeps the pair on its assigned path.
     until(lambda: not [line for line in table(lab, "pi1") if "5180" in line], "the old rules and table are gone")
     until_settled(lab, "backup", [PAIR])
     assert kernel_goes(lab, "pi1", "pi2", "backup")
     lab.process("pi1", "agent").kill()
-    # A peer that was removed from the configuration, and an override by a path that nobody offers.
+    # Add leftover routes for a removed peer and for an override via an unconfigured path.
     ip(
         lab,
         "pi1",

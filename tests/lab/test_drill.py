@@ -1,4 +1,4 @@
-"""Drills of a real fleet: rehearsed, measured, and nothing of it left."""
+"""Tests drills on a real fleet: they measure the gap in traffic and leave nothing behind."""
 
 from __future__ import annotations
 
@@ -31,12 +31,12 @@ def drills(lab: Lab) -> Any:
 
 
 def ended(lab: Lab) -> Any:
-    """The newest drill, once it is over."""
+    """Wait until the newest drill has ended, and return it."""
     until(lambda: drills(lab)[0]["state"] != "under way", lambda: f"the drill ends: {drills(lab)} {state(lab)}")
     return drills(lab)[0]
 
 
-def test_a_drill_leaves_everything_as_it_was_and_the_stream_lives(lab: Lab) -> None:
+def test_drill_restores_all_routes_and_keeps_tcp_connections(lab: Lab) -> None:
     before = {name: table(lab, name) for name in PAIR}
     with TcpStream(lab, *PAIR) as tcp:
         for _ in range(MOST_TRIES):
@@ -45,7 +45,7 @@ def test_a_drill_leaves_everything_as_it_was_and_the_stream_lives(lab: Lab) -> N
             [found] = ended(lab)["pairs"]
             if found["state"] == "ok":
                 break
-            # A tunnel of a starved machine may stand still, and then a drill rightly ends.
+            # On an overloaded machine a tunnel may stall, which correctly aborts the drill, so try again.
             until_settled(lab, "overlay", [PAIR])
         assert found["state"] == "ok", found
         assert found["gap_s"] is not None, "both ends measured the way out"
@@ -60,7 +60,7 @@ def test_a_drill_leaves_everything_as_it_was_and_the_stream_lives(lab: Lab) -> N
     assert newest["outcome"].startswith("ok: ")
 
 
-def test_during_an_incident_it_is_refused(lab: Lab) -> None:
+def test_drill_is_refused_while_another_pair_is_on_backup(lab: Lab) -> None:
     body = {"pair": pair_name(*OTHER), "path": "backup", "reason": "a test"}
     lab.api("/api/v1/switchover", method="POST", body=body)
     until_settled(lab, "backup", [OTHER])
@@ -70,7 +70,7 @@ def test_during_an_incident_it_is_refused(lab: Lab) -> None:
     failback(lab, *OTHER)
 
 
-def test_a_backup_that_is_cut_in_mid_drill_aborts_and_reverts(lab: Lab) -> None:
+def test_drill_aborts_and_reverts_when_backup_is_cut(lab: Lab) -> None:
     with TcpStream(lab, *PAIR) as tcp:
         begin(lab, "drills", DRILL)
         until(lambda: pair(lab, *PAIR)["observed"] == ["backup", "backup"], lambda: f"out: {drills(lab)}")

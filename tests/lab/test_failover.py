@@ -1,4 +1,4 @@
-"""The main job: the controller moves pairs off a dead overlay and back, and does not where it must not."""
+"""Tests that the controller moves pairs off a dead overlay and back, and only when it should."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ from lab.harness import Lab, TcpStream, UdpStream
 PAIR = ("pi1", "pi2")
 
 
-def test_overlay_dead_everywhere_moves_every_pair_and_every_connection_lives(lab: Lab) -> None:
+def test_total_overlay_outage_moves_every_pair_and_keeps_connections(lab: Lab) -> None:
     since = Since(lab)
     names = {pair_name(*one) for one in pairs(lab)}
     with (
@@ -92,7 +92,7 @@ def _the_same_desired_twice_changes_nothing(lab: Lab) -> None:
     assert not since.moves(PAIR)
 
 
-def test_a_dead_pair_moves_alone(lab: Lab) -> None:
+def test_only_the_pair_with_a_dead_overlay_fails_over(lab: Lab) -> None:
     since = Since(lab)
     lab.cut("overlay", *PAIR)
     until_settled(lab, "backup", [PAIR])
@@ -102,11 +102,11 @@ def test_a_dead_pair_moves_alone(lab: Lab) -> None:
     assert not since.unfounded()
 
 
-def test_without_its_overlay_interface_the_kernel_falls_back_before_anybody_decides(lab: Lab) -> None:
+def test_kernel_falls_back_by_itself_when_overlay_interface_disappears(lab: Lab) -> None:
     since = Since(lab)
     mine = [one for one in pairs(lab) if "pi1" in one]
     peers = [b if a == "pi1" else a for a, b in mine]
-    # The agent sleeps: what happens at once is the kernel's doing.
+    # Freeze the agent, so that only the kernel can cause the fallback.
     lab.process("pi1", "agent").freeze()
     lab.overlay_gone("pi1")
     fallen = {peer: route(lab, "pi1", peer) for peer in peers}
@@ -125,7 +125,7 @@ def test_one_way_loss_moves_both_ends(lab: Lab) -> None:
     assert since.moves(PAIR) == {("failover", pair_name(*PAIR))}
 
 
-def test_with_the_backup_dead_too_nothing_moves_and_the_reason_names_it(lab: Lab) -> None:
+def test_pair_does_not_fail_over_while_backup_is_down_too(lab: Lab) -> None:
     since = Since(lab)
     lab.cut("backup", *PAIR)
     until(lambda: verdict(lab, *PAIR, "backup")["state"] == "down", "the backup is seen down")
@@ -140,7 +140,7 @@ def test_with_the_backup_dead_too_nothing_moves_and_the_reason_names_it(lab: Lab
     until_settled(lab, "backup", [PAIR])
 
 
-def test_tailscale_riding_the_backup_is_flagged(lab: Lab) -> None:
+def test_tailscale_routed_through_the_backup_is_flagged(lab: Lab) -> None:
     since = Since(lab)
     file = lab["pi1"].directory / "localapi.json"
     said = json.loads(file.read_text())
@@ -156,7 +156,7 @@ def test_tailscale_riding_the_backup_is_flagged(lab: Lab) -> None:
     assert not since.moves(PAIR)
 
 
-def test_switchover_and_failback_by_hand(lab: Lab) -> None:
+def test_manual_switchover_stays_until_manual_failback(lab: Lab) -> None:
     since = Since(lab)
     name = pair_name(*PAIR)
     with TcpStream(lab, *PAIR) as stream:
@@ -164,7 +164,7 @@ def test_switchover_and_failback_by_hand(lab: Lab) -> None:
         entry = lab.api("/api/v1/switchover", method="POST", body=body)
         assert (entry["action"], entry["subject"]) == ("switchover", name)
         until_settled(lab, "backup", [PAIR])
-        # A person's switchover stays, although the overlay is well.
+        # An operator's switchover stays in effect although the overlay is healthy.
         holds(lambda: ends_go(lab, "backup", [PAIR]), FAILBACK_HOLD_S + 1.5, "it went home by itself")
         assert pair(lab, *PAIR)["origin"] == "operator"
         assert problem(lab, "/api/v1/switchover", body)[0] == 409
@@ -198,5 +198,5 @@ def test_switchover_to_an_unproven_backup_is_refused_and_force_needs_a_reason(la
     [entry] = since.ledger("switchover")
     assert "I know why" in entry["reason"]
     assert "not proven" in entry["reason"]
-    # The backup is dead and the overlay lives: traffic does not stay in the void, whoever sent it there.
+    # Traffic must leave a dead backup for the working overlay, even after a forced switchover.
     until_settled(lab, "overlay", [PAIR])

@@ -1,5 +1,6 @@
-"""Who forgets, wakes late, repeats or doubles himself changes nothing: both ends of every pair agree but for a moment,
-no old decision is applied again, and a person finds what happened among the events.
+"""Tests that lost state, stale leaders, replays and duplicate controllers cannot move traffic.
+
+The two ends of a pair may disagree only briefly, no old decision is applied again, and the events show what happened.
 """
 
 from __future__ import annotations
@@ -36,12 +37,13 @@ from lab.harness.services import CONTROLLER
 from lab.second_controller import asking, second, told
 
 PAIR = ("pi1", "pi2")
-# On a machine that is busy with anything. How short a moment has to be, tests/sim says, in virtual time.
+# Maximum seconds for which the two ends may disagree, generous for a busy machine. tests/sim checks a tight bound in
+# virtual time.
 MOMENT_S = 9.0
 
 
 class Watch(contextlib.AbstractContextManager["Watch"]):
-    """Asks both kernels of the pair, over and over, which way they go."""
+    """Polls which path the kernel at each end of the pair uses, and records how long they disagree."""
 
     def __init__(self, lab: Lab) -> None:
         self._lab = lab
@@ -95,10 +97,10 @@ def epochs(lab: Lab) -> set[int]:
     return {desired_of(lab, name, payload).epoch for name, payload in retained(lab, "desired").items()}
 
 
-# --- controllers ---------------------------------------------------------------------------------------------------
+# --- Controllers -----------------------------------------------------------------------------------------------------
 
 
-def test_of_two_controllers_with_one_name_one_leads_and_both_complain(lab: Lab) -> None:
+def test_two_controllers_with_same_name_elect_one_leader_and_warn(lab: Lab) -> None:
     first, since = lab.urls["controller"], Since(lab)
     complaint = f"another controller is also named {CONTROLLER}:"
     with Watch(lab) as watch, second(lab, CONTROLLER) as twin:
@@ -121,7 +123,7 @@ def test_of_two_controllers_with_one_name_one_leads_and_both_complain(lab: Lab) 
     assert not since.events("reflex", wording.ORPHANED), "an agent believed that nobody leads"
 
 
-def test_a_leader_that_wakes_after_another_took_over_changes_nothing(lab: Lab) -> None:
+def test_frozen_leader_that_resumes_after_takeover_changes_nothing(lab: Lab) -> None:
     first = lab.urls["controller"]
     before = max(epochs(lab))
     sleeper = lab.process("vps", "controller")
@@ -147,18 +149,18 @@ def test_a_leader_that_wakes_after_another_took_over_changes_nothing(lab: Lab) -
     assert watch.apart_s < MOMENT_S
 
 
-# --- messages ------------------------------------------------------------------------------------------------------
+# --- Messages --------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("while_nobody_leads", [False, True])
-def test_old_desireds_published_again_for_both_ends_change_nothing(lab: Lab, while_nobody_leads: bool) -> None:
+def test_replaying_old_assignments_to_both_ends_changes_nothing(lab: Lab, while_nobody_leads: bool) -> None:
     move(lab, "backup")
     old = retained(lab, "desired")
     move(lab, "overlay")
     began = time.time()
     with Watch(lab) as watch:
         if while_nobody_leads:
-            # It cannot know better than what the broker retains and the agents say.
+            # Delete the database, so that the new controller knows only the retained messages and agents' reports.
             lab.kill_controller()
             for file in (lab["vps"].directory / "controller").glob("vagus.db*"):
                 file.unlink()
@@ -188,11 +190,11 @@ def _power_off(lab: Lab, name: str) -> None:
     until(lambda: node(lab, name)["liveness"]["state"] == "node down", "it is missed")
 
 
-# --- agents --------------------------------------------------------------------------------------------------------
+# --- Agents ----------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("alone", [True, False])
-def test_an_agent_from_an_old_disk_image_is_told_the_newest_and_named(lab: Lab, alone: bool) -> None:
+def test_agent_restored_from_old_image_gets_current_assignment_and_is_reported(lab: Lab, alone: bool) -> None:
     file = lab["pi1"].directory / "agent-state" / "state.json"
     move(lab, "backup")
     image = json.loads(file.read_bytes())
@@ -214,7 +216,7 @@ def test_an_agent_from_an_old_disk_image_is_told_the_newest_and_named(lab: Lab, 
     assert not since.moves(PAIR)
 
 
-def test_an_agent_that_lost_its_state_is_told_the_newest_and_named(lab: Lab) -> None:
+def test_agent_with_lost_state_gets_current_assignment_and_is_reported(lab: Lab) -> None:
     move(lab, "backup")
     since = Since(lab)
     with Watch(lab) as watch:

@@ -1,4 +1,4 @@
-"""ufw admits the probes and no new connection on the backup: found before the overlay dies, and cleared by the fix."""
+"""Tests that vagus detects ufw blocking new connections on the backup, and that the suggested fix works."""
 
 from __future__ import annotations
 

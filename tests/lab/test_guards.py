@@ -1,4 +1,4 @@
-"""What keeps a pair from moving: a pause, the mode "recommend", flap damping, an overlay that is only slow."""
+"""Tests the conditions that prevent a move: a pause, "recommend" mode, flap damping and a merely slow overlay."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from lab.harness import Lab, TcpStream
 PAIR = ("pi1", "pi2")
 
 
-def test_a_pause_blocks_and_says_so_and_resume_acts(lab: Lab) -> None:
+def test_pause_blocks_failover_with_its_reason_until_resumed(lab: Lab) -> None:
     since = Since(lab)
     pause = lab.api(
         "/api/v1/pauses",
@@ -45,7 +45,7 @@ def test_a_pause_blocks_and_says_so_and_resume_acts(lab: Lab) -> None:
     assert fleet(lab)["pauses"] == []
 
 
-def test_recommend_only_recommends(lab: Lab) -> None:
+def test_recommend_mode_waits_for_an_operator_to_move_the_pair(lab: Lab) -> None:
     lab.kill_controller()
     lab.start_controller(settings={"failover": {"mode": "recommend"}})
     until_well(lab)
@@ -67,7 +67,7 @@ def test_recommend_only_recommends(lab: Lab) -> None:
         lab.start_controller()
 
 
-def test_a_pair_whose_overlay_flaps_stays_on_the_backup_even_over_a_restart_until_a_person_moves_it(lab: Lab) -> None:
+def test_flap_damping_survives_controller_restart_until_manual_failback(lab: Lab) -> None:
     name = pair_name(*PAIR)
     damped = {"failover": {"damping": {"half_life_s": 300.0}}}
 
@@ -100,7 +100,7 @@ def test_a_pair_whose_overlay_flaps_stays_on_the_backup_even_over_a_restart_unti
         lab.start_controller()
 
 
-def test_a_relayed_overlay_is_told_and_stays(lab: Lab) -> None:
+def test_relayed_overlay_is_reported_but_does_not_fail_over(lab: Lab) -> None:
     since = Since(lab)
     lab.degrade(*PAIR, delay_s=0.02, jitter_s=0.005)
     with TcpStream(lab, *PAIR):

@@ -1,4 +1,4 @@
-"""The lab's instruments see what they are for: a blind one hides faults of the product from tests, demo and bench."""
+"""Tests the lab's own instruments, since a broken one would hide bugs from tests, demo and benchmarks."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ THREE = (
 
 @pytest.fixture(scope="module")
 def shared() -> Iterator[Lab]:
-    """Three hosts with static routes; a test that breaks something mends it."""
+    """Run three hosts with static routes. A test that breaks something must restore it."""
     with Lab(THREE, static_routes=True) as lab:
         yield lab
 
@@ -35,7 +35,7 @@ def lab(shared: Lab) -> Iterator[Lab]:
 
 
 def processes_of(directory: Path) -> list[str]:
-    """Command lines of all processes on this machine that name `directory`."""
+    """Return the command lines of all processes on this machine that mention `directory`."""
     found = []
     for entry in Path("/proc").glob("[0-9]*/cmdline"):
         try:
@@ -47,7 +47,7 @@ def processes_of(directory: Path) -> list[str]:
     return found
 
 
-def test_what_leaves_a_host_in_the_clear_is_counted(lab: Lab) -> None:
+def test_lab_counts_packets_that_leave_a_host_unencrypted(lab: Lab) -> None:
     before = lab.leaks()
     assert lab["pi1"].ping(lab["pi2"].service).answered == 3
     assert lab.leaks() == before
@@ -56,7 +56,7 @@ def test_what_leaves_a_host_in_the_clear_is_counted(lab: Lab) -> None:
     assert lab.leaks() == before + 6
 
 
-def test_a_cut_is_silent_and_only_where_asked_for(lab: Lab) -> None:
+def test_cut_drops_packets_silently_and_only_on_the_chosen_link(lab: Lab) -> None:
     one, two, three = lab["pi1"], lab["pi2"], lab["vps"]
     lab.cut("overlay", "pi1", "pi2")
     for address in (two.service, two.service6):
@@ -72,7 +72,7 @@ def packets_sent(lab: Lab, name: str) -> int:
     return next(int(line.split(":")[1].split()[9]) for line in lines if line.strip().startswith("wan0:"))
 
 
-def test_a_cut_everywhere_is_seen_by_every_stream(lab: Lab) -> None:
+def test_every_udp_stream_measures_a_fleet_wide_cut(lab: Lab) -> None:
     with UdpStream(lab, "pi1", "pi2") as one, UdpStream(lab, "vps", "pi1", ipv6=True) as two:
         at = lab.cut("overlay")
         before = {name: packets_sent(lab, name) for name in ("pi1", "vps")}
@@ -98,7 +98,7 @@ def test_one_way_cut_drops_one_direction(lab: Lab) -> None:
         assert back.gap(at, until).lost == 0
 
 
-def test_loss_drops_a_share(lab: Lab) -> None:
+def test_simulated_loss_drops_the_configured_share_of_packets(lab: Lab) -> None:
     lab.loss("overlay", 0.3, "pi1", "pi2", one_way=True)
     with UdpStream(lab, "pi1", "pi2", interval_s=0.002) as stream:
         until(lambda: stream.arrivals()[-1].seq >= 750, "enough datagrams for a stable share")
@@ -107,7 +107,7 @@ def test_loss_drops_a_share(lab: Lab) -> None:
     assert 0.2 < share < 0.4
 
 
-def test_a_connection_that_breaks_is_seen(lab: Lab) -> None:
+def test_tcp_stream_detects_a_broken_connection(lab: Lab) -> None:
     with TcpStream(lab, "pi1", "pi2") as stream:
         assert (stream.alive, stream.connections(), stream.ended()) == (True, 1, "")
         assert stream.four_tuple[0] == lab["pi1"].service
@@ -117,7 +117,7 @@ def test_a_connection_that_breaks_is_seen(lab: Lab) -> None:
         assert stream.ended()
 
 
-def test_the_stand_in_for_tailscale_refuses_what_its_api_refuses(lab: Lab) -> None:
+def test_fake_tailscale_api_rejects_wrong_host_header(lab: Lab) -> None:
     script = (
         "import socket,sys; s = socket.socket(socket.AF_UNIX); s.connect('/var/run/tailscale/tailscaled.sock');"
         "s.sendall(b'GET /localapi/v0/status HTTP/1.1\\r\\nHost: ' + sys.argv[1].encode() + b'\\r\\n\\r\\n');"
@@ -127,7 +127,7 @@ def test_the_stand_in_for_tailscale_refuses_what_its_api_refuses(lab: Lab) -> No
         assert status in lab["pi1"].run([sys.executable, "-I", "-S", "-c", script, host]).stdout
 
 
-def test_what_a_member_of_etcd_does_not_answer_is_seen(lab: Lab) -> None:
+def test_etcd_watch_detects_a_frozen_member(lab: Lab) -> None:
     lab.start_etcd()
     with EtcdWatch(lab) as watch:
         until(
@@ -142,7 +142,7 @@ def test_what_a_member_of_etcd_does_not_answer_is_seen(lab: Lab) -> None:
         until(lambda: len(found := latest_leaders()) == 1 and found.isdisjoint({"", "0"}), "all name the same leader")
         frozen = time.monotonic()
         lab.fault("etcd-freeze", "pi1")
-        # Others' reads fail too while they elect, where it was the leader.
+        # If pi1 was the leader, reads on the other members also fail during the election.
         until(lambda: "pi1" in {one.member for one in watch.failed_reads(frozen)}, "the silence of pi1 is seen")
 
 
@@ -155,7 +155,7 @@ WRONG_FAULTS = (
 
 
 @pytest.mark.parametrize(("words", "answer"), WRONG_FAULTS)
-def test_a_wrong_fault_says_what_is_right(lab: Lab, words: tuple[str, ...], answer: str) -> None:
+def test_invalid_fault_command_raises_a_helpful_error(lab: Lab, words: tuple[str, ...], answer: str) -> None:
     with pytest.raises(LabError, match=answer):
         lab.fault(*words)
 
@@ -172,7 +172,7 @@ with Lab([HostSpec("pi1"), HostSpec("vps", roles={"broker"})]) as lab:
 """
 
 
-def test_everything_is_gone_when_its_maker_is_killed() -> None:
+def test_lab_is_cleaned_up_after_its_parent_process_is_killed() -> None:
     argv = [sys.executable, "-c", _VICTIM, str(Path(__file__).parents[1])]
     with subprocess.Popen(argv, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True) as victim:
         assert victim.stdout is not None
@@ -183,5 +183,5 @@ def test_everything_is_gone_when_its_maker_is_killed() -> None:
     until(lambda: processes_of(Path(directory)) == [], "its processes are gone")
     until(lambda: not any(Path("/proc", pid).exists() for pid in pids), "its hosts are gone")
     sweep()
-    until(lambda: not Path(directory).exists(), "its directory is gone")  # another run may be sweeping it
+    until(lambda: not Path(directory).exists(), "its directory is gone")  # another test run may be removing it
     assert not list(Path("/sys/fs/cgroup").glob(f"**/{Path(directory).name}"))

@@ -1,7 +1,7 @@
-"""The five-node reference fleet, from its first start to the loss of Tailscale, controller, broker and VPS.
+"""Tests the five-node reference fleet from first start to the loss of Tailscale, controller, broker and VPS.
 
-One story, since each step takes away something more. Each loss must turn out as the controller predicted.
-bench/homes measures the times.
+This is one test, because each step removes one more component. Every outcome must match the controller's forecast.
+bench/homes measures the timing.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from vagus_controller.core.incidents.lifecycle import SETTLE_S
 LAN, DIRECT, RELAYED = ("a1", "a2"), ("a1", "b1"), ("b1", "c1")
 
 
-def test_every_pair_has_a_backup_and_keeps_it() -> None:
+def test_backup_survives_successive_failures_as_forecast() -> None:
     with ReferenceLab() as lab, contextlib.ExitStack() as stack:
         starts_without_an_incident(lab)
         streams = [stack.enter_context(TcpStream(lab, *pair, interval_s=0.25)) for pair in (LAN, DIRECT, RELAYED)]
@@ -49,14 +49,14 @@ def test_every_pair_has_a_backup_and_keeps_it() -> None:
 
         lab.kill_host("vps")
         traffic_flows(streams[:2], etcd, ("a1", "b1"))
-        # By then the agents have given up on the relay.
+        # After this wait, the agents have given up on the relay.
         holds(lambda: lab.transports()[DIRECT] == "direct", 3.0, "a direct pair stays direct without the VPS")
         traffic_flows(streams[:2], etcd, ("a1", "b1"))
         comes_true(lab, without_vps, etcd)
 
 
 def starts_without_an_incident(lab: ReferenceLab) -> None:
-    """Four nodes start at once, and the fifth joins the running fleet."""
+    """Start four nodes at once, add the fifth to the running fleet, and assert that no incident opens."""
     lab.start("vps", "a1", "b1", "c1")
     since = Since(lab)
     until(lambda: len(lab.proven("backup")) == 6, lambda: state(lab))
@@ -73,7 +73,7 @@ def starts_without_an_incident(lab: ReferenceLab) -> None:
 
     until(lambda: shown() == expected, shown)
     time.sleep(SETTLE_S + 1)
-    # Disk and temperature are those of the machine that runs the test.
+    # Ignore disk and temperature incidents, which come from the machine that runs the test.
     incidents = [one for one in lab.api("/api/v1/incidents") if one["cause"]["kind"] != "machine"]
     assert not incidents, f"{[(one['title'], one['timeline']) for one in incidents]}\n{state(lab)}"
     assert not since.moves()
@@ -84,7 +84,7 @@ def until_best_transports(lab: ReferenceLab) -> None:
 
 
 def traffic_flows(streams: Iterable[TcpStream], etcd: EtcdWatch, members: Iterable[str] = ("a1", "b1", "c1")) -> None:
-    """From now on, each stream's one connection delivers data, and the members serve linearizable reads."""
+    """Wait until each stream delivers new data on its original connection and the etcd members serve reads."""
     now = time.monotonic()
     for stream in streams:
         until(lambda one=stream: one.receipts()[-1].sent > now or not one.alive, f"TCP {stream.four_tuple} goes on")
