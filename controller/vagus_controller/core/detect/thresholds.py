@@ -1,7 +1,7 @@
-"""From when on a node, or a link, needs attention: as operators set it for the fleet, a site or a node.
+"""Alert thresholds for nodes and links, which operators set for the fleet, a site or a node.
 
-Of each value the narrowest counts: a node's own before its site's, and that before the fleet's. They report, and decide
-nothing: no traffic moves by them.
+The most specific value wins: a node's overrides its site's, which overrides the fleet's. Thresholds only raise alerts;
+they never move traffic.
 """
 
 from __future__ import annotations
@@ -12,13 +12,13 @@ from typing import Final
 from vagus_controller.config import Threshold
 from vagus_controller.names import name_key
 
-# By the keys of `metrics.LIMITS`.
+# Threshold values, with the same keys as `metrics.LIMITS`.
 Limits = Mapping[str, float]
 NO_LIMITS: Final[Limits] = {}
 
 
 class Thresholds:
-    """`site_of`: a node's site."""
+    """Resolves the thresholds that apply to a node or link. `site_of` returns a node's site."""
 
     def __init__(self, settings: tuple[Threshold, ...], site_of: Callable[[str], str]) -> None:
         self._site_of = site_of
@@ -38,7 +38,7 @@ class Thresholds:
         return found
 
     def between(self, a: str, b: str) -> Limits:
-        """Of their links: the stricter of both ends' limits."""
+        """Return the limits for the links between two nodes, using the stricter of both ends' values."""
         if not self._set:
             return NO_LIMITS
         one, other = self.of(a), self.of(b)

@@ -1,4 +1,4 @@
-"""A detector's finding, and the two helpers that keep findings from flapping."""
+"""Verdicts, the results of the detectors, and two helpers that keep verdicts from flapping."""
 
 from __future__ import annotations
 
@@ -9,18 +9,22 @@ import msgspec
 from vagus_controller.records import Severity
 from vagus_protocol.messages import Relay
 
-# `stuck`: a pair that must move and cannot, or could not in its last drill; found by the failover policy, no detector
+# "stuck" marks a pair that must fail over and cannot, or that failed its last drill. It comes from the failover policy,
+# not from a detector.
 Kind = Literal["liveness", "controller", "link", "quorum", "load", "machine", "store", "stuck", "certificate"]
-# From good to bad.
+# Severities, ordered from best to worst.
 RANK: Final = (Severity.OK, Severity.INFO, Severity.UNKNOWN, Severity.WARNING, Severity.CRITICAL)
 # A state that stays unknown for this long becomes a warning: by default no channel receives "unknown".
 UNKNOWN_S: Final = 60.0
 
 
 class Facts(msgspec.Struct, frozen=True, gc=False, kw_only=True):
-    """What a verdict rests on, for whoever decides by it or writes another text: nobody reads its reason. `brief`: the
-    reason in a few words, without figures that change all the time. `remedy`: what to do, where the detector knows the
-    cause; `brief` then names that cause. `problems`: stable codes, where one state can stand for several."""
+    """The structured data behind a verdict. Code uses these fields and never parses the verdict's reason.
+
+    `brief` is the reason in a few words, without numbers that change constantly. `remedy` tells the operator what to do
+    if the detector knows the cause; `brief` then names that cause. `problems` holds stable codes for a state that can
+    stand for several problems.
+    """
 
     brief: str = ""
     remedy: str = ""
@@ -28,26 +32,32 @@ class Facts(msgspec.Struct, frozen=True, gc=False, kw_only=True):
 
 
 class ControllerFacts(Facts, frozen=True, gc=False, kw_only=True):
-    """Of one without contact: whether it has a session with its broker."""
+    """Facts about a controller that receives no reports. `has_session` is true if it is connected to its broker."""
 
     has_session: bool = True
 
 
 class LinkFacts(Facts, frozen=True, gc=False, kw_only=True):
-    """`step`: the usual round trip and the present one, in seconds, while that is far above it. `relays`: who
-    relays the link, or did when it last worked."""
+    """Facts about a link.
+
+    `step` holds the usual and the current round-trip time in seconds, while the current value is far above the usual
+    one. `relays` names the relays that carry the link, or carried it when it last worked.
+    """
 
     relay: Relay | None = None
     relays: tuple[str, ...] = ()
     step: tuple[float, float] | None = None
-    # Unproven, and its agents are still waiting for the first reply.
+    # True if the link is unproven and its agents are still waiting for the first reply.
     starting: bool = False
     # For a primary path that is not healthy: the ends whose traffic is not known to survive a move completely.
     unproven_ends: tuple[str, ...] = ()
 
 
 class LoadFacts(Facts, frozen=True, gc=False, kw_only=True):
-    """`kinds`: what the spike comes of, see `kinds.py`; `takers`: the processes that take the CPU."""
+    """Facts about a load spike.
+
+    `kinds` lists the causes of the spike (see `kinds.py`). `takers` names the processes that use the most CPU.
+    """
 
     load: float
     kinds: tuple[str, ...]
@@ -55,9 +65,13 @@ class LoadFacts(Facts, frozen=True, gc=False, kw_only=True):
 
 
 class QuorumFacts(Facts, frozen=True, gc=False, kw_only=True):
-    """`leader_changes`: while it churns, and `unexplained`: nothing that we know makes them. `stopped`, `stuck`,
-    `unheard`: members. `unmoved`: in words, that they use addresses that cannot fail over. `alone`: all that is wrong
-    is of etcd's data, certificates or addresses, which no node, link or load explains."""
+    """Facts about the etcd quorum.
+
+    `leader_changes` counts recent elections while the leader keeps changing, and `unexplained` is true if no known
+    fault causes them. `stopped`, `stuck` and `unheard` list member names. `unmoved` is a sentence about members whose
+    addresses cannot fail over. `alone` is true if all problems concern etcd's own data, certificates or addresses, so
+    that no node, link or load spike explains them.
+    """
 
     leader_changes: int = 0
     unexplained: bool = False
@@ -66,15 +80,15 @@ class QuorumFacts(Facts, frozen=True, gc=False, kw_only=True):
     unheard: tuple[str, ...] = ()
     unmoved: str = ""
     alone: bool = False
-    # `brief` and `remedy` describe a finding, such as an alarm, that is more serious than the state.
+    # True if `brief` and `remedy` describe a finding, such as an alarm, that is more serious than the quorum's state.
     finding_leads: bool = False
     # The less serious problems, each with its remedy.
     others: tuple[str, ...] = ()
     # What the findings mean for etcd's clients; "" if nothing specific is known.
     impact: str = ""
-    # The kinds of the alarms with which etcd refuses writes.
+    # The kinds of active alarms that make etcd refuse writes.
     write_alarms: tuple[str, ...] = ()
-    # The members that the kernel has probably killed for lack of memory.
+    # The etcd members that the kernel has probably killed for lack of memory.
     oom_killed: tuple[str, ...] = ()
     # How long an ordinary election can take with the cluster's timers.
     election_limit_s: float = 0.0
@@ -84,7 +98,11 @@ _NO_FACTS: Final = Facts()
 
 
 class Verdict(msgspec.Struct, frozen=True, gc=False):
-    """`subject`: a node, "a--b/path", or the fleet's or controller's name. `since`: monotonic seconds of its state."""
+    """A detector's conclusion about one subject.
+
+    `subject` is a node name, a link ("a--b/path"), or the name of the fleet or controller. `since` is the monotonic
+    time at which the current state began.
+    """
 
     kind: Kind
     subject: str
@@ -107,7 +125,10 @@ def follow(
     now: float,
     facts: Facts = _NO_FACTS,
 ) -> Verdict:
-    """The verdict after `previous`: `since` stays while the state does, and an unchanged verdict is the same object."""
+    """Return the verdict that succeeds `previous`.
+
+    `since` is kept while the state stays the same. If nothing changed, `previous` itself is returned.
+    """
     if previous is None or previous.state != state:
         return Verdict(kind, subject, state, severity, reason, evidence, now, facts)
     verdict = Verdict(kind, subject, state, severity, reason, evidence, previous.since, facts)
@@ -115,10 +136,11 @@ def follow(
 
 
 class Hysteresis:
-    """A condition that counts after `enter_s` seconds of it, and ends after `leave_s` seconds of its end.
+    """Debounces a condition: active after `enter_s` seconds of evidence, inactive after `leave_s` seconds against it.
 
-    Sampled and leaky: the time between two samples that both show the condition is evidence; a sample without it takes
-    its own step away instead of all, so a noisy condition is still found and a burst shorter than `enter_s` is not.
+    The time between two consecutive samples that both show the condition counts as evidence. A sample without the
+    condition subtracts only its own interval instead of resetting the total. A noisy condition is therefore still
+    detected, while a burst shorter than `enter_s` is not.
     """
 
     __slots__ = ("_evidence_s", "_last", "_shown", "active", "enter_s", "leave_s")
@@ -132,7 +154,10 @@ class Hysteresis:
         self._shown = False
 
     def update(self, entering: bool, leaving: bool, now: float) -> bool:
-        """Take one sample; `entering` and `leaving` may both be false (between two thresholds). Returns `active`."""
+        """Add one sample and return `active`.
+
+        `entering` and `leaving` are both false while the value lies between the two thresholds.
+        """
         step = 0.0 if self._last is None else max(0.0, now - self._last)
         self._last = now
         shown = leaving if self.active else entering
@@ -149,7 +174,7 @@ class Hysteresis:
         return self.active
 
     def forget(self) -> None:
-        """Drop the evidence gathered so far: the samples had a gap."""
+        """Discard the evidence gathered so far. Call this after a gap in the samples."""
         self._evidence_s = 0.0
         self._last = None
         self._shown = False

@@ -1,5 +1,5 @@
-"""Which pairs should move, and what holds them back.
+"""Decides which pairs should move to another path, and what blocks them.
 
-`policy.py` compares each pair's paths and wishes; `guards.py` passes or blocks a wish. The result is a `decision`;
-`moves` carries it out.
+`policy.py` compares each pair's paths and proposes a move, called a wish. `guards.py` allows or blocks the wish. The
+result is a `Decision`, which the `moves` package carries out.
 """

@@ -23,7 +23,7 @@ _CAUSE_WITHIN_S: Final = 10.0
 class _Move(NamedTuple):
     path: str
     heard_at: float
-    # The agent was following this controller when it first announced the move.
+    # True if the agent was following this controller when it first announced the move.
     was_led: bool
 
 
@@ -31,7 +31,7 @@ class AgentMoves:
     def __init__(self) -> None:
         # node → peer → the move that the node's newest `Observed` contains
         self._moves: dict[str, dict[str, _Move]] = {}
-        # When an end last reported the link as down.
+        # The time at which either end last reported each link as down.
         self._down_at: dict[tuple[Pair, str], float] = {}
 
     def on_observed(self, observed: Observed, now: float, *, was_led: bool) -> None:
@@ -46,7 +46,7 @@ class AgentMoves:
         self._down_at[pair, path] = now
 
     def awaits_report(self, fleet: Fleet, node: str, peer: str, now: float) -> bool:
-        """Return whether the node's account of the links that it left may still be on its way."""
+        """Return whether the node's report about the path that it left may still be in transit."""
         move = self._moves.get(node, {}).get(peer)
         if move is None or not move.was_led:
             return False

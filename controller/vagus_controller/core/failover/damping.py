@@ -1,13 +1,13 @@
-"""Flap damping: a path that comes and goes costs a pair penalties, and a pair with many of them stays where it is.
+"""Flap damping: keeps a pair from switching back and forth on an unstable path.
 
-The idea is RFC 2439's: every move of a pair adds a penalty, and so does every death of the first path while the pair
-is away from it and on the way home. The penalty halves with every half-life. Above `suppress` the pair is damped, until
-the penalty has fallen below `reuse`; it is capped so that this takes `longest_s` at most.
+The scheme follows RFC 2439. Every move of a pair adds a penalty, and so does every failure of the primary path while
+the pair is waiting to fail back. The penalty halves every half-life. Above `suppress` the pair is damped until the
+penalty falls below `reuse`. The penalty is capped so that this takes at most `longest_s`.
 
-Only moves that can as well wait are damped: going home, and, while etcd has quorum, leaving a path that is not dead.
+Only moves that can wait are damped: failbacks and, while etcd has quorum, moves off a path that is not dead.
 
-The hold before failback has a longer memory: a failback that is followed by a failover within `longest_hold_s` doubles
-the next hold, up to that; one that lasts longer makes it what is configured.
+The hold time before a failback has a longer memory. If a failover follows a failback within `longest_hold_s`, the next
+hold time doubles, up to `longest_hold_s`. A failback that lasts longer resets the hold time to the configured value.
 """
 
 from __future__ import annotations
@@ -20,19 +20,22 @@ from msgspec import Struct
 from vagus_controller import config
 from vagus_controller.core.fleet.fleet import Pair
 
-# The scale of routers (RFC 7196): a withdrawal costs 1000, a lesser change 500.
+# The same scale as BGP routers use (RFC 7196): a withdrawal costs 1000 and a lesser change 500.
 MOVE_PENALTY: Final = 1000.0
 DEATH_PENALTY: Final = 500.0
-# Below it a penalty is forgotten.
+# A penalty below this value is treated as zero.
 _NOTHING: Final = 1.0
-# A hold of none has nothing to double.
+# Doubling starts from at least this hold time, because doubling zero would have no effect.
 _LEAST_DOUBLED_S: Final = 1.0
-# 2 to this is beyond what any setting needs, and no overflow.
+# Cap on exponents of 2: larger than any setting needs, and small enough to avoid overflow.
 _MOST_DOUBLINGS: Final = 60.0
 
 
 class Damped(Struct, frozen=True, kw_only=True):
-    """A pair's memory at one moment: what is saved. `home_s`: seconds since it went home by itself, None when away."""
+    """A pair's damping state in the form that is saved.
+
+    `home_s` is the number of seconds since its automatic failback, or None while it is off the primary path.
+    """
 
     penalty: float = 0.0
     suppressed: bool = False
@@ -41,7 +44,11 @@ class Damped(Struct, frozen=True, kw_only=True):
 
 
 class Flaps(NamedTuple):
-    """A pair's penalty now, None when it has none. `left_s`: until it is damped no more, 0 when it is not."""
+    """A pair's current damping status.
+
+    `penalty` is None if the pair has no penalty. `left_s` is the time until damping ends, or 0 if the pair is not
+    damped.
+    """
 
     penalty: float | None
     left_s: float
@@ -52,7 +59,7 @@ class _Memory:
     __slots__ = ("at", "doublings", "home_at", "penalty", "suppressed")
 
     def __init__(self, now: float) -> None:
-        # as it was at `at`
+        # The penalty at time `at`, before any later decay.
         self.penalty = 0.0
         self.at = now
         self.suppressed = False
@@ -66,13 +73,13 @@ class Damping:
         self.reconfigure(settings, failback_hold_s)
 
     def reconfigure(self, settings: config.Damping, failback_hold_s: float) -> None:
-        """Other settings from now on; penalties stay."""
+        """Apply new settings and keep the existing penalties."""
         self._settings = settings
         self._hold_s = failback_hold_s
         self._ceiling = ceiling(settings)
 
     def moved(self, pair: Pair, now: float, *, home: bool) -> None:
-        """The pair moves by itself; `home`: to its first path."""
+        """Add the penalty for an automatic move. `home` is true for a failback to the primary path."""
         memory = self._charge(pair, MOVE_PENALTY, now)
         if home:
             memory.home_at = now
@@ -82,18 +89,21 @@ class Damping:
             memory.home_at = None
 
     def came_back(self, pair: Pair) -> None:
-        """The pair's way home was taken back: it did not arrive."""
+        """Record that the pair's failback was rolled back."""
         memory = self._memories.get(pair)
         if memory is not None:
             memory.home_at = None
 
     def did_not_leave(self, pair: Pair, now: float) -> None:
-        """The pair's move away was taken back. The next attempt belongs to the same outage, and is no flap."""
+        """Refund the penalty for a failover that was rolled back.
+
+        The next attempt belongs to the same outage and must not count as a flap.
+        """
         if (memory := self._memories.get(pair)) is not None:
             memory.penalty, memory.at = max(self._decayed(memory, now) - MOVE_PENALTY, 0.0), now
 
     def died(self, pair: Pair, now: float) -> None:
-        """The first path, which the pair was waiting to go home to, is dead again."""
+        """Add the penalty for a primary path that failed again while the pair was waiting to fail back."""
         self._charge(pair, DEATH_PENALTY, now)
 
     def penalty(self, pair: Pair, now: float) -> float:
@@ -101,7 +111,7 @@ class Damping:
         return 0.0 if memory is None else self._decayed(memory, now)
 
     def reusable_in(self, pair: Pair, now: float) -> float:
-        """Seconds until the pair is damped no more; 0 when it is not."""
+        """Return the seconds until the pair's damping ends, or 0 if it is not damped."""
         memory = self._memories.get(pair)
         if memory is None or not memory.suppressed:
             return 0.0
@@ -109,7 +119,7 @@ class Damping:
         return self._settings.half_life_s * math.log2(penalty / reuse) if penalty > reuse else 0.0
 
     def hold_s(self, pair: Pair) -> float:
-        """Seconds that the way home must have been good before the pair goes home."""
+        """Return how many seconds the primary path must be healthy before the pair fails back."""
         memory = self._memories.get(pair)
         if memory is None or not memory.doublings:
             return self._hold_s
@@ -121,7 +131,7 @@ class Damping:
         return Flaps(penalty if left_s or penalty >= _NOTHING else None, left_s, self._settings)
 
     def snapshot(self, now: float) -> dict[Pair, Damped]:
-        """What a restart must not forget, as durations."""
+        """Return the damping state to save across a restart, with times converted to durations."""
         for pair in [pair for pair, memory in self._memories.items() if self._is_over(memory, now)]:
             del self._memories[pair]
         return {
@@ -135,7 +145,11 @@ class Damping:
         }
 
     def restore(self, damped: dict[Pair, Damped], now: float) -> None:
-        """Time that passed while nobody looked does not count: nobody knows what the links did then."""
+        """Restore saved damping state.
+
+        Penalties do not decay for the time that the controller was down, because the links' behaviour in that time is
+        unknown.
+        """
         for pair, each in damped.items():
             memory = self._memories[pair] = _Memory(now)
             memory.penalty = min(max(each.penalty, 0.0), self._ceiling)
@@ -161,12 +175,13 @@ class Damping:
     def _is_over(self, memory: _Memory, now: float) -> bool:
         if self._decayed(memory, now) >= _NOTHING:
             return False
-        # While it is away, the hold that it earned still counts; at home, only as long as a failover would double it.
+        # Off the primary path, the doubled hold time still applies. On it, the state matters only while another
+        # failover would double the hold time.
         if memory.home_at is None:
             return not memory.doublings
         return now - memory.home_at >= self._settings.longest_hold_s
 
 
 def ceiling(settings: config.Damping) -> float:
-    """The penalty from which `longest_s` of decay leads down to `reuse`."""
+    """Return the maximum penalty, which takes `longest_s` to decay to `reuse`."""
     return settings.reuse * math.exp2(min(settings.longest_s / settings.half_life_s, _MOST_DOUBLINGS))

@@ -1,4 +1,4 @@
-"""What the failover policy speaks of: intents, decisions, and the situation they are made in."""
+"""Data types of the failover policy: intents, decisions, and the situation in which decisions are made."""
 
 from __future__ import annotations
 
@@ -17,8 +17,11 @@ Kind = Literal["failover", "failback", "switchover", "adopt", "revert", "recomme
 
 
 class Intent(Struct, frozen=True, kw_only=True):
-    """The path that both ends of a pair are told to use. `since`: monotonic. `trial_from`: the path that is left, while
-    the move is on trial, and the origin of that; `drill`: it is nothing but rehearsed."""
+    """The path that the controller assigns to both ends of a pair.
+
+    `since` is a monotonic time. While the move is on trial, `trial_from` and `trial_from_origin` hold the previous path
+    and its origin. `drill` is true if the move is only a rehearsal.
+    """
 
     path: str
     origin: Origin = "default"
@@ -30,7 +33,10 @@ class Intent(Struct, frozen=True, kw_only=True):
 
 
 class FailedTrial(NamedTuple):
-    """The last of so many `failures` in a row. `retry_s`: until the path may be tried again."""
+    """The most recent failed trial of a path.
+
+    `failures` counts consecutive failures. `retry_s` is the time until the path may be tried again.
+    """
 
     failures: int
     ago_s: float
@@ -39,7 +45,7 @@ class FailedTrial(NamedTuple):
 
 
 class Candidate(NamedTuple):
-    """A path as the target of a move."""
+    """A path considered as the target of a move."""
 
     link: Judgement
     trial: FailedTrial | None
@@ -50,7 +56,10 @@ class Candidate(NamedTuple):
 
     @property
     def proven(self) -> bool:
-        """What the page shows as proven, and what any move needs, except one that leaves an unusable path."""
+        """Whether the link is proven and not backing off after a failed trial.
+
+        The web page shows this value. Every move requires it, except a move off an unusable path.
+        """
         return self.link.proven and not self.backs_off
 
     def can_replace(self, other: Judgement) -> bool:
@@ -62,12 +71,17 @@ class NoQuorum(NamedTuple):
     lasted_s: float
 
 
-# Why a pair does not fail back to a path: it is not proven, an end does not call it up, or the path in use is better.
+# Why a pair does not fail back to a path: the path is unproven, an end reports it as degraded, or the current path is
+# better.
 FailbackBlocker = Literal["unproven", "unhealthy", "impaired"]
 
 
 class Decision(Struct, frozen=True, kw_only=True):
-    """`hold` and `recommend` change nothing; the others make `path` the pair's intent. `was`: the path that is left."""
+    """The failover policy's decision for one pair.
+
+    The kinds "hold" and "recommend" change nothing; all others make `path` the pair's intent. `was` is the path that
+    the pair leaves.
+    """
 
     kind: Kind
     pair: Pair
@@ -76,17 +90,17 @@ class Decision(Struct, frozen=True, kw_only=True):
     reason: str
     evidence: tuple[str, ...] = ()
     was: str = ""
-    # decided here, not by a person
+    # True if the controller made the decision, not an operator.
     automatic: bool = False
-    # why it waits, in a few words; "" for what moves
+    # A short reason why the move is waiting; "" if the pair moves.
     brief: str = ""
-    # the name of the guard that holds it
+    # The name of the guard that blocks the move.
     guard: str = ""
-    # no canary goes first: the path that it leaves is unusable, or an agent has moved already
+    # True if the move skips the canary stage, because the current path is unusable or an agent has already moved.
     urgent: bool = False
-    # on degraded evidence alone: the path that it leaves carries traffic, and another would carry it better
+    # True if the move is only for quality: the current path works, but another path is better.
     degraded: bool = False
-    # etcd has no quorum, and the path that it leaves is impaired
+    # True if the pair moves because etcd has no quorum and the current path is impaired.
     quorumless: bool = False
 
     @property
@@ -95,7 +109,7 @@ class Decision(Struct, frozen=True, kw_only=True):
 
 
 class PlanSummary(NamedTuple):
-    """What a plan does. `pair`: the first of so many `pairs`."""
+    """A summary of a plan. `pairs` is the number of pairs that it moves, and `pair` is the first of them."""
 
     kinds: frozenset[Kind]
     paths: frozenset[str]
@@ -104,19 +118,21 @@ class PlanSummary(NamedTuple):
 
 
 class CoolDown(NamedTuple):
-    """The wait after an automatic plan that failed. `stopped`: its recorded outcome."""
+    """The waiting period after an automatic plan failed. `stopped` is the plan's recorded outcome."""
 
     stopped: str
     left_s: float
 
 
 class Situation(Struct, frozen=True, kw_only=True):
-    """What the other detectors say, and the pauses: `paused(node)` is the one that covers the node.
+    """The inputs to the failover policy apart from link state: other verdicts, pauses and plans.
 
-    `busy`: what holds back a plan that is not urgent; `planned`: the pairs that wait in later stages.
-    `heard(node)`: whether the node has answered the newest that it was told; what it did alone before is no news.
-    `wall`: wall-clock epoch seconds, for maintenance windows alone; None: not known, and then no window covers
-    anything.
+    `paused(node)` returns the pause that covers the node. `busy` is the plan or cool-down that delays non-urgent moves.
+    `planned` holds the pairs that wait in later stages of a plan. `heard(node)` returns whether the node has
+    acknowledged its latest assignment; until then, the moves that it made on its own are ignored.
+
+    `wall` is the Unix time, used only for maintenance windows. If it is None, the time is unknown and no window
+    applies.
     """
 
     controller: Verdict

@@ -1,7 +1,7 @@
-"""What may stand between a wish and a move: each guard looks at the wish and passes or blocks it.
+"""Guards: the checks that allow or block a move that the policy proposes (a wish).
 
-The same guards decide (`Failover.evaluate`, the first that blocks) and explain (`explain`, all of them);
-`text/guards.py` renders them.
+`Failover.evaluate` stops at the first guard that blocks, and `explain` lists all of them. `text/guards.py` renders the
+results.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ class OptOut(NamedTuple):
 
 
 class ClockNotSet(Struct, frozen=True):
-    """No maintenance window can be honoured."""
+    """The wall clock is not set, so maintenance windows cannot be applied."""
 
 
 class Moves(NamedTuple):
@@ -63,7 +63,7 @@ Facts = Verdict | OptOut | Pause | config.Window | ClockNotSet | Moves | Share |
 
 
 class Guard(NamedTuple):
-    """`facts`: what it found, if anything."""
+    """The result of one guard. `facts` holds what the guard found, if anything."""
 
     name: Name
     blocks: bool = False
@@ -71,9 +71,12 @@ class Guard(NamedTuple):
 
 
 class Context(Struct, frozen=True, kw_only=True):
-    """What the guards look at. `moves`: automatic moves in the window, those granted and not begun included;
-    `degraded`: pairs that moved, or want to, on degraded evidence alone in the window; `alone(pair)`: whether it is
-    where an agent put it alone."""
+    """The inputs to the guards.
+
+    `moves` counts the automatic moves in the rate-limit window, including those that are approved but not started.
+    `degraded` counts the pairs that moved, or wanted to, only for quality in that window. `alone(pair)` returns whether
+    an agent moved the pair to its current path on its own.
+    """
 
     settings: config.Failover
     fleet: Fleet
@@ -87,7 +90,7 @@ class Context(Struct, frozen=True, kw_only=True):
 
 
 def guards(context: Context, pair: Pair, wish: Decision | None) -> Iterator[Guard]:
-    """Every guard's word on the wish; without one, on a move that is not urgent."""
+    """Yield each guard's result for `wish`, or for a non-urgent move if `wish` is None."""
     yield from standing(context, pair)
     yield _limit(context)
     yield _share(context, wish)
@@ -95,7 +98,7 @@ def guards(context: Context, pair: Pair, wish: Decision | None) -> Iterator[Guar
 
 
 def standing(context: Context, pair: Pair) -> Iterator[Guard]:
-    """Those that forbid any move, whatever it is for."""
+    """Yield the results of the guards that forbid every automatic move, whatever its reason."""
     yield _observer(context)
     yield _opt_out(context, pair)
     yield _pause(context, pair)
@@ -105,7 +108,7 @@ def standing(context: Context, pair: Pair) -> Iterator[Guard]:
 def recommended(
     context: Context, pair: Pair, wish: Decision
 ) -> Literal["mode", "quality.mode", "quality.members"] | None:
-    """The setting of [failover] by which a person must approve the wish."""
+    """Return the [failover] setting that requires an operator to approve `wish`, or None."""
     if wish.kind not in ("failover", "failback"):
         return None
     if context.settings.mode == "recommend":
@@ -128,7 +131,7 @@ def _observer(context: Context) -> Guard:
 
 
 def holds(context: Context, node: str) -> bool:
-    """Whether its own settings, a pause or a maintenance window keep the node's pairs where they are."""
+    """Return whether an opt-out, a pause or a maintenance window keeps the node's pairs from moving."""
     return bool(_opted_out(context, node) or context.situation.paused(node) or _window_over(context, node))
 
 
@@ -166,7 +169,7 @@ def _window(context: Context, pair: Pair) -> Guard:
 def most_moves(context: Context) -> int:
     most = context.settings.max_moves
     if most == config.Failover().max_moves:
-        # Nobody chose it. An overlay that dies everywhere moves every pair, there and back.
+        # Scale the default limit with the fleet: a fleet-wide overlay outage moves every pair away and back.
         most = max(most, _MOVES_A_PAIR * len(context.fleet.pairs()))
     return most
 

@@ -1,4 +1,4 @@
-"""Pauses: while one covers a node, nothing moves there by itself. Each has a reason, an author and an end."""
+"""Pauses, which stop automatic moves for the fleet, a site or a node. Each has a reason, an author and an expiry."""
 
 from __future__ import annotations
 
@@ -15,12 +15,16 @@ from vagus_protocol.messages import PauseOrder
 
 Scope = Literal["fleet", "site", "node"]
 _MOST: Final = 200
-# Of a reason or a name, on disk and to other controllers.
+# Maximum length of a reason or author name when it is saved or sent to other controllers.
 _LONGEST_TEXT: Final = 1000
 
 
 class Pause(msgspec.Struct, frozen=True):
-    """`until`: monotonic; on disk and to other controllers go the seconds that are left, since wall clocks jump."""
+    """An active pause.
+
+    `until` is a monotonic time. It is saved and sent to other controllers as the seconds remaining, because wall clocks
+    can jump.
+    """
 
     id: int
     scope: Scope
@@ -30,14 +34,14 @@ class Pause(msgspec.Struct, frozen=True):
     until: float
 
     def on(self, fleet: Fleet, node: str) -> bool:
-        """Whether it covers the node."""
+        """Return whether this pause covers `node`."""
         if self.scope == "site":
             state = fleet.nodes.get(node)
             return state is not None and same_name(state.site, self.target)
         return self.scope == "fleet" or self.target == node
 
     def is_in(self, order: PauseOrder) -> bool:
-        """Whether the order is of this pause."""
+        """Return whether `order` has the same scope, target and author as this pause."""
         return (self.scope, self.target, self.who) == (order.scope, order.target, order.who)
 
     def view(self, now: float) -> PauseView:
@@ -57,7 +61,10 @@ class Pauses:
         self._last_id = 0
 
     def add(self, fleet: Fleet, scope: str, target: str, reason: str, who: str, for_s: float, now: float) -> Pause:
-        """Raises KeyError for an unknown node or site, Refused for what makes no sense."""
+        """Add a pause and return it.
+
+        Raise `KeyError` for an unknown node or site, and `Refused` for an invalid or redundant request.
+        """
         if scope not in get_args(Scope) or (scope == "fleet") == bool(target):
             raise Refused(text.bad_scope(scope, target))
         if scope == "node" and target not in fleet.nodes:
@@ -77,7 +84,7 @@ class Pauses:
         return pause
 
     def end(self, pause_id: int) -> Pause:
-        """Raises KeyError when there is no such pause."""
+        """End a pause and return it. Raise `KeyError` if it does not exist."""
         for pause in self.standing:
             if pause.id == pause_id:
                 self.standing.remove(pause)
@@ -90,11 +97,11 @@ class Pauses:
         return over
 
     def on(self, fleet: Fleet, node: str) -> Pause | None:
-        """The pause that covers `node`."""
+        """Return the pause that covers `node`, or None."""
         return next((pause for pause in self.standing if pause.on(fleet, node)), None)
 
     def restore(self, orders: Iterable[PauseOrder], now: float) -> None:
-        """Those of an earlier life, or of who leads, in the place of ours."""
+        """Replace all pauses with those from a previous run or from the leading controller."""
         self.standing = [
             Pause(each.id, each.scope, each.target, each.reason, each.who, now + each.left_s) for each in orders
         ][:_MOST]

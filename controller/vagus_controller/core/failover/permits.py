@@ -1,7 +1,7 @@
-"""Standing permits: the decision to leave a dead path, made before it dies. The two ends then need not wait for us.
+"""Permits, which let both ends of a pair leave a dead path without waiting for the controller.
 
-A pair has one whenever no guard could hold its urgent move. Our own doubt is no such guard: the ends act on what they
-see themselves.
+A pair has a permit whenever no guard would block its urgent move. The controller's own loss of contact does not
+withdraw permits, because the agents act on their own measurements.
 """
 
 from __future__ import annotations
@@ -13,12 +13,15 @@ from vagus_controller.core.fleet.fleet import Pair
 
 
 class Permits(NamedTuple):
-    """For all pairs if `granted`, except those with a node in `held` and those in `backing_off`."""
+    """The current permits.
+
+    If `granted` is true, every pair has a permit, except the pairs in `backing_off` and those with a node in `held`.
+    """
 
     granted: bool = False
     held: frozenset[str] = frozenset()
     backing_off: frozenset[Pair] = frozenset()
-    # The mode is "auto". This stays true when the limit of moves withdraws the permits.
+    # True if the failover mode is "auto", even while the limit on moves withdraws the permits.
     automatic: bool = False
 
     def cover(self, pair: Pair) -> bool:
@@ -30,10 +33,10 @@ class Permits(NamedTuple):
 
 
 def grant(context: Context, backing_off: frozenset[Pair]) -> Permits:
-    """`backing_off`: the pairs with a path that has just failed a trial."""
+    """Compute the current permits. `backing_off` holds the pairs with a path that recently failed a trial."""
     if context.settings.mode != "auto":
         return Permits()
-    # All pairs may use their permits at once, and that must not exceed the limit.
+    # All pairs may use their permits at once, so the limit on moves must have room for all of them.
     granted = context.moves + len(context.fleet.pairs()) <= most_moves(context)
     held = frozenset(node for node in context.fleet.nodes if holds(context, node))
     return Permits(granted, held, backing_off, automatic=True)

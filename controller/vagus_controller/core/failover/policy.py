@@ -1,20 +1,25 @@
-"""Which pairs move, which wait, and why.
+"""The failover policy: decides which pairs move, which wait, and why.
 
-Model. The stores of truth are the judgement of each link (`Links.judge`), and the intent per pair kept here:
-the path that both ends are told to use. A decision becomes an intent when its trial begins (`record`), and the trial
-ends in `confirmed` or `rolled_back`; a pair on trial is left alone. Invariants, kept by construction:
+There are two sources of truth: the judgement of each link (`Links.judge`), and each pair's intent, which is the path
+assigned to both ends. A decision becomes an intent when its trial begins (`record`). The trial ends in `confirmed` or
+`rolled_back`, and the policy skips the pair until then. These invariants hold by construction:
 
-- a pair moves only to a proven path that has not just failed a trial; off an unusable path also to a lesser evil;
-- it moves off a path by itself only when that is unusable; or quorum is lost, the path between two members is impaired,
-  and the other is not as bad; or the path has been impaired, and another better by a margin, for as long as the
-  settings say;
-- it goes home by itself only after a hold of a good way home; and so it does to a path that comes before its own;
-- nothing moves by itself while a guard blocks it (`guards.py`); only what leaves an unusable path skips damping.
+  - A pair moves only to a proven path that has not just failed a trial. To leave an unusable path, it may
+    also move to a path that is merely less bad.
+  - A pair leaves a path automatically in only three cases: the path is unusable; etcd has lost quorum, the
+    path between two members is impaired and the other path is less impaired; or the path has been impaired,
+    and another has been better by a margin, for the configured time.
+  - A pair fails back automatically to the primary path, or to any more preferred path, only after that path
+    has been healthy for the hold time.
+  - Nothing moves automatically while a guard blocks it (`guards.py`). Only urgent moves and moves that
+    restore quorum skip flap damping.
 
-Ends with a permit (`permits.py`) leave a dead path before they are told to; the same decision as without one follows.
-That decision does not depend on whether the move or the outage is reported first (`agent_moves.py`).
+Agents with a permit (`permits.py`) leave a dead path before the controller decides, and the controller then makes the
+same decision as without a permit. That decision does not depend on whether the move or the outage is reported first
+(`agent_moves.py`).
 
-`_observe` takes in what time and reports changed; what follows it (`wish`, the guards, `explain.py`) only looks.
+`_observe` updates the state from reports and elapsed time. The later steps (`wish`, the guards, `explain.py`) only read
+it.
 """
 
 from __future__ import annotations
@@ -53,8 +58,8 @@ from vagus_protocol.usability import Usability
 
 __all__ = ["Decision", "Failover", "Intent", "Kind", "Memory", "Pair", "Situation"]
 
-# Pairs that `due` names at once, some 20 µs of evaluation each; and of those that are well, which are looked at in
-# turn to learn what is usual.
+# Limits on the pairs that `due` returns per call, since each takes about 20 µs to evaluate. The second limit is for
+# healthy pairs, which are sampled in turn to learn their baselines.
 _MOST_AGAIN: Final = 1000
 _MOST_SAMPLED: Final = 100
 
@@ -64,7 +69,10 @@ Paths = dict[str, Candidate]
 
 
 class Memory(Struct, frozen=True, kw_only=True):
-    """What a restart must not forget beside the intents, as durations: (a, b, damping), the ages of automatic moves."""
+    """The policy state, other than intents, that is saved across restarts.
+
+    `damped` holds (node, node, damping state) per pair. `moves_s` holds the ages of recent automatic moves in seconds.
+    """
 
     damped: list[tuple[str, str, Damped]] = []
     moves_s: list[float] = []
@@ -75,7 +83,7 @@ class Failover:
         self.settings = settings
         self.links = links
         self.intents: dict[Pair, Intent] = {}
-        # pair → each path that comes before its own → since when that has been good without a break
+        # pair → each path that is preferred over the current one → the time since which it has been healthy
         self._good_since: dict[Pair, dict[str, float]] = {}
         self._moves: deque[float] = deque()
         self.trials = Trials()
@@ -84,25 +92,25 @@ class Failover:
         self.damping = Damping(settings.damping, settings.failback_hold_s)
         self.quality = Quality(settings.quality, links)
         self.windows = Windows(settings.windows)
-        # pair → when it last moved, or wanted to, on degraded evidence alone
+        # The last time that each pair moved, or wanted to move, only for better quality.
         self._degraded: dict[Pair, float] = {}
-        # pair → the hold or recommendation last told, so that the ledger gets it once
+        # The last hold or recommendation reported for each pair, so that the ledger records it only once.
         self._told: dict[Pair, Decision] = {}
-        # what `follow` found off its first path
+        # The pairs that `follow` found off their primary path.
         self._found: dict[Pair, Decision] = {}
-        # what `due` has yet to name in this turn, and of those that are well
+        # The pairs that `due` has not yet returned in this round. `_sample` is the same for healthy pairs.
         self._turn: list[Pair] = []
         self._sample: list[Pair] = []
         self._topology = 0
 
     def reconfigure(self, settings: config.Failover) -> None:
-        """Other settings from now on; what was decided and counted stays."""
+        """Apply new settings and keep all intents and counters."""
         self.settings = settings
         self.damping.reconfigure(settings.damping, settings.failback_hold_s)
         self.windows.reconfigure(settings.windows)
 
     def intent(self, fleet: Fleet, pair: Pair) -> Intent:
-        """The pair's intent; its first path when nothing was ever decided."""
+        """Return the pair's intent, which is the primary path if no decision was ever made."""
         known = self.intents.get(pair)
         if known is not None:
             return known
@@ -119,25 +127,28 @@ class Failover:
         }
 
     def trying(self, pair: Pair, path: str) -> bool:
-        """Whether the pair is on trial for that path."""
+        """Return whether the pair is in a trial of `path`."""
         known = self.intents.get(pair)
         return known is not None and known.trial_from != "" and known.path == path
 
     def waiting(self, pair: Pair) -> Decision | None:
-        """The hold or recommendation of a pair that wants to move and does not."""
+        """Return the hold or recommendation for a pair whose move is waiting, or None."""
         return self._told.get(pair)
 
     def stuck(self) -> list[Pair]:
-        """Every pair that must move and cannot; sorted."""
+        """Return the pairs that urgently need to move and cannot, sorted."""
         return sorted(pair for pair, told in self._told.items() if told.urgent)
 
     def recommended(self) -> list[Pair]:
-        """Every pair whose move waits for approval."""
+        """Return the pairs whose move is waiting for an operator's approval."""
         return [pair for pair, told in self._told.items() if told.kind == "recommend"]
 
     def due(self, fleet: Fleet) -> list[Pair]:
-        """Pairs that may want to move by time alone: off their first path, waiting, or with a path that is not as
-        usual; and some of the others. In turn where they are many."""
+        """Return the pairs to evaluate even though no new report has arrived.
+
+        These are the pairs that have an intent, a waiting move or an abnormal path, plus a sample of the others. In a
+        large fleet, successive calls return them in batches.
+        """
         turn = self._turn or list(dict.fromkeys((*self.intents, *self._told, *sorted(self.quality.uneasy))))
         self._turn = turn[_MOST_AGAIN:]
         quality = self.settings.quality
@@ -147,7 +158,7 @@ class Failover:
         self._sample = sample[_MOST_SAMPLED:]
         return list(dict.fromkeys((*turn[:_MOST_AGAIN], *sample[:_MOST_SAMPLED])))
 
-    # --- what survives -------------------------------------------------------------------------------------------
+    # --- saving and restoring state ----------------------------------------------------------------------------------
 
     def snapshot(self, now: float) -> Memory:
         self._forget_old(now)
@@ -161,10 +172,13 @@ class Failover:
         self.damping.restore({(a, b): each for a, b, each in memory.damped}, now)
         self._moves = deque(sorted(now - max(age, 0.0) for age in memory.moves_s))
 
-    # --- by itself -----------------------------------------------------------------------------------------------
+    # --- automatic moves ---------------------------------------------------------------------------------------------
 
     def evaluate(self, fleet: Fleet, situation: Situation, now: float, pairs: Iterable[Pair]) -> list[Decision]:
-        """Decisions for `pairs`; a hold or recommendation comes once. A move is recorded by whoever begins it."""
+        """Return the decisions for `pairs`.
+
+        Each hold or recommendation is returned only once. The caller must call `record` when it starts a move.
+        """
         self._forget_old(now)
         if self._topology != fleet.topology:
             self._topology = fleet.topology
@@ -188,19 +202,22 @@ class Failover:
                 continue
             before = self._told.get(wish.pair)
             self._told[wish.pair] = decision
-            # Once for each obstacle, not each time that a figure in its words changes.
+            # Report once per obstacle, not every time that a number in the reason changes.
             if before is None or _obstacle(before) != _obstacle(decision):
                 decisions.append(decision)
         return decisions
 
     def renew_permits(self, fleet: Fleet, situation: Situation, now: float) -> bool:
-        """Whether they changed."""
+        """Recompute the permits and return whether they changed."""
         self._forget_old(now)
         before, self.permits = self.permits, grant(self.context(fleet, situation, now), self.trials.backing_off(now))
         return self.permits != before
 
     def record(self, decision: Decision, now: float) -> None:
-        """Make a decision's path the pair's intent, on trial; when no path is left for it (`was` ""), at once."""
+        """Make the decision's path the pair's intent and start its trial.
+
+        If there is no previous path to leave (`was` is ""), the intent takes effect without a trial.
+        """
         known = self.intents.get(decision.pair)
         self._settle(
             decision,
@@ -215,16 +232,16 @@ class Failover:
             self.quality.begin_anew(decision.pair, [decision.was, decision.path])
 
     def confirmed(self, pair: Pair, now: float) -> None:
-        """The trial of the pair's path is over and well."""
+        """Mark the pair's trial as successful."""
         intent = self.intents.get(pair)
         if intent is not None and intent.trial_from:
             self.intents[pair] = replace(intent, trial_from="", trial_from_origin="default", drill=False)
             self.trials.succeeded(pair, intent.path)
 
     def rolled_back(self, pair: Pair, reason: str, now: float, *, failed: bool = True) -> None:
-        """The trial of the pair's path is taken back: the path that was left is the intent again, as it was.
+        """Roll back the pair's trial and restore its previous path and origin.
 
-        `failed`: by its own failure; not when another pair of its stage failed.
+        `failed` is true if this pair's own trial failed, and false if another pair in its stage caused the rollback.
         """
         intent = self.intents.get(pair)
         if intent is None or not intent.trial_from:
@@ -264,14 +281,17 @@ class Failover:
         if self._degraded:
             self._degraded = {pair: at for pair, at in self._degraded.items() if at >= oldest}
 
-    # --- while another leads, and before we do -------------------------------------------------------------------
+    # --- following another controller --------------------------------------------------------------------------------
 
     def stand_by(self) -> None:
-        """Another one decides: nothing waits here any more."""
+        """Drop all waiting holds and recommendations, because another controller now decides."""
         self._told.clear()
 
     def follow(self, fleet: Fleet, now: float, told: Collection[Pair] = ()) -> None:
-        """Make what the ends' kernels do the intents; not of those pairs whose intents were `told`."""
+        """Set the intents to the paths that the nodes' kernels actually use.
+
+        The pairs in `told` are skipped, because their intents are already known from assignments.
+        """
         for pair in fleet.pairs():
             if pair in told:
                 self._found.pop(pair, None)
@@ -300,18 +320,18 @@ class Failover:
                 self._found.pop(pair, None)
 
     def take_found(self) -> list[Decision]:
-        """What `follow` took over since it was asked last: to be told by the one that now leads."""
+        """Return and clear the decisions that `follow` adopted, so that this controller can record them as leader."""
         found, self._found = list(self._found.values()), {}
         return found
 
-    # --- inside --------------------------------------------------------------------------------------------------
+    # --- internals ---------------------------------------------------------------------------------------------------
 
     def _on_trial(self, pair: Pair) -> bool:
         known = self.intents.get(pair)
         return known is not None and known.trial_from != ""
 
     def _in_use(self, fleet: Fleet, pair: Pair, paths: Paths, now: float) -> Candidate:
-        """The assigned path, even if an end no longer offers it."""
+        """Return the assigned path as a candidate, even if an end has stopped offering it."""
         path = self.intent(fleet, pair).path
         return paths.get(path) or Candidate(self.links.judge(fleet, pair, path, now), None)
 
@@ -325,7 +345,7 @@ class Failover:
         return self.wish(fleet, situation, pair, paths, now)
 
     def _observe(self, fleet: Fleet, situation: Situation, pair: Pair, paths: Paths, now: float) -> None:
-        """Take in how the pair's paths do, and since when those that come before its own have been good."""
+        """Update the pair's path quality, and track how long each more preferred path has been healthy."""
         intent, here = self.intent(fleet, pair), self._in_use(fleet, pair, paths, now).link
         if here.outage is not None:
             self.agent_moves.on_link_down(pair, here.path, now)
@@ -338,7 +358,7 @@ class Failover:
             if blocker is None:
                 good.setdefault(path, now)
             elif links[path].is_only_suspect or (blocker == "impaired" and not self.quality.troubles(pair, path)):
-                # Most of this passes. The hold goes on, but does not end meanwhile.
+                # Such problems are usually brief. Keep the hold timer running, but do not fail back meanwhile.
                 continue
             elif good.pop(path, None) is not None and path == before[0] and links[path].unusable:
                 self.damping.died(pair, now)
@@ -346,7 +366,10 @@ class Failover:
             self._good_since[pair] = good
 
     def wish(self, fleet: Fleet, situation: Situation, pair: Pair, paths: Paths, now: float) -> Decision | None:
-        """What should happen to the pair if nothing stood in the way; a hold where no path is fit to go to."""
+        """Return the move that the pair should make if no guard blocks it, or None.
+
+        The result is a hold if the pair must move but no other path is suitable.
+        """
         intent, here = self.intent(fleet, pair), self._in_use(fleet, pair, paths, now).link
         alone = self._reflex(fleet, situation, paths, here, intent, now)
         wish: Decision | None
@@ -355,12 +378,12 @@ class Failover:
         elif _must_leave(here, intent):
             wish = _escape(paths, here, intent)
             if not wish.moves and not here.dead and here.path != next(iter(paths)):
-                # It has failed over, to its last resort. The link's own verdict raises the alarm.
+                # The pair has already failed over to its last resort. The link's own verdict raises the alarm.
                 wish = alone if alone is not None and alone.moves else None
         elif without_quorum := self._costs_quorum(situation, paths, here, now):
             wish = replace(_escape(paths, here, intent, without_quorum), quorumless=True)
         else:
-            # A failback that is due comes first: as a move for quality it might wait for an approval.
+            # Check for a due failback first, because the same move made for quality might need approval.
             wish = alone or self._failback(paths, here, intent, now) or self._relief(paths, here, intent)
         if wish is None:
             return None
@@ -368,7 +391,7 @@ class Failover:
         return replace(wish, was=intent.path, automatic=True, urgent=urgent)
 
     def _costs_quorum(self, situation: Situation, paths: Paths, here: Judgement, now: float) -> NoQuorum | None:
-        """Whether two members should leave a path that is only impaired, because quorum is lost."""
+        """Return the quorum loss that should move two etcd members off an impaired but working path, or None."""
         since = situation.quorum_lost_since
         if since is None or now - since < self.settings.quorum_lost_for_s:
             return None
@@ -379,7 +402,7 @@ class Failover:
         return NoQuorum(situation.quorum, now - since)
 
     def _beats_relay(self, paths: Paths, relayed: Judgement) -> bool:
-        """Whether the pair has a healthy path that is faster than the relayed one, or is not relayed itself."""
+        """Return whether the pair has a healthy path that is direct, or faster than the relayed path."""
         return any(
             each.link.connection.transport != "relayed" or self.quality.is_better(relayed.pair, path, relayed.path)
             for path, each in paths.items()
@@ -389,7 +412,10 @@ class Failover:
     def _reflex(
         self, fleet: Fleet, situation: Situation, paths: Paths, here: Judgement, intent: Intent, now: float
     ) -> Decision | None:
-        """Adopt what an agent did alone, or send it home. A permitted move is an ordinary failover, a moment early."""
+        """Adopt or revert a move that an agent made on its own.
+
+        A move under a permit is treated as an ordinary failover that happened slightly early.
+        """
         pair = here.pair
         ordinary = self.permits.would_fail_over(pair)
         if ordinary and here.outage is not None:
@@ -417,7 +443,10 @@ class Failover:
         return None
 
     def _relief(self, paths: Paths, here: Judgement, intent: Intent) -> Decision | None:
-        """Off a path in trouble to the one that is better by the margin; a person's switchover is left alone."""
+        """Return a move from an impaired path to one that is better by the margin, or None.
+
+        An operator's switchover is never overridden.
+        """
         troubles = self.quality.troubles(here.pair, here.path)
         if not troubles or intent.origin == "operator":
             return None
@@ -443,13 +472,15 @@ class Failover:
         return "impaired" if self.quality.unease(pair, path) and self.quality.is_better(pair, here.path, path) else None
 
     def good_for_s(self, pair: Pair, path: str, now: float) -> float | None:
-        """For how long nothing lasting has blocked the failback to `path`."""
+        """Return how long `path` has been healthy enough for a failback, or None if it is not."""
         since = self._good_since.get(pair, {}).get(path)
         return None if since is None else now - since
 
     def _failback(self, paths: Paths, here: Judgement, intent: Intent, now: float) -> Decision | None:
-        """Failback after a hold of a good first path, or of the next best that comes before the pair's own; a person's
-        switchover stays until a person ends it."""
+        """Return a failback to the most preferred path that has been healthy for the hold time, or None.
+
+        An operator's switchover stays in effect until an operator ends it.
+        """
         for rank, path in enumerate(preferred(list(paths), intent)):
             good_s = self.good_for_s(here.pair, path, now)
             if good_s is None or good_s < self.damping.hold_s(here.pair):
@@ -459,7 +490,7 @@ class Failover:
         return None
 
     def context(self, fleet: Fleet, situation: Situation, now: float, granted: int = 0) -> Context:
-        """`granted`: moves of this moment, not recorded yet."""
+        """Build the guards' inputs. `granted` counts the moves that were just approved and are not yet recorded."""
         return Context(
             settings=self.settings,
             fleet=fleet,
@@ -473,7 +504,7 @@ class Failover:
         )
 
     def _alone(self, fleet: Fleet, pair: Pair) -> bool:
-        """Whether the pair is where an agent put it alone, taken over or not yet."""
+        """Return whether an agent moved the pair to its current path on its own, adopted or not."""
         intent = self.intents.get(pair)
         if intent is not None and "reflex" in (intent.origin, intent.trial_from_origin):
             return True
@@ -484,11 +515,11 @@ class Failover:
         return False
 
     def forbidden(self, fleet: Fleet, situation: Situation, pair: Pair, now: float) -> Guard | None:
-        """The guard that forbids any automatic move of the pair now."""
+        """Return the guard that currently forbids every automatic move of the pair, or None."""
         return next((guard for guard in standing(self.context(fleet, situation, now), pair) if guard.blocks), None)
 
     def _guarded(self, wish: Decision, context: Context) -> Decision:
-        """The wish itself, or a hold or recommendation in its place."""
+        """Run the guards and return `wish`, or the hold or recommendation that replaces it."""
         if wish.kind == "hold":
             return wish
         approval = recommended(context, wish.pair, wish)
@@ -501,17 +532,20 @@ class Failover:
         plan = busy(context, wish)
         return _held(wish, plan) if plan.blocks else wish
 
-    # --- by a person ---------------------------------------------------------------------------------------------
+    # --- moves by an operator ----------------------------------------------------------------------------------------
 
     def limitation(self, fleet: Fleet, pair: Pair, path: str, now: float) -> Candidate | None:
-        """The target of a person's move of the pair to `path`, if it cannot replace the path in use."""
+        """Check an operator's move to `path`. Return the target if it cannot replace the current path, else None."""
         paths = self.candidates(fleet, pair, now)
         target = paths.get(path) or Candidate(self.links.judge(fleet, pair, path, now), None)
         return None if target.can_replace(self._in_use(fleet, pair, paths, now).link) else target
 
 
 def preferred(paths: list[str], intent: Intent) -> list[str]:
-    """The paths that the pair would rather be on, best first; none while a person has put it where it is."""
+    """Return the paths that are preferred over the pair's current path, best first.
+
+    The list is empty if an operator chose the current path.
+    """
     if intent.origin == "operator":
         return []
     return paths[: paths.index(intent.path)] if intent.path in paths else paths[:1]
@@ -543,13 +577,17 @@ def _hold(pair: Pair, intent: Intent, reason: str, brief: str) -> Decision:
 
 
 def _must_leave(link: Judgement, intent: Intent) -> bool:
-    """No move helps diverted traffic, and an operator may keep a pair on a path that blocks some ports."""
+    """Return whether the pair must leave the link because it is unusable.
+
+    There are two exceptions: no move helps diverted traffic, and an operator may keep a pair on a path that blocks some
+    ports.
+    """
     tolerated = link.usability is Usability.BLOCKED and intent.origin == "operator"
     return link.unusable and link.usability is not Usability.DIVERTED and not tolerated
 
 
 def _escape(paths: Paths, here: Judgement, intent: Intent, without_quorum: NoQuorum | None = None) -> Decision:
-    """To the most usable path that can replace the one in use; a hold when there is none."""
+    """Return a move to the most usable path that can replace the current one, or a hold if there is none."""
     others = [each for each in paths.values() if each.link is not here]
     if without_quorum is not None:
         others = [each for each in others if badness(each.link.condition) < badness(here.condition)]

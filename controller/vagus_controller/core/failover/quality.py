@@ -1,7 +1,9 @@
-"""When an impaired path is worth leaving: the impairment has lasted, and another path has been better for as long.
+"""Decides when an impaired path is worth leaving.
 
-Tailscale's relay counts for a pair that was direct before. For one that never was, it counts only against a path that
-is not relayed, and never asks a person for a move.
+The impairment must have lasted for a while, and another path must have been better for just as long.
+
+Tailscale's relay counts as an impairment if the pair had a direct connection before. If it never had one, the relay
+counts only compared with a path that is not relayed, and never leads to a request for approval.
 """
 
 from __future__ import annotations
@@ -18,9 +20,9 @@ from vagus_controller.core.detect.reading import Reading
 from vagus_controller.core.detect.verdict import Hysteresis
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 
-# Trouble between members counts after this many election timeouts.
+# An impairment between etcd members counts after at most this many election timeouts.
 _ELECTIONS: Final = 10.0
-# Two samples that lie further apart say nothing of the time between them.
+# Samples that are further apart than this give no information about the time between them.
 _MOST_STEP_S: Final = 60.0
 
 
@@ -30,10 +32,10 @@ class _Path:
     def __init__(self) -> None:
         self.at = -math.inf
         self.reading: Reading | None = None
-        # the impairments that count against it, and whether they have lasted
+        # `kinds` lists the path's current impairments, and `trouble` tracks whether they have lasted long enough.
         self.kinds: tuple[Impairment, ...] = ()
         self.trouble: Hysteresis | None = None
-        # whether it has been better by the margin, and than which path
+        # `better` tracks whether this path has been better by the margin than the path named in `than`.
         self.better: Hysteresis | None = None
         self.than = ""
 
@@ -46,7 +48,7 @@ class Quality:
         self._settings = settings
         self._links = links
         self._paths: dict[tuple[Pair, str], _Path] = {}
-        # the pairs with a path in trouble, or about to be
+        # The pairs that currently have an impaired path, however briefly.
         self.uneasy: set[Pair] = set()
 
     def mode(self, members: bool) -> str:
@@ -71,42 +73,42 @@ class Quality:
             self.uneasy.discard(pair)
 
     def keep(self, fleet: Fleet) -> None:
-        """Forget pairs and paths that are no more."""
+        """Forget the pairs and paths that have left the fleet."""
         gone = [key for key in self._paths if not fleet.has(key[0]) or key[1] not in fleet.paths_of(key[0])]
         for key in gone:
             self.uneasy.discard(key[0])
             del self._paths[key]
 
     def begin_anew(self, pair: Pair, paths: list[str]) -> None:
-        """A person moved the pair: what is wrong must last anew before it counts."""
+        """Reset the paths' history after an operator's move, so that an impairment must last again before it counts."""
         for path in paths:
             if (pair, path) in self._paths:
                 self._paths[pair, path].forget()
 
     def is_better(self, pair: Pair, path: str, than: str) -> bool:
-        """Whether `path` would carry the pair better by the margin, now."""
+        """Return whether `path` is currently better than the path `than` by the configured margin."""
         here, there = self._paths.get((pair, than)), self._paths.get((pair, path))
         return here is not None and there is not None and self._is_better(there, here)
 
     def troubles(self, pair: Pair, path: str) -> tuple[Impairment, ...]:
-        """What is wrong with the path, long enough to count; empty when nothing is."""
+        """Return the path's impairments if they have lasted long enough to count, else an empty tuple."""
         known = self._paths.get((pair, path))
         if known is None or known.trouble is None or not known.trouble.active:
             return ()
         return known.kinds
 
     def unease(self, pair: Pair, path: str) -> tuple[Impairment, ...]:
-        """What is wrong with the path now, though perhaps not for long."""
+        """Return the path's current impairments, however briefly they have lasted."""
         known = self._paths.get((pair, path))
         return () if known is None else known.kinds
 
     def has_been_better(self, pair: Pair, path: str, than: str) -> bool:
-        """Whether `path` is better by the margin, and has been for long enough."""
+        """Return whether `path` has been better than the path `than` by the margin for long enough."""
         there = self._paths.get((pair, path))
         lasted = there is not None and there.than == than and there.better is not None and there.better.active
         return lasted and self.is_better(pair, path, than)
 
-    # --- inside --------------------------------------------------------------------------------------------------
+    # --- internals ---------------------------------------------------------------------------------------------------
 
     def _sample(self, fleet: Fleet, link: Judgement, current: str, members: bool) -> None:
         pair, path, figures = link.pair, link.path, link.figures
@@ -132,7 +134,7 @@ class Quality:
     def _relay_counts(self, fleet: Fleet, pair: Pair, path: str, current: str, members: bool) -> bool:
         if not self._settings.relayed or fleet.trip(pair, path).lost_direct:
             return self._settings.relayed
-        # The pair is on a path that is not relayed, or may move to one without approval.
+        # The relay counts only if the pair uses a path that is not relayed, or may move to one without approval.
         others = fleet.paths_of(pair) if path == current and self.mode(members) == "auto" else [current]
         return any(fleet.trip(pair, other).connection.transport != "relayed" for other in others if other != path)
 

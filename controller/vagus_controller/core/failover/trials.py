@@ -1,5 +1,8 @@
-"""Which paths failed their trials, and when they may be tried again: after 10 s, doubled by every further failure; but
-within a minute where the pair is on a dead path meanwhile."""
+"""Tracks failed trials and the backoff before a path may be tried again.
+
+The backoff starts at 10 s and doubles with each further failure. It is capped at one minute while the pair's current
+path is dead.
+"""
 
 from __future__ import annotations
 
@@ -12,19 +15,19 @@ from vagus_controller.core.fleet.fleet import Pair
 
 _RETRY_S: Final = 10.0
 _MOST_RETRY_S: Final = 600.0
-# By who has nothing to lose.
+# Maximum backoff while the current path is dead, when a retry cannot make things worse.
 _MOST_RETRY_OF_DEAD_S: Final = 60.0
-# _RETRY_S doubled so often is beyond _MOST_RETRY_S.
+# After this many doublings, `_RETRY_S` exceeds `_MOST_RETRY_S`.
 _MOST_DOUBLINGS: Final = 6
 
 
 def retry_s(failures: int) -> float:
-    """How long to wait after so many failures in a row."""
+    """Return the backoff in seconds after `failures` consecutive failures."""
     return min(_RETRY_S * 2.0 ** min(failures - 1, _MOST_DOUBLINGS), _MOST_RETRY_S)
 
 
 class _Failed(Struct, frozen=True):
-    """Failures in a row, the last of them at `at`."""
+    """A run of `count` consecutive failed trials. `at` is the time of the last one."""
 
     count: int
     at: float
@@ -46,11 +49,14 @@ class Trials:
         self._failed.pop((pair, path), None)
 
     def backing_off(self, now: float) -> frozenset[Pair]:
-        """The pairs with a path that they may not try now, even to leave a dead one."""
+        """Return the pairs with a path that they may not try yet, even to leave a dead path."""
         return frozenset(pair for (pair, _), failed in self._failed.items() if now < failed.until(dead=True))
 
     def last_failure(self, pair: Pair, path: str, now: float, *, dead: bool) -> FailedTrial | None:
-        """None when no trial failed since the last that succeeded. `dead`: the path in use is unusable."""
+        """Return the path's last failed trial, or None if none failed since the last success.
+
+        `dead` is true if the pair's current path is unusable, which shortens the backoff.
+        """
         failed = self._failed.get((pair, path))
         if failed is None:
             return None

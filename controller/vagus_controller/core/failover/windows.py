@@ -1,6 +1,6 @@
-"""Maintenance windows: times in which nothing moves by itself on a node, at a site, or anywhere.
+"""Maintenance windows: scheduled times without automatic moves for a node, a site or the whole fleet.
 
-Here alone the wall clock decides; one that was never set is not asked.
+This is the only failover rule that depends on the wall clock. No window applies if the clock was never set.
 """
 
 from __future__ import annotations
@@ -16,18 +16,18 @@ class Windows:
         self.reconfigure(windows)
 
     def reconfigure(self, windows: tuple[config.Window, ...]) -> None:
-        """Other windows from now on."""
+        """Replace the configured maintenance windows."""
         self._windows = [(window, parse(window.at)) for window in windows]
 
     def open(self, wall: float | None) -> list[config.Window]:
-        """Those that `wall` lies in."""
+        """Return the maintenance windows that are open at Unix time `wall`."""
         if wall is None or not self.knows(wall):
             return []
         minute = int(wall // 60)
         return [window for window, times in self._windows if times.has(minute)]
 
     def over(self, node: str, site: str, wall: float | None) -> config.Window | None:
-        """The window that covers the node of `site` at `wall`."""
+        """Return the maintenance window that covers `node` or its `site` at Unix time `wall`, or None."""
         for window in self.open(wall):
             if window.scope == "fleet" or same_name(window.target, site if window.scope == "site" else node):
                 return window
@@ -35,7 +35,7 @@ class Windows:
 
     @staticmethod
     def knows(wall: float | None) -> bool:
-        """Whether that is a clock that somebody has set."""
+        """Return whether `wall` comes from a clock that has been set."""
         return wall is not None and wall >= SET_SINCE
 
     def __bool__(self) -> bool:

@@ -1,1 +1,1 @@
-"""What the nodes said, and when: the fleet as it is known. Everything else reads it."""
+"""The controller's record of what each node reported and when. All other core packages read it."""

@@ -1,6 +1,6 @@
-"""Checks what a node's card says, and spells each address and key one way, so that equal values are equal texts.
+"""Validates a node's card (its signed addresses and keys) and normalises it, so that equal values compare equal.
 
-Agents of release 0.2 use a roster unchecked: nothing malformed may reach one.
+Agents of release 0.2 do not validate rosters, so malformed data must never get into a roster.
 """
 
 from __future__ import annotations
@@ -24,24 +24,31 @@ from vagus_protocol.messages import Card, Member, Tunnel
 
 Address = IPv4Address | IPv6Address
 
-# Every roster holds every card, and has a size limit. A usual card has 300 bytes.
+# Size limit for one card, because every roster holds all cards and is limited too. A typical card has 300 bytes.
 _MAX_BYTES: Final = 8192
 _ENDPOINT: Final = re.compile(r"(?:\[(?P<ipv6>[^\]]*:[^\]]*)\]|(?P<host>[^:]+)):(?P<port>[0-9]{1,5})")
 _HOST_NAME: Final = re.compile(r"[a-z0-9_.-]{1,253}")
-# The resolver reads a name that ends like this as an IPv4 address: 10.1, 0x7f000001.
+# The resolver treats a host name whose last label matches this as an IPv4 address, such as 10.1 or 0x7f000001.
 _NUMBER: Final = re.compile(r"[0-9]+|0x[0-9a-f]*")
 _KEY: Final = re.compile(r"[A-Za-z0-9+/]{43}=")
 
 
 class Checked(NamedTuple):
-    """`member`: what is usable of a card, or None. `faults`: what was left out, and why."""
+    """The result of validating a card.
+
+    `member` is the usable part of the card, or None if it was rejected. `faults` lists what was dropped and why.
+    """
 
     member: Member | None
     faults: tuple[CardFault, ...]
 
 
 def check(member: Member) -> Checked:
-    """A bad address or key refuses the card. A bad endpoint or LAN address is left out: the node works without it."""
+    """Validate and normalise a node's card.
+
+    An invalid address or key rejects the whole card. An invalid endpoint or LAN address is only dropped, because the
+    node works without it.
+    """
     faults: list[CardFault] = []
     try:
         if len(encode(Card(v=1, fleet="", member=member))) > _MAX_BYTES:
@@ -58,7 +65,7 @@ def check(member: Member) -> Checked:
 
 
 def address(text: str) -> Address:
-    """An address that another machine can send to. Raises Invalid."""
+    """Parse an IP address. Raise `Invalid` if it is malformed or another machine cannot send to it."""
     try:
         found = ip_address(text)
     except ValueError:
@@ -73,7 +80,7 @@ def address(text: str) -> Address:
 
 
 def endpoint_host(endpoint: str) -> Address | str:
-    """The address or the lower-case name in HOST:PORT. Raises Invalid."""
+    """Return the IP address or lower-case host name in HOST:PORT. Raise `Invalid` if it is not usable."""
     parts = _ENDPOINT.fullmatch(endpoint)
     if parts is None or not 0 < int(parts["port"]) < 65536:
         raise Invalid(Flaw.NO_ENDPOINT)
@@ -111,6 +118,6 @@ def _tunnel(path: str, tunnel: Tunnel, faults: list[CardFault]) -> Tunnel:
             lan.append(str(address(text)))
         except Invalid as error:
             faults.append(Ignored(path, error))
-    # The last character has two spare bits: four texts are the same key.
+    # Normalise the key: its last base64 character has two unused bits, so four strings encode the same key.
     key = b64encode(b64decode(tunnel.key)).decode()
     return replace(tunnel, key=key, endpoint=endpoint, relay=tunnel.relay and bool(endpoint), lan=tuple(lan))

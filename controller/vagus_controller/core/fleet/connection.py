@@ -14,8 +14,11 @@ NOT_CONNECTED: Final = (LinkState.DOWN, LinkState.UNKNOWN)
 
 
 class Connection(NamedTuple):
-    """`transport` "": unknown. `relays`: sorted; each end may send through another one. `tailscale_relay`: their kind,
-    if they are Tailscale's."""
+    """How a pair is connected over one path.
+
+    `transport` is "" if unknown. `relays` holds the sorted relay names; the two ends may use different relays.
+    `tailscale_relay` is the kind of relay if it is Tailscale's.
+    """
 
     transport: Literal["", "lan", "direct", "relayed"] = ""
     relays: tuple[str, ...] = ()
@@ -28,12 +31,15 @@ _DIRECT: Final = Connection("direct")
 
 
 def connection(ends: Iterable[LinkSeen | None]) -> Connection:
-    """According to the ends that get replies."""
+    """Return the connection as reported by the ends that currently receive probe replies."""
     return claimed([end.link for end in ends if end is not None and end.link.state not in NOT_CONNECTED])
 
 
 def claimed(links: list[Link]) -> Connection:
-    """According to the tunnels, whether packets pass or not. Where the ends differ, the less direct one counts."""
+    """Return the connection that the tunnels report, whether or not packets get through.
+
+    If the two ends disagree, the less direct connection wins.
+    """
     if relayed := [link for link in links if link.transport == Transport.RELAYED or link.relay in RELAYED]:
         kind = next((link.relay for link in relayed if link.relay in RELAYED), None)
         names = sorted({link.relayed_by for link in relayed} - {""})

@@ -1,10 +1,12 @@
-"""Whether two agents speak under one name.
+"""Detects two agents that use the same node name.
 
-A session is one life of an agent process, so one that has something new to say after another was heard is no earlier
-life: both live. A broker lets one client of a name in: each throws the other out and comes back after a pause, so both
-are heard seldom, by turns. A word of an earlier life may come late, or again from a broker's older image: it takes
-three turns to be sure, or a session that goes on where it was when the other has fallen silent. And a machine's earlier
-boot does not come back: who takes turns has not rebooted.
+A session is one run of an agent process. If a replaced session sends a new message after its successor has reported,
+both agents are running. A broker allows one client per name, so the two disconnect each other, reconnect after a pause
+and report in turns.
+
+A message from an earlier session can also arrive late, or be replayed from a broker's older saved state. A duplicate is
+therefore certain only after three turns, or when the old session resumes its sequence while the new one is silent. A
+machine never returns to an earlier boot ID, so alternating boot IDs mean a duplicate and not a reboot.
 """
 
 from __future__ import annotations
@@ -12,19 +14,24 @@ from __future__ import annotations
 import math
 from typing import Final
 
-# Turns of the agent that is not believed, each after a word of the other; after so long they are counted anew.
+# A duplicate is certain after the replaced session has alternated with the current one this many times. The count
+# restarts after `_WITHIN_S` without a message from the replaced session.
 _ENOUGH: Final = 3
 _WITHIN_S: Final = 60.0
-# It is over when that agent was not heard for so long: it pauses for 5 s at most between two attempts. Or for twice as
-# long as it was silent between its turns: each may have a broker to itself, and look for an earlier one now and then.
+# A duplicate is over once the second agent has been silent this long; an agent waits at most 5 s between reconnects.
+# The time grows to twice the gap between its turns, because each agent may be on a different broker and only
+# occasionally retry a preferred one.
 _LEAST_S: Final = 20.0
 _MOST_S: Final = 100.0
 _INTERVALS: Final = 4.0
 
 
 class DuplicateSessions:
-    """Of one node. `heard_at`: when the agent that is not believed had something new to say; `spoke`: whether that was
-    the last word; `two_machines`: whether they run on different ones."""
+    """Tracks the evidence that two agents use one node's name.
+
+    `heard_at` is when the replaced session last sent a new message. `spoke` is true if that was the node's latest
+    message. `two_machines` is true if the agents run on different machines.
+    """
 
     __slots__ = ("_lasts_s", "_sure", "_turns", "heard_at", "spoke", "two_machines")
 
@@ -37,7 +44,10 @@ class DuplicateSessions:
         self._lasts_s = _LEAST_S
 
     def heard(self, since: float, other_boot: bool, now: float) -> bool:
-        """The one that is not believed speaks; `since`: the other one is; whether it is sure that there are two."""
+        """Record a message from the replaced session and return whether a duplicate is certain.
+
+        `since` is the time at which the current session took over.
+        """
         if now - self.heard_at > max(_WITHIN_S, self._lasts_s):
             self._turns, self._sure, self._lasts_s = 0, False, _LEAST_S
         gap = now - max(self.heard_at, since)
@@ -49,9 +59,9 @@ class DuplicateSessions:
         return self._sure
 
     def believed(self) -> None:
-        """It goes on where it was, and the other one is silent."""
+        """Mark the duplicate as certain: the replaced session has resumed while the current one is silent."""
         self.spoke, self._sure = False, True
 
     def last(self, interval_s: float, now: float) -> bool:
-        """Whether there are two."""
+        """Return whether two agents are still using the name."""
         return self._sure and now - self.heard_at <= max(self._lasts_s, _INTERVALS * interval_s)

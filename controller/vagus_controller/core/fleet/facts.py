@@ -1,4 +1,4 @@
-"""What the fleet notices for the history, and what can be wrong with a node's card."""
+"""Data types for fleet events that go into the history, and for errors in a node's card."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ class Session(NamedTuple):
 
 
 class Gap(NamedTuple):
-    """Between two sequence numbers."""
+    """Reports are missing between the sequence numbers `before` and `after`."""
 
     before: int
     after: int
@@ -55,7 +55,7 @@ class Flaw(Enum):
 
 
 class Invalid(ValueError):
-    """`value`: the address, name, path or limit concerned."""
+    """An invalid value in a node's card. `value` is the address, name, path or limit concerned."""
 
     def __init__(self, flaw: Flaw, value: object = "") -> None:
         super().__init__(flaw, value)
@@ -63,7 +63,7 @@ class Invalid(ValueError):
 
 
 class Ignored(NamedTuple):
-    """A path's endpoint or, without one, a LAN address."""
+    """An invalid value that was dropped from a card: a path's endpoint, or a LAN address if `endpoint` is None."""
 
     path: str
     error: Invalid
@@ -71,7 +71,7 @@ class Ignored(NamedTuple):
 
 
 class Taken(NamedTuple):
-    """An address or key that another node has."""
+    """An address or key in a card that already belongs to another node."""
 
     owner: str
     claim: str

@@ -1,14 +1,15 @@
-"""What every node said, and when we heard it.
+"""Stores the latest messages from every node and the times at which they arrived.
 
-Two rules decide what is believed. Within one session (one life of an agent process) the higher sequence number wins. Of
-two sessions the one that was seen later wins, and an older one is taken again only when the newer has gone silent: so a
-late report never undoes a newer one, and two machines with one name are found by their sessions' taking turns
-(`duplicate_sessions.py`).
+Two rules decide which message is current. Within one session (one run of an agent process), the higher sequence number
+wins. Between two sessions, the one that appeared later wins, and the older one is accepted again only after the newer
+one has gone silent. A late report therefore never overwrites a newer one, and two machines with the same name show up
+as alternating sessions (`duplicate_sessions.py`).
 
-`on_report` is the hot path: it keeps a report's bytes, to decode when asked; thousands of decoded ones fit no cache.
+`on_report` is the hot path. It stores a report's bytes and decodes them on demand, because thousands of decoded reports
+do not fit in the CPU cache.
 
-What changed is remembered per node, so that whoever judges the fleet need not look at all of it each time: `stirred`
-names the nodes whose word changed anything but figures, `overdue` those that time alone may have changed.
+Changes are tracked per node, so that detectors need not scan the whole fleet. `stirred` returns the nodes for which
+more than measurements changed, and `overdue` returns those whose reports may be late.
 """
 
 from __future__ import annotations
@@ -39,16 +40,16 @@ from vagus_protocol.messages import Event, EventKind, Observed, Presence, Report
 NoticeKind = Literal["joined", "offline", "restart", "reboot", "gap", "dropped", "duplicate", "refused", "session"]
 Pair = tuple[str, str]
 
-# The same notice about the same node is not repeated sooner.
+# Minimum seconds between two notices of the same kind about the same node.
 _REPEAT_S: Final = 60.0
 _OLD_SESSIONS: Final = 8
 _MAX_NOTED: Final = 4096
-# Retained births arrive at once after connecting and are no news.
+# Retained presence messages arrive within this time after connecting. They do not mean that a node just joined.
 _RETAINED_S: Final = 5.0
 
 
 class Notice(NamedTuple):
-    """Something worth a line in the history."""
+    """An event to record in the history."""
 
     kind: NoticeKind
     subject: str
@@ -61,46 +62,46 @@ class Notice(NamedTuple):
 
 
 class Fleet:
-    """Every node's newest word. Methods that take a message return what is worth telling."""
+    """The latest known state of every node. Methods that handle a message return the notices for the history."""
 
     def __init__(self, config: Config, removed: Collection[str] = ()) -> None:
-        """`removed`: nodes whose last words may still be about."""
+        """`removed` names nodes that left the fleet but may still appear in other nodes' messages."""
         self.config = config
         self._removed = frozenset(removed)
         self.connected = False
-        # when our broker session last came or went; None: never yet
+        # When the controller last connected to or disconnected from the broker; None before the first time.
         self.session_at: float | None = None
         self.session_reason = ""
         self._expected = frozenset(config.nodes)
         self._nodes = {name: NodeState(name) for name in sorted(config.nodes)}
         self._sorted = True
-        # counts changes of which pairs and paths there are
+        # Incremented whenever the set of pairs or paths changes.
         self.topology = 0
         self._pairs: set[Pair] = set()
         self._sorted_pairs: list[Pair] | None = []
         self._paths: dict[Pair, list[str]] = {}
-        # node → the peers that it names, with the paths it offers to each
+        # node → each peer that the node lists → the paths that it offers to that peer
         self._named: dict[str, dict[str, tuple[str, ...]]] = {}
-        # node → the nodes that name it
+        # node → the nodes that list it as a peer
         self._watchers: dict[str, set[str]] = {}
-        # node → the count of stirs at its latest, in that order
+        # node → the value of `_stir_count` at the node's last change, ordered from oldest to newest change
         self._stirs: dict[str, int] = {}
         self._stir_count = 0
-        # no node reports more often, none less
+        # The shortest and longest report intervals seen from any node.
         self._least_interval_s = self.most_interval_s = DEFAULT_INTERVAL_S
         self._noted: dict[tuple[str, str], float] = {}
-        # by how much our own lateness stretches our patience with nodes that are silent
+        # Multiplier for the timeouts of silent nodes. It rises above 1 when the controller itself runs late.
         self.patience = 1.0
-        # node → those with the same machine id that run on another machine
+        # node → the nodes that have the same machine ID but run on another machine
         self.clones: dict[str, tuple[str, ...]] = {}
-        # machine id → the nodes that have it
+        # machine ID → the nodes that report this ID
         self._machines: dict[str, set[str]] = {}
         self._trips: dict[tuple[Pair, str], Trip] = {}
 
-    # --- what comes in -------------------------------------------------------------------------------------------
+    # --- incoming messages -------------------------------------------------------------------------------------------
 
     def on_session(self, connected: bool, now: float, reason: str) -> tuple[Notice, ...]:
-        """Our own broker session came or went."""
+        """Record that the controller connected to or disconnected from the broker."""
         if connected == self.connected and self.session_at is not None:
             return ()
         self.connected, self.session_at, self.session_reason = connected, now, reason
@@ -108,12 +109,12 @@ class Fleet:
         return (Notice("session", self.config.name, Session(connected, reason), severity),)
 
     def on_failed_attempt(self, reason: str) -> None:
-        """Why we cannot connect says more than how the last session ended."""
+        """Record why connecting failed, which is more useful than the reason why the last session ended."""
         if not self.connected:
             self.session_reason = reason
 
     def expect(self, name: str) -> None:
-        """A node that was added while we run."""
+        """Accept a node that was added while the controller is running."""
         self._removed -= {name}
         if self._expected and name not in self._expected:
             self._expected |= {name}
@@ -124,12 +125,12 @@ class Fleet:
             self._stir(name)
 
     def on_sleep(self, slept_s: float, now: float) -> None:
-        """We did nothing for so long: as good as a new session, since what is heard next was said in the meantime."""
+        """Treat a controller stall like a new broker session, because the next messages were queued during it."""
         if self.connected:
             self.session_at, self.session_reason = now, text.woke(slept_s)
 
     def on_report(self, report: Report, now: float, payload: bytes = b"") -> tuple[Notice, ...]:
-        """`payload`: what the report was decoded from, where it is at hand."""
+        """Store a node's report. `payload` is the encoded report, if the caller has it."""
         state = self._nodes.get(report.node)
         if (
             state is not None
@@ -144,7 +145,7 @@ class Fleet:
         return self._on_unusual_report(report, now, payload)
 
     def _on_unusual_report(self, report: Report, now: float, payload: bytes) -> tuple[Notice, ...]:
-        """First of its node or session, after a gap, out of order, or with links that changed."""
+        """Handle a report that is first in its session, follows a gap, is out of order or changes a link's state."""
         notices: list[Notice] = []
         state = self._admit(report.node, now, notices)
         if state is None:
@@ -187,7 +188,7 @@ class Fleet:
         if before == presence:
             return tuple(notices)
         if presence.session in state._old_sessions and not presence.online:
-            return tuple(notices)  # the last will of a session that was replaced
+            return tuple(notices)  # the last will of a replaced session
         if not self._takes_session(state, presence.session, NO_SEQ, presence.boot_id, now, notices):
             state._duplicate_presence = presence
             return tuple(notices)
@@ -197,7 +198,7 @@ class Fleet:
             state.presence = presence
             self._place(state)
         else:
-            # A will or goodbye may be bare: what the birth offered still stands.
+            # A last will or shutdown message may omit paths and peers, so keep those from the online message.
             state.presence = replace(before, session=presence.session, online=False, reason=presence.reason)
         state.presence_at = now
         self._find_clones(before, state.presence)
@@ -208,7 +209,7 @@ class Fleet:
         return tuple(notices)
 
     def on_event(self, event: Event, now: float) -> tuple[Notice, ...]:
-        """Take a link event's view of every path to one peer, when it is fresher than the report's."""
+        """Apply the link states in a link event if they are newer than the node's last report."""
         notices: list[Notice] = []
         state = self._admit(event.node, now, notices)
         if state is None or event.kind is not EventKind.LINK or not event.peer or not event.links:
@@ -235,31 +236,31 @@ class Fleet:
         if state is None:
             return tuple(notices)
         last = state.observed
-        # What a replaced session said last may come late, but never with a greater term: such a word is the agent's
-        # own, and somebody else has spoken under its name.
+        # A late message from a replaced session never has a higher epoch and generation. If this one does, it comes
+        # from the real agent, and the newer session came from someone else using its name.
         newer = last is None or (observed.epoch, observed.generation) > (last.epoch, last.generation)
         if newer or observed.session not in state._old_sessions:
             state.observed = observed
             self._stir(state.name)
         return tuple(notices)
 
-    # --- what is asked -------------------------------------------------------------------------------------------
+    # --- queries -----------------------------------------------------------------------------------------------------
 
     @property
     def nodes(self) -> dict[str, NodeState]:
-        """Every node, by name, sorted."""
+        """All nodes, keyed and sorted by name."""
         if not self._sorted:
             self._nodes = dict(sorted(self._nodes.items()))
             self._sorted = True
         return self._nodes
 
     def site_of(self, node: str) -> str:
-        """ "" while it is not known."""
+        """Return the node's site, or "" if it is unknown."""
         state = self.nodes.get(node)
         return "" if state is None else state.site
 
     def interval(self, node: str) -> float:
-        """Seconds between the node's reports, as it says."""
+        """Return the report interval that the node announces, in seconds."""
         state = self._nodes.get(node)
         return DEFAULT_INTERVAL_S if state is None else state.interval_s
 
@@ -270,18 +271,18 @@ class Fleet:
         return self.config.liveness.silent_intervals * state.interval_s
 
     def is_fresh(self, state: NodeState, now: float) -> bool:
-        """Its newest report is in time, and no goodbye came since."""
+        """Return whether the node's latest report is recent and its agent has not shut down since."""
         if state.report_at is None or state.said_goodbye:
             return False
         return now - state.report_at <= self.late_after(state)
 
     def link(self, node: str, peer: str, path: str) -> LinkSeen | None:
-        """The newest that `node` said of its link to `peer` over `path`, however old."""
+        """Return the latest state that `node` reported for its link to `peer` over `path`, however old."""
         state = self._nodes.get(node)
         return None if state is None else state.link(peer, path)
 
     def trip(self, pair: Pair, path: str) -> Trip:
-        """The pair's round trip over the path, as whoever judges it measures it."""
+        """Return the round-trip baseline of the pair's path, creating it if necessary."""
         known = self._trips.get((pair, path))
         if known is None:
             known = self._trips[pair, path] = Trip()
@@ -291,7 +292,7 @@ class Fleet:
         self._trips.pop((pair, path), None)
 
     def believed(self, node: str, peer: str, path: str, now: float) -> LinkSeen | None:
-        """`link`, unless the node said goodbye or its word is so old that it counts as silent."""
+        """Return the same as `link`, but None if the node's agent has shut down or the data is stale."""
         state = self._nodes.get(node)
         if state is None:
             return None
@@ -301,7 +302,7 @@ class Fleet:
         return seen
 
     def every_s(self, pair: Pair, path: str) -> float | None:
-        """From one idle probe of the pair's link to the next, by the slower end; None: neither has told."""
+        """Return the link's idle probe interval in seconds at the slower end, or None if neither end reported it."""
         told = [
             state.every_s(path, seen.link if (seen := state.link(peer, path)) is not None else None)
             for node, peer in (pair, pair[::-1])
@@ -310,14 +311,14 @@ class Fleet:
         return max((each for each in told if each is not None), default=None)
 
     def proven_age(self, node: str, peer: str, path: str, now: float) -> float | None:
-        """Seconds since `node` had its newest reply from `peer` over `path`; None: no reply that we know of."""
+        """Return the seconds since `node` last had a reply from `peer` over `path`, or None if no reply is known."""
         seen = self.link(node, peer, path)
         if seen is None or seen.link.proven_s is None:
             return None
         return seen.link.proven_s + (now - seen.at)
 
     def pairs(self) -> list[Pair]:
-        """Every (a, b), a < b, where at least one names the other as a peer; sorted."""
+        """Return all pairs (a, b), with a < b, in which at least one node lists the other as a peer, sorted."""
         if self._sorted_pairs is None:
             self._sorted_pairs = sorted(self._pairs)
         return self._sorted_pairs
@@ -326,12 +327,15 @@ class Fleet:
         return pair in self._pairs
 
     def pairs_of(self, node: str) -> list[Pair]:
-        """The pairs that `node` is in; sorted."""
+        """Return the pairs that include `node`, sorted."""
         peers = self._named.get(node, {}).keys() | self._watchers.get(node, set())
         return [(node, peer) if node < peer else (peer, node) for peer in sorted(peers)]
 
     def paths_of(self, pair: Pair) -> list[str]:
-        """The paths that both ends name, in a's order of rungs; one end's own while the other has not told."""
+        """Return the paths that both ends offer, in the first node's order of preference.
+
+        If only one end has reported its paths so far, return those.
+        """
         found = self._paths.get(pair)
         if found is None:
             found = self._find_paths(pair)
@@ -340,17 +344,19 @@ class Fleet:
         return found
 
     def watchers(self, node: str) -> list[str]:
-        """The nodes that name `node` as a peer; sorted."""
+        """Return the nodes that list `node` as a peer, sorted."""
         return sorted(self._watchers.get(node, ()))
 
     def fresh_watchers(self, node: str, now: float) -> list[NodeState]:
-        """Those of them that can tell of it."""
+        """Return the nodes that list `node` as a peer and have a fresh report."""
         watchers = (self._nodes.get(name) for name in self.watchers(node))
         return [state for state in watchers if state is not None and self.is_fresh(state, now)]
 
     def stirred(self, since: int) -> tuple[list[str], int]:
-        """The nodes of which anything but figures changed since an earlier call gave that number (at first: 0); and the
-        number for the next call."""
+        """Return the nodes that changed in more than their measurements, and a cursor for the next call.
+
+        `since` is the cursor from the previous call, or 0 for the first call.
+        """
         names = []
         for name, count in reversed(self._stirs.items()):
             if count <= since:
@@ -359,14 +365,17 @@ class Fleet:
         return names, self._stir_count
 
     def overdue(self, now: float) -> list[NodeState]:
-        """Every node that may be late, or never reported; those that are left out are not."""
+        """Return the nodes that may be late or have never reported. All other nodes are certainly on time."""
         limit = now - self.config.liveness.late_intervals * self._least_interval_s
         return [state for state in self._nodes.values() if state.report_at is None or state.report_at < limit]
 
-    # --- inside --------------------------------------------------------------------------------------------------
+    # --- internals ---------------------------------------------------------------------------------------------------
 
     def _admit(self, name: str, now: float, notices: list[Notice]) -> NodeState | None:
-        """The node's state, made at first sight; None, with a notice, when the configuration does not list it."""
+        """Return the node's state, creating it when the node is first seen.
+
+        If the configuration lists nodes but not this one, add a notice and return None.
+        """
         state = self._nodes.get(name)
         if state is None:
             if self._expected:
@@ -386,7 +395,7 @@ class Fleet:
     def _takes_session(
         self, state: NodeState, session: str, seq: int, boot_id: str, now: float, notices: list[Notice]
     ) -> bool:
-        """Whether a message of `session` is the node's newest word; moves the node to a newer session."""
+        """Return whether a message from `session` should be accepted, and switch the node to that session if so."""
         back = session != state.session and session in state._old_sessions
         if back:
             new = seq > state._old_sessions[session]
@@ -417,7 +426,7 @@ class Fleet:
         if boot_id and boot_id != state.boot_id:
             state.rebooted_at = None
             if boot_id in state._old_boots:
-                # A machine's earlier boot does not come back.
+                # A machine never returns to an earlier boot ID, so a second machine must be using this node's name.
                 if not back:
                     self._hear_duplicate(state, session, boot_id, now, notices)
             elif state.boot_id:
@@ -426,14 +435,14 @@ class Fleet:
                     Notice("reboot", state.name, Reboot(clean), Severity.INFO if clean else Severity.WARNING)
                 )
                 if not clean and away_s <= self.silent_after(state):
-                    # Else it was known to be away.
+                    # Flag only quick reboots. After a longer absence the node was already reported as silent.
                     state.rebooted_at, state.away_s = now, away_s
             state._old_boots = (*state._old_boots, state.boot_id)[-_OLD_SESSIONS:]
             state.boot_id = boot_id
         return True
 
     def _hear_duplicate(self, state: NodeState, session: str, boot_id: str, now: float, notices: list[Notice]) -> None:
-        """A session that was replaced has something new to say."""
+        """Handle a new message from a replaced session, which suggests two agents with the same name."""
         if state.duplicates is None:
             state.duplicates = DuplicateSessions()
         other_boot = bool(boot_id and state.boot_id and boot_id != state.boot_id)
@@ -448,11 +457,11 @@ class Fleet:
         return now - heard > self.silent_after(state)
 
     def _deaf_since(self, heard_at: float | None) -> bool:
-        """Our own session was interrupted since: what is missing may be our loss."""
+        """Return whether the controller's own broker connection was interrupted, which could explain lost reports."""
         return heard_at is None or self.session_at is None or self.session_at > heard_at or not self.connected
 
     def _is_due(self, kind: str, name: str, now: float) -> bool:
-        """Whether a repeating notice may be given again."""
+        """Rate-limit notices: return whether this kind of notice may be sent for the node now."""
         key = (kind, name)
         noted = self._noted.get(key)
         if noted is not None and now - noted < _REPEAT_S:
@@ -470,7 +479,7 @@ class Fleet:
         self._stirs[name] = self._stir_count
 
     def _place(self, state: NodeState) -> None:
-        """Bring pairs and paths up to date with what the node names now; its neighbours' are as they were."""
+        """Update the pairs and paths from the peers that this node currently lists."""
         name = state.name
         before = self._named.get(name)
         offered = {offer.name for offer in state.presence.peers} if state.presence is not None else set()
@@ -497,9 +506,12 @@ class Fleet:
         self._sorted_pairs = None
 
     def _find_clones(self, before: Presence | None, after: Presence) -> None:
-        """Bring `clones` up to date with a node's new presence. Two agents on one machine share its boot too."""
+        """Update `clones` after a node's presence changed.
+
+        Two agents on the same machine also share a boot ID, so they do not count as clones.
+        """
         for machine in {before.machine if before is not None else "", after.machine} - {""}:
-            # A presence that was believed later, as a rival's, was never looked at here.
+            # The machine ID may be missing: a duplicate session's presence is accepted later without passing here.
             known = self._machines.setdefault(machine, set())
             if machine == after.machine:
                 known.add(after.node)

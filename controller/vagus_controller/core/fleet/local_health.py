@@ -1,12 +1,14 @@
-"""Who is late with its own work must not call others late (Lifeguard's local health): patience grows at once with our
-own lateness, and comes back slowly."""
+"""Extends node timeouts while the controller itself runs late, like "local health" in the Lifeguard paper.
+
+An overloaded controller must not blame the nodes for its own delay. The timeouts grow at once and recover slowly.
+"""
 
 from __future__ import annotations
 
 from typing import Final
 
-# A tick that comes so late is a trouble of our own; each second of it makes us as much more patient, up to three times,
-# and half of it is gone after `_CALM_S`.
+# A tick that is later than this means that the controller is overloaded. Each second of delay adds 1 to the timeout
+# multiplier, up to a total of 3. The added amount halves every `_CALM_S`.
 _LATE_S: Final = 0.5
 _MOST: Final = 2.0
 _CALM_S: Final = 10.0
@@ -19,7 +21,7 @@ class LocalHealth:
         self._extra = 0.0
 
     def tick(self, now: float) -> float:
-        """By how much patience with others is stretched; 1: by nothing. Called every `every_s`, if all is well."""
+        """Return the multiplier for node timeouts, which is 1 if ticks are on time. Call this every `every_s`."""
         late_s, self._at = max(now - self._at - self._every_s, 0.0), now
         calmer = self._extra * 0.5 ** ((late_s + self._every_s) / _CALM_S)
         self._extra = min(max(calmer, late_s if late_s > _LATE_S else 0.0), _MOST)

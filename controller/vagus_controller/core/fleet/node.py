@@ -1,4 +1,4 @@
-"""What one node said, and when we heard it."""
+"""The latest messages from one node and the times at which they arrived."""
 
 from __future__ import annotations
 
@@ -9,24 +9,25 @@ from vagus_controller.core.fleet.oom import OomHistory
 from vagus_protocol.codec import decode
 from vagus_protocol.messages import Link, Observed, PathOffer, Presence, Report
 
-# Until a node reports its own interval: the agent's default.
+# The agent's default report interval, assumed until a node reports its own.
 DEFAULT_INTERVAL_S: Final = 2.0
-# A node's word on its interval is believed within these: 0 would make it always silent, 1e9 never.
+# A node's announced report interval is clamped to this range. With 0 the node would always count as silent, and with
+# 1e9 never.
 _LEAST_INTERVAL_S: Final = 0.2
 _MOST_INTERVAL_S: Final = 300.0
-# Before a session's first report; its successor is no sequence number.
+# The sequence number before a session's first report. It is -2 so that adding 1 gives no valid number.
 NO_SEQ: Final = -2
 
 
 class LinkSeen(NamedTuple):
-    """One end's view of one path, and the monotonic time at which it was so."""
+    """One end's view of a link, and the monotonic time at which that view was current."""
 
     link: Link
     at: float
 
 
 class NodeState:
-    """What one node said. Times are monotonic seconds of hearing it; None: never."""
+    """The latest known state of one node. Times are monotonic arrival times, and None means never."""
 
     __slots__ = (
         "_before",
@@ -63,44 +64,44 @@ class NodeState:
         self.name = name
         self.presence: Presence | None = None
         self.presence_at: float | None = None
-        # when its agent came back after a goodbye
+        # When the agent started again after a clean shutdown.
         self.started_at: float | None = None
         self.report_at: float | None = None
         self.observed: Observed | None = None
-        # None: configured, never heard
+        # None if the node is configured but has never sent a message.
         self.first_seen: float | None = None
         self.session = ""
-        # since when it is believed
+        # When `session` became the node's current session.
         self.session_at = 0.0
         self.boot_id = ""
-        # of the newest report of `session`
+        # The sequence number of the latest report in `session`.
         self.seq = NO_SEQ
         self.lost_reports = 0
         self.dropped_events = 0
         self.event_seq = 0
-        # peer → paths, as reports name them, in their order
+        # peer → the paths to that peer, in the order in which reports list them
         self.known_peers: dict[str, tuple[str, ...]] = {}
-        # sessions that were replaced → the last report's seq
+        # replaced session → the sequence number of its last report
         self._old_sessions: dict[str, int] = {}
         self._old_boots: tuple[str, ...] = ()
-        # the newest birth of a replaced session, for when that one is believed again
+        # The latest presence of a replaced session, kept in case that session becomes current again.
         self._duplicate_presence: Presence | None = None
-        # once a session that was replaced has spoken again
+        # None until a replaced session sends a new message.
         self.duplicates: DuplicateSessions | None = None
-        # when its machine was found rebooted soon and without a goodbye, and how long nothing was heard of it then
+        # When a quick, unannounced reboot was detected. `away_s` is how long the node was silent during it.
         self.rebooted_at: float | None = None
         self.away_s = 0.0
         self.oom = OomHistory()
-        # the newest report: as it came, and decoded when it was asked for
+        # The latest report as received. `_report` caches the decoded form on first use.
         self.payload = b""
         self._report: Report | None = None
-        # the newest report that said anything new but figures
+        # The latest report that changed more than measurements.
         self._before: Report | None = None
-        # its report interval
+        # Seconds between the node's reports.
         self.interval_s = DEFAULT_INTERVAL_S
-        # (peer, path) → link, of `report`; built when asked for
+        # (peer, path) → the link in the latest report; built on first use
         self._index: dict[tuple[str, str], Link] | None = None
-        # peer → (event seq, when it was so, its links): fresher than the report
+        # peer → (sequence number, time, links) of a link event that is newer than the latest report
         self._events: dict[str, tuple[int, float, tuple[Link, ...]]] = {}
 
     @property
@@ -109,7 +110,7 @@ class NodeState:
 
     @property
     def report(self) -> Report | None:
-        """The newest report."""
+        """The node's latest report, decoded on first use."""
         if self._report is None and self.payload:
             report = decode(self.payload, Report)
             self._report = report if isinstance(report, Report) else None
@@ -117,7 +118,10 @@ class NodeState:
 
     @property
     def has_named_peers(self) -> bool:
-        """Or said that it has none. Of a node that left before we came, there may be a bare goodbye only."""
+        """Whether the node has reported its list of peers, even an empty one.
+
+        If a node left before the controller started, its only message may be a shutdown notice without that list.
+        """
         return self.report_at is not None or bool(
             self.known_peers or (self.presence is not None and self.presence.paths)
         )
@@ -130,13 +134,16 @@ class NodeState:
 
     @property
     def said_goodbye(self) -> bool:
-        """The node's last word is a clean offline."""
+        """Whether the node's latest message announced a clean shutdown."""
         presence = self.presence
         return presence is not None and not (presence.online or presence.is_last_will) and self._offline
 
     @property
     def lost_connection(self) -> bool:
-        """The broker published the node's last will, and no report came since. A hint, not a proof."""
+        """Whether the broker published the node's last will and no report has arrived since.
+
+        This suggests that the node is down, but does not prove it.
+        """
         return self._offline and self.presence is not None and self.presence.is_last_will
 
     @property
@@ -146,7 +153,7 @@ class NodeState:
         return self.report_at is None or self.report_at <= self.presence_at
 
     def offers(self, peer: str) -> tuple[str, ...] | None:
-        """The paths to `peer` that this node names, in rung order; None when it does not name the peer."""
+        """Return the paths that this node offers to `peer` in order of preference, or None for an unknown peer."""
         if self.presence is not None:
             for offer in self.presence.peers:
                 if offer.name == peer:
@@ -161,7 +168,7 @@ class NodeState:
         return None
 
     def every_s(self, path: str, link: Link | None) -> float | None:
-        """From one probe of an idle link to the next: as the link says, and of release 0.1 as its path does."""
+        """Return the idle probe interval in seconds. Agents of release 0.1 report it per path instead of per link."""
         if link is not None and link.every_s is not None:
             return link.every_s
         offer = self.path_offer(path)
@@ -183,7 +190,7 @@ class NodeState:
         return None if found is None else LinkSeen(found, self.report_at)
 
     def take(self, report: Report, payload: bytes, now: float) -> None:
-        """Make it the newest one; `payload` may be empty."""
+        """Store `report` as the latest report. `payload` is its encoded form and may be empty."""
         self.payload = payload
         self._report = None if payload else report
         self.report_at = now
@@ -197,12 +204,12 @@ class NodeState:
             self._events = {peer: told for peer, told in self._events.items() if told[0] > report.event_seq}
 
     def note(self, report: Report) -> None:
-        """What later reports are compared to."""
+        """Remember `report` as the reference that later reports are compared with."""
         self._before = report
         self.interval_s = min(max(report.interval_s, _LEAST_INTERVAL_S), _MOST_INTERVAL_S)
 
     def says_only_figures(self, report: Report) -> bool:
-        """Whether the report differs from the noted one in nothing that changes who is linked to whom, and how."""
+        """Return whether `report` differs from the reference report only in its measurements."""
         before = self._before
         return (
             before is not None
@@ -213,13 +220,13 @@ class NodeState:
         )
 
     def links_to(self, peer: str) -> list[LinkSeen]:
-        """This node's newest view of every path to `peer`, in rung order."""
+        """Return this node's latest view of each path to `peer`, in order of preference."""
         seen = (self.link(peer, path) for path in self.offers(peer) or ())
         return [link for link in seen if link is not None]
 
 
 def _says_the_same(before: tuple[Link, ...], after: tuple[Link, ...]) -> bool:
-    """Whether the links differ in figures only."""
+    """Return whether the two sets of links differ only in their measurements."""
     if len(before) != len(after):
         return False
     for old, new in zip(before, after, strict=True):

@@ -20,12 +20,15 @@ SERVICE: Final = "service:"
 _TOGETHER_S: Final = 30.0
 # Kills that are closer together than this belong to one episode, which ends this long after the last kill.
 _EPISODE_S: Final = 300.0
-# After a longer gap between two reports, nobody knows whether a kill was recent.
+# After a longer gap between two reports, it is impossible to tell whether an OOM kill was recent.
 _LONGEST_GAP_S: Final = 900.0
 
 
 class OomHistory:
-    """`kills` and `victims` cover the latest episode. `victims` maps each name to the time that its stop was seen."""
+    """The recent OOM kills on one node.
+
+    `kills` and `victims` cover the latest episode. `victims` maps each program to the time at which its stop was seen.
+    """
 
     def __init__(self) -> None:
         self.kills = 0
@@ -42,11 +45,11 @@ class OomHistory:
         self._still_down: set[str] = set()
 
     def is_recent(self, now: float) -> bool:
-        """Return whether the episode lasts. It does not end while it keeps the node's etcd member down."""
+        """Return whether the OOM episode is still going on. It does not end while the killed etcd member is down."""
         return self._killed_at is not None and (now - self._killed_at < _EPISODE_S or self.keeps_down(ETCD))
 
     def keeps_down(self, name: str) -> bool:
-        """Return whether the program is a likely victim that has not run since."""
+        """Return whether the program was probably OOM-killed and has not run since."""
         return name in self._still_down
 
     def observe(self, report: Report, now: float) -> None:
@@ -59,7 +62,7 @@ class OomHistory:
             self._counter = None
             self._running.clear()
         elif report.boot_id != self._boot_id:
-            # The counter starts again at 0, and whatever stopped was stopped by the reboot.
+            # A reboot resets the OOM counter to 0 and explains every program that stopped.
             self._counter = 0 if system.uptime_s < _EPISODE_S else None
             self._forget_programs()
         elif report.session != self._session:

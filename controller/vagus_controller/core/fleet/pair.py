@@ -1,4 +1,4 @@
-"""Pairs of nodes and their names: "a--b", a < b."""
+"""Helpers for pairs of nodes, which are named "a--b" with the two names in sorted order."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ def ordered(a: str, b: str) -> Pair:
 
 
 def pair_named(name: str) -> Pair | None:
-    """The pair of a name "a--b", in either order; None when it is no such name."""
+    """Parse a pair name "a--b", with the nodes in either order. Return None if the name is not valid."""
     a, separator, b = name.partition("--")
     return (min(a, b), max(a, b)) if separator and a and b and a != b else None
 
 
 def subject(node: str, peer: str, path: str) -> str:
-    """What a node's word about its peer over a path is about, by the name that verdicts give it."""
+    """Return the subject that verdicts use for a node ("a"), a pair ("a--b") or a link ("a--b/path")."""
     if not peer:
         return node
     name = "--".join(ordered(node, peer))

@@ -1,8 +1,8 @@
-"""Who the fleet's members are, as they say themselves, and the roster that each of them gets.
+"""Tracks the fleet's members and builds the roster (the signed member list) for each node.
 
-A member is a node that has shown a card: its addresses, signed with its own key. The members are part of the standing
-orders (`orders.py`), which only controllers can sign. So a node that is away stays a member whoever leads, and an
-address stays with the node that had it first.
+A node becomes a member by sending a card: its addresses, signed with its own key. The members are part of the standing
+orders (`orders.py`), which only controllers can sign. An offline node therefore stays a member when the leader changes,
+and an address stays with the node that claimed it first.
 """
 
 from __future__ import annotations
@@ -25,29 +25,32 @@ class Rosters:
     def __init__(
         self, fleet: str, nodes: tuple[str, ...], key: Callable[[str], bytes], join: Join | None = None
     ) -> None:
-        """`nodes`: those of the configuration, all if empty; `key(node)`: its key."""
+        """`nodes` lists the configured nodes; if it is empty, all are accepted. `key(node)` returns a node's key."""
         self._fleet = fleet
         self._expected = frozenset(nodes)
         self._key = key
         self._brokers = tuple(BrokerAddress(host=each, port=join.broker_port) for each in join.brokers) if join else ()
         self._former_brokers = join.former_brokers if join else ()
-        # sorted by name
+        # The members, sorted by name.
         self.members: tuple[Member, ...] = ()
-        # node → the newest that it said of itself, until that is looked at
+        # node → its latest card, until `settle` processes it
         self._cards: dict[str, Member] = {}
-        # node and reason, until they are reported
+        # The card errors that have not been reported yet, as (node, error).
         self._faults: list[tuple[str, CardFault]] = []
-        # those that take a roster
+        # The nodes that have sent a card and therefore receive a roster.
         self._takers: set[str] = set()
         self._epoch = self._generation = 0
-        # node → its roster as it was sent
+        # node → the encoded roster that was last sent to that node
         self.told: dict[str, bytes] = {}
 
     def follow(self, members: tuple[Member, ...]) -> None:
-        """As another leader, or an earlier life of ours, had them. Release 0.2 did not check them."""
+        """Adopt the members from another leader or a previous run.
+
+        They are validated again, because release 0.2 did not validate them.
+        """
         checked = [(each, cards.check(each)) for each in members if not self._expected or each.name in self._expected]
         self.members, self._faults = (), []
-        # Of two spellings of one address, the canonical one is an agent's own: it goes first.
+        # If two cards spell the same address differently, the canonical spelling came from a real agent and wins.
         checked.sort(key=lambda each: _claims(each[0]) != _claims(each[1].member or each[0]))
         for member, result in checked:
             self._admit(member.name, result)
@@ -60,12 +63,15 @@ class Rosters:
         return card
 
     def expect(self, name: str) -> None:
-        """A node that was added while we run."""
+        """Accept a node that was added while the controller is running."""
         if self._expected:
             self._expected |= {name}
 
     def remove(self, name: str) -> bytes | None:
-        """Nobody has it as a peer any more, nor it anybody. An empty roster for it, while it can still be told."""
+        """Remove a node from all rosters.
+
+        Return an empty roster to send to the removed node, or None if that node does not use rosters.
+        """
         taker = name in self._takers
         self._takers.discard(name)
         self._cards.pop(name, None)
@@ -78,12 +84,12 @@ class Rosters:
         return seal_roster(last, self._key(name))
 
     def begin_epoch(self) -> None:
-        """Everybody must be told under the new epoch."""
+        """Start a new epoch, in which every node must be sent its roster again."""
         self._generation = 0
         self.told.clear()
 
     def settle(self) -> Iterator[tuple[str, str]]:
-        """Take the cards that came since. Node and reason for each that cannot be."""
+        """Process the cards received since the last call, and yield (node, reason) for each error in them."""
         before, new, self._cards = self.members, self._cards, {}
         for name, member in sorted(new.items()):
             self._admit(name, cards.check(member))
@@ -105,7 +111,7 @@ class Rosters:
         self.members = tuple(sorted((*others, member), key=lambda each: each.name))
 
     def due(self, epoch: int) -> Iterator[tuple[str, bytes]]:
-        """Node and roster, for each that has not been told what counts now."""
+        """Yield (node, signed roster) for each node that has not been sent the current roster."""
         self._epoch = epoch
         for node in sorted(self._takers - self.told.keys()):
             self._generation += 1
@@ -124,6 +130,6 @@ class Rosters:
 
 
 def _claims(member: Member) -> set[str]:
-    """What only one node can have."""
+    """Return the member's addresses and keys, which no other node may use."""
     inner = (address for addresses in member.paths.values() for address in addresses)
     return {*member.addresses, *inner, *(tunnel.key for tunnel in member.tunnels.values())}

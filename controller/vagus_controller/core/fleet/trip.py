@@ -1,8 +1,7 @@
-"""A path's round trip: what is usual, learned, and whether the present one is far above that. A few figures, whatever
-the time.
+"""Learns a path's usual round-trip time in constant memory, and detects when the current one is far above it.
 
-A baseline belongs to one connection, and is relearned when the tunnel takes another. The exception is Tailscale's
-fallback from direct to a relay: for `FALLBACK_S` the relay is measured against the direct baseline.
+A baseline belongs to one connection, and is relearned when the tunnel switches to another. The exception is Tailscale's
+fallback from a direct connection to a relay: for `FALLBACK_S` the relay is compared with the direct baseline.
 """
 
 from __future__ import annotations
@@ -13,23 +12,27 @@ from typing import Final
 from vagus_controller import config
 from vagus_controller.core.fleet.connection import UNKNOWN, Connection
 
-# A round trip becomes a path's usual one: a faster one soon, a slower one only over hours, or trouble that lasts would
-# soon be usual; in its first minutes any. After `_LEARN_S` it is one.
+# Time constants of the round-trip baseline. It falls quickly but rises only over hours, so that a lasting problem does
+# not become normal. For the first `_LEARN_S` it follows quickly in both directions and is not yet used.
 _FALL_S: Final = 30.0
 _RISE_S: Final = 6 * 3600.0
 _LEARN_S: Final = 120.0
-# Two samples that lie further apart say nothing of the time between them.
+# Samples that are further apart than this give no information about the time between them.
 _MOST_STEP_S: Final = 60.0
-# A round trip of 2 ms that becomes 4 is nobody's trouble.
+# Minimum rise in round-trip time that counts. Doubling from 2 ms to 4 ms harms nobody.
 LEAST_EXCESS_S: Final = 0.03
-# A relay becomes a pair's normal connection after this. Longer keeps incidents open for pairs that work; shorter may
-# end them before etcd's leader changes, counted over five minutes, are traced to the relay.
+# After this time a relay counts as the pair's normal connection. A higher value keeps incidents open for pairs that
+# work. A lower one may close them before etcd's leader changes, counted over five minutes, are traced to the relay.
 FALLBACK_S: Final = 300.0
 
 
 class Trip:
-    """`high`: from `rtt_enter` times the usual one until below `rtt_exit` times it. `connection`: the last known.
-    `lost_direct`: it is on Tailscale's relay, and was direct before. `slowed`: its recent fallback cost time."""
+    """The round-trip baseline of one link.
+
+    `high` turns on at `rtt_enter` times the baseline and off below `rtt_exit` times the baseline. `connection` is the
+    last known connection. `lost_direct` is true if the link was direct and now uses Tailscale's relay. `slowed` is true
+    if a recent fallback to the relay raised the round-trip time.
+    """
 
     __slots__ = (
         "_at",
@@ -59,23 +62,23 @@ class Trip:
 
     @property
     def usual_s(self) -> float | None:
-        """None: not learned yet."""
+        """The baseline round-trip time in seconds, or None while it is still being learned."""
         return self._usual_s if self._learned_s >= _LEARN_S else None
 
     @property
     def fell_back(self) -> bool:
-        """Whether Tailscale went from direct to a relay within `FALLBACK_S`."""
+        """Whether Tailscale fell back from a direct connection to a relay in the last `FALLBACK_S`."""
         return self._fell_at is not None
 
     def connect(self, connection: Connection, now: float) -> None:
-        """Note the present connection, before `take`."""
+        """Record the link's current connection. Call this before `take`."""
         before = self.connection
         if connection.transport and connection != before:
             self.connection, self.switched_at = connection, now
             was_direct = not before.tailscale_relay and (before.transport != "" or self.usual_s is not None)
             if connection.tailscale_relay and was_direct:
                 self._fell_at, self._direct_s, self.lost_direct = now, self._usual_s, True
-                # Without a figure to compare with, assume the worst.
+                # Without a direct baseline to compare with, assume that the relay is slower.
                 self.slowed = self._direct_s is None
             elif before.transport and not self.fell_back:
                 self._relearn()
@@ -86,7 +89,7 @@ class Trip:
             self._relearn()
 
     def take(self, rtt_s: float, at: float, settings: config.Quality) -> None:
-        """It took so long, by a word of that moment; whoever reads the same word again changes nothing."""
+        """Add a round-trip sample measured at time `at`. A sample that is not newer than the last one is ignored."""
         step, self._at = at - self._at, max(at, self._at)
         if step <= 0:
             return

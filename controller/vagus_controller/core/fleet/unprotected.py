@@ -7,14 +7,14 @@ from typing import Final, NamedTuple
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_protocol.messages import Unprotected, UnprotectedCode
 
-# The agent cannot tell whether this traffic would survive.
+# For these findings, the agent cannot tell whether the traffic would survive a move.
 UNPROVEN: Final = (UnprotectedCode.FORWARDING_UNCHECKED, UnprotectedCode.FORWARDING_RETURN_ROUTE)
-# Only open sessions are lost, and those have a finding of their own.
+# With these findings a move only resets open sessions, which are reported separately.
 HARMLESS: Final = (UnprotectedCode.TAILSCALE_SSH,)
 
 
 class UnprotectedAt(NamedTuple):
-    """A finding, and the node that reported it."""
+    """A finding about traffic that a move would cut, and the node that reported it."""
 
     node: str
     finding: Unprotected

@@ -1,4 +1,5 @@
-"""Bad verdicts become incidents, one for each cause, and incidents become notifications.
+"""Groups bad verdicts into incidents, one per cause, and turns incidents into notifications.
 
-`correlation.py` decides what comes of what, `lifecycle.py` keeps the open ones, `notices.py` decides who is notified.
-Their sentences are in `text/`: `incidents.py`, `timeline.py` and `notifications.py`."""
+`correlation.py` finds the cause of each trouble, `lifecycle.py` tracks open incidents, and `notices.py` decides whom to
+notify. The wording is in `text/`: `incidents.py`, `timeline.py` and `notifications.py`.
+"""

@@ -1,22 +1,25 @@
-"""What comes of what: each trouble is in the incident of what it depends on, if that is in trouble too.
+"""Assigns each trouble to an incident. A trouble joins the incident of a failed component that it depends on.
 
     site ─► node ─► its links ─► etcd's quorum ─► load
             load ─► links that it makes slow
 
-| trouble | comes of | because |
+| trouble | caused by | `because` |
 | --- | --- | --- |
-| a node | its site, when nearly all nodes of that are away; cut off from us alone: its links | bad path |
-| a link | an end or relay that is not heard; an end that is too busy to answer | silent node; busy node |
-| etcd's quorum | a missing member or its link that failed since quorum was well; a dead node first | etcd member |
+| a node | its site, if nearly all nodes there are silent; its links, if it is only cut off | bad path |
+| a link | a silent end or relay; an end that is too busy to answer | silent node; busy node |
+| etcd's quorum | a missing member or its link that failed recently; a dead node first | etcd member |
 | etcd's quorum | a member's node that ran out of memory when the member stopped | etcd member |
-| load | a node that is not heard; quorum or a bad link that its processes work for | silent node; extra work |
-| heat | load of the machine | load |
-| a pair that cannot fail over | its links; an end that is not heard | bad path; silent node |
+| load | a silent node; a quorum or link problem that keeps its processes busy | silent node; extra work |
+| heat | load on the same machine | load |
+| a pair that cannot fail over | its links; a silent end | bad path; silent node |
 
-What comes of nothing shares its cause with others of a scope (`scopes.py`) or a partition (`partitions.py`), or is its
-own. It is asked when a trouble begins. A wider cause takes in what it explains, and what heals, in any order, stays one
-incident, but for two: what is left of a node or pair that is well again goes to the wider cause that explains it, and
-quorum goes to what broke it anew. What outlasts its cause is released, and asked about anew.
+A trouble without such a dependency shares an incident with others in the same scope (`scopes.py`) or partition
+(`partitions.py`), or gets its own. The assignment is made when the trouble begins.
+
+A wider cause absorbs the troubles that it explains, and an incident stays together while its parts recover in any
+order. There are two exceptions: the remaining troubles of a recovered node or pair move to a wider cause that explains
+them, and a quorum trouble moves to whatever broke the quorum again. A trouble that outlasts its cause is released and
+assigned again.
 """
 
 from __future__ import annotations
@@ -44,33 +47,36 @@ from vagus_controller.core.incidents.scopes import (
 )
 from vagus_controller.text.phrases import some_of
 
-# For so long what is news may yet be why quorum is as it is.
+# For this many seconds after a quorum trouble begins, a newly found trouble may still be its cause.
 _QUORUM_SETTLE_S: Final = 30.0
-# A link of a node that died may have failed so long before the node's last word.
+# A link that failed up to this many seconds before a dead node's last report is blamed on that node.
 _BEFORE_LAST_WORD_S: Final = 60.0
-# What went wrong up to so long before quorum did may be why.
+# A trouble that began up to this many seconds before a quorum trouble may be its cause.
 _QUORUM_AFTER_S: Final = 300.0
 _ORDER: Final = ("controller", "store", "certificate", "liveness", "machine", "link", "load", "stuck", "quorum")
-# Links of several pairs that fail within this of each other may be one partition; many more have a scope of their own,
-# or soon will.
+# Links of several pairs that fail within this many seconds may be one network partition. With more than `_MOST_APART`
+# links the search is skipped, because a wider scope covers them or soon will.
 _APART_S: Final = 60.0
 _MOST_APART: Final = 200
-# Tailscale finds its direct ways again within this.
+# Seconds that Tailscale needs to restore its direct connections after a node returns.
 _BACK_S: Final = 60.0
 _HEAT: Final = ("thermal-throttling", "high-temperature")
-# Links in these states are no cause of what is wrong with quorum, or with a machine's load.
+# Links in these states cannot cause quorum problems or high load.
 _HARMLESS: Final = ("up", "unproven", "riding-backup", "overloaded")
-# Processes whose work grows when a link is bad, or a leader is elected again and again: they are consequences, not
-# causes. So is load of segments that are sent again.
+# Processes that work harder when a link is bad or etcd keeps electing leaders. Their load is a consequence and not a
+# cause, and so is load from TCP retransmissions.
 _WORKERS: Final = re.compile(r"etcd|k3s\S*|kube-\S+|tailscaled|wireguard\S*|nebula")
-# Without a name, load is a consequence only of what was there for so long before.
+# Load from unknown processes is blamed only on a trouble that began at least this many seconds earlier.
 _LONG_BEFORE_S: Final = 30.0
 
 
 class Correlation:
-    """`live`: incidents with troubles, or whose troubles were over a moment ago; `merged`: those that another took in
-    whole, since they were asked for. `members`: the nodes whose etcd votes; `missing`: those that are no part of a
-    quorum."""
+    """Keeps track of which incident each trouble belongs to.
+
+    `live` holds the incidents whose troubles are active or ended recently. `merged` collects (source, target) for each
+    merge until the caller takes them. `members()` returns the nodes with a voting etcd member, and `missing()` returns
+    those that are outside the quorum.
+    """
 
     def __init__(
         self,
@@ -87,7 +93,7 @@ class Correlation:
         self._members = members
         self._missing = missing
         self._by_cause: dict[Cause, Incident] = {}
-        # those of them of scope "apart"
+        # The subset of `_by_cause` that is about network partitions (scope "apart").
         self._apart: dict[Cause, Incident] = {}
         self._home: dict[Key, Incident] = {}
 
@@ -95,17 +101,17 @@ class Correlation:
         return self._home.get(key)
 
     def lasting(self, key: Key) -> Trouble | None:
-        """The trouble, while it is not over."""
+        """Return the trouble with this key if it is still active, else None."""
         home = self._home.get(key)
         trouble = home.troubles[key] if home is not None else None
         return trouble if trouble is not None and trouble.over is None else None
 
     def links(self) -> list[Key]:
-        """Every trouble of a link or a pair."""
+        """Return the keys of all troubles about links and stuck pairs."""
         return [key for key in self._home if key[0] in ("link", "stuck")]
 
     def leave(self, key: Key) -> None:
-        """The trouble is over for long; what begins under its name now is another one."""
+        """Forget an ended trouble, so that a new trouble with the same key is treated as unrelated."""
         del self._home[key]
 
     def drop(self, incident: Incident) -> None:
@@ -122,14 +128,14 @@ class Correlation:
         if incident.cause.scope == "apart":
             self._apart[incident.cause] = incident
         for key, trouble in incident.troubles.items():
-            # One that is over here may have begun again in another incident.
+            # A trouble that has ended in this incident may be active again in another one.
             if self.lasting(key) is None:
                 self._home[key] = incident
             self.scopes.add(trouble, now, explained=True)
             if trouble.over is not None:
                 self.scopes.remove(trouble)
 
-    # --- asking --------------------------------------------------------------------------------------------------
+    # --- assigning troubles to incidents -----------------------------------------------------------------------------
 
     def place(self, began: list[Trouble], now: float, at: float, *, released: bool = False) -> None:
         began.sort(key=lambda trouble: _ORDER.index(trouble.key[0]))
@@ -159,7 +165,7 @@ class Correlation:
             self._reconsider(quorum, now, at)
 
     def release(self, source: Incident, troubles: list[Trouble], now: float, at: float) -> None:
-        """They have outlasted the cause of their incident, so they have another: place them as if they were new."""
+        """Remove troubles that have outlasted their incident's cause, and assign them again as if they were new."""
         for trouble in troubles:
             self.scopes.remove(trouble)
             source.give(trouble.key, was=True)
@@ -172,7 +178,7 @@ class Correlation:
             source.event(Event.RELEASED, at, detail=some_of(gone))
 
     def is_another(self, trouble: Trouble) -> bool:
-        """Of one that was over and begins again: whether it comes of something else now."""
+        """Return whether a trouble that ended and has begun again now has a different cause."""
         home = self._home[trouble.key]
         if home.is_no_more_of(trouble):
             return True
@@ -181,7 +187,7 @@ class Correlation:
         )
 
     def changed(self, trouble: Trouble, now: float, at: float) -> None:
-        """A trouble has another state than it had."""
+        """Update the assignment of a trouble whose state changed."""
         if trouble.over is not None or not trouble.counted:
             trouble.over = None
             self.scopes.remove(trouble)
@@ -192,7 +198,7 @@ class Correlation:
         elif trouble.key[0] == "liveness" and self._home[trouble.key].is_cause(trouble):
             self._take_consequences(trouble, self._home[trouble.key], at)
         elif trouble.key[0] == "liveness" and trouble.state != "cut off":
-            # Bad links explain no more than that.
+            # Bad links can explain a node that is cut off, but not any other liveness state.
             source = self._home[trouble.key]
             self.release(source, [trouble], now, at)
             if id(source) in self.live and source.cause[:3] == ("link", "node", trouble.key[1]):
@@ -203,11 +209,15 @@ class Correlation:
                 self._rehome(trouble, self._home[busy], at)
 
     def cause_found(self, quorum: Trouble, now: float, at: float) -> None:
-        """Place the quorum's trouble again, because its cause became known while its state stayed the same."""
+        """Reassign the quorum trouble, because its cause became known while its state stayed the same."""
         self._reconsider(quorum, now, at)
 
     def ended(self, trouble: Trouble, at: float) -> None:
-        """It is over. What its node or pair still has may be a wider incident's: a path that is dead everywhere."""
+        """Handle the end of a trouble.
+
+        The remaining troubles of its node or pair may belong to a wider incident, such as a path that is dead
+        everywhere.
+        """
         self.scopes.remove(trouble)
         home = self._home[trouble.key]
         cause = home.cause
@@ -219,11 +229,11 @@ class Correlation:
         self._give_back(home, at)
 
     def _give_back(self, home: Incident, at: float) -> None:
-        """What it has goes to the wider incidents that explain it."""
+        """Move the incident's active troubles to the wider incidents that explain them."""
         for each in home.bad():
             wider = self._wider(each, but=home) if each.key[0] in ("link", "load") else None
             if each.relays:
-                # Its relay is back and an end is not, or the other way round.
+                # The link's relay may be back while an end is still silent, or the other way round.
                 silent = self._unheard((*link_of(each.key[1])[0], *each.relays), ())
                 wider = next((self._home[key] for key, _ in silent if self._home[key] is not home), wider)
             if wider is not None and wider.kept.state == "open":
@@ -243,7 +253,10 @@ class Correlation:
         return self._wider(trouble) or back or self._incident(own_cause(trouble.key), now, at)
 
     def _coming_back(self, trouble: Trouble, now: float) -> Incident | None:
-        """The open incident of an end that was away until a moment ago: its paths return one by one, and may waver."""
+        """Return the open incident of an end or relay that has just come back, or None.
+
+        The paths of such a node recover one by one and may flap.
+        """
         for node in (*link_of(trouble.key[1])[0], *trouble.relays) if trouble.key[0] in ("link", "stuck") else ():
             home = self._home.get(("liveness", node))
             away = home.troubles[("liveness", node)] if home is not None else None
@@ -252,7 +265,7 @@ class Correlation:
         return None
 
     def _wider(self, trouble: Trouble, but: Incident | None = None) -> Incident | None:
-        """The incident of a scope or a partition that the trouble is part of."""
+        """Return the incident of a scope or partition that includes the trouble, or None."""
         for scope in trouble.scopes:
             wider = self._by_cause.get(scope)
             if wider is not None and wider is not but and self.scopes.holds(scope):
@@ -260,10 +273,13 @@ class Correlation:
         apart = (each for known, each in self._apart.items() if known.parts(trouble.key) and each is not but)
         return next(apart, None)
 
-    # --- what depends on what ------------------------------------------------------------------------------------
+    # --- dependencies between troubles -------------------------------------------------------------------------------
 
     def _depends_on(self, trouble: Trouble, unplaced: Collection[Key] = ()) -> Iterator[tuple[Key, Because]]:
-        """What the trouble comes of, the likeliest first, and why that is. `unplaced`: troubles that began with it."""
+        """Yield the possible causes of a trouble as (key, reason), most likely first.
+
+        `unplaced` holds the troubles that began at the same time and have no incident yet.
+        """
         kind, subject = trouble.key
         if kind == "quorum":
             yield from self._of_quorum(trouble)
@@ -280,7 +296,7 @@ class Correlation:
             yield from self._unheard((subject,), unplaced)
             yield from self._of_load(trouble)
         elif trouble.state == "cut off":
-            # A cause that is wider than a pair, and this node's own where it is a node's.
+            # Accept only link incidents that cover several pairs, and node-wide incidents only for this node.
             for key, because in self._links(("",), *self._fleet.pairs_of(subject)):
                 cause = self._home[key].cause
                 if cause.kind == "link" and (cause.scope not in ("pair", "node") or cause.target == subject):
@@ -295,7 +311,7 @@ class Correlation:
                 yield key, "silent node"
 
     def _links(self, paths: Iterable[str], *pairs: Pair) -> Iterator[tuple[Key, Because]]:
-        """Their links in trouble; path "" is any."""
+        """Yield the pairs' links that have an active trouble. A path of "" matches every path."""
         for path in paths:
             for pair in pairs:
                 for each in [path] if path else self._fleet.paths_of(pair):
@@ -304,8 +320,10 @@ class Correlation:
                         yield key, "bad path"
 
     def _of_load(self, trouble: Trouble) -> Iterator[tuple[Key, Because]]:
-        """What the node's processes fight with, if that was there before: quorum that it is a member of, or a bad link
-        of it. Load by others is no consequence of either."""
+        """Yield the earlier troubles that can explain a node's load: its etcd quorum, or one of its links.
+
+        Load from processes unrelated to etcd, Kubernetes or the network is not explained by either.
+        """
         node, facts = trouble.key[1], trouble.facts
         takers = facts.takers if isinstance(facts, LoadFacts) else ()
         working = any(map(_WORKERS.fullmatch, takers)) or (
@@ -327,9 +345,13 @@ class Correlation:
         yield from ((key, "extra work") for _, key in sorted(found))
 
     def _of_quorum(self, trouble: Trouble) -> Iterator[tuple[Key, Because]]:
-        """Of what went wrong shortly before with its members, or with those of them that are missing, one that is away,
-        else the first, and of these what is news since quorum was as it was before; else a member that is away since
-        long ago. An alarm or a certificate comes of none of it."""
+        """Yield the possible causes of a quorum trouble, most likely first.
+
+        The candidates are troubles of the missing members, or of all members if none is missing. Recent troubles come
+        before a member that has been silent for a long time. Among recent ones, the order is: those that began after
+        the quorum's previous state, then dead nodes, then the earliest. An etcd alarm or a certificate problem has no
+        such cause.
+        """
         if isinstance(trouble.facts, QuorumFacts) and trouble.facts.alone:
             return
         members = sorted(self._members())
@@ -345,25 +367,28 @@ class Correlation:
                 continue
             recent = trouble.seen - _QUORUM_AFTER_S <= each.began
             if recent or key[0] == "liveness":
-                # A member that is dead is missing whatever else it had before.
+                # A dead member explains the quorum trouble better than its earlier link or load problems.
                 found.append((not recent, each.began <= trouble.before, key[0] != "liveness", each.began, key))
         for node in trouble.facts.oom_killed if isinstance(trouble.facts, QuorumFacts) else ():
             if (each := self.lasting(("machine", node))) is not None:
                 found.append((False, each.began <= trouble.before, False, each.began, each.key))
         if any(key[0] in ("liveness", "machine") for *_, key in found):
-            # Who lives may well be busy when others are dead.
+            # High load on the surviving members is expected when others are dead, so it is not the cause.
             found = [each for each in found if each[-1][0] != "load"]
         yield from ((key, "etcd member") for *_, key in sorted(found))
 
     def _bears(self, trouble: Trouble, now: float) -> bool:
-        """Whether it can be a cause: a link only if it is dead, or bad while traffic goes by it, or did lately."""
+        """Return whether the trouble can cause other troubles.
+
+        A link qualifies only if it is unusable, or if it is impaired and carries traffic now or did recently.
+        """
         if trouble.key[0] != "link" or trouble.state in UNUSABLE:
             return True
         pair, path = link_of(trouble.key[1])
         intent = self._failover.intent(self._fleet, pair)
         return trouble.state not in _HARMLESS and (path == intent.path or now - intent.since <= _QUORUM_AFTER_S)
 
-    # --- moving --------------------------------------------------------------------------------------------------
+    # --- moving troubles between incidents ---------------------------------------------------------------------------
 
     def _incident(self, cause: Cause, now: float, at: float) -> Incident:
         known = self._by_cause.get(cause)
@@ -375,7 +400,10 @@ class Correlation:
         return known
 
     def _move(self, trouble: Trouble, home: Incident, at: float, *, was: bool = False) -> None:
-        """`was`: it was the source's until now, and is no more."""
+        """Move a trouble to the incident `home`.
+
+        `was` is true if the trouble rightly belonged to its old incident until now, and false if it was misassigned.
+        """
         source = self._home.get(trouble.key)
         if source is not None:
             source.give(trouble.key, was=was)
@@ -385,7 +413,7 @@ class Correlation:
             home.told(trouble, at)
 
     def _part(self, new: set[Key], now: float, at: float) -> None:
-        """Look whether links that began just now lie, with others that did, between groups of nodes."""
+        """Check whether the newly failed links, together with other recent ones, form a network partition."""
         fresh = self.scopes.fresh(Cause("link", "fleet")) if new else []
         homes = {key: self._home[key] for key in fresh if key in self._home}
         narrow = {key: home for key, home in homes.items() if home.cause[:2] in (("link", "pair"), ("link", "apart"))}
@@ -400,7 +428,7 @@ class Correlation:
                 self._gather(cause, keys, {}, now, at)
 
     def _carries(self, pair: Pair, path: str) -> bool:
-        """Whether its ends reach each other, over the path or over any."""
+        """Return whether the pair's ends can reach each other over `path`, or over any path if `path` is ""."""
         paths = self._fleet.paths_of(pair)
         known = [self.lasting(("link", f"{'--'.join(pair)}/{each}")) for each in paths if path in ("", each)]
         return any(trouble is None or trouble.state not in UNUSABLE for trouble in known)
@@ -408,7 +436,7 @@ class Correlation:
     def _gather(
         self, cause: Cause, keys: Iterable[Key], unplaced: dict[Key, Trouble], now: float, at: float
     ) -> Incident:
-        """The incident of a scope, with all that began there at once: `keys`."""
+        """Move the troubles in `keys`, which began together, to the incident for `cause`, and return that incident."""
         home = self._incident(cause, now, at)
         sources: dict[int, Incident] = {}
         for key in keys:
@@ -423,13 +451,16 @@ class Correlation:
         return home
 
     def _reconsider(self, quorum: Trouble, now: float, at: float) -> None:
-        """Quorum's trouble is another one, or what may be its cause is news. It stays while it has a cause and nothing
-        new went wrong; one that is lost when its incident's cause was over is an incident of its own. What it leaves is
-        remembered by it, unless that was an error of the first seconds."""
+        """Reassign the quorum trouble after its state changed or a possible cause appeared.
+
+        The trouble stays in its incident while that explains it and nothing new has failed. A quorum that is lost after
+        the incident's cause has ended gets its own incident. The old incident keeps the peak severity from this
+        trouble, unless the assignment was only an error of the first seconds.
+        """
         home, causes = self._home[quorum.key], [key for key, _ in self._of_quorum(quorum)]
         if causes:
             better, first = self._home[causes[0]], self.lasting(causes[0])
-            # A death is dated back to the node's last word, before quorum suffered from it.
+            # Use the detection time for a dead node, because its `began` is backdated to its last report.
             since = None if first is None else first.seen if causes[0][0] == "liveness" else first.began
             is_news = since is not None and since > quorum.before
             if better is home or not (is_news or all(self._home[key] is not home for key in causes)):
@@ -446,7 +477,7 @@ class Correlation:
             self._fold(home, better, at)
 
     def _rehome(self, trouble: Trouble, home: Incident, at: float) -> None:
-        """Of a link whose end turned out to be busy."""
+        """Move a slow link's trouble to the incident of the overloaded node at one of its ends."""
         source, trouble.because = self._home[trouble.key], "busy node"
         self.scopes.explain(trouble)
         self._move(trouble, home, at)
@@ -454,7 +485,7 @@ class Correlation:
             self._fold(source, home, at)
 
     def _take_overloaded(self, load: Trouble, home: Incident, at: float) -> None:
-        """Links that were slow before it was known why."""
+        """Move the node's links that were slow before its load spike was detected into the spike's incident."""
         for pair in self._fleet.pairs_of(load.key[1]):
             for path in self._fleet.paths_of(pair):
                 each = self.lasting(("link", f"{'--'.join(pair)}/{path}"))
@@ -462,7 +493,7 @@ class Correlation:
                     self._rehome(each, home, at)
 
     def _take_consequences(self, trouble: Trouble, home: Incident, at: float) -> None:
-        """What was in trouble before its node was known not to be heard."""
+        """Move the troubles that began before the node was detected as silent into that node's incident."""
         node = trouble.key[1]
         keys: list[Key] = [("load", node)]
         for pair in self._fleet.pairs_of(node):
@@ -470,7 +501,7 @@ class Correlation:
             keys += [("link", f"{name}/{path}") for path in self._fleet.paths_of(pair)]
             keys.append(("stuck", name))
         fresh = self.scopes.fresh(Cause("link", "node", node))
-        keys += [key for key in fresh if node not in link_of(key[1])[0]]  # the links that it relayed
+        keys += [key for key in fresh if node not in link_of(key[1])[0]]  # the links that this node relayed
         sources: dict[int, Incident] = {}
         for key in keys:
             each, source = self.lasting(key), self._home.get(key)
@@ -489,7 +520,7 @@ class Correlation:
             self._fold(source, home, at, whole=whole)
 
     def _narrow(self, incident: Incident, at: float) -> None:
-        """With the links of a node that died its cause may have looked wider than it is: back to the one before."""
+        """Restore an incident's previous, narrower cause if only a dead node's links made it look wider."""
         left, former = [each for each in incident.bad() if each.key[0] == "link"], incident.former
         if incident.cause.kind != "link" or self.scopes.fills(incident.cause, sum(map(incident.is_cause, left))):
             return
@@ -502,8 +533,11 @@ class Correlation:
             incident.narrow(former)
 
     def _fold(self, source: Incident, home: Incident, at: float, *, whole: bool = False) -> None:
-        """`home` has taken troubles of `source`: when its cause is among them, the rest comes along."""
-        # A node that was down was down, whatever its links suffer from now.
+        """Merge the rest of `source` into `home` if `source` has lost the troubles that were its cause.
+
+        If `whole` is true, merge unconditionally.
+        """
+        # A node outage stays an incident of its own after it ends, whatever affects the node's links now.
         lasts = source.cause.kind == "liveness"
         if not whole and any(
             source.is_cause(each) and (lasts or each.over is None) for each in source.troubles.values()
@@ -521,7 +555,7 @@ class Correlation:
         if source.kept.id == 0:
             home.adopt_steps(source)
         elif home.kept.id == 0 and source.is_open:
-            # People know it by that number.
+            # Keep the ID of `source`, because operators already know the incident by that number.
             home.former = source.cause
             home.become(source)
             home.event(Event.EXPLAINED, at, detail=source.kept.title)

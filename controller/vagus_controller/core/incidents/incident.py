@@ -1,4 +1,4 @@
-"""One incident: its troubles, its timeline, and how it reads."""
+"""A single incident with its troubles, timeline, title and explanation."""
 
 from __future__ import annotations
 
@@ -20,16 +20,16 @@ from vagus_controller.records import IncidentBrief, IncidentStep, IncidentView, 
 from vagus_controller.text import incidents as text
 from vagus_controller.text import timeline
 
-# A timeline keeps its beginning and its newest lines.
+# Maximum length of a timeline. A longer one keeps its first `_FIRST_STEPS` entries and its newest entries.
 _MOST_STEPS: Final = 200
 _FIRST_STEPS: Final = 20
 _MOST_NOTES: Final = 100
 _MOST_TROUBLES: Final = 50
 _NAMED: Final = 3
 _MOST_SPIKE_CAUSES: Final = 20
-# An impaired link wavers between states; its incident keeps a name for this long after that state was last found.
+# An impaired link flaps between states, so an incident keeps its name this long after that state was last seen.
 _RENAME_S: Final = 60.0
-# Links that fail within this time of their Tailscale's death fail because of it.
+# Links that fail within this many seconds of an OOM kill of Tailscale are blamed on that kill.
 _OOM_EXPLAINS_S: Final = 30.0
 
 StepKind = Literal["verdict", "action", "person", "incident"]
@@ -39,7 +39,10 @@ L = TypeVar("L", IncidentStep, NoteView)
 
 
 class Lasting(msgspec.Struct, kw_only=True):
-    """What of an incident survives a restart; durations instead of moments. `id` 0: not news yet."""
+    """The part of an incident that is saved across restarts. It holds no monotonic times.
+
+    `id` is 0 until the incident is announced.
+    """
 
     id: int = 0
     cause: Cause
@@ -48,17 +51,18 @@ class Lasting(msgspec.Struct, kw_only=True):
     ended_at: float | None = None
     worst: Severity = Severity.OK
     title: str = ""
-    # what the title calls it: the state, how bad that is, and of how many at most
+    # The state that the title names, the severity of that state, and the peak number of troubles in the cause.
     called: str = ""
     called_as: Severity = Severity.OK
     most: int = 0
-    # how bad it was at its worst, its cause, and how much of it; and how it read then
+    # The incident at its worst, as (severity rank, severity rank of the cause, number of troubles). The next fields
+    # hold its texts at that time.
     peak: tuple[int, int, int] = (0, 0, 0)
     peak_title: str = ""
     peak_called: str = ""
     peak_why: str = ""
     peak_doubts: tuple[str, ...] = ()
-    # what came of what, and what the evidence does not decide
+    # `why` explains the chain of causes, and `doubts` lists what the evidence leaves open.
     why: str = ""
     doubts: tuple[str, ...] = ()
     did: str = ""
@@ -67,19 +71,19 @@ class Lasting(msgspec.Struct, kw_only=True):
     acknowledged_at: float | None = None
     resolved_by: str = ""
     resolution: str = ""
-    # how bad it was when a person resolved it
+    # The incident's severity when an operator resolved it.
     resolved_as: Severity = Severity.OK
     merged_into: int | None = None
-    # of a load spike that did no harm: what it came of, to recognise it when it recurs
+    # For a harmless load spike, the causes by which a recurrence is recognised.
     spike_causes: tuple[str, ...] = ()
-    # how many of `reopened` were such recurrences
+    # How many of the reopenings in `reopened` were recurrences of a load spike.
     recurred: int = 0
     timeline: list[IncidentStep] = []
     notes: list[NoteView] = []
 
 
 def moved(kept: T, by_s: float, since: float = 0.0) -> T:
-    """With all times from `since` on later by `by_s`."""
+    """Return a copy in which all timestamps from `since` onwards are shifted by `by_s` seconds."""
     times = {name: getattr(kept, name) for name in ("at", "ended_at", "acknowledged_at")}
     found: dict[str, Any] = {name: at + by_s for name, at in times.items() if at is not None and at >= since}
     for name in ("timeline", "notes"):
@@ -93,33 +97,38 @@ def _later(line: L, by_s: float, since: float) -> L:
 
 
 class Incident:
-    """`opened`: monotonic, its first trouble; `moved`: pairs whose traffic was off its first path meanwhile."""
+    """A group of troubles with a common cause.
+
+    `opened` is the monotonic time of the first trouble. `moved` holds the pairs that left their primary path during the
+    incident.
+    """
 
     def __init__(self, cause: Cause, now: float, at: float) -> None:
         self.kept = Lasting(cause=cause, at=at)
         self.opened = now
-        # since it came back, or opened
+        # When the incident was opened or last reopened.
         self.since = now
         self.ended: float | None = None
         self.troubles: dict[Key, Trouble] = {}
         self.pairs: set[tuple[str, str]] = set()
         self.moved: set[tuple[str, str]] = set()
-        # since the last time that all of it was over, for how long that must be so
+        # When the last active trouble ended; None while any trouble is active.
         self.quiet_since: float | None = None
         self.severity = Severity.OK
-        # of what is bad, how much is the cause
+        # The number of active troubles that are part of the cause, as opposed to consequences.
         self.causes = 0
-        # its bad links that traffic is routed over
+        # The incident's faulty links that currently carry traffic.
         self.in_use: set[Key] = set()
-        # when the state that it is called by was last found in it
+        # When the state named in the title was last seen.
         self.called_at = now
-        # whether vagus moved something for it, and whether it is more than it was when a person resolved it
+        # `acted` is true if vagus moved traffic for this incident. `joined` is true if new problems were added after an
+        # operator resolved it.
         self.acted = False
         self.joined = False
         self.changed = False
-        # the cause that it had until a wider one was found
+        # The incident's previous cause, if a wider cause replaced it.
         self.former: Cause | None = None
-        # (kind, what) → the steps that are told as one
+        # Steps not yet on the timeline, grouped by (kind, topic) so that similar steps can become one entry.
         self._steps: dict[tuple[StepKind, str], list[IncidentStep]] = {}
 
     @property
@@ -131,7 +140,7 @@ class Incident:
         return self.kept.state == "open" and self.kept.id != 0
 
     def move(self, by_s: float, since: float) -> None:
-        """All times from `since` on were too early by `by_s`."""
+        """Shift all timestamps from `since` onwards by `by_s` seconds, after the wall clock was corrected."""
         self.kept = moved(self.kept, by_s, since)
         for steps in self._steps.values():
             steps[:] = [_later(step, by_s, since) for step in steps]
@@ -140,7 +149,7 @@ class Incident:
         return [trouble for trouble in self.troubles.values() if trouble.over is None]
 
     def lost_quorum(self) -> Trouble | None:
-        """The trouble of a quorum that is lost now."""
+        """Return the trouble for a quorum that is currently lost, or None."""
         lost = (each for key, each in self.troubles.items() if key[0] == "quorum" and each.state == "lost")
         return next((each for each in lost if each.over is None), None)
 
@@ -150,11 +159,11 @@ class Incident:
         return self.cause in trouble.scopes or own_cause(trouble.key) == self.cause
 
     def is_no_more_of(self, trouble: Trouble) -> bool:
-        """Whether the node that it came of is back: if it begins again, it comes of something else."""
+        """Return whether the silent node that caused `trouble` is back, so that a recurrence has another cause."""
         return self.cause.kind == "liveness" and not (self.is_cause(trouble) or any(map(self.is_cause, self.bad())))
 
     def orphans(self) -> list[Trouble]:
-        """The consequences that last although their cause is over."""
+        """Return the troubles that are still active although their cause has ended."""
         bad = self.bad()
         if not any(map(self.is_cause, bad)):
             return bad
@@ -164,7 +173,7 @@ class Incident:
         return [each for each in bad if each.nodes and silent.isdisjoint(each.nodes)]
 
     def recovered_at(self) -> float:
-        """When a part of its cause last ended."""
+        """Return the latest time at which a trouble that is part of the cause ended."""
         ends = (each.over for each in self.troubles.values() if each.over is not None and self.is_cause(each))
         return max(ends, default=self.since)
 
@@ -180,9 +189,12 @@ class Incident:
         self.changed = True
 
     def give(self, key: Key, *, was: bool) -> None:
-        """The trouble is another incident's; unless it `was` ours, this one was never as bad, or called so."""
+        """Remove a trouble that moves to another incident.
+
+        If `was` is false, the trouble was misassigned, so the peak severity and title are reset.
+        """
         del self.troubles[key]
-        # A node that was down was down, wherever its links go.
+        # A node outage keeps its peak even if the node's links move to another incident.
         if not was and not (self.cause.kind == "liveness" and key[0] in ("link", "stuck")):
             self.kept.peak, self.kept.peak_title = (0, 0, 0), ""
         self.changed = True
@@ -191,7 +203,10 @@ class Incident:
         return text.time_of_day(self.kept.at + moment - self.opened)
 
     def weigh(self, fleet: Fleet, carries: Callable[[tuple[str, str], str], bool]) -> None:
-        """Bring severity, title and explanation up to date. `carries`: whether a pair's traffic goes by the path."""
+        """Update the incident's severity, title and explanation.
+
+        `carries(pair, path)` returns whether the pair's traffic uses that path.
+        """
         bad = self.bad()
         self.in_use = self._in_use(carries)
         found = (cause for each in bad if each.key[0] == "load" for cause in spikes.causes(each.facts, every=True))
@@ -219,7 +234,7 @@ class Incident:
             if not kept.title or any(trouble.verdict is not None for trouble in self.troubles.values()):
                 kept.title = self._title(bad)
             if not kept.why or all(trouble.verdict is not None for trouble in bad):
-                # Else it was told before a restart, and what was said then stands.
+                # Troubles restored after a restart have no verdict yet, so their saved explanation is kept.
                 kept.why = text.why(self.cause, bad, self.is_cause, self._clock)
                 kept.doubts = text.doubts(fleet, self.cause, bad, self.is_cause)
                 if killed := self._tailscale_killed_on(fleet):
@@ -227,7 +242,7 @@ class Incident:
             causes = [RANK.index(trouble.severity) for trouble in bad if self.is_cause(trouble)]
             lost = self.lost_quorum() is not None
             height = (RANK.index(self.severity) + lost, max(causes, default=0), len(bad))
-            # What is left when its cause is over may be worse, and is not what it is remembered by.
+            # Troubles left after the cause has ended may be worse, but must not replace the cause as the peak.
             replaces = self.cause.kind == "machine" or kept.called == "node down"
             renamed = replaces and height[:2] == kept.peak[:2] and kept.called != kept.peak_called
             explained = height == kept.peak and bool(self._tailscale_killed_on(fleet))
@@ -251,7 +266,7 @@ class Incident:
         return {each.key for each in self.bad() if each.key[0] == "link" and carries(*link_of(each.key[1]))}
 
     def review(self, carries: Callable[[tuple[str, str], str], bool], now: float) -> None:
-        """Notice what no verdict announces: traffic that moved, and a name that is out of date."""
+        """Detect changes that no verdict reports: traffic that moved, and a title that is out of date."""
         states = {each.state for each in self.bad() if self.is_cause(each)}
         if not states or self.kept.called in states:
             self.called_at = now
@@ -260,8 +275,11 @@ class Incident:
         self.changed = self.changed or self.in_use != self._in_use(carries)
 
     def _call(self, bad: list[Trouble]) -> None:
-        """An incident that is known keeps its name until its cause is worse (of a path that is lost, also when it turns
-        out to be so both ways), or the name is no longer true."""
+        """Choose the state that the incident's title names.
+
+        An announced incident keeps its name until the cause gets worse or the name stops being true. A one-way outage
+        that turns out to affect both directions counts as worse.
+        """
         kept, causes = self.kept, [trouble for trouble in bad if self.is_cause(trouble)]
         if causes:
             worst = max(causes, key=lambda each: (RANK.index(each.severity), badness(each.state)))
@@ -273,14 +291,14 @@ class Incident:
             kept.most = max(kept.most, len(causes))
 
     def conclude(self) -> None:
-        """It is over, and is called what it was."""
+        """Give an ended incident the title and explanation that it had at its worst."""
         kept = self.kept
         kept.title, kept.why = kept.peak_title or kept.title, kept.peak_why or kept.why
         kept.doubts, kept.called = kept.peak_doubts, kept.peak_called or kept.called
         self.changed = True
 
     def become(self, other: Incident) -> None:
-        """Go on as the other one, which people know, with our own cause."""
+        """Take over the ID and history of `other`, which operators already know, but keep this incident's cause."""
         ours, self.kept = self.kept, msgspec.structs.replace(other.kept, cause=self.kept.cause)
         self.kept.called, self.kept.called_as, self.kept.most = ours.called, ours.called_as, ours.most
         if ours.cause != other.cause:
@@ -292,24 +310,24 @@ class Incident:
         self.changed = True
 
     def recur(self, past: Incident) -> None:
-        """Go on under the number of an earlier spike with the same cause, with its notes and latest timeline."""
+        """Reuse the ID, notes and latest timeline entries of an earlier load spike with the same cause."""
         kept, before = self.kept, past.kept
         kept.id, kept.reopened, kept.spike_causes = before.id, before.reopened + 1, before.spike_causes
         kept.timeline, kept.notes, kept.recurred = before.timeline[-_FIRST_STEPS:], before.notes, kept.reopened
 
     def narrow(self, cause: Cause) -> None:
-        """It is no more than that, and never was."""
+        """Replace the cause with a narrower one, and forget the peak that was recorded for the wider cause."""
         self.kept.cause, self.former = cause, None
         self.kept.peak, self.kept.peak_title, self.kept.most = (0, 0, 0), "", 0
         self.changed = True
 
     def adopt_steps(self, other: Incident) -> None:
-        """Take over what the other one, which nobody knows, had to tell."""
+        """Take over the pending timeline steps of `other`, an incident that was never announced."""
         for key, steps in other._steps.items():
             self._steps.setdefault(key, []).extend(steps)
         self.kept.at = min(self.kept.at, other.kept.at)
 
-    # --- by a person ---------------------------------------------------------------------------------------------
+    # --- operator actions --------------------------------------------------------------------------------------------
 
     def resolve(self, who: str, note: str, now: float, at: float) -> None:
         kept = self.kept
@@ -326,13 +344,13 @@ class Incident:
         return bool(self.bad()) and (self.joined or RANK.index(self._found()) > RANK.index(self.kept.resolved_as))
 
     def _found(self) -> Severity:
-        """The worst that is found in it, whether anything is lost by it or not."""
+        """Return the highest severity of the active troubles, whether or not they affect traffic."""
         return max((trouble.severity for trouble in self.bad()), key=RANK.index, default=Severity.OK)
 
-    # --- the timeline --------------------------------------------------------------------------------------------
+    # --- timeline ----------------------------------------------------------------------------------------------------
 
     def step(self, kind: StepKind, what: str, subject: str, text: str, severity: Severity, at: float) -> None:
-        """`what`: steps of one tick with the same are told as one."""
+        """Queue a timeline step. Steps in one tick with the same `kind` and `what` may be combined into one entry."""
         step = IncidentStep(at=at, kind=kind, subject=subject, text=text, severity=severity)
         self._steps.setdefault((kind, what), []).append(step)
         self.changed = True
@@ -353,13 +371,13 @@ class Incident:
         )
 
     def told(self, trouble: Trouble, at: float) -> None:
-        """A trouble is new, or another than it was."""
+        """Queue a timeline step for a trouble that is new or has changed state."""
         kind, subject = trouble.key
         reason = trouble.verdict.reason if trouble.verdict is not None else ""
         self.step("verdict", f"{kind} {trouble.state}", subject, f"{trouble.state}: {reason}", trouble.severity, at)
 
     def tell(self) -> None:
-        """Put the steps since the last time onto the timeline."""
+        """Append the queued steps to the timeline, combining large groups of similar steps."""
         for (_, what), steps in self._steps.items():
             first = steps[0]
             if len(steps) > _NAMED:
@@ -376,7 +394,7 @@ class Incident:
         del self.kept.notes[:-_MOST_NOTES]
         self.changed = True
 
-    # --- showing -------------------------------------------------------------------------------------------------
+    # --- views -------------------------------------------------------------------------------------------------------
 
     def view(self, now: float) -> IncidentView:
         kept = self.kept
@@ -412,7 +430,7 @@ class Incident:
 
     def report(self, now: float) -> IncidentReport:
         bad = self.bad()
-        # A node that is only cut off from the controller still answers probes.
+        # A node that is only cut off from the controller still answers probes, so it does not count as silent.
         silent = {each.key[1] for each in bad if each.key[0] == "liveness" and each.state != "cut off"}
         faults = {
             ":".join(each.key): Fault(
@@ -470,14 +488,18 @@ def _reported_grade(trouble: Trouble) -> str:
     """Return what a notification states about the trouble. A channel gets an update when this changes."""
     parts = {trouble.grade, *trouble.problems}
     if isinstance(trouble.facts, QuorumFacts) and trouble.facts.finding_leads and trouble.state != "healthy":
-        # The state may take over the title later, while its name and the incident's severity stay the same.
+        # Mark this case so that channels get an update when the quorum's state later replaces the finding in the title,
+        # even if the state and severity stay the same.
         parts.add("finding-leads")
     return "+".join(sorted(parts))
 
 
 def _severity(trouble: Trouble, in_use: set[Key], *, stopped: bool) -> Severity:
-    """Critical is what is lost now: a dead path that no traffic goes by is to be fixed, but wakes nobody. `stopped`: an
-    agent was; its paths answer no probes, and carry traffic as before."""
+    """Return the severity that a trouble contributes to its incident.
+
+    Only a current loss of traffic is critical. A dead path that carries no traffic needs fixing but should not page
+    anyone. `stopped` is true if an agent was stopped; its paths then answer no probes but still carry traffic.
+    """
     kind = trouble.key[0]
     if trouble.severity is not Severity.CRITICAL or kind not in ("link", "stuck"):
         return trouble.severity

@@ -1,18 +1,19 @@
-"""Bad verdicts become incidents: one for each cause, with everything that comes of it inside.
+"""Turns bad verdicts into incidents: one per cause, containing all of its consequences.
 
-A trouble (`scopes.py`) is in exactly one incident while it lasts; `correlation.py` says in which.
+An active trouble (`scopes.py`) belongs to exactly one incident, which `correlation.py` chooses.
 
-A cause is often known later than its consequences: a node is silent for 10 s before it is called down, and its links
-are dead for 9 of them. So an incident is no news (has no id) before it has lasted `SETTLE_S`, and while a node that is
-in it has not been heard since nor been judged. While the controller doubts itself nothing but that is an incident.
+A cause is often detected later than its consequences: a node is silent for 10 s before it counts as down, and its links
+are dead for 9 of those seconds. An incident is therefore announced (gets an ID) only after `SETTLE_S`, and only after
+each node involved has either reported again or received a verdict. While the controller itself has lost contact, that
+is the only incident.
 
-It is over when all of it has been for `HOLD_S`. The same cause again within `REOPEN_S` is the same incident, and is
-then held for twice as long. A harmless load spike is the same incident for as long as it recurs.
+An incident ends when all its troubles have been over for `HOLD_S`. If the same cause returns within `REOPEN_S`, the
+incident reopens and its hold time doubles. A harmless load spike reuses its incident for as long as it recurs.
 
-A consequence that outlasts its cause, such as a link that is dead although its node is back, gets its own incident.
+A consequence that outlasts its cause, such as a link that stays dead after its node is back, gets its own incident.
 
-A lost quorum is the exception to all patience: members that are heard say so themselves. It is told while the
-controller doubts itself, and waits only for the verdict on members that are late.
+A lost quorum is the exception to these delays, because the remaining members report it directly. It is announced even
+while the controller has lost contact, and waits only for the verdict on members that are late.
 """
 
 from __future__ import annotations
@@ -36,40 +37,42 @@ from vagus_controller.text import timeline
 from vagus_protocol.json_text import from_json
 from vagus_protocol.metrics import SENSORS
 
-# Raising it finds more consequences before anybody is woken; lowering it tells sooner.
+# Seconds before a new incident is announced. A higher value groups more consequences; a lower one alerts sooner.
 SETTLE_S: Final = 5.0
-# Nobody waits for a word longer than this: a metered node may report every 5 minutes.
+# Maximum seconds that an announcement waits for a node's report. A metered node may report only every 5 minutes.
 SETTLE_MOST_S: Final = 30.0
-# A new controller runs minutes before its nodes have an agent.
+# Seconds to wait before alerting on nodes that have never reported. In a new installation, the controller runs for
+# minutes before the agents do.
 _INSTALL_S: Final = 900.0
-# For so long a lost quorum waits for the verdict on members that are late; a dead node is called so within 10 s or so.
+# Seconds that a lost quorum waits for the verdict on late members. A dead node is detected in about 10 s.
 _JUDGED_S: Final = 15.0
 HOLD_S: Final = 30.0
 HOLD_MOST_S: Final = 900.0
 REOPEN_S: Final = 900.0
-# Leader changes are counted over five minutes, and heat counts after four: that all is well is known no sooner after a
-# restart.
+# Seconds after a restart before slow detectors can confirm a recovery. Leader changes are counted over five minutes,
+# and high temperature is reported after four.
 _CHURN_S: Final = 300.0
-# How long a consequence may outlast its cause: tunnels return one by one. Loss and load are measured over a minute.
+# Seconds that a consequence may outlast its cause, since tunnels recover one by one. `_LINGERS_S` applies to loss and
+# load, which are measured over a minute.
 _OUTLASTS_S: Final = 30.0
 _LINGERS_S: Final = 120.0
-# One that began only after its cause was over may be a path that wavers for this long.
+# A trouble that began after its cause ended may be a briefly flapping path, so it is released only after this long.
 _WAVERS_S: Final = 15.0
 _REVIEW_S: Final = 2.0
-# A trouble that was over for longer is another one when it begins again.
+# A trouble that returns after more than this many seconds counts as a new trouble.
 _SAME_S: Final = 30.0
-# How long one that has ended can still be noted upon, and takes in what vagus does late (going home).
+# Seconds that an ended incident stays in memory, to accept notes and record late actions such as a failback.
 _KEPT_S: Final = 3600.0
 _MOST_KEPT: Final = 200
 _MOST_SHOWN: Final = 1000
 _ACTION_WAITS_S: Final = 10.0
 _MOST_ACTIONS: Final = 10_000
-# Troubles that one tick looks at since they began, some 50 µs each: thousands begin at one moment when a network dies.
+# Maximum new troubles handled per tick, at about 50 µs each. Thousands begin at once when a network fails.
 _MOST_NEW: Final = 500
 _MOVES: Final = ("failover", "failback", "switchover", "adopt", "revert")
 _ACTIONS: Final = (*_MOVES, "hold", "recommend", "refuse")
 _LOUD: Final = (Severity.WARNING, Severity.CRITICAL)
-# States that a restarted controller sees again only after it has watched for a while.
+# States that a restarted controller detects again only after several minutes of observation.
 _SLOW_TO_SHOW: Final = (
     "churning",
     "undervoltage",
@@ -104,9 +107,12 @@ class _SavedIncident(msgspec.Struct):
 
 
 class Incidents:
-    """`new_id`: for one that becomes news, greater than what it is given. `members`: the nodes whose etcd votes;
-    `missing`: those of them that are no part of a quorum. `unfit`: the pairs whose standby did not stand its last
-    drill, and why."""
+    """Opens, updates and closes incidents as verdicts arrive.
+
+    `new_id(n)` returns an incident ID greater than `n`. `members()` returns the nodes with a voting etcd member, and
+    `missing()` returns those that are outside the quorum. `unfit()` maps each pair whose standby failed its last drill
+    to the reason.
+    """
 
     def __init__(
         self,
@@ -123,36 +129,40 @@ class Incidents:
         self._new_id = new_id
         self._newest = 0
         self._correlation = Correlation(fleet, failover, members, missing)
-        # id → one that has ended, the oldest first
+        # ID → ended incident, oldest first
         self._ended: dict[int, Incident] = {}
         self._pending: dict[Key, Verdict] = {}
-        # troubles of an earlier life that are not known to be over so soon, what was said of them, and since when
+        # `_churned` holds the restored troubles whose recovery cannot be confirmed soon after a restart. `_early` holds
+        # their good verdicts until `_CHURN_S` after `_restored_at`.
         self._churned: set[Key] = set()
         self._early: dict[Key, Verdict] = {}
         self._restored_at = -math.inf
         self._actions: list[tuple[float, LedgerEntry]] = []
         self._late: set[str] = set()
         self._unfit = unfit
-        # pair's name → "stuck" or "unfit"
+        # pair name → "stuck" (cannot fail over) or "unfit" (failed its last drill)
         self._stuck: dict[str, str] = {}
         self._in_doubt = True
         self._topology = 0
         self._review_at = -math.inf
         self._changed: dict[int, Incident] = {}
 
-    # --- what comes in -------------------------------------------------------------------------------------------
+    # --- inputs ------------------------------------------------------------------------------------------------------
 
     def verdicts(self, news: Iterable[Verdict]) -> None:
         for verdict in news:
             self._pending[(verdict.kind, verdict.subject)] = verdict
 
     def acted(self, entry: LedgerEntry, now: float) -> None:
-        """A line of the ledger that is new, or whose outcome is."""
+        """Queue a new or updated ledger entry for the timeline of the incident that it concerns."""
         if entry.action in _ACTIONS and "--" in entry.subject and len(self._actions) < _MOST_ACTIONS:
             self._actions.append((now, entry))
 
     def tick(self, now: float, at: float) -> list[IncidentReport]:
-        """Those that are news, or that changed. `at`: wall-clock epoch seconds, only for display."""
+        """Process the pending verdicts and return the incidents that are new or changed.
+
+        `at` is the Unix time, used only for display.
+        """
         began: list[Trouble] = []
         if self._early and now - self._restored_at >= _CHURN_S:
             self._pending = self._early | self._pending
@@ -172,7 +182,7 @@ class Incidents:
             if self._topology != self._fleet.topology:
                 self._topology = self._fleet.topology
                 self._forget_gone(now, at)
-        # What was said of a link may be older than that it is configured no more.
+        # Skip verdicts about links that have since been removed from the configuration.
         self._correlation.place([trouble for trouble in began if not self._is_gone(trouble.key)], now, at)
         if not (self._in_doubt or self._pending):
             self._review(now, at)
@@ -219,7 +229,7 @@ class Incidents:
             trouble.verdict, trouble.problems = verdict, verdict.facts.problems
             if not same:
                 trouble.state, trouble.severity = verdict.state, verdict.severity
-                # Each loss of quorum is news, also to who resolved an earlier one.
+                # Every loss of quorum reopens the incident, even if an operator resolved an earlier loss.
                 home.joined = home.joined or (key[0], verdict.state) == ("quorum", "lost")
                 home.told(trouble, at)
                 self._correlation.changed(trouble, now, at)
@@ -227,7 +237,7 @@ class Incidents:
                 self._correlation.cause_found(trouble, now, at)
 
     def _explain_links_again(self, node: str) -> None:
-        """Refresh the incidents about the node's links, which name an OOM kill of its Tailscale."""
+        """Refresh the incidents about the node's links, because their explanation may name an OOM kill of Tailscale."""
         for incident in self._correlation.live.values():
             if incident.cause.kind == "link" and node in incident.cause.target.split("--"):
                 incident.changed = True
@@ -241,7 +251,7 @@ class Incidents:
             home.step("verdict", heading, key[1], line, Severity.OK, at)
 
     def _hear_stuck(self, began: list[Trouble], now: float, at: float) -> None:
-        """A pair that must move and cannot, or could not in its last drill, is no verdict, and is treated as one."""
+        """Create verdicts for the pairs that cannot fail over or failed their last drill. No detector reports these."""
         stuck = {"--".join(pair): pair for pair in self._failover.stuck()}
         unfit = {"--".join(pair): why for pair, why in self._unfit().items()}
         for name in sorted(self._stuck.keys() - stuck.keys() - unfit.keys()):
@@ -266,7 +276,7 @@ class Incidents:
             self._hear(verdict, began, now, at)
 
     def _forget_gone(self, now: float, at: float) -> None:
-        """Links that are not configured any more."""
+        """End the troubles of links that have been removed from the configuration."""
         for key in self._correlation.links():
             if self._is_gone(key):
                 self._end(key, Ending.UNCONFIGURED, now, at)
@@ -277,10 +287,13 @@ class Incidents:
         pair, path = link_of(key[1])
         return not self._fleet.has(pair) or (path != "" and path not in self._fleet.paths_of(pair))
 
-    # --- what becomes of them ------------------------------------------------------------------------------------
+    # --- announcing and closing incidents ----------------------------------------------------------------------------
 
     def _review(self, now: float, at: float) -> None:
-        """Keep incidents from outliving their causes. One that is about to become news does not wait for its turn."""
+        """Release the troubles that have outlasted their cause.
+
+        Announced incidents are checked every `_REVIEW_S`, and those about to be announced on every tick.
+        """
         due = now >= self._review_at
         if due:
             self._review_at = now + _REVIEW_S
@@ -304,7 +317,7 @@ class Incidents:
                     incident.quiet_since = incident.recovered_at()
 
     def _end_removed(self, incident: Incident, now: float, at: float) -> None:
-        """No verdict will ever end the restored troubles of a node that has left the fleet."""
+        """End the restored troubles of nodes that have left the fleet, because no verdict will ever end them."""
         if now - self._restored_at < SETTLE_MOST_S:
             return
         for trouble in incident.bad():
@@ -358,26 +371,26 @@ class Incidents:
         if lasted < SETTLE_S:
             return False
         if incident.quiet_since is not None:
-            # What vagus has done something about is told, however short it was.
+            # Announce an incident that vagus acted on, however short it was.
             return incident.acted
         if incident.severity not in _LOUD:
             wait = _INSTALL_S if self._awaits_installation(incident, now) else SETTLE_MOST_S
             return incident.severity is Severity.UNKNOWN and lasted >= wait
         if incident.cause.kind == "controller":
-            # Of one that starts, or whose broker does, it is soon over; each time anew.
+            # Brief loss of contact is normal while the controller or broker starts, so time each loss separately.
             return now - max(trouble.seen for trouble in incident.bad()) >= SETTLE_MOST_S
         most = SETTLE_MOST_S if incident.lost_quorum() is None else _JUDGED_S
         return lasted >= most or not self._waits(incident)
 
     def _awaits_installation(self, incident: Incident, now: float) -> bool:
-        """Whether it is only about nodes of which the broker had no trace until a moment ago."""
+        """Return whether the incident concerns only nodes that have never reported, or only just began to."""
         nodes = (self._fleet.nodes.get(subject) if kind == "liveness" else None for kind, subject in incident.troubles)
         return all(
             node is not None and (node.first_seen is None or now - node.first_seen < SETTLE_MOST_S) for node in nodes
         )
 
     def _waits(self, incident: Incident) -> bool:
-        """Whether a node in it has not been heard since it began, and is not judged yet."""
+        """Return whether a node involved has neither reported since the incident began nor received a verdict."""
         nodes: set[str] = set()
         for (kind, subject), trouble in incident.troubles.items():
             if kind in ("link", "stuck"):
@@ -395,7 +408,7 @@ class Incidents:
         return False
 
     def _is_undecided(self, incident: Incident, now: float) -> bool:
-        """Whether quorum is lost in it, and a member that is late may yet turn out to be dead, and the cause."""
+        """Return whether quorum is lost and a late member may still turn out to be dead, which would be the cause."""
         quorum = incident.lost_quorum()
         return quorum is not None and now - quorum.seen < _JUDGED_S and not self._late.isdisjoint(self._members())
 
@@ -446,7 +459,7 @@ class Incidents:
         while len(self._ended) > _MOST_KEPT:
             del self._ended[next(iter(self._ended))]
 
-    # --- what vagus does -----------------------------------------------------------------------------------------
+    # --- actions by vagus --------------------------------------------------------------------------------------------
 
     def _take_actions(self, now: float, at: float) -> None:
         actions, self._actions = self._actions, []
@@ -476,11 +489,11 @@ class Incidents:
         return next((each for each in every if pair in each.moved), None)
 
     def _did(self, incident: Incident) -> str:
-        """What vagus did about it, in words."""
+        """Return a sentence that describes what vagus did about the incident."""
         by: dict[str, int] = {}
         trial = back = asks = 0
         stuck = {link_of(each.key[1])[0] for each in incident.bad() if each.state == "stuck"}
-        # A link that was released from another incident is older than this one.
+        # A link trouble that was released from another incident began before this incident opened.
         began = min([incident.opened, *(each.began for key, each in incident.troubles.items() if key[0] == "link")])
         for pair in incident.pairs:
             paths, intent = self._fleet.paths_of(pair), self._failover.intents.get(pair)
@@ -500,7 +513,7 @@ class Incidents:
             Response(by, trial, back, len(stuck) if incident.cause.kind != "liveness" else 0, asks)
         )
 
-    # --- what persons do -----------------------------------------------------------------------------------------
+    # --- operator actions --------------------------------------------------------------------------------------------
 
     def acknowledge(self, incident_id: int, who: str, now: float, at: float) -> IncidentView:
         incident = self._open_one(incident_id)
@@ -514,13 +527,13 @@ class Incidents:
         return self._done(incident, now)
 
     def resolve(self, incident_id: int, note: str, who: str, now: float, at: float) -> IncidentView:
-        """It is no incident any more, though its verdicts may last; something new in it, or worse, reopens it."""
+        """Close an incident by hand, even if its troubles continue. A new or worse trouble reopens it."""
         incident = self._open_one(incident_id)
         incident.resolve(who, note, now, at)
         return self._done(incident, now)
 
     def remark(self, incident_id: int, text: str, at: float) -> None:
-        """A line on its timeline, if it is known yet."""
+        """Add a line to the incident's timeline. Do nothing if the incident is unknown."""
         try:
             incident = self._known(incident_id)
         except KeyError:
@@ -531,7 +544,7 @@ class Incidents:
 
     def _done(self, incident: Incident, now: float) -> IncidentView:
         incident.tell()
-        # The next tick gives it to whoever watches.
+        # The next tick returns the changed incident to the subscribers.
         self._changed[incident.kept.id] = incident
         return incident.view(now)
 
@@ -550,7 +563,10 @@ class Incidents:
         return found
 
     def move(self, by_s: float, since: float) -> list[int]:
-        """All times from `since` on were wrong by `by_s`. Those that changed, which the next tick gives."""
+        """Shift all timestamps from `since` onwards by `by_s` seconds, after the wall clock was corrected.
+
+        Return the IDs of the affected incidents. The next tick reports them as changed.
+        """
         found = [*self._correlation.live.values(), *self._ended.values()]
         for incident in found:
             incident.move(by_s, since)
@@ -558,19 +574,19 @@ class Incidents:
         self._changed |= news
         return [*news]
 
-    # --- showing -------------------------------------------------------------------------------------------------
+    # --- views -------------------------------------------------------------------------------------------------------
 
     def find(self, incident_id: int, now: float) -> IncidentView:
-        """Raises KeyError for one that ended long ago, or never was."""
+        """Return an incident. Raise `KeyError` if it does not exist or ended long ago."""
         return self._known(incident_id).view(now)
 
     def every(self, now: float) -> list[IncidentReport]:
-        """Those that are open, and those that have ended lately."""
+        """Return reports for all open and recently ended incidents."""
         news = [incident for incident in self._correlation.live.values() if incident.kept.id]
         return [incident.report(now) for incident in (*news, *self._ended.values())]
 
     def open(self, now: float) -> tuple[IncidentView, ...]:
-        """The worst first, then the newest."""
+        """Return the open incidents, most severe first and then newest first."""
         return tuple(incident.view(now) for incident in self._shown())
 
     def briefs(self, now: float) -> tuple[IncidentBrief, ...]:
@@ -580,10 +596,13 @@ class Incidents:
         shown = [incident for incident in self._correlation.live.values() if incident.is_open]
         return sorted(shown, key=lambda each: (-RANK.index(each.severity), -each.kept.id))
 
-    # --- what survives -------------------------------------------------------------------------------------------
+    # --- saving and restoring state ----------------------------------------------------------------------------------
 
     def unannounced(self) -> frozenset[Cause]:
-        """What vagus has acted on, and is no news yet. It is notified however short it was, so it has to be saved."""
+        """Return the causes of unannounced incidents that vagus has acted on.
+
+        Such an incident is always notified, however short it was, so it has to be saved.
+        """
         return frozenset(each.cause for each in self._correlation.live.values() if each.acted and not each.kept.id)
 
     def saved(self, now: float) -> bytes:
@@ -591,13 +610,16 @@ class Incidents:
         return msgspec.json.encode([_save(incident, now) for incident in every])
 
     def restore(self, saved: bytes, now: float) -> str:
-        """Take up what `saved` gave in an earlier life; "" or what is wrong with it, and then nothing is taken."""
+        """Restore the incidents that `saved` encoded in a previous run.
+
+        Return "" on success. If the data is invalid, restore nothing and return the error message.
+        """
         try:
             before = from_json(saved, list[_SavedIncident])
         except msgspec.MsgspecError as error:
             return str(error)
         self._restored_at = now
-        # What we saved may be on disk, and what the store knows of it not yet.
+        # The saved state may contain incident IDs that never reached the history store.
         self._newest = max((each.kept.id for each in before), default=0)
         for each in before:
             incident = Incident(each.kept.cause, now - each.age_s, each.kept.at)
@@ -628,7 +650,7 @@ class Incidents:
 
 
 def _differ(old: Facts, new: Facts) -> bool:
-    """In what their incident shows beside the state, figures aside."""
+    """Return whether the facts differ in something that the incident shows, ignoring measurements."""
     if causes := spikes.causes(new, every=True):
         return set(causes) != set(spikes.causes(old, every=True))
     if isinstance(old, QuorumFacts) and isinstance(new, QuorumFacts) and _lead(old) != _lead(new):
@@ -637,7 +659,7 @@ def _differ(old: Facts, new: Facts) -> bool:
 
 
 def _lead(facts: QuorumFacts) -> tuple[object, ...]:
-    """Return the facts that decide what leads etcd's title and how soon a change is notified."""
+    """Return the facts that determine the title of an etcd incident and how soon a change is notified."""
     return facts.finding_leads, facts.write_alarms, facts.oom_killed
 
 
@@ -649,13 +671,17 @@ def _grace(trouble: Trouble) -> float:
     if trouble.state == "churning":
         return _CHURN_S + _OUTLASTS_S
     if isinstance(trouble.facts, QuorumFacts):
-        # The members need an election after their links are back.
+        # The etcd members need time for an election after their links are back.
         return max(_OUTLASTS_S, trouble.facts.election_limit_s)
     return _LINGERS_S if trouble.lingers else _OUTLASTS_S
 
 
 def _hold(incident: Incident) -> float:
-    """Holding longer spares notifications, and a harmless spike that returns sends none."""
+    """Return how long an incident must be quiet before it closes.
+
+    The time doubles with each reopening, to reduce notifications. Recurrences of a harmless spike do not count, because
+    they send none.
+    """
     return min(HOLD_S * 2.0 ** min(incident.kept.reopened - incident.kept.recurred, 10), HOLD_MOST_S)
 
 
@@ -665,7 +691,10 @@ def _recurs(incident: Incident, past: Incident) -> bool:
 
 
 def _only_awaited(incident: Incident) -> bool:
-    """Whether nothing was known to be wrong, as while agents start: a later trouble must not be blamed on that."""
+    """Return whether the incident only ever had "unknown" states, as happens while agents start.
+
+    Such an incident is dropped at once, so that a later trouble is not blamed on it.
+    """
     return not incident.acted and all(trouble.state == "unknown" for trouble in incident.troubles.values())
 
 

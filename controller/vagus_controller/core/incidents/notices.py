@@ -1,26 +1,28 @@
-"""Which incident is told to whom, when, and in which words: one event, one notice on each channel.
+"""Decides which channel is notified of which incident, and when. Each event sends one notice per channel.
 
-| an incident | and the channel | then it is told |
+| the incident | the channel | notice |
 | --- | --- | --- |
-| is open | gets such, and was told nothing of it | that it began |
-| is worse than was told, or has lost more | gets such | that it is worse |
-| came back, or what it had lost is lost again | was told that it was over | that it is back |
-| has gained or lost a fault, and stays so | was told of it | an update |
-| lasts, and nobody has acknowledged it | was told `repeat_s` ago | that it lasts |
-| is over or resolved | was told of it | that, and how long it took |
+| is open | subscribes to it and was not notified yet | began |
+| is more severe than notified, or has a new loss | subscribes to it | worse |
+| reopened, or the same loss happened again | was notified that it ended | back |
+| has gained or lost a fault for some time | was notified of it | update |
+| continues and is not acknowledged | was last notified `repeat_s` ago | lasts |
+| has ended or was resolved | was notified of it | over, with its duration |
 
-Lost are etcd's quorum, a node, traffic that cannot fail over, and the controller's view: each loss is told, whatever
-was told before; quorum's at once and to whoever gets what is about quorum, the others with what is lost together.
+A loss is a lost etcd quorum, a dead node, traffic that cannot fail over, or the controller losing contact. Every loss
+is notified, regardless of earlier notices. A lost quorum is sent at once to every channel that subscribes to quorum
+incidents; other losses that happen together are sent together.
 
-In quiet hours and maintenance a notice waits, and is left out when it is not true any more by then. A harmless
-load spike is notified once (`spikes.py`).
+During quiet hours and maintenance windows a notice waits, and is dropped if it is out of date by then. A harmless load
+spike is notified once (`spikes.py`).
 
-Invariant: once the fleet is calm, the last notification about each subject is true. So each channel's record of an
-incident holds the faults that were reported, and any lasting difference from the present ones is sent.
+Invariant: once the fleet is stable, the last notification about each subject is true. Each channel's record of an
+incident therefore holds the faults that were reported, and any lasting difference from the current faults is sent.
 
-A standby decides like the leader, and assumes that the leader sent the result. It sends only what no other can: its own
-troubles, and what becomes of incidents that it reported itself. After a takeover it sends what it decided in the last
-`_FORMER_S`; `_CONFIRM_S` later it confirms what is still open, and a summary ends what only its predecessor knew of.
+A standby makes the same decisions as the leader and assumes that the leader sent them. It sends only what no other
+controller can: its own troubles, and updates to incidents that it reported itself. After a takeover it sends the
+notices of the last `_FORMER_S`. `_CONFIRM_S` later it confirms the open incidents, and sends a summary that closes
+those that only its predecessor knew of.
 """
 
 from __future__ import annotations
@@ -44,28 +46,33 @@ from vagus_controller.records import CauseView, Severity
 from vagus_controller.text import notifications as text
 from vagus_controller.text.windows import quiet_hours
 
-# A leader that dies within this of an incident may not have told it: rather twice than never.
+# After a takeover, notices younger than this are sent again, because the old leader may have died before sending them.
+# A duplicate is better than a lost notice.
 _FORMER_S: Final = 30.0
-# What was told of an incident that is over is known for so long, in case it comes back.
+# Seconds to remember what a channel was sent about an ended incident, in case the incident reopens.
 _REMEMBER_S: Final = 86_400.0
-# What is lost again within this was not back.
+# A loss that recurs within this many seconds counts as the same loss.
 _SAME_LOSS_S: Final = 30.0
-# So long what is worse may become more, as pairs lose their paths one after the other.
+# Seconds to delay a "worse" notice, so that pairs that fail one after another are reported together.
 _MORE_S: Final = 5.0
 _QUORUM: Final = ""
-# How long a difference has to last for an update: a new fault; a recovery, or a fault that is measured over minutes.
-# The second doubles with each update, up to `HOLD_MOST_S`, so that a flapping link ends up reported as bad.
+# Seconds that a change must last before an update is sent. `_NEW_S` applies to a new fault, and `_BETTER_S` to a
+# recovery or a fault that is measured over minutes. `_BETTER_S` doubles with each update, up to `HOLD_MOST_S`, so that
+# a flapping link ends up reported as bad.
 _NEW_S: Final = 30.0
 _BETTER_S: Final = 120.0
 _CONFIRM_S: Final = 300.0
-# Among the differences: the incident is less severe than reported.
+# The key in `_differs` which means that the incident is less severe than was notified.
 _MILDER: Final = ""
 
 
 class Notice(Struct, frozen=True, kw_only=True):
-    """`incident` 0: a test or a summary. `quorum_lost`: it tells of a loss of etcd's quorum that was not told before.
-    `at`: wall-clock epoch seconds, to show its delay. `cause`, `faults` (with their grades) and `recovered`: what it
-    states, as facts."""
+    """One notification for one channel.
+
+    `incident` is 0 for a test or a summary. `quorum_lost` is true if this is the first notice of a lost etcd quorum.
+    `at` is the Unix time, used to show a delivery delay. `cause`, `faults` (with their grades) and `recovered` repeat
+    the content as structured data.
+    """
 
     channel: str
     incident: int
@@ -81,23 +88,28 @@ class Notice(Struct, frozen=True, kw_only=True):
 
 
 class _Told(Struct, kw_only=True):
-    """What a channel knows of an incident. Monotonic; saved as ages."""
+    """What a channel was last sent about an incident. `at` is a monotonic time, and is saved as an age."""
 
     severity: Severity
     at: float
     over: bool = False
-    # fault → its grade; None: saved by release 0.2
+    # fault → its grade; None in state that was saved by release 0.2
     faults: dict[str, str] | None = None
     title: str = ""
     updates: int = 0
-    # whether this controller has sent any of it, and whether the latest notice may never have gone out
+    # `ours` is true if this controller sent a notice about the incident. `unconfirmed` is true if the latest notice may
+    # never have been sent.
     ours: bool = True
     unconfirmed: bool = False
 
 
 class Saved(Struct, kw_only=True):
-    """`told`: (channel, incident, what it was told); `quorum`: what each channel knows to be lost (`_loss`), and how
-    long ago that was so; `ended`: incidents whose recovery is held back. The others: see `Notices`."""
+    """The notification state that is saved across restarts.
+
+    `told` holds (channel, incident ID, what was sent). `quorum` maps each notified loss (see `_loss`) to the seconds
+    since it was last seen. `ended` holds the incidents whose recovery notice is still delayed. The other fields mirror
+    attributes of `Notices`.
+    """
 
     told: list[tuple[str, int, _Told]] = []
     quorum: dict[str, float] = {}
@@ -109,7 +121,7 @@ class Saved(Struct, kw_only=True):
 
 
 class Notices:
-    """`site_of`: a node's site."""
+    """Turns incident changes into notices for each channel. `site_of` returns a node's site."""
 
     def __init__(
         self, settings: config.Notify, windows: Windows, site_of: Callable[[str], str], fleet: str, url: str
@@ -119,28 +131,28 @@ class Notices:
         self._site_of = site_of
         self._fleet = fleet
         self._url = url.rstrip("/")
-        # those that are open, and those that are over and not yet told to be
+        # The open incidents, and ended ones whose recovery has not been notified yet.
         self._known: dict[int, IncidentReport] = {}
         self._told: dict[tuple[str, int], _Told] = {}
-        # when each loss that a channel was told of (`_loss`) was last so, whatever incident that was in
+        # When each notified loss (see `_loss`) was last seen in any incident.
         self._lost: dict[str, float] = {}
-        # (channel, incident) → since when it is worse than was told
+        # (channel, incident) → the time since which the incident has been worse than notified
         self._worse: dict[tuple[str, int], float] = {}
-        # (channel, incident) → the faults that are not as reported, and since when
+        # (channel, incident) → each fault that differs from what was notified → the time since which it differs
         self._differs: dict[tuple[str, int], dict[str, float]] = {}
-        # every fault that lasts → its incident
+        # active fault → the ID of its incident
         self._lasting: dict[str, int] = {}
-        # what the leader should have sent lately, and when
+        # Recent notices that this standby assumes the leader has sent, with their times.
         self._assumed: dict[tuple[str, int], tuple[float, Notice]] = {}
-        # channel → when its summary is due
+        # channel → the time at which its summary is due
         self._summaries: dict[str, float] = {}
         self._spikes = Spikes()
         self._leads_since = math.inf
-        # the last one under which we led; None: not known
+        # The last epoch in which this controller led; None if unknown.
         self.epoch: int | None = 0
 
     def reconfigure(self, settings: config.Notify) -> None:
-        """Other channels from now on. One that is new hears of what is open, as far as it is for it."""
+        """Apply new channel settings. A new channel is notified of the open incidents that it subscribes to."""
         self._channels = settings.channel
         self._quiet = {
             each.name: Windows(tuple(config.Window(at=at, reason=text.QUIET_HOURS) for at in each.quiet))
@@ -150,7 +162,10 @@ class Notices:
     def tick(
         self, changed: Iterable[IncidentReport], now: float, wall: float | None, *, leads: bool, epoch: int = 0
     ) -> list[Notice]:
-        """What is to be told now. `wall`: epoch seconds, for quiet hours, maintenance and display alone."""
+        """Return the notices to send now.
+
+        `wall` is the Unix time, used only for quiet hours, maintenance windows and display.
+        """
         self._take(list(changed))
         self._follow_losses(now)
         self._leads_since = min(self._leads_since, now) if leads else math.inf
@@ -165,11 +180,11 @@ class Notices:
             notices = self._summarise(now, wall)
         self._forget(now)
         notices = list({(each.channel, each.incident): each for each in notices}.values())
-        # The worst first, for whoever reads only one.
+        # Send the most serious notice first, in case the recipient reads only one.
         return sorted(notices, key=lambda each: (each.what == "over", not each.quorum_lost, -RANK.index(each.severity)))
 
     def dropped(self, notice: Notice, now: float) -> None:
-        """Its channel's queue was full."""
+        """Record that a notice was dropped because its channel's queue was full, and schedule a summary."""
         self._summaries[notice.channel] = now + _CONFIRM_S
         if told := self._told.get((notice.channel, notice.incident)):
             told.unconfirmed, told.at = True, now
@@ -187,7 +202,7 @@ class Notices:
             }
 
     def silence(self, channel: str, wall: float | None) -> str:
-        """The quiet hours that the channel is in, in words; "" when it is in none."""
+        """Return a description of the channel's current quiet hours, or "" outside quiet hours."""
         return quiet_hours(self._quiet[channel].over("", "", wall))
 
     def _follow_losses(self, now: float) -> None:
@@ -199,7 +214,7 @@ class Notices:
         at = self._lost.get(_loss(channel, loss))
         return at is not None and now - at <= _SAME_LOSS_S
 
-    # --- deciding ------------------------------------------------------------------------------------------------
+    # --- choosing notices --------------------------------------------------------------------------------------------
 
     def _decide(self, channel: config.Channel, view: IncidentReport, now: float, wall: float | None) -> Notice | None:
         told = self._told.get((channel.name, view.id))
@@ -223,7 +238,7 @@ class Notices:
     def _notify(
         self, channel: config.Channel, view: IncidentReport, what: What, now: float, wall: float | None
     ) -> Notice | None:
-        """Record that the channel knows the incident as it is now; the notice, if it is ours to send."""
+        """Record the incident's current state as notified, and return the notice if this controller must send it."""
         key = (channel.name, view.id)
         told = self._told.setdefault(key, _Told(severity=view.severity, at=now, over=True, ours=False))
         before, faults = told.faults or {}, _reported(view)
@@ -266,7 +281,10 @@ class Notices:
         return None
 
     def _lasts(self, channel: str, fault: str, *, closing: bool) -> bool:
-        """When an incident closes, its fault stays reported only if another incident has reported it too."""
+        """Return whether the fault should stay on the channel's list of active faults.
+
+        When an incident closes, its fault stays only if another incident has also reported it to the channel.
+        """
         if fault not in self._lasting or not closing:
             return fault in self._lasting
         other = self._told.get((channel, self._lasting[fault]))
@@ -283,7 +301,7 @@ class Notices:
         if wanted and (worse := self._is_worse(channel.name, view, told, now)):
             return worse
         if wanted and (channel.name, view.id) in self._worse:
-            # That notice is due in seconds, and will say it all.
+            # A "worse" notice is due in a few seconds and will include these changes.
             return None
         if self._is_outdated(channel.name, view, told, now, wanted=wanted):
             return "update"
@@ -293,12 +311,12 @@ class Notices:
         return "lasts" if confirms or 0 < channel.repeat_s <= now - told.at else None
 
     def _is_outdated(self, channel: str, view: IncidentReport, told: _Told, now: float, *, wanted: bool) -> bool:
-        """Whether the incident has differed for long enough from what the channel knows."""
+        """Return whether the incident has differed from the channel's last notice for long enough to send an update."""
         before = self._differs.pop((channel, view.id), {})
         if told.faults is None:
             told.faults = _reported(view)
         if not any(fault.is_cause for fault in view.faults.values()):
-            # It is about to close, and to release what is left.
+            # The cause has ended, so the incident is about to close and release its remaining troubles.
             return False
         slow = min(_BETTER_S * 2.0 ** min(told.updates, 10), HOLD_MOST_S)
         waits = dict.fromkeys(told.faults.keys() - self._lasting.keys(), slow)
@@ -316,15 +334,15 @@ class Notices:
         if not waits:
             return False
         since = self._differs[channel, view.id] = {key: before.get(key, now) for key in waits}
-        # The nodes of a harmless spike begin and finish one by one.
+        # Wait longer for a harmless load spike, because its nodes start and finish one by one.
         due = min(since[key] + (HOLD_MOST_S if view.harmless else wait) for key, wait in waits.items())
-        # What is still spreading or healing goes into one update.
+        # Delay the update while faults are still appearing or recovering, so that one update covers them all.
         return now >= max(due, min(max(since.values()) + _NEW_S, due + _BETTER_S))
 
     def _is_worse(self, channel: str, view: IncidentReport, told: _Told, now: float) -> What | None:
         lost = [loss for loss in _losses(view) if not self._knows(channel, loss, now)]
         if view.acknowledged_by:
-            # Somebody knows of the node that comes and goes; quorum and traffic are told each time.
+            # After an acknowledgement, do not repeat a flapping node. Lost quorum or traffic is notified every time.
             lost = [loss for loss in lost if loss == _QUORUM or "--" in loss or _loss(channel, loss) not in self._lost]
         graver = RANK.index(view.severity) > RANK.index(told.severity)
         if not (lost or graver):
@@ -340,13 +358,13 @@ class Notices:
         if channel.kinds and view.cause.kind not in channel.kinds:
             return (view.quorum_lost or bool(_etcd_losses(view))) and "quorum" in channel.kinds
         if view.quorum_lost:
-            # It is the whole fleet's, whatever node it comes of.
+            # A lost quorum affects every site, whichever node caused it.
             return True
         sites = self._sites(view)
         return not channel.sites or not sites or any(same_name(a, b) for a in sites for b in channel.sites)
 
     def _sites(self, view: IncidentReport) -> set[str]:
-        """The sites that it is about; none: the whole fleet."""
+        """Return the sites that the incident concerns. An empty set means the whole fleet."""
         cause = view.cause
         if cause.scope == "site":
             return {cause.target}
@@ -359,20 +377,20 @@ class Notices:
         return target.split("--") if scope == "pair" else [target] if scope == "node" else []
 
     def _in_maintenance(self, view: IncidentReport, wall: float | None) -> bool:
-        """Whether a maintenance window covers what it is about, or one end of it."""
+        """Return whether a maintenance window covers the incident's subject, or any node involved."""
         if view.quorum_lost:
-            # That of a node is no maintenance of the quorum.
+            # Only a fleet-wide maintenance window silences a lost quorum.
             return bool(self._windows.over("", "", wall))
         ends = [(node, self._site_of(node)) for node in self._nodes(view)]
         site = view.cause.target if view.cause.scope == "site" else ""
         return any(self._windows.over(*end, wall) for end in ends or [("", site)])
 
-    # --- other leaders, and what is past -------------------------------------------------------------------------
+    # --- takeovers and cleanup ---------------------------------------------------------------------------------------
 
     def _lead(self, epoch: int, now: float) -> list[Notice]:
-        """What the leader before us may not have lived to send."""
+        """Return the recent notices that the previous leader may not have sent before it died."""
         if self.epoch is not None and epoch > self.epoch + 1:
-            # Another controller has led in between, or we have lost our records.
+            # Another controller has led in between, or this controller's saved state was lost.
             self._summaries = {channel.name: now + _CONFIRM_S for channel in self._channels}
             for each in self._told.values():
                 each.unconfirmed = True
@@ -410,7 +428,7 @@ class Notices:
         return notices
 
     def _merge(self, number: int, into: int | None) -> None:
-        """Who was told of it has been told of what it is part of."""
+        """Transfer the notification records of a merged incident to the incident that absorbed it."""
         del self._known[number]
         for channel in self._channels:
             self._assumed.pop((channel.name, number), None)
@@ -438,11 +456,14 @@ class Notices:
         self._worse = {key: since for key, since in self._worse.items() if key[1] in self._known}
         self._lost = {loss: at for loss, at in self._lost.items() if now - at < _REMEMBER_S}
 
-    # --- what survives -------------------------------------------------------------------------------------------
+    # --- saving and restoring state ----------------------------------------------------------------------------------
 
     def saved(self, now: float, *, final: bool = True) -> Saved:
-        """Unless it is `final`, more may be sent after it. Whoever starts from it, after a crash or from a backup,
-        therefore owes every channel a summary."""
+        """Return the notification state to save.
+
+        If `final` is false, more notices may be sent afterwards. A controller that starts from such a state, after a
+        crash or from a backup, therefore sends every channel a summary.
+        """
         told = [
             (channel, incident, msgspec.structs.replace(told, at=now - told.at))
             for (channel, incident), told in self._told.items()
@@ -463,7 +484,7 @@ class Notices:
         )
 
     def restore(self, before: Saved, known: Iterable[IncidentReport], now: float) -> None:
-        """`known`: the incidents that are open, or have ended lately, as they were restored."""
+        """Restore saved notification state. `known` holds the restored open and recently ended incidents."""
         names = {channel.name for channel in self._channels}
         self._told = {
             (channel, incident): msgspec.structs.replace(told, at=now - told.at)
@@ -478,18 +499,21 @@ class Notices:
 
 
 def _reported(view: IncidentReport) -> dict[str, str]:
-    """The faults that a notification states, with their grades."""
+    """Return the faults that a notification about the incident lists, with their grades."""
     return {key: fault.grade for key, fault in view.faults.items() if view.state == "open" and not fault.implied}
 
 
 def _is_covered(fault: Fault, view: IncidentReport, told: _Told, now: float) -> bool:
-    """Whether a recent title already said it: the last links of a dead network are found late."""
+    """Return whether a recent notice's title already covers this link fault.
+
+    The last links of a failed network are often detected late, and need no update of their own.
+    """
     recent = not told.updates and now - told.at <= AT_ONCE_S and told.title == view.title
     return recent and fault.kind == "link" and fault.is_cause and fault.grade == grade("link", view.cause.state)
 
 
 def _losses(view: IncidentReport) -> list[str]:
-    """What is lost now: `_QUORUM`, nodes, pairs "a--b", the controller."""
+    """Return the incident's current losses: `_QUORUM`, node names, pair names ("a--b") or the controller."""
     if view.state != "open":
         return []
     kinds = ("liveness", "controller", *(["stuck"] if view.cause.kind != "liveness" else []))
@@ -502,7 +526,7 @@ def _losses(view: IncidentReport) -> list[str]:
 
 
 def _etcd_losses(view: IncidentReport) -> list[str]:
-    """Return the alarms that stop writes and the members killed for memory. They are too urgent for an update."""
+    """Return the etcd alarms that stop writes and the OOM-killed members. These are too urgent for a normal update."""
     return [
         f"etcd:{lost}"
         for fault in view.faults.values()
@@ -512,5 +536,5 @@ def _etcd_losses(view: IncidentReport) -> list[str]:
 
 
 def _loss(channel: str, loss: str) -> str:
-    """The name under which a channel's knowledge of it is kept; of quorum, as ever, the channel's."""
+    """Return the key that records a loss for a channel. For a lost quorum, the key is just the channel's name."""
     return f"{channel}\n{loss}" if loss else channel

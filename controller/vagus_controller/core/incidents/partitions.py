@@ -1,8 +1,8 @@
-"""What lies between groups of nodes, where no scope of the topology has nearly all of it.
+"""Detects network partitions: dead links between groups of nodes that match no node, site or other scope.
 
-A partition leaves each node with some of its links, so neither a node nor a site has lost nearly all. But the nodes of
-what died can be told apart by what did not: those that still reach each other are a group, and where the dead links of
-two pairs or more lie between groups, it is the network between them that fails, and no end.
+In a partition every node keeps some links, so no node or site has lost nearly all of them. The working links reveal the
+groups instead: nodes that still reach each other form a group. If the dead links of two or more pairs run between
+groups, the network between the groups has failed, and not a node.
 """
 
 from __future__ import annotations
@@ -14,8 +14,11 @@ from vagus_controller.core.incidents.scopes import Cause, Key, link_of
 
 
 def causes(fleet: Fleet, dead: Iterable[Key], carries: Callable[[Pair, str], bool]) -> list[tuple[Cause, list[Key]]]:
-    """Of scope "apart", with what is theirs of `dead`: over every path, then over each. `carries`: whether a pair that
-    is not dead reaches each other over the path; "" is any."""
+    """Return a cause with scope "apart" for each partition, together with the dead links that it explains.
+
+    Partitions across all paths come first, then those on a single path. `carries(pair, path)` returns whether the pair
+    is connected over the path, or over any path for "".
+    """
     by_path: dict[str, set[Pair]] = {}
     for key in dead:
         pair, path = link_of(key[1])
@@ -38,7 +41,7 @@ def causes(fleet: Fleet, dead: Iterable[Key], carries: Callable[[Pair, str], boo
 def _parted(
     fleet: Fleet, dead: set[Pair], path: str, carries: Callable[[Pair, str], bool]
 ) -> list[tuple[list[list[str]], list[Pair]]]:
-    """The groups, the smallest first, and the dead pairs between them; of each set of pairs that hangs together."""
+    """Return the node groups (smallest first) and the dead pairs between them, per connected set of dead pairs."""
     found = []
     for nodes in _connected({node for pair in dead for node in pair}, dead):
         near = {pair for node in nodes for pair in fleet.pairs_of(node) if nodes.issuperset(pair)}
@@ -51,7 +54,7 @@ def _parted(
 
 
 def _connected(nodes: Iterable[str], pairs: Iterable[Pair]) -> list[set[str]]:
-    """The nodes, in sets that the pairs hold together."""
+    """Return the connected components of the graph that has `nodes` as vertices and `pairs` as edges."""
     of = {node: {node} for node in sorted(nodes)}
     for a, b in pairs:
         if of[a] is not of[b]:

@@ -14,8 +14,12 @@ What = Literal["began", "worse", "back", "update", "lasts", "over", "summary"]
 
 
 class Fault(Struct, frozen=True, gc=False):
-    """A trouble that lasts. `grade`: that of `Trouble`, with its problems; `lingers`: see there. `in_use`: a link that
-    traffic is routed over. `implied`: it goes without saying, like the links of a dead node. `began`: monotonic."""
+    """An active trouble, as notifications see it.
+
+    `grade` is `Trouble.grade` combined with the problem codes, and `lingers` is `Trouble.lingers`. `in_use` is true for
+    a link that carries traffic. `implied` is true if the fault is too obvious to list, like the links of a dead node.
+    `began` is a monotonic time.
+    """
 
     kind: str
     subject: str
@@ -30,19 +34,22 @@ class Fault(Struct, frozen=True, gc=False):
 
 
 class IncidentReport(IncidentView, frozen=True, kw_only=True):
-    """`faults`: all that last, by "kind:subject"; a view lists only the first troubles. `harmless`: a load spike that
-    has affected neither etcd nor a link."""
+    """An incident view with the extra data that notifications need.
+
+    `faults` holds all active troubles by "kind:subject", whereas a view lists only the first few. `harmless` is true
+    for a load spike that has affected neither etcd nor a link.
+    """
 
     faults: dict[str, Fault]
     harmless: bool
 
     def view(self) -> IncidentView:
-        """What is stored and shown."""
+        """Return the plain `IncidentView` that is stored and displayed."""
         return IncidentView(**{name: getattr(self, name) for name in IncidentView.__struct_fields__})
 
 
 class Response(NamedTuple):
-    """What vagus did about an incident, in numbers of pairs. `moved`: by the path that they use now."""
+    """Counts of pairs by what vagus did about an incident. `moved` counts them by the path that they use now."""
 
     moved: dict[str, int]
     on_trial: int
@@ -52,7 +59,7 @@ class Response(NamedTuple):
 
 
 class Ending(Enum):
-    """Why a trouble ends without a good verdict."""
+    """The reasons why a trouble can end without a good verdict."""
 
     DRILL_PASSED = auto()
     UNSTUCK = auto()
@@ -60,7 +67,7 @@ class Ending(Enum):
 
 
 class Event(Enum):
-    """What happens to an incident itself."""
+    """Timeline events that concern the incident as a whole."""
 
     GREW = auto()
     RETURNED = auto()

@@ -1,17 +1,18 @@
-"""Which bad verdicts share a cause, by topology.
+"""Uses the fleet's topology to find the bad verdicts that share a cause.
 
-A trouble is a bad verdict while it lasts. Troubles that began within `AT_ONCE_S` of each other share a cause when they
-are nearly all that a scope has: all links of a node over one path, all nodes of a site. Of the scopes for which that
-holds the cause is the one with the most such troubles, and of those that have the same ones the smallest.
+A trouble is an ongoing bad verdict. Troubles that began within `AT_ONCE_S` of each other share a cause if they cover
+nearly all of a scope, such as all links of a node over one path, or all nodes of a site. If several scopes qualify, the
+one with the most troubles is the cause, and the smallest scope wins a tie. Troubles belong to these scopes:
 
-    link a--b/overlay   →  every path between a and b; overlay of a, of b; of a's site, of b's; of the fleet; between
-                           the two sites; and the same over every path. A relayed link is also its relay's
+    link a--b/overlay   →  every path between a and b; the overlay of a, of b, of either site, of the
+                           fleet, and between the two sites; and the same over every path. A relayed
+                           link also belongs to its relay
     node                →  its site
     load of a node      →  its site; the fleet
 
-Of sites and the fleet only links that leave a site count: a LAN may carry what is dead between cities. Troubles that
-another one explains (links of a dead node), and old ones, are no part of what began at once, nor do they stand against
-it. What no such scope has in common may still lie between groups of nodes: `partitions.py`.
+For sites and the fleet, only links that leave a site count, because a LAN may keep working while the links between
+cities are dead. Old troubles, and those that another trouble explains (the links of a dead node), count neither for nor
+against a shared cause. Dead links that share no scope may still form a partition (`partitions.py`).
 """
 
 from __future__ import annotations
@@ -25,22 +26,24 @@ from vagus_controller.core.detect.verdict import Facts, LinkFacts, Verdict
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.records import CauseView, Severity
 
-# A tunnel's peers lose it one after the other, each when its session's keys expire (WireGuard: 3 minutes).
+# Troubles that begin within this many seconds count as simultaneous. A tunnel's peers lose it one by one as their
+# session keys expire (3 minutes for WireGuard).
 AT_ONCE_S: Final = 300.0
-# The share of a scope that must be in trouble: one link that something odd keeps alive must not make a hundred causes.
+# The fraction of a scope that must be in trouble. It is below 1 so that a single surviving link does not split one
+# incident into a hundred.
 SHARE: Final = 0.8
 _SCOPES: Final = ("pair", "node", "site", "fleet", "sites")
 
 CauseKind = Literal["controller", "liveness", "link", "load", "quorum", "stuck", "machine"]
 CauseScope = Literal["pair", "node", "site", "fleet", "sites", "apart"]
-# (kind, subject), as verdicts have them
+# A trouble's key: the (kind, subject) of its verdict.
 Key = tuple[str, str]
-# Why a trouble is another one's consequence; "": it is the cause, or shares it.
+# Why a trouble is a consequence of another one; "" if it is part of the cause itself.
 Because = Literal["", "silent node", "busy node", "bad path", "etcd member", "extra work", "load"]
 
 
 class Cause(NamedTuple):
-    """See records.CauseView."""
+    """The root cause of an incident. `records.CauseView` explains the fields."""
 
     kind: CauseKind
     scope: CauseScope
@@ -52,13 +55,13 @@ class Cause(NamedTuple):
 
     @property
     def subject(self) -> str:
-        """What it is about, as verdicts name it; "" is the fleet."""
+        """The cause's subject in the form that verdicts use; "" means the whole fleet."""
         if self.scope in ("sites", "apart"):
             return ""
         return f"{self.target}/{self.path}" if self.scope == "pair" and self.path else self.target
 
     def parts(self, key: Key) -> bool:
-        """Of scope "apart": whether it is a link between two of the groups."""
+        """Return whether this cause is a partition and `key` is a link between two of its groups."""
         if self.scope != "apart" or key[0] != "link":
             return False
         pair, path = link_of(key[1])
@@ -71,9 +74,12 @@ CERTIFICATES: Final = Cause("machine", "fleet", "certificates")
 
 
 class Trouble:
-    """`seen`: since when we know of it; `began`: since when it is so; `over`: since when it is not, monotonic; None: it
-    lasts. `before`: since when we knew of it as it was before its present state, of quorum alone. `scopes`: what it is
-    part of; it counts in some of them."""
+    """A bad verdict, tracked from its start to its end.
+
+    All times are monotonic. `began` is when the problem started, `seen` is when it was detected, and `over` is when it
+    ended, or None while it is active. For quorum troubles, `before` is when the previous state was detected. `scopes`
+    lists all scopes that it belongs to, and `counted` those in which it counts.
+    """
 
     __slots__ = (
         *("because", "before", "began", "counted", "key", "over", "scopes", "seen", "severity", "state", "verdict"),
@@ -96,12 +102,12 @@ class Trouble:
 
     @property
     def facts(self) -> Facts:
-        """Of one that was saved: none, until it is told again."""
+        """The verdict's facts. They are empty for a restored trouble until a new verdict arrives."""
         return self.verdict.facts if self.verdict is not None else Facts()
 
     @property
     def relays(self) -> tuple[str, ...]:
-        """Of a link: the nodes that relay it."""
+        """The nodes that relay the link; empty for other kinds of trouble."""
         facts = self.facts
         return facts.relays if isinstance(facts, LinkFacts) else ()
 
@@ -111,12 +117,12 @@ class Trouble:
 
     @property
     def lingers(self) -> bool:
-        """Whether it is measured over minutes, and so outlasts its cause for a while."""
+        """Whether the trouble is measured over minutes, and therefore outlasts its cause for a while."""
         return self.key[0] in ("load", "machine") or self.grade in ("impaired", "churning")
 
     @property
     def nodes(self) -> tuple[str, ...]:
-        """Those whose silence would explain it."""
+        """The nodes whose failure would explain this trouble."""
         kind, subject = self.key
         if kind in ("link", "stuck"):
             return (*link_of(subject)[0], *self.relays)
@@ -128,14 +134,17 @@ class Trouble:
 
 
 def grade(kind: str, state: str) -> str:
-    """The state, with those of a link merged that mean the same to an operator: "down" and "impaired"."""
+    """Return the state, with link states that mean the same to an operator merged into "down" or "impaired"."""
     if kind != "link" or state in (Condition.UNPROVEN, Condition.RIDING_BACKUP):
         return state
     return "down" if state in DEAD else state if state in UNUSABLE else "impaired"
 
 
 def judge(verdict: Verdict) -> Literal["bad", "good", "unsure"]:
-    """`unsure` neither begins nor ends a trouble: nobody tells, or it is too early."""
+    """Classify a verdict as "bad", "good" or "unsure".
+
+    "unsure" means that data is missing or it is too early to tell. It neither begins nor ends a trouble.
+    """
     state = verdict.state
     if verdict.kind == "controller":
         return "bad" if state == "blind" else "good" if state == "connected" else "unsure"
@@ -151,14 +160,14 @@ def judge(verdict: Verdict) -> Literal["bad", "good", "unsure"]:
 
 
 def link_of(subject: str) -> tuple[Pair, str]:
-    """Pair and path of "a--b/path"."""
+    """Split a link name "a--b/path" into its pair and path."""
     name, _, path = subject.partition("/")
     a, _, b = name.partition("--")
     return (a, b), path
 
 
 def own_cause(key: Key) -> Cause:
-    """What a trouble comes of that shares its cause with no other."""
+    """Return the cause to use for a trouble that shares its cause with no other trouble."""
     kind, subject = key
     if kind == "link":
         pair, _, path = subject.partition("/")
@@ -179,14 +188,14 @@ def own_cause(key: Key) -> Cause:
 
 
 class Scopes:
-    """Counts, of every scope that is in trouble."""
+    """Counts the troubles in each scope, to find the scopes that have failed as a whole."""
 
     def __init__(self, fleet: Fleet) -> None:
         self._fleet = fleet
         self._topology = -1
         self._sizes: Counter[Cause] = Counter()
         self._sites = 0
-        # links that leave a site, if there are any
+        # True if any link leaves a site. Only such links then count for sites and the fleet.
         self._apart = False
         self._all: Counter[Cause] = Counter()
         self._fresh: dict[Cause, dict[Key, None]] = {}
@@ -211,7 +220,7 @@ class Scopes:
         trouble.counted = ()
 
     def explain(self, trouble: Trouble) -> None:
-        """It is another trouble's consequence, or old."""
+        """Stop using the trouble as evidence of a shared cause, because it is old or another trouble explains it."""
         for scope in trouble.scopes:
             fresh = self._fresh.get(scope)
             if fresh is not None:
@@ -222,24 +231,24 @@ class Scopes:
     def age(self, now: float) -> None:
         while self._ages and now - self._ages[0][0] > AT_ONCE_S:
             at, trouble = self._ages.popleft()
-            # It may be over, and another of its key have begun.
+            # Skip a trouble that was detected again since this entry was queued.
             if trouble.seen <= at:
                 self.explain(trouble)
 
     def holds(self, scope: Cause) -> bool:
-        """Whether nearly all of it is in trouble, and more than one."""
+        """Return whether the scope has several troubles and they cover nearly all of it."""
         return self._all[scope] > 1 and self._all[scope] >= SHARE * self._size(scope)
 
     def fills(self, scope: Cause, own: int) -> bool:
-        """Whether so many troubles are nearly all of it, but for those that others explain."""
+        """Return whether `own` troubles cover nearly all of the scope, ignoring the parts that other causes explain."""
         return own >= SHARE * (self._size(scope) - (self._all[scope] - own))
 
     def fresh(self, scope: Cause) -> list[Key]:
-        """What is in trouble there, began at once, and is not explained."""
+        """Return the scope's troubles that began recently and have no other explanation."""
         return list(self._fresh.get(scope, ()))
 
     def cause(self, trouble: Trouble) -> Cause | None:
-        """The scope that explains the trouble together with others; None when none does."""
+        """Return the scope that explains this trouble together with others, or None."""
         found = [
             (len(fresh), -_SCOPES.index(scope.scope), scope.path != "", scope)
             for scope in trouble.scopes
@@ -250,15 +259,15 @@ class Scopes:
         best = max(found)
         same = [each for each in found if each[:3] == best[:3]]
         if best[3].scope == "site" and len(same) > 1:
-            # Between two sites neither is more to blame.
+            # If both sites fit equally well, blame the fleet instead of picking one.
             wider = [each for each in found if each[0] == best[0] and each[3].scope == "fleet"]
             return max(wider, default=best)[3]
         return best[3]
 
-    # --- what there is -------------------------------------------------------------------------------------------
+    # --- topology ----------------------------------------------------------------------------------------------------
 
     def _scopes(self, trouble: Trouble) -> tuple[tuple[Cause, ...], tuple[Cause, ...]]:
-        """All that it is part of, and those of them in which it counts."""
+        """Return all scopes that the trouble belongs to, and the subset in which it counts."""
         kind, subject = trouble.key
         nodes = self._fleet.nodes
         if kind == "link":
@@ -292,7 +301,7 @@ class Scopes:
         return self._sizes[scope]
 
     def _survey(self) -> None:
-        """Count what there is, once a topology."""
+        """Compute the size of each site and fleet scope, once per topology change."""
         if self._topology == self._fleet.topology:
             return
         self._topology = self._fleet.topology
@@ -320,5 +329,5 @@ class Scopes:
 
 
 def _leaves(sites: set[str]) -> bool:
-    """Whether a link between nodes of these sites leaves one; of a node whose site is not known it may."""
+    """Return whether a link between these sites leaves a site. An unknown site counts as a different one."""
     return len(sites) > 1 or "" in sites

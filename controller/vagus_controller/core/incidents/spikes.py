@@ -1,4 +1,4 @@
-"""Load spikes that recur, such as a nightly backup: a channel is notified of each cause on each node once."""
+"""Suppresses recurring load spikes, such as a nightly backup. Each cause on a node is notified once per channel."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ from typing import Final, NamedTuple
 from vagus_controller.core.detect.verdict import Facts, LoadFacts
 from vagus_controller.core.incidents.report import Fault, IncidentReport
 
-# A cause that stays away for longer is new again. Monthly jobs recur within it.
+# A spike's cause is forgotten after this long without recurring. It is long enough to cover monthly jobs.
 RECURS_S: Final = 35 * 86_400.0
-# A spike is notified anyway once it lasts this many times the longest notified one, and at least `_LONG_S`.
+# A known spike is still notified if it lasts this many times the longest notified one, and at least `_LONG_S`.
 _LONGER: Final = 3.0
 _LONG_S: Final = 1800.0
 _MOST: Final = 10_000
@@ -18,7 +18,7 @@ _UNNAMED: Final = ("cpu",)
 
 
 class Known(NamedTuple):
-    """As saved: one cause that a channel was notified of."""
+    """The saved form of one spike cause that a channel was notified of."""
 
     channel: str
     node: str
@@ -28,7 +28,7 @@ class Known(NamedTuple):
 
 
 def causes(facts: Facts, *, every: bool = False) -> tuple[str, ...]:
-    """The main causes of a spike, or `every` one that contributes."""
+    """Return the main cause of a load spike, or all contributing causes if `every` is true."""
     if not isinstance(facts, LoadFacts):
         return ()
     kinds = [kind for kind in facts.kinds if kind != "process"]
@@ -36,14 +36,14 @@ def causes(facts: Facts, *, every: bool = False) -> tuple[str, ...]:
     if every:
         return (*kinds, *takers)
     if kinds[:1] in (["steal"], ["memory"], ["blocked"], ["undervoltage"]):
-        # Whichever process runs then is a victim.
+        # With these causes, the busiest process is a victim and not the culprit.
         return (kinds[0],)
     return tuple(takers[:1] or kinds[:1])
 
 
 class Spikes:
     def __init__(self, known: Iterable[Known] = (), now: float = 0.0) -> None:
-        # (channel, node, cause) → when it was last seen, and its longest notified spike; the oldest first
+        # (channel, node, cause) → (time last seen, duration of the longest notified spike), oldest first
         self._known = {(each.channel, each.node, each.cause): (now - each.age_s, each.longest_s) for each in known}
 
     def is_routine(self, channel: str, report: IncidentReport, now: float) -> bool:
@@ -54,16 +54,19 @@ class Spikes:
         keys = [(channel, fault.subject, cause) for cause in found]
         known = [self._known[key] for key in keys if key in self._known]
         if found == _UNNAMED:
-            # The backlog that a known cause leaves behind has no name of its own.
+            # Unattributed CPU load may be the backlog from a known cause that was seen during this spike.
             of_node = (each for key, each in self._known.items() if key[:2] == (channel, fault.subject))
             known += [each for each in of_node if each[0] >= fault.began]
-        # After a restart there is no cause until the node reports again.
+        # After a controller restart, a spike has no cause until the node reports again.
         return not found or any(
             now - seen <= RECURS_S and now - fault.began <= max(_LONGER * longest, _LONG_S) for seen, longest in known
         )
 
     def observe(self, channel: str, report: IncidentReport, now: float, *, notified: bool) -> None:
-        """Only a spike that was notified teaches a cause or a duration, so that neither can creep in."""
+        """Record that a spike's causes were seen.
+
+        Only a notified spike adds a cause or extends a duration, so that neither can become routine unnoticed.
+        """
         for fault in report.faults.values():
             for cause in _causes(fault, every=notified):
                 key = (channel, fault.subject, cause)
@@ -79,5 +82,5 @@ class Spikes:
 
 
 def _causes(fault: Fault, *, every: bool = False) -> tuple[str, ...]:
-    """The heat that a spike makes recurs with it."""
+    """Return a fault's causes. Heat from a spike counts as a cause, because it recurs with the spike."""
     return (fault.grade,) if fault.kind == "machine" else causes(fault.facts, every=every)

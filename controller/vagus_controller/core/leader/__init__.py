@@ -1,2 +1,5 @@
-"""One controller leads. What it has begun is handed over to the next one: by what the nodes were told
-(`predecessor.py`) and by orders retained at the broker (`orders.py`)."""
+"""Leader election and handover between controllers.
+
+A new leader learns about unfinished work from the nodes' assignments (`predecessor.py`) and from the standing orders
+that the broker retains (`orders.py`).
+"""

@@ -19,7 +19,10 @@ class Why(Enum):
 
 
 class Grounds(NamedTuple):
-    """`who`: the other controller, or the node. `theirs`, `ours`: epochs."""
+    """The reason for a controller's current role.
+
+    `who` is the other controller or the node involved. `theirs` and `ours` are epochs.
+    """
 
     why: Why
     who: str = ""

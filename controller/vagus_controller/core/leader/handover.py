@@ -1,9 +1,10 @@
-"""What passes from one leader to the next: pauses, the plan or drill under way, and who the members are. `orders.py`
-has the model.
+"""Hands pauses, the running plan or drill, and the member list from one leader to the next.
 
-While we lead, our orders follow what stands here; while another leads, or before anybody does, what stands here follows
-the newest orders. Who begins to lead takes up what was left: a plan goes on with what is left of it, unless a pause
-covers that; a drill is over. What cannot go on is told.
+`orders.py` describes the model. The leader publishes its local state as standing orders. Any other controller updates
+its local state from the newest orders.
+
+A new leader continues the rest of a plan unless a pause covers it, and aborts a drill. It reports any work that cannot
+continue.
 """
 
 from __future__ import annotations
@@ -32,13 +33,13 @@ from vagus_protocol.messages import DrillOrder, Orders, PlanOrder, WindowOrder
 
 
 class Left(Struct, frozen=True, kw_only=True):
-    """What an earlier life, or another leader, had under way."""
+    """The plan and drill that a previous run or another leader had in progress."""
 
     plan: PlanOrder | None = None
     drill: DrillOrder | None = None
 
     def begun(self, failover: Failover) -> Collection[Pair]:
-        """The plan's pairs that are on trial."""
+        """Return the plan's pairs that are currently on trial."""
         steps = self.plan.steps if self.plan is not None else ()
         return {(each.a, each.b) for each in steps if failover.trying((each.a, each.b), each.path)}
 
@@ -47,7 +48,10 @@ _NOTHING = Left()
 
 
 class Handover:
-    """`anchor()`: tell some node anew, so that orders from before now are known to be old."""
+    """Keeps this controller's state and the standing orders in sync.
+
+    `anchor()` sends a node a new `Desired` message, which marks all earlier orders as outdated.
+    """
 
     def __init__(
         self,
@@ -68,25 +72,26 @@ class Handover:
         self._rosters = rosters
         self._outbox = outbox
         self._anchor = anchor
-        # until it is taken up; None: what stands here is of this term
+        # The inherited work until it is taken over; None if all local state belongs to this term.
         self._left: Left | None = None
-        # Set by whoever keeps them; and those of who led last, until they are taken.
+        # `windows` is set by the owner of the maintenance windows. `_others` holds the previous leader's windows until
+        # `take_windows` is called.
         self.windows: tuple[WindowOrder, ...] = ()
         self._others: tuple[str, tuple[WindowOrder, ...]] | None = None
-        # another's, newer than ours, heard while we lead
+        # Newer orders from another controller that arrived while this one was leading.
         self._newer: Orders | None = None
         self._overwritten = False
-        # something that was said has ended, and no node was told anything since
+        # True if something in the published orders has ended and no node has been sent a `Desired` message since.
         self._ended = False
 
-    # --- what is told --------------------------------------------------------------------------------------------
+    # --- publishing orders -------------------------------------------------------------------------------------------
 
     def orders(self, now: float) -> Orders:
-        """What stands, for the disk."""
+        """Return the current standing orders, for saving to disk."""
         return self._book.orders(self._standing, now)
 
     def say_orders(self, now: float) -> None:
-        """Whoever leads next hears of it, unless it has been said."""
+        """Publish the standing orders for the next leader if they have changed or need a refresh."""
         if not self._leadership.leads:
             return
         before, standing = self._book.said, self._standing
@@ -98,7 +103,7 @@ class Handover:
         self._outbox.publish(topics.orders(self._book.fleet, self._book.controller), self._book.payload)
 
     def tick(self, now: float) -> None:
-        """While we lead."""
+        """Keep the published orders up to date. Call this only while leading."""
         if self._overwritten:
             self._overwritten = False
             self.send_orders()
@@ -109,7 +114,7 @@ class Handover:
 
     @property
     def generation(self) -> int:
-        """Of the newest orders."""
+        """The generation of the newest standing orders."""
         return self._book.term[1]
 
     @property
@@ -119,14 +124,17 @@ class Handover:
         return Standing(tuple(self._pauses.standing), plan, drill, self._rosters.members, self.windows)
 
     def take_windows(self) -> tuple[str, tuple[WindowOrder, ...]] | None:
-        """Once: the name of who led last, and its maintenance windows. They are ours from now on."""
+        """Return the previous leader's name and maintenance windows once, so that this controller can adopt them."""
         others, self._others = self._others, None
         return others
 
-    # --- what is heard -------------------------------------------------------------------------------------------
+    # --- receiving orders --------------------------------------------------------------------------------------------
 
     def on_orders(self, controller: str, payload: bytes, now: float) -> None:
-        """The newest count; what overwrites ours is undone by `tick`."""
+        """Handle standing orders from the broker.
+
+        The newest orders win. If this controller's retained orders were overwritten, `tick` publishes them again.
+        """
         mine = controller == self._book.controller
         if mine and payload == self._book.payload:
             self._overwritten = False
@@ -145,7 +153,7 @@ class Handover:
         self._overwritten = self._overwritten or mine
 
     def follow(self, told: Orders, now: float) -> None:
-        """What another leader, or an earlier life of ours, said stands."""
+        """Replace the local state with the orders from another leader or a previous run."""
         if self._book.ours:
             same_name = told.controller == self._book.controller
             for pause in self._pauses.standing:
@@ -154,16 +162,16 @@ class Handover:
         self._book.take(told)
         self._newer = None
         self._pauses.restore(told.pauses, now)
-        if told.members:  # release 0.1 tells none
+        if told.members:  # release 0.1 sends no members
             self._rosters.follow(told.members)
         if told.windows is not None:
             self._others = (told.controller, told.windows)
         self._left = Left(plan=told.plan, drill=told.drill)
 
-    # --- who leads -----------------------------------------------------------------------------------------------
+    # --- changes of leadership ---------------------------------------------------------------------------------------
 
     def leave(self, reason: str, now: float) -> None:
-        """We lead no more: what is under way is left to whoever does next, and that may be us again."""
+        """Stop leading, and keep the running plan or drill for the next leader, which may be this controller again."""
         standing = self._standing
         self._left = Left(plan=standing.plan, drill=standing.drill)
         self._plans.abandon(reason, now)
@@ -171,8 +179,10 @@ class Handover:
             self.follow(self._newer, now)
 
     def inherit(self, told_under: Term, now: float) -> Left:
-        """We lead: what was left to us, and what stands is said under our epoch. `told_under`: the newest orders under
-        which a node was told anything."""
+        """Start leading: publish the standing orders under the new epoch and return the inherited work.
+
+        `told_under` is the newest (epoch, generation) of orders that any node's `Desired` message refers to.
+        """
         if self._newer is not None:
             self.follow(self._newer, now)
         if self._left is not None:
@@ -182,8 +192,10 @@ class Handover:
         return self._left or _NOTHING
 
     def _check(self, left: Left, told_under: Term, now: float) -> None:
-        """Say which pauses still stand; none does, and nothing goes on, when these are not the last orders that there
-        were: another has led since, or they were published again."""
+        """Record the inherited pauses in the ledger, or discard them and the plan if the orders are outdated.
+
+        Orders are outdated if another controller has led since, or if old orders were published again.
+        """
         if self._book.term >= told_under:
             for pause in self._pauses.standing:
                 self._outbox.decision(pause.who, "pause", covers(pause), text.pause_kept(pause, now))
@@ -197,7 +209,7 @@ class Handover:
         self._left = _NOTHING
 
     def take_up(self, fleet: Fleet, failover: Failover, now: float) -> None:
-        """Go on with the plan that was left; nothing of it begins under a pause."""
+        """Continue the inherited plan. No further stage begins if a pause covers a waiting pair."""
         plan = (self._left or _NOTHING).plan
         if plan is not None and not plan.steps:
             self._plans.give_up(plan, text.PLAN_TOO_LARGE, plan.done)

@@ -1,12 +1,14 @@
-"""Who leads, and under which epoch.
+"""Leader election: decides which controller leads, and under which epoch.
 
-Model. An epoch is a leadership term and the fencing token: agents take a desired only if its (epoch, generation) is
-greater than the last they took. The stores of truth are the retained presences of controllers, the retained desired,
-and what agents say they accepted. A controller leads under an epoch greater than all it has seen; one that sees another
-leader under a greater epoch stands by until that one is gone. Two that collide on one epoch part by their session id.
+An epoch is a leadership term and also the fencing token: an agent accepts a `Desired` message only if its (epoch,
+generation) is greater than the last one that it accepted. The sources of truth are the controllers' retained presences,
+the retained `Desired` messages, and the epochs that agents report as accepted.
 
-What the broker retains under our own name in another session is ourselves before a restart, and nobody waits for that.
-Who speaks under it now is a twin, by somebody's mistake: it counts as any other controller.
+A controller leads under an epoch greater than any that it has seen. If it sees another leader with a greater epoch, it
+stands by until that leader is gone. If two leaders have the same epoch, the greater session ID wins.
+
+A retained presence with this controller's name and another session comes from its own previous run, and causes no wait.
+A live presence with the same name comes from a misconfigured twin, which is treated like any other controller.
 """
 
 from __future__ import annotations
@@ -18,15 +20,15 @@ from vagus_controller.core.leader.facts import Grounds, Why
 from vagus_controller.text import leader as text
 from vagus_protocol.messages import ControllerPresence
 
-# An epoch grows by one a term. Above this, an unsigned word is a mistake or malice: outbidding it would use up the
-# numbers, and agents could never be told anything again.
+# Epochs grow by one per term, so a larger value in an unsigned message is an error or an attack. Outbidding it could
+# exhaust the number range, after which agents would accept no more assignments.
 CREDIBLE_EPOCH = 2**62
-# How long a leader must be gone before a standby takes over: a broker restart is shorter.
+# Seconds that a leader must be gone before a standby takes over. It is longer than a broker restart.
 TAKEOVER_S = 5.0
 
 
 class Change(Struct, frozen=True):
-    """`leads` from now on, under `epoch`, and why."""
+    """A change of this controller's role or epoch, with the reason."""
 
     leads: bool
     epoch: int
@@ -46,7 +48,8 @@ class Leadership:
         self.grounds = Grounds(Why.STARTING)
         self._seen = 0
         self._others: dict[str, ControllerPresence] = {}
-        # those heard by themselves in this broker session; of the others the broker only remembers something
+        # The controllers that sent a live presence in this broker session. The others are known only from retained
+        # messages.
         self._fresh: set[str] = set()
         self._vacant_since: float | None = None
 
@@ -56,24 +59,27 @@ class Leadership:
 
     @property
     def running(self) -> list[str]:
-        """The names of all controllers that are online, this one first."""
+        """The names of all controllers that are online, starting with this one."""
         return [self.name, *(name for name, other in self._others.items() if other.online and name != self.name)]
 
     def saw_epoch(self, epoch: int) -> None:
-        """An epoch stands in a signed desired or on our own disk."""
+        """Record an epoch from a trusted source: a signed message or this controller's own disk."""
         self._seen = max(self._seen, epoch)
 
     def heard_epoch(self, epoch: int) -> None:
-        """An epoch stands in an unsigned observed or presence."""
+        """Record an epoch from an unsigned `Observed` or presence message, unless it is implausibly large."""
         if epoch <= CREDIBLE_EPOCH:
             self.saw_epoch(epoch)
 
     def new_session(self) -> None:
-        """Our broker session is a new one: a broker that died too may remember a leader that is dead."""
+        """Distrust earlier presences after a reconnect, because a restarted broker may retain a dead leader's."""
         self._fresh.clear()
 
     def saw_presence(self, presence: ControllerPresence, *, fresh: bool = True) -> Change | None:
-        """Another controller's (or another session's) presence. `fresh`: said now, not what the broker retained."""
+        """Handle the presence of another controller or session.
+
+        `fresh` is true for a live message and false for a retained one.
+        """
         if presence.session == self.session:
             return None
         if fresh:
@@ -85,18 +91,21 @@ class Leadership:
         if (presence.epoch, presence.session) > (self.epoch, self.session):
             return self._stand_by(Grounds(Why.OUTRANKED, presence.controller, presence.epoch, self.epoch))
         if presence.epoch == self.epoch:
-            # What it told under our epoch must not stand beside what we tell.
+            # Start a new epoch, so that the other leader's assignments cannot be confused with this one's.
             return self._lead(Grounds(Why.COLLISION, presence.controller, self.epoch))
         return None
 
     def doubt_twin(self) -> None:
-        """Whoever speaks under our name has been told that we live. If it leads, it will say so again."""
+        """Assume that a controller with the same name does not lead until it says so again.
+
+        The twin has just been notified that this controller is running, and will answer if it leads.
+        """
         twin = self._others.get(self.name)
         if twin is not None:
             self._others[self.name] = replace(twin, leader=False)
 
     def was_refused(self, refused_epoch: int, accepted_epoch: int) -> Change | None:
-        """An agent refused our desired since it has accepted a newer epoch."""
+        """Handle an agent that refused a `Desired` message because it has accepted a newer epoch."""
         self.heard_epoch(accepted_epoch)
         if not self.leads or refused_epoch != self.epoch or not self.epoch < accepted_epoch <= self._seen:
             return None
@@ -105,11 +114,11 @@ class Leadership:
         return self._lead(Grounds(Why.ORPHANED_EPOCH, theirs=accepted_epoch))
 
     def shares_epoch(self, node: str) -> Change | None:
-        """A node has accepted another controller's word, or that of an earlier life of ours, under our epoch."""
+        """Start a new epoch, because a node accepted a message under this epoch from another controller or run."""
         return self._lead(Grounds(Why.SHARED_EPOCH, node, self.epoch)) if self.leads else None
 
     def tick(self, now: float, connected: bool) -> Change | None:
-        """Take the lead when nobody has it. Call it only once all retained messages are in."""
+        """Take the lead if no controller has it. Call this only after all retained messages have arrived."""
         if self.leads or not connected:
             self._vacant_since = None
             return None
@@ -121,7 +130,7 @@ class Leadership:
         if self._vacant_since is None:
             self._vacant_since = now
         others = [other for name, other in self._others.items() if name != self.name or self._has_twin()]
-        # One after the other: of two that waited alike, both would lead.
+        # Stagger the takeover by session ID, or two standbys that wait equally long would both lead.
         before = sum(other.online and other.session > self.session for other in others)
         if others and now - self._vacant_since < TAKEOVER_S * (1 + before):
             return None
@@ -130,7 +139,7 @@ class Leadership:
         return self._lead(Grounds(Why.VACANT))
 
     def _leader(self) -> ControllerPresence | None:
-        """Another controller that leads."""
+        """Return the presence of another controller that claims to lead, or None."""
         others = [
             p
             for p in self._others.values()
@@ -139,7 +148,7 @@ class Leadership:
         return max(others, key=lambda presence: presence.epoch, default=None)
 
     def _has_twin(self) -> bool:
-        """Whether another process speaks under our name."""
+        """Return whether another running controller uses this controller's name."""
         return self.name in self._fresh and self._others[self.name].online
 
     def _lead(self, grounds: Grounds) -> Change:

@@ -1,16 +1,19 @@
-"""The standing orders: pauses, maintenance windows that were set on the page, the plan or drill under way, and the
-fleet's members, for whoever leads next.
+"""The standing orders: the state that a leader publishes for its successor.
 
-Model. Who leads retains one message, sealed with a key that only controllers have. Who owns the broker can keep it
-back, or give a controller that never heard of it a real one that is over, but can make none. (epoch, generation) orders
-them, of all controllers and of the disk: the newest counts. Each desired names the orders that it was told under, and
-when something has ended a node is told anew: older ones are not the last word of who led last, and count for nothing.
+They hold the pauses, the maintenance windows set on the web page, the running plan or drill, and the fleet's members.
 
-They are said before what they speak of: a plan's next stage before its trials, and that it is stopped before its stage
-goes back. So a controller that dies between two messages leaves a plan that can go on, or none.
+The leader publishes one retained message, signed with a key that only controllers have. Someone who controls the broker
+can withhold it, or replay an old one to a controller that has not seen a newer one, but cannot forge one. All orders,
+from any controller or from disk, are ranked by (epoch, generation), and the newest win. Each `Desired` message names
+the orders under which it was sent, and a node gets a new one whenever something in the orders ends. That exposes older
+orders as outdated, and they are ignored.
 
-A pause travels as what is left of it, and is said again every `REFRESH_S` while it stands: who comes new is wrong by as
-much, and always to the longer.
+Orders are published before the actions that they describe: a plan's next stage before its trials, and a plan's stop
+before its rollback. A controller that dies between two messages therefore leaves either a plan that can continue, or no
+plan.
+
+A pause is published as its remaining time, and republished every `REFRESH_S`. A new controller may therefore keep a
+pause up to that much too long, but never ends it early.
 """
 
 from __future__ import annotations
@@ -31,7 +34,7 @@ _NEVER: Final = float("-inf")
 
 
 class Standing(NamedTuple):
-    """What there is to say."""
+    """The content of the standing orders."""
 
     pauses: tuple[Pause, ...] = ()
     plan: PlanOrder | None = None
@@ -40,7 +43,7 @@ class Standing(NamedTuple):
     windows: tuple[WindowOrder, ...] = ()
 
     def lacks(self, before: Standing) -> bool:
-        """Whether something that stood before does not any more."""
+        """Return whether a plan, drill, maintenance window or pause in `before` has ended."""
         plan, drill = before.plan is not None and self.plan is None, before.drill is not None and self.drill is None
         if plan or drill or not set(before.windows) <= set(self.windows):
             return True
@@ -48,8 +51,11 @@ class Standing(NamedTuple):
 
 
 class Book:
-    """The newest orders that we know of, said or heard. `ours`: said in this life of ours. `said`, `payload`: ours, as
-    said last; b"" under this epoch before any."""
+    """Tracks the newest standing orders that this controller has published or received.
+
+    `ours` is true if this run published them. `said` and `payload` hold the last orders that it published; `payload` is
+    b"" until the first ones of an epoch.
+    """
 
     def __init__(self, fleet: str, controller: str, session: str, fleet_key: bytes) -> None:
         self.term: Term = (0, 0)
@@ -64,16 +70,16 @@ class Book:
         self._said_at = _NEVER
 
     def orders(self, standing: Standing, now: float) -> Orders:
-        """As they are kept on our own disk."""
+        """Return the orders in the form that is saved to disk."""
         return self._orders(standing, self.term, self.author, now)
 
     def begin_epoch(self, epoch: int) -> None:
-        """Whatever stands must be said under the new epoch."""
+        """Start a new epoch, in which the orders must be published again."""
         self.term, self.author, self.ours = (epoch, 0), self.controller, True
         self.payload, self._said_at = b"", _NEVER
 
     def renew(self, standing: Standing, now: float) -> bytes | None:
-        """What to publish; None: it has been said."""
+        """Return the signed orders to publish, or None if the published ones are up to date."""
         stale = bool(standing.pauses) and now - self._said_at >= REFRESH_S
         if self.payload and standing == self.said and not stale:
             return None
@@ -86,7 +92,7 @@ class Book:
         return self.payload
 
     def open(self, controller: str, payload: bytes) -> Orders | Rejected:
-        """What `controller` said, when it is signed."""
+        """Verify and decode the orders that `controller` published."""
         orders = open_orders(payload, self._key, self.fleet)
         if isinstance(orders, Orders) and orders.controller != controller:
             return Rejected(text.wrong_author(orders.controller, controller))
@@ -96,7 +102,7 @@ class Book:
         return (orders.epoch, orders.generation) > self.term
 
     def take(self, orders: Orders) -> None:
-        """These are what we know."""
+        """Record `orders` as the newest known orders."""
         self.term, self.author, self.ours = (orders.epoch, orders.generation), orders.controller, False
 
     def _orders(self, standing: Standing, term: Term, controller: str, now: float) -> Orders:

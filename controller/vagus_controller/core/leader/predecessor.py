@@ -1,8 +1,8 @@
-"""What the leader before us told: its retained desireds, which only a controller of this fleet can have signed.
+"""Recovers the previous leader's intents from its retained, signed `Desired` messages.
 
-They say more than agents do: who wanted a path, and whether it is on trial. A pair that an agent has moved by itself
-since is not inherited: what the agent says of it is newer. Nor is a desired that is older than what its node has
-accepted: it was published again, by mistake or by malice, or the broker has lost the newest.
+These messages contain more than the agents report: who chose a path, and whether it is on trial. A pair that an agent
+has since moved on its own is not inherited, because the agent's report is newer. A message that is older than the one
+its node has accepted is ignored too: it was replayed, by mistake or in an attack, or the broker lost the newest one.
 """
 
 from __future__ import annotations
@@ -20,22 +20,22 @@ class Predecessor:
         self._told: dict[str, Desired] = {}
 
     def heard(self, desired: Desired) -> None:
-        """A desired with a good signature."""
+        """Store a `Desired` message whose signature has been verified."""
         known = self._told.get(desired.node)
         if known is None or _term(desired) > _term(known):
             self._told[desired.node] = desired
 
     @property
     def orders(self) -> Term:
-        """The (epoch, generation) of the newest standing orders under which a node was told."""
+        """The (epoch, generation) of the newest standing orders that any `Desired` message refers to."""
         return max(((desired.epoch, desired.orders) for desired in self._told.values()), default=(0, 0))
 
     def forget(self) -> None:
-        """We lead: what counts is what we tell."""
+        """Discard the predecessor's messages once this controller leads and sends its own."""
         self._told.clear()
 
     def inherit(self, fleet: Fleet, failover: Failover, now: float) -> set[Pair]:
-        """Make what nodes were told the intents; the pairs that were told."""
+        """Set the intents from the predecessor's assignments, and return the pairs that were inherited."""
         newest: dict[Pair, tuple[Term, Assignment]] = {}
         for node, desired in self._told.items():
             if _outdated(fleet, desired):
@@ -60,9 +60,9 @@ class Predecessor:
 
 
 def _intent(word: Assignment, known: Intent | None, paths: list[str], now: float) -> Intent | None:
-    """The pair's intent by a word that an end was told; None: its first path, as if nothing was ever decided."""
+    """Return the intent that an assignment implies, or None for the default: the primary path without a decision."""
     home = word.path == paths[0]
-    # An older controller does not tell the origin.
+    # Controllers of older releases do not send the origin.
     origin: Origin = "auto" if word.origin == "default" and not home else word.origin
     same = known is not None and known.path == word.path
     if not word.trial:
@@ -76,7 +76,7 @@ def _intent(word: Assignment, known: Intent | None, paths: list[str], now: float
         )
     if known is not None and same and known.trial_from:
         return known
-    # What is drilled was on its first path, and its way back is a trial of that.
+    # A drill always starts from the primary path, and its way back is a trial of that same path.
     left = Intent(path=paths[0] if word.drill else next((path for path in paths if path != word.path), word.path))
     if known is not None and not same and not word.drill:
         left = known

@@ -1,2 +1,5 @@
-"""Carrying moves out: as a transaction of both ends (trial, verification, then confirmed or rolled back), alone, or
-as steps of a plan or drill. `assignments.py` keeps what each node was told."""
+"""Carries out moves, singly or as steps of a plan or drill.
+
+Each move is a transaction between both ends: trial, verification, then confirmation or rollback. `assignments.py`
+tracks what was sent to each node.
+"""

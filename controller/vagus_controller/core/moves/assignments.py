@@ -1,4 +1,4 @@
-"""What each node was told last, sealed, when it must be told again, and what its answer makes of that."""
+"""Builds each node's signed `Desired` message, and tracks when it must be resent and whether it was answered."""
 
 from __future__ import annotations
 
@@ -17,7 +17,10 @@ Term = tuple[int, int]
 
 
 class Told(NamedTuple):
-    """A node's newest desired: its payload, peer → what it is told, without the reason; and its (epoch, generation)."""
+    """The latest `Desired` message sent to a node.
+
+    `words` maps each peer to (path, origin, trial, permit). `term` is the message's (epoch, generation).
+    """
 
     payload: bytes
     words: dict[str, tuple[str, Origin, bool, bool]]
@@ -35,24 +38,28 @@ class Assignments:
         self._generation = 0
         self.told: dict[str, Told] = {}
         self._report: ReportSettings | None = None
-        # Nodes that have had report settings: even without peers, they must hear when these end.
+        # The nodes that were sent report settings. They need a message when those are removed, even if they have no
+        # peers.
         self.reporting: set[str] = set()
 
     def set_report(self, report: Report) -> bool:
-        """Whether it is another."""
+        """Store the fleet's report settings and return whether they changed."""
         before, self._report = self._report, None if report == Report() else ReportSettings(**asdict(report))
         return self._report != before
 
     def begin_epoch(self) -> None:
-        """Everybody must be told under the new epoch."""
+        """Start a new epoch, in which every node must be sent its assignments again."""
         self._generation = 0
         self.told.clear()
 
     def renew(
         self, node: str, fleet: Fleet, failover: Failover, epoch: int, orders: int = 0, *, anew: bool = False
     ) -> tuple[Told, bool] | None:
-        """The node's desired by the intents of its pairs, and whether it is news; None if there is nothing to say.
-        `orders`: the generation of the standing orders; `anew`: it is news in any case."""
+        """Build the node's `Desired` message from the intents of its pairs.
+
+        Return the message and whether it is new, or None if there is nothing to send. `orders` is the generation of the
+        standing orders. `anew` forces a new message even if nothing changed.
+        """
         state = fleet.nodes.get(node)
         if state is None or state.presence is None:
             return None
@@ -63,7 +70,7 @@ class Assignments:
         assignments = {}
         for peer in state.presence.peers:
             if not peer.paths:
-                # Nothing that could be assigned. No agent of ours says so, but nobody stumbles over one that does.
+                # Agents never offer a peer without paths, but a malformed presence must not crash the controller.
                 continue
             pair = ordered(node, peer.name)
             intent = failover.intent(fleet, pair)
@@ -95,15 +102,15 @@ class Assignments:
         return told, True
 
     def answered(self, observed: Observed) -> bool:
-        """Whether the node has taken or refused the newest that it was told."""
+        """Return whether the node has accepted or refused its latest `Desired` message."""
         told = self.told.get(observed.node)
         taken, refused = (observed.epoch, observed.generation), (observed.refused_epoch, observed.refused_generation)
         return told is None or taken >= told.term or refused == told.term
 
     def contested(self, observed: Observed, epoch: int) -> bool:
-        """Whether the node follows another under our `epoch`: nothing that we say under it would be taken.
+        """Return whether the node follows another controller under the same `epoch`, and so ignores this one.
 
-        It may have been given twice when neither we nor the broker remembered it, or while we were cut off.
+        An epoch can be used twice if both the controller and the broker forgot it, or if the controller was cut off.
         """
         told = self.told.get(observed.node)
         if told is None or not observed.epoch == told.term[0] == epoch:

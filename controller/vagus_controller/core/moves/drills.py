@@ -1,12 +1,12 @@
-"""Drills: the whole failover and failback of a pair, rehearsed under verification and taken back.
+"""Drills: verified rehearsals of a pair's failover and failback.
 
-Model. A drill goes through its pairs one at a time: out (a trial of the standby, which both ends verify and then watch,
-with the gap that traffic sees measured), and back (a trial of the first path, measured too). Nothing of it is ever
-confirmed but the way back, so that a controller that dies in it leaves nothing behind: agents go back by themselves.
-The first bad sign ends it, and the pair goes back at once; a first path that died meanwhile is not gone back to.
+A drill handles one pair at a time, in two legs. "Out" is a trial of the standby, which both ends verify and then watch.
+"Back" is a trial of the primary path. Both legs measure the gap in traffic. Only the way back is confirmed, so if the
+controller dies during a drill, the agents return on their own. Any sign of trouble ends the drill and sends the pair
+back at once, unless its primary path has died in the meantime.
 
-Who calls: `ask` a person, `tick` the clock, `watch` whenever something may have changed, `happened` the plans, for
-everything that a drill's plan comes to.
+An operator's request calls `ask`, and the clock calls `tick`. `watch` is called whenever something may have changed,
+and `Plans` calls `happened` for every action in a drill's plan.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ PairState = Literal["waits", "out", "back", "ok", "aborted", "skipped", "not beg
 
 @dataclass(slots=True)
 class _Drilled:
-    """What became of one pair. `origin`: who wanted it where it was."""
+    """The progress of one pair in a drill. `origin` is the origin of the pair's intent before the drill."""
 
     path: str = ""
     home: str = ""
@@ -63,9 +63,9 @@ class _Drilled:
     gap_s: float | None = None
     gap_back_s: float | None = None
     entry: LedgerEntry | None = None
-    # the standby did not stand its trial
+    # True if the standby failed its trial.
     unfit: bool = False
-    # what is wrong with the first path, while it carries nothing of the pair
+    # A problem seen on the primary path while the pair's traffic was on the standby.
     doubt: Judgement | None = None
     # The connections inside tailscaled that were open when the pair moved.
     sessions: Sequence[UnprotectedAt] = ()
@@ -91,8 +91,11 @@ class _Drill:
 
 
 class Drills:
-    """`situation(now)`: what the detectors say; `alive`: the verdict on each node. `last`: of each pair, the newest
-    that was begun."""
+    """Starts and supervises drills, and keeps their results.
+
+    `situation(now)` returns the detectors' current verdicts, and `alive` holds each node's liveness verdict. `last`
+    holds the result of each pair's latest drill.
+    """
 
     def __init__(
         self,
@@ -116,10 +119,13 @@ class Drills:
         self._next_id = 1
         plans.on_drill = self.happened
 
-    # --- what begins one -----------------------------------------------------------------------------------------
+    # --- starting a drill --------------------------------------------------------------------------------------------
 
     def ask(self, pairs: Sequence[Pair], what: str, now: float, *, who: str, reason: str, automatic: bool) -> DrillView:
-        """Begin a drill of the pairs, in their order. Raises Refused when it must not begin, or none of them is fit."""
+        """Start a drill of `pairs`, in the given order.
+
+        Raise `Refused` if no drill may run now, or if none of the pairs can be drilled.
+        """
         refusal = self._refusal(now)
         if refusal:
             raise Refused(text.refused(refusal))
@@ -143,7 +149,7 @@ class Drills:
             self._go_on(drill, now)
 
     def scheduled(self, now: float) -> None:
-        """One of the whole fleet is due."""
+        """Start a scheduled drill of the whole fleet, or record in the ledger why it was skipped."""
         try:
             self.ask(self._fleet.pairs(), "fleet", now, who="schedule", reason=text.DUE, automatic=True)
         except Refused as refused:
@@ -155,7 +161,7 @@ class Drills:
         return drill if drill is not None and not drill.over else None
 
     def _go_on(self, drill: _Drill, now: float) -> None:
-        """Begin with the next pair that is fit, or finish."""
+        """Start the next pair that can be drilled, or finish the drill."""
         for pair, each in drill.pairs.items():
             if each.state != "waits":
                 continue
@@ -182,10 +188,10 @@ class Drills:
         plan = Plan(id=executor.new_id(), who=drill.who, reason=drill.reason, stages=((step,),), drill="out")
         self._plans.drill(plan, now)
 
-    # --- what may begin ------------------------------------------------------------------------------------------
+    # --- preconditions -----------------------------------------------------------------------------------------------
 
     def _refusal(self, now: float, drill: _Drill | None = None) -> NoDrill | None:
-        """Why nothing is drilled now. `drill`: one that is under way itself."""
+        """Return why no drill may run now, or None. `drill` is the running drill, which does not block itself."""
         under_way = self._under_way
         if under_way is not None and under_way is not drill:
             return OtherDrill(under_way.id, under_way.what)
@@ -195,7 +201,7 @@ class Drills:
         return self._incident(now)
 
     def _incident(self, now: float, drilled: Pair | None = None) -> NoDrill | None:
-        """What is wrong in the fleet beside the pair that is drilled."""
+        """Return a problem in the fleet that forbids drills, ignoring the pair being drilled, or None."""
         situation = self._situation(now)
         controller, quorum = situation.controller, situation.quorum
         if controller.state != "connected":
@@ -211,7 +217,7 @@ class Drills:
         return OnBackup(away) if away else None
 
     def _away(self) -> list[Pair]:
-        """Pairs that are off their first path, or that an agent has moved, or that must move and cannot."""
+        """Return the pairs that are off their primary path, were moved by an agent, or cannot fail over."""
         found = set(self._failover.stuck())
         for pair, intent in self._failover.intents.items():
             paths = self._fleet.paths_of(pair)
@@ -223,7 +229,7 @@ class Drills:
         return sorted(found)
 
     def _unfit(self, pair: Pair, automatic: bool, now: float) -> Unfit | None:
-        """Why the pair is not drilled now."""
+        """Return why the pair cannot be drilled now, or None."""
         paths = self._fleet.paths_of(pair)
         if len(paths) < 2:
             return OnePath(pair)
@@ -240,19 +246,19 @@ class Drills:
         return self._trouble(pair, both, now)
 
     def _standby(self, pair: Pair, now: float) -> str:
-        """The first standby that is proven, or else the first."""
+        """Return the pair's first proven standby path, or its first standby if none is proven."""
         paths = self._fleet.paths_of(pair)[1:]
         return next((path for path in paths if not self._failover.limitation(self._fleet, pair, path, now)), paths[0])
 
     def _trouble(self, pair: Pair, paths: Sequence[str], now: float) -> Judgement | None:
-        """The first of the paths that shows a bad sign."""
+        """Return the judgement of the first failing path in `paths`, or None."""
         links = (self._failover.links.judge(self._fleet, pair, path, now) for path in paths)
         return next((link for link in links if link.is_failing), None)
 
-    # --- what ends one early -------------------------------------------------------------------------------------
+    # --- aborting a drill --------------------------------------------------------------------------------------------
 
     def watch(self, now: float) -> None:
-        """Look for a first bad sign."""
+        """Abort the running drill at the first sign of trouble."""
         drill = self._under_way
         pair = drill.current if drill is not None else None
         if drill is None or pair is None or self._plans.executor.on_trial(pair) is None:
@@ -265,7 +271,8 @@ class Drills:
             return
         out_there = self._trouble(pair, (each.path,), now)
         if at_home and not out_there and not at_home.unusable:
-            # It may be dying: nobody is sent there before that is known. The ends' own time bounds the wait.
+            # The primary path may be dying, so wait before sending traffic back. The trial's time limit bounds this
+            # wait.
             each.doubt = at_home
             return
         why = at_home or each.doubt or out_there or self._incident(now, pair)
@@ -273,7 +280,7 @@ class Drills:
             self._plans.cancel(pair, text.describe(why), now)
 
     def interrupt(self, why: str, now: float) -> None:
-        """End the drill under way: somebody else decides now."""
+        """Abort the running drill, because another decision takes priority."""
         drill = self._under_way
         if drill is None:
             return
@@ -285,7 +292,7 @@ class Drills:
 
     @property
     def order(self) -> DrillOrder | None:
-        """The drill under way, as whoever leads next is told of it."""
+        """The running drill in the form that is published for the next leader, or None."""
         drill = self._under_way
         if drill is None:
             return None
@@ -296,8 +303,10 @@ class Drills:
         )
 
     def revert_found(self, order: DrillOrder | None, now: float) -> None:
-        """A new term begins: send back what we, in this life or an earlier one, or another controller drilled. `order`:
-        the drill that was under way, as far as its controller told; it ends here, aborted."""
+        """At the start of a new term, roll back every pair that any controller left in a drill.
+
+        `order` is the drill that the previous leader published, if any. It is recorded as aborted.
+        """
         self.interrupt(text.NEW_TERM, now)
         found = {
             pair
@@ -329,10 +338,10 @@ class Drills:
         drill.over, drill.outcome = True, stopped
         self._drills.appendleft(drill)
 
-    # --- what becomes of it --------------------------------------------------------------------------------------
+    # --- results -----------------------------------------------------------------------------------------------------
 
     def happened(self, action: Action, now: float) -> list[Action]:
-        """What a drill's plan came to; what is to be done next, in the same breath."""
+        """Handle an action from a drill's plan, and return the actions that must follow immediately."""
         drill = self._under_way
         pair = action.plan.steps[0].pair
         each = drill.pairs.get(pair) if drill is not None else None
@@ -364,7 +373,7 @@ class Drills:
             kind="drill", pair=pair, path=each.home, origin=each.origin, reason=text.WAY_BACK, was=each.home
         )
         executor = self._plans.executor
-        # Urgent: it is where traffic goes now whatever a check says.
+        # The way back is urgent, because traffic returns to the primary path whatever the checks say.
         plan = Plan(
             id=executor.new_id(), who=drill.who, reason=drill.reason, stages=((step,),), urgent=True, drill="back"
         )
@@ -393,7 +402,7 @@ class Drills:
         self.last[pair] = LastDrill(at=self._situation(now).wall or 0.0, ok=ok, words=words, gap_s=gap_s, unfit=unfit)
 
     def unfit(self) -> dict[Pair, str]:
-        """The pairs whose standby did not stand its last drill, and why: they would fail to fail over."""
+        """Return the pairs whose standby failed its last drill, with the reasons. Their failover would fail too."""
         return {pair: last.words for pair, last in self.last.items() if last.unfit and self._fleet.has(pair)}
 
     def _finish(self, drill: _Drill, stopped: str) -> None:
@@ -406,10 +415,10 @@ class Drills:
             self._outbox.outcome(drill.entry, text.finished(done, len(drill.pairs), stopped))
         self._outbox.changed()
 
-    # --- showing -------------------------------------------------------------------------------------------------
+    # --- views -------------------------------------------------------------------------------------------------------
 
     def views(self, now: float) -> tuple[DrillView, ...]:
-        """The one under way and the last ones, the newest first."""
+        """Return the running drill and the recent ones, newest first."""
         return tuple(self._view(drill, now) for drill in self._drills)
 
     def _view(self, drill: _Drill, now: float) -> DrillView:
@@ -439,7 +448,7 @@ class Drills:
         )
 
     def move(self, by_s: float, since: float) -> None:
-        """All times from `since` on were too early by `by_s`."""
+        """Shift all timestamps from `since` onwards by `by_s` seconds, after the wall clock was corrected."""
         for pair, last in self.last.items():
             if last.at >= since:
                 self.last[pair] = replace(last, at=last.at + by_s)

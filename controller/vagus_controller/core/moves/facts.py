@@ -1,4 +1,4 @@
-"""What trials, plans and drills find; `text/plans.py` and `text/drills.py` render it."""
+"""Data types for the results of trials, plans and drills. `text/plans.py` and `text/drills.py` render them."""
 
 from __future__ import annotations
 
@@ -13,12 +13,13 @@ from vagus_controller.core.failover.pauses import Pause
 from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.core.fleet.unprotected import UnprotectedAt
 
-# What one end says of a trial. "": nothing yet; applied: its agent knows no trials.
+# One end's status in a trial. "" means no answer yet. "applied" means that the agent changed its route but does not
+# support trials.
 EndState = Literal["", "under way", "applied", "verified", "failed", "reverted", "refused"]
 
 
 class Answer(NamedTuple):
-    """Of one end. `reason`: as its agent gave it."""
+    """One end's answer to a trial. `reason` is the text that its agent sent."""
 
     node: str
     state: EndState
@@ -27,28 +28,28 @@ class Answer(NamedTuple):
 
 
 class Verified(NamedTuple):
-    """By every end that was waited for."""
+    """The trial succeeded: every end that was expected to answer verified the path."""
 
     nodes: tuple[str, ...]
     after_s: float
 
 
 class Failed(NamedTuple):
-    """`answers`: of the ends that did not verify it."""
+    """The trial failed. `answers` come from the ends that did not verify the path."""
 
     answers: tuple[Answer, ...]
     lasted_s: float
 
 
 class Tolerated(NamedTuple):
-    """Confirmed in spite of a failure, since the old path is dead."""
+    """The trial failed, but the move was confirmed anyway because the old path is dead."""
 
     failure: Failed
     after_s: float
 
 
 class Unreachable(NamedTuple):
-    """Neither end could be told."""
+    """The trial could not be sent to either end."""
 
     pair: Pair
 
@@ -64,7 +65,7 @@ class Gone(Enum):
 
 
 class LeftOut(NamedTuple):
-    """A step of an inherited plan that cannot be made any more."""
+    """A step of an inherited plan that has become impossible."""
 
     pair: Pair
     why: Gone
@@ -107,6 +108,7 @@ class Unproven(NamedTuple):
     standby: bool
 
 
-# Why nothing is drilled; and why one pair is not (a Judgement: of a link that is failing).
+# `NoDrill` is a reason why no drill may run, and `Unfit` is a reason why one pair is skipped. A `Judgement` here
+# describes a failing link.
 NoDrill = OtherDrill | PlanSummary | Blind | WeakQuorum | Pause | Ailing | OnBackup
 Unfit = OnePath | OpenSessions | Guard | Unproven | Judgement

@@ -1,9 +1,10 @@
-"""Carries plans out: what the executor wants done becomes intents, desireds, and lines of the ledger.
+"""Carries out plans by turning the executor's actions into intents, `Desired` messages and ledger entries.
 
-Order of every step: intents first, then the standing orders when a plan of many pairs goes on or ends, then the
-desireds of all nodes that are touched, one each; only then what is written down. A trial and a roll-back are published
-in the same call as what caused them. A confirmation is not urgent: agents wait for it for seconds, and there may be
-thousands at once; `flush` publishes them.
+Every step runs in this order: update the intents; publish the standing orders if a multi-pair plan continues or ends;
+send one `Desired` message to each affected node; write the ledger.
+
+Trials and rollbacks are published in the same call that causes them. Confirmations are batched in `flush`, because
+agents wait several seconds for them and there may be thousands at once.
 """
 
 from __future__ import annotations
@@ -40,14 +41,17 @@ from vagus_controller.text.pauses import stops_plan
 from vagus_protocol.messages import Observed, PlanOrder
 
 UNDER_WAY: Final = "under way"
-# Outcomes in the ledger of what is not over.
+# The ledger outcomes that mean that a move or plan has not finished.
 OPEN: Final = (text.ON_TRIAL, UNDER_WAY)
 _NOT_OURS_KEPT: Final = 10
 
 
 class Plans:
-    """`tell`: publish a node's desired by the intents, unless it has been told the same; its (epoch, generation), None
-    when it cannot be told. `announce(now)`: publish the standing orders, unless they have been."""
+    """Starts plans and applies their actions.
+
+    `tell(node)` publishes the node's `Desired` message if it changed, and returns its (epoch, generation), or None if
+    it cannot be sent. `announce(now)` publishes the standing orders if they changed.
+    """
 
     def __init__(
         self,
@@ -63,35 +67,38 @@ class Plans:
         self._tell = tell
         self._announce = announce
         self._outbox = outbox
-        # told of what a drill comes to, which has lines of its own; what it wants done next
+        # Callback for each action of a drill, which writes its own ledger entries. It returns the follow-up actions.
         self.on_drill: Callable[[Action, float], list[Action]] = lambda _action, _now: []
-        # pair on trial → its line in the ledger
+        # pair on trial → its ledger entry
         self._entries: dict[Pair, LedgerEntry] = {}
-        # plan of several steps by a person → its line
+        # ID of an operator's multi-step plan → its ledger entry
         self._plan_entries: dict[int, LedgerEntry] = {}
-        # pairs whose ends have not been told yet that their trial is confirmed
+        # The pairs whose trial is confirmed but whose ends have not been sent the confirmation yet.
         self._untold: set[Pair] = set()
-        # automatic plans stopped in a row, until when none begins, and why
+        # The number of consecutive failed automatic plans, the end of the resulting cool-down, and its reason.
         self._stopped = 0
         self._cool_until = 0.0
         self._cool_since = ""
-        # plans of another life that nothing was done for here
+        # Inherited plans that this controller recorded but did not continue.
         self._not_ours: deque[PlanView] = deque(maxlen=_NOT_OURS_KEPT)
 
     def busy(self, now: float) -> PlanSummary | CoolDown | None:
-        """Why no other plan that is not urgent begins by itself now."""
+        """Return the running plan or cool-down that blocks new non-urgent automatic plans, or None."""
         if self.executor.busy or now >= self._cool_until:
             return self.executor.busy
         return CoolDown(self._cool_since, self._cool_until - now)
 
     def moving(self, pair: Pair) -> bool:
-        """Whether a trial of the pair is not over, or an end has yet to be told that it is."""
+        """Return whether the pair is on trial, or its confirmation has not been sent yet."""
         return self.executor.on_trial(pair) is not None or pair in self._untold
 
-    # --- what begins ---------------------------------------------------------------------------------------------
+    # --- starting and stopping plans ---------------------------------------------------------------------------------
 
     def decided(self, decisions: list[Decision], now: float) -> None:
-        """Carry out what the failover policy decided: each urgent move at once and alone, the others canary first."""
+        """Carry out the failover policy's decisions.
+
+        Each urgent move starts at once in its own plan. The other moves share one plan that starts with a canary pair.
+        """
         moves = [decision for decision in decisions if decision.moves]
         plans = [self._plan(((move,),), urgent=True) for move in moves if move.urgent]
         calm = tuple(move for move in moves if not move.urgent)
@@ -104,7 +111,7 @@ class Plans:
                 self._write(decision, "vagus", outcome="")
 
     def ask(self, plan: Plan, now: float) -> LedgerEntry | None:
-        """Carry out what a person wants; the plan's line in the ledger, or that of its only step."""
+        """Start an operator's plan, and return the ledger entry of the plan or of its only step."""
         if len(plan.steps) > 1:
             entry = self._outbox.decision(
                 plan.who, "plan", scope_of(plan), f"{text.describe(plan.summary)}: {plan.reason}", outcome=UNDER_WAY
@@ -119,11 +126,11 @@ class Plans:
         self._start([plan], now)
 
     def cancel(self, pair: Pair, reason: str, now: float) -> None:
-        """End the trial of a pair, and its plan."""
+        """Cancel a pair's trial and stop its plan."""
         self._carry_out(self.executor.cancel(pair, reason, now), now)
 
     def watch(self, fleet: Fleet, pairs: Iterable[Pair], now: float) -> None:
-        """Take back what tries a path that has turned out unusable, unless the one that it left is worse."""
+        """Fail the trials whose new path has become unusable, unless the old path is even worse."""
         for pair in pairs:
             plan = self.executor.on_trial(pair)
             if plan is None or plan.drill or plan.force:
@@ -134,23 +141,23 @@ class Plans:
                 self._carry_out(self.executor.lost(pair, f"{step.path} {failure(tried)[0]}", now), now)
 
     def resume(self, trials: Iterable[Decision], now: float) -> None:
-        """What was on trial under an earlier epoch goes on, each pair by itself."""
+        """Resume the trials from an earlier epoch, each pair in its own plan."""
         plans = [self._plan(((trial,),), urgent=True, resumed=True) for trial in trials]
         if plans:
             self._start(plans, now)
 
     def halt(self, covers: Callable[[Pair], bool], reason: str, now: float) -> None:
-        """Let no further stage begin of a plan with one of these pairs to move."""
+        """Stop each plan before its next stage if `covers` matches one of its waiting pairs."""
         self._carry_out(self.executor.halt(covers, reason, now), now)
 
     @property
     def order(self) -> PlanOrder | None:
-        """The plan of many pairs under way, as whoever leads next is told of it."""
+        """The running multi-pair plan in the form that is published for the next leader, or None."""
         run = self.executor.many
         return order_of(run) if run is not None else None
 
     def take_up(self, order: PlanOrder, rest: Unfinished, paused: Pause | None, now: float) -> None:
-        """Go on with a plan that another life began. `paused`: the pause that covers a pair that waits."""
+        """Continue a plan from a previous leader or run. `paused` is a pause that covers a waiting pair, if any."""
         stages = tuple(stage for stage in (rest.begun, rest.waiting) if stage)
         if stages == (rest.waiting,) and not rest.moved:
             stages = in_stages(rest.waiting)
@@ -178,7 +185,7 @@ class Plans:
             self.halt(waiting.__contains__, stops_plan(paused, inherited=True), now)
 
     def give_up(self, order: PlanOrder, why: str, moved: int) -> None:
-        """Tell of a plan that another life began, and that does not go on."""
+        """Record that a plan from a previous leader or run will not be continued."""
         self._tell_of(order, text.given_up(moved, order.count, why), "stopped")
 
     def _tell_of(self, order: PlanOrder, words: str, state: Literal["done", "stopped"]) -> None:
@@ -198,7 +205,7 @@ class Plans:
         )
 
     def abandon(self, reason: str, now: float) -> None:
-        """Nothing is brought to its end here any more."""
+        """Drop all trials and plans without finishing them, because this controller has stopped leading."""
         for entry in self._entries.values():
             self._outbox.outcome(entry, text.trial_left(reason))
         self._entries.clear()
@@ -214,11 +221,11 @@ class Plans:
     def _start(self, plans: list[Plan], now: float) -> None:
         leaves = [step.pair for plan in plans for step in plan.steps if step.pair in self._untold]
         for node in sorted({node for pair in leaves for node in pair}):
-            # Else it would not know where to go back to.
+            # Send the pending confirmation first, or the agent would roll the new trial back to the wrong path.
             self._tell(node)
         self._carry_out([action for plan in plans for action in self.executor.start(plan, now)], now)
 
-    # --- what comes in -------------------------------------------------------------------------------------------
+    # --- inputs ------------------------------------------------------------------------------------------------------
 
     def observed(self, observed: Observed, now: float) -> None:
         self._carry_out(self.executor.observed(observed, now), now)
@@ -228,7 +235,7 @@ class Plans:
         self.flush()
 
     def flush(self) -> None:
-        """Tell the ends of confirmed trials."""
+        """Send the pending confirmations of successful trials to the nodes."""
         if not self._untold:
             return
         for node in sorted({node for pair in self._untold for node in pair}):
@@ -237,7 +244,7 @@ class Plans:
         self._outbox.save()
         self._outbox.changed()
 
-    # --- what is done --------------------------------------------------------------------------------------------
+    # --- applying actions --------------------------------------------------------------------------------------------
 
     def _carry_out(self, actions: list[Action], now: float) -> None:
         if not actions:
@@ -296,13 +303,13 @@ class Plans:
             self._finished(action)
 
     def _note_end(self, action: Finished, failed: bool, now: float) -> None:
-        """Remember whether an automatic plan went well."""
+        """Start a cool-down after a failed automatic plan, or reset the backoff after a successful one."""
         if action.plan.urgent or not action.plan.automatic:
             return
         if not failed:
             self._stopped = self._stopped if action.stopped else 0
             return
-        # Else each pair in turn would be the canary of its own plan.
+        # Without a cool-down, each remaining pair would in turn become the canary of a new plan.
         self._stopped += 1
         self._cool_until = now + retry_s(self._stopped)
         self._cool_since = action.stopped
@@ -331,23 +338,23 @@ class Plans:
             self._outbox.outcome(entry, outcome)
         self._outbox.event("controller", "failover", "--".join(step.pair), prefix + outcome, severity)
 
-    # --- showing -------------------------------------------------------------------------------------------------
+    # --- views -------------------------------------------------------------------------------------------------------
 
     def views(self, now: float) -> tuple[PlanView, ...]:
-        """Those under way, and the last ones; the newest first."""
+        """Return the running and recent plans, newest first."""
         shown = [view_of(run, now) for run in (*self.executor.running, *self.executor.last)]
         return tuple(sorted((*shown, *self._not_ours), key=lambda view: -view.id))
 
 
 def in_stages(steps: tuple[Decision, ...], dead: Collection[Pair] = ()) -> tuple[tuple[Decision, ...], ...]:
-    """Those whose path is dead, which have nothing to lose; then the canary, and the rest."""
+    """Split moves into stages: first the pairs whose path is dead, then one canary pair, then the rest."""
     lost = tuple(step for step in steps if step.pair in dead)
     others = tuple(step for step in steps if step.pair not in dead)
     return tuple(stage for stage in (lost, others[:1], others[1:]) if stage)
 
 
 def scope_of(plan: Plan) -> str:
-    """What a plan's line in the ledger is about: a pair, or the fleet."""
+    """Return the subject of the plan's ledger entry: the pair's name, or "fleet" for several pairs."""
     return "--".join(plan.steps[0].pair) if plan.count == 1 else "fleet"
 
 

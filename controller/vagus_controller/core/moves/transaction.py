@@ -1,20 +1,19 @@
-"""Every move is a transaction: trial, verification at both ends, then confirmed or rolled back.
+"""Runs every move as a transaction: trial, verification at both ends, then confirmation or rollback.
 
-Model. A plan has stages, a stage has steps; a step moves one pair from `was` to `path`. All steps of a stage go on
-trial at once; a trial is over when both ends have verified it with their own packets, or when one could not, or when
-patience is over. A stage whose trials are all well is confirmed, and the next begins; else it is rolled back and the
-plan stops, so that what is wrong with the first pair (the canary) happens to no other. Agents go back by themselves
-when nothing is confirmed, later than this does.
+A plan has stages, a stage has steps, and a step moves one pair from `was` to `path`. All steps of a stage go on trial
+together. A trial ends when both ends have verified the path with their own packets, when one end fails to, or when it
+times out. If all trials of a stage succeed, the stage is confirmed and the next one begins. Otherwise the stage is
+rolled back and the plan stops, so that a problem with the first pair (the canary) affects no other pair. Agents roll
+back on their own if no confirmation arrives, but with a longer timeout.
 
-A pair whose old path is dead has nothing to go back to: one end that has verified the new path is enough, and a failed
-service check is told and changes nothing. Nobody is sent back onto a dead path while an end says that the new one is
-good.
+A pair whose old path is dead has nothing to return to. For such a pair, verification by one end is enough, and a failed
+service check is only reported. No pair is rolled back onto a dead path while an end reports that the new path works.
 
-Invariants: a pair is in one trial at most; each trial ends confirmed or rolled back, never both, within `LAST_WORD_S`;
-no step of a later stage is on trial before the stages before it are confirmed.
+Invariants: a pair is in at most one trial; each trial is either confirmed or rolled back within `LAST_WORD_S`; no stage
+goes on trial before the earlier stages are confirmed.
 
-A drill is two plans: out, whose trial is watched for `HOLD_S` and then sent back instead of confirmed, and back, the
-trial of the path that it came from.
+A drill consists of two plans. The "out" trial is watched for `HOLD_S` and then sent back instead of confirmed. The
+"back" trial tests the original path.
 """
 
 from __future__ import annotations
@@ -33,27 +32,30 @@ from vagus_controller.core.moves.facts import Answer, EndState, Failed, Outcome,
 from vagus_controller.text import plans as text
 from vagus_protocol.messages import Observed, ObservedState
 
-# Less than the agents' own patience, so that they hear the end of a trial before they end it themselves.
+# Trial timeout in seconds. It is shorter than the agents' own, so that they learn the result before they give up.
 PATIENCE_S: Final = 5.0
-# When the old path is dead and neither end has said anything: until the agents' own patience is over too.
+# Trial timeout when the old path is dead and neither end has answered. It outlasts the agents' own timeout.
 LAST_WORD_S: Final = 12.0
-# A drill stays on its way out for so long once it is verified, longer than its ends measure; and, from its beginning,
-# for no longer than this, so that they are told to go back before they do it themselves.
+# A drill stays on the standby for `HOLD_S` after verification, which is longer than the agents measure.
+# `LONGEST_DRILL_S` caps the whole leg, so that the agents are sent back before they roll back on their own.
 HOLD_S: Final = 5.0
 LONGEST_DRILL_S: Final = 8.0
-# Of the plans that are over, and as many of the urgent ones: a blackout has hundreds.
+# The number of finished plans to keep. Urgent plans are counted separately, because a major outage creates hundreds.
 _PLANS_KEPT: Final = 30
-# What a plan that goes on in another life waits for its checks to pass: nodes have yet to report, and we to be sure of
-# ourselves.
+# Seconds that an inherited plan waits for its preflight checks to pass. After a takeover, the nodes must first report
+# and the controller must confirm its own connection.
 TAKE_UP_S: Final = 30.0
 
 StepState = Literal["waits", "on trial", "confirmed", "rolled back", "refused", "not begun", "taken out"]
 
 
 class Plan(Struct, frozen=True, kw_only=True):
-    """What is to be done, and for whom. `urgent`: decided by what is dead already, so nothing is checked again first;
-    `force`: a person wants it although a check says no. `resumed`: it was under way before, under an earlier epoch;
-    `before`: the pairs that were moved then. `drill`: which half of one it is."""
+    """A sequence of stages that move pairs, and who requested it.
+
+    `urgent` plans react to a path that is already dead and skip the preflight checks. `force` means that an operator
+    overrides those checks. `resumed` is true if the plan began under an earlier epoch, and `before` counts the pairs
+    that it moved then. `drill` names the leg if the plan is part of a drill.
+    """
 
     id: int
     who: str
@@ -71,7 +73,7 @@ class Plan(Struct, frozen=True, kw_only=True):
 
     @property
     def count(self) -> int:
-        """Pairs, those that were moved before included."""
+        """The total number of pairs, including those moved before the plan was resumed."""
         return self.before + len(self.steps)
 
     @property
@@ -86,14 +88,17 @@ class Plan(Struct, frozen=True, kw_only=True):
 
 
 class Try(Struct, frozen=True):
-    """Put these on trial, tell both ends, and call `told` with what they were told."""
+    """Action: put the steps on trial, send them to both ends, then call `Executor.told`."""
 
     plan: Plan
     steps: tuple[Decision, ...]
 
 
 class Confirm(Struct, frozen=True):
-    """The step stands; `outcome` in words. `gap_s`: of a drill, the longest that an end measured."""
+    """Action: confirm the step.
+
+    `outcome` describes the result. For a drill, `gap_s` is the longest traffic gap that either end measured.
+    """
 
     plan: Plan
     step: Decision
@@ -102,7 +107,7 @@ class Confirm(Struct, frozen=True):
 
 
 class SendBack(Struct, frozen=True):
-    """A drill's way out went well: back to `was`."""
+    """Action: return the pair to its original path after a drill's outward leg succeeded."""
 
     plan: Plan
     step: Decision
@@ -111,7 +116,10 @@ class SendBack(Struct, frozen=True):
 
 
 class RollBack(Struct, frozen=True):
-    """Back to `was`. `failed`: this step itself failed, not another one of its stage."""
+    """Action: return the pair to its previous path.
+
+    `failed` is true if this step itself failed, and false if another step in its stage did.
+    """
 
     plan: Plan
     step: Decision
@@ -120,7 +128,7 @@ class RollBack(Struct, frozen=True):
 
 
 class Refuse(Struct, frozen=True):
-    """The step is not begun."""
+    """Action: record that the step failed its preflight check and will not start."""
 
     plan: Plan
     step: Decision
@@ -128,7 +136,7 @@ class Refuse(Struct, frozen=True):
 
 
 class Finished(Struct, frozen=True):
-    """`stopped`: why the plan was not brought to its end; "" when it was."""
+    """Action: record the end of the plan. `stopped` is why it ended early, or "" if it completed."""
 
     plan: Plan
     stopped: str
@@ -138,22 +146,25 @@ Action = Try | Confirm | SendBack | RollBack | Refuse | Finished
 
 
 class Checks(Protocol):
-    """What the executor asks of the world."""
+    """The questions that the executor asks about the fleet's current state."""
 
     def preflight(self, plan: Plan, step: Decision, now: float) -> str:
-        """Why the step must not begin now, in words; "" when it may."""
+        """Return a sentence that explains why the step must not start now, or "" if it may."""
 
     def dead(self, plan: Plan, step: Decision, now: float) -> bool:
-        """Whether the path that the step leaves carries nothing."""
+        """Return whether the path that the step leaves is dead."""
 
     def silent(self, node: str, now: float) -> bool:
-        """Whether no fresh word of the node is there, so that its answer is not waited for."""
+        """Return whether the node has no fresh report, so that a trial should not wait for its answer."""
 
 
 @dataclass(slots=True)
 class _End:
-    """What one end of a trial says. `waited`: it was there when the trial began. `term`: from which (epoch, generation)
-    on its word counts; None: it cannot be told."""
+    """The status of one end of a trial.
+
+    `waited` is true if the trial expects this end to answer. `term` is the (epoch, generation) from which its answers
+    count, or None if the trial could not be sent to it.
+    """
 
     node: str
     peer: str
@@ -202,7 +213,7 @@ class _End:
 
 @dataclass(slots=True)
 class _Trial:
-    """`began`: when it was told; `since`: from when patience counts."""
+    """One pair's trial. `began` is when it was sent, and `since` is when its timeout last started."""
 
     step: Decision
     ends: tuple[_End, ...]
@@ -211,15 +222,18 @@ class _Trial:
 
     @property
     def gap_s(self) -> float | None:
-        """The longest that an end measured; None when one could not."""
+        """The longest traffic gap that either end measured, or None if an end has no measurement."""
         gaps = [end.gap_s for end in self.ends]
         return None if None in gaps else max(gap for gap in gaps if gap is not None)
 
 
 @dataclass(slots=True)
 class Run:
-    """A plan under way, or one of the last: which stage it is in and what became of each pair. `open`: the trials that
-    are not known to be well; `halt`: why no other stage begins; `patient_since`: when nobody had been heard last."""
+    """The progress of a running or recently finished plan: its current stage and the state of each pair.
+
+    `open` holds the trials that have not succeeded yet. `halt` is the reason why no further stage may begin.
+    `patient_since` is the last time that the controller could not receive messages.
+    """
 
     plan: Plan
     started: float
@@ -234,7 +248,7 @@ class Run:
 
     @property
     def done(self) -> int:
-        """The pairs that have been moved."""
+        """The number of pairs that the plan has moved."""
         return self.plan.before + sum(state == "confirmed" for state, _ in self.states.values())
 
 
@@ -242,12 +256,12 @@ class Executor:
     def __init__(self, checks: Checks) -> None:
         self._checks = checks
         self._runs: dict[int, Run] = {}
-        # those that are not urgent: few, while there may be thousands of the others
+        # The running non-urgent plans. They are indexed separately, because there may be thousands of urgent ones.
         self._careful: dict[int, Run] = {}
         self._over: deque[Run] = deque(maxlen=_PLANS_KEPT)
         self._over_urgent: deque[Run] = deque(maxlen=_PLANS_KEPT)
         self._by_pair: dict[Pair, Run] = {}
-        # node → the pairs on trial that it is an end of
+        # node → the pairs on trial that include this node
         self._by_node: dict[str, dict[Pair, Run]] = {}
         self._next_id = 1
 
@@ -261,35 +275,39 @@ class Executor:
 
     @property
     def last(self) -> list[Run]:
-        """The plans that are over, the newest first."""
+        """The recently finished plans, newest first."""
         return sorted((*self._over, *self._over_urgent), key=lambda run: -run.plan.id)
 
     @property
     def busy(self) -> PlanSummary | None:
-        """The plan under way that is not urgent."""
+        """A summary of the running non-urgent plan, or None."""
         return next((run.plan.summary for run in self._careful.values()), None)
 
     @property
     def planned(self) -> frozenset[Pair]:
-        """The pairs that wait in a later stage."""
+        """The pairs that are waiting in a later stage of a plan."""
         return frozenset(
             pair for run in self._careful.values() for pair, (state, _) in run.states.items() if state == "waits"
         )
 
     @property
     def many(self) -> Run | None:
-        """The plan of many pairs under way that is not urgent; there is one at most."""
+        """The running non-urgent plan with several pairs, or None. There is at most one."""
         return next((run for run in self._careful.values() if run.plan.count > 1), None)
 
     def on_trial(self, pair: Pair) -> Plan | None:
-        """The plan that has the pair on trial."""
+        """Return the plan in which the pair is on trial, or None."""
         run = self._by_pair.get(pair)
         return run.plan if run is not None and pair in run.trials else None
 
-    # --- what comes in -------------------------------------------------------------------------------------------
+    # --- inputs ------------------------------------------------------------------------------------------------------
 
     def start(self, plan: Plan, now: float) -> list[Action]:
-        """Begin its first stage. None of its pairs may be on trial; one that waits in another plan leaves that."""
+        """Start the plan's first stage.
+
+        Raise `ValueError` if one of its pairs is on trial. A pair that is waiting in another plan is removed from that
+        plan.
+        """
         for step in plan.steps:
             if self.on_trial(step.pair) is not None:
                 raise ValueError(f"{step.pair} is on trial already")
@@ -303,13 +321,13 @@ class Executor:
         return self._go_on(run, now)
 
     def told(self, pair: Pair, terms: Mapping[str, Term | None]) -> None:
-        """Both ends of a pair have been told of its trial, under these (epoch, generation); None: cannot be told."""
+        """Record the (epoch, generation) under which each end was sent the trial; None if it could not be sent."""
         run = self._by_pair[pair]
         for end in run.trials[pair].ends:
             end.term = terms.get(end.node)
 
     def observed(self, observed: Observed, now: float) -> list[Action]:
-        """A node's new word."""
+        """Apply a node's `Observed` message to its trials, and return the resulting actions."""
         heard = self._by_node.get(observed.node)
         if not heard:
             return []
@@ -332,14 +350,14 @@ class Executor:
         return [action for run in self.running for action in self._judge(run, now)]
 
     def drop(self, pair: Pair) -> None:
-        """Take a pair that waits for its stage out of its plan."""
+        """Remove a pair from its plan if it is still waiting for its stage."""
         run = self._by_pair.get(pair)
         if run is not None and pair not in run.trials:
             run.states[pair] = ("taken out", text.MOVED_OTHERWISE)
             del self._by_pair[pair]
 
     def halt(self, covers: Callable[[Pair], bool], reason: str, now: float) -> list[Action]:
-        """Let no further stage begin of a plan that has one of these pairs to move; what is on trial is ended."""
+        """Stop each plan before its next stage if `covers` matches a waiting pair. Running trials still finish."""
         actions: list[Action] = []
         for run in list(self._careful.values()):
             if any(state == "waits" and covers(pair) for pair, (state, _) in run.states.items()):
@@ -349,7 +367,10 @@ class Executor:
         return actions
 
     def cancel(self, pair: Pair, reason: str, now: float) -> list[Action]:
-        """End the trial of a pair, and its plan: back, unless what it left is dead and an end says that this is not."""
+        """Cancel a pair's trial and stop its plan.
+
+        The pair is rolled back, unless its old path is dead and an end has verified the new one.
+        """
         run = self._by_pair[pair]
         trial = run.trials[pair]
         action: Action
@@ -360,21 +381,21 @@ class Executor:
         return [action, self._finish(run, reason)]
 
     def lost(self, pair: Pair, reason: str, now: float) -> list[Action]:
-        """Both ends call the path that is tried dead: that is their answer, before a packet of the trial times out."""
+        """Fail a trial at once because both ends report its path as dead, without waiting for its timeout."""
         run = self._by_pair[pair]
         for end in run.trials[pair].ends:
             end.state, end.reason = "failed", reason
         return self._judge(run, now)
 
     def be_patient(self, now: float) -> None:
-        """Nothing could be heard for a while: what is on trial has its whole time again."""
+        """Restart the timeout of every trial, because the controller could not receive answers for a while."""
         for run in self._runs.values():
             run.patient_since = now
             for trial in run.trials.values():
                 trial.since = now
 
     def abandon(self, reason: str) -> list[Action]:
-        """Another one leads: nothing is confirmed or rolled back from here any more."""
+        """Finish all plans without confirming or rolling back their trials, because another controller now leads."""
         finished: list[Action] = []
         for run in self.running:
             run.trials.clear()
@@ -382,10 +403,13 @@ class Executor:
         self._by_node.clear()
         return finished
 
-    # --- inside --------------------------------------------------------------------------------------------------
+    # --- internals ---------------------------------------------------------------------------------------------------
 
     def _go_on(self, run: Run, now: float) -> list[Action]:
-        """Begin the next stage, or finish. What was under way in an earlier life waits a while until it is fit."""
+        """Start the plan's next stage, or finish the plan.
+
+        A resumed plan waits up to `TAKE_UP_S` for its preflight checks to pass.
+        """
         plan = run.plan
         while (run.stage + 1) < len(plan.stages):
             steps = tuple(step for step in plan.stages[run.stage + 1] if run.states[step.pair][0] == "waits")
@@ -422,7 +446,7 @@ class Executor:
             self._by_node.setdefault(node, {})[step.pair] = run
 
     def _judge(self, run: Run, now: float) -> list[Action]:
-        """Confirm the stage when all of it is well; roll it back as soon as one step of it is not."""
+        """Confirm the stage once all its trials succeed, or roll it back as soon as one fails."""
         if not run.trials:
             return self._go_on(run, now)
         outcomes = [(trial, self._outcome(run.plan, trial, now)) for trial in run.trials.values()]
@@ -446,7 +470,7 @@ class Executor:
         return [*actions, self._finish(run, stopped)]
 
     def _outcome(self, plan: Plan, trial: _Trial, now: float) -> Outcome | None:
-        """None while the trial is not over."""
+        """Return the trial's outcome, or None while it is still running."""
         step, lasted = trial.step, now - trial.since
         ends = [end for end in trial.ends if end.term is not None]
         if not ends:
@@ -520,7 +544,7 @@ def _refused(observed: Observed) -> Term:
 
 
 def _to_watch(plan: Plan, trial: _Trial, waited: list[_End], now: float) -> bool:
-    """Whether a drill's trial, which is well, has to go on."""
+    """Return whether a drill's verified trial must continue so that the ends can finish measuring."""
     if plan.drill == "back":
         return trial.gap_s is None and now - trial.since < PATIENCE_S
     return now < min(max(end.at for end in waited) + HOLD_S, trial.began + LONGEST_DRILL_S)

@@ -1,5 +1,7 @@
-"""What another life left to do: trials that are not over, and what is left of a plan, read from its order and from what
-nodes were told."""
+"""Reconstructs the open trials and remaining plan steps that a previous leader or run left behind.
+
+The sources are the plan's standing order and the nodes' assignments.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +15,7 @@ from vagus_controller.core.moves.transaction import Run
 from vagus_controller.text import plans as text
 from vagus_protocol.messages import Origin, PlanOrder, StepOrder
 
-# A text of an order is no longer.
+# Maximum length of a text field in the standing orders.
 _LONGEST_TEXT: Final = 1000
 _KIND_OF: Final[dict[Origin, Kind]] = {
     "default": "failback",
@@ -24,8 +26,11 @@ _KIND_OF: Final[dict[Origin, Kind]] = {
 
 
 class Unfinished(NamedTuple):
-    """`begun`: on trial, and going on; `waiting`: not begun; `moved`: how many have been moved; `gone`: pairs that are
-    left out, with the reason."""
+    """The remaining work of an inherited plan.
+
+    `begun` holds the steps on trial, and `waiting` those not yet started. `moved` counts the pairs already moved.
+    `gone` holds the pairs that are skipped, with the reasons.
+    """
 
     begun: tuple[Decision, ...]
     waiting: tuple[Decision, ...]
@@ -34,7 +39,7 @@ class Unfinished(NamedTuple):
 
 
 def order_of(run: Run) -> PlanOrder:
-    """A plan under way as whoever leads next is told of it."""
+    """Return a running plan in the form that is published for the next leader."""
     plan = run.plan
     return PlanOrder(
         who=plan.who[:_LONGEST_TEXT],
@@ -53,7 +58,7 @@ def order_of(run: Run) -> PlanOrder:
 
 
 def open_trials(failover: Failover) -> list[Decision]:
-    """The intents that are on trial, as steps that go on."""
+    """Return a step for each intent that is on trial, so that its trial can be resumed."""
     return [
         Decision(
             kind=_KIND_OF[intent.origin],
@@ -71,7 +76,7 @@ def open_trials(failover: Failover) -> list[Decision]:
 
 
 def unfinished(order: PlanOrder, fleet: Fleet, failover: Failover, taken: Callable[[Pair], bool]) -> Unfinished:
-    """`taken`: whether the pair is on trial for something else."""
+    """Work out what remains of an inherited plan. `taken(pair)` returns whether another plan has it on trial."""
     begun, waiting, gone, moved = [], [], [], order.done
     for each in order.steps:
         pair = (each.a, each.b)

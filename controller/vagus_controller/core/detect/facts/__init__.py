@@ -1,1 +1,1 @@
-"""What the detectors find, as data. `vagus_controller.text` has a renderer for each module."""
+"""Data types for the detectors' findings. `vagus_controller.text` has a renderer for each module."""

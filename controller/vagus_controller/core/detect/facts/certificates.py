@@ -1,4 +1,4 @@
-"""Certificates that expire."""
+"""Data types for findings about expiring certificates."""
 
 from __future__ import annotations
 
@@ -13,7 +13,11 @@ class Stage(Enum):
 
 
 class Expiring(NamedTuple):
-    """`role`, `where`: see `messages.Certificate`. `node`: where it was read; None: on this controller."""
+    """A certificate that is about to expire or is not valid now.
+
+    `messages.Certificate` explains `role` and `where`. `node` is the node that read the certificate, or None if this
+    controller read it.
+    """
 
     service: Literal["broker", "etcd"]
     role: str

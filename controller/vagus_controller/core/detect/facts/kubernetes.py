@@ -1,4 +1,4 @@
-"""Where Kubernetes and vagus differ about a node."""
+"""Data types for disagreements between Kubernetes and vagus about a node."""
 
 from __future__ import annotations
 
@@ -9,18 +9,18 @@ from vagus_controller.records import Severity
 
 
 class Kind(StrEnum):
-    """From worst to least. Each comment says what `Difference.subjects` holds."""
+    """The kinds of disagreement, most serious first. The comments describe `Difference.subjects` for each kind."""
 
-    # The peers that cannot reach it; none: the node is down.
+    # The subjects are the peers that cannot reach the node. No subjects means that the node is down.
     UNREACHABLE = "ready-but-unreachable"
-    # The nodes whose pods its pods cannot reach.
+    # The subjects are the nodes whose pods are unreachable from this node's pods.
     PODS_UNREACHABLE = "pods-unreachable"
-    # The nodes to whose pod networks it has no route.
+    # The subjects are the nodes to whose pod networks this node has no route.
     MISSING_ROUTE = "missing-route"
     NOT_READY = "reachable-but-not-ready"
-    # Pod networks that no Node has.
+    # The subjects are routed pod networks that belong to no Kubernetes Node.
     STALE_ROUTE = "stale-route"
-    # Its addresses that fail with Tailscale.
+    # The subjects are the node's addresses that stop working when Tailscale fails.
     UNPROTECTED = "unprotected-address"
     NO_AGENT = "no-agent"
 

@@ -1,4 +1,4 @@
-"""Whether nodes report, and whether the controller can hear them."""
+"""Data types for findings about silent nodes and about the controller's own broker connection."""
 
 from __future__ import annotations
 
@@ -30,7 +30,11 @@ class Contact(Enum):
 
 
 class Observer(NamedTuple):
-    """`session`: what the MQTT client last reported. `silent`: nodes that fell silent at once, of `total`."""
+    """The controller's own ability to receive reports.
+
+    `session` is the last status from the MQTT client. `silent` lists the nodes that stopped reporting at the same time,
+    out of `total` nodes.
+    """
 
     contact: Contact
     lasted_s: float = 0.0
@@ -41,7 +45,7 @@ class Observer(NamedTuple):
 
 
 class Sighting(NamedTuple):
-    """A peer's view of one path to a node. `stale`: not probed since the node fell silent."""
+    """A peer's view of one path to a node. `stale` is true if the path was not probed since the node went silent."""
 
     path: str
     state: LinkState
@@ -68,7 +72,11 @@ class Cloned(NamedTuple):
 
 
 class Overdue(NamedTuple):
-    """`silent_s`: None if it never reported. `waiting`: why it is not judged yet."""
+    """A node whose report is overdue.
+
+    `silent_s` is None if the node has never reported. `waiting` names what the detector still waits for before it gives
+    a verdict.
+    """
 
     silent_s: float | None
     interval_s: float

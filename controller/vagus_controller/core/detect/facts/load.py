@@ -1,4 +1,4 @@
-"""What a load spike comes of."""
+"""Data types for the causes of a load spike."""
 
 from __future__ import annotations
 
@@ -10,9 +10,13 @@ Kind = Literal["undervoltage", "throttled", "memory", "io", "blocked", "steal", 
 
 
 class Finding(NamedTuple):
-    """`value`, by kind: °C, share of memory left, blocked tasks, share of steal, segments a second, watched processes.
-    `takers`: the processes that take the CPU; `cores`: how much each, while they still do. `stuck`: the disk completes
-    no request."""
+    """One cause of a load spike.
+
+    Depending on `kind`, `value` is a temperature in °C, the fraction of memory left, the number of blocked tasks, the
+    fraction of CPU steal, retransmitted segments per second, or the number of watched processes. `takers` names the
+    processes that use the most CPU, and `cores` gives their usage while they are still busy. `stuck` is true if the
+    disk completes no requests.
+    """
 
     kind: Kind
     value: float | None = None

@@ -1,4 +1,4 @@
-"""What is wrong with a machine."""
+"""Data types for problems with a node's hardware or operating system."""
 
 from __future__ import annotations
 
@@ -40,14 +40,14 @@ class LowMemory(NamedTuple):
 
 
 class OutOfMemory(NamedTuple):
-    """`victims` are the programs and services that stopped at about the same time as the kills."""
+    """OOM kills on a node. `victims` are the programs and services that stopped at about the same time."""
 
     kills: int
     victims: tuple[str, ...]
 
 
 class Stalled(NamedTuple):
-    """`wifi`: the node's Wi-Fi interface, if it uses one."""
+    """A stall of the node's links to `peers`. `wifi` is the node's Wi-Fi interface, or "" if it uses none."""
 
     peers: tuple[str, ...]
     longest_s: float

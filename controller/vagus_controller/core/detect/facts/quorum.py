@@ -1,4 +1,4 @@
-"""How etcd's members stand, and what explains it."""
+"""Data types for the state of etcd's members and the causes of their problems."""
 
 from __future__ import annotations
 
@@ -10,19 +10,20 @@ from vagus_protocol.messages import Etcd, Link
 
 _ROUND_TRIPS_IN_ELECTION: Final = 10.0
 _HEARTBEATS: Final = 2.0
-# A member waits for one to two election timeouts before it asks for votes, and waits again after a split vote.
+# An etcd member waits one to two election timeouts before it asks for votes, and waits again after a split vote.
 _TIMEOUTS_PER_ROUND: Final = 2.0
 _ROUNDS: Final = 2.0
-# By default an agent polls its member and reports this often, and waits this long for a read.
+# The default interval at which an agent polls its etcd member and reports. It is also the timeout for a read.
 _POLL_S: Final = 2.0
-# Three of a row of messages are lost every few minutes at this share.
+# At this packet loss, three consecutive etcd messages are lost every few minutes.
 LOSS: Final = 0.05
-# The alarms with which etcd refuses writes.
+# The alarms that make etcd refuse writes.
 NOSPACE: Final = "NOSPACE"
 CORRUPT: Final = "CORRUPT"
 
-# reads: part of a quorum; electing: answers, knows no leader or just learnt of one; failing: cannot read or does not
-# answer, or its host is dead as its peers see it; unheard: we cannot tell.
+# The condition of an etcd member. "reads": it is part of a quorum. "electing": it responds, but has no leader or a very
+# new one. "failing": it cannot read, does not respond, or peers see its host as dead. "unheard": there is not enough
+# information.
 Standing = Literal["reads", "electing", "failing", "unheard"]
 Absence = Literal["", "stopped", "stuck"]
 
@@ -59,17 +60,17 @@ class Timers(NamedTuple):
 
 
 class Status(Enum):
-    """Of a voting member."""
+    """The status of a voting etcd member."""
 
     READS = auto()
     NEW_LEADER = auto()
     NO_LEADER = auto()
     NO_LEADER_NO_READS = auto()
     READS_FAIL = auto()
-    # Its reads fail, but not for longer than an election takes.
+    # The member's reads fail, but have not failed for longer than an election takes.
     READS_WAIT = auto()
     UNTRIED = auto()
-    # It does not answer: not any more, or it never did.
+    # The member does not respond. GONE means that it responded earlier, VACANT that it never did.
     GONE = auto()
     VACANT = auto()
     UNASKED = auto()
@@ -96,7 +97,7 @@ _MISSING: Final = (Status.GONE, Status.OTHER_MEMBER, Status.NODE_DOWN)
 
 
 class Voter(NamedTuple):
-    """`report`: what its agent says of it now."""
+    """A voting etcd member. `report` is its agent's current report about it."""
 
     name: str
     node: str | None
@@ -112,12 +113,12 @@ class Voter(NamedTuple):
 
     @property
     def etcd(self) -> Etcd | None:
-        """None unless the member's own endpoint answers now."""
+        """The member's etcd report, or None unless the member's own endpoint currently responds."""
         return self.report if self.status in _ANSWERING else None
 
     @property
     def excused(self) -> bool:
-        """It may be well: the controller or the agent is at fault."""
+        """Whether the member may be healthy, and only the controller or agent is to blame for the missing data."""
         return self.status in (Status.UNASKED, Status.AWAITED)
 
     @property
@@ -140,7 +141,11 @@ class Outcome(Enum):
 
 
 class Tally(NamedTuple):
-    """`margin`: voters that may still fail. `churn`: the moments of recent leader changes."""
+    """The result of counting etcd's voters.
+
+    `margin` is the number of voters that can still fail without losing quorum. `churn` holds the times of recent leader
+    changes.
+    """
 
     outcome: Outcome
     margin: int | None = None
@@ -149,11 +154,11 @@ class Tally(NamedTuple):
     leaderless_s: float = 0.0
 
 
-# --- what explains it ------------------------------------------------------------------------------------------------
+# --- causes of quorum problems ---------------------------------------------------------------------------------------
 
 
 class Blamed(NamedTuple):
-    """A link, "a--b/path", with those of its figures that etcd's timers do not bear."""
+    """A link ("a--b/path") that is too slow or lossy for etcd's timers. Only the offending measurements are set."""
 
     subject: str
     rtt_s: float | None
@@ -162,7 +167,7 @@ class Blamed(NamedTuple):
 
 
 class Impaired(NamedTuple):
-    """A link as `node` sees it."""
+    """An impaired link, as measured by `node`."""
 
     subject: str
     node: str
@@ -171,7 +176,11 @@ class Impaired(NamedTuple):
 
 
 class Starved(NamedTuple):
-    """`value`: seconds per disk request, share of time under I/O pressure, tasks per core, or share of memory."""
+    """A node whose etcd member is short of a resource.
+
+    Depending on `by`, `value` is the seconds per disk request, the fraction of time under I/O pressure, the tasks per
+    core, or the fraction of memory in use.
+    """
 
     node: str
     by: Literal["disk", "pressure", "cpu", "memory"]
@@ -180,7 +189,11 @@ class Starved(NamedTuple):
 
 
 class Missing(NamedTuple):
-    """A voter outside the quorum: the paths on which peers reach its node and do not, and a full file system."""
+    """A voter that is outside the quorum.
+
+    `reached` and `unreached` are the paths on which peers can and cannot reach its node. `full_mount` is a full file
+    system on that node, if any.
+    """
 
     voter: Voter
     reached: tuple[str, ...]
@@ -199,11 +212,11 @@ class Causes(NamedTuple):
         return bool(self.blamed or self.starved or any(each.reached or each.unreached for each in self.missing))
 
 
-# --- whatever the state ----------------------------------------------------------------------------------------------
+# --- findings that are independent of the quorum's state -------------------------------------------------------------
 
 
 class Alarm(NamedTuple):
-    """As agents report it: "NOSPACE on pi-1"."""
+    """An etcd alarm. `name` has the form that agents report, such as "NOSPACE on pi-1"."""
 
     name: str
 
@@ -230,14 +243,14 @@ class NearQuota(NamedTuple):
 
 
 class Stranger(NamedTuple):
-    """A node whose etcd is no member. `cluster`: its id, if that is another cluster's."""
+    """A node whose etcd is not a member of the cluster. `cluster` is set if it has a different cluster ID."""
 
     node: str
     cluster: str | None
 
 
 class Split(NamedTuple):
-    """Members that follow one of several leaders."""
+    """A group of etcd members that follow the same leader while the cluster has several leaders."""
 
     term: int
     leader: str
@@ -245,14 +258,17 @@ class Split(NamedTuple):
 
 
 class Unmoved(NamedTuple):
-    """Peer addresses that only `paths` carry; no paths: they are Tailscale's own."""
+    """etcd peer addresses that cannot fail over, because only `paths` carry them.
+
+    Empty `paths` means that they are Tailscale's own addresses.
+    """
 
     addresses: tuple[str, ...]
     paths: tuple[str, ...]
 
 
 class Unnamed(NamedTuple):
-    """A certificate without the service address."""
+    """An etcd certificate that does not list the node's service address."""
 
     node: str
     where: str
@@ -260,7 +276,7 @@ class Unnamed(NamedTuple):
 
 
 class Learner(NamedTuple):
-    """`behind`: log entries; None: it does not answer."""
+    """An etcd learner. `behind` is its lag in log entries, or None if it does not respond."""
 
     name: str
     behind: int | None
