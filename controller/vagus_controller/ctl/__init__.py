@@ -1,4 +1,4 @@
-"""vagusctl: the operator's command, a client of the REST API like any other."""
+"""vagusctl, the command-line tool for operators. It is an ordinary client of the REST API."""
 
 import sys
 
@@ -9,7 +9,7 @@ try:
 except ModuleNotFoundError as error:
     extras.missing("vagusctl", "controller", error)
 except KeyboardInterrupt:
-    # On a Raspberry Pi the libraries take their time.
+    # Importing the libraries is slow on a Raspberry Pi, so Ctrl-C may arrive here.
     sys.exit(130)
 
 __all__ = ["main"]

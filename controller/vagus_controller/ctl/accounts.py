@@ -1,4 +1,4 @@
-"""`vagusctl users` and `vagusctl tokens`: who may sign in on the page, and what programs use instead."""
+"""`vagusctl users` and `vagusctl tokens`, which manage the web page's users and the API tokens."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class Role(StrEnum):
 
 
 class User(Struct):
-    """Of the API's answer, what is shown; so is `Token`."""
+    """The fields of a user in the API's response that vagusctl displays."""
 
     name: str
     role: str
@@ -63,7 +63,7 @@ def _client(context: typer.Context) -> Client:
 
 @users.callback()
 def users_alone(context: typer.Context) -> None:
-    """Users of the web page."""
+    """Manage users of the web page."""
     if context.invoked_subcommand is None:
         users_list(context)
 
@@ -103,21 +103,21 @@ def users_set_password(context: typer.Context, name: Name, json: Json = False) -
 
 @users.command("remove")
 def users_remove(context: typer.Context, name: Name) -> None:
-    """Remove a user, with sessions and tokens."""
+    """Remove a user and their sessions and tokens."""
     _client(context).ask("DELETE", f"/users/{quote(name, safe='')}")
     typer.echo(f"{name} removed")
 
 
 @tokens.callback()
 def tokens_alone(context: typer.Context) -> None:
-    """API tokens, for programs."""
+    """Manage API tokens for programs."""
     if context.invoked_subcommand is None:
         tokens_list(context)
 
 
 @tokens.command("list")
 def tokens_list(context: typer.Context, json: Json = False) -> None:
-    """Tokens, with their ids and last use."""
+    """List tokens with their IDs and last use."""
     show(json, _client(context).ask("GET", "/tokens"), list[Token], _tokens)
 
 
@@ -179,7 +179,7 @@ def _new_password(name: str) -> str:
 
 
 def secret_line(what: str) -> str:
-    """Typed in without being shown, or the first line of standard input."""
+    """Read a secret from a hidden prompt, or from the first line of standard input if that is not a terminal."""
     if sys.stdin.isatty():
         return getpass.getpass(f"{what}: ")
     try:

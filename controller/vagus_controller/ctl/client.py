@@ -1,4 +1,4 @@
-"""The API's client: answers as bytes or views, and every failure as one sentence that says what to do."""
+"""The HTTP client for the controller's API. It turns every failure into a short message that says what to do."""
 
 from __future__ import annotations
 
@@ -16,18 +16,18 @@ import msgspec
 from vagus_protocol.json_text import from_json
 from vagus_runtime import tls
 
-# What the controller needs for an answer, with room for a node at load 25.
+# Request timeout in seconds, generous enough for a controller on a node with a load average of 25.
 _TIMEOUT_S: Final = 10.0
-# For a whole answer: one that drips in has no other end.
+# Time limit for a whole response. Without it, a response that trickles in would never time out.
 _PATIENCE_S: Final = 60.0
-# The stream says something every 3 s.
+# Read timeout for the event stream, on which the controller sends something every 3 s.
 _SILENCE_S: Final = 10.0
 
-# How the detail of a 404 begins where the path itself is unknown.
+# The start of the error detail when a 404 means that the URL path itself is unknown.
 _NOT_SERVED: Final = "nothing is served here"
 
 _NOT_OURS: Final = "is this a vagus controller, or is a proxy or sign-in page in the way?"
-# Bad gateway, unavailable, gateway timeout: the controller's own 503 is a problem in JSON.
+# Status codes that come from a proxy, unless the body is the controller's own JSON error (it also sends 503).
 _FROM_PROXIES: Final = (502, 503, 504)
 
 FAILED: Final = 1
@@ -38,7 +38,7 @@ T = TypeVar("T")
 
 
 class CtlError(Exception):
-    """Shown as it is; `code` is the exit code."""
+    """An error whose message is shown to the user unchanged. `code` is the exit code."""
 
     def __init__(self, words: str, code: int = FAILED) -> None:
         super().__init__(words)
@@ -67,16 +67,17 @@ class Client:
                 base_url=url,
                 headers={"Authorization": f"Bearer {token}", "X-Vagus-Who": _who()},
                 timeout=timeout_s,
-                # The controller is a neighbour, never behind the proxy that the environment may name.
+                # Ignore proxy settings in the environment, because the controller is on the local network.
                 trust_env=False,
-                # To read the world's certificates takes a tenth of a command's time; no redirect is followed.
+                # Skip loading CA certificates for plain HTTP, which takes a tenth of a command's run time. This is safe
+                # because redirects are not followed.
                 verify=not url.startswith("http://"),
             )
         except httpx.InvalidURL as error:
             raise CtlError(f"{url}: {error}; --url should look like http://127.0.0.1:8118", 2) from None
 
     def ask(self, method: str, path: str, body: dict[str, Any] | None = None, **params: Any) -> bytes:
-        """The answer's body, which is JSON or empty. Raises CtlError."""
+        """Send a request and return the response body, which is JSON or empty. Raise `CtlError` on failure."""
         query = {key: value for key, value in params.items() if value is not None}
         until = time.monotonic() + _PATIENCE_S
         content = bytearray()
@@ -96,7 +97,7 @@ class Client:
         return bytes(content)
 
     def stream(self, last_id: str) -> Iterator[Message]:
-        """Server-sent events until the connection ends. Raises CtlError."""
+        """Yield server-sent events until the connection ends. Raise `CtlError` on failure."""
         headers = {"Accept": "text/event-stream"} | ({"Last-Event-ID": last_id} if last_id else {})
         timeout = httpx.Timeout(_TIMEOUT_S, read=_SILENCE_S)
         try:
@@ -170,7 +171,7 @@ def _kind(answer: httpx.Response) -> str:
 
 
 def decode(data: bytes | str, kind: type[T]) -> T:
-    """The view in an answer. Raises CtlError."""
+    """Decode a JSON response as `kind`. Raise `CtlError` if it does not match."""
     try:
         return from_json(data, kind)
     except msgspec.MsgspecError as error:
@@ -196,7 +197,7 @@ def _messages(lines: Iterator[str]) -> Iterator[Message]:
 
 
 def _who() -> str:
-    """For the ledger: who asked, from where."""
+    """Return "user@host", which the controller records in the ledger as the author of a command."""
     try:
         user = getpass.getuser()
     except (KeyError, OSError):

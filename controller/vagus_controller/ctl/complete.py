@@ -1,6 +1,6 @@
-"""Names for a shell's completion, as the controller has them: soon, or not at all and without a word.
+"""Shell completion with names from the controller. If the controller does not answer quickly, it offers nothing.
 
-Some shells evaluate what they are given: only what is plain is offered.
+Some shells evaluate completions, so only names made of safe characters are offered.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ class _Channel(Struct):
 
 
 class Completions:
-    """`client`: for the command line so far."""
+    """The completion callbacks. `client` builds an API client from the command line typed so far."""
 
     def __init__(self, client: Callable[[typer.Context], Client]) -> None:
         self._client = client
@@ -69,14 +69,14 @@ class Completions:
         return _offered(incomplete, ((each.name, "") for each in self._ask(context, "/links", _Pair)))
 
     def paths(self, context: typer.Context, incomplete: str) -> list[Offer]:
-        """Of the pairs that are named already, or of all."""
+        """Complete the paths of the pairs already on the command line, or of all pairs if there are none."""
         pairs = self._ask(context, "/links", _Pair)
         named = set(context.params.get("pairs") or ())
         chosen = [each for each in pairs if each.name in named] or pairs
         return _offered(incomplete, ((path.path, "") for each in chosen for path in each.paths))
 
     def subjects(self, context: typer.Context, incomplete: str) -> list[Offer]:
-        """Nodes and pairs; once a pair is there, its paths."""
+        """Complete node and pair names, or link names once the text contains a "/"."""
         pairs = self._ask(context, "/links", _Pair)
         if "/" in incomplete:
             return _offered(incomplete, ((f"{each.name}/{path.path}", "") for each in pairs for path in each.paths))
@@ -84,7 +84,7 @@ class Completions:
         return _offered(incomplete, [*((each.name, each.site) for each in nodes), *((each.name, "") for each in pairs)])
 
     def reasons_for(self, context: typer.Context, incomplete: str) -> list[Offer]:
-        """What `why` explains."""
+        """Complete the subjects that `vagusctl why` can explain."""
         return self.subjects(context, incomplete) + _offered(incomplete, (("quorum", ""), ("fleet", "")))
 
     def incidents(self, context: typer.Context, incomplete: str) -> list[Offer]:
@@ -107,6 +107,6 @@ class Completions:
 
 
 def _offered(incomplete: str, found: Iterable[Offer]) -> list[Offer]:
-    """Each once, with what it is, as it came."""
+    """Return the safe names that start with `incomplete`, without duplicates, with sanitised descriptions."""
     offers = {name: words for name, words in found if name.startswith(incomplete) and _PLAIN.fullmatch(name)}
     return [(name, _NOT_PLAIN.sub(" ", words)) for name, words in offers.items()]

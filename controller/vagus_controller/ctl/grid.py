@@ -1,5 +1,8 @@
-"""Tables for a terminal of any width. What matters least leaves first; a name stays whole for as long as it can, on a
-line of its own where it has no room beside its facts."""
+"""Lays out tables for a terminal of any width.
+
+The least important columns are dropped first. A name is kept whole for as long as possible, on a line of its own if it
+does not fit beside the other columns.
+"""
 
 from __future__ import annotations
 
@@ -13,17 +16,21 @@ from rich.text import Text
 
 _GAP: Final = 2
 _INDENT: Final = 2
-# A reason in a narrower column is a tower of words: it goes beneath its row.
+# Minimum readable width for a column of sentences. With less room, the text goes beneath its row.
 _READABLE: Final = 24
 _NARROWEST: Final = 8
-# Where a pair's name may be broken, if it must.
+# The positions at which a pair's name may be split across lines.
 _JOINT: Final = re.compile(r"(?<=--)|(?=/)|(?<= )")
-# Of a pair or one of its paths, with or without the kind of a finding before it.
+# Matches a pair or link name, optionally preceded by one word such as the kind of a verdict.
 _PAIR: Final = re.compile(r"(\S+ )?\S+--\S+$")
 
 
 class Column(NamedTuple):
-    """`leaves`: 0, never; else the greatest leaves first where there is no room. `wraps`: a sentence, in lines."""
+    """A table column.
+
+    When space is short, the column with the highest `leaves` is dropped first; 0 means never. `wraps` marks a column of
+    sentences that may span several lines.
+    """
 
     title: str
     leaves: int = 0
@@ -31,8 +38,11 @@ class Column(NamedTuple):
 
 
 class Layout(NamedTuple):
-    """Which columns stand side by side, and how wide. `above`: the first one has a line of its own before the row;
-    `beneath`: the sentence that has lines of its own after it."""
+    """The columns that appear side by side, and their widths.
+
+    If `above` is true, the first column gets its own line before each row. `beneath` is the index of a column that is
+    printed on its own lines after each row.
+    """
 
     columns: tuple[int, ...]
     widths: tuple[int, ...]
@@ -41,7 +51,7 @@ class Layout(NamedTuple):
 
 
 def table(console: Console, columns: Sequence[Column], rows: Iterable[Sequence[Text]], empty: Text) -> None:
-    """`rows` hold a cell for every column, shown or not."""
+    """Print a table, or `empty` if there are no rows. Each row has a cell for every column, shown or not."""
     rows = list(rows)
     if not rows:
         console.print(empty)
@@ -56,7 +66,7 @@ def table(console: Console, columns: Sequence[Column], rows: Iterable[Sequence[T
 
 
 def arranged(columns: Sequence[Column], widest: Sequence[int], width: int) -> Layout:
-    """The first layout that fits, from the one that shows most; in the last one names are broken."""
+    """Return the most complete layout that fits `width`. As a last resort, names are split across lines."""
     order = sorted((index for index, column in enumerate(columns) if column.leaves), key=lambda i: -columns[i].leaves)
     sentence = max((index for index, column in enumerate(columns) if column.wraps), default=None)
     places = [(False, None), (False, sentence), (True, None), (True, sentence)]
@@ -79,7 +89,7 @@ def arranged(columns: Sequence[Column], widest: Sequence[int], width: int) -> La
 
 
 def _spread(least: list[int], wanted: list[int], room: int) -> list[int]:
-    """What is left over goes to the columns that want more, from the left."""
+    """Return the column widths, giving spare room to the columns that want more, from left to right."""
     left = room - sum(least)
     found = []
     for low, high in zip(least, wanted, strict=True):
@@ -108,7 +118,7 @@ def _lines(
 
 
 def _row(console: Console, cells: Sequence[Text], widths: Sequence[int], indent: str) -> Iterator[Text]:
-    """As many lines as its highest cell has."""
+    """Yield the lines of one table row, as many as its tallest cell needs."""
     columns = [
         (_broken if _PAIR.match(cell.plain) else _wrapped)(console, cell, width)
         for cell, width in zip(cells, widths, strict=True)
@@ -127,7 +137,7 @@ def _wrapped(console: Console, sentence: Text, width: int) -> list[Text]:
 
 
 def _broken(console: Console, name: Text, width: int) -> list[Text]:
-    """A name in lines, broken at its joints, and elsewhere only where a part of it is too long."""
+    """Wrap a name at its separators, and split within a part only if that part is too long."""
     lines: list[Text] = []
     for part in name.divide([joint.start() for joint in _JOINT.finditer(name.plain) if joint.start()]):
         if lines and lines[-1].cell_len + part.cell_len <= width:

@@ -1,4 +1,4 @@
-"""`vagusctl heartbeat`."""
+"""`vagusctl heartbeat`, which configures and tests the heartbeat to an outside monitor."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ heartbeat = typer.Typer(rich_markup_mode=None, context_settings={"help_option_na
 
 @heartbeat.callback(invoke_without_command=True)
 def heartbeat_show(context: typer.Context, json: Json = False) -> None:
-    """Heartbeat to an outside monitor.
+    """Manage the heartbeat to an outside monitor.
 
     Without a subcommand, shows the last result.
     """

@@ -1,4 +1,4 @@
-"""Incidents for a terminal."""
+"""Renders incidents and notification channels for a terminal."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def incidents(console: Console, found: Sequence[IncidentView], about: str | None
 
 
 def incident(console: Console, found: IncidentView) -> None:
-    """One: what it is, what comes of it, what happened, what people say."""
+    """Print one incident in detail: its cause, troubles, timeline and notes."""
     console.print(text(f"incident {found.id}, {found.state}: {found.title}", found.severity))
     came_back = f", reopened {found.reopened} times" if found.reopened else ""
     console.print(text(f"since {moment(found.at)} UTC, for {duration(found.duration_s)}{came_back}"))

@@ -1,4 +1,7 @@
-"""The links of a fleet as lines: pairs × paths, the worst first; where there are too many, sites × sites above them."""
+"""Renders the links section of `vagusctl watch`: one row per pair and one column per path, worst first.
+
+If there are too many pairs to list, a site-by-site matrix is shown above them.
+"""
 
 from __future__ import annotations
 
@@ -15,9 +18,9 @@ from vagus_controller.views import FleetView, PairView, PathView
 _NAME_AT_MOST: Final = 40
 _CELL_AT_LEAST, _CELL_AT_MOST = 13, 28
 _STANDING: Final = 17
-# A terminal with so much left for it says why.
+# Minimum spare width for showing the "why" column.
 _REASON_AT_LEAST: Final = 30
-# With less room than this there is no matrix of sites.
+# Minimum number of lines for showing the site matrix.
 _MATRIX_FROM: Final = 8
 _SITE_AT_MOST: Final = 12
 
@@ -31,7 +34,7 @@ def moved(pair: PairView) -> bool:
 
 
 def mood(pair: PairView) -> Severity:
-    """The worst of anything about the pair."""
+    """Return the worst severity among the pair's paths and its move status."""
     found = [path.verdict.severity for path in pair.paths]
     if pair.status in ("waiting", "recommended"):
         found.append(Severity.WARNING)
@@ -41,7 +44,7 @@ def mood(pair: PairView) -> Severity:
 
 
 class _Layout(NamedTuple):
-    """`left_out`: paths that have no room."""
+    """The columns of the links section. `left_out` counts the paths that do not fit."""
 
     paths: tuple[str, ...]
     left_out: int
@@ -50,7 +53,10 @@ class _Layout(NamedTuple):
 
 
 def links(fleet: FleetView, ages: Mapping[str, float], room: int, width: int, signs: Signs) -> list[Text]:
-    """At most `room` lines, the first of them the heading. `ages`: for how long a pair has been as it is here."""
+    """Return the links section in at most `room` lines, starting with its heading.
+
+    `ages` holds the age of each pair's data in seconds.
+    """
     moods = {pair.name: mood(pair) for pair in fleet.pairs}
     title = counted("LINKS", list(moods.values()))
     layout = _layout(fleet.pairs, len(title), width)
@@ -77,7 +83,7 @@ def links(fleet: FleetView, ages: Mapping[str, float], room: int, width: int, si
 
 
 def _layout(pairs: tuple[PairView, ...], title: int, width: int) -> _Layout:
-    """The name as far as it needs, the standing, then as many paths as fit, the first ones first."""
+    """Fit the columns into `width`: the pair's name, its status, then as many paths as fit, primary first."""
     longest = max((len(pair.name) for pair in pairs), default=0)
     name = min(max(longest, title), _NAME_AT_MOST, max(width // 3, 8))
     paths = tuple(dict.fromkeys(path.path for pair in pairs for path in pair.paths))
@@ -108,7 +114,10 @@ def _row(pair: PairView, age: float, severity: Severity, layout: _Layout, signs:
 
 
 def _cell(pair: PairView, path: PathView, width: int, signs: Signs) -> Text:
-    """Mark, sign, state, round trip, loss: what is cut first is the state's word, for the sign says it too."""
+    """Render one path's cell: traffic mark, severity sign, state, round-trip time and loss.
+
+    The state is truncated first, because the sign conveys it too.
+    """
     senders = pair.observed.count(path.path)
     mark = (signs.proven if path.proven else signs.bare, signs.half, signs.traffic)[senders]
     verdict = path.verdict
@@ -126,7 +135,7 @@ def _cell(pair: PairView, path: PathView, width: int, signs: Signs) -> Text:
 
 
 def _state(path: PathView, room: int) -> str:
-    """A healthy link shows its transport instead."""
+    """Return the link's state, or its transport (LAN, direct or relay) if it is healthy."""
     if path.verdict.severity is not Severity.OK or not path.transport:
         return path.verdict.state.replace("-", " ")
     words = transport(path)
@@ -158,7 +167,7 @@ def _why(pair: PairView) -> str:
     return ""
 
 
-# --- sites × sites --------------------------------------------------------------------------------------------------
+# --- site matrix -----------------------------------------------------------------------------------------------------
 
 
 class _Cell(NamedTuple):
@@ -168,8 +177,10 @@ class _Cell(NamedTuple):
 
 
 def _sites(fleet: FleetView, moods: Mapping[str, Severity], room: int, width: int, signs: Signs) -> list[Text]:
-    """The worst of the links between two sites, and how many are impaired or moved: a matrix, or where it does not fit
-    the worst of its cells."""
+    """Summarise the links between each two sites: the worst severity, and how many are impaired or moved.
+
+    The result is a matrix if one fits, and otherwise a list of the worst site pairs.
+    """
     site_of = {node.name: node.site or "no site" for node in fleet.nodes}
     between: dict[tuple[str, str], list[Severity]] = {}
     for pair in fleet.pairs:

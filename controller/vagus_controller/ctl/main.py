@@ -1,6 +1,6 @@
 """The commands of vagusctl.
 
-Exit codes: see `_EPILOG`.
+`_EPILOG` lists the exit codes.
 """
 
 from __future__ import annotations
@@ -73,7 +73,7 @@ _EPILOG: Final = (
 _LIMITS: Final = f"{SHORTEST_PAUSE_S:.0f} s to {LONGEST_PAUSE_S / 86_400:.0f} days"
 _HELP: Final = {"help_option_names": ["-h", "--help"]}
 
-# Of a wrong command line, whatever it is: what typer's only public one of them is a kind of.
+# The base class of all usage errors. Typer does not export it, so it is taken from the public `BadParameter`.
 _WRONG_COMMAND_LINE: Final = typer.BadParameter.__mro__[1]
 
 app = typer.Typer(
@@ -91,7 +91,7 @@ Fleet = Annotated[bool, typer.Option("--fleet", help="The whole fleet.")]
 
 
 class _Session:
-    """The client, made when a command first needs it, so that --help needs no token."""
+    """Creates the API client when a command first needs it, so that --help works without a token."""
 
     def __init__(self, url: str, token_file: Path | None) -> None:
         self._url = url
@@ -99,14 +99,14 @@ class _Session:
         self._client: Client | None = None
 
     def client(self) -> Client:
-        # The token file may be a pipe, which can be read only once.
+        # Cache the client, because the token file may be a pipe that can be read only once.
         if self._client is None:
             self._client = Client(trimmed(self._url).rstrip("/"), _token(self._token_file))
         return self._client
 
 
 def _quick_client(context: typer.Context) -> Client:
-    """For completion, where no command runs. Raises CtlError."""
+    """Return a client with a short timeout for shell completion. Raise `CtlError` if there is no usable token."""
     given = context.find_root().params
     token_file = given.get("token_file")
     url = str(given.get("url") or os.environ.get("VAGUS_URL") or DEFAULT_URL)
@@ -128,7 +128,7 @@ def _short(context: typer.Context, parameter: typer.CallbackParam, value: str | 
 def _filled(context: typer.Context, parameter: typer.CallbackParam, value: str | None) -> str | None:
     if value is not None and not value.strip() and not context.resilient_parsing:
         raise typer.BadParameter("must not be empty", context, param_hint=_called(parameter))
-    # A script that was saved on Windows ends its words with a carriage return.
+    # Trim the value, because a script saved on Windows leaves a carriage return on its last argument.
     return _short(context, parameter, value and trimmed(value))
 
 
@@ -151,10 +151,10 @@ Pair = Annotated[
 
 def main() -> None:
     for name in ("stdout", "stderr"):
-        # Closed by whoever started us: a command is done all the same.
+        # The caller may have closed this stream. The command should still run.
         if getattr(sys, name) is None:
             setattr(sys, name, open(os.devnull, "w"))  # noqa: SIM115
-        # A terminal that cannot show a name shows a question mark.
+        # Print "?" for characters that the terminal cannot encode, instead of crashing.
         getattr(sys, name).reconfigure(errors="replace")
     try:
         code = app(standalone_mode=False)
@@ -163,7 +163,7 @@ def main() -> None:
     except CtlError as error:
         _stop(str(error), error.code)
     except BrokenPipeError:
-        # The reader has seen enough, as `head` does.
+        # The reader closed the pipe early, as `head` does.
         _give_up_output()
         sys.exit(1)
     except (KeyboardInterrupt, typer.Abort):
@@ -179,7 +179,7 @@ def main() -> None:
 
 
 def _give_up_output() -> None:
-    """Python would complain once more when it flushes at exit."""
+    """Redirect stdout to /dev/null, so that Python does not print another error when it flushes at exit."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
@@ -191,10 +191,10 @@ def _stop(words: str, code: int) -> NoReturn:
 
 
 def _stop_at(error: Exception) -> NoReturn:
-    """A wrong command line, as a sentence."""
+    """Print a usage error as one sentence and exit with status 2."""
     words = error.format_message()  # type: ignore[attr-defined]
     if words.startswith("Usage:"):
-        # No command at all: the help.
+        # No command was given, so the message is the full help text.
         sys.stderr.write(words + "\n")
         sys.exit(2)
     context = getattr(error, "ctx", None)
@@ -228,14 +228,14 @@ def _common(
 
 @app.command()
 def status(context: typer.Context, json: Json = False) -> None:
-    """Health of the fleet: what needs attention, what has moved."""
+    """Show the fleet's health, problems and moved pairs."""
     data = _client(context).ask("GET", "/fleet")
     show(json, data, FleetView, tables.status)
 
 
 @app.command()
 def links(context: typer.Context, json: Json = False) -> None:
-    """Every pair of nodes, with its paths and the one in use."""
+    """List all pairs, their paths and the path in use."""
     client = _client(context)
 
     def draw(console: Console, pairs: tuple[PairView, ...]) -> None:
@@ -248,20 +248,20 @@ def links(context: typer.Context, json: Json = False) -> None:
 
 @app.command()
 def quorum(context: typer.Context, json: Json = False) -> None:
-    """etcd, as each of its members sees it."""
+    """Show etcd's quorum as each member sees it."""
     data = _client(context).ask("GET", "/quorum")
     show(json, data, QuorumView, tables.quorum)
 
 
 @app.command()
 def survival(context: typer.Context, json: Json = False) -> None:
-    """Would it survive the loss of Tailscale, a VPS or a home?"""
+    """Predict the effect of losing Tailscale, a VPS or a site."""
     show(json, _client(context).ask("GET", "/survival"), SurvivalView, survival_tables.survival)
 
 
 @app.command()
 def kubernetes(context: typer.Context, json: Json = False) -> None:
-    """The cluster's Nodes, beside what vagus sees of them."""
+    """Compare the Kubernetes Nodes with what vagus sees."""
     show(json, _client(context).ask("GET", "/kubernetes"), KubernetesView, survival_tables.kubernetes)
 
 
@@ -274,7 +274,7 @@ def events(
     limit: Limit = 30,
     json: Json = False,
 ) -> None:
-    """What happened, newest first."""
+    """List events, newest first."""
     data = _client(context).ask("GET", "/events", limit=limit, subject=subject)
     show(json, data, list[EventEntry], lambda console, found: tables.events(console, found, about=subject))
 
@@ -332,7 +332,7 @@ def switchover(
     if len(chosen) + bool(pairs) != 1:
         raise CtlError("specify pairs, or one of --fleet, --site SITE and --node NODE", 2)
     if pairs and len(pairs) == 2 and not any(map(pair_of, pairs)):
-        # Two nodes: a pair that was written without its hyphens.
+        # Accept "a b" as another way to write the pair "a--b".
         pairs = ["--".join(pairs)]
     scope, target = chosen[0] if chosen else ("", "")
     move_warnings.warn(_client(context), scope or "pair", pairs or [target], may_ask=not (dry_run or json))
@@ -346,7 +346,7 @@ def switchover(
 
 @app.command()
 def plans(context: typer.Context, json: Json = False) -> None:
-    """Plans that are running, and the last ones."""
+    """List running and recent plans."""
     data = _client(context).ask("GET", "/plans")
     show(json, data, tuple[PlanView, ...], tables.plans)
 
@@ -381,7 +381,7 @@ def drill(
 
 @app.command()
 def drills(context: typer.Context, json: Json = False) -> None:
-    """The running drill and the last ones, with measured gaps."""
+    """List running and recent drills, with measured gaps."""
     data = _client(context).ask("GET", "/drills")
     show(json, data, tuple[DrillView, ...], tables.drills)
 
@@ -448,7 +448,7 @@ def resume(
         if not json:
             typer.echo(f"pause {each} has ended")
     if json:
-        # The pauses that are left.
+        # Print the remaining pauses.
         typer.echo(client.ask("GET", "/pauses").decode())
     elif not ids:
         typer.echo("no pause is active")
@@ -464,7 +464,7 @@ def incidents(
     limit: Limit = 30,
     json: Json = False,
 ) -> None:
-    """Open incidents, one line for each cause."""
+    """List open incidents, one line per cause."""
     data = _client(context).ask("GET", "/incidents", show="all" if every else "open", limit=limit, subject=subject)
     show(json, data, list[IncidentView], lambda console, found: incident_tables.incidents(console, found, subject))
 
@@ -477,7 +477,7 @@ Incident = Annotated[
 
 @app.command()
 def incident(context: typer.Context, incident_id: Incident, json: Json = False) -> None:
-    """One incident: cause, consequences, what vagus did, notes."""
+    """Show an incident's cause, effects, actions and notes."""
     show(json, _client(context).ask("GET", f"/incidents/{incident_id}"), IncidentView, incident_tables.incident)
 
 
@@ -529,7 +529,7 @@ app.add_typer(settings, name="settings")
 
 @notify.callback()
 def notify_alone(context: typer.Context) -> None:
-    """Notification channels."""
+    """Manage notification channels."""
     if context.invoked_subcommand is None:
         notify_channels(context)
 
@@ -618,10 +618,10 @@ def watch(
     json: Json = False,
     by_line: Annotated[bool, typer.Option("--lines", help="Print line by line, even on a terminal.")] = False,
 ) -> None:
-    """The fleet page in a terminal, live, until Ctrl-C.
+    """Watch the fleet live in the terminal, until Ctrl-C.
 
-    In a pipe or file, and with --lines: events and decisions as they happen, one per line. With --json: one object per
-    line, with topic and data.
+    In a pipe or file, or with --lines, prints events and decisions as they happen, one per line. With --json, prints
+    one object per line, with topic and data.
     """
     client, console = _client(context), new_console()
     if json or by_line or not console.is_terminal or console.is_dumb_terminal:
@@ -659,7 +659,7 @@ def _token(file: Path | None) -> str:
 
 
 def parse_duration(words: str) -> float:
-    """Seconds of "2h", "90s", "1h30m", for a pause. Raises CtlError."""
+    """Parse a pause duration such as "2h", "90s" or "1h30m" into seconds. Raise `CtlError` if it is invalid."""
     found = seconds_of(words, "--for")
     if not SHORTEST_PAUSE_S <= found <= LONGEST_PAUSE_S:
         raise CtlError(f"--for: expected a duration of {_LIMITS}, not '{words[:60]}'", 2)

@@ -1,4 +1,4 @@
-"""The nodes of a fleet as lines, the worst first: what each machine says of itself, and what is wrong with it."""
+"""Renders the nodes section of `vagusctl watch`: each node's metrics and problems, worst first."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from vagus_controller.records import Severity
 from vagus_controller.views import FleetView, NodeView
 from vagus_protocol.messages import Pressure, System, Unread
 
-# Where a Raspberry Pi 4 begins to slow itself down.
+# The temperature at which a Raspberry Pi 4 starts to throttle.
 _HOT_C: Final = 80.0
 _NAME_AT_MOST: Final = 24
 
 
 class _Column(NamedTuple):
-    """`from_width`: a terminal that is narrower leaves the column out."""
+    """A column of the nodes section. It is hidden in terminals narrower than `from_width`."""
 
     title: str
     width: int
@@ -43,7 +43,10 @@ def mood(node: NodeView) -> Severity:
 
 
 def nodes(fleet: FleetView, ages: Mapping[str, float], room: int, width: int, signs: Signs) -> list[Text]:
-    """At most `room` lines, the first of them the heading. `ages`: how old what is known of a node is."""
+    """Return the nodes section in at most `room` lines, starting with its heading.
+
+    `ages` holds the age of each node's data in seconds.
+    """
     moods = {node.name: mood(node) for node in fleet.nodes}
     shown = [width >= column.from_width for column in _COLUMNS]
     title = counted("NODES", list(moods.values()))
@@ -73,7 +76,7 @@ def nodes(fleet: FleetView, ages: Mapping[str, float], room: int, width: int, si
 
 
 def _state(node: NodeView, severity: Severity, signs: Signs) -> Text:
-    """Of the verdict that is worse."""
+    """Render the node's state cell from its worst verdict."""
     verdict = max(node.verdicts, key=lambda each: rank(each.severity))
     words = "drift" if rank(severity) > rank(verdict.severity) else verdict.state.replace("-", " ")
     if severity is Severity.OK:
@@ -135,7 +138,7 @@ def _missing(unread: Unread) -> str:
 
 
 def _power(system: System | None) -> list[str]:
-    """What the firmware of a Raspberry Pi holds back."""
+    """Return the names of the Raspberry Pi firmware's active throttling flags."""
     flags = system.throttling if system is not None else None
     if flags is None:
         return []

@@ -1,4 +1,4 @@
-"""`vagusctl nodes`: all nodes, and adding or removing one by a line."""
+"""`vagusctl nodes`, which lists, adds, removes and exports nodes."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from vagus_controller.ctl.client import Client, CtlError, decode
 from vagus_controller.ctl.output import Json, show
 from vagus_controller.views import AddedView, JoiningView, LineView, NodeView
 
-# What the inventory has without being told.
+# The `vagusctl nodes` command group. Without a subcommand it lists the nodes.
 
 nodes = typer.Typer(
     help="List nodes with their state and load; add or remove a node.",
@@ -89,7 +89,7 @@ def nodes_export(
 
 
 def as_inventory(node: AddedView) -> str:
-    # Not at the top: it loads the controller's settings, which slows every other command.
+    # Imported here because it loads the controller's settings module, which would slow down every other command.
     from vagus_controller.joining.settings import TUNNEL_PORT, own_port
 
     host, _, port = node.endpoint.rpartition(":")
@@ -101,9 +101,9 @@ def as_inventory(node: AddedView) -> str:
         "vagus_backup_port": int(port) if port else own_port(node.backup_addresses[0]),
     }
     given = {key: value for key, value in values.items() if value not in ("", TUNNEL_PORT)}
-    # A text or list of JSON is one of YAML.
+    # JSON strings and lists are also valid YAML.
     texts = {key: codec.dumps(value, ensure_ascii=False) for key, value in given.items()}
-    # Ansible would evaluate it as a template.
+    # Mark values that contain "{" as !unsafe, or Ansible would evaluate them as templates.
     lines = [f"{key}: {'!unsafe ' if '{' in text else ''}{text}" for key, text in texts.items()]
     ssh = f"ansible_host: {codec.dumps(host.strip('[]'))}" if host else "# ansible_host: the node's SSH address"
     return f"vagus_nodes:\n  hosts:\n    {node.name}:\n" + "".join(f"      {line}\n" for line in (ssh, *lines))

@@ -1,4 +1,4 @@
-"""What commands of vagusctl share: their answer as tables or as the API's JSON, and durations as people write them."""
+"""Helpers shared by vagusctl's commands: printing tables or JSON, and parsing durations and numbers."""
 
 from __future__ import annotations
 
@@ -28,13 +28,13 @@ def show(json: bool, data: bytes, kind: type[T], draw: Callable[[Console, T], No
 
 
 def new_console(*, stderr: bool = False) -> Console:
-    # Into a pipe or file a row is a line, with all its columns.
+    # In a pipe or file, use an unlimited width so that each row is one line with all its columns.
     wide = None if sys.stdout.isatty() or "COLUMNS" in os.environ else 1_000_000
     return Console(stderr=stderr, width=wide, highlight=False, markup=False, emoji=False)
 
 
 def seconds_of(words: str, option: str) -> float:
-    """Seconds of "2h", "90s", "1h30m". Raises CtlError."""
+    """Parse a duration such as "2h", "90s" or "1h30m" into seconds. Raise `CtlError` if it is invalid."""
     plain = "".join(words.split())
     if not re.fullmatch(r"(\d{1,6}(s|min|m|h|d))+", plain, re.ASCII):
         raise CtlError(f"{option}: expected a duration such as 45s, 30m, 2h, 1d or 1h30m, not '{words[:60]}'", 2)
@@ -42,7 +42,10 @@ def seconds_of(words: str, option: str) -> float:
 
 
 def number_of(words: str | None, option: str, units: dict[str, float]) -> float | None:
-    """Of "1.5", "1,5" or "90 %", divided by what `units` has for its unit. Raises CtlError."""
+    """Parse a number such as "1.5", "1,5" or "90 %", and divide it by the entry in `units` for its unit.
+
+    Raise `CtlError` if it is invalid or ambiguous.
+    """
     if words is None:
         return None
     found = re.fullmatch(r"\+?((?:\d+[.,]?\d*|[.,]\d+)(?:e[-+]?\d\d?)?)\s*(\D*)", words.strip().lower())

@@ -1,4 +1,4 @@
-"""The fleet as `vagusctl watch` knows it: what the stream told, folded into one picture. Pure; time is monotonic."""
+"""The state behind `vagusctl watch`, built from the event stream. It does no I/O, and all times are monotonic."""
 
 from __future__ import annotations
 
@@ -18,21 +18,24 @@ _MOST_ENTRIES: Final = 200
 
 
 class Picture(Struct, frozen=True, kw_only=True):
-    """`heard_at`: when the controller last said anything. `trouble`: why it cannot be heard, "" while it can."""
+    """Everything that `vagusctl watch` knows about the fleet.
+
+    `heard_at` is the time of the controller's last message. `trouble` is the connection error, or "" while connected.
+    """
 
     fleet: FleetView | None = None
-    # Since when each part of the fleet is as it is here: its ages count from then.
+    # When the fleet's header, each node and each pair were last updated. Displayed ages advance from these times.
     head_at: float = 0.0
     nodes_at: Mapping[str, float] = {}
     pairs_at: Mapping[str, float] = {}
-    # newest first
+    # Recent events and ledger entries, newest first.
     entries: tuple[Entry, ...] = ()
     heard_at: float = 0.0
     trouble: str = ""
 
 
 def heard(picture: Picture, told: FleetView | FleetChange | Entry | None, now: float) -> Picture:
-    """With one more message; None: one that says nothing but that the controller is there."""
+    """Return the picture with one stream message applied. None only shows that the controller is alive."""
     picture = replace(picture, heard_at=now, trouble="")
     match told:
         case FleetView():
@@ -51,7 +54,7 @@ def with_entries(picture: Picture, entries: Iterable[Entry]) -> Picture:
 
 
 def changed(fleet: FleetView, change: FleetChange) -> FleetView:
-    """What the fleet is after the change: the picture that the controller had when it told it."""
+    """Apply an incremental change to the fleet view, reproducing the controller's full view."""
     nodes = {node.name: node for node in fleet.nodes} | {node.name: node for node in change.nodes}
     pairs = {pair.name: pair for pair in fleet.pairs} | {pair.name: pair for pair in change.pairs}
     for name in change.gone_nodes:

@@ -1,7 +1,7 @@
-"""The screen of `vagusctl watch`: the same picture as the fleet page, in as many lines as the terminal has.
+"""Draws the screen of `vagusctl watch`: the content of the fleet page, fitted to the terminal.
 
-Pure: the picture, the size and two clocks in; lines out, the most urgent first. Sections share the room that is left,
-and each counts what it has no room for.
+This module does no I/O. It takes the picture, the terminal size and two clock values, and returns lines with the most
+urgent information first. The sections share the remaining space, and each shows a count of what did not fit.
 """
 
 from __future__ import annotations
@@ -22,23 +22,23 @@ from vagus_controller.hours import with_zone
 from vagus_controller.records import Severity
 from vagus_controller.views import EventEntry, FleetView, QuorumView
 
-# The controller speaks at least every three seconds.
+# Seconds without a message before the data is marked as stale. The controller sends at least every 3 s.
 STALE_AFTER_S: Final = 6.0
-# etcd's heartbeat is 100 ms; a read that waits that long for a disk costs leaders.
+# An etcd read that takes this long is flagged. etcd's heartbeat is 100 ms, so a disk this slow causes elections.
 _SLOW_READ_S: Final = 0.1
 _BUSY_DISK: Final = 0.9
 _SUMMARY_LINES: Final = 2
-# One more incident, or pause, for each so many lines of the terminal.
+# The screen shows one more incident or pause for every this many lines of terminal height.
 _LINES_PER_INCIDENT: Final = 8
 _LINES_PER_PAUSE: Final = 12
-# From here on there is room for what is well too.
+# From this terminal height on, the screen also shows healthy details.
 _TALL: Final = 32
-# What a section takes of the room, in turns, until it has what it wants.
+# The lines that each section gets per round when the space is shared out.
 _LINKS_STEP, _NODES_STEP, _ENTRIES_STEP = 2, 1, 1
 
 
 def draw(picture: Picture, width: int, height: int, now: float, at: float, signs: Signs) -> Text:
-    """`now`: monotonic, as the picture's own times; `at`: epoch seconds, for display."""
+    """Draw the whole screen. `now` is monotonic like the picture's times, and `at` is the Unix time to display."""
     lines = [_title(picture, width, now, at, signs)]
     if picture.trouble:
         lines += [text(line, Severity.CRITICAL) for line in _wrapped(picture.trouble, width, _SUMMARY_LINES)]
@@ -57,7 +57,7 @@ def draw(picture: Picture, width: int, height: int, now: float, at: float, signs
 
 
 def _title(picture: Picture, width: int, now: float, at: float, signs: Signs) -> Text:
-    """Whose picture it is, and how fresh; where there is no room for both, how fresh."""
+    """Draw the title line with the fleet's name and the connection status. The name is cut first."""
     silent = now - picture.heard_at
     if picture.trouble:
         age = f"; data is {duration(silent)} old" if picture.fleet is not None else ""
@@ -79,7 +79,7 @@ def _part(fleet: FleetView) -> str:
     return f"mode {fleet.mode}" if fleet.leads else f"standby: {fleet.standing}"
 
 
-# --- what fills the top ---------------------------------------------------------------------------------------------
+# --- summary at the top ----------------------------------------------------------------------------------------------
 
 
 def _top(picture: Picture, fleet: FleetView, width: int, height: int, now: float, signs: Signs) -> list[Text]:
@@ -158,7 +158,7 @@ def _margin(found: QuorumView) -> str:
 
 
 def _member(found: QuorumView, position: int, signs: Signs) -> tuple[str, bool]:
-    """In words, and whether it is bad."""
+    """Return a description of one etcd member, and whether it has a problem."""
     member = found.members[position]
     etcd = member.etcd
     if etcd is None:
@@ -173,7 +173,7 @@ def _member(found: QuorumView, position: int, signs: Signs) -> tuple[str, bool]:
 
 
 def _slow(fleet: FleetView) -> list[str]:
-    """Members that seem to wait for their disk."""
+    """Return warnings for the etcd members that seem to be slowed by their disk."""
     systems = {node.name: node.report.system for node in fleet.nodes if node.report is not None}
     found = []
     for member in fleet.quorum.members:
@@ -186,14 +186,14 @@ def _slow(fleet: FleetView) -> list[str]:
     return found
 
 
-# --- what shares the rest -------------------------------------------------------------------------------------------
+# --- links, nodes and events -----------------------------------------------------------------------------------------
 
 
 def _sections(
     picture: Picture, fleet: FleetView, width: int, room: int, now: float, at: float, signs: Signs
 ) -> list[Text]:
     wants = [max(len(fleet.pairs), 1), max(len(fleet.nodes), 1), max(len(picture.entries), 1)]
-    # A section with less than its heading and a few lines is none.
+    # Show only as many sections as have room for a heading and three lines.
     count = max(min(len(wants), room // 4), 0)
     given = share(room - count, wants[:count], (_LINKS_STEP, _NODES_STEP, _ENTRIES_STEP))
     lines: list[Text] = []
@@ -207,7 +207,7 @@ def _sections(
 
 
 def share(room: int, wants: Sequence[int], steps: Sequence[int]) -> list[int]:
-    """What each gets of the room: in turns, by its step, until it has what it wants."""
+    """Share `room` lines round-robin: each section gets its step per round, up to what it wants."""
     given = [0] * len(wants)
     while room > 0 and given != list(wants):
         for number, (want, step) in enumerate(zip(wants, steps, strict=False)):
@@ -230,7 +230,7 @@ def _entries(entries: Sequence[Entry], room: int, width: int, at: float, signs: 
 
 
 def _entry(entry: Entry, at: float, signs: Signs) -> Text:
-    # Of today the time is enough.
+    # Omit the date for entries from the last 12 hours.
     when = moment(entry.at)
     when = when.partition(" ")[2] or when if abs(at - entry.at) < 12 * 3600 else when
     if isinstance(entry, EventEntry):
@@ -243,6 +243,6 @@ def _entry(entry: Entry, at: float, signs: Signs) -> Text:
 
 
 def _wrapped(words: str, width: int, most: int) -> list[str]:
-    """At most so many lines; the last of them holds the rest, for whoever cuts it."""
+    """Wrap text into at most `most` lines. The last line holds all remaining text, for the caller to truncate."""
     lines = wrap(words, max(width, 8)) or [""]
     return [*lines[: most - 1], " ".join(lines[most - 1 :])] if len(lines) > most else lines

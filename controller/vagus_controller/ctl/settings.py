@@ -1,4 +1,4 @@
-"""`vagusctl windows` and `vagusctl settings`: what operators set up without the settings file."""
+"""`vagusctl windows`, `thresholds` and `settings`, which change settings without editing the settings file."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _OPTIONS: Final = {"help_option_names": ["-h", "--help"]}
 
 
 class Version(Struct):
-    """Of the API's answer, what is shown."""
+    """The fields of a settings version in the API's response that vagusctl displays."""
 
     number: int
     at: float
@@ -93,7 +93,7 @@ def channel_body(
     repeat: str | None,
     recovery: bool | None,
 ) -> dict[str, Any]:
-    """What was given."""
+    """Build the request body for a notification channel from the options that were given."""
     lists = {"severities": severities, "kinds": kinds, "sites": sites, "quiet": quiet}
     body: dict[str, Any] = {key: [each for each in found if each] for key, found in lists.items() if found}
     if repeat is not None:
@@ -109,7 +109,7 @@ def _client(context: typer.Context) -> Client:
 
 
 def warn_unmatched(context: typer.Context) -> None:
-    # Older controllers lack the route.
+    # Ignore errors, because older controllers lack this API route.
     with suppress(CtlError):
         for warning in decode(_client(context).ask("GET", "/settings/warnings"), list[str]):
             typer.echo(f"warning: {tables.text(warning).plain}", err=True)
@@ -168,7 +168,7 @@ def thresholds_list(context: typer.Context, json: Json = False) -> None:
 
 
 def _option_per_limit(command: Callable[..., None]) -> Callable[..., None]:
-    """Typer reads options from the signature: replace its `**typed` with one for each threshold."""
+    """Replace the command's `**typed` parameter with one option per threshold, since Typer reads the signature."""
     *parameters, _ = inspect.signature(command, eval_str=True).parameters.values()
     for each in LIMITS:
         default = f" Default: {each.default * each.factor:g}." if each.default else ""
@@ -202,7 +202,7 @@ def thresholds_set(context: typer.Context, site: Site = None, node: Node = None,
 
 @settings.command("versions")
 def settings_versions(context: typer.Context, json: Json = False) -> None:
-    """Changes, newest first, with author and time."""
+    """List changes, newest first, with author and time."""
     show(json, _client(context).ask("GET", "/settings/versions"), list[Version], _versions)
 
 

@@ -1,4 +1,4 @@
-"""What the parts of the screen are made of: signs that are told apart without colour, and lines of cells. Pure."""
+"""Building blocks for the `vagusctl watch` screen: symbols that are distinct without colour, and rows of cells."""
 
 from __future__ import annotations
 
@@ -12,7 +12,11 @@ from vagus_controller.records import Severity
 
 
 class Signs(NamedTuple):
-    """One letter each. `traffic`: both ends send by the path; `half`: one does; `proven` and `bare`: a standby."""
+    """The single-character symbols on the screen.
+
+    `traffic` marks a path that both ends use, and `half` a path that one end uses. `proven` and `bare` mark a proven
+    and an unproven standby.
+    """
 
     severity: Mapping[Severity, str]
     traffic: str
@@ -23,7 +27,7 @@ class Signs(NamedTuple):
 
 _IN_ORDER: Final = (Severity.OK, Severity.INFO, Severity.WARNING, Severity.CRITICAL, Severity.UNKNOWN)
 SIGNS: Final = Signs(dict(zip(_IN_ORDER, "✓»!✗?", strict=True)), "▶", "▷", "●", "○")
-# For a terminal whose letters are few.
+# ASCII symbols, for terminals without Unicode support.
 PLAIN: Final = Signs(dict(zip(_IN_ORDER, "+>!X?", strict=True)), "T", "t", "s", "-")
 
 _RANK: Final = {
@@ -53,13 +57,13 @@ def plural(count: int, one: str) -> str:
 
 
 def counted(what: str, moods: Sequence[Severity]) -> str:
-    """The title of a section: how many there are, and how many of them need somebody."""
+    """Return a section title with the number of items and how many of them are unhealthy."""
     bad = sum(map(troubled, moods))
     return f"{what} {len(moods)}, {bad} unhealthy" if bad else f"{what} {len(moods)}"
 
 
 def rest(moods: Iterable[Severity]) -> Text:
-    """The line for what had no room."""
+    """Return the "and N more" line for the items that did not fit."""
     hidden = list(moods)
     bad = sum(map(troubled, hidden))
     words = f"and {len(hidden)} more, {bad} of them unhealthy" if bad else f"and {len(hidden)} more, all healthy"
@@ -67,7 +71,7 @@ def rest(moods: Iterable[Severity]) -> Text:
 
 
 def row(cells: Sequence[Text | str], widths: Sequence[int], style: str = "") -> Text:
-    """One line: each cell in its width."""
+    """Join cells into one line, padding or truncating each to its width."""
     line = Text(style=style, no_wrap=True)
     for number, (cell, width) in enumerate(zip(cells, widths, strict=True)):
         part = text(cell) if isinstance(cell, str) else cell.copy()

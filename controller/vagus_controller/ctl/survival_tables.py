@@ -1,4 +1,4 @@
-"""`vagusctl survival` and `vagusctl kubernetes` for a terminal."""
+"""Renders the output of `vagusctl survival` and `vagusctl kubernetes`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Views as tables and sentences for a terminal. What comes from the fleet is text: no markup, no control characters."""
+"""Renders API views as tables and sentences for a terminal.
+
+Data from the fleet is treated as plain text: markup is not interpreted and control characters are replaced.
+"""
 
 from __future__ import annotations
 
@@ -60,14 +63,14 @@ def _size(value: float) -> str:
 
 
 def transport(path: PathView) -> str:
-    """LAN, direct, or via whom; "" if unknown."""
+    """Return how the link is connected: "LAN", "direct" or "via RELAY"; "" if unknown."""
     if path.relayed_by:
         return f"via {path.relayed_by}"
     return "LAN" if path.transport == "lan" else path.transport
 
 
 def relaying(node: NodeView) -> list[str]:
-    """What the node relays, a phrase for each path."""
+    """Return one phrase for each path on which the node relays traffic."""
     return [
         f"relays {len(each.pairs)} pair{'' if len(each.pairs) == 1 else 's'} on {each.path}"
         + ("" if each.bps is None or each.bytes is None else f": {_size(each.bps)}/s, {_size(each.bytes)} in total")
@@ -83,7 +86,7 @@ def relays(console: Console, found: Sequence[NodeView]) -> None:
 
 
 def moment(at: float) -> str:
-    """In UTC, as whatever the controller writes: a fleet has no time zone of its own."""
+    """Format a Unix time in UTC, as the controller does everywhere, because a fleet spans time zones."""
     try:
         return time.strftime("%m-%d %H:%M:%S", time.gmtime(at))
     except (OverflowError, ValueError, OSError):
@@ -91,7 +94,7 @@ def moment(at: float) -> str:
 
 
 def table(console: Console, columns: Sequence[Column], rows: Iterable[Sequence[Text | str]], empty: str) -> None:
-    """`rows` hold a cell for every column, shown or not."""
+    """Print a table, or `empty` if there are no rows. Each row has a cell for every column, shown or not."""
     cells = [[text(cell) if isinstance(cell, str) else cell for cell in row] for row in rows]
     grid.table(console, columns, cells, text(empty))
 
@@ -192,8 +195,10 @@ def _node_row(node: NodeView, sensors: Sequence[Sensor]) -> tuple[Text | str, ..
 
 
 def links(console: Console, found: Sequence[PairView], *, told: bool = False) -> None:
-    """The table, and beneath it, a line each, why something is not as it should be. `told`: what needs attention was
-    listed before."""
+    """Print the table of links, followed by one line of explanation per problem.
+
+    `told` is true if the warnings and critical verdicts were already printed, so that they are skipped here.
+    """
     columns = (
         *(Column("pair"), Column("path"), Column("state"), Column("transport"), Column("rtt", 1), Column("loss", 2)),
         *(Column("standby", 3), Column("traffic"), Column("status")),
@@ -232,9 +237,9 @@ def _link_row(pair: PairView, path: PathView) -> tuple[Text | str, ...]:
 
 
 def slower(path: PathView, field: str) -> float | None:
-    """The figure of the end that has it worse."""
+    """Return the higher of both ends' values for a link measurement, or None if there is none."""
     links = [end.link for end in path.ends if end.link is not None]
-    # A dead link has no round trip, though its agents remember the last one.
+    # A dead link has no round-trip time, although its agents still report the last one.
     if field == "rtt_s" and any(link.state == "down" for link in links):
         return None
     values = [getattr(link, field) for link in links]
@@ -279,7 +284,7 @@ def quorum(console: Console, found: QuorumView) -> None:
 
 
 def nothing(words: str, about: str | None) -> str:
-    """For an empty table: a name that nobody has looks just the same."""
+    """Return the message for an empty table. With a name filter, add a hint, since a typo gives the same result."""
     return f"{words} about {about}; `vagusctl nodes` and `links` list the names" if about else words
 
 
@@ -343,7 +348,7 @@ _STEP_STYLES: Final = {
 
 
 def plan(console: Console, found: PlanView) -> None:
-    """One plan: what it does, its stages in order, what is checked, what stops it."""
+    """Print one plan: what it does, its stages, its checks and what blocks it."""
     number = f"plan {found.id}, " if found.id else ""
     console.print(text(f"{number}{found.state}: {found.what} ({found.reason})", _PLAN_STYLES[found.state]))
     if found.outcome:
@@ -412,7 +417,7 @@ def drills(console: Console, found: Sequence[DrillView]) -> None:
 
 
 def _last_drill(name: str, last: LastDrill, at: float) -> str:
-    """`at`: what time it is there; this machine's clock may be another."""
+    """Describe a pair's last drill. `at` is the controller's time, which may differ from this machine's."""
     when = f" {duration(max((at or time.time()) - last.at, 0))} ago" if last.at else ""
     return f"{name}: last drill{when}: {'ok' if last.ok else 'aborted'}: {last.words}"
 
@@ -448,7 +453,7 @@ def why(console: Console, found: WhyView) -> None:
 
 
 def causes(incident: IncidentView) -> list[str]:
-    """What came of what, and what is not known."""
+    """Return lines that explain the incident's cause and list what is still unknown."""
     return [f"why: {incident.why}"] * bool(incident.why) + [f"unknown: {doubt}" for doubt in incident.doubts]
 
 

@@ -1,4 +1,4 @@
-"""`vagusctl upgrade`: node by node, behind the health gate that rollout.yml uses too."""
+"""`vagusctl upgrade`, which upgrades nodes one by one with the same health checks as Ansible's rollout.yml."""
 
 from __future__ import annotations
 
@@ -18,7 +18,8 @@ from vagus_controller.views.upgrades import UpgradesView
 from vagus_protocol.upgrades import TRIAL_S, Action, Order, State
 
 _EVERY_S: Final = 2.0
-# A node asks for orders every 10 s, and the controller forgets one after a minute.
+# Seconds without news from a node before its upgrade counts as stalled. A node polls for orders every 10 s, and the
+# controller forgets it after a minute.
 _SILENT_S: Final = 30.0
 _WORK_S: Final = 3600.0
 _BY_ITSELF: Final = f"rolls back by itself within {TRIAL_S / 60 + 1:.0f} minutes"
@@ -56,7 +57,7 @@ def _say(text: str) -> None:
 
 
 class Rollout:
-    """Its methods raise CtlError."""
+    """Upgrades or rolls back nodes one by one. Its methods raise `CtlError` on failure."""
 
     def __init__(
         self,
@@ -113,7 +114,7 @@ class Rollout:
     def _to_upgrade(
         self, names: list[str], states: dict[str, State], picture: health_gate.Picture, version: str
     ) -> tuple[list[str], list[str]]:
-        """The nodes in their order, and those that take no orders."""
+        """Return the nodes to upgrade in order, and the outdated nodes that do not accept remote upgrades."""
         if not version:
             raise CtlError("the controller offers no release: it needs [join]; see docs/maintenance.md#upgrade")
         if picture["fleet"]["version"] != version:
@@ -129,7 +130,10 @@ class Rollout:
         return health_gate.order(queue, next(iter(on_trial), ""), last), [n for n in outdated if n not in states]
 
     def _to_roll_back(self, names: list[str], states: dict[str, State]) -> tuple[list[str], list[str]]:
-        """Not a controller's machine: the release before may not know these orders."""
+        """Return the nodes to roll back, and the nodes that must be skipped.
+
+        A controller's machine is skipped, because the previous release may not support upgrade orders.
+        """
         left = [name for name in names if name not in states or states[name].controller]
         able = [name for name in names if name not in left]
         return [name for name in able if states[name].previous not in ("", states[name].active)], left
@@ -175,7 +179,7 @@ class Rollout:
         return state
 
     def _carry_out(self, name: str, order: Order) -> State:
-        """The node's state when it has finished."""
+        """Send an order to a node, wait until the node has carried it out, and return its state."""
         began = heard = self._clock()
         step = ""
         while self._clock() - heard < _SILENT_S and self._clock() - began < _WORK_S:
@@ -199,7 +203,7 @@ class Rollout:
         )
 
     def _watch(self, name: str, version: str, before: dict[str, Any], order: Order) -> list[str]:
-        """What is not healthy in the end."""
+        """Wait for the fleet to be healthy. Return the remaining problems on timeout, or an empty list on success."""
         self._say(f"  Waiting until the fleet has been healthy for {self._steady_s:.0f} s")
         watch = health_gate.Watch(before, {name: version}, "", self._steady_s, self._timeout_s, self._clock())
         while True:
@@ -213,7 +217,7 @@ class Rollout:
             self._sleep(_EVERY_S)
 
     def _repeat(self, name: str, order: Order) -> None:
-        """A controller that has restarted refuses until the node has asked again."""
+        """Send the order again and ignore refusals, since a restarted controller refuses until the node polls."""
         try:
             self._client.ask("POST", "/upgrades", {"node": name, "id": order.id, "action": order.action})
         except CtlError as error:

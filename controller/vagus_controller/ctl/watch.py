@@ -1,4 +1,4 @@
-"""`vagusctl watch`: the stream, as a live screen on a terminal or a line at a time, for as long as one looks."""
+"""`vagusctl watch`, which shows the controller's event stream as a live screen or line by line."""
 
 from __future__ import annotations
 
@@ -32,15 +32,19 @@ _KINDS: Final[dict[str, type[FleetView | FleetChange | Entry]]] = {
     "ledger": LedgerEntry,
 }
 _ENTRIES: Final = 100
-# News is drawn so soon, ages that grow so often, and a new size of the terminal at the next look.
+# Seconds between redraws when there is new data, between redraws that only update ages, and between checks for a
+# resized terminal.
 _DRAW_EVERY_S: Final = 0.5
 _AGES_EVERY_S: Final = 1.0
 _LOOK_EVERY_S: Final = 0.1
 
 
 def messages(client: Client, last_id: str, *, known: bool) -> Iterator[Message | CtlError]:
-    """The stream, over every reconnection; why it broke, each time. Raises CtlError where it never began: then a wrong
-    address is likelier than a controller that restarts. `known`: it answered before."""
+    """Yield the stream's messages across reconnects, and a `CtlError` each time the connection breaks.
+
+    Raise `CtlError` if the token is refused, or if the controller has never answered, which suggests a wrong address
+    and not a restart. `known` is true if it has answered before.
+    """
     failures = 0
     while True:
         try:
@@ -57,7 +61,7 @@ def messages(client: Client, last_id: str, *, known: bool) -> Iterator[Message |
         failures += 1
 
 
-# --- a line at a time -----------------------------------------------------------------------------------------------
+# --- line-by-line output ---------------------------------------------------------------------------------------------
 
 
 def lines(client: Client, console: Console, *, json: bool) -> None:
@@ -85,14 +89,14 @@ def lines(client: Client, console: Console, *, json: bool) -> None:
             console.print(tables.ledger_line(decode(message.data, LedgerEntry)))
 
 
-# --- a live screen --------------------------------------------------------------------------------------------------
+# --- live screen -----------------------------------------------------------------------------------------------------
 
 
 def screen(client: Client, console: Console) -> None:
-    """Until Ctrl-C, or what only a person can mend: then the terminal is as it was before."""
+    """Show the live screen until Ctrl-C or a fatal error, then restore the terminal."""
     events = decode(client.ask("GET", "/events", limit=_ENTRIES), list[EventEntry])
     ledger = decode(client.ask("GET", "/ledger", limit=_ENTRIES), list[LedgerEntry])
-    # What comes between these answers and the stream is in the stream.
+    # Resume the stream from these IDs, so that no entry is missed between the two requests and the stream.
     last_id = f"{events[0].id if events else 0}-{ledger[0].id if ledger else 0}"
     queue: Queue[Message | BaseException] = Queue(1000)
     threading.Thread(target=_read, args=(client, last_id, queue), daemon=True).start()
@@ -113,7 +117,7 @@ def screen(client: Client, console: Console) -> None:
 
 
 def _read(client: Client, last_id: str, queue: Queue[Message | BaseException]) -> None:
-    """In a thread of its own, so that the screen says how old its picture is while nothing comes."""
+    """Read the stream into `queue`. This runs in a thread, so that the screen keeps updating while nothing arrives."""
     try:
         for message in messages(client, last_id, known=True):
             queue.put(message)
@@ -122,7 +126,7 @@ def _read(client: Client, last_id: str, queue: Queue[Message | BaseException]) -
 
 
 def _listened(queue: Queue[Message | BaseException], picture: Picture) -> Picture:
-    """With all that has come, after a short wait for more."""
+    """Wait briefly for messages, and return the picture with all queued messages applied."""
     wait: float | None = _LOOK_EVERY_S
     while True:
         try:
