@@ -1,1 +1,1 @@
-"""What outlives a restart and is looked back at: events, the ledger, incidents, and charts."""
+"""The controller's history on disk: events, the ledger, incidents and charts."""

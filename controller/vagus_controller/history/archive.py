@@ -1,14 +1,14 @@
-"""Figures over time, on disk beside the store: a file of its own with SQLite, tables of its own with PostgreSQL.
+"""Stores metrics over time for charts: in a separate file with SQLite, or in separate tables with PostgreSQL.
 
     report ─► take ─► sample ─► row of a minute ─► row of ten minute records ─► row of six hour records
 
-Nothing here may delay a failover or end the daemon. `take`, in the event loop, only remembers which reports to look at,
-of each node one in ten seconds: what they say of PSI and loss are windows of ten seconds anyway. One writer thread does
-the rest, in small steps, with a breath after each for the event loop. A disk that does not work makes `problem` say
-so, and is tried again; the samples of the last minutes wait in memory.
+Nothing here may delay a failover or crash the daemon. `take` runs in the event loop and only queues reports, one per
+node every ten seconds; their PSI and loss values cover ten seconds anyway. A writer thread does the rest in small
+steps, and yields to the event loop after each. If the disk fails, `problem` reports it and the writer retries, while
+the samples of the last minutes wait in memory.
 
-Rows are keyed by the controller's wall clock, for display. A time that comes twice, since the clock was set back, is
-kept twice as it came.
+Rows are keyed by the controller's wall clock, for display. If the clock is set back, both passes through the same time
+are kept.
 """
 
 from __future__ import annotations
@@ -43,31 +43,31 @@ from vagus_protocol.messages import Observed, Report
 log = logging.getLogger("vagus.history")
 
 SCHEMA_VERSION: Final = 1
-# What `best_step` keeps to.
+# The maximum number of chart points that `best_step` allows.
 MOST_SLOTS: Final = 1500
-# A row's id is its node's number, the second at which it begins, and how often the clock was set back (modulo eight):
-# so a node's rows lie together, in order of time, and a second pass of an hour has ids of its own.
+# A row's ID combines the node's number, the row's start second, and how often the clock was set back (modulo 8). A
+# node's rows are therefore stored together in time order, and a repeated hour gets its own IDs.
 _PASS_BITS: Final = 3
 _NODE_BITS: Final = 34 + _PASS_BITS
 _TURNS: Final = RAW.record_s
-# Reports that wait for the writer, and samples of one node that wait for a disk that does not work: 15 minutes.
+# Limits on the reports queued for the writer, and on one node's samples (15 minutes) kept while the disk fails.
 _MOST_QUEUED: Final = 10_000
 _MOST_WAITING: Final = 90
 _LOOK_S: Final = 1.0
-# For the event loop, after some samples and each node's rows: half a millisecond of work.
+# The writer sleeps this long after about half a millisecond of work, so that the event loop can run.
 _BREATH_S: Final = 0.0005
 _AT_A_TIME: Final = 5
 _BATCH: Final = 50
 _PRUNE_EVERY_S: Final = 600.0
-# A clock that jumped by more is not trusted with what is old before it has run so long.
+# After the wall clock jumps by more than `_JUMP_S`, no old rows are pruned until it has been steady for `_TRUST_S`.
 _JUMP_S: Final = 60.0
 _TRUST_S: Final = 590.0
 _SHRINK: Final = 0.9
-# Of PostgreSQL: what a row takes beside its data, with its index; and how much more all take, in pages not quite full.
+# PostgreSQL size estimates: the overhead per row including its index, and a factor for partly filled pages.
 _ROW_BYTES: Final = 60
 _PAGES: Final = 1.15
 _STOP_WAIT_S: Final = 5.0
-# Bytes of a row after decompression. The largest real row, for a node with 160 links, has less than a megabyte.
+# Maximum bytes of a row after decompression. The largest real row, for a node with 160 links, is under a megabyte.
 _MAX_EXPANDED: Final = 16 << 20
 
 _metadata = sa.MetaData()
@@ -79,7 +79,7 @@ _nodes = sa.Table(
     sa.Column("id", _Id, primary_key=True, autoincrement=False),
     sa.Column("name", sa.String, nullable=False, unique=True),
 )
-# Up to when all finer rows are in the level's.
+# For each level, the time up to which the finer rows have been rolled up into it.
 _marks = sa.Table(
     "history_marks",
     _metadata,
@@ -108,7 +108,7 @@ class _Taken(NamedTuple):
 
 
 class _Move(NamedTuple):
-    """What was taken before this, from `since` to `until`, belongs `by_s` later."""
+    """A clock correction: shift the samples taken from `since` to `until` by `by_s` seconds."""
 
     since: int
     until: int
@@ -116,7 +116,7 @@ class _Move(NamedTuple):
 
 
 class Archive:
-    """views.Charts, and what writes it. `start` before use, `stop` to flush."""
+    """Writes the chart data and implements `Charts` for reading it. Call `start` before use and `stop` to flush."""
 
     def __init__(self, store_url: str, settings: History) -> None:
         self._database = Database(beside(store_url), _metadata, _schema, SCHEMA_VERSION)
@@ -126,35 +126,35 @@ class Archive:
             HOUR: settings.hour_days * 86400,
         }
         self._most_bytes = settings.max_mb * 1_000_000
-        # The time by which rows are old, when it is not the one that `take` is given.
+        # Returns an upper limit for the time against which rows expire, in case the clock given to `take` is ahead.
         self.aged: Callable[[], float] = lambda: math.inf
         self._engine: Engine | None = None
-        # the event loop's
+        # Used only by the event loop.
         self._turns: list[list[str]] = [[] for _ in range(_TURNS)]
         self._turn_of: dict[str, int] = {}
         self._reported: dict[str, float] = {}
         self._second = 0
-        # how often the wall clock was set back
+        # How often the wall clock was set back.
         self._turned = 0
-        # wall clock minus monotonic, and since when it is so
+        # The offset of the wall clock from the monotonic clock, and the time of its last jump.
         self._ahead = 0.0
         self._steady_since = 0.0
-        # between the two
+        # Shared between the event loop and the writer thread.
         self._queue: deque[_Taken | _Move] = deque(maxlen=_MOST_QUEUED)
         self._clock = (0.0, 0.0)
         self._stopping = threading.Event()
-        # the writer's, read by others under the lock
+        # Written by the writer thread, and read by other threads under the lock.
         self._lock = threading.Lock()
         self._waiting: dict[str, list[Sample]] = {}
         self._sparks: dict[str, charts.Spark] = {}
         self._numbers: dict[str, int] = {}
         self._until = dict.fromkeys((MINUTE, HOUR), 0)
-        # the writer's alone
+        # Used only by the writer thread.
         self._sampler = Sampler()
         self._moves: list[_Move] = []
         self._restored = False
         self._prune_at = 0.0
-        # what is left of the configured ages where the disk's bound asks for less
+        # The fraction of the configured retention that is kept. It drops below 1 when the size limit is reached.
         self._share = 1.0
         self._lost = 0
         self._problem = ""
@@ -162,29 +162,29 @@ class Archive:
 
     @property
     def problem(self) -> str:
-        """Why charts are not on disk, and what to do; "" when all is well."""
+        """Why chart data is not being saved and how to fix that; "" if saving works."""
         return self._problem or self._database.hanging("charts are")
 
     @property
     def note(self) -> str:
-        """As the store's."""
+        """Where chart data is kept while a newer release's database is left untouched; "" in the normal case."""
         return self._database.note("charts are")
 
-    # --- life ----------------------------------------------------------------------------------------------------
+    # --- starting and stopping ---------------------------------------------------------------------------------------
 
     def start(self) -> None:
-        """Starts the writer, which opens the database. A disk that hangs is not waited for."""
+        """Start the writer thread, which opens the database. This does not wait indefinitely for a hung disk."""
         self._writer = self._database.writer("vagus-history", self._begin, self._work)
 
     def _begin(self) -> None:
         try:
             self._open()
         except Exception as error:
-            # The writer tries again, and knows a bug from a disk.
+            # Catch everything here. The writer retries, and then tells bugs apart from disk errors.
             self._failed(error)
 
     def stop(self) -> None:
-        """Writes what waits, at most 5 s long."""
+        """Flush pending samples and stop the writer; give up after 5 s."""
         self._stopping.set()
         if self._writer is not None:
             self._writer.join(_STOP_WAIT_S)
@@ -202,10 +202,10 @@ class Archive:
         if previous is not None:
             previous.dispose()
 
-    # --- the event loop's ----------------------------------------------------------------------------------------
+    # --- called from the event loop ----------------------------------------------------------------------------------
 
     def take(self, nodes: Mapping[str, NodeState], now: float, wall: float) -> None:
-        """At least once a second: of a tenth of the nodes each second, the newest report if it was not taken yet."""
+        """Queue the newest unsampled report from a tenth of the nodes. Call this at least once a second."""
         if abs(wall - now - self._ahead) > _JUMP_S:
             self._steady_since = now
         self._ahead = wall - now
@@ -230,12 +230,15 @@ class Archive:
                 self._queue.append(_Taken(name, at, state.payload, state.observed))
 
     def move(self, since: float, until: float, by_s: float) -> None:
-        """The clock was wrong by `by_s`, from `since` to `until` as it showed them. Rows stay rows of whole minutes."""
+        """Shift the samples stamped from `since` to `until` by `by_s` seconds, after the clock was corrected.
+
+        The shift is rounded to whole minutes, so that rows stay aligned.
+        """
         by = round(by_s / RAW.row_s) * RAW.row_s
         if by:
             self._queue.append(_Move(math.floor(since), math.ceil(until), by))
 
-    # --- the writer thread ---------------------------------------------------------------------------------------
+    # --- writer thread -----------------------------------------------------------------------------------------------
 
     def _work(self) -> None:
         while True:
@@ -245,7 +248,7 @@ class Archive:
                 return
 
     def work(self, *, all_of_it: bool = False) -> None:
-        """What the writer does again and again: take in what the event loop left, and write whole minutes."""
+        """Run one round of the writer: sample the queued reports and write the completed minutes."""
         try:
             self._sample()
             if self._problem or self._engine is None:
@@ -290,7 +293,7 @@ class Archive:
                     self._sparks.setdefault(taken.node, charts.Spark()).add(taken.at, found["load"])
 
     def _move_rows(self) -> None:
-        """Rows of samples move; those that were made of them are made anew."""
+        """Apply pending clock corrections: shift the raw rows, and delete their rollups so that they are rebuilt."""
         while self._moves:
             since, until, by_s = self._moves[0]
             since = max(since, until - int(self._keep_s[RAW]))
@@ -318,7 +321,7 @@ class Archive:
             self._until[level] = until
 
     def _write(self, *, all_of_it: bool) -> None:
-        """Whole minutes go to disk; and what is due then."""
+        """Write the completed minutes to disk, then roll up and prune if that is due."""
         wall, steady_s = self._clock
         minute = int(wall) // RAW.row_s * RAW.row_s
         ready = {
@@ -367,10 +370,12 @@ class Archive:
             connection.execute(self._database.insert(_rows[level]).on_conflict_do_nothing(), rows)
 
     def _roll(self, level: Level, finer: Level, until: int) -> None:
-        """Bring the level up to `until`. Done twice, it changes nothing; of a time that came twice, the fuller row
-        stands."""
+        """Roll the finer rows up into `level`, up to the time `until`.
+
+        This is idempotent. If a time occurred twice, the row with more samples wins.
+        """
         until -= until % level.row_s
-        # After a clock that ran ahead was set right.
+        # The mark can lie in the future if a clock that ran ahead was corrected.
         begin = self._until[level] = min(self._until[level], until)
         if begin == until:
             return
@@ -396,7 +401,7 @@ class Archive:
         self._mark(level, until)
 
     def _restore_sparks(self) -> None:
-        """What is on disk of the last hour, once the time is known."""
+        """Load the last hour of sparklines from disk, once the current time is known."""
         wall = int(self._clock[0])
         if self._restored or not wall:
             return
@@ -414,12 +419,13 @@ class Archive:
             self._stopping.wait(_BREATH_S)
         self._restored = True
 
-    # --- bounds --------------------------------------------------------------------------------------------------
+    # --- retention ---------------------------------------------------------------------------------------------------
 
     def _prune(self, wall: int) -> None:
-        """Old rows go; and the oldest of all, as long as there are too many bytes.
+        """Delete expired rows, then shorten the retention until the data fits the size limit.
 
-        What PostgreSQL has had of the disk it keeps, and uses again once it was looked through."""
+        PostgreSQL does not release disk space, but reuses it after a vacuum.
+        """
         if self._used_bytes() < _SHRINK * self._most_bytes:
             self._share = min(self._share / _SHRINK, 1.0)
         self._delete_old(wall)
@@ -459,21 +465,21 @@ class Archive:
             )
             if taken <= self._most_bytes:
                 return taken
-            # Some of it is free: what rows take with their index, in pages that are never quite full.
+            # The files include free space, so estimate the live size from the rows, their index and page overhead.
             sizes = [
                 connection.scalar(sa.select(sa.func.sum(sa.func.pg_column_size(table.c.data) + _ROW_BYTES)))
                 for table in _rows.values()
             ]
             return min(int(sum(int(size or 0) for size in sizes) * _PAGES), taken)
 
-    # --- views.Charts --------------------------------------------------------------------------------------------
+    # --- the Charts protocol -----------------------------------------------------------------------------------------
 
     def knows(self, node: str) -> bool:
-        """Whether the node is in the fleet, or there may be something of it on disk."""
+        """Return whether the node is in the fleet or may have data on disk."""
         return node in self._turn_of or node in self._numbers
 
     def best_step(self, start: int, end: int) -> int:
-        """The finest that is kept for so long, and makes no more than MOST_SLOTS of it."""
+        """Return the finest step that is still retained at `start` and yields at most `MOST_SLOTS` points."""
         wall, _ = self._clock
         for level in LEVELS:
             fits = (end - start) / level.record_s <= MOST_SLOTS
@@ -507,9 +513,12 @@ class Archive:
         )
 
     def _chunks(self, node: str, start: int, end: int, step_s: int) -> list[Chunk]:
-        """What there is of this time: the coarsest rows that have the step, for the newest time finer ones, and what
-        is not on disk yet."""
-        # Memory first: what reaches the disk meanwhile is seen twice.
+        """Return a node's data for a time range.
+
+        This uses the coarsest rows that are fine enough for `step_s`, finer rows for the time not yet rolled up, and
+        the samples that are still in memory.
+        """
+        # Read memory first, so that a sample that is written meanwhile is seen twice instead of missed.
         with self._lock:
             waiting = list(self._waiting.get(node, ()))
             number, until, engine = self._numbers.get(node), dict(self._until), self._engine
@@ -532,7 +541,7 @@ class Archive:
         return [*chunks, rollup.chunk_of(left)] if left else chunks
 
     def _stored(self, connection: Connection, level: Level, number: int, start: int, end: int) -> Iterator[Chunk]:
-        """The rows that have anything from `start` to before `end`."""
+        """Yield the node's stored rows that overlap the time from `start` up to, but not including, `end`."""
         ids = _rows[level].c.id
         start -= start % level.row_s
         query = sa.select(_rows[level].c.data).where(ids >= _id(number, start), ids < _id(number, end)).order_by(ids)
@@ -542,7 +551,7 @@ class Archive:
             except (zlib.error, msgspec.MsgspecError, ValueError, RecursionError) as error:
                 log.warning("history: skipping a corrupt row of %s: %s", self._database.name, error)
 
-    # --- trouble -------------------------------------------------------------------------------------------------
+    # --- error handling ----------------------------------------------------------------------------------------------
 
     def _failed(self, error: Exception) -> None:
         problem = self._database.trouble("charts are", error, log)
@@ -557,8 +566,10 @@ class Archive:
 
 
 def beside(store_url: str) -> URL:
-    """Where charts are kept, given where events are: in `vagus-history.db` beside `vagus.db`, or in the same PostgreSQL
-    database."""
+    """Return the URL of the chart database, given the URL of the event store.
+
+    With SQLite this is `vagus-history.db` next to `vagus.db`. With PostgreSQL it is the same database.
+    """
     url = make_url(store_url)
     if url.get_backend_name() != "sqlite" or not url.database:
         return url
@@ -567,7 +578,7 @@ def beside(store_url: str) -> URL:
 
 
 def sqlite_files(store_url: str) -> list[Path]:
-    """Of events and of charts; none with PostgreSQL."""
+    """Return the SQLite files for events and charts, or an empty list with PostgreSQL."""
     urls = (make_url(store_url), beside(store_url))
     return [Path(url.database) for url in urls if url.get_backend_name() == "sqlite" and url.database]
 
@@ -589,7 +600,7 @@ def _row(number: int, chunk: Chunk, turned: int = 0) -> dict[str, object]:
 
 
 def _expanded(data: bytes) -> bytes:
-    """Decompress a row. Raises zlib.error and ValueError."""
+    """Decompress a row. Raise `zlib.error` or `ValueError` if it is corrupt or too large."""
     stream = zlib.decompressobj()
     expanded = stream.decompress(data, _MAX_EXPANDED)
     if not stream.eof:

@@ -1,7 +1,8 @@
-"""How long the overlay was down, and how long traffic was: measured at each tick, kept for 30 days by the half hour.
+"""Measures how long the overlay and the traffic were down, and keeps the totals per half hour for 30 days.
 
-An outage counts once, however many pairs it hits. It begins with the last reply over the failed path. Traffic is back
-when the move is decided, provided that both ends have reported it by the next tick; else when they do.
+An outage counts once, however many pairs it affects. It begins with the last reply over the failed path. Traffic counts
+as restored when the move is decided, provided that both ends report the move by the next tick, and otherwise when they
+do.
 """
 
 from __future__ import annotations
@@ -22,12 +23,12 @@ from vagus_controller.views.faults import gone_nodes
 from vagus_protocol.json_text import from_json
 
 SLOT_S: Final = 1800
-# range → how many slots it shows, and how long each is
+# range name → (number of slots, seconds per slot)
 RANGES: Final = {"24h": (48, SLOT_S), "30d": (60, 24 * SLOT_S)}
 _KEPT_SLOTS: Final = 31 * 48
-# A longer time between two ticks was not observed.
+# A longer gap between two ticks counts as unobserved time.
 _LONGEST_TICK_S: Final = 5.0
-# A pair with traffic finds a cut within this. An older last reply is that of an idle pair, which lost nothing.
+# A pair with traffic detects an outage within this time. An older last reply means an idle pair that lost nothing.
 _DETECTION_S: Final = 1.0
 
 
@@ -48,15 +49,16 @@ class Meter:
 
     def __init__(self) -> None:
         self._at = -math.inf
-        # until when each kind of outage is counted
+        # The times up to which overlay and traffic outages have been counted.
         self._overlay_until = self._traffic_until = 0.0
-        # pairs whose primary path is unusable, whose traffic is on an unusable path, and that vagus has moved
+        # `_down` holds the pairs whose primary path is unusable, `_dark` those whose traffic is on an unusable path,
+        # and `_moved` those that vagus has moved.
         self._down: set[Pair] = set()
         self._dark: set[Pair] = set()
         self._moved: set[Pair] = set()
 
     def sample(self, brain: Brain, now: float) -> Sample:
-        """What happened since the last call."""
+        """Return the downtime and moves since the last call."""
         before, self._at = self._at, now
         intents = brain.failover.intents
         moved = {pair for pair, each in intents.items() if each.origin in ("auto", "reflex") and not each.drill}
@@ -77,7 +79,7 @@ class Meter:
         if down:
             overlay_s = now - max(self._overlay_until, min(before if self._down else now, began))
             self._overlay_until = now
-        # A move may be over before a tick sees its pair dark.
+        # A move may finish between two ticks, so the pair never appears in `_dark`.
         restored = (self._dark | (down - self._down)) & moved - dark
         end = now if dark or self._dark - restored else max((intents[pair].since for pair in restored), default=0.0)
         start = max(self._traffic_until, min(before if self._dark else now, began))
@@ -89,8 +91,11 @@ class Meter:
 
 
 def _failed_paths(brain: Brain, pair: Pair, *, known: bool) -> set[str]:
-    """Unusable paths. None while the cause may be a node that lost power: one end has been silent since the failure,
-    and the other has had no reply from it on any path. `known`: the pair has passed this test before."""
+    """Return the pair's unusable paths, or an empty set while the cause may be a node that lost power.
+
+    That is the case if one end has been silent since the failure and the other has had no reply from it on any path.
+    `known` is true if the pair passed this check before.
+    """
     fleet, paths = brain.fleet, brain.fleet.paths_of(pair)
     failed = {
         path: each.since
@@ -108,7 +113,7 @@ def _last_reply(brain: Brain, pair: Pair, path: str) -> float:
 
 
 def _paths_in_use(brain: Brain, pair: Pair) -> set[str]:
-    """By the kernels of the ends that report; else as assigned."""
+    """Return the paths that the reporting ends' kernels use, or the assigned path if neither end reports."""
     found = set()
     for node, peer in (pair, pair[::-1]):
         state, verdict = brain.fleet.nodes.get(node), brain.liveness.verdicts.get(node)
@@ -118,7 +123,7 @@ def _paths_in_use(brain: Brain, pair: Pair) -> set[str]:
 
 
 def _began(brain: Brain, failed: dict[Pair, set[str]], now: float) -> float:
-    """When these paths failed; `now` if there are none."""
+    """Return when these paths failed, or `now` if there are none."""
     links = [(pair, path) for pair, paths in failed.items() for path in paths]
     detected = min((brain.links.verdicts[link].since for link in links), default=now)
     replied = max((_last_reply(brain, *link) for link in links), default=now)
@@ -126,7 +131,7 @@ def _began(brain: Brain, failed: dict[Pair, set[str]], now: float) -> float:
 
 
 class Availability:
-    """Samples by the half hour of the wall clock."""
+    """Availability totals for each half hour of wall-clock time."""
 
     def __init__(self) -> None:
         self._slots: dict[int, Sample] = {}
@@ -137,11 +142,11 @@ class Availability:
         slot = int(at // SLOT_S)
         self._slots[slot] = _total((self._slots.get(slot, Sample()), sample))
         if len(self._slots) > _KEPT_SLOTS:
-            # The first that was written: it need not be the earliest, after a clock that was ahead.
+            # Drop the slot that was written first. If the clock was ahead, it may not be the earliest in time.
             del self._slots[next(iter(self._slots))]
 
     def view(self, range_: str, at: float) -> AvailabilityView:
-        """The last slot is the one that `at` lies in."""
+        """Return the availability over `range_`, ending with the slot that contains `at`."""
         count, step_s = RANGES[range_]
         per_slot = step_s // SLOT_S
         first = int(at // SLOT_S) + 1 - count * per_slot
@@ -156,7 +161,7 @@ class Availability:
         return msgspec.json.encode({slot: [round(each, 3) for each in sample] for slot, sample in self._slots.items()})
 
     def restore(self, saved: bytes) -> str:
-        """Returns "", or what is wrong with `saved`."""
+        """Load saved totals. Return "" on success, or the error message if the data is invalid."""
         try:
             self._slots = from_json(saved, dict[int, Sample])
         except msgspec.MsgspecError as error:

@@ -1,4 +1,4 @@
-"""Figures over time, as the API and the page show them; `charts.py` makes them."""
+"""The chart data that the API returns and the web page draws. `charts.py` builds it."""
 
 from __future__ import annotations
 
@@ -17,7 +17,10 @@ class Band(View, frozen=True, kw_only=True):
 
 
 class Column(Band, frozen=True, kw_only=True):
-    """docs/interfaces.md has the names. `of`: which disk, device or program, "" for the machine."""
+    """One metric's series. docs/interfaces.md lists the metric names.
+
+    `of` names the disk, device or program, or is "" for the whole machine.
+    """
 
     metric: str
     of: str
@@ -25,7 +28,7 @@ class Column(Band, frozen=True, kw_only=True):
 
 
 class LinkBands(View, frozen=True, kw_only=True):
-    """A link as one end saw it; null: no data in this period."""
+    """A link's measurements as one end saw them. A series is null if it has no data in this period."""
 
     peer: str
     path: str
@@ -35,8 +38,11 @@ class LinkBands(View, frozen=True, kw_only=True):
 
 
 class NodeHistory(View, frozen=True, kw_only=True):
-    """A node's metrics over time. `at`: the start of each slot, as a Unix timestamp; each is `step_s` long. A metric
-    that the machine lacks has no column. Empty slots at the start and end are omitted."""
+    """A node's metrics over time.
+
+    `at` holds the start of each slot as a Unix timestamp, and each slot is `step_s` long. A metric that the machine
+    lacks has no column. Empty slots at the start and end are omitted.
+    """
 
     node: str
     step_s: int
@@ -46,8 +52,10 @@ class NodeHistory(View, frozen=True, kw_only=True):
 
 
 class Shares(View, frozen=True, kw_only=True):
-    """Shares of time that traffic used the primary path directly, the primary through a relay, or a backup; the rest is
-    unknown. null: no data."""
+    """The fractions of time that traffic used the primary path directly, the primary through a relay, or a backup.
+
+    The remainder is unknown. null means no data.
+    """
 
     direct: float | None
     relayed: float | None
@@ -55,7 +63,7 @@ class Shares(View, frozen=True, kw_only=True):
 
 
 class Ways(View, frozen=True, kw_only=True):
-    """`Shares` of each slot."""
+    """The same fractions of time as in `Shares` (direct, relayed, backup), for each slot."""
 
     direct: list[float | None]
     relayed: list[float | None]
@@ -72,7 +80,7 @@ class EndHistory(View, frozen=True, kw_only=True):
 
 
 class PairHistory(View, frozen=True, kw_only=True):
-    """A pair over time, as both ends saw it. `at` and `step_s` as in `NodeHistory`."""
+    """A pair over time, as both ends saw it. `at` and `step_s` mean the same as in `NodeHistory`."""
 
     pair: str
     step_s: int
@@ -89,14 +97,14 @@ class Sparklines(View, frozen=True, kw_only=True):
 
 
 class Charts(Protocol):
-    """What the API reads of figures over time. Any thread may call; times are wall-clock epoch seconds."""
+    """The API's read access to chart data. It is thread-safe, and times are Unix timestamps."""
 
     def knows(self, node: str) -> bool: ...
     def best_step(self, start: int, end: int) -> int: ...
     def node_history(
         self, node: str, start: int, end: int, step_s: int, *, links: bool = False, peers: Collection[str] = ()
     ) -> NodeHistory:
-        """`links`: with all of its links, or those to `peers` when there are any."""
+        """Return a node's history. If `links` is true, include its links, limited to `peers` if any are given."""
 
     def pair_history(self, a: str, b: str, start: int, end: int, step_s: int) -> PairHistory: ...
     def sparklines(self) -> Sparklines: ...

@@ -1,4 +1,4 @@
-"""Charts from chunks of figures: columns as a page draws them."""
+"""Builds the series that the web page draws from stored chunks of metrics."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def node_history(
     links: bool,
     peers: Collection[str] = (),
 ) -> NodeHistory:
-    """`links`: with all of its links, or those to `peers` when there are any."""
+    """Build a node's history. If `links` is true, include its links, limited to `peers` if any are given."""
     wanted = _with_links(peers) if links and peers else _known if links else _of_the_machine
     cells, samples = gather(chunks, start, end, step_s, wanted)
     first, last = _used(samples)
@@ -61,7 +61,7 @@ def node_history(
 
 
 def pair_history(ends: Sequence[tuple[str, Iterable[Chunk]]], start: int, end: int, step_s: int) -> PairHistory:
-    """`ends`: each node's name and its chunks."""
+    """Build a pair's history. `ends` holds each node's name and its chunks."""
     (a, _), (b, _) = ends
     gathered = [
         gather(chunks, start, end, step_s, _about(peer)) for (_, chunks), peer in zip(ends, (b, a), strict=True)
@@ -102,7 +102,7 @@ def _links(cells: dict[str, Cells], first: int, last: int) -> list[LinkBands]:
 
 
 def _known(key: str) -> bool:
-    """A later version may have written others."""
+    """Return whether this release knows the metric. A newer release may have written others."""
     return key.partition(":")[0] in METRICS
 
 
@@ -119,7 +119,7 @@ def _with_links(peers: Collection[str]) -> Callable[[str], bool]:
 
 
 def _about(peer: str) -> Callable[[str], bool]:
-    """Whether a key is about the link to `peer`, or the way that traffic to it takes."""
+    """Return a filter for the keys about the links to `peer` and the route that traffic to it takes."""
 
     def wanted(key: str) -> bool:
         metric, _, which = key.partition(":")
@@ -129,7 +129,7 @@ def _about(peer: str) -> Callable[[str], bool]:
 
 
 def _used(samples: Sequence[int]) -> tuple[int, int]:
-    """The slots from the first that has anything to after the last."""
+    """Return the slice bounds that exclude the empty slots at both ends."""
     used = [slot for slot, count in enumerate(samples) if count]
     return (used[0], used[-1] + 1) if used else (0, 0)
 
@@ -153,7 +153,7 @@ def _place(key: str) -> tuple[int, str]:
 
 
 class Spark:
-    """The last hour of one figure, in a few bytes."""
+    """A compact ring buffer with the last hour of one metric, for a sparkline."""
 
     __slots__ = ("_counts", "_last", "_totals")
 
@@ -168,7 +168,7 @@ class Spark:
     def add(self, at: int, figure: int, count: int = 1) -> None:
         slot = at // SPARK_S
         if slot < self._last - SPARK_POINTS:
-            # The clock was set back: what comes now is the last hour.
+            # The clock was set back by more than an hour, so start over.
             self._clear()
         for passed in range(max(self._last, slot - SPARK_POINTS) + 1, slot + 1):
             self._totals[passed % SPARK_POINTS] = self._counts[passed % SPARK_POINTS] = 0
@@ -178,7 +178,7 @@ class Spark:
             self._counts[slot % SPARK_POINTS] += count
 
     def means(self, now_slot: int) -> list[float | None]:
-        """The points that end with that of `now_slot`."""
+        """Return the sparkline's points, ending with the slot `now_slot`."""
         found: list[float | None] = []
         for slot in range(now_slot - SPARK_POINTS + 1, now_slot + 1):
             count = self._counts[slot % SPARK_POINTS] if self._last - SPARK_POINTS < slot <= self._last else 0

@@ -1,7 +1,7 @@
-"""A database that may fail, SQLite or PostgreSQL by URL: how it is opened, its schema, and what is said of trouble.
+"""Opens a SQLite or PostgreSQL database by URL, checks its schema, and describes its failures.
 
-A database of a newer release, after a rollback, stays as it is. This one keeps its own beside it: another file, or a
-namespace of the same PostgreSQL database.
+After a rollback, a database written by a newer release is left untouched. This release then keeps its own data next to
+it, in another file or in another schema of the same PostgreSQL database.
 """
 
 from __future__ import annotations
@@ -27,14 +27,14 @@ if TYPE_CHECKING:
 
 _COMPLAIN_S: Final = 300.0
 _BUSY_S: Final = 2.0
-# A disk that is worn, or wakes up, takes seconds; one that takes longer hangs.
+# A database call that takes longer than this counts as hung. A worn or sleeping disk can take several seconds.
 _HANGS_S: Final = 20.0
-# The controller's start does not wait longer for one.
+# Maximum seconds that the controller waits for a database at startup.
 START_S: Final = 5.0
-# Threads that may read at once.
+# Maximum number of threads that read at the same time.
 READERS: Final = 8
-# Of libpq: a server that is away, or whose machine is, is noticed; and it notices us, so that what is left of us there
-# keeps no next life of ours away. What the URL says instead stands.
+# libpq defaults, which the URL can override. Keepalives let the controller notice a dead server, and let the server
+# drop a dead controller's sessions, which would otherwise lock out its next run.
 _POSTGRESQL: Final = {
     "connect_timeout": "2",
     "keepalives_idle": "10",
@@ -46,38 +46,39 @@ _POSTGRESQL: Final = {
 
 
 class Unfit(SQLAlchemyError):
-    """A database that answers, and cannot be ours."""
+    """The database responds, but this controller must not use it."""
 
 
 class Database:
     def __init__(self, url: URL, tables: sa.MetaData, version_of: sa.Table, version: int) -> None:
-        """`version_of`: the table among `tables` that holds the schema's version; `version`: the one we know."""
+        """`version_of` is the table that stores the schema version, and `version` is the one this release uses."""
         self.is_sqlite = url.get_backend_name() == "sqlite"
-        # SQLAlchemy's own choice is the driver of another age.
+        # Select psycopg 3 explicitly, because SQLAlchemy defaults to psycopg2.
         self._url = url if self.is_sqlite else url.set(drivername="postgresql+psycopg")
         self._given_name = url.database or "" if self.is_sqlite else _without_secrets(url)
-        # As PostgreSQL shows its clients: all that keep such tables, and which of them we are.
+        # The PostgreSQL application name: a prefix shared by all controllers that use these tables, and a unique
+        # suffix.
         self._kind = f"vagus {version_of.name} "
         self._client = self._kind + secrets.token_hex(4)
         self._tables = tables
         self._version_of = version_of
         self._version = version
-        # The schema's version where a newer release made it, else 0.
+        # The database's schema version if a newer release wrote it, else 0.
         self._newer = 0
         self._complained = ("", float("-inf"))
-        # thread → since when it waits for the database
+        # thread ID → the time since which that thread has been waiting for the database
         self._asked: dict[int, float] = {}
         self._readers = threading.BoundedSemaphore(READERS)
 
     @property
     def name(self) -> str:
-        """Where it is kept."""
+        """The file or URL where the data is actually stored, for messages."""
         if not self._newer:
             return self._given_name
         return self._file_beside() if self.is_sqlite else f"{self._given_name}, schema {self._namespace}"
 
     def note(self, what: str) -> str:
-        """What to know of a database that is kept beside a newer one; "" when it is not."""
+        """Return a note that the data is stored next to a newer release's database, or "" if it is not."""
         if not self._newer:
             return ""
         return (
@@ -87,7 +88,7 @@ class Database:
 
     @contextmanager
     def opened(self) -> Iterator[tuple[Engine, Connection]]:
-        """A new engine, and a transaction in which all tables are there; the engine stays open if both go well."""
+        """Yield a new engine and a transaction in which all tables exist. The engine is disposed of only on error."""
         self._newer = self._look_for_newer()
         engine = self._engine(beside=self._newer > 0)
         try:
@@ -111,7 +112,7 @@ class Database:
             self._url, pool_pre_ping=True, connect_args={**given, "application_name": self._client}
         )
         if beside:
-            # Before SQLAlchemy asks where tables are.
+            # Insert this listener first, so that it runs before SQLAlchemy looks up the default schema.
             sa.event.listen(engine, "connect", self._enter_namespace, insert=True)
         return engine
 
@@ -120,14 +121,16 @@ class Database:
         return found if found > self._version else 0
 
     def newest_id(self, table: sa.Table) -> int:
-        """The greatest in the newer database: what is kept beside it goes on from there. 0 when there is none."""
+        """Return the highest ID in a newer release's database, so that new rows continue from it; 0 if none."""
         return self._ask_given(sa.select(sa.func.max(table.c.id))) if self._newer else 0
 
     def _ask_given(self, query: sa.Select[Any]) -> int:
-        """A number from the database in the settings, which stays unchanged; 0 when it has none. What is wrong with it
-        `opened` finds out."""
+        """Query a number from the configured database without modifying it.
+
+        Return 0 if there is no result or the query fails. `opened` reports any real error later.
+        """
         if self.is_sqlite:
-            # With our settings, opening and closing it would change it.
+            # Open the file read-only, because the usual pragmas would modify it.
             engine = sa.create_engine("sqlite://", creator=self._connect_read_only)
         else:
             engine = self._engine(beside=False)
@@ -161,14 +164,14 @@ class Database:
         self._version_of.create(connection, checkfirst=True)
         found = connection.scalar(sa.select(sa.func.max(self._version_of.c.version)))
         if found is not None and found > self._version:
-            # It was locked a moment ago, or another program migrated it just now.
+            # The earlier version check found the database locked, or another program has migrated it since.
             raise Unfit(f"a newer release has just migrated it to schema {found}")
         self._tables.create_all(connection)
         if found is None:
             connection.execute(sa.insert(self._version_of).values(version=self._version))
 
     def _look_around(self, connection: Connection) -> None:
-        """Raises Unfit for a PostgreSQL database that another controller keeps, or that cannot hold every text."""
+        """Raise `Unfit` if the PostgreSQL database is not UTF-8 or another controller is using it."""
         encoding = connection.scalar(sa.text("select current_setting('server_encoding')"))
         if encoding != "UTF8":
             raise Unfit(f"its encoding is {encoding}: create the database with ENCODING 'UTF8' TEMPLATE template0")
@@ -186,14 +189,17 @@ class Database:
     def insert(self, table: sa.Table) -> sqlite.Insert | postgresql.Insert:
         if self.is_sqlite:
             return sqlite.insert(table)
-        # The engine has loaded it; a controller on SQLite starts sooner without.
+        # Imported here so that a controller on SQLite starts faster. With PostgreSQL the engine has already loaded it.
         from sqlalchemy.dialects import postgresql
 
         return postgresql.insert(table)
 
     @contextmanager
     def asked(self) -> Iterator[None]:
-        """Around each step that waits for the database, and around many of them."""
+        """Track the time that this thread waits for the database, to detect a hang.
+
+        Uses may be nested. Each inner one restarts the timer.
+        """
         thread = threading.get_ident()
         among = thread in self._asked
         self._asked[thread] = time.monotonic()
@@ -206,7 +212,7 @@ class Database:
                 del self._asked[thread]
 
     def writer(self, name: str, first: Callable[[], None], then: Callable[[], None]) -> threading.Thread:
-        """A thread that does one after the other. Returns when `first` is over, or hangs."""
+        """Start a thread that runs `first` and then `then`. Return once `first` is done, or after `START_S`."""
         begun = threading.Event()
 
         def work() -> None:
@@ -222,7 +228,10 @@ class Database:
 
     @contextmanager
     def reading(self, engine: Engine | None) -> Iterator[Connection | None]:
-        """None while there is no answer to be had. A disk that hangs holds a few threads, and no more."""
+        """Yield a connection for reading, or None if the database is not open or hangs.
+
+        A hung disk blocks at most `READERS` threads.
+        """
         if engine is None or self.hangs or not self._readers.acquire(timeout=_HANGS_S):
             yield None
             return
@@ -234,17 +243,17 @@ class Database:
 
     @property
     def hangs(self) -> bool:
-        """Whoever asks now would wait too."""
+        """Whether a thread has been waiting for the database for longer than `_HANGS_S`."""
         now = time.monotonic()
         return any(now - since > _HANGS_S for since in tuple(self._asked.values()))
 
     def hanging(self, what: str) -> str:
-        """As `trouble`, of a disk that does not answer; "" while it does."""
+        """Return the problem message for a hung disk, or "" if the database responds."""
         problem = "kept in memory only: the disk is not responding; check dmesg, saving resumes automatically"
         return f"{self.name}: {what} {problem}" if self.hangs else ""
 
     def trouble(self, what: str, error: Exception, log: logging.Logger) -> str:
-        """What to say of the error of `what`; it is logged, once in a while as long as it stays the same."""
+        """Return the problem message for `error`, and log it. A repeated message is logged only occasionally."""
         words = " ".join((str(error.orig) if isinstance(error, DBAPIError) else str(error)).split())
         problem = f"{self.name}: {what} kept in memory only: {words}; {_remedy(words)}"
         text, at = self._complained
@@ -271,19 +280,20 @@ def _remedy(words: str) -> str:
 
 def _set_up_sqlite(connection: Any, _record: Any) -> None:
     cursor = connection.cursor()
-    # Only before the first table; later it changes nothing.
+    # This takes effect only before the first table is created.
     cursor.execute("PRAGMA auto_vacuum=INCREMENTAL")
     cursor.execute("PRAGMA journal_mode=WAL")
     cursor.execute("PRAGMA synchronous=NORMAL")
     cursor.execute("PRAGMA journal_size_limit=4194304")
-    # KiB of pages that each connection keeps. Its own 2 MB fill within hours, and the kernel has the file anyway.
+    # Limit each connection's page cache to 128 KiB. The default 2 MB fills within hours, and the kernel caches the file
+    # anyway.
     cursor.execute("PRAGMA cache_size=-128")
-    # As PostgreSQL does, and names of nodes.
+    # Match case-sensitively, as PostgreSQL does and as node names require.
     cursor.execute("PRAGMA case_sensitive_like=ON")
     cursor.close()
 
 
 def _without_secrets(url: URL) -> str:
-    """Return a server's URL for messages. libpq also accepts passwords as query parameters."""
+    """Return a server's URL without secrets, for messages. libpq also accepts passwords as query parameters."""
     query = {name: value for name, value in url.query.items() if name in ("host", "port")}
     return url.set(query=query).render_as_string(hide_password=True)

@@ -1,4 +1,4 @@
-"""Everything worth remembering: into the store, onto the stream of changes, and into the log."""
+"""Records events, decisions and incidents in the store, on the change stream and in the log."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ from vagus_controller.views import Change
 
 log = logging.getLogger("vagus")
 
-# The same trouble is written down at most this often, and so many different ones of one sender in that time: who sends
-# garbage can word it in endless ways.
+# The same warning is recorded at most once per `_COMPLAIN_S`. The number of different warnings per sender is limited
+# too, because garbage input can produce endless variations.
 _COMPLAIN_S: Final = 60.0
 _MOST_COMPLAINTS: Final = 10
 _QUIET: Final = (Severity.OK, Severity.INFO, Severity.UNKNOWN)
@@ -33,9 +33,9 @@ class EventLog:
         self._feed = feed
         self._changes = 0
         self._verdicts: dict[tuple[str, str], Verdict] = {}
-        # of subjects of which nothing was written down yet
+        # The subjects for which no verdict has been recorded yet.
         self._untold: set[tuple[str, str]] = set()
-        # sender → beginning of the complaint → when
+        # sender → first 80 characters of a warning → when it was recorded
         self._complained: dict[str, dict[str, float]] = {}
 
     def event(self, source: str, kind: str, subject: str, text: str, severity: Severity = Severity.INFO) -> None:
@@ -52,7 +52,7 @@ class EventLog:
             self.event("controller", notice.kind, notice.subject, notice.text, notice.severity)
 
     def complain(self, who: str, text: str, kind: str = "refused") -> None:
-        """Bad input, at most once a minute per kind of trouble, and a bounded number of kinds per sender."""
+        """Record a warning about bad input, at most once a minute per message and with a limit per sender."""
         now = monotonic()
         told = {words: at for words, at in self._complained.get(who, {}).items() if now - at < _COMPLAIN_S}
         if text[:80] in told or len(told) >= _MOST_COMPLAINTS:
@@ -82,15 +82,17 @@ class EventLog:
         return entry
 
     def outcome(self, entry: LedgerEntry, outcome: str) -> None:
-        """How a decision ended; the entry is told again."""
+        """Store the outcome of a ledger entry and publish the entry again."""
         self._store.update_outcome(entry.id, outcome)
         self._changes += 1
         self._feed.publish(Change(self._changes, "ledger", msgspec.structs.replace(entry, outcome=outcome)))
 
     def verdicts(self, verdicts: Iterable[Verdict]) -> None:
-        """Write down every verdict that changed its state, or how bad it is, since its subject's last; the first one
-        only if it is bad news, and that all is well only after something else was. One that did not change may be left
-        out."""
+        """Record an event for each verdict whose state or severity changed.
+
+        A subject's first verdict is recorded only if it is a warning or critical, and an OK verdict only after an
+        earlier one was recorded. The caller may omit unchanged verdicts.
+        """
         for verdict in verdicts:
             key = (verdict.kind, verdict.subject)
             before = self._verdicts.get(key)

@@ -1,8 +1,8 @@
-"""What of a report is kept for charts: figures by key, as whole numbers.
+"""Extracts the values for charts from a report, as integers by key.
 
-A key is a name of `METRICS`, for what a machine has several of with what it is about: "load", "disk_used:/",
-"rtt:PEER:PATH". A figure is its value times the metric's scale, so that most take one or two bytes on disk. What a
-machine lacks has no key: absent is not zero.
+A key is a name from `METRICS`, followed by the device or link if a machine has several: "load", "disk_used:/",
+"rtt:PEER:PATH". Each value is multiplied by the metric's scale and rounded, so that most take one or two bytes on disk.
+A metric that the machine lacks has no key, because absent is not the same as zero.
 """
 
 from __future__ import annotations
@@ -17,16 +17,16 @@ from vagus_protocol.metrics import METRICS
 LINK_METRICS: Final = ("rtt", "jitter", "loss")
 ROUTE_METRICS: Final = ("direct", "relayed", "backup")
 
-# What fits into four bytes, both ways.
+# The largest magnitude that fits in a signed 32-bit integer.
 _MOST: Final = 2**31 - 1
-# Of disks, devices and names: a stranger's report may hold thousands.
+# Limits on devices, links and name length, because an untrusted report may list thousands.
 _MOST_OF_A_KIND: Final = 16
 _MOST_LINKS: Final = 500
 _LONGEST_NAME: Final = 100
 
 
 def figures(report: Report, observed: Observed | None) -> dict[str, int]:
-    """The figures of a node's report, and of what its kernel does."""
+    """Return the scaled values from a node's report and from the routes that its kernel uses."""
     values: dict[str, float | None] = {}
     for name, metric in METRICS.items():
         value = metric.source(report) if metric.source else None
@@ -45,7 +45,7 @@ def figures(report: Report, observed: Observed | None) -> dict[str, int]:
 
 
 def value_of(key: str, figure: float) -> float:
-    """The value that a figure, or a mean of figures, stands for."""
+    """Convert a stored integer, or a mean of several, back to the metric's unit."""
     return round(figure) / METRICS[key.partition(":")[0]].unit.scale
 
 
@@ -55,8 +55,11 @@ def _whole(key: str, value: float) -> int:
 
 
 def _routes(links: tuple[Link, ...], observed: Observed) -> dict[str, float | None]:
-    """Which way traffic goes to each peer. Where that is not known (Tailscale tells of no idle peer), none of the three
-    counts, so that their sum says for how much of the time it is."""
+    """Return flags for how traffic reaches each peer: direct, relayed or over a backup.
+
+    If the route is unknown (Tailscale does not report it for idle peers), all three are 0. Their sum is therefore the
+    fraction of time for which the route is known.
+    """
     values: dict[str, float | None] = {}
     paths: dict[str, list[Link]] = {}
     for link in links:

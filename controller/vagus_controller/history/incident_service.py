@@ -1,4 +1,4 @@
-"""The incidents of the running controller: kept, told to whoever watches, and what persons do about them."""
+"""Runs incident tracking in the controller: saves incidents, sends notifications and handles operator actions."""
 
 from __future__ import annotations
 
@@ -24,9 +24,9 @@ from vagus_protocol.json_text import from_json
 log = logging.getLogger("vagus")
 
 _KEY: Final = "incidents"
-# What is no news (more of the same) is written down and told this often: a large incident is 60 kB.
+# Minimum seconds between saves and broadcasts for minor changes, because a large incident is 60 kB.
 _EVERY_S: Final = 2.0
-# A channel does not wait longer for the disk before it sends.
+# Maximum seconds that a channel waits for the state to reach the disk before it sends anyway.
 _PERSIST_S: Final = 5.0
 _TEST_S: Final = 30.0
 
@@ -52,14 +52,14 @@ class IncidentService:
         self._messenger = Messenger(config.notify.channel, self._persist, self._sent, clock=event_log.clock)
         self._loop: asyncio.AbstractEventLoop | None = None
         self._changed: dict[int, IncidentView] = {}
-        # id → what of it was news when it was last told
+        # incident ID → its significant fields (see `_news`) when it was last published
         self._told: dict[int, tuple[object, ...]] = {}
         self._due = 0.0
-        # what has to be saved when it changes, although no incident does
+        # State that must be saved when it changes, even if no incident has changed.
         self._pending: tuple[object, ...] = ()
 
     def restore(self) -> None:
-        """What an earlier life knew, told and had still to tell."""
+        """Restore the incidents, notification records and unsent notices from the previous run."""
         kept = self._store.load_state(_KEY)
         if kept is None:
             return
@@ -81,7 +81,7 @@ class IncidentService:
         self._messenger.start()
 
     def reconfigure(self, settings: Notify) -> None:
-        """Other channels from now on."""
+        """Apply new notification channel settings."""
         self._notices.reconfigure(settings)
         self._messenger.reconfigure(settings.channel)
 
@@ -93,7 +93,7 @@ class IncidentService:
         at = self._clock()
         changed = self.incidents.tick(now, at)
         for view in changed:
-            # The newest last.
+            # Remove and reinsert, to keep the most recently changed incident last.
             self._changed.pop(view.id, None)
             self._changed[view.id] = view.view()
         leadership = self._brain.leadership
@@ -107,7 +107,7 @@ class IncidentService:
             self.save(now)
 
     def clock_moved(self, by_s: float, since: float) -> list[int]:
-        """All times from `since` on were too early by `by_s`. The incidents that are written anew for it."""
+        """Shift timestamps from `since` onwards by `by_s` seconds, and return the IDs of the affected incidents."""
         return self.incidents.move(by_s, since)
 
     def save(self, now: float, *, final: bool = False) -> None:
@@ -134,7 +134,7 @@ class IncidentService:
         return self._messenger.views(lambda name: self._notices.silence(name, wall))
 
     async def test(self, channel: str, who: str) -> NotificationTest:
-        """Raises KeyError for an unknown channel."""
+        """Send a test notification and return the result. Raise `KeyError` for an unknown channel."""
         future = asyncio.wrap_future(self._messenger.test(channel))
         try:
             async with asyncio.timeout(_TEST_S):
@@ -146,7 +146,7 @@ class IncidentService:
         return found
 
     def _persist(self) -> None:
-        """Messenger's; in one of its threads."""
+        """Save the state and wait until it is on disk. `Messenger` calls this from a channel's thread."""
         done = threading.Event()
 
         def keep() -> None:
@@ -157,13 +157,13 @@ class IncidentService:
         try:
             self._loop.call_soon_threadsafe(keep)
         except RuntimeError:
-            # The controller has stopped.
+            # The event loop is closed because the controller has stopped.
             return
         if done.wait(_PERSIST_S):
             self._store.wait_for_state(_KEY, _PERSIST_S)
 
     def _sent(self, notice: Notice) -> None:
-        """Messenger's; in one of its threads."""
+        """Add a delivered notice to its incident's timeline. `Messenger` calls this from a channel's thread."""
         assert self._loop is not None
         text = f"notified {notice.channel}: {notice.title}"
         try:
@@ -171,7 +171,7 @@ class IncidentService:
         except RuntimeError:
             return
 
-    # --- by a person ---------------------------------------------------------------------------------------------
+    # --- operator actions --------------------------------------------------------------------------------------------
 
     def acknowledge(self, incident_id: int, who: str) -> IncidentView:
         now = monotonic()

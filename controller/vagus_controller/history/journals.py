@@ -1,4 +1,4 @@
-"""The tables of what happened, was decided and was wrong, and those of their rows that are not on disk yet."""
+"""The tables for events, ledger entries and incidents, and the buffers for rows that are not on disk yet."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from vagus_controller.core.clock import SET_SINCE
 from vagus_controller.records import IncidentView, LedgerEntry
 from vagus_controller.views import ABOUT_PERSONS, EventEntry, Wanted
 
-# Rows of a table that wait in memory for a disk that does not work; beyond it the oldest go. About 5 MB.
+# Maximum rows per table (about 5 MB) kept in memory while the disk fails. Beyond this, the oldest are dropped.
 WAITING: Final = 10_000
 
 metadata = sa.MetaData()
-# SQLite makes a column its rowid only when it is spelled INTEGER.
+# SQLite uses a column as the rowid only if its type is spelled INTEGER.
 _Id = sa.BigInteger().with_variant(sa.Integer(), "sqlite")
 schema = sa.Table("schema", metadata, sa.Column("version", sa.Integer, nullable=False))
 state = sa.Table(
@@ -49,7 +49,7 @@ ledger = sa.Table(
     sa.Column("outcome", sa.String, nullable=False),
 )
 
-# One row an incident, which is written anew when the incident has changed; columns as records.IncidentView has fields.
+# One row per incident, rewritten whenever the incident changes. The columns match fields of `IncidentView`.
 incidents = sa.Table(
     "incidents",
     metadata,
@@ -59,7 +59,7 @@ incidents = sa.Table(
     sa.Column("title", sa.String, nullable=False),
     sa.Column("severity", sa.String, nullable=False),
     sa.Column("state", sa.String, nullable=False),
-    # The rest of the view.
+    # The remaining fields of `IncidentView`, as JSON.
     sa.Column("body", sa.JSON, nullable=False),
 )
 
@@ -67,7 +67,7 @@ E = TypeVar("E", bound=EventEntry | LedgerEntry | IncidentView)
 
 
 def _concerns(subject: sa.ColumnElement[str], wanted: str) -> sa.ColumnElement[bool]:
-    """`views.concerns` in SQL."""
+    """Return the SQL equivalent of `views.concerns`."""
     return sa.or_(
         subject == wanted,
         subject.startswith(f"{wanted}/", autoescape=True),
@@ -78,11 +78,11 @@ def _concerns(subject: sa.ColumnElement[str], wanted: str) -> sa.ColumnElement[b
 
 
 def _is_about(table: sa.Table, wanted: str) -> sa.ColumnElement[bool]:
-    """`views.is_about` in SQL."""
+    """Return the SQL equivalent of `views.is_about`."""
     found = _concerns(table.c.subject, wanted)
     if table is not incidents:
         return found
-    # The subjects of its troubles, as JSON has them: names need no escapes.
+    # Search the JSON text for the subjects of the incident's troubles. Node names need no JSON escaping.
     key = '"subject": "'
     parts = (f'{key}{wanted}"', f"{key}{wanted}/", f"{key}{wanted}--", f'--{wanted}"', f"--{wanted}/")
     body = sa.cast(table.c.body, sa.String)
@@ -91,7 +91,7 @@ def _is_about(table: sa.Table, wanted: str) -> sa.ColumnElement[bool]:
 
 def row_of(entry: EventEntry | LedgerEntry | IncidentView) -> dict[str, Any]:
     row: dict[str, Any] = msgspec.to_builtins(entry)
-    # PostgreSQL has no text with a NUL.
+    # PostgreSQL cannot store NUL characters in text.
     row = {name: visible(value) if isinstance(value, str) else value for name, value in row.items()}
     if not isinstance(entry, IncidentView):
         return row
@@ -100,7 +100,7 @@ def row_of(entry: EventEntry | LedgerEntry | IncidentView) -> dict[str, Any]:
 
 
 def visible(text: str) -> str:
-    """As it is kept."""
+    """Return the text as it is stored, with NUL characters replaced."""
     return text.replace("\0", "\N{REPLACEMENT CHARACTER}")
 
 
@@ -109,12 +109,12 @@ def entry_of(row: dict[str, Any], kind: type[E]) -> E:
 
 
 class Journal(Generic[E]):
-    """One table of entries, and those of its rows that are not on disk yet, by id in the order they came."""
+    """One table, and its rows that are waiting to be written, keyed by ID in arrival order."""
 
     def __init__(self, table: sa.Table, kind: type[E]) -> None:
         self.table = table
         self.kind = kind
-        # Until the database tells its last id: beyond all that it can hold, so that ids only ever grow.
+        # Until the database reports its last ID, start above any ID that it can contain, so that IDs only ever grow.
         self.next_id = int(max(time.time(), SET_SINCE) * 1000)
         self.used = False
         self.waiting: dict[int, E] = {}
@@ -134,14 +134,14 @@ class Journal(Generic[E]):
         return entry
 
     def written(self, entries: list[E]) -> None:
-        """They are on disk; an incident may be another by now, which is not."""
+        """Remove written entries from the buffer, except an incident that has changed again since."""
         for entry in entries:
             number = entry.id
             if self.waiting.get(number) is entry:
                 del self.waiting[number]
 
     def selected(self, wanted: Wanted) -> list[E]:
-        """The waiting rows that a read wants, newest first."""
+        """Return the buffered rows that match `wanted`, newest first."""
         found = filter(wanted.takes, self.waiting.values())
         return sorted(found, key=lambda entry: -entry.id)[: wanted.limit]
 

@@ -1,11 +1,12 @@
-"""Figures over time: samples, and what is left of them for a minute and an hour.
+"""Aggregates metric samples into minute and hour records.
 
     samples ─► chunks of a minute ─► chunks of ten minute records ─► chunks of six hour records
 
-A chunk is some records of one node, as columns: what is written as one row of the history. Each coarser level is made
-of the rows of the finer one, so that a restart forgets nothing and a rollup may be done twice. `gather` makes both the
-rollups and the charts. It does not ask in which order chunks come, or whether their times overlap: a wall clock that
-was set back makes two records of one moment, which a chart shows as one.
+A chunk holds several records of one node as columns, and is stored as one database row. Each coarser level is built
+from the stored rows of the finer one, so a restart loses nothing and a rollup can safely run twice.
+
+`gather` builds both the rollups and the charts. It accepts chunks in any order and with overlapping times: a wall clock
+that was set back produces two records for one moment, which a chart shows as one.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ Figure = int | None
 
 
 class Level(NamedTuple):
-    """A record stands for `record_s`, a row for `row_s`."""
+    """A resolution of the history. One record covers `record_s` seconds, and one database row covers `row_s`."""
 
     name: str
     record_s: int
@@ -34,7 +35,7 @@ LEVELS: Final = (RAW, MINUTE, HOUR)
 
 
 class Sample(NamedTuple):
-    """A node's figures at one moment of the wall clock. `keys` is shared by samples that have the same."""
+    """A node's metrics at one wall-clock time. Samples with the same keys share one `keys` tuple."""
 
     at: int
     keys: tuple[str, ...]
@@ -42,8 +43,12 @@ class Sample(NamedTuple):
 
 
 class Chunk(msgspec.Struct, array_like=True, gc=False):
-    """`start`: when its first record begins, epoch seconds; `offsets` from there. `counts`: the samples of each record,
-    empty: one each. `below` and `above`: how far lowest and highest lie from the mean, for the keys where they do."""
+    """Several records of one node, stored as columns.
+
+    `start` is the Unix time at which the chunk begins, and `offsets` are relative to it. `counts` holds the number of
+    samples per record; an empty list means one each. `below` and `above` hold the distance of the minimum and maximum
+    from the mean, only for keys where it is not zero.
+    """
 
     start: int
     offsets: list[int]
@@ -62,12 +67,12 @@ def encode(chunk: Chunk) -> bytes:
 
 
 def decode(data: bytes) -> Chunk:
-    """Raises msgspec.MsgspecError."""
+    """Decode a stored chunk. Raise `msgspec.MsgspecError` if it is invalid."""
     return _decoder.decode(data)
 
 
 class Sampler:
-    """Makes samples; nodes that have the same keys share them."""
+    """Creates samples, reusing a node's tuple of keys for as long as its keys stay the same."""
 
     def __init__(self) -> None:
         self._keys: dict[str, tuple[str, ...]] = {}
@@ -83,7 +88,7 @@ class Sampler:
 
 
 def chunk_of(samples: Sequence[Sample]) -> Chunk:
-    """Of at least one sample, all of one node."""
+    """Build a chunk from one or more samples of the same node."""
     start = samples[0].at
     if all(sample.keys is samples[0].keys for sample in samples):
         rows = zip(*(sample.values for sample in samples), strict=True)
@@ -100,7 +105,7 @@ def chunk_of(samples: Sequence[Sample]) -> Chunk:
 
 
 class Cells:
-    """One key over the slots of a chart: lowest, highest, sum and count of each slot."""
+    """The minimum, maximum, sum and count of one metric in each slot of a chart."""
 
     __slots__ = ("counts", "high", "low", "totals")
 
@@ -126,7 +131,10 @@ class Cells:
 def gather(
     chunks: Iterable[Chunk], start: int, end: int, step: int, wanted: Callable[[str], bool] | None = None
 ) -> tuple[dict[str, Cells], list[int]]:
-    """The figures from `start` to before `end`, in slots of `step` seconds; and how many samples each slot has."""
+    """Aggregate the chunks from `start` up to `end` into slots of `step` seconds.
+
+    Return the cells for each key, and the number of samples in each slot.
+    """
     slots = max(-(-(end - start) // step), 0)
     samples = [0] * slots
     found: dict[str, Cells] = {}
@@ -166,7 +174,7 @@ def gather(
 
 
 def roll(chunks: Iterable[Chunk], start: int, level: Level) -> Chunk | None:
-    """One row of `level` that begins at `start`, of finer chunks; None when they have nothing of that time."""
+    """Aggregate finer chunks into one row of `level` that begins at `start`. Return None if there is no data."""
     found, samples = gather(chunks, start, start + level.row_s, level.record_s)
     kept = [slot for slot, count in enumerate(samples) if count]
     if not kept:

@@ -1,8 +1,8 @@
-"""What happened and what was decided, on disk: SQLite, or PostgreSQL by URL.
+"""Stores events, ledger entries, incidents and saved state in SQLite or PostgreSQL.
 
-Nothing here may delay a failover or end the daemon. `record_*` only appends to memory and returns; one writer thread
-commits in batches. What is not on disk yet is part of every read. A disk that is full, read-only, damaged or
-hangs makes `problem` say so, keeps the newest rows in memory, and is tried again until it works.
+Nothing here may delay a failover or crash the daemon. The `record_*` methods only append to memory, and a writer thread
+commits in batches. Reads include the rows that are not on disk yet. If the disk is full, read-only, damaged or hung,
+`problem` reports it, the newest rows stay in memory, and the writer retries until it works.
 """
 
 from __future__ import annotations
@@ -30,11 +30,11 @@ log = logging.getLogger("vagus.store")
 
 SCHEMA_VERSION: Final = 1
 MAX_LIMIT: Final = 1000
-# Rows of one transaction, so that state that is to be kept is behind some ten milliseconds of work at most.
+# Maximum rows per transaction, so that saving state never waits for more than a few tens of milliseconds.
 _BATCH: Final = 1000
-# Seconds a row waits for company: fewer commits, less wear of an SD card.
+# Seconds to wait for more rows before a commit. Fewer commits reduce the wear on an SD card.
 _GATHER_S: Final = 0.1
-# Pages that one transaction gives back: 4 MB.
+# Database pages (4 MB in total) to release per vacuum step.
 _VACUUM_PAGES: Final = 1000
 _STOP_WAIT_S: Final = 5.0
 _PRUNE_EVERY_S: Final = 600.0
@@ -43,8 +43,10 @@ _RETRY_S: Final = 2.0
 
 
 class _Move(NamedTuple):
-    """The rows of each table from `first` to before `end` belong `by_s` later, if they are later than `above`, except
-    the incidents `but`."""
+    """A clock correction for the rows with IDs from `first` up to `end` (one value per table).
+
+    Rows with a time later than `above` are shifted by `by_s` seconds. The incidents in `but` are skipped.
+    """
 
     first: tuple[int, ...]
     end: tuple[int, ...]
@@ -54,11 +56,14 @@ class _Move(NamedTuple):
 
 
 class Store:
-    """views.History, and what writes it. `start` before use, `stop` to flush. Any thread may call any method."""
+    """Writes the history and implements `views.History` for reading it.
+
+    Call `start` before use and `stop` to flush. All methods are thread-safe.
+    """
 
     def __init__(self, url: str, keep_days: float, keep_rows: int) -> None:
-        """`keep_rows` bounds each of the tables: events, ledger, incidents."""
-        # The time by which rows are old.
+        """`keep_rows` limits each table (events, ledger, incidents) separately."""
+        # The clock against which rows expire.
         self.clock: Callable[[], float] = time.time
         self._database = Database(make_url(url), journals.metadata, journals.schema, SCHEMA_VERSION)
         self._keep_s = keep_days * 86400
@@ -74,7 +79,7 @@ class Store:
         self._wake = threading.Condition(self._lock)
         self._saved = threading.Condition(self._lock)
         self._stopping = False
-        # The database may have been replaced under its connections: look at it anew before the next write.
+        # True if the database must be reopened before the next write, because its file may have been replaced.
         self._suspect = True
         self._problem = ""
         self._prune_at = 0.0
@@ -83,29 +88,29 @@ class Store:
 
     @property
     def problem(self) -> str:
-        """Why history is not on disk, and what to do; "" when all is well."""
+        """Why history is not being saved and how to fix that; "" if saving works."""
         return self._problem or self._database.hanging("history is")
 
     @property
     def note(self) -> str:
-        """Where history is kept while a newer release's is left alone; "" when there is none."""
+        """Where history is kept while a newer release's database is left untouched; "" in the normal case."""
         return self._database.note("events, decisions and incidents are")
 
-    # --- life ----------------------------------------------------------------------------------------------------
+    # --- starting and stopping ---------------------------------------------------------------------------------------
 
     def start(self) -> None:
-        """Starts the writer, which opens the database. A disk that hangs is not waited for."""
+        """Start the writer thread, which opens the database. This does not wait indefinitely for a hung disk."""
         self._writer = self._database.writer("vagus-store", self._begin, self._work)
 
     def _begin(self) -> None:
         try:
             self._open()
         except Exception as error:
-            # The writer tries again, and knows a bug from a disk.
+            # Catch everything here. The writer retries, and then tells bugs apart from disk errors.
             self._failed(error)
 
     def stop(self) -> None:
-        """Writes what waits, at most 5 s long."""
+        """Flush pending rows and stop the writer; give up after 5 s."""
         with self._lock:
             self._stopping = True
             self._wake.notify()
@@ -195,28 +200,33 @@ class Store:
             return self._incidents.take_id()
 
     def record_incident(self, incident: IncidentView) -> None:
-        """In the place of what was recorded of it before."""
+        """Record an incident, replacing any earlier version of it."""
         with self._lock:
-            # As the newest, so that it is not the first to go when too many wait.
+            # Reinsert the incident as the newest, so that it is not the first to be dropped when the buffer is full.
             self._incidents.waiting.pop(incident.id, None)
             self._incidents.add(incident)
             self._wake.notify()
 
     def next_ids(self) -> tuple[int, ...]:
-        """Of events, ledger and incidents: what comes from now on has these or greater ones."""
+        """Return the next IDs for events, ledger entries and incidents. Later rows get these IDs or higher ones."""
         with self._lock:
             return tuple(journal.next_id for journal in self._journals)
 
     def move(self, first: tuple[int, ...], by_s: float, but: Collection[int]) -> None:
-        """Rows from `first` on were written by a clock that was behind by `by_s`; `but`: incidents that the caller
-        records anew."""
+        """Shift the times of the rows from the IDs `first` onwards by `by_s` seconds, after a clock correction.
+
+        `but` lists the incidents to skip, because the caller records them again.
+        """
         end = self.next_ids()
         with self._lock:
             self._moves.append(_Move(first, end, by_s, but))
             self._wake.notify()
 
     def correct_later_than(self, at: float) -> None:
-        """Rows of the future, which an earlier release wrote by a clock that was ahead, follow the row before them."""
+        """Shift rows dated after `at` back so that they follow the preceding row.
+
+        An earlier release may have written such rows while the clock was ahead.
+        """
         for journal in self._journals:
             columns = journal.table.c
             rows = sa.select(columns.id, columns.at).limit(1)
@@ -232,25 +242,25 @@ class Store:
 
     @property
     def is_open(self) -> bool:
-        """Whether what an earlier life wrote can be read."""
+        """Whether the database is open and working, so that data from earlier runs can be read."""
         return self._engine is not None and not self._problem
 
     def newest_at(self, before: int) -> float:
-        """When the newest event before this id was; 0.0 when there is none."""
+        """Return the time of the newest event with an ID below `before`, or 0.0 if there is none."""
         newest = self.events(Wanted(1, before=before))
         return newest[0].at if newest else 0.0
 
     def keep_state(self, key: str, value: bytes) -> None:
-        """Keeps `value` under `key`: at once in memory, synced to disk soon.
+        """Store `value` under `key`: in memory at once, and synced to disk soon after.
 
-        Nobody waits for the disk: an SD card may take seconds, and a failover would wait with it.
+        This does not wait for the disk, because an SD card may take seconds and would delay a failover.
         """
         with self._lock:
             self._unsaved[key] = value
             self._wake.notify()
 
     def close_open(self, open_outcomes: Collection[str], words: str) -> None:
-        """The newest decisions that an earlier life left with one of these outcomes get `words` instead."""
+        """Set the outcome to `words` for recent ledger entries that a previous run left in one of `open_outcomes`."""
         ledger = journals.ledger.c
         newest = sa.select(ledger.id, ledger.outcome).order_by(ledger.id.desc()).limit(journals.WAITING)
         for row in self._read(newest):
@@ -258,7 +268,10 @@ class Store:
                 self.update_outcome(row["id"], words)
 
     def wait_for_state(self, key: str, within_s: float) -> bool:
-        """Whether what was last kept under `key` is on disk. Waits: not for the event loop."""
+        """Wait until the latest value for `key` is on disk, and return whether it is.
+
+        This call blocks, so do not use it in the event loop.
+        """
         with self._lock:
             self._saved.wait_for(lambda: key not in self._unsaved or bool(self._problem), within_s)
             return key not in self._unsaved
@@ -270,7 +283,7 @@ class Store:
         rows = self._read(sa.select(journals.state.c.value).where(journals.state.c.key == key))
         return bytes(rows[0]["value"]) if rows else None
 
-    # --- views.History -------------------------------------------------------------------------------------------
+    # --- the views.History protocol ----------------------------------------------------------------------------------
 
     def events(self, wanted: Wanted) -> list[EventEntry]:
         return self._list(self._events, wanted)
@@ -287,7 +300,7 @@ class Store:
 
     def _list(self, journal: Journal[E], wanted: Wanted) -> list[E]:
         wanted = wanted._replace(limit=max(1, min(wanted.limit, MAX_LIMIT)))
-        # Memory first: a row that reaches the disk meanwhile is seen twice, never missed.
+        # Read memory first, so that a row that is written meanwhile is seen twice instead of missed.
         with self._lock:
             waiting = journal.selected(wanted)
             outcomes = dict(journal.outcomes)
@@ -302,13 +315,13 @@ class Store:
             with self._database.reading(self._engine) as connection:
                 if connection is None:
                     return []
-                # SQLAlchemy's column names are a subclass of str, which msgspec does not take for keys.
+                # SQLAlchemy's column names are a subclass of str, which msgspec does not accept as keys.
                 return [{str(name): row[name] for name in row} for row in connection.execute(query).mappings()]
         except (SQLAlchemyError, ValueError) as error:
             self._failed(error)
             return []
 
-    # --- the writer thread ---------------------------------------------------------------------------------------
+    # --- writer thread -----------------------------------------------------------------------------------------------
 
     def _has_work(self) -> bool:
         waiting = any(each.waiting or each.outcomes for each in self._journals)
@@ -324,7 +337,7 @@ class Store:
                 with self._database.asked():
                     self._write()
             except (SQLAlchemyError, sqlite3.Error) as error:
-                # sqlite3's own: what is asked of its cursor directly, SQLAlchemy does not translate.
+                # Also catch `sqlite3.Error`, because SQLAlchemy does not wrap errors from a raw cursor.
                 self._failed(error)
             except Exception as error:
                 log.exception("store: internal error; keeping history in memory")
@@ -346,7 +359,7 @@ class Store:
         self._recovered()
 
     def _write_state(self) -> None:
-        """Also between the steps of what takes long."""
+        """Write the pending state. Long operations also call this between their steps."""
         with self._database.asked():
             self._write_unsaved()
 
@@ -376,13 +389,13 @@ class Store:
             self._saved.notify_all()
 
     def _write_batch(self) -> bool:
-        """One transaction; whether more waits."""
+        """Write one batch of rows in a transaction, and return whether more rows are waiting."""
         with self._lock:
             batches: list[tuple[Journal[Any], list[Any]]] = [
                 (journal, list(journal.waiting.values())[:_BATCH]) for journal in self._journals
             ]
             newest = {entry.id for _, entries in batches for entry in entries if isinstance(entry, LedgerEntry)}
-            # An outcome follows its row.
+            # Update an outcome only once its ledger row is on disk or in this batch.
             outcomes = {
                 entry_id: outcome
                 for entry_id, outcome in self._ledger.outcomes.items()
@@ -411,7 +424,7 @@ class Store:
             return any(journal.waiting for journal in self._journals)
 
     def _move_rows(self) -> None:
-        """When all of them are on disk."""
+        """Apply the pending clock corrections. Call this only after the affected rows are on disk."""
         while self._moves:
             move = self._moves[0]
             assert self._engine is not None
@@ -430,7 +443,7 @@ class Store:
             del self._moves[0]
 
     def _insert(self, table: sa.Table) -> sa.Insert:
-        """An insert that may be repeated: whether a commit that failed took place is not always known."""
+        """Return an insert that is safe to repeat, because a commit that reported failure may have succeeded."""
         insert = self._database.insert(table)
         if table is not journals.incidents:
             return insert.on_conflict_do_nothing()
@@ -456,7 +469,7 @@ class Store:
         self._prune_rows = 0
 
     def _delete(self, table: sa.Table, which: sa.ColumnElement[bool]) -> None:
-        """In small transactions, so that state and new rows need not wait for a big one."""
+        """Delete rows in small transactions, so that state and new rows need not wait for one large transaction."""
         assert self._engine is not None
         count = _BATCH
         while count == _BATCH:
@@ -466,20 +479,20 @@ class Store:
             self._write_state()
 
     def _give_back(self) -> None:
-        """Free pages go back to the disk, and the WAL, which is never shortened by itself, is emptied."""
+        """Release free pages to the file system and truncate the WAL, which never shrinks by itself."""
         assert self._engine is not None
         with self._engine.connect() as connection:
             cursor = connection.connection.cursor()
             before, free = None, cursor.execute("PRAGMA freelist_count").fetchone()[0]
-            # A database that another program made may not be able to shrink.
+            # Stop if nothing was freed: a database created by another program may not support incremental vacuum.
             while free and free != before:
-                # As a script: `execute` takes one step, which frees one page.
+                # Use `executescript`, because `execute` runs only one step, which frees a single page.
                 cursor.executescript(f"PRAGMA incremental_vacuum({_VACUUM_PAGES})")
                 self._write_state()
                 before, free = free, cursor.execute("PRAGMA freelist_count").fetchone()[0]
             cursor.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
 
-    # --- trouble -------------------------------------------------------------------------------------------------
+    # --- error handling ----------------------------------------------------------------------------------------------
 
     def _failed(self, error: Exception) -> None:
         problem = self._database.trouble("history is", error, log)

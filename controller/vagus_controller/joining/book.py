@@ -1,4 +1,7 @@
-"""`nodes.json`: the registry on disk. The daemon alone writes it; `vagus-controller provision`, as root, reads it."""
+"""Reads and writes `nodes.json`, the registry of joined nodes.
+
+Only the daemon writes the file. `vagus-controller provision` reads it as root.
+"""
 
 from __future__ import annotations
 
@@ -18,11 +21,14 @@ NAME = "nodes.json"
 
 
 class Damaged(ConfigError):
-    """The file is there, and cannot be read."""
+    """The registry file exists but cannot be read."""
 
 
 def read(directory: Path) -> Registry:
-    """Raises ConfigError. An older release refuses a newer file: without it, nodes would be locked out."""
+    """Read the registry, or return an empty one if the file is missing.
+
+    Raise `ConfigError` if the file is invalid or comes from a newer release. Ignoring such a file would lock nodes out.
+    """
     path = directory / NAME
     try:
         found = from_json(text.decode(text.read(path)[0]), Registry)
@@ -38,7 +44,7 @@ def read(directory: Path) -> Registry:
 
 
 def read_in_time(directory: Path, seconds: float) -> Registry | None:
-    """The same; None when the disk does not answer so long."""
+    """Read the registry like `read`, but return None if the disk does not respond within `seconds`."""
     found: list[Registry | ConfigError] = []
 
     def work() -> None:
@@ -56,5 +62,5 @@ def read_in_time(directory: Path, seconds: float) -> Registry | None:
 
 
 def save(directory: Path, registry: Registry) -> None:
-    """On disk when this returns. Raises OSError."""
+    """Write the registry and sync it to disk. Raise `OSError` on failure."""
     write(directory / NAME, msgspec.json.format(msgspec.json.encode(registry), indent=1) + b"\n")

@@ -1,4 +1,7 @@
-"""Which endpoint a joining node gets. A node with an endpoint counts as reachable from every site, and relays."""
+"""Chooses and validates the public endpoint of a joining node.
+
+A node with an endpoint is assumed to be reachable from every site, and acts as a relay.
+"""
 
 from __future__ import annotations
 
@@ -15,13 +18,13 @@ from vagus_controller.core.fleet.facts import (
 from vagus_controller.joining.settings import TAILSCALE, TUNNEL_PORT
 from vagus_controller.text.fleet import invalid
 
-# The defaults of k3s (pods, services) and of flannel.
+# The default networks of k3s (pods, services) and of flannel.
 _CLUSTER: Final = ("10.42.0.0/16", "10.43.0.0/16", "10.244.0.0/16")
 _PRIVATE: Final = tuple(map(ip_network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "192.0.0.0/24")))
 
 
 def fault(endpoint: str, join: Join) -> str:
-    """Why the backup cannot use `endpoint`; "" if it can."""
+    """Return why the backup network cannot use `endpoint`, or "" if it can."""
     try:
         host = cards.endpoint_host(endpoint)
     except Invalid as error:
@@ -43,10 +46,11 @@ def fault(endpoint: str, join: Join) -> str:
 
 
 def guess(join: Join, client: str, addresses: Iterable[str], *, here: bool, port: int = TUNNEL_PORT) -> str:
-    """For a machine that has `addresses` and connects from `client`; "" unless it looks reachable from everywhere.
+    """Guess the endpoint of a machine that has `addresses` and connects from `client`.
 
-    Every node reaches the controller's own machine (`here`). Any other needs a public IPv4 address: a private one works
-    only on its LAN, and a home router lets nothing in to an IPv6 address. The agents discover those two by themselves.
+    Return "" unless the machine looks reachable from everywhere. Every node can reach the controller's own machine
+    (`here`). Any other machine needs a public IPv4 address: a private address works only on its LAN, and home routers
+    block incoming IPv6. The agents discover those two kinds of address on their own.
     """
     if here:
         hosts = [f"[{join.address}]" if ":" in join.address else join.address]

@@ -1,4 +1,4 @@
-"""Adds and removes nodes while the controller runs: what the API asks for, and what a machine asks that joins."""
+"""Adds and removes nodes while the controller runs, serving both the API and the machines that join."""
 
 from __future__ import annotations
 
@@ -24,7 +24,8 @@ from vagus_install.provision import archive, keys_file
 from vagus_protocol.signing import broker_password
 
 _PIN: Final = re.compile(r"sha256//[A-Za-z0-9+/]{43}=")
-# systemd misses that the list changes while it makes users for the change before: it is written again after so long.
+# Delays after which the registry is written again. systemd misses a change to the file that happens while it is still
+# creating the broker users for the previous change.
 _REPEAT_S: Final = (5.0, 30.0)
 _SCRIPT: Final = """\
 # Makes this machine a node of a vagus fleet. Nothing runs before all of this has arrived.
@@ -39,22 +40,25 @@ vagus_join "$@"
 
 
 class Claim(Struct, frozen=True, kw_only=True):
-    """What a machine says of itself when it uses its line. `claimant`: SHA-256 of its own key."""
+    """What a machine reports about itself when it uses its join line. `claimant` is the SHA-256 of its own key."""
 
     claimant: Annotated[str, Meta(pattern="^[0-9a-f]{64}$")]
     tailscale: bool = False
     addresses: tuple[str, ...] = ()
-    # Those on tailscale0.
+    # The machine's addresses on tailscale0.
     tailscale_addresses: tuple[str, ...] = ()
     flannel_wireguard: bool = False
     ipv6: bool = True
-    # Those that other programs have.
+    # The UDP ports that other programs on the machine already use.
     udp_ports: tuple[int, ...] = ()
 
 
 class Progress(NamedTuple):
-    """Of a node that joins: whether it reports and is a member, how many other members there are, how many of them are
-    its peers, and the paths to these."""
+    """The progress of a joining node.
+
+    `heard` is true once it reports and is a member. `others` counts the other members, and `peers` those that are its
+    peers. `paths` counts its paths to these peers, and `proven` those that are proven.
+    """
 
     heard: bool = False
     others: int = 0
@@ -64,7 +68,7 @@ class Progress(NamedTuple):
 
 
 class Surroundings(NamedTuple):
-    """What is known of the fleet: `names` of all nodes, `addresses` that they have, and how one of them is."""
+    """Callbacks that return all node names, the addresses in use, and a joining node's progress."""
 
     names: Callable[[], Collection[str]]
     addresses: Callable[[], Collection[str]]
@@ -72,7 +76,10 @@ class Surroundings(NamedTuple):
 
 
 class Joiner:
-    """`tell(who, action, node, reason)`: for the ledger. Without [join] in the settings everything is refused."""
+    """Creates and redeems join lines, and keeps the registry of joined nodes.
+
+    `tell(who, action, node, reason)` writes a ledger entry. Without [join] in the settings, every request is refused.
+    """
 
     def __init__(
         self,
@@ -88,24 +95,24 @@ class Joiner:
         self._clock = clock
         self._tell = tell
         self._directory = config.http.accounts
-        # Why the list of nodes is not on disk, with the remedy.
+        # Why the registry cannot be read or saved, and how to fix that; "" if there is no problem.
         self.problem = ""
         try:
             found = book.read_in_time(self._directory, START_S) if config.join is not None else registry.Registry()
         except book.Damaged as error:
             found, self.problem = None, f"{error}, then restart. Until then no node can be added or removed"
-        # What cannot be read must not be written either.
+        # A registry that could not be read must not be overwritten.
         self.is_known = found is not None
         self._registry = found or registry.Registry()
         if (join := config.join) is not None:
-            # Release 0.2 kept any endpoint.
+            # Drop unusable endpoints, which release 0.2 stored without validation.
             nodes = self._registry.nodes
             usable = (replace(each, endpoint="") if endpoints.fault(each.endpoint, join) else each for each in nodes)
             self._registry = replace(self._registry, nodes=tuple(usable))
         self._changed = False
         self._repeat_at: list[float] = []
 
-    # --- what a person asks for ------------------------------------------------------------------------------------
+    # --- operator requests -------------------------------------------------------------------------------------------
 
     def joining(self) -> JoiningView:
         now = self._clock()
@@ -121,7 +128,7 @@ class Joiner:
                 endpoint=entry.endpoint,
             )
             for entry in self._registry.nodes
-            # Those are the file's to change.
+            # Skip the nodes in the settings file, which can only be changed there.
             if entry.name not in self._config.nodes
         )
         return JoiningView(possible=self._config.join is not None, nodes=nodes)
@@ -145,12 +152,12 @@ class Joiner:
         self._save(registry.invite(self._registry, entry, self._around.names(), again=again))
         self._tell(who, "add node", name, "created a join line, valid once for an hour")
         host = f"[{join.address}]" if ":" in join.address else join.address
-        # What `sh` gets from a curl that fails would be nothing, and no failure.
+        # If curl fails, `sh` would get empty input and succeed, so feed it "exit 1" instead.
         command = f"(curl -fsSk --pinnedpubkey '{pin}' https://{host}:{join.port}/{secret} || echo exit 1) | sudo sh"
         return LineView(name=name, line=command, ends_in_s=VALID_S)
 
     def remove(self, name: str, *, who: str) -> None:
-        """Raises KeyError for a node that was not added here."""
+        """Remove a joined node. Raise `KeyError` if it was not added with a join line."""
         _ = self._settings
         if name in self._config.nodes:
             raise Refused(f"{name} is listed in the settings file: remove it there")
@@ -166,7 +173,7 @@ class Joiner:
         return self._registry.removed
 
     def tick(self, now: float) -> None:
-        """Lines end, and with them the users that were made for them. `now`: monotonic seconds."""
+        """Expire old join lines and their broker users, and repeat pending writes. `now` is a monotonic time."""
         if (left := registry.expire(self._registry, self._clock())) is not self._registry:
             self._registry, self._repeat_at = left, [now + wait for wait in (0.0, *_REPEAT_S)]
         elif self._changed:
@@ -181,16 +188,16 @@ class Joiner:
                 self.problem = ""
 
     def replicate(self, others: replica.Replica) -> tuple[set[str], set[str]]:
-        """The nodes that other controllers have added since, and those that they have removed."""
+        """Sync the registry with the other controllers, and return the names of the added and removed nodes."""
         before = self._registry
         if not self.is_known or others.tick(before, self._write) is before:
             return set(), set()
         return set(self.names) - {entry.name for entry in before.nodes}, set(self.removed) - set(before.removed)
 
-    # --- what a machine asks that joins -------------------------------------------------------------------------------
+    # --- requests from a joining machine -----------------------------------------------------------------------------
 
     def script(self, secret: str) -> str:
-        """For `sh`; also to say why nothing is done."""
+        """Return the shell script for a join line. If the line is refused, the script prints the reason and fails."""
         join = self._settings
         try:
             entry = registry.by_secret(self._registry, secret, self._clock())
@@ -214,13 +221,15 @@ class Joiner:
         return _SCRIPT.format(program=bundle.program("line", parameters))
 
     def release_file(self, secret: str, name: str) -> Path:
-        """Raises Refused."""
+        """Return the path of a release file for a joining machine. Raise `Refused` if the secret is not valid."""
         registry.by_secret(self._registry, secret, self._clock())
         return offered.file(Path(self._settings.release), name)
 
     def claim(self, secret: str, claim: Claim, client: str, *, here: bool) -> bytes:
-        """Uses up the line; what belongs into the machine's /etc/vagus, as a tar archive. `client`: its address as we
-        see it; `here`: it is this machine."""
+        """Redeem a join line and return the machine's /etc/vagus files as a tar archive.
+
+        `client` is the address that the request came from. `here` is true if that is the controller's own machine.
+        """
         join, key = self._settings, self._key
         port = tunnel_port(flannel_wireguard=claim.flannel_wireguard, taken=claim.udp_ports)
         found, entry = registry.claim(
@@ -233,12 +242,12 @@ class Joiner:
             endpoint=endpoints.guess(join, client, claim.addresses, here=here, port=port),
             own=claim.addresses,
             ipv6=claim.ipv6,
-            # The first broker is the one that nodes reach over the backup.
+            # This counts only if the first broker runs here, because nodes reach that broker over the backup.
             here=here and join.brokers[:1] in ((), (join.address,)),
             kept=claim.tailscale_addresses if join.keep_addresses else None,
         )
         if found is not self._registry:
-            # On disk before it is answered: two machines never get one name.
+            # Save before answering, so that two machines can never get the same name.
             self._save(found)
             self._tell(entry.who, "add node", entry.name, f"joined from {client}")
         beside = next((each for each in found.nodes if each.here), None)
@@ -252,7 +261,7 @@ class Joiner:
     def progress(self, secret: str) -> Progress:
         return self._around.progress(registry.by_secret(self._registry, secret, self._clock()).name)
 
-    # --- small answers ----------------------------------------------------------------------------------------------
+    # --- helpers -----------------------------------------------------------------------------------------------------
 
     @property
     def _settings(self) -> Join:
