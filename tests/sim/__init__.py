@@ -1,4 +1,5 @@
-"""A whole fleet in virtual time: the agents' and controllers' own cores, and a broker, networks and kernels that fail.
+"""Simulates a whole fleet in virtual time.
 
-See docs/architecture.md.
+The real agent and controller cores run against a simulated broker, networks and kernels that can fail. See
+docs/architecture.md.
 """

@@ -1,8 +1,8 @@
-"""A broker and its clients' sessions, as MQTT over TCP: in order within a session; retained messages; last wills.
+"""Simulates an MQTT broker and its clients, with ordered delivery, retained messages and last wills.
 
-A session has two ends that learn of trouble at different times: the client by its own patience, the broker by its
-keepalive. While the way between them is cut, what each end says waits, and comes through if the way is back in time.
-Nothing of a session outlives it but what the broker retains: clients hold no persistent session.
+The two ends of a session detect a cut at different times: the client by its ping timeout, the broker by its keepalive.
+During a cut, messages are held and then delivered if the connection returns in time. Clients use no persistent
+sessions, so only retained messages outlive a session.
 """
 
 from __future__ import annotations
@@ -14,26 +14,26 @@ from typing import Protocol
 from sim.engine import Engine, Process
 from vagus_protocol.brokers import BACKOFF_CAP_S, BACKOFF_FIRST_S, KEEPALIVE_S, PING_AFTER_S, PING_WAIT_S
 
-# The broker's patience with a silent client.
+# Seconds until the broker disconnects a silent client.
 _PATIENCE_S = 1.5 * KEEPALIVE_S
 _CONNECT_S = 1.2
 
 
 class Port(Protocol):
-    """What a client does with its session."""
+    """The callbacks through which an MQTT client notifies its program."""
 
     def session_began(self) -> None:
-        """Connected; to be answered by publishing, and by `Client.subscribe`."""
+        """Handle a new connection. The program should publish its state and call `Client.subscribe`."""
 
     def session_lost(self, reason: str) -> None: ...
 
     def subscribed(self) -> None:
-        """The broker has taken the subscriptions, and what it retains for us is on its way before this."""
+        """Handle the broker's acknowledgement of the subscriptions, which follows all retained messages."""
 
     def received(self, topic: str, payload: bytes, retained: bool) -> None: ...
 
     def acknowledged(self, number: int, heard: bool) -> None:
-        """The broker has QoS 1 message `number`; `heard`: somebody subscribes to its topic."""
+        """Handle the acknowledgement of QoS 1 message `number`. `heard` is true if its topic has a subscriber."""
 
 
 class _Session:
@@ -41,14 +41,14 @@ class _Session:
         self.client = client
         self.at_client = self.at_broker = True
         self.subscribed = False
-        # when the newest message of each direction arrives: the next one is not earlier
+        # Arrival time of the latest message in each direction. Later messages may not arrive earlier.
         self.up_at = self.down_at = 0.0
         self.up_held: list[tuple[str, bytes, bool, int]] = []
         self.down_held: list[tuple[Callable[..., None], tuple[object, ...]]] = []
 
 
 class Client:
-    """A program's way to the broker: connects, and connects again."""
+    """A program's connection to the broker. It reconnects with backoff."""
 
     def __init__(
         self,
@@ -97,14 +97,17 @@ class Client:
             self.broker.send_up(self.session, "", b"", False, -1)
 
     def publish(self, topic: str, payload: bytes, retain: bool = False, number: int = 0) -> bool:
-        """`number` > 0: QoS 1, to be acknowledged under it. False: there is no session."""
+        """Publish a message, or return False if there is no session.
+
+        A `number` above 0 selects QoS 1 and identifies the message in the acknowledgement.
+        """
         if self.session is None:
             return False
         self.broker.send_up(self.session, topic, payload, retain, number)
         return True
 
     def lose(self, reason: str) -> None:
-        """Our end of the session is over."""
+        """End the client's side of the session, notify the program and schedule a reconnect."""
         session, self.session = self.session, None
         if session is None:
             return
@@ -114,7 +117,10 @@ class Client:
         self._retry()
 
     def leave(self) -> None:
-        """Our program ended; a clean goodbye was published before, or the broker publishes the last will."""
+        """Drop the session because the program has exited.
+
+        The broker publishes the last will unless the program disconnected cleanly.
+        """
         session, self.session = self.session, None
         if session is not None:
             session.at_client = False
@@ -125,14 +131,14 @@ class Broker:
         self._engine, self._rng, self._trace = engine, rng, trace
         self.up = True
         self.retained: dict[str, bytes] = {}
-        # what an older image of its disk holds
+        # An earlier snapshot of the retained messages, to simulate a restore from backup.
         self.image: dict[str, bytes] = {}
-        # every desired and controller presence that was ever retained: for replays
+        # Every `Desired`, `Observed` and controller presence message published so far, for the replay fault.
         self.history: list[tuple[str, bytes]] = []
         self.cut: set[str] = set()
         self.delay: dict[str, float] = {}
         self.duplicate = 0.0
-        # sees every message that the broker takes: (client's name, topic, payload)
+        # Called with (client name, topic, payload) for every message that the broker accepts.
         self.witness: Callable[[str, str, bytes], None] = lambda who, topic, payload: None
         self._sessions: dict[str, _Session] = {}
 
@@ -156,7 +162,7 @@ class Broker:
                     self._release(session)
 
     def stop(self) -> None:
-        """Crash: no last wills; clients see their connections break."""
+        """Crash the broker. Clients see their connections break, and no last wills are published."""
         self.up = False
         sessions, self._sessions = list(self._sessions.values()), {}
         for session in sessions:
@@ -166,7 +172,7 @@ class Broker:
                 session.client.process.after(wait, self._broken, session, "the broker closed the connection")
 
     def start(self, retained: str) -> None:
-        """With what it retained "kept", "lost", or from an "older" image."""
+        """Start the broker with its retained messages "kept", "lost", or restored from an "older" snapshot."""
         if retained == "lost":
             self.retained = {}
         elif retained == "older":
@@ -177,12 +183,12 @@ class Broker:
         self.image = dict(self.retained)
 
     def inject(self, topic: str, payload: bytes) -> None:
-        """Somebody with rights on the broker publishes this, retained."""
+        """Publish a retained message as a third party with write access to the broker."""
         if self.up:
             self._publish("somebody", topic, payload, True)
 
     def crashed(self, client: Client, silent: bool) -> None:
-        """The client's program ended; `silent`: its machine too, so nobody closes the connection."""
+        """Handle a client crash. `silent` means that its machine died too, so the connection is not closed."""
         session = self._sessions.get(client.id)
         client.leave()
         if session is not None and session.client is client:
@@ -194,7 +200,7 @@ class Broker:
             self._engine.after(_PATIENCE_S, self._expire_if_frozen, session)
 
     def goodbye(self, client: Client, topic: str, payload: bytes) -> None:
-        """A clean end: the goodbye is published, the last will is not."""
+        """Disconnect cleanly: publish the goodbye message instead of the last will."""
         session = self._sessions.get(client.id)
         client.leave()
         if session is not None and session.client is client and self.reachable(client.process.name) and self.up:
@@ -214,7 +220,7 @@ class Broker:
         return session
 
     def _doubt(self, session: _Session) -> None:
-        """The way to the client is cut: each end finds out in its own time."""
+        """Start the client's and the broker's timeouts after the connection between them was cut."""
         client = session.client
         wait = PING_AFTER_S * self._rng.random() + PING_WAIT_S
         client.process.after(wait, self._client_gives_up, session)
@@ -233,7 +239,7 @@ class Broker:
             self._expire(session)
 
     def _expire(self, session: _Session) -> None:
-        """The broker ends a session without a goodbye."""
+        """End a session on the broker's side and publish the client's last will."""
         if not session.at_broker or not self.up:
             return
         session.at_broker = False
@@ -249,7 +255,7 @@ class Broker:
             session.client.lose(reason)
 
     def _release(self, session: _Session) -> None:
-        """The way is back: what was held comes through."""
+        """Deliver the messages that were held while the connection was cut."""
         held, session.up_held = session.up_held, []
         for message in held:
             self._up(session, *message)

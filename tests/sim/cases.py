@@ -1,4 +1,4 @@
-"""What must hold of incidents and of what people are told, against what was really wrong, and when."""
+"""Checks the controller's incidents and notifications against the faults that the simulation injected."""
 
 from __future__ import annotations
 
@@ -20,11 +20,12 @@ if TYPE_CHECKING:
 
 Pair = tuple[str, str]
 
-# An incident is told this long after what was wrong has gone, at most: it may wait, and a detector may look back.
+# Maximum seconds between the end of a fault and the opening of its incident. An incident may wait to settle, and a
+# detector may use past data.
 _LATELY_S: Final = SETTLE_MOST_S + 15.0
-# What was lost of the last minute's probes makes a link degraded, and what came late in it reordering.
+# Seconds for which lost probes keep a link "degraded" and late probes keep it "reordering": a minute, plus slack.
 _MINUTE_S: Final = 65.0
-# When incidents and notifications go on, in seconds after the fleet is frozen.
+# Times at which incidents and notifications are still advanced, in seconds after the simulated fleet has stopped.
 _CALM: Final = (*range(5, 50, 5), *range(50, round(HOLD_MOST_S) + 200, 25))
 _OF_AGENTS: Final = ("agent_freezes", "agent_thaws")
 _OF_ETCD: Final = ("etcd_stops", "etcd_starts")
@@ -34,38 +35,38 @@ _OF_CONTROLLERS: Final = ("controller_freezes", "controller_thaws")
 
 
 class Cases:
-    """`fail(invariant, text)`."""
+    """Checks the invariants about incidents and notifications. It calls `fail(invariant, text)` on a violation."""
 
     def __init__(self, world: World, fail: Callable[[str, str], None]) -> None:
         self._world, self._fail = world, fail
-        # what of the simulation → when it was last disturbed, or mended
+        # Maps each part of the simulation to the time when it last broke or was repaired.
         self._disturbed: dict[tuple[str, ...], float] = {}
-        # those that have begun before
+        # The agents that have started at least once.
         self._agents: set[str] = set()
-        # (controller, life of its disk, incident) → what people know of it: how bad, and whether that it is over
+        # Maps (controller, disk generation, incident) to the notified severity and whether the resolution was notified.
         self._told: dict[tuple[str, int, int], tuple[Severity, bool]] = {}
         self._known: set[tuple[str, int, int]] = set()
-        # the same → its critical troubles, and how often one was added to them that no notice has told yet
+        # For the same keys: the incident's critical troubles, and the number of additions to them not yet notified.
         self._critical: dict[tuple[str, int, int], set[tuple[str, str]]] = {}
         self._untold: Counter[tuple[str, int, int]] = Counter()
         self._inbox = Inbox(world, self._wrong)
         self._last: dict[tuple[str, int, int], Notice] = {}
         world.network.watchers.append(lambda a, b, path: self._note("wire", *sorted((a, b)), path))
 
-    # --- what happens ------------------------------------------------------------------------------------------------
+    # --- events ------------------------------------------------------------------------------------------------------
 
     def _note(self, *what: str) -> None:
         self._disturbed[what] = self._world.engine.now
 
     def agent(self, node: str) -> None:
-        """It began or ended. That it begins with the world is no reason for an alarm about its links."""
+        """Record that an agent started or stopped. Its first start does not justify an alert about its links."""
         self._note("agent", node)
         if node in self._agents:
             self._note("agent again", node)
         self._agents.add(node)
 
     def drill(self) -> None:
-        """One is asked for."""
+        """Record that a drill was requested."""
         self._note("drill")
 
     def fault(self, kind: str, args: tuple[object, ...]) -> None:
@@ -87,7 +88,7 @@ class Cases:
                 self._note(*what)
 
     def remembers(self, chief: Chief, incidents: Sequence[int]) -> None:
-        """An older disk has those of then."""
+        """Record the incidents that a controller found on its disk at startup, which may be an old backup."""
         self._known.update((chief.name, chief.disks, number) for number in incidents)
 
     def incident(self, chief: Chief, view: IncidentView) -> None:
@@ -137,10 +138,10 @@ class Cases:
         else:
             self._told[key] = (notice.severity, over)
 
-    # --- what time may break -----------------------------------------------------------------------------------------
+    # --- periodic checks ---------------------------------------------------------------------------------------------
 
     def look(self, chief: Chief) -> None:
-        """Twice a second."""
+        """Check that each cause has one open incident and each trouble is in one incident. Runs twice a second."""
         if chief.incident_service is None:
             return
         homes: dict[Key, Incident] = {}
@@ -155,11 +156,11 @@ class Cases:
                 self._fail("one-incident", f"{chief.name} has two open for {incident.cause}")
 
     def lingering(self) -> str:
-        """What a controller is still wrong about; "" for nothing."""
+        """Describe a stale trouble or an undetected dead link in a controller, or return "" if there is none."""
         return self._stale() or self._inbox.undetected()
 
     def _stale(self) -> str:
-        """What a controller still takes for bad, and is not; "" for nothing."""
+        """Describe a trouble that a controller still reports although its fault has ended, or return ""."""
         for chief in self._world.chiefs.values():
             if chief.incident_service is None or not chief.hears:
                 continue
@@ -192,7 +193,7 @@ class Cases:
                 if incident.is_open and incident.kept.called not in states:
                     self._fail("incident-ends", f"{chief.name} keeps a cause that is over: {incident.kept.title}")
 
-    # --- what is so --------------------------------------------------------------------------------------------------
+    # --- ground truth ------------------------------------------------------------------------------------------------
 
     def _pairs(self) -> list[Pair]:
         nodes = self._world.schedule.nodes
@@ -203,18 +204,18 @@ class Cases:
         return any(network.impaired(*pair, each) for each in network.paths if path in ("", each))
 
     def _wrong(self, chief: Chief, key: Key, state: str) -> bool:
-        """Whether something is wrong with it now."""
+        """Return whether the trouble `key` in `state` corresponds to a real fault right now."""
         kind, subject = key
         world = self._world
         if state == "unfit":
-            # Until a drill passes.
+            # A pair stays "unfit" until it passes a drill, so any earlier drill justifies this state.
             return ("drill",) in self._disturbed
         if kind in ("link", "stuck"):
             pair, path = link_of(subject)
             minute = self._disturbed.get(("wire", *pair, path), -_MINUTE_S) > world.engine.now - _MINUTE_S
             return self._impaired(pair, path) or (state in ("degraded", "reordering", "one-way-loss") and minute)
         if kind == "quorum":
-            # Two members have none to spare.
+            # With only two members, etcd cannot lose one, so a quorum warning is always justified.
             doubtful = len(world.etcd.members) < 3 or world.etcd.churned or not world.etcd.has_quorum
             return doubtful or any(map(self._impaired, self._pairs()))
         if kind == "liveness":
@@ -222,7 +223,7 @@ class Cases:
         return kind == "controller" and not chief.hears
 
     def _lately(self, chief: Chief, cause: CauseView) -> bool:
-        """Whether anything was wrong with it, not long ago."""
+        """Return whether a recent fault justifies an incident with this cause."""
         since = self._world.engine.now - _LATELY_S
         recent = {what for what, at in self._disturbed.items() if at >= since}
         pairs = self._pairs()

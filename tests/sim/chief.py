@@ -1,4 +1,4 @@
-"""A controller: the real brain, with a session, a disk and a person at its side."""
+"""A simulated controller: the real controller core with an MQTT session, a disk and an operator."""
 
 from __future__ import annotations
 
@@ -26,25 +26,25 @@ Trace = Callable[[str, str], None]
 
 _PREFIXES = (f"{topics.ROOT}/{settings.FLEET}/nodes/", f"{topics.ROOT}/{settings.FLEET}/controllers/")
 
-# The stages of a person's plan are over by then, also where another controller has to go on with it.
+# Seconds within which all stages of an operator's plan finish, even if another controller has to resume it.
 _PLAN_S = 30.0
 
 
 class Witness(Protocol):
-    """What the invariants are told of a controller."""
+    """The callbacks through which a simulated controller reports to the invariant checker."""
 
     def said(self, chief: Chief, topic: str, payload: bytes) -> None: ...
 
     def adopted(self, chief: Chief, subject: str) -> None:
-        """The controller records an adoption of the pair in its ledger."""
+        """Record that the controller wrote an adoption of the pair `subject` to its ledger."""
 
     def asked(self, lasts_s: float) -> None:
-        """What happens for so long may be a person's command."""
+        """Record an operator command, which may cause moves for the next `lasts_s` seconds."""
 
     def drill_asked(self) -> None: ...
 
     def remembers(self, chief: Chief, incidents: Sequence[int]) -> None:
-        """It starts, and has these on its disk."""
+        """Record the incidents that the controller found on its disk at startup."""
 
     def incident(self, chief: Chief, view: IncidentView) -> None: ...
 
@@ -52,8 +52,11 @@ class Witness(Protocol):
 
 
 class Chief:
-    """`name`: in the simulation; its configuration may name it otherwise. `disk`: what its brain saved, and its
-    incident_service; `image`: an older state of it."""
+    """A simulated controller.
+
+    `name` identifies it in the simulation and may differ from its configured name. `disk` holds the saved state of its
+    core and of its incident service. `image` is an older copy of `disk`.
+    """
 
     def __init__(
         self,
@@ -72,23 +75,23 @@ class Chief:
         self.brain: Brain | None = None
         self.incident_service: IncidentService | None = None
         self.lives = 0
-        # how often the disk became another
+        # How many times the disk was lost or restored from a backup.
         self.disks = 0
-        # of its own, so that what is told changes nothing else
+        # Notifications use a separate random generator, so that sending them does not change the rest of the run.
         self._mail = random.Random(name)
-        # between two things that it says or keeps
+        # Crashes the controller just before a chosen publish or disk write.
         self.word_fuse = Fuse(self)
-        # what a person paused here ("fleet", or a node), and until when by the engine's clock
+        # The operator's pauses on this controller: the target ("fleet" or a node) and the end in engine time.
         self._pauses: list[tuple[str, float]] = []
-        # who asked for the drill that began last: a person, or the schedule
+        # The requester of the latest drill: the operator or the drill schedule.
         self.drilled_by = ""
-        # the wall clock minus the engine's, now and when it was read last
+        # The wall clock's offset from engine time: its current value, and its value at the last tick.
         self._wall_ahead = self._wall_read = settings.MOMENTS["right"]
         self._witness = witness
         self._engine, self._broker, self._rng, self._trace = engine, broker, rng, trace
         self._client: Client | None = None
 
-    # --- life ------------------------------------------------------------------------------------------------------
+    # --- lifecycle ---------------------------------------------------------------------------------------------------
 
     def start(self, disk: str = "kept") -> None:
         if self.process.running:
@@ -146,38 +149,38 @@ class Chief:
 
     @property
     def speaks(self) -> bool:
-        """Whether it leads and what it says is heard, as far as it knows."""
+        """Whether this controller leads and believes that its messages reach the broker."""
         return self.leads and self._client is not None and self._client.connected and not self._settling
 
     @property
     def hears(self) -> bool:
-        """Whether it runs, has a session, and knows what the broker retained."""
+        """Whether this controller is running, is connected, and has received the retained messages."""
         return self.process.awake and self._client is not None and self._client.connected and not self._settling
 
     @property
     def clocks(self) -> tuple[float, float]:
-        """Monotonic and wall."""
+        """The controller's current monotonic time and wall-clock time."""
         return self.process.now, self._engine.now + self._wall_ahead
 
     def paused(self, node: str) -> bool:
-        """Whether a pause that a person set here covers the node, for the next tenth of a second at least."""
+        """Return whether an operator's pause on this controller covers the node for at least another 0.1 s."""
         return any(what in ("fleet", node) and self._engine.now < until - 0.1 for what, until in self._pauses)
 
     def lost_pauses(self) -> None:
-        """It told that they hold no more."""
+        """Forget the pauses, because the controller has reported that they have ended."""
         self._pauses.clear()
 
     @property
     def at_work(self) -> bool:
-        """Whether a person's pause stands here, of anything, for the next tenth of a second at least."""
+        """Whether any operator's pause on this controller lasts at least another 0.1 s."""
         return any(self._engine.now < until - 0.1 for _, until in self._pauses)
 
     def in_window(self, node: str) -> bool:
-        """Whether maintenance covers the node by the clock of this machine as it was read last."""
+        """Return whether a maintenance window covers the node, by the wall clock as of the last tick."""
         return settings.window(node, self._engine.now + self._wall_read)
 
     def set_clock(self, moment: str | float) -> None:
-        """To a moment, or by so many seconds."""
+        """Set the wall clock to a name from `settings.MOMENTS`, or shift it by a number of seconds."""
         if isinstance(moment, str):
             self._wall_ahead = settings.MOMENTS[moment] - self._engine.now
         else:
@@ -188,7 +191,7 @@ class Chief:
             self.process.freeze()
             self._broker.frozen(self._client)
 
-    # --- Port ------------------------------------------------------------------------------------------------------
+    # --- MQTT callbacks (`Port`) -------------------------------------------------------------------------------------
 
     def session_began(self) -> None:
         assert self._client is not None
@@ -203,7 +206,7 @@ class Chief:
         self.brain.on_session(False, reason, self.process.now)
 
     def subscribed(self) -> None:
-        # The echo of our own presence comes after everything that the broker retained.
+        # Publish the controller's presence. Its echo arrives after all retained messages and so marks their end.
         assert self.brain is not None
         self.brain.announce()
 
@@ -216,7 +219,7 @@ class Chief:
 
     def acknowledged(self, number: int, heard: bool) -> None: ...
 
-    # --- the rest --------------------------------------------------------------------------------------------------
+    # --- ticks, commands and output ----------------------------------------------------------------------------------
 
     def _settled(self) -> None:
         if self.brain is not None and not self._settling:
@@ -235,7 +238,7 @@ class Chief:
         self.process.after(TICK_S, self._tick)
 
     def command(self, what: str, *args: str) -> None:
-        """A person's command; what is refused is told, and no more."""
+        """Run an operator's command. A refusal is only logged in the trace."""
         if self.brain is None or not self.process.awake:
             return
         commands, now, force = Commands(self.brain), self.process.now, args[-1:] == ("force",)
@@ -264,7 +267,7 @@ class Chief:
                 commands.pause(scope, target, now, who="person", reason="work", for_s=settings.PAUSE_S)
                 self._pauses.append((args[0], self._engine.now + settings.PAUSE_S))
             elif what == "resume":
-                # First: the controller may die when it has said so.
+                # Clear the pauses first, because the controller may crash right after it publishes the resume.
                 pauses, self._pauses = self._pauses, []
                 try:
                     for pause in list(self.brain.pauses.standing):

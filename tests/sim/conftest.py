@@ -1,5 +1,7 @@
-"""`scripts/test sim -- --schedules 1000000 --jobs 2`: how many, from which seed, on how many processes. Without
-`--schedules` and `--seed`, this run's sixth of the first 6,000."""
+"""Command-line options of the simulation, as in `scripts/test sim -- --schedules 1000000 --jobs 2`.
+
+Without `--schedules` and `--seed`, each run covers one sixth of the first 6,000 seeds.
+"""
 
 from __future__ import annotations
 

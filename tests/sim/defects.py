@@ -1,4 +1,4 @@
-"""Paths that pass probes but not all traffic, and whether traffic follows what the page shows about them."""
+"""Simulates paths that pass probes but not all traffic, and checks that traffic avoids paths shown as unusable."""
 
 from __future__ import annotations
 
@@ -16,12 +16,13 @@ if TYPE_CHECKING:
     from sim.world import World
     from vagus_protocol.messages import Desired
 
-# For the controller: a link that only one end calls down. For the kernels: also a trial that gets no answer.
+# Seconds allowed for leaving an unusable path. The controller's limit covers a link that only one end reports as down.
+# The kernels' limit also covers a trial that gets no answer.
 _DECIDED_S, _MOVED_S = 5.0, 18.0
 
 
 def detect(world: World) -> None:
-    """Twice a second: each agent finds a defect, or its end, after a random while."""
+    """Let each agent detect the start or end of a path defect after a random delay. Runs twice a second."""
     for (node, peer, path), wire in world.network.wires.items():
         member = world.members[node]
         if wire.defect is None or not member.process.awake or world.rng.random() < 0.6:
@@ -36,11 +37,14 @@ def detect(world: World) -> None:
 
 
 class Shown:
-    """`fail(invariant, text)`."""
+    """Checks that traffic avoids paths that the web page shows as unusable.
+
+    It calls `fail(invariant, text)` on a violation.
+    """
 
     def __init__(self, world: World, fail: Callable[[str, str], None]) -> None:
         self._world, self._fail = world, fail
-        # (controller, pair, who is on the path, path) → since when
+        # Maps (controller, pair, node or "the assignment", path) to the time since which that unusable path is in use.
         self._since: dict[tuple[str, str, str, str], float] = {}
 
     def said(self, chief: Chief, desired: Desired) -> None:
@@ -50,12 +54,12 @@ class Shown:
             trial = run.trials.get(pair) if run is not None else None
             if trial is None or trial.began != chief.process.now or run.plan.force or run.plan.resumed:
                 continue
-            # Adopting what an agent did moves no traffic there.
+            # An adoption only records an agent's move, so it sends no traffic to the unusable path.
             if trial.step.kind != "adopt" and _is_wrong(_view(chief, pair), word.path):
                 self._fail("follows-the-page", f"{chief.name} moves {pair} to {word.path}: {word.reason}")
 
     def look(self) -> None:
-        """Twice a second."""
+        """Fail if a pair stays too long on an unusable path. Runs twice a second."""
         world, now = self._world, self._world.engine.now
         before, self._since = self._since, {}
         leading = [chief for chief in world.chiefs.values() if chief.leads and chief.speaks]
@@ -64,7 +68,8 @@ class Shown:
         (chief,) = leading
         bad = {pair for (pair, _), each in chief.brain.links.verdicts.items() if each.severity is Severity.CRITICAL}
         for pair in combinations(world.schedule.nodes, 2):
-            # Also a pause that the controller took over: it lasts longer by the time that none ran.
+            # Also count pauses inherited from another controller. They are extended by the time in which no controller
+            # ran.
             paused = any(chief.paused(node) or chief.brain.pauses.on(chief.brain.fleet, node) for node in pair)
             if pair not in bad or paused or any(chief.in_window(n) or n == world.schedule.opted_out for n in pair):
                 continue

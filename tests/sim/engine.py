@@ -1,4 +1,4 @@
-"""Virtual time: one queue of events, and processes that crash, freeze and start again, each with a clock of its own."""
+"""Virtual time: an event queue, and processes with their own clocks that can crash, freeze and restart."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Any, Final, Protocol
 
 Call = Callable[..., None]
 
-# Some fifty times what a schedule has.
+# The event limit that detects endless loops. A typical schedule has about a fiftieth as many events.
 _MOST_EVENTS: Final = 300_000
 
 
@@ -18,7 +18,7 @@ class Mortal(Protocol):
 
 
 class Died(BaseException):
-    """The program ends here, in the middle of what it does."""
+    """Raised to crash a simulated program in the middle of an operation."""
 
     def __init__(self, victim: Mortal) -> None:
         super().__init__()
@@ -26,11 +26,11 @@ class Died(BaseException):
 
 
 class Engine:
-    """Runs events in order of their time; equal times in the order in which they were asked for."""
+    """Runs events in order of virtual time. Events with the same time run in the order they were scheduled."""
 
     def __init__(self) -> None:
         self.now = 0.0
-        # called after every event
+        # The engine calls this hook after every event.
         self.after_each: Callable[[], None] = lambda: None
         self.events = 0
         self._queue: list[tuple[float, int, Call, tuple[Any, ...]]] = []
@@ -44,7 +44,7 @@ class Engine:
         self.at(self.now + seconds, call, *args)
 
     def run(self, until: float, over: Callable[[], bool] = lambda: False) -> None:
-        """Up to `until`, or until `over` says so."""
+        """Run events up to the time `until`, or until `over` returns true."""
         queue = self._queue
         while queue and queue[0][0] <= until:
             self.now, _, call, args = heapq.heappop(queue)
@@ -62,7 +62,7 @@ class Engine:
 
 
 class Fuse:
-    """Ends a program after so many more steps; None: not at all."""
+    """Crashes a simulated program after `left` more steps. If `left` is None, the program does not crash."""
 
     def __init__(self, victim: Mortal) -> None:
         self.left: int | None = None
@@ -77,8 +77,10 @@ class Fuse:
 
 
 class Process:
-    """One program on one machine. What is meant for it while it is frozen waits; what was meant for an earlier life of
-    it is forgotten."""
+    """A simulated program on one machine.
+
+    Events for a frozen process wait until it thaws. Events scheduled for an earlier run of the process are dropped.
+    """
 
     def __init__(self, engine: Engine, name: str) -> None:
         self.engine = engine
@@ -86,9 +88,10 @@ class Process:
         self.running = False
         self.frozen = False
         self._life = 0
-        # when the last of its lives but the first began
+        # The engine time of the latest restart, or -inf if the process has never restarted.
         self.began_again = -inf
-        # our monotonic clock minus the engine's: another one after every reboot, and it says nothing of the others'
+        # The offset of this process's monotonic clock from engine time. It changes at every reboot and is unrelated to
+        # other processes' offsets.
         self.clock_offset = 0.0
         self._waiting: list[tuple[Call, tuple[Any, ...]]] = []
 
@@ -114,11 +117,11 @@ class Process:
         self._waiting.clear()
 
     def after(self, seconds: float, call: Call, *args: Any) -> None:
-        """A timer, or a message on its way to us."""
+        """Schedule `call` in this process after `seconds`, as a timer or an incoming message."""
         self.engine.after(seconds, self._arrive, self._life, call, args)
 
     def at_once(self, call: Call, *args: Any) -> None:
-        """Now, or when we are thawed."""
+        """Run `call` now, or when the process thaws if it is frozen."""
         self._arrive(self._life, call, args)
 
     def _arrive(self, life: int, call: Call, args: tuple[Any, ...]) -> None:
@@ -133,7 +136,7 @@ class Process:
         self.frozen = self.running
 
     def thaw(self) -> None:
-        """Everything that came due in the meantime happens now, in its order."""
+        """Resume the process and run, in order, all events that came due while it was frozen."""
         if not self.frozen:
             return
         self.frozen = False

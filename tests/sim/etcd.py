@@ -1,8 +1,8 @@
-"""The cluster's etcd: who has a quorum behind it, by what the kernels' routes and the wires carry; no log and no data.
+"""Simulates etcd's leader election over the simulated routes and wires. It has no log and no data.
 
-Two members hear each other when packets pass both ways, by the way that each one's kernel gives at that moment, and in
-time for etcd's timers. A leader that does not hear a majority for an election timeout is none, and whoever hears one is
-elected. Time passes when somebody asks, and agents ask every two seconds.
+Two members are connected if packets pass both ways, over each kernel's current route and in time for etcd's timers. A
+leader that reaches no majority for an election timeout steps down, and a member that reaches a majority is elected. The
+model advances only when queried, which agents do every two seconds.
 """
 
 from __future__ import annotations
@@ -16,13 +16,16 @@ from sim.network import Network
 from vagus_protocol.messages import Etcd, EtcdMember
 
 _ELECTION_S: Final = 1.0
-# Of echoes: beyond these a leader's heartbeats come too late.
+# Limits on round-trip loss and round-trip time. Beyond them, a leader's heartbeats arrive too late.
 _LOSS: Final = 0.2
 _ROUND_TRIP_S: Final = 0.4
 
 
 class Cluster:
-    """`route(a, b)`: the path that a's kernel gives to b, or "". Without members there is none."""
+    """A simulated etcd cluster. Empty `members` means that the fleet has no etcd.
+
+    `route(a, b)` returns the path over which a's kernel routes to b, or "" if there is none.
+    """
 
     def __init__(
         self,
@@ -37,13 +40,13 @@ class Cluster:
         self.leader = ""
         self._term = 0
         self._doubted_since: float | None = None
-        # since when nobody leads
+        # The time since which the cluster has had no leader, or None while it has one.
         self.lost_since: float | None = None
         self._engine, self._network, self._route, self._rng = engine, network, route, rng
         self._list = tuple(EtcdMember(id=f"{name}-id", name=name) for name in members)
 
     def facts(self, node: str) -> Etcd | None:
-        """What the node's member answers; None without one."""
+        """Return the status of the node's etcd member, or None if the node has no member."""
         if node not in self.members:
             return None
         self._pass_time()
@@ -72,7 +75,7 @@ class Cluster:
 
     @property
     def churned(self) -> bool:
-        """Whether leaders changed so often that somebody may still say so."""
+        """Whether the leader has changed often enough to justify a warning about frequent elections."""
         return self._term > 3
 
     def _pass_time(self) -> None:
@@ -93,7 +96,7 @@ class Cluster:
             self.lost_since = now
 
     def _leads(self, name: str) -> bool:
-        """Whether the member hears a majority, itself included."""
+        """Return whether the member reaches a majority, counting itself."""
         if name in self.stopped:
             return False
         heard = sum(other == name or self._hear(name, other) for other in self.members)

@@ -1,4 +1,4 @@
-"""Everything that can be done to the fleet; a schedule names these methods."""
+"""The faults that the simulation can inject. A schedule refers to these methods by name."""
 
 from __future__ import annotations
 
@@ -35,10 +35,10 @@ class Faults:
         self._forged = 1000
         self._ambushes: list[tuple[float, str, tuple[object, ...]]] = []
 
-    # --- in the middle of a move -------------------------------------------------------------------------
+    # --- faults in the middle of a move ------------------------------------------------------------------------------
 
     def ambush(self, delay: float, kind: str, *args: object) -> None:
-        """So long after the next trial is told, this happens."""
+        """Inject the fault `kind` `delay` seconds after a controller next publishes a trial."""
         self._ambushes.append((delay, kind, args))
 
     # --- wires -------------------------------------------------------------------------------------------
@@ -79,7 +79,7 @@ class Faults:
         self.broker.set_cut(node, False)
 
     def split(self, *group: str) -> None:
-        """Nothing passes between these nodes and the others; the broker is with the others."""
+        """Cut all paths between `group` and the other nodes, and cut `group` off from the broker."""
         for wire in self.network.wires:
             if (wire[0] in group) != (wire[1] in group):
                 self.network.change(wire, cut=True)
@@ -101,7 +101,7 @@ class Faults:
         self._both(a, b, path, delay=delay)
 
     def relayed(self, a: str, b: str, there_is: bool) -> None:
-        """The overlay has no direct way between two nodes any more, or has one again."""
+        """Switch the overlay between two nodes to a relay, or back to a direct connection if `there_is` is false."""
         self._both(a, b, "overlay", relayed=there_is, delay=0.3 if there_is else 0.005)
         for node, peer in ((a, b), (b, a)):
             self.members[node].relays[peer, "overlay"] = Connection(Relay.DERP if there_is else Relay.DIRECT)
@@ -148,20 +148,21 @@ class Faults:
             self.broker.start(retained)
 
     def replay(self, leaf: str, which: float) -> None:
-        """Somebody publishes an old message again, retained; one of that leaf, if there is any."""
+        """Republish an old message, retained, whose topic ends with `leaf`. `which` (0 to 1) selects the message."""
         history = [message for message in self.broker.history if message[0].endswith(leaf)]
         if history:
             topic, payload = history[int(which * len(history))]
             where = topics.parse(topic)
             speaker = self.chiefs.get(where.controller) if isinstance(where, topics.ControllerTopic) else None
             if speaker is not None and not speaker.hears:
-                # Whom the broker lets speak for a controller is believed, until that one contradicts: it cannot now.
+                # A message on a controller's topic is trusted until that controller corrects it. Skip the replay,
+                # because this controller cannot do so now.
                 return
             self.trace("fault", f"replays on {topic}")
             self.broker.inject(topic, payload)
 
     def forge(self, node: str) -> None:
-        """A desired that is signed for another node, and one that nobody signed; both newer than all others."""
+        """Publish two forged `Desired` messages with a high epoch: one for another node, one badly signed."""
         other = next(name for name in self.members if name != node)
         for addressee, key in ((other, settings.key(other)), (node, b"?" * 32)):
             peers = self.members[node].config.peers
@@ -186,12 +187,12 @@ class Faults:
         self.members[node].start(disk)
 
     def agent_dies_writing(self, node: str, writes: int) -> None:
-        """After so many more writes to its kernel."""
+        """Crash the agent after `writes` more writes to its kernel."""
         if self.members[node].process.running:
             self.members[node].write_fuse.left = writes
 
     def agent_dies_speaking(self, node: str, words: int) -> None:
-        """After so many more things that it says or keeps."""
+        """Crash the agent after `words` more publishes or disk writes."""
         if self.members[node].process.running:
             self.members[node].word_fuse.left = words
 
@@ -202,7 +203,7 @@ class Faults:
         self.members[node].thaw()
 
     def drift(self, node: str, what: str) -> None:
-        """Somebody else's hand in the kernel."""
+        """Change the node's routes or rules behind the agent's back, as another program would."""
         member = self.members[node]
         kernel, steering = member.kernel, member.config.steering
         if what == "table":
@@ -220,7 +221,7 @@ class Faults:
             member.kernel.refuses = refuses
             member.able_since = self.engine.now
             if not refuses:
-                # What a recheck every 30 s would find.
+                # Trigger the agent's periodic 30 s recheck now.
                 member.kernel_event()
 
     def kernel_slow(self, node: str, seconds: float) -> None:
@@ -238,7 +239,7 @@ class Faults:
     def etcd_starts(self, node: str) -> None:
         self.etcd.stopped.discard(node)
 
-    # --- controllers and persons -------------------------------------------------------------------------
+    # --- controllers and operators -----------------------------------------------------------------------------------
 
     def controller_crashes(self, name: str) -> None:
         self.chiefs[name].crash()
@@ -249,7 +250,10 @@ class Faults:
                 chief.crash()
 
     def controller_dies_speaking(self, name: str, words: int) -> None:
-        """After so many more things that it says or keeps: perhaps between telling one end and the other."""
+        """Crash the controller after `words` more publishes or disk writes.
+
+        The crash may fall between the messages to the two ends of a pair.
+        """
         if self.chiefs[name].process.running:
             self.chiefs[name].word_fuse.left = words
 
@@ -263,12 +267,12 @@ class Faults:
         self.chiefs[name].process.thaw()
 
     def clock(self, moment: str | float, *names: str) -> None:
-        """The wall clock of controllers jumps, to a moment or by so many seconds."""
+        """Set the named controllers' wall clocks to a named moment, or shift them by a number of seconds."""
         for name in names:
             self.chiefs[name].set_clock(moment)
 
     def command(self, what: str, *args: str) -> None:
-        """A person asks the controller that leads, or says so."""
+        """Send an operator's command to every controller that believes it is the leader."""
         for chief in self.chiefs.values():
             if chief.leads:
                 chief.command(what, *args)

@@ -1,4 +1,4 @@
-"""What a person believes who reads every notification, whichever controller sent it, against what is really so."""
+"""Compares what a reader of all controllers' notifications would believe with the real state of the fleet."""
 
 from __future__ import annotations
 
@@ -20,7 +20,10 @@ class Belief(NamedTuple):
 
 
 class Inbox:
-    """`wrong(chief, key, state)`: whether something is really wrong with that."""
+    """Tracks the faults that a reader of all notifications believes to be ongoing.
+
+    `wrong(chief, key, state)` returns whether a trouble corresponds to a real fault.
+    """
 
     def __init__(self, world: World, wrong: Callable[[Chief, Key, str], bool]) -> None:
         self._world, self._wrong = world, wrong
@@ -34,7 +37,7 @@ class Inbox:
         self._beliefs |= {fault: Belief(grade, notice) for fault, grade in notice.faults.items()}
 
     def undetected(self) -> str:
-        """A dead link that the leader has not found yet: the fleet is not calm before it has."""
+        """Return a dead link that the leader has not detected yet, or "". The fleet is not stable until then."""
         for chief in self._world.chiefs.values():
             if chief.speaks and chief.incident_service is not None:
                 for link in self._dead():
@@ -43,7 +46,7 @@ class Inbox:
         return ""
 
     def untruths(self) -> Iterator[str]:
-        """Once the fleet is calm."""
+        """Yield every outdated notification and every dead link without one. Call this once the fleet is stable."""
         leader = next((chief for chief in self._world.chiefs.values() if chief.speaks), None)
         if leader is None:
             return
@@ -66,7 +69,7 @@ class Inbox:
 
 
 def _covers(belief: Belief, link: str) -> bool:
-    """Whether a title such as "overlay is dead everywhere" includes the link."""
+    """Return whether a broad notification, such as "overlay is dead everywhere", includes the link."""
     cause, (pair, path) = belief.notice.cause, link_of(link)
     if cause is None or cause.kind != "link" or belief.grade == "impaired" or cause.path not in ("", path):
         return False

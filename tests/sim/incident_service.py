@@ -1,4 +1,4 @@
-"""A controller's incidents and notices: the real ones, kept and told as in the daemon, but by no thread."""
+"""Runs the controller's real incident and notification logic as the daemon does, but without threads."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ from vagus_controller.records import IncidentView
 
 
 class Reader(Protocol):
-    """Whoever is told."""
+    """Receives a simulated controller's incidents and notifications."""
 
     def incident(self, view: IncidentView) -> None:
-        """One that is new, or changed."""
+        """Handle a new or changed incident."""
 
     def notice(self, notice: Notice) -> None: ...
 
@@ -29,12 +29,12 @@ class Disk(msgspec.Struct):
     incidents: msgspec.Raw = msgspec.Raw(b"[]")
     notices: Saved = msgspec.field(default_factory=Saved)
     unsent: list[Notice] = []
-    # an incident's: not always the newest, since the store keeps its lines later
+    # The last incident number. It may lag behind, because the real store writes its rows later.
     number: int = 0
 
 
 class IncidentService:
-    """One life's; `keep(disk)` is its disk."""
+    """The incident service for one run of a controller. `keep` is called with the bytes to save to disk."""
 
     def __init__(
         self,
@@ -79,12 +79,12 @@ class IncidentService:
             self._sent()
 
     def _send(self, notices: list[Notice]) -> None:
-        """Once it is on disk, and the network has its time; a death between the two lets the next life do it."""
+        """Send saved notices after a network delay. If the controller crashes first, its next run sends them."""
         for _ in notices:
             self._process.after(self._rng.uniform(0.01, 0.5), self._sent)
 
     def _sent(self) -> None:
-        """A channel sends in order."""
+        """Deliver the oldest unsent notice, because a channel sends in order."""
         if self._unsent:
             self._reader.notice(self._unsent.pop(0))
             self._save(self._process.now)

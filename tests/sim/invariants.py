@@ -1,10 +1,10 @@
-"""What must hold under every schedule. Each has a name and a sentence (`SENTENCES`); a breach ends the run.
+"""The invariants that must hold in every schedule. `SENTENCES` describes each; a violation ends the run.
 
-They are checked after every event that can break them: what an agent accepts, what a controller says, every write to a
-kernel, every half second what depends on time, and at the end what must have come right.
+They are checked after every event that can break them: an agent accepting a message, a controller publishing, a write
+to a kernel. Time-dependent invariants are checked every half second, and recovery is checked at the end.
 
-Nothing here believes the product's own books where the simulation has truth: which wires carry packets, which way a
-kernel sends them, which program published what.
+The checks never trust the product's own state where the simulation knows the truth: which wires carry packets, which
+path a kernel uses, and which program published what.
 """
 
 from __future__ import annotations
@@ -67,16 +67,16 @@ SENTENCES: Final = {
     "alarm-with-cause": "No incident opens, and nobody is told, where nothing was wrong.",
     "no-exception": "Nothing in the product raises.",
 }
-# A write to the kernel, and a report's interval for what is only looked at then.
+# Extra seconds allowed for a kernel write, and for state that the agent checks only when it reports.
 _SLACK_S: Final = 0.5
-# An adoption this soon after a move cannot be excused by a link event that was lost.
+# Seconds after a move within which an adoption cannot be explained by a lost link event.
 _IN_FLIGHT_S: Final = 1.0
 _MOVES_FOR_NOTHING: Final = 4
 _MOVES_PER_FAULT: Final = 1
 
 
 class Violation(Exception):
-    """The invariant `name` did not hold at `at` seconds."""
+    """The invariant `name` was violated at `at` seconds of virtual time."""
 
     def __init__(self, name: str, at: float, text: str) -> None:
         super().__init__(f"{name} at {at:.3f} s: {text}")
@@ -85,7 +85,7 @@ class Violation(Exception):
 
 @dataclass
 class _Trial:
-    """What a node was told to try. `since`: when its time began."""
+    """A trial that a node accepted. `since` is the time at which its timeout started."""
 
     path: str
     epoch: int
@@ -96,10 +96,10 @@ class _Trial:
 
 @dataclass
 class _Book:
-    """What the simulation knows of one node's agent, from the messages that it accepted in this life of its disk."""
+    """The simulation's record of one agent, built from the messages it accepted since its disk was last replaced."""
 
     term: tuple[int, int] = (0, 0)
-    # whose word it follows under that epoch
+    # The name and session of the controller that the agent follows in this epoch.
     voice: str = ""
     confirmed: dict[str, str] = field(default_factory=dict)
     trials: dict[str, _Trial] = field(default_factory=dict)
@@ -111,11 +111,11 @@ class Invariants:
     def __init__(self, world: World) -> None:
         self._world = world
         self._books: dict[str, _Book] = {}
-        # signed payload → (controller, its life, the node)
+        # Maps each signed payload to (controller, its run number, the addressed node).
         self._authors: dict[bytes, tuple[str, int, str]] = {}
-        # (node, epoch, generation, controller and its session) → the peers with a permit
+        # Maps (node, epoch, generation, controller and session) to the peers for which the node has a permit.
         self._permits: dict[tuple[str, int, int, str], set[str]] = {}
-        # (node, peer) → the time, epoch and granting controller of the node's last move by permit
+        # Maps (node, peer) to the time, epoch and granting controller of the node's last move by permit.
         self._permitted_moves: dict[tuple[str, str], tuple[float, int, str]] = {}
         self._words = Words(world, self.fail, lambda node: self._book(world.members[node]).confirmed)
         self._cases = Cases(world, self.fail)
@@ -124,13 +124,13 @@ class Invariants:
         self.incident, self.notice, self.lingering = self._cases.incident, self._cases.notice, self._cases.lingering
         self.remembers = self._cases.remembers
         self._faults = 0
-        # nothing time-bound can be broken before
+        # The earliest time at which a time-dependent invariant can be violated.
         self._next_due = float("inf")
 
     def fail(self, name: str, text: str) -> None:
         raise Violation(name, self._world.engine.now, f"{text}. {SENTENCES[name]}")
 
-    # --- what happens ------------------------------------------------------------------------------------------------
+    # --- events ------------------------------------------------------------------------------------------------------
 
     def fault(self, kind: str, args: tuple[object, ...]) -> None:
         self._faults += 1
@@ -138,21 +138,21 @@ class Invariants:
         self._cases.fault(kind, args)
 
     def asked(self, lasts_s: float) -> None:
-        """A person did."""
+        """Record an operator command, which may cause moves for the next `lasts_s` seconds."""
         self._words.by_hand_until = max(self._words.by_hand_until, self._world.engine.now + lasts_s)
 
     def drill_asked(self) -> None:
-        """It moves each pair twice."""
+        """Record a requested drill. It counts as two faults, because it moves each pair twice."""
         self._faults += 2
         self._cases.drill()
 
     def published(self, who: str, topic: str, payload: bytes) -> None:
-        """The broker took a message."""
+        """Keep a message that the broker accepted, so that the replay fault can publish it again."""
         if topic.endswith(("/desired", "/observed")) or "/controllers/" in topic:
             self._world.broker.history.append((topic, payload))
 
     def said(self, chief: Chief, topic: str, payload: bytes) -> None:
-        """A controller publishes."""
+        """Record and check a `Desired` message that a controller publishes. Other messages are ignored."""
         where = topics.parse(topic)
         if not isinstance(where, topics.NodeTopic) or where.leaf != "desired":
             return
@@ -253,10 +253,10 @@ class Invariants:
             book.paths[peer] = path
         self._next_due = min(self._next_due, self._ways.steered(member))
 
-    # --- what time may break -----------------------------------------------------------------------------------------
+    # --- time-dependent checks ---------------------------------------------------------------------------------------
 
     def check(self) -> None:
-        """After every event."""
+        """Run the deadline checks that are due. The engine calls this after every event."""
         if self._world.engine.now >= self._next_due:
             self._next_due = float("inf")
             for member in self._world.members.values():
@@ -264,7 +264,7 @@ class Invariants:
             self._next_due = min(self._next_due, self._ways.check())
 
     def look(self) -> None:
-        """Twice a second."""
+        """Run the periodic checks. The world calls this twice a second."""
         for chief in self._world.chiefs.values():
             self._words.goes_on(chief)
             self._words.withdraws(chief)
@@ -317,10 +317,10 @@ class Invariants:
         if kernel.foreign() != before:
             self.fail("clear-leaves-nothing", f"{member.name} lost somebody else's route or rule")
 
-    # --- the end -----------------------------------------------------------------------------------------------------
+    # --- checks at the end of a run ----------------------------------------------------------------------------------
 
     def all_well(self) -> bool:
-        """Nothing is under way any more."""
+        """Return whether the fleet has settled, with nothing broken or in progress."""
         world = self._world
         for member in world.members.values():
             if not member.able or not member.connected or member.busy:
@@ -332,20 +332,20 @@ class Invariants:
         return not wrong and not any(self._trouble(a, b) for a, b in self._pairs())
 
     def quorumless(self) -> bool:
-        """Whether the members have no quorum, and a controller could give them one."""
+        """Return whether etcd has no quorum although a controller could restore it."""
         world = self._world
         led = not world.abandoned and not world.schedule.opted_out and world.schedule.without is None
         return led and bool(world.etcd.members) and not world.etcd.has_quorum
 
     def _astray(self) -> list[str]:
-        """The agents that follow another word than that of the controller that leads."""
+        """Return the agents that do not follow the current leader and its epoch."""
         leading = [chief.brain for chief in self._world.chiefs.values() if chief.leads and chief.brain is not None]
         voices = {(brain.leadership.epoch, f"{brain.config.name} {brain.session}") for brain in leading}
         books = ((name, self._book(member)) for name, member in self._world.members.items())
         return [name for name, book in books if voices and (book.term[0], book.voice) not in voices]
 
     def _mistaken(self) -> list[str]:
-        """The agents that are wrong about who leads them."""
+        """Return the agents that are wrong about whether any controller leads them."""
         led = not self._world.abandoned
         return [member.name for member in self._world.members.values() if member.orphaned == led]
 
@@ -354,14 +354,14 @@ class Invariants:
         return [(a, b) for a in nodes for b in nodes if a < b]
 
     def _trouble(self, a: str, b: str) -> tuple[str, str] | None:
-        """(invariant, what is wrong) with a pair by now; None when it is as it must be."""
+        """Return (invariant, description) if the pair currently violates an invariant, otherwise None."""
         world = self._world
         ends = world.members[a].paths()[b], world.members[b].paths()[a]
         alive = [path for path in world.offered(a, b) if world.network.both_ways(a, b, path)]
         led = not world.abandoned
         if not led and world.schedule.reflex == "off":
             return None
-        # Who leads leaves them where they are.
+        # The controller never moves a pair whose node has opted out of automatic moves.
         left_alone = led and world.schedule.opted_out in (a, b)
         for node, path in zip((a, b), ends, strict=True):
             if alive and path not in alive and not left_alone:

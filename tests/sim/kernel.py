@@ -1,6 +1,6 @@
-"""A node's kernel: the contract tests' model of Linux, which may also die at any write, be slow, or refuse.
+"""A simulated node's kernel: the contract tests' model of Linux, extended with crashes and refused writes.
 
-The steering code of the agent runs on it as it is: it waits for nothing here, so each of its calls ends at once.
+The agent's steering code runs on it unchanged. Nothing here blocks, so each call completes immediately.
 """
 
 from __future__ import annotations
@@ -20,7 +20,10 @@ T = TypeVar("T")
 
 
 class SimKernel(FakeKernel):
-    """`before_write` may end the program that writes. `refuses`: every write fails."""
+    """A fake kernel with fault injection.
+
+    `before_write` runs before each write and may crash the writing program. While `refuses` is true, every write fails.
+    """
 
     def __init__(self, config: Config, before_write: Callable[[], None]) -> None:
         super().__init__(config.steering)
@@ -28,7 +31,7 @@ class SimKernel(FakeKernel):
         self.families = (4,)
         self._before_write = before_write
         self.refuses = False
-        # routes that the agent wrote since the invariants looked
+        # Routes that the agent has written since the last invariant check.
         self.written: list[Route] = []
         for path in config.paths:
             self.add_link(path.interface)
@@ -60,7 +63,7 @@ class SimKernel(FakeKernel):
     # --- faults ----------------------------------------------------------------------------------------------------
 
     def reboot(self) -> None:
-        """Everything that is not on disk is gone."""
+        """Remove all routes and vagus's rules, as a reboot does."""
         self._entries.clear()
         self._rules = {rule for rule in self._rules if rule.protocol != self._config.steering.protocol}
 
@@ -71,10 +74,10 @@ class SimKernel(FakeKernel):
         elif not there and name in self._links:
             self.remove_link(name)
 
-    # --- what a packet meets -----------------------------------------------------------------------------------------
+    # --- inspecting routes -------------------------------------------------------------------------------------------
 
     def path_to(self, peer: str) -> str:
-        """The path that an unmarked packet to the peer's service address takes now; "" when it has none of ours."""
+        """Return the path of an unmarked packet to the peer's service address, or "" if no vagus route applies."""
         found = next(each for each in self._config.peers if each.name == peer)
         answer = run(self.lookup(str(found.addresses[0]), str(self._config.addresses[0])))
         if answer.table != self._config.steering.table:
@@ -82,7 +85,7 @@ class SimKernel(FakeKernel):
         return ladder.path_of(self._config, found, 4, answer.device, answer.gateway)
 
     def ours(self) -> tuple[list[Route], list[Rule]]:
-        """Every route and rule that carries our protocol number."""
+        """Return every route and rule that carries vagus's protocol number."""
         protocol = self._config.steering.protocol
         routes = [entry.route for entry in self._entries if entry.protocol == protocol]
         return routes, [rule for rule in self._rules if rule.protocol == protocol]
@@ -93,7 +96,7 @@ class SimKernel(FakeKernel):
         return routes, frozenset(rule for rule in self._rules if rule.protocol != protocol)
 
     def _best(self, table: int, address: str) -> Route | None:
-        """As the model's, without parsing the same prefixes again and again."""
+        """Return the best route like `FakeKernel._best`, but cache the parsed prefixes for speed."""
         best: tuple[int, int, Route] | None = None
         for entry in self._entries:
             if entry.table == table and _covers(entry.route.destination, address):
@@ -104,7 +107,7 @@ class SimKernel(FakeKernel):
 
 
 def run(call: Coroutine[Any, Any, T]) -> T:
-    """The result of a coroutine that has nothing to wait for."""
+    """Run a coroutine that never suspends, and return its result."""
     try:
         call.send(None)
     except StopIteration as done:

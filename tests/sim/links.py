@@ -1,7 +1,7 @@
-"""What each node's links say, by one of two models.
+"""Two models that produce each simulated node's link states.
 
-`CoarseLinks` draws the moment at which a link changes its state from the bounds that the prober keeps, in place of
-twenty packets a second for each link. `ProbedLinks` runs the real prober of every node over the simulated wires.
+`CoarseLinks` draws the time of each state change from the prober's timing bounds, instead of simulating twenty packets
+a second per link. `ProbedLinks` runs every node's real prober over the simulated wires.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ from vagus_agent.core.link import DEGRADED, DOWN, SUSPECT, UNKNOWN, UP, Change, 
 from vagus_agent.core.prober import Gap, Prober, Proof, Send
 from vagus_protocol.messages import LinkState
 
-Key = tuple[str, str, str]  # node, peer, path
+Key = tuple[str, str, str]  # A link as (node, peer, path).
 
 
 class Owner(Protocol):
-    """The node's agent."""
+    """The interface through which a link model talks to a node's agent."""
 
     @property
     def process(self) -> Process: ...
@@ -33,53 +33,55 @@ class Owner(Protocol):
     def config(self) -> Config: ...
 
     def on_changes(self, changes: Sequence[Change]) -> None:
-        """Links changed; none: only what a peer thinks of one did."""
+        """Handle link changes. An empty list means that only a peer's view of a link changed."""
 
     def on_proof(self, proof: Proof) -> None: ...
 
     def on_gap(self, gap: Gap) -> None: ...
 
     def paths(self) -> Mapping[str, str]:
-        """peer → the path that the kernel's own route gives now, "" for none."""
+        """Map each peer to the path that the kernel currently routes over, or "" if there is none."""
 
 
-# At and above this loss of an echo no burst gets through.
+# At or above this round-trip loss, no burst of probes gets through and the link is dead.
 _DEAD_LOSS = 0.9
-# Below this, a link is up; above, degraded; above `_FLAPS`, it also goes down now and then.
+# Below this loss a link is up, and above it degraded. Above `_FLAPS` the link also goes down now and then.
 _LOSSY = 0.04
 _FLAPS = 0.35
-# As the prober measures a gap.
+# Seconds that the real prober takes to measure the traffic gap of a move.
 _MEASURE_S = 3.6
-# As the prober verifies: so many probes, in the first half of this time.
+# The real prober verifies a path with this many probes, sent in the first half of `_VERIFY_S` seconds.
 _VERIFY_PROBES = 5
 _VERIFY_S = 1.0
-# How often an agent looks for traffic, and how long a pair has some.
+# Seconds between an agent's checks for traffic, and the length of each period with or without traffic.
 _LOOK_S = 1.0
 _TRAFFIC_S = 7.0
 
 
 class Links(Protocol):
     def begin(self, owner: Owner) -> Mapping[str, Sequence[Link]]:
-        """The node's agent starts: peer → its links, in rung order."""
+        """Create the links of a starting agent, and return each peer's links in path order."""
 
     def end(self, node: str) -> None: ...
 
     def touch(self, node: str) -> None:
-        """The node's agent froze, thawed, started or ended: its peers will notice."""
+        """Let the node's peers notice that its agent froze, thawed, started or stopped."""
 
     def refresh(self, node: str) -> None:
-        """Bring `last_reply` up to date: before the agent looks at its links."""
+        """Update `last_reply` of the node's links. Call this before the agent reads them."""
 
     def verify(self, node: str, peer: str, path: str) -> None:
-        """Prove that the node's packets to `peer` go by `path` and come back: one proof will be told."""
+        """Verify that the node's packets to `peer` use `path` and are answered, then report one `Proof`."""
 
     def measure(self, node: str, peer: str, path: str) -> None:
-        """Measure what traffic sees of a move that begins now: one gap will be told, unless another measurement of the
-        same peer replaces it."""
+        """Measure the traffic gap of a move that starts now, then report one `Gap`.
+
+        A later measurement for the same peer replaces this one.
+        """
 
 
 class _CoarseLink(Link):
-    """With the figures of this moment, where a real one has those of a minute."""
+    """A link that reports its current loss, where a real link averages over a minute."""
 
     lost = 0.0
 
@@ -92,15 +94,15 @@ class CoarseLinks:
         self._engine, self._network, self._rng = engine, network, rng
         self._processes: dict[str, Process] = {}
         self._links: dict[Key, _CoarseLink] = {}
-        # node → its own
+        # Maps each node to its own links.
         self._links_of: dict[str, list[tuple[Key, _CoarseLink]]] = {}
         self._owners: dict[str, Owner] = {}
-        # (node, peer) → the number of the verification under way, and what went wrong in it so far
+        # Maps (node, peer) to the number of the running verification and the error that it has seen so far.
         self._verifying: dict[tuple[str, str], tuple[int, str]] = {}
         self._verifications = 0
-        # (node, peer) → the number of the measurement under way
+        # Maps (node, peer) to the number of the running gap measurement.
         self._measuring: dict[tuple[str, str], int] = {}
-        # where each link is going, and the number of that intention: a newer one cancels it
+        # The state that each link is heading for, and a counter that lets a newer transition cancel a scheduled one.
         self._target: dict[Key, LinkState] = {}
         self._turn: dict[Key, int] = {}
         self._alive: dict[Key, bool] = {}
@@ -147,7 +149,7 @@ class CoarseLinks:
                 link.rtt, link.lost = there.delay + back.delay, self._network.loss(*key)
 
     def answers(self, node: str, peer: str, path: str) -> bool:
-        """Whether a probe of `node` to `peer` over `path` comes back."""
+        """Return whether `peer` would answer a probe from `node` over `path`."""
         there = self._processes.get(peer)
         knows = (peer, node, path) in self._links
         return knows and there is not None and there.awake and self._network.both_ways(node, peer, path)
@@ -157,7 +159,7 @@ class CoarseLinks:
         self._judge((b, a, path))
 
     def _judge(self, key: Key) -> None:
-        """Where the link goes from here, and when."""
+        """Choose the link's next state from the condition of its wires, and schedule the transition."""
         link = self._links.get(key)
         if link is None:
             return
@@ -198,7 +200,7 @@ class CoarseLinks:
         roll = self._rng.uniform
         process = self._processes[key[0]]
         if target is DOWN and link.state in (UP, DEGRADED):
-            # Time passed for us only: the first thing that we do is look again.
+            # Like the real prober, mark the link as suspect and check again before declaring it down.
             self._set(key, SUSPECT, "no reply within 20 ms")
             process.after(roll(0.08, 0.25), self._step, key, turn)
         elif target is DOWN:
@@ -235,7 +237,7 @@ class CoarseLinks:
         self._owners[node].on_changes([change])
 
     def _learn(self, node: str, peer: str) -> None:
-        """`node` hears from `peer` what that one thinks of their links, over any path."""
+        """Let `node` learn the peer's view of their links, if any path carries the peer's packets."""
         there, here = self._processes.get(peer), self._processes.get(node)
         if there is None or here is None or not there.awake or not here.awake:
             return
@@ -301,12 +303,15 @@ class CoarseLinks:
 
 
 def has_traffic(a: str, b: str, spell: int) -> bool:
-    """Half of all pairs have some, for a spell each."""
+    """Return whether a pair has traffic in period number `spell`. About half of all pairs do."""
     return zlib.crc32(f"{a} {b} {spell}".encode()) % 2 == 1
 
 
 def is_crowded(node: str, spell: int) -> bool:
-    """In every fourth spell a node has more at stake elsewhere, as a server in a busy fleet."""
+    """Return whether a node has more important peers to watch in period `spell`, like a server in a busy fleet.
+
+    This is true in about one period in four.
+    """
     return zlib.crc32(f"crowded {node} {spell}".encode()) % 4 == 0
 
 
@@ -315,10 +320,10 @@ class ProbedLinks:
         self._engine, self._network, self._rng = engine, network, rng
         self._owners: dict[str, Owner] = {}
         self._probers: dict[str, Prober] = {}
-        # node → datagrams that its kernel has received: when, from whom, on which path
+        # Maps each node to its received but unread datagrams: (time, sender, path, data).
         self._inbox: dict[str, list[tuple[float, str, str, bytes]]] = {}
         self._turn_at: dict[str, float] = {}
-        # when the newest packet on each wire arrives
+        # Arrival time of the latest packet on each wire.
         self._arrives_at: dict[Key, float] = {}
 
     def begin(self, owner: Owner) -> Mapping[str, Sequence[Link]]:
@@ -336,7 +341,7 @@ class ProbedLinks:
         return found
 
     def _look_for_traffic(self, node: str) -> None:
-        """As the agent does."""
+        """Set the prober's pace according to which peers have traffic, as the real agent does."""
         if node not in self._probers:
             return
         owner = self._owners[node]
@@ -354,10 +359,10 @@ class ProbedLinks:
         self._inbox.pop(node, None)
 
     def touch(self, node: str) -> None:
-        """Its peers notice by themselves."""
+        """Do nothing, because the peers' real probers notice the change themselves."""
 
     def refresh(self, node: str) -> None:
-        """The prober keeps everything up to date."""
+        """Do nothing, because the real prober keeps its links up to date."""
 
     def verify(self, node: str, peer: str, path: str) -> None:
         self._probers[node].verify(peer, path, self._owners[node].process.now)
@@ -368,7 +373,7 @@ class ProbedLinks:
         self._wake(node)
 
     def _wake(self, node: str) -> None:
-        """Have a turn when the prober asks for one."""
+        """Schedule the next poll of the node's prober at its deadline."""
         process = self._owners[node].process
         due = self._probers[node].deadline - process.clock_offset
         if due < self._turn_at[node]:
@@ -376,13 +381,13 @@ class ProbedLinks:
             process.after(max(due - self._engine.now, 0.0), self._timer, node, due)
 
     def _timer(self, node: str, due: float) -> None:
-        # Another one was set for an earlier moment, and this one is forgotten.
+        # Ignore this timer if an earlier one has replaced it.
         if self._turn_at[node] == due:
             self._turn_at[node] = math.inf
             self._turn(node)
 
     def _turn(self, node: str) -> None:
-        """As the agent does it: read everything that is there, then look at the clock."""
+        """Run the prober as the real agent does: read all received datagrams first, then handle timeouts."""
         prober, owner = self._probers[node], self._owners[node]
         process = owner.process
         inbox, self._inbox[node] = self._inbox[node], []
@@ -421,7 +426,7 @@ class ProbedLinks:
                 for _ in range(copies):
                     at = self._engine.now + network.delay(*wire)
                     if not network.wires[wire].reorder:
-                        # What was sent together is not overtaken by chance.
+                        # Keep packets in order, so that jitter alone does not reorder them.
                         at = self._arrives_at[wire] = max(at, self._arrives_at.get(wire, 0.0))
                     self._engine.at(at, self._arrive, send.peer, node, path, send.data)
 

@@ -1,4 +1,4 @@
-"""A node: the real agent's conduct and steering over a kernel of its own, with links, a session and a disk."""
+"""A simulated node: the real agent's path selection and steering, with its own kernel, links, session and disk."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ _log.disabled = True
 
 
 class Witness(Protocol):
-    """What the invariants are told of a node."""
+    """The callbacks through which a simulated node reports to the invariant checker."""
 
     def agent_began(self, member: Member) -> None: ...
 
@@ -48,11 +48,11 @@ class Witness(Protocol):
     def agent_ended(self, member: Member) -> None: ...
 
     def steered(self, member: Member) -> None:
-        """The kernel may have changed."""
+        """Check the member's routes, which may have changed."""
 
 
 class Member:
-    """`disk`: the state file; `image`: an older one."""
+    """A simulated node. `disk` is the agent's state file, and `image` is an older copy of it."""
 
     def __init__(
         self,
@@ -68,21 +68,21 @@ class Member:
         self.name = config.node
         self.config = config
         self.process = Process(engine, config.node)
-        # between two writes to the kernel, and between two things that it says or keeps
+        # `write_fuse` crashes the agent before a chosen kernel write, `word_fuse` before a publish or disk write.
         self.write_fuse, self.word_fuse = Fuse(self), Fuse(self)
         self.kernel = SimKernel(config, self.write_fuse.step)
         self.disk = b""
         self.image = b""
         self.conduct: Conduct | None = None
-        # seconds that a change of the kernel takes
+        # Seconds that a route change takes in the kernel.
         self.steering_s = 0.002
         # Seconds that an event waits in the uplink's backlog.
         self.event_delay_s = 0.0
-        # since when nothing keeps it from acting: it runs, and its kernel takes what it writes
+        # The time since which the agent has been running with a kernel that accepts its writes.
         self.able_since = 0.0
-        # (peer, path) over which the peer's service does not answer
+        # The (peer, path) combinations over which the peer's service does not answer.
         self.deaf_services: set[tuple[str, str]] = set()
-        # (peer, path) → how the overlay carries the peer
+        # Maps (peer, path) to whether the overlay reaches the peer directly or through a relay.
         self.relays: dict[tuple[str, str], Connection] = {}
         self._etcd = etcd
         self._engine, self._broker, self._rng, self._witness, self._trace = engine, broker, rng, witness, trace
@@ -93,7 +93,7 @@ class Member:
         self._wanted = frozenset((self._topics["desired"], self._topics["presence"]))
         self._controllers = f"{topics.ROOT}/{settings.FLEET}/controllers/"
 
-    # --- life ------------------------------------------------------------------------------------------------------
+    # --- lifecycle ---------------------------------------------------------------------------------------------------
 
     def start(self, disk: str = "kept") -> None:
         if self.process.running:
@@ -167,7 +167,7 @@ class Member:
         self._all_links.touch(self.name)
 
     def kernel_event(self) -> None:
-        """Somebody else changed the kernel: the agent looks, soon."""
+        """Schedule a recheck of the routes, because something other than the agent changed the kernel."""
         self._kernel_changed()
         if self.process.running and not self._look_due:
             self._look_due = True
@@ -179,13 +179,13 @@ class Member:
 
     @property
     def busy(self) -> bool:
-        """Whether something is under way: a trial, or a change of the kernel."""
+        """Whether a trial or a route change is in progress."""
         trials = self.conduct is not None and any(kept.running for kept in self.conduct.state.trials.values())
         return trials or self._steer_due or self._look_due
 
     @property
     def orphaned(self) -> bool:
-        """Whether the agent holds that nobody leads it."""
+        """Whether the agent believes that no controller leads it."""
         return self.conduct is None or self.conduct.orphaned(self.process.now)
 
     @property
@@ -193,12 +193,12 @@ class Member:
         return self._client is not None and self._client.connected
 
     def paths(self) -> Mapping[str, str]:
-        """peer → the path that a packet takes now."""
+        """Map each peer to the path that the kernel currently routes over."""
         if self._paths is None:
             self._paths = {peer.name: self.kernel.path_to(peer.name) for peer in self.config.peers}
         return self._paths
 
-    # --- Port ------------------------------------------------------------------------------------------------------
+    # --- MQTT callbacks (`Port`) -------------------------------------------------------------------------------------
 
     def _wants(self, topic: str) -> bool:
         return topic in self._wanted or topic.startswith(self._controllers)
@@ -259,10 +259,10 @@ class Member:
             self._backlog.acked(number)
             self._flush()
 
-    # --- what happens ------------------------------------------------------------------------------------------------
+    # --- events ------------------------------------------------------------------------------------------------------
 
     def on_changes(self, changes: Sequence[Change]) -> None:
-        """Links changed; none: only what a peer thinks of one did."""
+        """Handle link changes. An empty list means that only a peer's view of a link changed."""
         assert self.conduct is not None
         now = self.process.now
         self._all_links.refresh(self.name)
@@ -310,10 +310,10 @@ class Member:
         self._work()
         self.process.after(_REPORT_S, self._report)
 
-    # --- what is asked for -------------------------------------------------------------------------------------------
+    # --- actions that path selection requests ------------------------------------------------------------------------
 
     def _work(self) -> None:
-        """Do what the conduct asks for after each call."""
+        """Carry out the actions that `Conduct` has queued. Call this after every call into it."""
         conduct = self.conduct
         assert conduct is not None
         if not self._steer_due and conduct.overrides != self._steering.overrides:
@@ -397,13 +397,13 @@ class Member:
         self._work()
 
     def _check(self, peer: str, tried: str) -> None:
-        """The peer's service check, over whatever way the kernel gives by now."""
+        """Run the peer's service check over the path that the kernel currently uses."""
         assert self.conduct is not None
         failed = (f"{peer}-api",) if (peer, self.paths()[peer]) in self.deaf_services else ()
         self.conduct.on_checks(peer, tried, failed)
         self._work()
 
-    # --- what goes out -----------------------------------------------------------------------------------------------
+    # --- outgoing messages -------------------------------------------------------------------------------------------
 
     def _describe(self, link: Link) -> messages.Link:
         assert self.conduct is not None

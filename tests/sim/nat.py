@@ -1,6 +1,7 @@
-"""Homes behind routers in virtual time, with the product's mesh on every node.
+"""Simulates homes behind NAT routers in virtual time, with the real `Mesh` on every node.
 
-Routers and host firewalls are modelled on Linux' connection tracking; WireGuard roams and counts, and has no handshake.
+Routers and host firewalls are modelled on Linux connection tracking. The WireGuard model roams and keeps traffic
+counters, but has no handshake.
 """
 
 from __future__ import annotations
@@ -24,8 +25,12 @@ FLOW_S = 30.0
 
 @dataclass(frozen=True)
 class Kind:
-    """`hard`: a random port for each destination; `tracks`: an unsolicited packet takes its port; `hops`: NATs in a
-    row, 0 for a VPS; `forwards`: the first node's port is forwarded; `delay`: one way, to the internet."""
+    """Describes a site and its router.
+
+    `hard` picks a random port for each destination. With `tracks`, an unsolicited packet occupies its public port.
+    `hops` is the number of NATs in a row, 0 for a VPS. `forwards` forwards the first node's port. `delay` is the
+    one-way delay to the internet, in seconds.
+    """
 
     nodes: int = 1
     hops: int = 1
@@ -48,7 +53,10 @@ class Datagram(NamedTuple):
 
 
 class Sealed(NamedTuple):
-    """WireGuard's packet. `inner`: a datagram to or from an alias, the time when traffic was sent, or a keepalive."""
+    """A WireGuard packet.
+
+    `inner` is a datagram to or from a relay alias, the send time of a traffic packet, or None for a keepalive.
+    """
 
     sender: str
     receiver: str
@@ -56,7 +64,7 @@ class Sealed(NamedTuple):
 
 
 class OlderMesh(Mesh):
-    """Behaves like release 0.3: it takes every ping for a fresh one, and its pongs have no counter."""
+    """Behaves like release 0.3, which treats every ping as fresh and sends pongs without a counter."""
 
     def configure(self, host, members, now):
         super().configure(host, members, now)
@@ -75,7 +83,7 @@ class Site:
         self.public = ip_address(f"198.18.{number}.1")
         self.nodes = []
         self.down_until = -inf
-        # (public port, remote) → (local endpoint, or None for the router itself; last use)
+        # The NAT table. It maps (public port, remote) to (local endpoint or None for the router, time of last use).
         self.flows = {}
 
     def reboot(self, down_s=0.0, *, new_address=False):
@@ -121,7 +129,7 @@ class Site:
 
 
 class Node:
-    """A host that denies by default, its WireGuard, and its agent."""
+    """A host with a default-deny firewall, a WireGuard device and an agent."""
 
     def __init__(self, world, site, name, number):
         self.world, self.site, self.name = world, site, name
@@ -238,16 +246,16 @@ class Node:
 
 
 class Homes:
-    """Site `a` has the nodes a1, a2 …; they start within three seconds."""
+    """A simulated fleet of sites. Site `a` has the nodes a1, a2 …, which all start within three seconds."""
 
     def __init__(self, seed, **kinds):
         self.engine, self.rng = Engine(), random.Random(seed)
         self.sites, self.nodes = {}, {}
-        # (from site, to site) that pass nothing; that pass pings but no WireGuard
+        # Sets of (from site, to site). `blocked` drops everything; `filtered` passes pings but drops WireGuard.
         self.blocked, self.filtered = set(), set()
         self.loss, self.pings = 0.0, 0
         self.has_ipv4 = True
-        # (from, to) → when each packet of traffic was sent: all, and those that arrived
+        # Both map (from, to) to the send times of traffic packets: all that were sent, and those that arrived.
         self.streams, self.arrived = {}, {}
         for name, kind in kinds.items():
             site = self.sites[name] = Site(self, name, len(self.sites) + 1, kind)
@@ -285,21 +293,21 @@ class Homes:
                     self.engine.after(site.kind.delay + far.kind.delay, far.inbound, packet._replace(ttl=ttl))
 
     def _acknowledge(self):
-        """WireGuard's passive keepalive."""
+        """Send WireGuard's passive keepalives for received packets that got no reply."""
         for node in self.nodes.values():
             for peer in [peer for peer, at in node.unacknowledged.items() if self.now - at > 9.0]:
                 node.seal(peer, None)
         self.engine.after(1.0, self._acknowledge)
 
     def _probe(self):
-        """As the agents probe a quiet standby."""
+        """Send the rare probes that agents send over an idle standby path."""
         for node in self.nodes.values():
             for peer in node.peers:
                 node.agent.after(self.rng.uniform(0, 54), node.seal, peer, -1.0)
         self.engine.after(54.0, self._probe)
 
     def stream(self, a, b, every_s=0.1):
-        """Traffic both ways, from now on."""
+        """Start a continuous stream of traffic in both directions between `a` and `b`."""
 
         def send(a, b):
             self.streams.setdefault((a, b), []).append(self.now)
@@ -310,12 +318,12 @@ class Homes:
         send(b, a)
 
     def lost(self, since):
-        """When the streams' packets were sent that never arrived."""
+        """Return the send times of the stream packets that were lost since `since`."""
         missing = (set(sent) - set(self.arrived.get(pair, ())) for pair, sent in self.streams.items())
         return sorted(at for each in missing for at in each if since <= at < self.now - 1.0)
 
     def dead_pairs(self):
-        """Sends one packet each way between all nodes that have power."""
+        """Send one packet each way between all powered nodes, and return the pairs that lost one."""
         names, at = [name for name, node in self.nodes.items() if node.powered], self.now
         pairs = [(a, b) for a in names for b in names if a != b]
         for a, b in pairs:
@@ -324,7 +332,10 @@ class Homes:
         return {tuple(sorted(pair)) for pair in pairs if at not in self.arrived.get(pair, ())}
 
     def transport(self, a, b):
-        """By the two devices: lan, ipv6, direct, or the relay's name; both, if they differ."""
+        """Return how two nodes reach each other: "lan", "ipv6", "direct" or the relay's name.
+
+        If the two directions differ, return both, joined by a slash.
+        """
         found = set()
         for near, far in ((self.nodes[a], self.nodes[b]), (self.nodes[b], self.nodes[a])):
             address = near.peers[far.name].endpoint.address

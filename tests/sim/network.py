@@ -1,7 +1,7 @@
-"""The paths between nodes, and everybody's way to the broker: which direction carries what, how late, how much is lost.
+"""Simulates the paths between nodes, with cuts, delay and loss in each direction.
 
-A wire is one direction of one path between two nodes. A node's interface of a path may be gone, which cuts all its
-wires of that path, at that end, and the kernel knows it.
+A wire is one direction of one path between two nodes. If a node's interface for a path is removed, all its wires on
+that path are cut, and its kernel knows it.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import random
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
-Wire = tuple[str, str, str]  # from, to, path
+Wire = tuple[str, str, str]  # A wire as (from, to, path).
 _USUAL_S = 0.02
 _DELAYS = {"overlay": 0.005}
 
@@ -20,12 +20,12 @@ class Condition:
     cut: bool = False
     loss: float = 0.0
     delay: float = 0.01
-    # of packets that overtake, and of packets that come twice
+    # The fractions of packets that are reordered and that are duplicated.
     reorder: float = 0.0
     duplicate: float = 0.0
-    # by a relay of the overlay's
+    # True if the overlay carries this wire through a relay.
     relayed: bool = False
-    # "black-hole" or "blocked"; "": not any more; None: never
+    # The defect is "black-hole" or "blocked". "" means that it was repaired, and None that there never was one.
     defect: str | None = None
 
     @property
@@ -35,7 +35,7 @@ class Condition:
 
 class Network:
     def __init__(self, nodes: Iterable[str], paths: Iterable[str], rng: random.Random, distance_s: float = 0.0) -> None:
-        """`distance_s`: what every packet takes more than its wire's delay."""
+        """Create healthy wires between all nodes. `distance_s` is added to the delay of every packet."""
         self._distance_s = distance_s
         self.nodes, self.paths = tuple(nodes), tuple(paths)
         self._rng = rng
@@ -46,9 +46,9 @@ class Network:
             for path in self.paths
             if a != b
         }
-        # (node, path) → whether its interface is there
+        # Maps (node, path) to whether the interface exists.
         self.interfaces = {(node, path): True for node in self.nodes for path in self.paths}
-        # called with the pair of nodes and the path whenever a condition changed
+        # Each watcher is called with the two nodes and the path whenever a wire's condition changes.
         self.watchers: list[Callable[[str, str, str], None]] = []
 
     def change(self, wire: Wire, **what: object) -> None:
@@ -64,11 +64,11 @@ class Network:
                 self._tell(node, other, path)
 
     def carries(self, a: str, b: str, path: str) -> bool:
-        """Whether a packet from `a` can reach `b` over `path`."""
+        """Return whether a packet from `a` can reach `b` over `path`."""
         return not self.wires[a, b, path].cut and self.interfaces[a, path] and self.interfaces[b, path]
 
     def passes(self, a: str, b: str, path: str) -> bool:
-        """`carries`, and this one packet is not lost."""
+        """Return whether one packet gets through, applying the wire's random loss on top of `carries`."""
         loss = self.wires[a, b, path].loss
         return self.carries(a, b, path) and (not loss or self._rng.random() >= loss)
 
@@ -76,17 +76,17 @@ class Network:
         return self.carries(a, b, path) and self.carries(b, a, path)
 
     def impaired(self, a: str, b: str, path: str) -> bool:
-        """Whether anything is wrong with it, either way."""
+        """Return whether the link has any fault in either direction."""
         there = self.interfaces[a, path] and self.interfaces[b, path]
         return not there or self.wires[a, b, path].impaired or self.wires[b, a, path].impaired
 
     def loss(self, a: str, b: str, path: str) -> float:
-        """Of an echo: the probe, or its answer."""
+        """Return the probability that a probe or its reply is lost."""
         there, back = self.wires[a, b, path].loss, self.wires[b, a, path].loss
         return 1 - (1 - there) * (1 - back)
 
     def delay(self, a: str, b: str, path: str) -> float:
-        """Seconds that the next packet takes."""
+        """Return the delay of the next packet in seconds, including jitter."""
         condition = self.wires[a, b, path]
         jitter = 1 + 0.2 * self._rng.random()
         if condition.reorder and self._rng.random() < condition.reorder:

@@ -1,4 +1,4 @@
-"""Schedules that once broke an invariant, each with the name of what was wrong."""
+"""Schedules that once violated an invariant, each keyed by a description of the bug."""
 
 from __future__ import annotations
 

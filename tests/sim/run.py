@@ -1,4 +1,4 @@
-"""Runs many schedules, on several processes; shortens a schedule that failed, and shows it.
+"""Run many schedules in parallel, and shrink and show those that fail.
 
 scripts/test sim -- [--schedules N] [--seed S] [--jobs J] [--probed] [--only 1,4] [--tell]
 PYTHONPATH=tests .venv/bin/python -m sim …      the same, sorted by invariant
@@ -40,7 +40,7 @@ class Tally:
 
 
 def one(seed: int, probed: bool | None = None) -> tuple[Violation | None, int]:
-    """What came of a seed, and its number of events."""
+    """Run the schedule of `seed`, and return its violation (or None) and its number of events."""
     world = World(schedules.draw(seed, probed=probed))
     return world.run(), world.engine.events
 
@@ -57,7 +57,7 @@ def _chunk(job: tuple[Sequence[int], bool | None]) -> Tally:
 
 
 def many(seeds: Sequence[int], jobs: int, probed: bool | None = None, chunk: int = _CHUNK) -> Iterator[Tally]:
-    """Tallies of so many schedules each, as they come."""
+    """Run the seeds in `jobs` processes, and yield a tally for each `chunk` of schedules as it finishes."""
     work = [(seeds[first : first + chunk], probed) for first in range(0, len(seeds), chunk)]
     if jobs == 1:
         yield from map(_chunk, work)
@@ -67,7 +67,7 @@ def many(seeds: Sequence[int], jobs: int, probed: bool | None = None, chunk: int
 
 
 def shorten(seed: int, invariant: str, probed: bool | None = None) -> tuple[int, ...]:
-    """The numbers of faults without which the same invariant does not break."""
+    """Shrink a failing schedule, and return the numbers of the faults needed to violate `invariant`."""
     kept = list(schedules.draw(seed, probed=probed).kept)
     step = max(len(kept) // 2, 1)
     while True:
@@ -85,13 +85,13 @@ def shorten(seed: int, invariant: str, probed: bool | None = None) -> tuple[int,
 
 
 def command(seed: int, kept: Iterable[int], probed: bool | None = None) -> str:
-    """What replays a schedule with its trace."""
+    """Return the shell command that replays a schedule with its trace."""
     only = ",".join(map(str, kept)) or "none"
     return f"scripts/test sim -- --seed {seed} --only {only} --tell{' --probed' if probed else ''}"
 
 
 def trace(seed: int, only: tuple[int, ...] | None, probed: bool | None = None) -> tuple[str, Violation | None]:
-    """Everything that happened, a line each."""
+    """Run a schedule, and return its trace (one line per event) and its violation, if any."""
     plan = schedules.draw(seed, probed=probed, only=only)
     unusual = [f"{name} {value}" for name in _UNUSUAL if (value := getattr(plan, name)) != _USUAL[name].default]
     lines = [
@@ -107,7 +107,7 @@ def trace(seed: int, only: tuple[int, ...] | None, probed: bool | None = None) -
 
 
 def explain(failure: Failure, probed: bool | None = None) -> str:
-    """The failure, and the command that shows the shortest schedule found for it."""
+    """Return the failure's text, followed by the command that replays its shrunk schedule."""
     kept = shorten(failure.seed, failure.invariant, probed)
     return f"{failure}\n    {command(failure.seed, kept, probed)}"
 

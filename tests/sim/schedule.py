@@ -1,5 +1,8 @@
-"""What goes wrong, and when: a list of faults drawn from a seed. The same seed gives the same list, and the list can be
-shortened: every fault is independent of the others, and whatever is broken at the end of the list is mended then."""
+"""Draws a schedule, which is a list of timed faults, from a seed.
+
+The same seed always gives the same list. The list can be shrunk, because every fault is independent of the others and
+anything still broken at its end is repaired.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +14,7 @@ from sim import settings
 
 @dataclass(frozen=True)
 class Fault:
-    """`kind` is the name of a method of `faults.Faults`, `args` are its arguments."""
+    """One timed fault. `kind` names a method of `faults.Faults`, and `args` are its arguments."""
 
     at: float
     kind: str
@@ -23,11 +26,16 @@ class Fault:
 
 @dataclass(frozen=True)
 class Schedule:
-    """`rest`: what stays broken after the last fault; one of `RESTS`. `probed`: real probers make the link states;
-    `etcd`: every node runs a member; `mode`: of the controllers; `opted_out`: the node, or "", whose own configuration
-    forbids automatic moves; `without`: (node, peer, path): the node, and not its peer, lacks that path between them;
-    `twins`: all controllers have one name; `fencing`: nothing but controllers, old words and old disks go wrong;
-    `adopts`: what agents did alone is taken over."""
+    """The fleet and the faults of one simulation run.
+
+    `rest` is one of `RESTS` and says what stays broken after the last fault. `probed` selects real probers for the link
+    states. `etcd` runs an etcd member on every node. `mode` is the controllers' failover mode. `opted_out` names the
+    node whose configuration forbids automatic moves, or is "".
+
+    `without` is (node, peer, path): the node lacks that path to the peer, although the peer has it. `twins` gives all
+    controllers the same name. `fencing` limits the faults to controllers, replayed messages and old disks. `adopts`
+    makes controllers adopt the moves that agents made on their own.
+    """
 
     seed: int
     nodes: tuple[str, ...]
@@ -36,7 +44,7 @@ class Schedule:
     reflex: str
     rest: str
     faults: tuple[Fault, ...]
-    # which of the drawn faults these are
+    # The indexes of `faults` among all faults that the seed draws.
     kept: tuple[int, ...]
     drawn: int
     etcd: bool = False
@@ -50,7 +58,7 @@ class Schedule:
 
     @property
     def distance_s(self) -> float:
-        """One way. Half of the fleets with real probers span continents."""
+        """Extra one-way delay in seconds. Half of the fleets with real probers span continents."""
         return (0.0, 0.07, 0.0, 0.13)[self.seed % 4] if self.probed and self.drawn else 0.0
 
     @property
@@ -63,7 +71,7 @@ class Schedule:
         return self.faults[-1].at if self.faults else WARM_UP_S
 
 
-# Everything starts, and after a while one controller leads.
+# Seconds for all programs to start and for one controller to become the leader.
 WARM_UP_S = 7.0
 _PHASE_S = 14.0
 
@@ -77,7 +85,7 @@ _DISKS = ("kept",) * 4 + ("lost", "older")
 
 
 def draw(seed: int, *, probed: bool | None = None, only: tuple[int, ...] | None = None) -> Schedule:
-    """`only`: the numbers of the faults to keep, of those that the seed gives."""
+    """Return the schedule for `seed`. If `only` is given, keep just the faults with those numbers."""
     rng = random.Random(seed)
     nodes = settings.NODES[: 2 if rng.random() < 0.6 else 3]
     with_probers = rng.random() < PROBED_SHARE if probed is None else probed
@@ -89,7 +97,7 @@ def draw(seed: int, *, probed: bool | None = None, only: tuple[int, ...] | None 
     etcd = rng.random() < (0.6 if len(nodes) == 3 else 0.25)
     mode = "recommend" if rng.random() < 0.1 else "auto"
     opted_out = rng.choice(nodes) if rng.random() < 0.07 else ""
-    # Of its own, so that an unusual fleet changes nothing else.
+    # The fleet's shape uses a separate random generator, so that it does not change the other draws.
     shape = random.Random(f"shape {seed}")
     if shape.random() < 0.08 and not with_probers:
         nodes = settings.NODES[: shape.choice((4, 5))]
@@ -107,7 +115,8 @@ def draw(seed: int, *, probed: bool | None = None, only: tuple[int, ...] | None 
     warm_up = rng.choice((1.0, WARM_UP_S, WARM_UP_S))
     count = rng.randint(1, 7)
     if fencing:
-        # Without a move old words say what new ones do.
+        # Force a move first. Otherwise old messages would assign the same paths as new ones, and replays would be
+        # harmless.
         faults.append(Fault(warm_up, "command", ("plan", settings.PATHS[1], "force")))
         count += 3
     for _ in range(count):
@@ -139,7 +148,7 @@ def draw(seed: int, *, probed: bool | None = None, only: tuple[int, ...] | None 
     )
 
 
-# The share of schedules whose links real probers drive.
+# The fraction of schedules that use real probers for their links.
 PROBED_SHARE = 0.1
 
 
@@ -151,7 +160,7 @@ def _draw_one(
     kinds: tuple[str, ...],
     at: float,
 ) -> list[Fault]:
-    """One trouble: its beginning, and mostly its end."""
+    """Draw one problem: the fault that starts it and, in most cases, the fault that ends it."""
     lasts = rng.choice((0.3, 1.0, 3.0, 6.0, 12.0)) * rng.uniform(0.5, 1.5)
     end = at + lasts
     node, path = rng.choice(nodes), rng.choice(paths)
@@ -161,7 +170,7 @@ def _draw_one(
     pair = "--".join(sorted((node, other)))
     kind = rng.choice(kinds)
     if kind == "ambush":
-        # In the middle of a move, wherever one begins next.
+        # An ambush injects another fault in the middle of the next move.
         hit, *undone = _draw_one(rng, nodes, controllers, paths, kinds, at)
         delay = rng.choice((0.0, 0.01, 0.03, 0.1, 1.0)) * rng.uniform(0.5, 1.5)
         inner = hit.args[1:] if hit.kind == "ambush" else (hit.kind, *hit.args)
@@ -224,7 +233,7 @@ def _draw_one(
     if kind == "controller crash":
         return [Fault(at, "controller_crashes", (chief,)), Fault(end, "controller_starts", (chief, rng.choice(_DISKS)))]
     if kind == "leader and broker":
-        # One machine, which may come back in any order.
+        # Broker and controller share a machine, so they stop together but restart at different times.
         back = at + lasts * rng.random()
         return sorted(
             (
@@ -277,7 +286,7 @@ def _draw_one(
         begin = at + (end - at) * rng.random()
         return [into, Fault(begin, "cut_everywhere", (path,)), Fault(begin + lasts, "mend_everywhere", (path,)), out]
     if kind == "clock":
-        # Of one machine alone; a few seconds, an hour, or to a moment that means something.
+        # Only one controller's clock jumps: by seconds, by an hour, or to a named moment such as a maintenance window.
         moment = rng.choice((*settings.MOMENTS, -3.0, 3.0, -70.0, -3600.0, 3600.0))
         return [Fault(at, "clock", (moment, chief)), Fault(end, "clock", ("right", chief))]
     if kind == "etcd":

@@ -1,4 +1,4 @@
-"""The fleet that is simulated: its configurations, with waits short enough for a schedule of a minute."""
+"""The configuration of the simulated fleet, with timeouts short enough for a one-minute schedule."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ FLEET = "sim"
 FLEET_KEY = b"f" * 32
 PROBE_KEY = b"p" * 32
 PATHS = ("overlay", "backup")
-# Metered, where there is a third one.
+# The name of the metered third path, which only some schedules have.
 THIRD = "lte"
 NODES = ("a", "b", "c", "d", "e")
 CONTROLLERS = ("north", "south")
@@ -23,7 +23,8 @@ CONTROLLERS = ("north", "south")
 FAILBACK_HOLD_S = 4.0
 PAUSE_S = 8.0
 
-# Maintenance, and when drills are due: on Thursdays and, in the fleet's window, on Sundays. The wall clock jumps there.
+# Maintenance windows and the drill schedule. Drills are due on Thursdays and Sundays, once inside the fleet's window.
+# Clock faults jump to these times.
 WINDOWS = (
     controller.Window(at="sun 02:00-04:00", reason="the fleet's"),
     controller.Window(at="sat 02:00-04:00", reason="a's", scope="node", target="a"),
@@ -32,11 +33,11 @@ DRILLS = "0 3,5 * * 0,4"
 
 
 def _wall(day: int, hour: int, minute: int = 0, second: int = 0) -> float:
-    """Of the first week of 2026 that begins on a Monday, day 0."""
+    """Return a Unix timestamp in the first full week of 2026. `day` 0 is Monday."""
     return datetime(2026, 1, 5 + day, hour, minute, second, tzinfo=UTC).timestamp()
 
 
-# Where a wall clock jumps to.
+# The named times to which a clock fault can set a controller's wall clock.
 MOMENTS = {
     "right": _wall(2, 12),
     "in the fleet's window": _wall(6, 2, 30),
@@ -50,7 +51,7 @@ MOMENTS = {
 
 
 def window(node: str, wall: float) -> bool:
-    """Whether maintenance covers the node by that wall clock."""
+    """Return whether a maintenance window covers the node at the Unix time `wall`."""
     moment = datetime.fromtimestamp(wall, UTC)
     days = (5, 6) if node == "a" else (6,)
     return moment.year > 2000 and moment.weekday() in days and 2 <= moment.hour < 4
@@ -82,7 +83,7 @@ def agent_config(
     paths: tuple[str, ...] = PATHS,
     without: tuple[str, str] | None = None,
 ) -> agent.Config:
-    """`without`: (peer, path): the path leads to every other peer, and not to this one."""
+    """Return a node's agent configuration. `without` is a (peer, path) that the node leaves out."""
     return agent.Config(
         fleet=FLEET,
         node=node,

@@ -1,8 +1,7 @@
-"""How long traffic is silent when a path dies silently, in virtual time: at any moment, and also when a machine, or all
-of them, stand still in the middle of it.
+"""Measures in virtual time how long traffic stops after a silent cut, even if machines stall during the failover.
 
-Asked for is the bound of `core/prober.py` and what orders take; of a stall, the stall itself and as much again: who was
-late cannot know how late the daemon is that carries the path.
+The limit is the detection bound of `core/prober.py` plus the time to deliver and apply the decision. A stall adds twice
+its length, because a stalled agent cannot know how far behind the tunnel daemon is.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ from sim.schedule import Schedule
 from sim.world import World
 
 _FLEETS: Final = 20
-# The bound of detection with default settings; and the broker, the controller and the kernels.
+# Seconds allowed for a failover: detection with default settings, plus broker, controller and kernels.
 _BOUND_S: Final = 0.295 + 0.055
 _A, _B = settings.NODES[:2]
 _OVERLAY, _BACKUP = settings.PATHS
@@ -63,7 +62,7 @@ def _gone_by(world: World, path: str) -> bool:
 
 
 def _silence_s(seed: int, reflex: str, stalled: tuple[str, ...], lasts_s: float, trip_s: float = 0.002) -> float:
-    """From the cut until both ends have left the path. `trip_s`: the round trip between any two nodes."""
+    """Return the seconds from the cut until both ends use the backup. `trip_s` is the nodes' round-trip time."""
     world, rng = _fleet(seed, reflex, trip_s), random.Random(seed)
     cut_at = _SETTLED_S + rng.uniform(0.0, 3.0)
     world.engine.at(cut_at + rng.uniform(-0.1, 0.3), _stall, world, stalled, lasts_s)
@@ -77,22 +76,24 @@ def _silence_s(seed: int, reflex: str, stalled: tuple[str, ...], lasts_s: float,
 @pytest.mark.parametrize("reflex", ["off", "always"])
 @pytest.mark.parametrize("lasts_s", [0.05, 0.17, 0.3])
 @pytest.mark.parametrize("stalled", _STALLS, ids="+".join)
-def test_a_silent_cut_is_left_in_time(stalled: tuple[str, ...], lasts_s: float, reflex: str) -> None:
+def test_failover_after_silent_cut_meets_time_bound_despite_stalls(
+    stalled: tuple[str, ...], lasts_s: float, reflex: str
+) -> None:
     seeds = sixth(range(round(1000 * lasts_s), round(1000 * lasts_s) + _FLEETS))
     worst, seed = max((_silence_s(seed, reflex, stalled, lasts_s), seed) for seed in seeds)
     assert worst <= _BOUND_S + (2 * lasts_s if stalled else 0.0), f"seed {seed}"
 
 
 @pytest.mark.parametrize(("trip_s", "median_s", "worst_s"), [(0.16, 0.4, 0.5), (0.28, 0.6, 0.75)])
-def test_between_continents_the_ends_do_not_wait_for_the_controller(trip_s, median_s, worst_s) -> None:
+def test_intercontinental_pair_fails_over_without_waiting_for_stalled_controller(trip_s, median_s, worst_s) -> None:
     silences = [_silence_s(seed, "orphaned", ("controller",), 2.0, trip_s) for seed in range(_FLEETS // 2)]
     assert statistics.median(silences) <= median_s
     assert max(silences) <= worst_s
 
 
 @pytest.mark.parametrize("reflex", ["off", "always"])
-def test_between_cities_too(reflex: str) -> None:
-    """At a round trip of 40 ms."""
+def test_failover_between_cities_takes_under_half_a_second(reflex: str) -> None:
+    """The round-trip time between the nodes is 40 ms."""
     silences = [_silence_s(seed, reflex, (), 0.0, 0.04) for seed in range(_FLEETS)]
     assert statistics.median(silences) <= 0.3
     assert max(silences) <= 0.45

@@ -1,4 +1,4 @@
-"""Recorded discovery packets reveal no address and change nothing when they are sent again."""
+"""Tests that replayed discovery packets reveal no addresses and change no state."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def restart(homes, names):
 @pytest.mark.parametrize("sender_class", [Mesh, OlderMesh])
 @pytest.mark.parametrize("restarted", [(), ("v1",), ("a1",), ("v1", "a1")])
 @pytest.mark.parametrize(("running_s", "later_s"), [(0, 0), (30, 0), (30, MONTH_S)])
-def test_a_stranger_gets_no_answer(sender_class, restarted, running_s, later_s):
+def test_discovery_packets_replayed_by_a_stranger_get_no_answer(sender_class, restarted, running_s, later_s):
     homes, packets = recording(sender_class)
     restart(homes, restarted)
     homes.run(running_s)
@@ -63,7 +63,7 @@ def test_a_stranger_gets_no_answer(sender_class, restarted, running_s, later_s):
 
 
 @pytest.mark.parametrize("restarted", [(), ("v1",), ("a1",), ("v1", "a1")])
-def test_a_replay_from_the_peers_own_address_gets_no_candidates(restarted):
+def test_replay_from_peers_own_address_reveals_no_candidate_addresses(restarted):
     homes, packets = recording()
     restart(homes, restarted)
     homes.run(30)
@@ -72,7 +72,7 @@ def test_a_replay_from_the_peers_own_address_gets_no_candidates(restarted):
 
 
 @pytest.mark.parametrize("sender_class", [Mesh, OlderMesh])
-def test_while_the_peer_is_off_only_a_restarted_agent_answers_and_without_its_addresses(sender_class):
+def test_replay_for_offline_peer_is_answered_only_after_restart_without_addresses(sender_class):
     homes, packets = recording(sender_class)
     homes.nodes["a1"].power_off()
     homes.run(100)
@@ -98,7 +98,7 @@ def test_an_intercepted_ping_cannot_be_delivered_later():
     assert replay(homes.nodes["v1"].mesh, [withheld], STRANGER, homes.now) == []
 
 
-def test_fresh_pings_from_a_new_address_are_answered_once_in_any_order_and_without_candidates():
+def test_fresh_pings_from_new_address_are_answered_once_without_candidate_addresses():
     homes, _ = recording()
     mesh = homes.nodes["v1"].mesh
     for ahead in (2, 1, 2, 1):

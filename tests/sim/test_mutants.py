@@ -1,7 +1,7 @@
-"""The simulation finds what it is there to find: the code behind each invariant broken, and the schedules that tell.
+"""Tests that the simulation detects a deliberate bug in the code behind each invariant.
 
-A mutant is the product with one function replaced, as a careless change might leave it. Beside each stands a seed whose
-schedule tells; when a change of the product has made another schedule of it, all are searched again.
+A mutant is the product with one function replaced, as a careless change might leave it. Each mutant is listed with a
+seed whose schedule detects it. If that seed stops working after a product change, the test searches all seeds.
 """
 
 from __future__ import annotations
@@ -30,13 +30,13 @@ from vagus_protocol.messages import Desired, LinkState
 
 Patch = Callable[[pytest.MonkeyPatch], None]
 
-# A mutant must be found among so many seeds; where drills are concerned, among those of more that have one, and others
-# beside the pair that is drilled.
+# The number of seeds within which a mutant must be detected. Drill mutants search four times as many, but only
+# schedules with a drill and more than two nodes.
 _SEEDS = 1500
 
 
 def _takes_any_word(patch: pytest.MonkeyPatch) -> None:
-    """Fencing that only looks at what is offered."""
+    """Break fencing, so that an agent accepts a message regardless of its epoch and generation."""
     judge = desired.judge
 
     def mutant(message: Desired, last: desired.Accepted, config: Any) -> Any:
@@ -46,7 +46,7 @@ def _takes_any_word(patch: pytest.MonkeyPatch) -> None:
 
 
 def _follows_what_it_refuses(patch: pytest.MonkeyPatch) -> None:
-    """An older word is no new term, and its paths are taken all the same."""
+    """Make an agent apply the paths of an outdated message while keeping its newer epoch and generation."""
     judge = desired.judge
 
     def mutant(message: Desired, last: desired.Accepted, config: Any) -> Any:
@@ -60,7 +60,7 @@ def _follows_what_it_refuses(patch: pytest.MonkeyPatch) -> None:
 
 
 def _reads_no_address(patch: pytest.MonkeyPatch) -> None:
-    """A desired for somebody else, or by nobody, is as good as ours."""
+    """Make an agent accept a `Desired` message without checking its signature or addressee."""
 
     def mutant(payload: bytes, key: bytes, fleet_name: str, node: str) -> Any:
         return decode(bytes(signing._envelope.decode(payload).body), Desired)
@@ -69,7 +69,7 @@ def _reads_no_address(patch: pytest.MonkeyPatch) -> None:
 
 
 def _never_counts_epochs_up(patch: pytest.MonkeyPatch) -> None:
-    """And an agent that does not ask who speaks."""
+    """Make a new leader reuse the previous epoch, and make agents ignore which controller sent a message."""
     judge = desired.judge
 
     def trusting(message: Desired, last: desired.Accepted, config: Any) -> Any:
@@ -107,7 +107,7 @@ def _stays_on_a_black_hole(patch: pytest.MonkeyPatch) -> None:
 
 
 def _fails_back_to_a_black_hole(patch: pytest.MonkeyPatch) -> None:
-    """Replies to small probes are proof enough."""
+    """Treat replies to small probes as enough proof to fail back."""
     patch.setattr(policy.Failover, "failback_blocker", lambda _self, home, _: "unproven" if home.link.missing else None)
     patch.setattr(policy.Failover, "limitation", lambda *_: None)
 
@@ -142,13 +142,13 @@ def _adopts_before_the_link_event_arrives(patch: pytest.MonkeyPatch) -> None:
 
 
 def _drills_in_maintenance(patch: pytest.MonkeyPatch) -> None:
-    """A drill that is due is begun as if a person asked for it."""
+    """Start a scheduled drill as if an operator had requested it, which ignores maintenance windows."""
     unfit = drills.Drills._unfit
     patch.setattr(drills.Drills, "_unfit", lambda self, pair, _automatic, now: unfit(self, pair, False, now))
 
 
 def _blames_the_path_for_quorum(patch: pytest.MonkeyPatch) -> None:
-    """Without quorum members are sent off their path, well as it is."""
+    """Move etcd members off a healthy primary path whenever quorum is lost."""
     wish = policy.Failover.wish
 
     def mutant(self: Any, fleet_: Any, situation: Any, pair: Any, paths: Any, now: float) -> Any:
@@ -161,13 +161,13 @@ def _blames_the_path_for_quorum(patch: pytest.MonkeyPatch) -> None:
 
 
 def _waits_for_death(patch: pytest.MonkeyPatch) -> None:
-    """Members whose path is only impaired stay on it, with quorum or without."""
+    """Leave etcd members on an impaired path, even when they have lost quorum."""
     patch.setattr(policy.Failover, "_costs_quorum", lambda *_: None)
     patch.setattr(policy.Failover, "_relief", lambda *_: None)
 
 
 def _goes_home_to_trouble(patch: pytest.MonkeyPatch) -> None:
-    """As soon as the first path answers, and whatever came of it before: with a quorum that comes and goes."""
+    """Fail back as soon as the primary path answers, without damping, so that quorum flaps."""
     patch.setattr(policy.Failover, "failback_blocker", lambda _self, home, _here: None if home.proven else "unproven")
     patch.setattr(damping.Damping, "hold_s", lambda self, _: 0.0)
     patch.setattr(damping.Damping, "reusable_in", lambda *_: 0.0)
@@ -178,7 +178,7 @@ def _drills_whatever_happens(patch: pytest.MonkeyPatch) -> None:
 
 
 def _looks_up_only_before(patch: pytest.MonkeyPatch) -> None:
-    """What happens to others while a pair is drilled is none of its business."""
+    """Keep a drill running when other pairs develop problems after it has started."""
     incident = drills.Drills._incident
     patch.setattr(
         drills.Drills, "_incident", lambda self, now, drilled=None: None if drilled is not None else incident(self, now)
@@ -191,7 +191,7 @@ def _is_not_interrupted(patch: pytest.MonkeyPatch) -> None:
 
 
 def _confirms_a_drill(patch: pytest.MonkeyPatch) -> None:
-    """The way out went well, as any move does."""
+    """Confirm a drill's successful trial like an ordinary move, instead of moving back."""
     patch.setattr(transaction.Executor, "_succeed", lambda self, run, trial, words, _: self._confirm(run, trial, words))
 
 
@@ -207,7 +207,7 @@ def _inherits_a_drill_as_a_move(patch: pytest.MonkeyPatch) -> None:
 
 
 def _lets_go_without_looking(patch: pytest.MonkeyPatch) -> None:
-    """A reflex that ends whether or not the path that it goes back to answers."""
+    """Make an agent undo its reflex move without checking that the assigned path works."""
     decide = reflex.decide
 
     def mutant(mode: Any, orphaned: bool, peer: str, links: Any, assigned: str, held: str | None, permit: bool) -> Any:
@@ -266,7 +266,7 @@ def _never_sees_that_all_is_well(patch: pytest.MonkeyPatch) -> None:
 
 
 def _leaves_a_consequence_where_it_was(patch: pytest.MonkeyPatch) -> None:
-    """What a wider cause takes in is in its old incident too."""
+    """Leave a trouble in its old incident too when an incident with a wider cause absorbs it."""
     move = correlation.Correlation._move
 
     def mutant(
@@ -281,13 +281,13 @@ def _leaves_a_consequence_where_it_was(patch: pytest.MonkeyPatch) -> None:
 
 
 def _forgets_what_it_told(patch: pytest.MonkeyPatch) -> None:
-    """In its next life."""
+    """Make a restarted controller forget which notifications it has sent."""
     restore = notices.Notices.restore
     patch.setattr(notices.Notices, "restore", lambda self, _, known, now: restore(self, notices.Saved(), known, now))
 
 
 def _hides_a_fault_in_an_old_incident(patch: pytest.MonkeyPatch) -> None:
-    """A link that dies soon after its node returned stays part of "node down", and nobody hears of it."""
+    """Keep a link that dies soon after its node returns in the "node down" incident, so that nobody is notified."""
     patch.setattr(incident.Incident, "orphans", lambda _: [])
 
 
@@ -365,7 +365,7 @@ def _candidates(invariant: str) -> Sequence[int]:
 @pytest.mark.parametrize(
     ("invariant", "mutant", "seed"), [pytest.param(*each, id=f"{each[0]}-{each[1].__name__}") for each in MUTANTS]
 )
-def test_the_mutant_is_found(
+def test_simulation_detects_each_mutant(
     invariant: str,
     mutant: Patch,
     seed: int,
@@ -378,7 +378,7 @@ def test_the_mutant_is_found(
     if violation is not None and violation.name == invariant:
         return
     seeds = _candidates(invariant)
-    # The processes are forked from here, mutant and all.
+    # The worker processes are forked from this one, so they inherit the mutant.
     for tally in run.many(seeds, request.config.getoption("--jobs", 2), chunk=5):
         for failure in tally.failures:
             if failure.invariant == invariant:

@@ -1,4 +1,4 @@
-"""Every pair has a backup behind any router, and keeps it: the mesh in virtual time."""
+"""Tests in virtual time that the mesh gives every pair a working backup behind any kind of router."""
 
 from __future__ import annotations
 
@@ -26,7 +26,10 @@ def settled(seed=0, older=(), **kinds):
 
 
 def not_at_their_best(homes):
-    """Judged by the routers' kinds. Two NATs in a row and one that tracks may or may not be passed."""
+    """Return the pairs that do not use the best transport that their routers allow.
+
+    Behind a double NAT that tracks unsolicited packets, both a direct and a relayed connection are accepted.
+    """
     found = {}
     for a, b in combinations(homes.nodes.values(), 2):
         kinds, relays = (a.site.kind, b.site.kind), {node.name for node in homes.relays}
@@ -85,7 +88,7 @@ def random_schedule(seed, older=()):
 
 
 @pytest.mark.parametrize("seed", [*range(36), 41, 451, 465, 469])
-def test_random_homes_under_random_faults(seed):
+def test_mesh_recovers_from_random_faults_behind_random_routers(seed):
     random_schedule(seed)
 
 
@@ -95,20 +98,21 @@ def test_discovery_works_with_release_0_3(seed, older):
     random_schedule(seed, older)
 
 
-def test_the_reference_fleet_connects_and_then_says_little():
+def test_reference_fleet_connects_and_then_sends_few_discovery_pings():
     homes = settled(v=VPS, a=Kind(5), b=Kind(4, ipv6=True), c=replace(CARRIER_GRADE, nodes=4), d=Kind(4, tracks=True))
     assert not not_at_their_best(homes)
     homes.run(400)
     homes.pings = 0
     homes.run(300)
-    # A ping and its pong every 20 s are 30; the rest is for rounds, and for asking the VPS.
+    # One ping and pong every 20 s make 30 packets per pair. The rest allows for discovery rounds and queries to the
+    # VPS.
     assert homes.pings / 153 < 50
 
 
 @pytest.mark.parametrize("new_address", [False, True])
 @pytest.mark.parametrize("down_s", [0, 90])
 @pytest.mark.parametrize(("site", "pair"), [("a", "a1 b1"), ("b", "b1 c1"), ("c", "b1 c1"), ("c", "c1 v1")])
-def test_traffic_is_back_5_s_after_its_router(site, pair, down_s, new_address):
+def test_traffic_resumes_within_5_s_after_router_reboot(site, pair, down_s, new_address):
     homes = settled()
     homes.stream(*pair.split())
     homes.run(5)
@@ -119,7 +123,7 @@ def test_traffic_is_back_5_s_after_its_router(site, pair, down_s, new_address):
 
 
 @pytest.mark.parametrize("wires", [{("a", "b")}, {("b", "a")}, {("a", "b"), ("b", "a")}])
-def test_a_silent_direct_endpoint_is_left_and_taken_again_without_loss(wires):
+def test_pair_relays_while_direct_endpoint_is_silent_and_returns_without_loss(wires):
     homes = settled()
     homes.stream("a1", "b1", every_s=0.02)
     homes.run(2)
@@ -133,12 +137,12 @@ def test_a_silent_direct_endpoint_is_left_and_taken_again_without_loss(wires):
     assert not homes.lost(cut + 5)
 
 
-def test_a_relayed_pair_that_has_not_pinged_for_minutes_goes_direct_in_its_next_round():
+def test_long_relayed_pair_goes_direct_in_next_discovery_round():
     homes = Homes(0, v=VPS, a=Kind(), b=Kind())
     homes.blocked = {("a", "b"), ("b", "a")}
     for step in range(132):
         homes.run(9)
-        # Like the link's probes, these packets make pings unnecessary.
+        # This traffic stands in for the link's probes, which make discovery pings unnecessary.
         homes.dead_pairs()
         if step == 100:
             assert homes.transport("a1", "b1") == "v1"
@@ -146,7 +150,7 @@ def test_a_relayed_pair_that_has_not_pinged_for_minutes_goes_direct_in_its_next_
     assert homes.transport("a1", "b1") == "direct"
 
 
-def test_an_endpoint_that_passes_pings_and_no_wireguard_is_left():
+def test_mesh_leaves_endpoint_that_passes_pings_but_drops_wireguard():
     homes = settled()
     homes.stream("a1", "b1")
     homes.filtered, cut = {("a", "b"), ("b", "a")}, homes.now
@@ -160,7 +164,7 @@ def test_an_endpoint_that_passes_pings_and_no_wireguard_is_left():
 
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize(("peer", "transport"), [("b1", "direct"), ("c1", "v1"), ("v1", "direct")])
-def test_a_pair_leaves_ipv6_that_loses_full_size_packets_until_nothing_else_works(peer, transport, seed):
+def test_pair_avoids_ipv6_that_drops_large_packets_unless_ipv4_fails(peer, transport, seed):
     homes = settled(
         seed, v=replace(VPS, ipv6=True), a=Kind(ipv6=True), b=Kind(ipv6=True), c=replace(CARRIER_GRADE, ipv6=True)
     )
@@ -180,7 +184,7 @@ def test_a_pair_leaves_ipv6_that_loses_full_size_packets_until_nothing_else_work
     assert not homes.lost(failed + 15)
 
 
-def test_direct_pairs_outlive_the_vps_and_their_own_reboots():
+def test_direct_pairs_reconnect_after_reboots_while_vps_is_down():
     homes = settled()
     homes.nodes["v1"].power_off()
     homes.nodes["a1"].power_off()
@@ -192,7 +196,7 @@ def test_direct_pairs_outlive_the_vps_and_their_own_reboots():
 
 
 @pytest.mark.parametrize(("near", "far"), ["vw", "wv"])
-def test_the_nearer_relay_is_preferred_and_the_other_takes_over(near, far):
+def test_nearer_relay_is_preferred_and_farther_relay_takes_over_on_failure(near, far):
     homes = settled(a=Kind(), c=CARRIER_GRADE, **{near: VPS, far: replace(VPS, delay=0.06)})
     homes.stream("a1", "c1")
     homes.run(400)
@@ -208,7 +212,7 @@ def test_the_nearer_relay_is_preferred_and_the_other_takes_over(near, far):
 
 
 @pytest.mark.parametrize(("cut", "other"), ["vw", "wv"])
-def test_a_relay_is_relayed_itself_and_never_in_a_circle(cut, other):
+def test_blocked_relay_is_reached_through_other_relay_without_loops(cut, other):
     homes = settled(v=VPS, w=VPS, a=Kind(), c=CARRIER_GRADE)
     for peer in ("v1", "w1", "a1"):
         homes.stream("c1", peer, every_s=0.5)
@@ -223,13 +227,13 @@ def test_a_relay_is_relayed_itself_and_never_in_a_circle(cut, other):
     assert not homes.dead_pairs()
 
 
-def test_a_forwarded_port_at_home_is_enough():
+def test_home_with_forwarded_port_connects_the_fleet_without_a_vps():
     homes = settled(a=Kind(nodes=2, forwards=True), b=Kind(), c=CARRIER_GRADE)
     assert [homes.transport(*pair.split()) for pair in ("a1 a2", "a2 b1", "b1 c1")] == ["lan", "direct", "a1"]
 
 
 @pytest.mark.parametrize("stopped", ["a1", "c1", "v1"])
-def test_an_agent_that_stops_and_starts_costs_traffic_nothing(stopped):
+def test_agent_restart_loses_no_backup_traffic(stopped):
     homes = settled()
     for peer in ("a2", "b1", "c1", "v1"):
         homes.stream("a1", peer)
@@ -241,7 +245,7 @@ def test_an_agent_that_stops_and_starts_costs_traffic_nothing(stopped):
     assert not not_at_their_best(homes)
 
 
-def test_agents_that_cannot_ping_use_the_relay():
+def test_agents_that_cannot_send_discovery_pings_use_the_relay():
     homes = Homes(0, **FIVE)
     for node in homes.nodes.values():
         node.can_ping = False
@@ -251,7 +255,7 @@ def test_agents_that_cannot_ping_use_the_relay():
 
 
 @pytest.mark.parametrize(("ttls", "transport"), [(mesh._TTLS, "direct"), ((64,), "v1")])
-def test_routers_that_track_unsolicited_packets_are_passed_by_a_short_ttl(ttls, transport, monkeypatch):
+def test_short_ttl_pings_get_through_routers_that_track_unsolicited_packets(ttls, transport, monkeypatch):
     monkeypatch.setattr(mesh, "_TTLS", ttls)
     homes = Homes(0, v=VPS, a=Kind(tracks=True), b=Kind(tracks=True))
     homes.blocked = {("a", "b"), ("b", "a")}

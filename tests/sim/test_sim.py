@@ -1,4 +1,4 @@
-"""The simulation: no schedule breaks an invariant."""
+"""Tests that no simulated schedule violates an invariant, and that the simulation is deterministic."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ from sim.regressions import REGRESSIONS
 from sim.world import World
 
 _SCHEDULES: Final = 6_000
-# Of a replay: every schedule is one more chance to catch a clock or a die that is not the seed's.
+# The number of seeds to replay. Each one is another chance to catch a real clock or unseeded randomness.
 _REPLAYED: Final = 5
 
 
 def test_no_schedule_breaks_an_invariant(request: pytest.FixtureRequest, capsys: pytest.CaptureFixture[str]) -> None:
-    # With defaults: a run over all of tests/ does not read this directory's options.
+    # Pass defaults, because pytest does not register this directory's options when it runs all of tests/.
     ask = request.config.getoption
     seed, count, jobs = ask("--seed", None), ask("--schedules", None), ask("--jobs", 2)
     probed, only = ask("--probed", None), ask("--only", "")
@@ -50,14 +50,14 @@ def test_no_schedule_breaks_an_invariant(request: pytest.FixtureRequest, capsys:
 
 
 @pytest.mark.parametrize("name", REGRESSIONS)
-def test_what_once_failed(name: str) -> None:
+def test_regression_schedule_breaks_no_invariant(name: str) -> None:
     violation = World(REGRESSIONS[name]).run()
     assert violation is None, violation
 
 
 @pytest.mark.parametrize("probed", [False, True])
-def test_a_seed_says_all(probed: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    """No clock of the machine and no randomness but the seed's has a say: the same seed, the same trace."""
+def test_same_seed_gives_the_same_simulation_trace(probed: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The simulation must not depend on the machine's clocks or on unseeded randomness."""
     first = [run.trace(seed, None, probed) for seed in range(_REPLAYED)]
     jump = iter(range(10**9))
 
@@ -73,8 +73,8 @@ def test_a_seed_says_all(probed: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     assert [text for text, _ in again] == [text for text, _ in first]
 
 
-def test_another_process_replays_a_seed() -> None:
-    """What is in a set comes in another order in each process."""
+def test_simulation_trace_does_not_depend_on_python_hash_seed() -> None:
+    """Sets iterate in a different order in each process, which must not change the trace."""
     command = [sys.executable, "-m", "sim", "--seed", "0", "--tell"]
     path = str(Path(__file__).parents[1])
     first, again = (
@@ -90,7 +90,7 @@ def test_another_process_replays_a_seed() -> None:
     assert first == again
 
 
-def test_schedules_hold_every_kind_of_fault() -> None:
+def test_random_schedules_cover_every_kind_of_fault() -> None:
     drawn = [schedule.draw(seed) for seed in range(2000)]
     kinds = {fault.kind for plan in drawn for fault in plan.faults}
     offered = {name for name, value in vars(Faults).items() if callable(value) and not name.startswith("_")}
@@ -99,8 +99,7 @@ def test_schedules_hold_every_kind_of_fault() -> None:
     assert {plan.probed for plan in drawn} == {False, True}
 
 
-def test_a_failing_schedule_is_shortened(monkeypatch: pytest.MonkeyPatch) -> None:
-    """To the one fault that matters."""
+def test_failing_schedule_is_shrunk_to_the_fault_that_matters(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(World, "forge", lambda self, node: 1 / 0)
     failure = next(
         failure

@@ -1,4 +1,4 @@
-"""Which way traffic goes, judged all the while: by a dead path for long, or by different ones at the two ends."""
+"""Checks continuously that no pair stays on a dead path for long, and that both ends use the same path."""
 
 from __future__ import annotations
 
@@ -11,40 +11,42 @@ if TYPE_CHECKING:
 
 Pair = tuple[str, str]
 
-# Ten to find it where no traffic is, five for a leader that knows itself and its fleet, and as much for a trial that
-# failed.
+# Seconds that a pair may stay on a dead path: ten to detect it on an idle link, five for a new leader to learn the
+# fleet's state, and five for a failed trial.
 _DEAD_S: Final = 20.0
-# Of echoes lost: above, a path is not proven all the time.
+# Above this round-trip loss, a path is not reliably proven and does not count as an alternative.
 _DOUBTFUL: Final = 0.3
-# A write to the kernel that takes longer may come too late.
+# A node whose kernel writes take more seconds than this may miss deadlines, so its pairs are not checked.
 _SLOW_S: Final = 0.5
-# A trial that an agent took up when it started has its time anew; the other end's may be over sooner.
+# Grace period in seconds after an agent restarts. It restarts the timeout of a saved trial, so the other end's trial
+# may expire first.
 _TRIAL_S: Final = 10.0
-# A probe interval; and a message, by the broker to an agent, which has to connect first when it has just started.
+# Seconds for which the ends of a pair may use different paths: one probe interval, plus the delivery of a message to an
+# agent that may still have to connect.
 _APART_S: Final = 0.25 + 0.15
 
 
 class Ways:
-    """`fail(invariant, text)`."""
+    """Checks the paths that the kernels use. It calls `fail(invariant, text)` on a violation."""
 
     def __init__(self, world: World, fail: Callable[[str, str], None]) -> None:
         self._world, self._fail = world, fail
-        # pair → since when its ends go by different paths
+        # Maps each pair to the time since which its ends have used different paths.
         self._apart_since: dict[Pair, float] = {}
-        # pair on a dead path → since when, and what carries packets all the while
+        # Maps each pair on a dead path to when that began, and to the paths that have worked ever since.
         self._dead: dict[Pair, tuple[float, frozenset[str]]] = {}
 
-    # --- different paths ---------------------------------------------------------------------------------------------
+    # --- ends on different paths -------------------------------------------------------------------------------------
 
     def steered(self, member: Member) -> float:
-        """A node's kernel may have changed; when `check` must be called."""
+        """Record a possible route change on `member`, and return the time at which `check` must next run."""
         if not self._world.schedule.fencing:
             return float("inf")
         for peer in member.paths():
             pair = (member.name, peer) if member.name < peer else (peer, member.name)
             there, back = self._ways(pair)
             running = all(self._world.members[node].process.running for node in pair)
-            # A machine that has just booted sends nothing yet.
+            # Ignore an end without a route: a machine that has just booted sends nothing yet.
             if running and there and back and there != back:
                 again = max(self._world.members[node].process.began_again for node in pair)
                 self._apart_since.setdefault(pair, max(self._world.engine.now, again + _TRIAL_S))
@@ -56,7 +58,7 @@ class Ways:
         self._apart_since = {pair: since for pair, since in self._apart_since.items() if member.name not in pair}
 
     def check(self) -> float:
-        """Once it is time; when it is again."""
+        """Fail if a pair's ends have used different paths for too long. Return the time of the next check."""
         for pair, since in self._apart_since.items():
             lasted = self._world.engine.now - since
             if lasted > _APART_S:
@@ -68,10 +70,10 @@ class Ways:
     def _due(self) -> float:
         return min(self._apart_since.values(), default=float("inf")) + _APART_S
 
-    # --- a dead path -------------------------------------------------------------------------------------------------
+    # --- pairs on a dead path ----------------------------------------------------------------------------------------
 
     def look(self) -> None:
-        """Twice a second."""
+        """Fail if a pair has stayed on a dead path for too long. Runs twice a second."""
         now, nodes = self._world.engine.now, self._world.schedule.nodes
         for pair in ((a, b) for a in nodes for b in nodes if a < b):
             carries = self._way_out(pair)
@@ -89,7 +91,10 @@ class Ways:
                 self._fail("no-dead-path", f"{text}, and {others} is alive all the while")
 
     def _way_out(self, pair: Pair) -> frozenset[str]:
-        """The paths that carry packets while those in use do not; none when nobody may or can do anything about it."""
+        """Return the working paths of a pair whose current path is dead.
+
+        Return an empty set if the current path works, or if no controller is able and allowed to move the pair.
+        """
         world, (a, b) = self._world, pair
         network, schedule = world.network, world.schedule
         there, back = self._ways(pair)
@@ -113,6 +118,6 @@ class Ways:
         )
 
     def _ways(self, pair: Pair) -> Pair:
-        """The paths that the two ends' kernels give."""
+        """Return the path that each end's kernel uses for the other end."""
         (a, b), members = pair, self._world.members
         return members[a].paths()[b], members[b].paths()[a]

@@ -1,4 +1,4 @@
-"""What controllers say, judged: whether a pair may be sent elsewhere, and whether a drill may be."""
+"""Checks that every move and drill that a controller publishes is allowed."""
 
 from __future__ import annotations
 
@@ -14,33 +14,37 @@ if TYPE_CHECKING:
 
 Pair = tuple[str, str]
 
-# For so long after something was wrong, decisions may rest on it.
+# Seconds after a fault during which it still justifies a move.
 _CAUSE_S: Final = 12.0
-# A lost quorum is known to a controller that hears the members by then.
+# Seconds within which a controller that hears the etcd members must know that quorum is lost.
 _QUORUM_KNOWN_S: Final = 8.0
-# Two ticks, and a little.
+# Seconds that a controller has to withdraw a permit or stop a drill: two ticks, plus slack.
 _INTERRUPTED_S: Final = 1.2
-# Faults that name agents whose links' ends notice.
+# Faults whose arguments name agents, and which those agents' peers notice on their links.
 _OF_AGENTS: Final = ("agent_freezes", "agent_thaws", "rest")
 
 
 class Words:
-    """`fail(invariant, text)`; `confirmed(node)`: peer → the path that the node's agent accepted as confirmed."""
+    """Checks the assignments that controllers publish. It calls `fail(invariant, text)` on a violation.
+
+    `confirmed(node)` maps each peer to the path that the node's agent has accepted as confirmed.
+    """
 
     def __init__(
         self, world: World, fail: Callable[[str, str], None], confirmed: Callable[[str], Mapping[str, str]]
     ) -> None:
         self._world, self._fail, self._confirmed = world, fail, confirmed
-        # until when what controllers say may be a person's command
+        # Until this time, a published move may come from an operator's command.
         self.by_hand_until = -1.0
-        # (controller, life, node) → peer → what it said last
+        # Maps (controller, run number, node) to the assignments that the controller last published for that node.
         self._said: dict[tuple[str, int, str], Mapping[str, Assignment]] = {}
-        # (pair, path) → when something about its wires changed last; node → the same of its agent
+        # The time of the last change of each (pair, path)'s wires, and of each node's agent.
         self._wires_at: dict[tuple[Pair, str], float] = {}
         self._agents_at: dict[str, float] = {}
-        # controller → since when it has a drill out, and another pair off its first path, or a pause
+        # Maps each controller to the time since which it has run a drill despite a pause or another pair off its
+        # primary path.
         self._disturbed_since: dict[str, float] = {}
-        # controller → since when it has a permit out that it should have withdrawn
+        # Maps each controller to the time since which it should have withdrawn a permit.
         self._overdue_since: dict[str, float] = {}
         world.network.watchers.append(self._wire_changed)
 
@@ -64,11 +68,11 @@ class Words:
                 self._sent(chief, desired.node, peer, old, word)
 
     def _sent(self, chief: Chief, node: str, peer: str, old: Assignment, word: Assignment) -> None:
-        """A controller sends a node's traffic to a peer elsewhere than before."""
+        """Check that the controller may move the node's traffic to `peer` onto the new path."""
         world, path = self._world, word.path
         confirmed = self._confirmed(node).get(peer, settings.PATHS[0])
         if old.trial and (not word.trial or path == confirmed):
-            return  # taken back
+            return  # This is the rollback of a trial, not a new move.
         what = f"{chief.name} sends {node} → {peer} from {old.path} to {path} ({word.reason})"
         pair = _pair(node, peer)
         if word.drill:
@@ -90,13 +94,13 @@ class Words:
             self._fail("only-with-cause", what)
 
     def _held(self, chief: Chief, pair: Pair, old: Assignment, word: Assignment) -> str:
-        """Why the controller must not move the pair by itself; "" when it may."""
+        """Return why the controller must not move the pair automatically, or "" if it may."""
         schedule = self._world.schedule
         if any(map(chief.paused, pair)):
             return "a pause"
         if any(map(chief.in_window, pair)):
             return "maintenance"
-        # What an agent did alone is taken over, and brought home.
+        # Even for an opted-out node, the controller may adopt an agent's reflex move and fail it back.
         if schedule.opted_out in pair and "reflex" not in (old.origin, word.origin) and not self._alone(pair):
             return f"{schedule.opted_out}'s own configuration"
         if schedule.mode == "recommend" and not word.drill and word.origin != "reflex":
@@ -104,13 +108,13 @@ class Words:
         return ""
 
     def _alone(self, pair: Pair) -> bool:
-        """Whether an end holds the other on a path by itself."""
+        """Return whether either end of the pair is on a path that its agent chose by reflex."""
         members = self._world.members
         conducts = ((members[node].conduct, peer) for node, peer in (pair, pair[::-1]))
         return any(conduct is not None and peer in conduct.observed.reflex for conduct, peer in conducts)
 
     def cause(self, node: str, peer: str, path: str) -> bool:
-        """Whether something is or was wrong with the path, or with an end."""
+        """Return whether the path or one of the two agents has, or recently had, a fault."""
         pair = _pair(node, peer)
         since = self._now - _CAUSE_S
         return (
@@ -120,7 +124,7 @@ class Words:
         )
 
     def _begins(self, chief: Chief, pair: Pair, what: str) -> None:
-        """A drill."""
+        """Check that a drill of `pair` is allowed to begin now."""
         if chief.at_work:
             self._fail("drill-in-peace", f"{what}, under a pause")
         for node in self._world.schedule.nodes:
@@ -132,7 +136,7 @@ class Words:
             self._fail("drill-in-peace", f"{what}, without quorum for {self._now - lost_since:.1f} s")
 
     def withdraws(self, chief: Chief) -> None:
-        """Look at the permits that the controller has out."""
+        """Fail if the controller is late in withdrawing a permit that it may not grant."""
         schedule = self._world.schedule
         held = {node for node in schedule.nodes if chief.paused(node) or chief.in_window(node)}
         overdue = [
@@ -147,7 +151,7 @@ class Words:
             self._fail("permit-needed", f"{chief.name} has not withdrawn the permit for {overdue[0]}")
 
     def goes_on(self, chief: Chief) -> None:
-        """Look at the drill that the controller has out, if any."""
+        """Fail if the controller continues a drill during a pause or while another pair is off its primary path."""
         out, away = [], []
         for node in self._world.schedule.nodes:
             for peer, word in self._said.get((chief.name, chief.lives, node), {}).items():

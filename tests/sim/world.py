@@ -1,4 +1,4 @@
-"""The fleet put together, and how a schedule runs and ends."""
+"""Assembles the simulated fleet and runs one schedule to its end."""
 
 from __future__ import annotations
 
@@ -18,21 +18,22 @@ from sim.member import Member
 from sim.network import Network
 from sim.schedule import Fault, Schedule
 
-# How long after the last fault everything must be well; see docs/architecture.md for the sum.
+# Seconds after the last fault by which the fleet must have recovered. docs/architecture.md derives the value.
 BOUND_S = 30.0
-# What was lost of a path's last minute counts against it for so long: no member goes there, quorum or not.
+# Extra seconds to wait for quorum. A path's lost probes count against it for a minute, and etcd members do not move to
+# it during that time, even without quorum.
 _MINUTE_S = 65.0
-# When all is well, so much longer.
+# Seconds for which the fleet must stay healthy before a run ends early.
 _STABLE_S = 3.0
 _IMAGE_EVERY_S = 4.0
 _STEERING_S = 0.002
-# When the last controller goes, where one is to go in the middle of a move and none comes.
+# In a "left on trial" schedule, the controllers crash after this many seconds if no trial has started by then.
 _ABANDONED_S = 15.0
 
 
 class World(Faults):
     def __init__(self, schedule: Schedule, tell: Callable[[float, str, str], None] | None = None) -> None:
-        """`tell(at, who, text)` gets the trace."""
+        """Build the fleet for `schedule`. `tell(at, who, text)` receives each line of the trace."""
         super().__init__()
         self.schedule = schedule
         self.engine = Engine()
@@ -89,7 +90,7 @@ class World(Faults):
             self.tell(self.engine.now, who, text)
 
     def run(self) -> Violation | None:
-        """The first violation, or None when the schedule ended well."""
+        """Run the schedule and return the first violation, or None if there is none."""
         for member in self.members.values():
             self.engine.after(self.rng.uniform(0.0, 0.5), member.start)
         for chief in self.chiefs.values():
@@ -122,7 +123,7 @@ class World(Faults):
         getattr(self, fault.kind)(*fault.args)
 
     def _take_images(self) -> None:
-        """What a restore from a backup would bring."""
+        """Snapshot the broker and all disks, for faults that restore them from a backup."""
         self.broker.take_image()
         for member in self.members.values():
             member.image = member.disk
@@ -130,10 +131,10 @@ class World(Faults):
             chief.image = chief.disk
         self.engine.after(_IMAGE_EVERY_S, self._take_images)
 
-    # --- the end -------------------------------------------------------------------------------------------------
+    # --- the end of a run --------------------------------------------------------------------------------------------
 
     def _rest(self) -> None:
-        """Mend everything, but for what the schedule leaves broken."""
+        """Repair everything, then apply the lasting fault that `schedule.rest` names."""
         self.trace("fault", f"the last: {self.schedule.rest}")
         self.last_fault_at = self.engine.now
         self.invariants.fault("rest", self.schedule.nodes)
@@ -179,7 +180,8 @@ class World(Faults):
                     chief.crash()
             self.engine.after(0.5, self.broker_starts, "kept")
         elif rest == "left on trial":
-            # Whatever moves next, nobody will confirm it. A person sees to it that something does.
+            # Crash the controllers during the next trial, so that it is never confirmed. Operator switchovers make sure
+            # that a trial starts.
             self.ambush(self.rng.choice((0.0, 0.005, 0.02, 0.1)), "_abandon")
             for wait in (0.1, 4.0, 8.0, 12.0):
                 path = self.rng.choice(self.schedule.paths)
@@ -190,7 +192,7 @@ class World(Faults):
             self.engine.after(1.0, self._approve)
 
     def _impair(self) -> None:
-        """What carries packets, and no etcd: a tenth or two of the packets lost, or a relay far away."""
+        """Make the overlay too poor for etcd without cutting it: add 15% loss, or route it through a distant relay."""
         relayed = self.rng.random() < 0.4
         for a, b, path in self.network.wires:
             if path == "overlay" and relayed and a < b:
@@ -199,12 +201,12 @@ class World(Faults):
                 self.network.change((a, b, path), loss=0.15)
 
     def _approve(self) -> None:
-        """A person who sits there, and wants all that is recommended."""
+        """Play an operator who approves every recommended move once a second."""
         self.command("approve")
         self.engine.after(1.0, self._approve)
 
     def offered(self, a: str, b: str) -> list[str]:
-        """The paths that both ends of a pair have."""
+        """Return the paths that both ends of a pair have configured."""
         without = self.schedule.without
         return [path for path in self.schedule.paths if without is None or without not in ((a, b, path), (b, a, path))]
 
@@ -213,14 +215,14 @@ class World(Faults):
         return not any(chief.process.running for chief in self.chiefs.values())
 
     def _abandon(self) -> None:
-        """No controller any more."""
+        """Crash all controllers for good."""
         if not self.abandoned:
             self.last_fault_at = self.engine.now
         for chief in self.chiefs.values():
             chief.crash()
 
     def _look(self) -> None:
-        """Now and then, also when nothing happens: whether all is well already."""
+        """Run the periodic checks twice a second, and track since when the fleet has been healthy."""
         self.invariants.check()
         self.invariants.look()
         defects.detect(self)

@@ -1,4 +1,4 @@
-"""The reference fleet with a k3s-shaped cluster that runs before vagus comes, on Tailscale's own addresses.
+"""The reference fleet with a k3s-like cluster that already runs on Tailscale's addresses before vagus is installed.
 
 Every node has three pod networks side by side, each with its own flannel, bridge and pod:
 
@@ -8,8 +8,8 @@ Every node has three pod networks side by side, each with its own flannel, bridg
 | wireguard | 10.44.0.0/16 | extension, with wireguard-go in place of wireguard-native |
 | tailscale | 10.45.0.0/16 | extension, with the command of k3s' --vpn-auth |
 
-Services are iptables rules as kube-proxy writes them; tests/kubernetes has kube-proxy itself. Tailscale's firewall is
-in its nftables mode on a2 and c1, and in its iptables mode on the others.
+Services are iptables rules as kube-proxy writes them; tests/kubernetes runs the real kube-proxy. Tailscale's firewall
+is in nftables mode on a2 and c1, and in iptables mode on the other nodes.
 """
 
 from __future__ import annotations
@@ -42,7 +42,8 @@ KINDS: Final = {"vxlan": 42, "wireguard": 44, "tailscale": 45}
 _MTU: Final = {"vxlan": 1230, "wireguard": 1200, "tailscale": 1280}
 _NFTABLES_MODE: Final = ("a2", "c1")
 _POD_RULES: Final = (("input", "saddr"), ("forward", "saddr"), ("forward", "daddr"))
-# Without vagus, a pair on DERP takes the pod network for a direct path: Tailscale then runs through itself, and stalls.
+# This rule keeps Tailscale out of the pod networks while vagus is not installed. A pair on DERP would otherwise mistake
+# a pod network for a direct path, tunnel through itself, and stall.
 _NO_LOOP: Final = (
     "table ip no-loop { chain out { type filter hook output priority 0; "
     "ip daddr 10.40.0.0/13 udp sport 41641 drop; }; }"
@@ -51,7 +52,7 @@ _numbers = count()
 
 
 class Flow(NamedTuple):
-    """`pod`: the kind of the client's pod; "" for the host itself."""
+    """A TCP connection to test. `pod` is the kind of the client's pod, or "" for the host itself."""
 
     client: str
     name: str
@@ -65,7 +66,10 @@ def pod_address(kind: str, host: Host) -> str:
 
 
 def service(kind: str, host: Host) -> str:
-    """The cluster IP that leads to the host's pod of this kind; without a kind to the host, as to an API server."""
+    """Return the cluster IP of the host's pod of this kind.
+
+    With an empty `kind`, the cluster IP leads to the host itself, like the one of an API server.
+    """
     return f"10.43.{KINDS.get(kind, 1)}.{host.number}"
 
 
@@ -82,10 +86,10 @@ class ClusterLab(ReferenceLab):
         self.without_tailscale: set[str] = set()
         self._flannel = build(HERE / "flannel") / "flannel"
 
-    # --- before vagus ------------------------------------------------------------------------------------------------
+    # --- the cluster before vagus is installed -----------------------------------------------------------------------
 
     def _network(self, host: Host) -> str:
-        """Without service addresses. The firewall admits the pods, as k3s' manual asks."""
+        """Return the network script without service addresses, and with the pod firewall rules from the k3s manual."""
         lines = [line for line in super()._network(host).splitlines() if " dev lo" not in line]
         rules = (f"{chain} ip {end} 10.40.0.0/13 accept" for chain, end in _POD_RULES)
         lines += ["sysctl -qw net.ipv4.ip_forward=1", *(f"nft add rule inet firewall {rule}" for rule in rules)]
@@ -124,7 +128,7 @@ class ClusterLab(ReferenceLab):
         until(lambda: host.listens(PORT), f"the echo server of {host.name}")
 
     def start_flannel(self, host: Host, kind: str) -> None:
-        """Again, if it runs."""
+        """Start the host's flannel for this kind of pod network, or restart it if it is running."""
         if running := host.processes.get(f"flannel-{kind}"):
             running.stop()
         wireguard = f"sh {HERE / 'flannel-wg'}"
@@ -156,7 +160,7 @@ class ClusterLab(ReferenceLab):
             host.run(["nft", "rename", "chain", "ip", table, chain, f"{chain}-{next(_numbers)}"])
 
     def _start_services(self, host: Host) -> None:
-        """What does not come from a pod to a cluster IP is marked for masquerading, as kube-proxy marks it."""
+        """Install kube-proxy's NAT rules. They masquerade all service traffic except from a pod to a cluster IP."""
         rules = [
             *(f":{chain} -" for chain in ("KUBE-SERVICES", "KUBE-POSTROUTING")),
             *(f"-A {chain} -j KUBE-SERVICES" for chain in ("PREROUTING", "OUTPUT")),
@@ -177,7 +181,7 @@ class ClusterLab(ReferenceLab):
         host.run(["iptables-restore", "--noflush"], input="\n".join(("*nat", *rules, "COMMIT\n")))
 
     def flows(self, client: str, server: str, outsider: str) -> Iterator[Flow]:
-        """Every way from one node to another. `outsider` comes to the client's NodePorts."""
+        """Yield every kind of connection from `client` to `server`. `outsider` connects to the client's NodePorts."""
         there, via = self[server], self[client].service
         pair = f"{client}>{server}"
         yield Flow(client, f"{pair} host", "", there.service)
@@ -204,7 +208,7 @@ class ClusterLab(ReferenceLab):
         self._nft(dict.fromkeys(self.hosts.values(), "delete table ip no-loop\n"))
 
     def _run_agent(self, host: Host) -> Process:
-        """After the units vagus-address@."""
+        """Put the service addresses on `lo`, as the vagus-address@ units do, and then start the agent."""
         for address in (host.service, host.service6):
             host.run(["ip", "address", "replace", address, "dev", "lo"])
         return super()._run_agent(host)
@@ -215,7 +219,7 @@ class ClusterLab(ReferenceLab):
         return done.stdout + done.stderr
 
     def reports(self) -> dict[str, Report]:
-        """Each node's next one."""
+        """Wait for the next report of every node, and return the reports by node."""
         with Wire(self, "controller", f"{topics.ROOT}/{FLEET}/nodes/+/report") as wire:
 
             def heard() -> dict[str, Report]:
@@ -225,7 +229,7 @@ class ClusterLab(ReferenceLab):
             return heard()
 
     def until_pods_are_proven(self) -> None:
-        """Each node reports no risk, and a reply from every peer in every pod network."""
+        """Wait until each node reports no risks, and a working link to every peer in every pod network."""
         proven = {kind: ((), ["up"] * (len(self.hosts) - 1)) for kind in self.kinds}
 
         def unproven() -> dict[str, object]:
@@ -238,7 +242,7 @@ class ClusterLab(ReferenceLab):
         until(lambda: not unproven(), unproven)
 
     def uninstall(self, host: Host) -> None:
-        """The manual's steps, without systemd."""
+        """Uninstall vagus from the host by following the manual's steps, without systemd."""
         host.run(["nft", _NO_LOOP])
         host.processes["agent"].stop()
         self.vagus_agent(host, "routes", "clear")
@@ -248,7 +252,7 @@ class ClusterLab(ReferenceLab):
 
 
 class Flows:
-    """Connections that are opened once. They end with their lab."""
+    """A set of TCP connections that are opened once and stay open until the lab closes."""
 
     def __init__(self, lab: ClusterLab) -> None:
         self._lab = lab
@@ -265,7 +269,7 @@ class Flows:
             self._names.update(own)
 
     def all_pass(self) -> None:
-        """Until every connection has carried data that was sent from now on. None may have ended."""
+        """Wait until every connection has carried newly sent data. Fail if any connection has ended."""
         since = time.monotonic()
 
         def silent() -> list[str]:

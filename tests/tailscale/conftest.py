@@ -1,4 +1,4 @@
-"""A failure shows the logs of its lab, as in tests/lab."""
+"""Reuses the hooks from tests/lab that add the lab's logs to the report of a failed test."""
 
 from lab.conftest import logs_of_closed_labs, pytest_runtest_makereport
 

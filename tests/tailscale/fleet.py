@@ -1,6 +1,6 @@
-"""The lab with Tailscale itself for its overlay: a tailscaled on every host, its servers in the internet between them.
+"""A lab with real Tailscale as its overlay: tailscaled on every host, and its servers in the simulated internet.
 
-Nothing leaves the namespaces: the internet has no uplink, there is no DNS, and logs are off.
+No packet leaves the namespaces: the internet has no uplink, there is no DNS, and log uploads are off.
 """
 
 from __future__ import annotations
@@ -24,25 +24,27 @@ from lab.harness.namespaces import LabError
 HERE: Final = Path(__file__).parent
 VERSION: Final = "v1.102.5"
 GO: Final = "1.26.8"
-# Without these parts tailscaled asks nobody outside: no cloud's metadata, no captive portal, no log server.
+# Tailscale is built without these features, so that it contacts no cloud metadata service, captive portal check or log
+# server.
 _WITHOUT: Final = ("cloud", "captiveportal", "clientupdate", "portmapper", "logtail", "netlog", "aws", "kube")
-# Public addresses, as between homes (RFC 5737: nobody's): Tailscale prefers private ones, such as the backup's.
+# The underlay uses public documentation addresses (RFC 5737), as between real homes. This matters because Tailscale
+# prefers private addresses, such as the backup's.
 _INTERNET: Final = "198.51.100.254"
 
 
 def programs() -> Path:
-    """The folder with tailscale, tailscaled and control; built when they are not there, which takes some minutes."""
+    """Return the folder with tailscale, tailscaled and control. Building them on first use takes some minutes."""
     return build(HERE / "control", f"tailscale-{VERSION}", "tailscale", "tailscaled")
 
 
 def build(module: Path, label: str = "", *of_tailscale: str) -> Path:
-    """The folder in the cache with the program of one of our Go modules, and with these of Tailscale's."""
+    """Build one of our Go modules and the named Tailscale programs if needed, and return their cache folder."""
     own = hashlib.sha256(b"".join(file.read_bytes() for file in sorted(module.iterdir()))).hexdigest()
     caches = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
     cache = caches / "vagus-tests" / f"{label or module.name}-{own[:12]}"
     cache.mkdir(parents=True, exist_ok=True)
     with (cache / "lock").open("w") as lock:
-        # Another test may be building the same.
+        # Another test process may be building the same programs.
         fcntl.flock(lock, fcntl.LOCK_EX)
         if all((cache / name).exists() for name in (module.name, *of_tailscale)):
             return cache
@@ -52,7 +54,7 @@ def build(module: Path, label: str = "", *of_tailscale: str) -> Path:
             commands.insert(0, ([go, "install", "-tags", tags, *wanted], cache))
         env = {**os.environ, "GOBIN": str(cache)}
         for command, folder in commands:
-            # Tests may run beside it.
+            # Build at low priority, because other tests may be running.
             done = subprocess.run(
                 ["nice", "-n", "19", *command], cwd=folder, env=env, capture_output=True, text=True, check=False
             )
@@ -62,7 +64,10 @@ def build(module: Path, label: str = "", *of_tailscale: str) -> Path:
 
 
 def _go() -> str:
-    """Debian 12's is older than 1.21, from which on each gets the one that is needed by itself."""
+    """Return the path of a Go 1.21 or later, which can download the required toolchain by itself.
+
+    Debian 12's Go is older, so in that case download a toolchain first.
+    """
     go = shutil.which("go")
     if go is None:
         raise LabError("this test builds Tailscale from source: apt-get install golang-go")
@@ -76,16 +81,17 @@ def _go() -> str:
     if done.returncode:
         raise LabError(f"{toolchain}: {done.stdout[-1000:]}{done.stderr[-1000:]}")
     folder = Path(json.loads(done.stdout)["Dir"])
-    # A module's files are not executable.
+    # Go's module cache stores files without the executable bit.
     for program in (*folder.glob("bin/*"), *folder.glob("pkg/tool/*/*")):
         program.chmod(0o755)
     return str(folder / "bin/go")
 
 
 class TailscaleLab(Lab):
-    """Its backup, broker, agents and controller are those of any lab."""
+    """A `Lab` whose overlay is real Tailscale. Its backup, broker, agents and controller are unchanged."""
 
-    # From each host to the internet, one way. Tailscale looks for no better way than one of less than 5 ms.
+    # One-way delay from each host to the internet, in seconds. Tailscale does not look for a better route if the
+    # current one takes less than 5 ms.
     distance_s = 0.01
 
     def _set_up(self, fresh: Sequence[Host]) -> None:
@@ -101,7 +107,7 @@ class TailscaleLab(Lab):
             self._join(host)
 
     def _prepare_tailnet(self, fresh: Sequence[Host]) -> None:
-        """Takes DNS away from the hosts, and starts Tailscale's servers unless they are running."""
+        """Disable DNS on the hosts, and start Tailscale's servers unless they are running."""
         self._programs = programs()
         no_names = self.dir / "resolv.conf"
         no_names.touch()
@@ -140,7 +146,7 @@ class TailscaleLab(Lab):
         return host.run(argv, check=check, timeout_s=60)
 
     def ways(self) -> dict[tuple[str, str], str]:
-        """(host, peer) → the address at which its Tailscale reaches the peer; "" while a relay does it."""
+        """Map each (host, peer) to the direct address that the host's Tailscale uses, or "" while it is relayed."""
         found = {}
         for host in self.hosts.values():
             status = json.loads(self.tailscale(host, "status", "--json").stdout)
@@ -148,7 +154,7 @@ class TailscaleLab(Lab):
         return found
 
     def cut(self, path: PathName, a: str | None = None, b: str | None = None, *, one_way: bool = False) -> float:
-        """Of the whole overlay, the relay too; else Tailscale has that left."""
+        """Cut a path. A fleet-wide overlay cut also freezes the DERP relay, which Tailscale would otherwise use."""
         if path == "overlay" and a is None:
             self.internet.processes["control"].freeze()
         return super().cut(path, a, b, one_way=one_way)
@@ -159,13 +165,13 @@ class TailscaleLab(Lab):
 
 
 def proven(lab: Lab) -> bool:
-    """Both paths of all three pairs."""
+    """Return whether both paths of all three pairs are proven."""
     paths = [path for pair in lab.api("/api/v1/fleet")["pairs"] for path in pair["paths"]]
     return len(paths) == 6 and all(path["proven"] for path in paths)
 
 
 def _network(host: Host) -> str:
-    """What a host has before Tailscale comes."""
+    """Return the script that sets up a host's network before Tailscale starts."""
     batch = [
         f"addr add {host.underlay}/24 dev wan0",
         "link set wan0 up",

@@ -1,9 +1,10 @@
-"""TCP connections in a host and its pods, held open and never reopened. Standard library only.
+"""Holds TCP connections open in a host and its pods, and never reopens them. Standard library only.
 
-    serve POD…                            an echo server in the host and in each pod
-    connect FILE NAME,POD,ADDRESS,PORT…   FILE, as JSON: NAME → when its newest echoed chunk was sent, or why it ended
+    serve POD…                            run an echo server in the host and in each pod
+    connect FILE NAME,POD,ADDRESS,PORT…   open the connections and write their state to FILE
 
-A pod is a network namespace; an empty name is the host.
+FILE is JSON and maps each NAME to the send time of its latest echoed chunk, or to the error that ended it. A pod is a
+network namespace; an empty name means the host.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ import time
 from pathlib import Path
 
 PORT = 7000
-# More than one full segment, so that a wrong MTU shows.
+# A chunk is larger than one full TCP segment, so that a wrong MTU breaks the connection.
 _CHUNK = bytes(1400)
 _EVERY_S = 0.5
 

@@ -37,12 +37,17 @@ _PIS: Final = {5: {"a": 2, "b": 1, "c": 1}, 18: {"a": 5, "b": 4, "c": 4, "d": 4}
 _CLOUDS: Final = {"cloud": 0.005, "cloud2": 0.03}
 _MEMBERS: Final = ("a1", "b1", "c1")
 K3S_TIMERS: Final = ("--heartbeat-interval=500", "--election-timeout=5000")
-# The only setting that is not as shipped: every host sees the load of the whole machine as its own.
+# This is the only change from the default settings. It disables load alerts, because every lab host sees the load of
+# the whole machine.
 _CONTROLLER: Final = {"load": {"enter_per_core": 1000.0}}
 
 
 class ReferenceLab(HomesLab, TailscaleLab):
-    """`second_vps` adds vps2, a reachable node that is farther away. Without `distances` nothing delays packets."""
+    """The reference fleet with `size` nodes.
+
+    `second_vps` adds vps2, a publicly reachable node that is farther away. If `distances` is false, packets are not
+    delayed.
+    """
 
     def __init__(
         self,
@@ -69,20 +74,26 @@ class ReferenceLab(HomesLab, TailscaleLab):
             list(pool.map(self._join, fresh))
 
     def start_etcd(self, *flags: str, wait_s: float = PATIENCE_S) -> float:
-        """Members dial each other at the same moment. If that is their first contact, Tailscale can leave a pair dead
-        for half a minute while the third member holds the quorum, and vagus would rightly move that pair."""
+        """Ping between all etcd members, then start etcd.
+
+        Members dial each other at the same moment. If that is their first contact, Tailscale can leave a pair dead for
+        half a minute while the third member holds the quorum, and vagus would rightly move that pair.
+        """
         for a, b in combinations(self.with_role("etcd"), 2):
             until(lambda a=a, b=b: a.ping(b.service, count=1, source=a.service).answered, f"{a.name} reaches {b.name}")
         return super().start_etcd(*flags, wait_s=wait_s)
 
     def hide_pressure(self) -> None:
-        """For benchmarks, before the agents start. Raspberry Pi OS has no PSI, and here every host would take the
-        pressure of the whole lab for its own. The run queue still shows a load of 25."""
+        """Hide /proc/pressure from the hosts. Benchmarks call this before the agents start.
+
+        Raspberry Pi OS has no PSI, and here every host would report the pressure of the whole lab. The run queue still
+        shows a load of 25.
+        """
         for host in self.hosts.values():
             host.run(["sh", "-c", "[ ! -d /proc/pressure ] || mount -t tmpfs none /proc/pressure"])
 
     def start_cluster(self) -> None:
-        """What runs before vagus is installed: Tailscale routes the service addresses, and etcd uses them."""
+        """Start etcd on service addresses that Tailscale routes, as in a fleet before vagus is installed."""
 
         def routed(host: Host) -> bool:
             routes = host.run(["ip", "route", "show", "table", "52"], check=False).stdout.split()
@@ -94,7 +105,7 @@ class ReferenceLab(HomesLab, TailscaleLab):
         self.start_etcd(*K3S_TIMERS)
 
     def start(self, *names: str) -> float:
-        """Starts the cluster and then vagus, on `names` (default: all). Returns the agents' start time."""
+        """Start the cluster, then vagus with agents on `names` (default: all). Return the agents' start time."""
         self.start_cluster()
         self.start_broker()
         self.start_controller()
@@ -103,7 +114,7 @@ class ReferenceLab(HomesLab, TailscaleLab):
         return began
 
     def tailscale_dies(self) -> float:
-        """Silently and everywhere: its servers and DERP, and its packets inside homes too. Returns the time."""
+        """Silently cut Tailscale everywhere, including its servers, DERP and LAN traffic. Return the monotonic time."""
         self.internet.processes["control"].freeze()
         chain = f"chain input {{ type filter hook input priority -20; udp dport {PORT['overlay']} drop; }}"
         return self._nft(dict.fromkeys(self.hosts.values(), f"table inet outage {{\n{chain}\n}}\n"))
@@ -113,7 +124,7 @@ class ReferenceLab(HomesLab, TailscaleLab):
         return self._nft(dict.fromkeys(self.hosts.values(), "table inet outage\ndelete table inet outage\n"))
 
     def proven(self, path: str) -> set[tuple[str, str]]:
-        """The pairs for which the controller shows `path` as proven."""
+        """Return the pairs for which the controller shows `path` as proven."""
         return {
             tuple(pair["nodes"])
             for pair in fleet(self)["pairs"]
@@ -121,7 +132,7 @@ class ReferenceLab(HomesLab, TailscaleLab):
         }
 
     def best_transport(self, a: str, b: str) -> str:
-        """What the routers between two hosts allow."""
+        """Return the best transport that the routers between two hosts allow: "lan", "direct" or "relayed"."""
         sites = {self[a].site, self[b].site}
         if len(sites) == 1:
             return "lan"
@@ -130,5 +141,5 @@ class ReferenceLab(HomesLab, TailscaleLab):
         return "direct" if direct else "relayed"
 
     def detours(self) -> dict[tuple[str, str], str]:
-        """Those of `transports` that are not the best."""
+        """Return the entries of `transports` that are worse than the routers allow."""
         return {ends: one for ends, one in self.transports().items() if one != self.best_transport(*ends)}

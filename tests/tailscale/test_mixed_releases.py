@@ -1,4 +1,4 @@
-"""The reference fleet in the middle of an upgrade from release 0.3."""
+"""Tests the reference fleet in the middle of an upgrade from release 0.3."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ OLD_NODES = ("a1", "c1")
 LAN, DIRECT, RELAYED = ("a1", "a2"), ("a1", "b1"), ("b1", "c1")
 
 
-def test_nodes_of_both_releases_find_each_other_and_fail_over(tmp_path, monkeypatch):
+def test_nodes_of_old_and_new_release_discover_each_other_and_fail_over(tmp_path, monkeypatch):
     old = source_of(RELEASE_0_3, tmp_path / "old")
     with ReferenceLab(etcd=False) as lab, contextlib.ExitStack() as stack:
         lab.start(*(lab.hosts.keys() - set(OLD_NODES)))

@@ -1,4 +1,4 @@
-"""vagus over Tailscale itself. The tests are one story and run in their order."""
+"""Tests vagus over real Tailscale. The tests depend on each other and run in order."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from lab.fleet_helpers import CONTROLLER, THREE, Since, pairs, until, verdict
 from lab.harness.services import command, to_toml
 from tailscale.fleet import TailscaleLab, proven
 
-# It looks for better ways every half minute or so.
+# Seconds to wait for Tailscale, which looks for better routes only about every half minute.
 PATIENCE_S = 180.0
 BACKUP = "10.60."
-# The agent asks what is in the way at most every half minute, probes a quiet link every 18 s and asks Tailscale
-# every 10 s.
+# Seconds until the reason for a dead link must be reported. The agent diagnoses a link at most every half minute,
+# probes an idle link every 18 s and polls Tailscale every 10 s.
 NAMED_WITHIN_S = 90.0
 
 
@@ -40,15 +40,15 @@ def doctor(lab: TailscaleLab, name: str, settings: str = "agent.toml") -> str:
     return done.stdout + done.stderr
 
 
-def test_both_networks_are_proven(lab: TailscaleLab) -> None:
+def test_tailscale_and_backup_are_both_proven(lab: TailscaleLab) -> None:
     until(lambda: proven(lab), lambda: str(lab.ways()), PATIENCE_S)
     until(
         lambda: all(way.startswith("198.51.100.") for way in lab.ways().values()), lambda: str(lab.ways()), PATIENCE_S
     )
 
 
-def test_tailscale_uses_the_backup_unless_it_is_kept_out(lab: TailscaleLab) -> None:
-    """Without the rule it moves there within a minute; the doctor's commands bring it back."""
+def test_tailscale_tunnels_through_the_backup_unless_a_rule_prohibits_it(lab: TailscaleLab) -> None:
+    """Without rule 5190, Tailscale moves onto the backup within a minute. The doctor's commands move it off again."""
     for host in lab.hosts.values():
         host.run(["sh", "-ec", "ip rule del priority 5190; ip -6 rule del priority 5190"])
     until(lambda: rides(lab), lambda: str(lab.ways()), PATIENCE_S)
@@ -62,7 +62,7 @@ def test_tailscale_uses_the_backup_unless_it_is_kept_out(lab: TailscaleLab) -> N
 
 
 def named(lab: TailscaleLab, words: str) -> None:
-    """Both pairs of pi1 say why they are dead, and so does its doctor."""
+    """Wait until the overlay verdicts of pi1's pairs contain `words`, and assert that pi1's doctor prints them too."""
 
     def reasons() -> list[str]:
         return [verdict(lab, *pair, "overlay")["reason"] for pair in pairs(lab) if "pi1" in pair]
@@ -78,7 +78,9 @@ def named(lab: TailscaleLab, words: str) -> None:
         ("set --accept-routes=false", "Tailscale ignores the routes to other nodes", "set --accept-routes"),
     ],
 )
-def test_why_tailscale_does_not_carry_a_node_is_named(lab: TailscaleLab, off: str, words: str, on: str) -> None:
+def test_verdict_and_doctor_explain_why_tailscale_drops_a_node(
+    lab: TailscaleLab, off: str, words: str, on: str
+) -> None:
     until(lambda: proven(lab), lambda: str(lab.ways()), PATIENCE_S)
     since = Since(lab)
     lab.tailscale(lab["pi1"], *off.split())
@@ -87,14 +89,14 @@ def test_why_tailscale_does_not_carry_a_node_is_named(lab: TailscaleLab, off: st
     lab.tailscale(lab["pi1"], *on.split())
 
 
-def test_a_relay_is_named(lab: TailscaleLab) -> None:
+def test_pair_on_derp_is_reported_as_relayed(lab: TailscaleLab) -> None:
     until(lambda: proven(lab), lambda: str(lab.ways()), PATIENCE_S)
     lab.cut("overlay", "pi1", "pi2")
     until(lambda: verdict(lab, "pi1", "pi2", "overlay")["state"] == "relayed", lambda: str(lab.ways()), PATIENCE_S)
     lab.mend()
 
 
-def test_an_exit_node_that_takes_the_backup_s_network_is_named(lab: TailscaleLab) -> None:
+def test_exit_node_that_captures_backup_traffic_is_reported(lab: TailscaleLab) -> None:
     until(lambda: proven(lab), lambda: str(lab.ways()), PATIENCE_S)
     vps, pi1 = lab["vps"], lab["pi1"]
     vps.run(["sysctl", "-qw", "net.ipv4.ip_forward=1", "net.ipv6.conf.all.forwarding=1"])
@@ -113,8 +115,8 @@ def test_an_exit_node_that_takes_the_backup_s_network_is_named(lab: TailscaleLab
     lab.tailscale(pi1, "set", "--exit-node=")
 
 
-def test_what_tailscale_s_firewall_drops_is_named(lab: TailscaleLab) -> None:
-    """Of peers on their 100.x addresses."""
+def test_doctor_reports_peers_dropped_by_tailscale_firewall(lab: TailscaleLab) -> None:
+    """Tailscale's firewall drops peers that use their 100.x addresses as service addresses."""
     pi1 = lab["pi1"]
     settings = lab.agent_settings(pi1)
     for peer in settings["peers"]:
@@ -126,7 +128,7 @@ def test_what_tailscale_s_firewall_drops_is_named(lab: TailscaleLab) -> None:
     lab.tailscale(pi1, "set", "--netfilter-mode=on")
 
 
-def test_a_route_that_is_not_approved_is_named(lab: TailscaleLab) -> None:
+def test_unapproved_tailscale_route_is_reported(lab: TailscaleLab) -> None:
     until(lambda: proven(lab), lambda: str(lab.ways()), PATIENCE_S)
     (lab.dir / "pi1.unapproved").touch()
     named(lab, "advertised, but not approved")
@@ -137,11 +139,11 @@ def test_a_route_that_is_not_approved_is_named(lab: TailscaleLab) -> None:
     ("date", "words"),
     [
         (datetime.now(UTC) + timedelta(days=3, hours=1), "Tailscale's key expires in 3 days"),
-        # The control server's clock stands in 2020.
+        # The test control server's clock is fixed in 2020, so an expired key needs an earlier date.
         (datetime(2019, 1, 1, tzinfo=UTC), "Tailscale's key has expired"),
     ],
 )
-def test_a_key_that_expires_is_named(lab: TailscaleLab, date: datetime, words: str) -> None:
+def test_doctor_reports_expiring_or_expired_tailscale_key(lab: TailscaleLab, date: datetime, words: str) -> None:
     until(lambda: proven(lab), lambda: str(lab.ways()), PATIENCE_S)
     (lab.dir / "pi1.expiry").write_text(f"{date:%Y-%m-%dT%H:%M:%SZ}")
     until(lambda: words in doctor(lab, "pi1"), lambda: doctor(lab, "pi1"))

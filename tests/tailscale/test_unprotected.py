@@ -1,4 +1,4 @@
-"""A container and Tailscale SSH in a fleet on Tailscale's own addresses."""
+"""Tests how a failover affects a container and Tailscale SSH in a fleet that uses Tailscale's addresses."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tailscale.fleet import HERE
 from tailscale.flows import PORT
 from vagus_controller.joining import settings as joining
 
-# A bridge, a container and the rules that Docker writes for them.
+# This script creates a bridge, a container and the firewall rules that Docker would write for them.
 DOCKER = """ip netns add box; ip link add docker0 up type bridge; ip address add 172.17.0.1/16 dev docker0
     ip link add vethbox master docker0 up type veth peer name eth0 netns box
     ip -n box address add 172.17.0.2/16 dev eth0; ip -n box link set eth0 up; ip -n box route add default via 172.17.0.1
@@ -46,7 +46,7 @@ class VpsAndPi(ClusterLab):
         until_well(self)
 
     def without_tailscale_scenario(self):
-        """Return the scenario, or an empty one while an agent restarts and the fleet has no pair."""
+        """Return the forecast for a Tailscale outage, or an empty one while an agent restarts and there is no pair."""
         scenarios = self.api("/api/v1/survival")["scenarios"]
         return next((each for each in scenarios if each["name"] == "overlay"), {"answer": "unknown", "risks": []})
 
@@ -89,7 +89,7 @@ def test_a_containers_connections_survive_failover_and_failback():
         until(lambda: settled_on(lab, "overlay"), lambda: state(lab))
         flows.all_pass()
 
-        # As after an upgrade.
+        # Remove `snat_containers`, as in a configuration that was written before an upgrade.
         lab.edit_settings("vps", "snat_containers = true", "")
         lab.until_risks("masqueraded")
         assert "masqueraded" in lab.doctor_codes("vps")
@@ -97,7 +97,8 @@ def test_a_containers_connections_survive_failover_and_failback():
 
 
 def test_tailscale_ssh_and_serve_are_reported_before_a_move(tmp_path, monkeypatch):
-    # The test tailnet has no SSH policy. This one admits nobody, so the connection stays before the login.
+    # The test tailnet has no SSH policy. This empty policy admits nobody, so the connection stays open before the
+    # login.
     (tmp_path / "policy").write_text('{"rules": []}')
     monkeypatch.setenv("TS_DEBUG_SSH_POLICY_FILE", str(tmp_path / "policy"))
     with VpsAndPi() as lab:

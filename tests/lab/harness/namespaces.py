@@ -234,7 +234,7 @@ class Namespace:
         env: Mapping[str, str] | None = None,
         timeout_s: float = PATIENCE_S,
     ) -> subprocess.CompletedProcess[str]:
-        """Run `argv` in the host and wait for it. With `check`, a failure raises `LabError` with the command's output."""
+        """Run `argv` in the host and wait for it. With `check`, a failure raises `LabError` with its output."""
         child = self.popen(
             argv,
             env=env,

@@ -120,7 +120,7 @@ class Router(Namespace):
         self.run(["nft", "add rule inet home power drop"])
 
     def reboot(self, *, new_address: bool = False, down_s: float = 0.0) -> float:
-        """Drop all packets for `down_s` and flush all NAT entries. Return the monotonic time when the router is back."""
+        """Drop all packets for `down_s`, flush all NAT entries, and return the monotonic time of recovery."""
         self.fail()
         time.sleep(down_s)
         if new_address:
