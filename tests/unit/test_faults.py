@@ -1,4 +1,4 @@
-"""Headline, advice and outage figures of the real controller, over simulated fleets."""
+"""Tests the controller's headline, advice and outage figures on simulated fleets."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def total(fleet: SimulatedFleet):
     return fleet.availability.view("24h", fleet.at).total
 
 
-def test_a_cut_node_is_one_fault_with_cause_action_and_etcd() -> None:
+def test_node_overlay_outage_is_one_fault_with_advice_and_etcd_state() -> None:
     fleet = played(scenes.node_cut)
     view = fleet.view()
     assert view.summary == "The overlay of tokyo-1 is down; 17 pairs moved to the backup, and etcd kept its leader"
@@ -39,7 +39,7 @@ def test_a_cut_node_is_one_fault_with_cause_action_and_etcd() -> None:
     assert (found.pairs_moved, found.nodes_down_s) == (17, 0)
 
 
-def test_a_home_without_power_absorbs_its_links_and_its_member_and_is_no_overlay_outage() -> None:
+def test_site_power_loss_is_one_fault_and_not_an_overlay_outage() -> None:
     fleet = played(scenes.home_offline)
     [fault] = fleet.view().faults
     assert fault.text == "Site tokyo is down (4 nodes); etcd has quorum with 2 of 3 members"
@@ -50,7 +50,7 @@ def test_a_home_without_power_absorbs_its_links_and_its_member_and_is_no_overlay
     assert 30 < found.nodes_down_s <= 40
 
 
-def test_lost_quorum_comes_first_and_says_what_restores_it() -> None:
+def test_lost_quorum_is_listed_first_with_recovery_advice() -> None:
     lost, home = played(scenes.quorum_lost).view().faults
     assert (lost.kind, lost.severity, lost.nodes, home.targets) == (
         "quorum",
@@ -61,7 +61,7 @@ def test_lost_quorum_comes_first_and_says_what_restores_it() -> None:
     assert lost.advice.startswith("Start etcd on berlin-1. etcd accepts no writes until berlin-1 or tokyo-1 is back.")
 
 
-def test_unrelated_faults_stay_apart() -> None:
+def test_unrelated_faults_are_listed_separately() -> None:
     faults = played(scenes.bad_day).view().faults
     assert [(each.kind, each.targets, each.pairs) for each in faults] == [
         ("liveness", ("vps",), 48),
@@ -72,7 +72,7 @@ def test_unrelated_faults_stay_apart() -> None:
     assert faults[1].text.endswith("12 pairs moved to the backup, 4 pairs cannot fail over")
 
 
-def test_a_pause_that_costs_quorum_and_what_follows_it() -> None:
+def test_faults_track_overlay_outage_during_pause_until_recovery() -> None:
     fleet = SimulatedFleet(THREE)
     assert fleet.view().faults == ()
     fleet.controller.command("pause", "fleet")
@@ -93,7 +93,7 @@ def test_a_pause_that_costs_quorum_and_what_follows_it() -> None:
     assert total(fleet).overlay_down_s == pytest.approx(38, abs=2)
 
 
-def test_the_leader_is_not_called_kept_before_an_election_could_show() -> None:
+def test_summary_does_not_claim_etcd_kept_its_leader_too_early() -> None:
     fleet = SimulatedFleet(THREE)
     fleet.cut("austin-1", "berlin-1", "overlay")
     fleet.run(3)
@@ -111,7 +111,7 @@ def test_the_leader_is_not_called_kept_before_an_election_could_show() -> None:
         (("overlay",), "recommend", Severity.CRITICAL, "Approve the move on the Failover page.", True),
     ],
 )
-def test_one_pair(paths, mode, severity, advice, lost) -> None:
+def test_single_pair_outage_gets_matching_severity_and_advice(paths, mode, severity, advice, lost) -> None:
     fleet = SimulatedFleet({**THREE, "lima": ("lima-1",)}, mode=mode)
     for path in paths:
         fleet.cut("austin-1", "lima-1", path)
@@ -122,7 +122,7 @@ def test_one_pair(paths, mode, severity, advice, lost) -> None:
     assert total(fleet).traffic_down_s == pytest.approx(15 * lost, abs=1)
 
 
-def test_a_controller_without_its_broker_has_one_fault_and_observes_nothing() -> None:
+def test_broker_loss_is_one_fault_and_freezes_availability_totals() -> None:
     fleet = SimulatedFleet(THREE)
     fleet.broker_stops()
     fleet.run(5)
@@ -158,7 +158,7 @@ def test_pairs_are_grouped_by_the_narrowest_scope_that_explains_them(troubled, e
     assert sorted(pair for each in groups for pair in each.pairs) == pairs
 
 
-def test_availability_keeps_a_month_over_a_restart() -> None:
+def test_availability_history_keeps_30_days_across_restart() -> None:
     before, after = Availability(), Availability()
     for slot in range(-40 * 48, 1):
         before.add(AT + slot * SLOT_S, Sample(SLOT_S, 2.0, 0.25, 0.0, 1))

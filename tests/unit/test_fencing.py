@@ -1,4 +1,7 @@
-"""Fencing at the controller: twins of one name, replayed desireds, agents that forgot, in virtual time."""
+"""Tests how the controller rejects stale state, in virtual time.
+
+The cases are two controllers with the same name, replayed `Desired` messages, and agents that lost their saved state.
+"""
 
 from __future__ import annotations
 
@@ -24,10 +27,10 @@ def observed(floor: Floor, node: str, *, session: str = "s", **fields: Any) -> O
     return Observed(v=1, node=node, session=session, state=ObservedState.APPLIED, **said)
 
 
-# --- twins: two controllers of one name ----------------------------------------------------------------------------
+# --- Two controllers with the same name ------------------------------------------------------------------------------
 
 
-def test_what_is_retained_of_an_earlier_life_is_not_waited_for() -> None:
+def test_restarted_controller_does_not_wait_for_its_previous_session() -> None:
     again = Leadership("c", "s2")
     again.saw_presence(presence("s1", 5), fresh=False)
     change = again.tick(0.0, True)
@@ -39,7 +42,7 @@ def test_what_is_retained_of_an_earlier_life_is_not_waited_for() -> None:
     assert restarted.tick(0.0, True) is not None, "its last will came late"
 
 
-def test_of_twins_the_one_that_stands_by_stays_so_until_the_other_is_gone() -> None:
+def test_duplicate_controller_stays_on_standby_until_leader_goes_offline() -> None:
     one, two = Leadership("c", "s1"), Leadership("c", "s2")
     one.tick(0.0, True)
     two.saw_presence(presence("s1", one.epoch), fresh=False)
@@ -67,7 +70,7 @@ class Complaints(Outbox):
         self.complaints.append(f"{who}: {text}")
 
 
-def test_a_leader_keeps_its_word_where_a_twin_speaks_and_complains() -> None:
+def test_leader_republishes_presence_and_warns_about_duplicate_controller() -> None:
     outbox = Complaints()
     floor = Floor(outbox)
     topic = topics.controller("test", floor.config.name)
@@ -82,7 +85,7 @@ def test_a_leader_keeps_its_word_where_a_twin_speaks_and_complains() -> None:
     assert floor.brain.leadership.leads
 
 
-def test_an_old_word_of_ours_that_is_published_again_is_set_right_and_keeps_no_lead_vacant() -> None:
+def test_replayed_own_presence_is_corrected_and_does_not_block_takeover() -> None:
     outbox = Complaints()
     floor = Floor(outbox)
     own, other = topics.controller("test", floor.config.name), topics.controller("test", "other")
@@ -102,8 +105,8 @@ def test_an_old_word_of_ours_that_is_published_again_is_set_right_and_keeps_no_l
     assert floor.brain.leadership.leads
 
 
-def test_a_twin_that_leads_is_not_shouted_down() -> None:
-    """It answers each time, and is asked no more often than every ten seconds."""
+def test_standby_rate_limits_presence_when_duplicate_controller_leads() -> None:
+    """The leading duplicate answers every presence message, so the standby sends at most one every ten seconds."""
     floor = Floor()
     topic = topics.controller("test", floor.config.name)
     twin = ControllerPresence(v=1, controller=floor.config.name, session="s9", online=True, leader=True, epoch=50)
@@ -118,10 +121,10 @@ def test_a_twin_that_leads_is_not_shouted_down() -> None:
     assert 2 <= floor.outbox.published.count(topic) - at_first <= 6, "in 50 seconds"
 
 
-# --- old desireds --------------------------------------------------------------------------------------------------
+# --- Replayed `Desired` messages -------------------------------------------------------------------------------------
 
 
-def test_a_controller_without_its_disk_does_not_inherit_replayed_desireds() -> None:
+def test_controller_without_saved_state_ignores_replayed_desired_messages() -> None:
     floor = Floor()
     desireds = [topics.node("test", node, "desired") for node in NODES]
     floor.commands.switchover("a--b", "backup", floor.now, who="ann", reason="work")
@@ -142,10 +145,10 @@ def test_a_controller_without_its_disk_does_not_inherit_replayed_desireds() -> N
     assert floor.pair("a--b").assigned == "overlay"
 
 
-# --- agents that forgot --------------------------------------------------------------------------------------------
+# --- Agents that lost their saved state ------------------------------------------------------------------------------
 
 
-def test_an_agent_that_forgot_what_it_had_accepted_is_told_by_name() -> None:
+def test_agent_with_lost_or_stale_state_raises_fencing_event() -> None:
     floor = Floor()
     term = floor.desired("a").epoch, floor.desired("a").generation
     floor.say("a", "observed", observed(floor, "a", session="one"))
@@ -159,7 +162,7 @@ def test_an_agent_that_forgot_what_it_had_accepted_is_told_by_name() -> None:
     assert older.startswith("fencing a: its saved state is older")
 
 
-def test_what_an_agent_did_alone_before_it_heard_us_is_not_taken_over() -> None:
+def test_reflex_move_is_adopted_only_from_the_current_epoch() -> None:
     floor = Floor()
     floor.run(1)
     desired = floor.desired("a")

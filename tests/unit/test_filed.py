@@ -1,4 +1,4 @@
-"""What was set without the settings file can go into it as it is."""
+"""Tests that settings made at run time can be exported and appended to the settings file unchanged."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ THRESHOLDS = st.builds(
     st.lists(CHANNELS, max_size=2, unique_by=lambda each: each.name),
     st.lists(THRESHOLDS, max_size=2, unique_by=lambda each: each.target),
 )
-def test_the_shipped_example_takes_all_of_it(
+def test_exported_settings_load_when_appended_to_example_config(
     tmp_path: Path, windows: list[Window], channels: list[Channel], thresholds: list[Threshold]
 ) -> None:
     additions = Additions(windows=dict(enumerate(windows, 1)), channels=tuple(channels), thresholds=tuple(thresholds))

@@ -1,4 +1,6 @@
-"""What the fleet believes when messages come late, twice, out of order, from strangers and from twins."""
+"""Tests the controller's fleet state when messages are late, repeated or out of order, or come from unknown or
+duplicate nodes.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +30,7 @@ def kinds(world: World) -> list[str]:
     return [notice.kind for notice in world.notices]
 
 
-def test_reports_without_presence_are_taken() -> None:
+def test_report_is_accepted_without_a_presence_message() -> None:
     world = World()
     world.tell(report("tokyo-1", 7, links=(link("austin-1"),)))
     assert list(world.fleet.nodes) == ["tokyo-1"]
@@ -46,7 +48,7 @@ def test_proven_age_grows_between_reports() -> None:
     assert world.fleet.proven_age("nobody", "a", "overlay", world.now) is None
 
 
-def test_a_link_event_overrides_the_report_until_the_next() -> None:
+def test_link_event_overrides_report_until_the_next_report() -> None:
     world = World("a", "b", "c")
     world.report("a")
     world.pass_time(0.5)
@@ -74,17 +76,17 @@ def test_an_event_from_the_backlog_does_not_override_a_newer_report() -> None:
     assert seen.link.state is LinkState.UP
 
 
-def test_an_event_read_together_with_the_report_before_it_counts() -> None:
+def test_slightly_delayed_event_overrides_the_preceding_report() -> None:
     world = World("a", "b")
     world.report("a")
-    # It waited at its node for a moment, while the report waited for us.
+    # The event was queued on the node for a moment, while the report waited for the controller to read it.
     world.tell(event("a", "b", link("b", state="down"), age_s=0.2))
     seen = world.fleet.link("a", "b", "overlay")
     assert seen is not None
     assert seen.link.state is LinkState.DOWN
 
 
-def test_a_report_that_was_overtaken_by_an_event_does_not_undo_it() -> None:
+def test_older_report_does_not_undo_a_newer_link_event() -> None:
     world = World("a", "b")
     world.tell(event("a", "b", link("b", state="down"), seq=5))
     world.report("a", event_seq=4)
@@ -93,7 +95,7 @@ def test_a_report_that_was_overtaken_by_an_event_does_not_undo_it() -> None:
     assert seen.link.state is LinkState.DOWN
 
 
-def test_an_event_that_comes_twice_or_after_its_successor_changes_nothing() -> None:
+def test_duplicate_or_out_of_order_link_event_is_ignored() -> None:
     world = World("a", "b")
     world.report("a")
     world.tell(event("a", "b", link("b", state="down"), seq=5))
@@ -104,7 +106,7 @@ def test_an_event_that_comes_twice_or_after_its_successor_changes_nothing() -> N
     assert seen.link.state is LinkState.UP
 
 
-def test_a_report_that_comes_late_never_overrides() -> None:
+def test_late_or_duplicate_report_is_ignored() -> None:
     world = World("a", "b")
     world.tell(report("a", 5, links=links("b")))
     world.tell(report("a", 4, links=links("b", state="down")))
@@ -113,7 +115,7 @@ def test_a_report_that_comes_late_never_overrides() -> None:
     assert world.fleet.nodes["a"].lost_reports == 0
 
 
-def test_a_sequence_that_starts_again_is_taken_once_the_node_counts_as_silent() -> None:
+def test_reset_sequence_number_is_accepted_after_node_goes_silent() -> None:
     world = World("a", "b")
     world.tell(report("a", 2**62))
     world.tell(report("a", 1))
@@ -123,7 +125,7 @@ def test_a_sequence_that_starts_again_is_taken_once_the_node_counts_as_silent() 
     assert world.fleet.nodes["a"].seq == 2
 
 
-def test_lost_reports_are_counted_and_told_once_a_minute() -> None:
+def test_lost_reports_are_counted_and_notices_are_rate_limited() -> None:
     world = World("a")
     for seq in (1, 2, 5, 9):
         world.pass_time(2.0)
@@ -132,7 +134,7 @@ def test_lost_reports_are_counted_and_told_once_a_minute() -> None:
     assert kinds(world) == ["gap"]
 
 
-def test_reports_missed_while_we_were_away_are_not_the_nodes_loss() -> None:
+def test_reports_missed_during_broker_outage_do_not_count_as_lost() -> None:
     world = World("a")
     world.tell(report("a", 1))
     world.fleet.on_session(False, world.pass_time(1.0), "timeout")
@@ -143,7 +145,7 @@ def test_reports_missed_while_we_were_away_are_not_the_nodes_loss() -> None:
     assert kinds(world) == []
 
 
-def test_restart_and_reboot_are_told_apart() -> None:
+def test_agent_restart_and_node_reboot_raise_different_notices() -> None:
     world = World("a", "b")
     world.tell(report("a", 100))
     world.tell(presence("a", "b", session="a-s2"))
@@ -154,14 +156,14 @@ def test_restart_and_reboot_are_told_apart() -> None:
     assert world.fleet.nodes["a"].lost_reports == 0
 
 
-def test_a_restart_with_other_links_is_seen_also_without_a_birth() -> None:
+def test_report_from_new_session_updates_pairs_without_presence_message() -> None:
     world = World()
     world.tell(report("a", 3, links=(link("b"),)))
     world.tell(report("a", 0, session="a-s2", links=(link("c"),)))
     assert world.fleet.pairs() == [("a", "c")]
 
 
-def test_the_last_will_of_a_replaced_session_is_ignored() -> None:
+def test_mqtt_last_will_of_replaced_session_is_ignored() -> None:
     world = World("a")
     world.report("a")
     world.tell(presence("a", session="a-s2"))
@@ -172,7 +174,7 @@ def test_the_last_will_of_a_replaced_session_is_ignored() -> None:
     assert not state.lost_connection
 
 
-def test_the_last_will_of_a_replaced_session_is_ignored_also_when_the_node_is_silent() -> None:
+def test_last_will_of_replaced_session_is_ignored_for_silent_node() -> None:
     world = World("a")
     world.report("a")
     world.tell(presence("a", session="a-s2"))
@@ -181,7 +183,7 @@ def test_the_last_will_of_a_replaced_session_is_ignored_also_when_the_node_is_si
     assert world.fleet.nodes["a"].session == "a-s2"
 
 
-def test_an_offline_keeps_what_the_birth_offered() -> None:
+def test_offline_node_keeps_its_announced_peers_and_site() -> None:
     world = World("a", "b")
     world.tell(last_will("a"))
     assert world.fleet.pairs() == [("a", "b")]
@@ -194,7 +196,7 @@ def test_an_offline_keeps_what_the_birth_offered() -> None:
     assert not world.fleet.nodes["a"].said_goodbye
 
 
-def test_two_machines_of_one_name_are_found_and_the_newer_session_stays() -> None:
+def test_duplicate_node_name_is_detected_and_newer_session_wins() -> None:
     world = World("a")
     for seq in range(1, 8):
         world.pass_time(1.0)
@@ -205,7 +207,7 @@ def test_two_machines_of_one_name_are_found_and_the_newer_session_stays() -> Non
     assert world.fleet.nodes["a"].seq == 107
 
 
-def test_the_older_of_two_sessions_is_taken_again_when_the_newer_goes_silent() -> None:
+def test_older_session_is_accepted_when_newer_session_goes_silent() -> None:
     world = World("a")
     world.tell(report("a", 1))
     world.tell(report("a", 1, session="twin"))
@@ -218,20 +220,21 @@ def test_the_older_of_two_sessions_is_taken_again_when_the_newer_goes_silent() -
     assert world.fleet.nodes["a"].seq == 7
 
 
-def test_with_its_session_a_nodes_own_birth_is_believed_again() -> None:
+def test_presence_is_restored_when_original_session_becomes_active_again() -> None:
     world = World("a")
     world.tell(presence("a", "b"))
     world.tell(report("a", 1))
     world.tell(presence("a", session="twin"))
     assert world.fleet.nodes["a"].offers("b") is None
-    world.tell(presence("a", "b"))  # the agent sees a foreign birth under its name, and announces itself again
+    # The agent sees another machine's presence under its name and announces itself again.
+    world.tell(presence("a", "b"))
     assert world.fleet.nodes["a"].offers("b") is None
     world.pass_time(12.0)
     world.tell(report("a", 7))
     assert world.fleet.nodes["a"].offers("b") == PATHS
 
 
-def test_a_machine_id_is_followed_also_through_a_birth_that_was_believed_late() -> None:
+def test_machine_id_is_tracked_through_presence_accepted_late() -> None:
     world = World("a")
     world.tell(report("a", 1))
     world.tell(presence("a", session="twin", machine="beef"))
@@ -246,7 +249,7 @@ def test_a_machine_id_is_followed_also_through_a_birth_that_was_believed_late() 
     assert world.fleet.nodes["a"].session == "a-s2"
 
 
-def test_a_stranger_is_refused_once_a_minute_and_leaves_no_trace() -> None:
+def test_unknown_node_is_refused_with_one_notice_per_minute() -> None:
     world = World(nodes=("a", "b"))
     for _ in range(3):
         world.tell(report("mallory", 1, links=links("a")))
@@ -261,13 +264,13 @@ def test_a_stranger_is_refused_once_a_minute_and_leaves_no_trace() -> None:
     assert kinds(world) == ["refused", "refused"]
 
 
-def test_a_peer_that_the_configuration_does_not_list_makes_no_pair() -> None:
+def test_peer_missing_from_configuration_forms_no_pair() -> None:
     world = World(nodes=("a", "b"))
     world.tell(presence("a", "b", "mallory"))
     assert world.fleet.pairs() == [("a", "b")]
 
 
-def test_a_flood_of_strangers_does_not_grow_without_bound() -> None:
+def test_flood_of_unknown_nodes_uses_bounded_memory() -> None:
     world = World(nodes=("a",))
     for number in range(5_000):
         world.tell(report(f"stranger-{number}", 1))
@@ -275,7 +278,7 @@ def test_a_flood_of_strangers_does_not_grow_without_bound() -> None:
     assert len(world.fleet._noted) <= 4096
 
 
-def test_configured_nodes_are_there_before_they_speak_and_all_is_sorted() -> None:
+def test_configured_nodes_are_listed_in_order_before_they_report() -> None:
     world = World(nodes=("c", "a", "b"))
     assert list(world.fleet.nodes) == ["a", "b", "c"]
     assert world.fleet.nodes["a"].first_seen is None
@@ -286,7 +289,7 @@ def test_configured_nodes_are_there_before_they_speak_and_all_is_sorted() -> Non
     assert free.fleet.pairs() == [("a", "b"), ("a", "c"), ("b", "c")]
 
 
-def test_paths_are_those_both_know_in_the_order_of_the_first_end() -> None:
+def test_pair_uses_common_paths_in_order_of_first_node() -> None:
     def offers(peer: str, *paths: str) -> dict[str, object]:
         return {
             "paths": tuple(PathOffer(name=path) for path in paths),
@@ -303,7 +306,7 @@ def test_paths_are_those_both_know_in_the_order_of_the_first_end() -> None:
 
 
 @pytest.mark.parametrize("last_word", [last_will, goodbye])
-def test_a_node_that_left_before_we_came_keeps_its_peers_paths(last_word: Callable[[str], Presence]) -> None:
+def test_node_offline_at_startup_uses_paths_offered_by_its_peer(last_word: Callable[[str], Presence]) -> None:
     world = World()
     world.tell(presence("b", "a"))
     world.tell(last_word("a"))
@@ -312,14 +315,14 @@ def test_a_node_that_left_before_we_came_keeps_its_peers_paths(last_word: Callab
     assert world.fleet.paths_of(("a", "b")) == [], "it is there, and does not name b"
 
 
-def test_a_node_heard_long_after_connecting_is_told_as_new_and_a_retained_one_is_not() -> None:
+def test_only_node_first_seen_after_startup_is_reported_as_joined() -> None:
     world = World("a")
     world.pass_time(60.0)
     world.tell(presence("b"))
     assert kinds(world) == ["joined"]
 
 
-def test_an_observed_of_an_older_session_does_not_override() -> None:
+def test_observed_message_from_older_session_is_ignored() -> None:
     world = World("a")
     world.tell(observed("a", generation=3))
     world.tell(presence("a", session="a-s2"))
@@ -363,7 +366,7 @@ MESSAGES = st.one_of(
 
 
 @given(st.lists(st.tuples(MESSAGES, st.sampled_from((0.0, 0.5, 2.0, 30.0))), max_size=60))
-def test_no_sequence_of_messages_breaks_the_fleet(story: list[tuple[object, float]]) -> None:
+def test_fleet_invariants_hold_for_any_message_sequence(story: list[tuple[object, float]]) -> None:
     world = World()
     for message, pause in story:
         world.pass_time(pause)

@@ -1,4 +1,7 @@
-"""What traffic sees of a switch, measured by unpinned packets, in virtual time."""
+"""Tests the measurement of the traffic gap during a path switch, in virtual time.
+
+The measurement uses unpinned packets, which follow the kernel's route like real traffic.
+"""
 
 from __future__ import annotations
 
@@ -16,8 +19,11 @@ WHOLE_S = 4.0
 
 
 def measured(network: Network, *, silent: tuple[float, float] = (0, 0), switch_s: float = 0.1) -> Gap:
-    """A measurement by a of its move to the backup: the kernel's route is the overlay's for `switch_s`, and nothing of
-    what is not pinned arrives within `silent`, both from its beginning."""
+    """Return the gap that node "a" measures while it moves to the backup.
+
+    The kernel routes over the overlay for the first `switch_s` seconds. Unpinned packets are dropped during the
+    interval `silent`, given in seconds from the start of the measurement.
+    """
     begin = network.now
     pinned = network.transmit
 
@@ -36,30 +42,30 @@ def measured(network: Network, *, silent: tuple[float, float] = (0, 0), switch_s
     return found
 
 
-def test_a_switch_that_loses_nothing_has_no_gap() -> None:
+def test_path_switch_without_packet_loss_has_zero_gap() -> None:
     assert measured(healthy()) == Gap("b", "backup", 0.0)
 
 
 @pytest.mark.parametrize("silent", [(0.1, 0.35), (0.0, 0.2), (1.0, 1.03), (2.5, 3.0)])
-def test_the_gap_is_what_was_silent_as_exactly_as_the_probes_tell(silent: tuple[float, float]) -> None:
+def test_measured_gap_matches_outage_within_probe_resolution(silent: tuple[float, float]) -> None:
     found = measured(healthy(), silent=silent)
     assert found.seconds == pytest.approx(silent[1] - silent[0], abs=2 * EVERY_S + 0.001)
 
 
-def test_nothing_that_comes_back_is_a_gap_of_the_whole_time() -> None:
+def test_gap_spans_whole_measurement_when_no_probe_returns() -> None:
     assert measured(healthy(), silent=(0, 99)).seconds == pytest.approx(3.0, abs=2 * EVERY_S)
 
 
 @given(st.floats(0.002, 0.15), st.floats(0.002, 0.15))
-def test_paths_of_different_length_are_no_gap(overlay: float, backup: float) -> None:
+def test_latency_difference_between_paths_is_not_a_gap(overlay: float, backup: float) -> None:
     network = healthy()
     network.delay = lambda sender, to, path: overlay if path == "overlay" else backup
-    # Until what these paths usually take is known.
+    # Let the probers learn the usual round-trip time of both paths.
     network.run(10)
     assert measured(network).seconds == 0.0
 
 
-def test_a_path_that_stands_still_and_then_delivers_all_is_a_gap_too() -> None:
+def test_stalled_path_counts_as_gap_even_without_packet_loss() -> None:
     network = healthy()
     begin = network.now
 
@@ -70,7 +76,7 @@ def test_a_path_that_stands_still_and_then_delivers_all_is_a_gap_too() -> None:
     assert measured(network).seconds == pytest.approx(0.25, abs=2 * EVERY_S)
 
 
-def test_it_counts_neither_for_loss_nor_for_the_links() -> None:
+def test_gap_probes_do_not_affect_link_loss_or_state() -> None:
     network = healthy()
     measured(network, silent=(0, 99))
     assert network.changes == []
@@ -85,7 +91,7 @@ def say(world: World, generation: int, path: str, *, trial: bool, drill: bool = 
     )
 
 
-def test_a_drill_is_measured_from_before_its_move_and_the_gap_is_told() -> None:
+def test_drill_starts_gap_measurement_before_move_and_reports_result() -> None:
     world = World()
     say(world, 1, "backup", trial=True, drill=True)
     assert [(peer, path) for peer, path in world.conduct.take_measure()] == [("b", "backup")]
@@ -103,7 +109,7 @@ def test_a_drill_is_measured_from_before_its_move_and_the_gap_is_told() -> None:
     assert world.verification("b").gap_s is None, "of another move"
 
 
-def test_other_moves_are_not_measured() -> None:
+def test_gap_is_not_measured_for_moves_outside_drills() -> None:
     world = World()
     say(world, 1, "backup", trial=True)
     say(world, 2, "backup", trial=False)

@@ -1,4 +1,8 @@
-"""What passes from one leader to the next: a plan goes on, a pause stands, a drill is over; a restart at every word."""
+"""Tests the handover from one leading controller to the next.
+
+Plans continue, pauses stay in effect and drills are aborted. The plan tests crash the controller at every publish and
+save.
+"""
 
 from __future__ import annotations
 
@@ -29,11 +33,15 @@ ORDERS = topics.orders("test", "brain")
 
 
 class Died(Exception):
-    """The process ended between two words."""
+    """Simulates a controller crash between two writes."""
 
 
 class Mortal(Outbox):
-    """What survives a controller: the broker's `retained`, and the `disk`. It dies when it has `left` words to say."""
+    """An outbox that can crash the controller, and holds the state that survives the crash.
+
+    The broker's `retained` messages and the `disk` survive. `left` is the number of publishes and saves before the
+    crash; None means no crash.
+    """
 
     def __init__(self) -> None:
         super().__init__()
@@ -64,12 +72,12 @@ class Mortal(Outbox):
 
 
 class Ground(Floor):
-    """A floor whose controllers come and go, each with its name, its session, and the disk that it is given."""
+    """A test fixture whose controller can be replaced by one with a new session, name or saved state."""
 
     outbox: Mortal
 
     def __init__(self, **failover: Any) -> None:
-        # pairs that both ends have verified on the backup
+        # The pairs whose move to the backup both ends have verified.
         self.verified: set[str] = set()
         self.lives = 0
         outbox = Mortal()
@@ -79,7 +87,7 @@ class Ground(Floor):
         self.answer()
 
     def watch(self) -> None:
-        """After every word: nobody but the canary is told to go before the canary has arrived."""
+        """Check, after each publish, that only the canary pair is assigned the backup until its move is verified."""
         told = {name for name in PAIRS if self.told(name, "backup")}
         assert len(told) <= 1 or self.verified or self.dead, told
 
@@ -99,12 +107,16 @@ class Ground(Floor):
         super().answer(*nodes)
 
     def next_life(self, how: str) -> None:
-        """The controller is dead; "disk": it starts again, "bare": without its disk, "standby": another takes over."""
+        """Replace the dead controller and run until its successor leads.
+
+        `how` is "disk" for a restart with saved state, "bare" for a restart without it, or "standby" for a takeover by
+        another controller.
+        """
         self.outbox.left = None
         self.lives += 1
         for entry in list(self.outbox.ledger.values()):
             if entry.outcome in OPEN:
-                # As the store does when it is opened.
+                # The real store marks unfinished ledger entries in the same way when it is opened.
                 self.outbox.outcome(entry, "left open")
         will = self.brain.presence(online=False)
         self.outbox.retained[will[0]] = will[1]
@@ -136,7 +148,10 @@ class Ground(Floor):
 
 
 def deaths(until: str = "") -> Iterator[Ground]:
-    """A plan of the whole fleet whose controller dies at every word of it, until it does not die any more."""
+    """Yield one fixture for each publish or save at which the controller can crash during a fleet-wide plan.
+
+    `until` names a node that fails its verification; "" means that all nodes succeed.
+    """
     for words in range(100):
         floor = Ground()
         floor.manner[until] = "failed" if until else floor.manner["a"]
@@ -153,11 +168,11 @@ def deaths(until: str = "") -> Iterator[Ground]:
     raise AssertionError("it never ends")
 
 
-# --- plans -----------------------------------------------------------------------------------------------------------
+# --- Plans -----------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("how", ["disk", "bare", "standby"])
-def test_a_plan_whose_controller_dies_at_any_word_is_brought_to_its_end(how: str) -> None:
+def test_plan_completes_after_controller_crash_at_any_step(how: str) -> None:
     taken_up = 0
     for floor in deaths():
         begun = any(floor.told(name, "backup") for name in PAIRS)
@@ -179,7 +194,7 @@ def test_a_plan_whose_controller_dies_at_any_word_is_brought_to_its_end(how: str
 
 
 @pytest.mark.parametrize("how", ["standby", "disk", "bare"])
-def test_a_plan_that_fails_leaves_nothing_on_trial_wherever_its_controller_dies(how: str) -> None:
+def test_failing_plan_leaves_no_open_trial_after_controller_crash(how: str) -> None:
     for floor in deaths(until="b"):
         named = floor.orders().plan is not None
         floor.next_life(how)
@@ -191,7 +206,7 @@ def test_a_plan_that_fails_leaves_nothing_on_trial_wherever_its_controller_dies(
             assert "0 of 3 pairs moved" in floor.last_plan().outcome
 
 
-def test_a_plan_goes_on_after_two_deaths_with_who_and_why() -> None:
+def test_plan_keeps_author_and_reason_across_two_takeovers() -> None:
     floor = Ground()
     floor.plan("ann", path="backup", scope="fleet", reason="new overlay keys")
     floor.manner = dict.fromkeys(NODES, "silent")
@@ -209,7 +224,7 @@ def test_a_plan_goes_on_after_two_deaths_with_who_and_why() -> None:
     assert floor.settled("backup", "operator")
 
 
-def test_what_is_not_fit_any_more_ends_a_plan_that_goes_on_and_is_told() -> None:
+def test_resumed_plan_stops_and_reports_unproven_target_path() -> None:
     floor = Ground()
     floor.plan("ann", path="backup", scope="fleet", reason="work")
     floor.kill("backup", "b--c")
@@ -227,8 +242,8 @@ def test_what_is_not_fit_any_more_ends_a_plan_that_goes_on_and_is_told() -> None
     assert floor.pair("a--c").assigned == "overlay"
 
 
-def test_what_an_overlay_does_meanwhile_comes_first() -> None:
-    """The overlay of a pair that waits dies while nobody leads: it fails over at once, and leaves the plan."""
+def test_failover_takes_priority_over_a_resumed_plan() -> None:
+    """A waiting pair loses its overlay while no controller leads, so it fails over at once and leaves the plan."""
     floor = Ground()
     floor.plan("ann", path="backup", scope="fleet", reason="work")
     floor.kill("overlay", "b--c")
@@ -239,7 +254,7 @@ def test_what_an_overlay_does_meanwhile_comes_first() -> None:
     assert floor.orders().plan is None
 
 
-def test_an_automatic_plan_goes_on_under_its_guards() -> None:
+def test_automatic_failback_plan_resumes_after_takeover() -> None:
     floor = Ground()
     floor.kill()
     floor.report()
@@ -258,7 +273,7 @@ def test_an_automatic_plan_goes_on_under_its_guards() -> None:
     assert "of 3 pairs moved" in floor.last_plan().outcome
 
 
-def test_a_forced_plan_stays_forced() -> None:
+def test_forced_plan_stays_forced_after_takeover() -> None:
     floor = Ground()
     floor.kill("backup", "b--c")
     floor.run(1)
@@ -268,7 +283,7 @@ def test_a_forced_plan_stays_forced() -> None:
     assert floor.last_plan().outcome == "done: 3 of 3 pairs moved"
 
 
-def test_a_plan_too_large_to_be_told_is_told_to_have_stopped(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_plan_too_large_to_hand_over_is_reported_as_aborted(monkeypatch: pytest.MonkeyPatch) -> None:
     floor = Ground()
     monkeypatch.setattr("vagus_controller.core.leader.orders.MAX_ORDERS", 200)
     floor.plan("ann", path="backup", scope="fleet", reason="work")
@@ -284,7 +299,7 @@ def test_a_plan_too_large_to_be_told_is_told_to_have_stopped(monkeypatch: pytest
     assert any("aborted because the controller stopped" in event for event in floor.outbox.events)
 
 
-def test_a_path_that_is_gone_meanwhile_is_left_out_and_told() -> None:
+def test_resumed_plan_skips_and_reports_a_removed_path() -> None:
     floor = Ground()
     floor.plan("ann", path="backup", scope="fleet", reason="work")
     order = floor.orders()
@@ -300,7 +315,7 @@ def test_a_path_that_is_gone_meanwhile_is_left_out_and_told() -> None:
     assert floor.pair("b--c").assigned == "overlay"
 
 
-def test_a_pause_ends_a_plan_under_way_before_its_next_stage() -> None:
+def test_pause_stops_running_plan_before_its_next_stage() -> None:
     floor = Ground()
     floor.plan("ann", path="backup", scope="fleet", reason="work")
     floor.pause("node", "c")
@@ -315,7 +330,7 @@ def test_a_pause_ends_a_plan_under_way_before_its_next_stage() -> None:
 
 
 @pytest.mark.parametrize("how", ["disk", "bare", "standby"])
-def test_nothing_of_a_plan_begins_under_a_pause_after_a_takeover(how: str) -> None:
+def test_resumed_plan_starts_no_new_moves_during_a_pause(how: str) -> None:
     floor = Ground()
     floor.pause()
     floor.plan("ann", path="backup", scope="fleet", reason="work")
@@ -326,12 +341,12 @@ def test_nothing_of_a_plan_begins_under_a_pause_after_a_takeover(how: str) -> No
     assert "the fleet paused by eva: work: request the remaining moves again" in floor.last_plan().outcome
 
 
-# --- pauses ----------------------------------------------------------------------------------------------------------
+# --- Pauses ----------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("how", ["disk", "bare", "standby"])
 @pytest.mark.parametrize(("scope", "target"), [("fleet", ""), ("site", "a"), ("node", "a")])
-def test_a_pause_holds_over_a_takeover_and_ends_in_time(how: str, scope: str, target: str) -> None:
+def test_pause_survives_takeover_and_expires_on_time(how: str, scope: str, target: str) -> None:
     floor = Ground()
     floor.pause(scope, target, for_s=60.0)
     begun = floor.now
@@ -350,7 +365,7 @@ def test_a_pause_holds_over_a_takeover_and_ends_in_time(how: str, scope: str, ta
     assert floor.entries("resume")[-1].reason == "the pause expired"
 
 
-def test_a_pause_that_a_person_ended_does_not_come_back() -> None:
+def test_pause_ended_by_operator_does_not_return_after_takeover() -> None:
     for how in ("disk", "bare", "standby"):
         floor = Ground()
         pause = floor.pause()
@@ -360,7 +375,7 @@ def test_a_pause_that_a_person_ended_does_not_come_back() -> None:
 
 
 @pytest.mark.parametrize("how", ["disk", "bare", "standby"])
-def test_windows_that_were_set_on_the_page_pass_to_whoever_leads_next(how: str) -> None:
+def test_maintenance_windows_set_on_web_page_pass_to_next_leader(how: str) -> None:
     floor = Ground()
     window = WindowOrder(id=3, at="* 00:00-24:00", reason="works")
     floor.brain.handover.windows = (window,)
@@ -371,7 +386,7 @@ def test_windows_that_were_set_on_the_page_pass_to_whoever_leads_next(how: str) 
     assert floor.brain.handover.take_windows() is None
 
 
-def test_a_standby_shows_the_pauses_of_who_leads_and_refuses_its_own() -> None:
+def test_standby_shows_leader_pauses_and_refuses_pause_commands() -> None:
     floor = Ground()
     leader, outbox = floor.brain, floor.outbox
     floor.pause(for_s=600.0)
@@ -392,7 +407,7 @@ def test_a_standby_shows_the_pauses_of_who_leads_and_refuses_its_own() -> None:
     assert explain_pair(leader, "a--b", floor.now)[0].what != "leadership"
 
 
-def test_the_picture_of_a_standby_says_who_leads() -> None:
+def test_standby_snapshot_names_the_leader() -> None:
     floor = Ground()
     leader, outbox = floor.brain, floor.outbox
     assert Snapshot(leader, floor.now).whole().leads
@@ -406,7 +421,7 @@ def test_the_picture_of_a_standby_says_who_leads() -> None:
     assert (shown.leads, shown.standing) == (False, f"brain {wording.LEADER} {leader.leadership.epoch}")
 
 
-def test_a_pause_is_told_again_so_that_who_comes_later_knows_what_is_left_of_it() -> None:
+def test_active_pause_is_republished_with_its_remaining_time() -> None:
     floor = Ground()
     floor.run(REFRESH_S * 2)
     quiet = floor.outbox.published.count(ORDERS)
@@ -420,7 +435,7 @@ def test_a_pause_is_told_again_so_that_who_comes_later_knows_what_is_left_of_it(
 
 
 @pytest.mark.parametrize("where", ["brain", "mallory"])
-def test_a_pause_that_no_controller_signed_stops_nothing(where: str) -> None:
+def test_pause_with_forged_signature_does_not_block_failover(where: str) -> None:
     floor = Ground()
     forged = Book("test", where, "x", b"?" * 32)
     forged.begin_epoch(2**40)
@@ -438,7 +453,7 @@ def test_a_pause_that_no_controller_signed_stops_nothing(where: str) -> None:
     assert floor.pair("a--b").assigned == "backup"
 
 
-def test_orders_under_another_controllers_topic_are_none() -> None:
+def test_orders_published_under_another_controllers_topic_are_rejected() -> None:
     floor = Ground()
     floor.pause()
     payload = floor.outbox.retained.pop(ORDERS)
@@ -448,7 +463,7 @@ def test_orders_under_another_controllers_topic_are_none() -> None:
     assert any("issued by brain, not by other" in text for text in floor.outbox.complaints)
 
 
-def test_an_old_pause_that_is_published_again_changes_nothing_and_is_undone() -> None:
+def test_replayed_old_pause_is_ignored_and_overwritten() -> None:
     floor = Ground()
     pause = floor.pause()
     old = floor.outbox.retained[ORDERS]
@@ -465,8 +480,11 @@ def test_an_old_pause_that_is_published_again_changes_nothing_and_is_undone() ->
         assert floor.orders().pauses == ()
 
 
-def test_orders_older_than_what_nodes_were_told_count_for_nothing_and_that_is_told() -> None:
-    """Another controller has led since, and its orders are not there: an older program, or an owner of the broker."""
+def test_orders_from_an_outdated_epoch_are_rejected_with_a_warning() -> None:
+    """Another controller has led in between, but its orders are missing.
+
+    This happens if that controller ran an older release, or if someone with broker access deleted them.
+    """
     floor = Ground()
     floor.pause()
     floor.plan("ann", path="backup", scope="fleet", reason="work")
@@ -485,7 +503,7 @@ def test_orders_older_than_what_nodes_were_told_count_for_nothing_and_that_is_to
 
 
 @pytest.mark.parametrize("how", ["disk", "bare", "standby"])
-def test_a_pause_that_is_over_is_not_taken_from_an_old_message_by_one_that_knows_nothing(how: str) -> None:
+def test_new_leader_does_not_revive_ended_pause_from_replayed_message(how: str) -> None:
     floor = Ground()
     pause = floor.pause()
     old = floor.outbox.retained[ORDERS]
@@ -500,7 +518,7 @@ def test_a_pause_that_is_over_is_not_taken_from_an_old_message_by_one_that_knows
 
 @pytest.mark.parametrize("how", ["disk", "bare", "standby"])
 @pytest.mark.parametrize("ending", ["done", "failed", "paused"])
-def test_a_plan_that_is_over_is_not_begun_again_from_an_old_message(how: str, ending: str) -> None:
+def test_finished_plan_is_not_restarted_by_replayed_message(how: str, ending: str) -> None:
     floor = Ground()
     if ending == "failed":
         floor.manner["b"] = "failed"
@@ -522,7 +540,7 @@ def test_a_plan_that_is_over_is_not_begun_again_from_an_old_message(how: str, en
         assert floor.last_plan().who == "ann"
 
 
-def test_a_leader_that_meets_another_learns_its_pauses_and_tells_which_of_its_own_are_lost() -> None:
+def test_deposed_leader_adopts_new_pauses_and_reports_its_lost_ones() -> None:
     floor = Ground()
     floor.pause()
     rival = Book("test", "zz", "zz", KEY)
@@ -543,7 +561,7 @@ def test_a_leader_that_meets_another_learns_its_pauses_and_tells_which_of_its_ow
     assert any("by eva no longer applies: the leader, zz, has no such pause" in event for event in floor.outbox.events)
 
 
-def test_a_pause_that_a_twin_of_the_same_name_does_not_have_is_told_to_be_lost() -> None:
+def test_pause_lost_to_controller_with_same_name_is_reported() -> None:
     floor = Ground()
     floor.pause()
     twin = Book("test", floor.brain.config.name, "zz", KEY)
@@ -563,7 +581,7 @@ def test_a_pause_that_a_twin_of_the_same_name_does_not_have_is_told_to_be_lost()
     )
 
 
-def test_a_pause_made_while_the_session_is_away_is_told_when_it_is_back() -> None:
+def test_pause_made_while_disconnected_is_published_on_reconnect() -> None:
     floor = Ground()
     floor.brain.on_session(False, "gone", floor.now)
     before = floor.outbox.retained[ORDERS]
@@ -573,11 +591,11 @@ def test_a_pause_made_while_the_session_is_away_is_told_when_it_is_back() -> Non
     assert len(floor.orders().pauses) == 1
 
 
-# --- what a person holds ---------------------------------------------------------------------------------------------
+# --- Manual switchovers ----------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("how", ["disk", "bare", "standby"])
-def test_a_switchover_is_held_by_hand_over_a_takeover_on_trial_or_not(how: str) -> None:
+def test_manual_switchover_survives_takeover_before_and_after_confirmation(how: str) -> None:
     for confirmed in (True, False):
         floor = Ground()
         floor.commands.switchover("a--b", "backup", floor.now, who="ann", reason="work")
@@ -588,12 +606,12 @@ def test_a_switchover_is_held_by_hand_over_a_takeover_on_trial_or_not(how: str) 
         assert (floor.pair("a--b").assigned, floor.pair("a--b").status) == ("backup", "held")
 
 
-# --- drills ----------------------------------------------------------------------------------------------------------
+# --- Drills ----------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("how", ["disk", "bare", "standby"])
 @pytest.mark.parametrize("after_s", [0.0, 2.0, 5.5, 7.0])
-def test_a_drill_ends_with_its_controller_and_is_told_as_aborted(how: str, after_s: float) -> None:
+def test_drill_is_aborted_and_reported_when_controller_stops(how: str, after_s: float) -> None:
     floor = Ground()
     floor.commands.drill(DrillAsk(scope="fleet", reason="to know"), floor.now, who="ops")
     floor.run(after_s)
@@ -616,7 +634,7 @@ def test_a_drill_ends_with_its_controller_and_is_told_as_aborted(how: str, after
     assert floor.orders().drill is None
 
 
-def test_a_plan_of_15_000_pairs_can_be_told() -> None:
+def test_plan_with_15_000_pairs_fits_in_orders_message() -> None:
     steps = tuple(
         StepOrder(f"amsterdam-{n % 200:03}", f"singapore-{n // 200:03}", "backup", "operator") for n in range(15_000)
     )

@@ -67,7 +67,7 @@ def test_hostile_backup_is_refused_in_little_memory(case: str, after_manifest: b
         sound = gzip.decompress(backup({"/etc/a": b"a"}))
         tar = sound[: sound.index(b"etc/a\0")] + tar
         reason = "does not match the manifest" if "manifest" in case else reason
-    # What a huge header announces really follows, as in a compression bomb.
+    # Append 64 MiB of zeros, so that data really follows a huge header, as in a compression bomb.
     stream = io.BytesIO(gzip.compress(tar, 1) + gzip.compress(bytes(1 << 20), 1) * 64)
     tracemalloc.start()
     try:
@@ -86,7 +86,7 @@ def test_backup_keeps_long_and_non_ascii_paths_and_empty_files() -> None:
     assert [path for path, _ in backup_file.files(stream)] == list(contents)
 
 
-def test_controller_names_a_deeply_nested_file(tmp_path: Path) -> None:
+def test_controller_error_names_the_deeply_nested_file(tmp_path: Path) -> None:
     file = tmp_path / book.NAME
     file.touch(0o600)
     file.write_bytes(DEEP)

@@ -1,4 +1,4 @@
-"""Whatever breaks, in whatever order, and whenever the controller dies: what must hold of incidents."""
+"""Property tests for the invariants of incidents, under any order of failures and controller restarts."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ def do(world: IncidentWorld, step: Step) -> None:
 
 
 def homes(world: IncidentWorld) -> dict[Key, list[int]]:
-    """Every trouble that lasts, and the incidents that it is in, news or not."""
+    """Map each ongoing trouble to the indexes of the incidents that contain it, including unannounced incidents."""
     found: dict[Key, list[int]] = {}
     for number, incident in enumerate(world.incidents._correlation.live.values()):
         for trouble in incident.bad():
@@ -120,11 +120,11 @@ def test_each_bad_verdict_is_in_exactly_one_incident(
     st.integers(1, 4),
     st.data(),
 )
-def test_a_dead_node_in_any_topology_opens_exactly_one(count: int, sites: int, data: st.DataObject) -> None:
+def test_dead_node_opens_exactly_one_incident_in_any_topology(count: int, sites: int, data: st.DataObject) -> None:
     names = [f"n{number}" for number in range(count)]
     every = [(a, b) for index, a in enumerate(names) for b in names[index + 1 :]]
     pairs = data.draw(st.lists(st.sampled_from(every), min_size=count - 1, unique=True))
-    # Who has no peer has no links, and is as good an example; the victim has some, or nobody could tell.
+    # Pick a victim that has at least one peer; otherwise no node could confirm that it is down.
     victim = data.draw(st.sampled_from(sorted({node for pair in pairs for node in pair})))
     members = data.draw(st.sampled_from(((), tuple(names[:3]), (names[0], victim))))
     of: dict[str, tuple[str, ...]] = {}
@@ -142,7 +142,7 @@ def test_a_dead_node_in_any_topology_opens_exactly_one(count: int, sites: int, d
 
 @settings(max_examples=examples(20), suppress_health_check=[HealthCheck.too_slow])
 @given(SITES, st.sampled_from(("cut all", "cut node", "down", "busy")), st.floats(0.5, 80.0), st.integers(1, 3))
-def test_a_restart_at_any_moment_changes_no_number(
+def test_incident_ids_survive_controller_restart_at_any_moment(
     sites: dict[str, tuple[str, ...]], kind: str, after_s: float, times: int
 ) -> None:
     world = IncidentWorld(sites)

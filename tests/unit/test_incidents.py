@@ -1,4 +1,6 @@
-"""One incident for each cause: what folds into what, when it is news, when it is over, and what survives."""
+"""Tests that each cause produces one incident: how troubles are grouped, when an incident opens and ends, and what
+survives a restart.
+"""
 
 from __future__ import annotations
 
@@ -19,15 +21,15 @@ def subjects(world: IncidentWorld) -> set[str]:
     return {each.subject for each in world.the_one().troubles}
 
 
-def test_a_calm_fleet_has_none() -> None:
+def test_healthy_fleet_opens_no_incident() -> None:
     world = IncidentWorld(CITIES, members=("austin-1", "berlin-1", "tokyo-1"))
     world.run(120)
     assert world.told == []
 
 
 @pytest.mark.parametrize("subject", ["a--b/lte", "a--nobody/overlay"])
-def test_a_verdict_on_what_is_configured_no_more_opens_none(subject: str) -> None:
-    """It may have waited while the controller was in doubt; nothing would ever end it."""
+def test_verdict_on_unconfigured_link_opens_no_incident(subject: str) -> None:
+    """Such a verdict may have been queued while the controller had no data, and its incident would never end."""
     world = IncidentWorld(THREE)
     world.incidents.verdicts(
         [Verdict("link", subject, "unproven", Severity.WARNING, "never had a reply", (), world.now)]
@@ -44,7 +46,7 @@ def test_a_verdict_on_what_is_configured_no_more_opens_none(subject: str) -> Non
         )
     ),
 )
-def test_a_dead_node_is_one_incident_with_its_links_and_quorum_inside(victim: str, members: tuple[str, ...]) -> None:
+def test_dead_node_is_one_incident_including_its_links_and_quorum(victim: str, members: tuple[str, ...]) -> None:
     world = IncidentWorld(CITIES, members=members)
     world.down = {victim}
     world.run(60)
@@ -66,7 +68,7 @@ def test_a_dead_node_is_one_incident_with_its_links_and_quorum_inside(victim: st
     assert world.told[-1].state == "over"
 
 
-def test_a_dead_node_of_two() -> None:
+def test_dead_node_in_two_node_fleet_is_one_incident() -> None:
     world = IncidentWorld({"x": ("a",), "y": ("b",)})
     world.down = {"b"}
     world.run(60)
@@ -75,7 +77,7 @@ def test_a_dead_node_of_two() -> None:
 
 
 def told(world: IncidentWorld, *, causes: int) -> None:
-    """The rest of the one incident are consequences, in the list and in short."""
+    """Assert the number of causes of the only incident, in both its full view and its summary."""
     [brief] = world.incidents.briefs(world.now)
     assert (world.the_one().causes_total, brief.causes) == (causes, causes)
 
@@ -90,7 +92,7 @@ def test_a_site_that_loses_power_is_one_incident() -> None:
 
 
 @pytest.mark.parametrize("sites", [CITIES, THREE, {"one": ("a", "b", "c", "d")}])
-def test_the_overlay_dead_everywhere_is_one_incident(sites: dict[str, tuple[str, ...]]) -> None:
+def test_fleet_wide_overlay_outage_is_one_incident(sites: dict[str, tuple[str, ...]]) -> None:
     world = IncidentWorld(sites)
     world.cut("overlay")
     world.run(30)
@@ -108,7 +110,7 @@ def test_the_overlay_dead_everywhere_is_one_incident(sites: dict[str, tuple[str,
     assert {each.id for each in world.told} == {found.id}
 
 
-def test_the_overlay_between_cities_dead_while_their_lans_carry_it() -> None:
+def test_overlay_outage_between_all_sites_counts_as_fleet_wide() -> None:
     world = IncidentWorld(CITIES)
     world.dead = {(pair, "overlay") for pair in world.pairs if pair[0][:3] != pair[1][:3]}
     world.run(30)
@@ -119,14 +121,14 @@ def test_the_overlay_between_cities_dead_while_their_lans_carry_it() -> None:
     ("nodes", "found"),
     [(("tokyo-1",), "link tokyo-1/overlay down"), (("tokyo-1", "tokyo-2"), "link tokyo/overlay down")],
 )
-def test_the_overlay_of_a_node_or_a_site(nodes: tuple[str, ...], found: str) -> None:
+def test_overlay_outage_is_attributed_to_the_node_or_site(nodes: tuple[str, ...], found: str) -> None:
     world = IncidentWorld(CITIES)
     world.cut("overlay", *nodes)
     world.run(30)
     assert world.found == [found]
 
 
-def test_every_path_of_a_node_that_still_reports() -> None:
+def test_reporting_node_with_all_paths_down_is_one_incident() -> None:
     world = IncidentWorld(CITIES)
     world.cut("overlay", "tokyo-1")
     world.cut("backup", "tokyo-1")
@@ -136,14 +138,14 @@ def test_every_path_of_a_node_that_still_reports() -> None:
     assert found.did == "5 pairs cannot fail over"
 
 
-def test_both_paths_of_a_pair() -> None:
+def test_pair_with_both_paths_down_is_one_incident() -> None:
     world = IncidentWorld(CITIES)
     world.dead = {(("austin-1", "tokyo-1"), "overlay"), (("austin-1", "tokyo-1"), "backup")}
     world.run(30)
     assert world.found == ["link austin-1--tokyo-1 down + 1 stuck"]
 
 
-def test_one_link_and_a_standby_that_is_not_proven() -> None:
+def test_dead_link_and_unrelated_unproven_standby_are_separate_incidents() -> None:
     world = IncidentWorld(CITIES)
     world.dead = {(("austin-1", "tokyo-1"), "overlay")}
     world.sick = {(("berlin-1", "tokyo-1"), "backup"): "unknown"}
@@ -152,7 +154,7 @@ def test_one_link_and_a_standby_that_is_not_proven() -> None:
     assert {each.severity for each in world.open} == {Severity.WARNING}, "traffic has moved"
 
 
-def test_links_that_fail_one_after_the_other_within_minutes_become_one() -> None:
+def test_links_of_one_node_failing_within_minutes_merge_into_one_incident() -> None:
     world = IncidentWorld(CITIES)
     for peer in ("austin-1", "austin-2", "berlin-1", "berlin-2", "tokyo-1"):
         world.dead.add(((min(peer, "tokyo-2"), "tokyo-2"), "overlay"))
@@ -164,7 +166,7 @@ def test_links_that_fail_one_after_the_other_within_minutes_become_one() -> None
     assert found.id == min(each.id for each in world.told), "people know it by its first number"
 
 
-def test_what_fails_much_later_is_another_incident() -> None:
+def test_link_that_fails_much_later_opens_a_separate_incident() -> None:
     world = IncidentWorld(THREE)
     world.dead = {(("a", "b"), "overlay")}
     world.run(400)
@@ -177,8 +179,8 @@ def test_what_fails_much_later_is_another_incident() -> None:
     assert {each.id for each in world.told} == {1, 2}, "what was told of a and c goes on"
 
 
-def test_the_links_of_nodes_that_die_make_no_wider_cause_of_another_fault() -> None:
-    """Until they are known to be down, nearly every link of the fleet is dead, over both paths."""
+def test_links_of_dying_nodes_do_not_widen_another_incident() -> None:
+    """Until the two nodes are known to be down, nearly every link in the fleet looks dead on both paths."""
     world = IncidentWorld({**THREE, "frankfurt": ("v",)})
     world.cut("overlay")
     world.run(30)
@@ -192,7 +194,7 @@ def test_the_links_of_nodes_that_die_make_no_wider_cause_of_another_fault() -> N
 
 
 @pytest.mark.parametrize("restart", [False, True])
-def test_what_fails_soon_after_a_node_came_back_is_no_more_of_the_node(restart: bool) -> None:
+def test_outage_soon_after_node_recovery_is_not_blamed_on_node(restart: bool) -> None:
     world = IncidentWorld({**THREE, "frankfurt": ("v",)})
     world.down = {"c"}
     world.run(20)
@@ -200,7 +202,7 @@ def test_what_fails_soon_after_a_node_came_back_is_no_more_of_the_node(restart: 
         world.restart()
     world.down = set()
     world.run(10)
-    # Not all at one moment.
+    # Stagger the failures, so that the recovered node's links fail first.
     world.cut("overlay", "c")
     world.run(1)
     world.cut("overlay")
@@ -209,8 +211,8 @@ def test_what_fails_soon_after_a_node_came_back_is_no_more_of_the_node(restart: 
     assert {coded(each) for each in world.told if each.state == "merged"} == set()
 
 
-def test_a_path_that_wavers_while_a_node_comes_back_is_the_nodes_incident() -> None:
-    """Its router was restarted: it lived, and nobody reached it; then its tunnels return one after the other."""
+def test_path_flapping_during_node_recovery_stays_in_node_incident() -> None:
+    """The node's router restarts: the node is running but unreachable, and then its tunnels return one by one."""
     world = IncidentWorld({**THREE, "frankfurt": ("v",)})
     world.mute = {"c"}
     world.cut("overlay", "c")
@@ -226,8 +228,8 @@ def test_a_path_that_wavers_while_a_node_comes_back_is_the_nodes_incident() -> N
     assert len({each.id for each in world.told}) == 1
 
 
-def test_a_link_that_was_down_shortly_before_its_node_died_is_the_nodes_then() -> None:
-    """Nobody had traffic to it: its links are found dead after the node."""
+def test_link_that_failed_shortly_before_its_node_joins_node_incident() -> None:
+    """No peer was sending traffic to the node, so its links are found dead only after the node itself."""
     world = IncidentWorld({**THREE, "frankfurt": ("v",)})
     world.dead = {(("b", "c"), "backup")}
     world.run(3)
@@ -242,7 +244,7 @@ def test_a_link_that_was_down_shortly_before_its_node_died_is_the_nodes_then() -
     assert "b--c/backup" in {each.subject for each in world.the_one().troubles}
 
 
-def test_quorum_that_dead_nodes_lose_is_theirs_each_time_also_while_the_overlay_is_dead() -> None:
+def test_quorum_loss_is_blamed_on_dead_nodes_during_overlay_outage() -> None:
     world = IncidentWorld({**THREE, "frankfurt": ("v",)}, members=("a", "b", "c"))
     world.cut("overlay")
     world.run(40)
@@ -267,7 +269,7 @@ def test_a_node_that_comes_back_and_dies_again_is_one_incident() -> None:
     assert len({each.id for each in world.told}) == 1
 
 
-def test_a_node_that_is_cut_off_with_its_overlay_is_the_overlays_incident() -> None:
+def test_node_cut_off_by_its_overlay_outage_is_one_incident() -> None:
     world = IncidentWorld(CITIES)
     world.cut("overlay", "tokyo-1")
     world.mute = {"tokyo-1"}
@@ -279,14 +281,14 @@ def test_a_node_that_is_cut_off_with_its_overlay_is_the_overlays_incident() -> N
     assert len({each.id for each in world.told}) == 1
 
 
-def test_a_stopped_agent_is_the_cause_of_what_its_peers_miss() -> None:
+def test_stopped_agent_is_the_cause_of_its_dead_links() -> None:
     world = IncidentWorld(CITIES)
     world.stop("tokyo-1")
     world.run(60)
     assert coded(world.the_one()) == "liveness tokyo-1 offline"
 
 
-def test_an_agents_quick_restart_is_no_news() -> None:
+def test_quick_agent_restart_opens_no_incident() -> None:
     world = IncidentWorld(CITIES)
     world.stop("tokyo-1")
     world.run(2)
@@ -295,7 +297,7 @@ def test_an_agents_quick_restart_is_no_news() -> None:
     assert world.told == []
 
 
-def test_a_blind_controller_opens_nothing_else() -> None:
+def test_controller_that_hears_no_node_opens_only_controller_incident() -> None:
     world = IncidentWorld(CITIES)
     world.down = {*world.names}
     world.run(60)
@@ -307,7 +309,7 @@ def test_a_blind_controller_opens_nothing_else() -> None:
     assert {each.cause.kind for each in world.told} == {"controller"}
 
 
-def test_a_controller_that_starts_is_not_blind_for_long_enough_to_tell() -> None:
+def test_short_broker_outage_opens_no_incident() -> None:
     world = IncidentWorld(CITIES)
     world.fleet.on_session(False, world.now, "the broker restarts")
     world.run(20)
@@ -316,7 +318,7 @@ def test_a_controller_that_starts_is_not_blind_for_long_enough_to_tell() -> None
     assert world.told == []
 
 
-def test_a_spike_on_a_member_is_the_cause_of_the_quorum_that_churns() -> None:
+def test_load_spike_on_etcd_member_is_the_cause_of_leader_churn() -> None:
     world = IncidentWorld(THREE, members=("a", "b", "c"))
     world.busy = {"a"}
     world.run(20)
@@ -334,14 +336,14 @@ def test_a_spike_on_a_member_is_the_cause_of_the_quorum_that_churns() -> None:
     assert world.the_one().severity is Severity.CRITICAL
 
 
-def test_quorum_with_no_other_trouble_is_its_own() -> None:
+def test_quorum_trouble_without_other_cause_is_its_own_incident() -> None:
     world = IncidentWorld(THREE, members=("a", "b", "c"))
     world.etcd = {"b": "fails"}
     world.run(20)
     assert world.found == ["quorum at-risk"]
 
 
-def test_quorum_goes_over_to_what_broke_it_anew() -> None:
+def test_quorum_trouble_moves_to_the_incident_that_worsened_it() -> None:
     world = IncidentWorld(THREE, members=("a", "b", "c"))
     world.down = {"c"}
     world.run(600)
@@ -359,7 +361,7 @@ def test_load_on_the_whole_fleet_at_once_is_one_incident() -> None:
     assert world.found == ["load * spike"]
 
 
-def test_what_lasts_for_a_moment_is_no_news_unless_vagus_moved_something() -> None:
+def test_brief_trouble_opens_incident_only_if_traffic_moved() -> None:
     world = IncidentWorld(CITIES)
     world.sick = {(("austin-1", "tokyo-1"), "overlay"): "degraded"}
     world.run(3)
@@ -374,7 +376,7 @@ def test_what_lasts_for_a_moment_is_no_news_unless_vagus_moved_something() -> No
     assert world.told[-1].state == "over"
 
 
-def test_the_same_again_is_the_same_incident_and_held_for_longer() -> None:
+def test_recurring_fault_reopens_incident_and_doubles_its_hold_time() -> None:
     world = IncidentWorld(CITIES)
     holds = []
     for _ in range(4):
@@ -395,7 +397,7 @@ def test_the_same_again_is_the_same_incident_and_held_for_longer() -> None:
     assert world.the_one().id == 2, "that was long ago"
 
 
-def test_what_heals_in_any_order_stays_one() -> None:
+def test_incident_is_not_split_while_links_recover_one_by_one() -> None:
     world = IncidentWorld(CITIES)
     world.cut("overlay")
     world.run(20)
@@ -407,7 +409,7 @@ def test_what_heals_in_any_order_stays_one() -> None:
     assert world.ids == 1
 
 
-def test_what_is_left_over_is_named() -> None:
+def test_incident_title_names_the_links_that_are_still_down() -> None:
     world = IncidentWorld(CITIES)
     world.cut("overlay")
     world.run(20)
@@ -416,7 +418,7 @@ def test_what_is_left_over_is_named() -> None:
     assert world.the_one().title.endswith("(now only austin-1 ↔ tokyo-1)")
 
 
-def test_a_quorum_that_is_lost_when_the_load_is_over_is_not_blamed_on_it() -> None:
+def test_quorum_lost_after_load_spike_ended_is_a_separate_incident() -> None:
     world = IncidentWorld(THREE, members=("a", "b", "c"))
     world.busy = {"a"}
     world.run(40)
@@ -431,7 +433,7 @@ def test_a_quorum_that_is_lost_when_the_load_is_over_is_not_blamed_on_it() -> No
     assert [coded(each) for each in world.told if each.state == "over"] == ["load a spike"]
 
 
-def test_what_is_over_is_not_called_by_how_much_was_left_of_it() -> None:
+def test_ended_incident_title_describes_the_whole_outage() -> None:
     world = IncidentWorld(CITIES)
     peers = [pair for pair in world.pairs if "tokyo-1" in pair]
     world.sick = {(pair, "overlay"): "degraded" for pair in peers}
@@ -451,8 +453,8 @@ def test_what_is_over_is_not_called_by_how_much_was_left_of_it() -> None:
     assert "now" not in world.told[-1].title
 
 
-def test_an_incident_keeps_its_name_while_its_cause_is_no_worse() -> None:
-    """A relay that is called overloaded, or slow, a minute later is the same to whoever was woken for it."""
+def test_incident_keeps_its_title_until_the_cause_gets_worse() -> None:
+    """To the paged operator, a relayed link that is later called overloaded or slow is the same problem."""
     world = IncidentWorld(CITIES)
     link = (("austin-1", "tokyo-1"), "overlay")
     path = Verdict("link", "austin-1--tokyo-1/overlay", "relayed", Severity.WARNING, "x", (), world.now)
@@ -473,7 +475,7 @@ def test_an_incident_keeps_its_name_while_its_cause_is_no_worse() -> None:
     assert coded(world.told[-1]) == "link austin-1--tokyo-1/overlay down"
 
 
-def test_what_turns_out_to_be_another_incidents_leaves_no_trace_in_the_title() -> None:
+def test_trouble_moved_to_another_incident_leaves_no_trace_in_title() -> None:
     world = IncidentWorld(FIVE, members=("a", "b", "c"))
     world.busy = {"a", "b", "c", "d", "e"}
     world.run(30)
@@ -489,10 +491,10 @@ def test_what_turns_out_to_be_another_incidents_leaves_no_trace_in_the_title() -
     assert load in {each.title for each in world.told if each.state == "over"}
 
 
-# --- persons --------------------------------------------------------------------------------------------------------
+# --- Operator actions ------------------------------------------------------------------------------------------------
 
 
-def test_acknowledge_note_and_resolve() -> None:
+def test_operator_can_acknowledge_annotate_and_resolve_an_incident() -> None:
     world = IncidentWorld(CITIES)
     world.cut("overlay", "tokyo-1")
     world.run(20)
@@ -515,7 +517,7 @@ def test_acknowledge_note_and_resolve() -> None:
         incidents.resolve(99, "x", "ines", world.now, 8.0)
 
 
-def test_what_is_resolved_is_open_again_when_it_is_worse() -> None:
+def test_resolved_incident_reopens_when_the_fault_gets_worse() -> None:
     world = IncidentWorld(CITIES)
     world.sick = {(("austin-1", "tokyo-1"), "overlay"): "degraded"}
     world.run(20)
@@ -529,7 +531,7 @@ def test_what_is_resolved_is_open_again_when_it_is_worse() -> None:
     assert (found.id, found.state, found.resolved_by, found.reopened) == (number, "open", "", 1)
 
 
-def test_what_is_resolved_does_not_hide_its_node_that_dies() -> None:
+def test_resolved_link_incident_does_not_hide_a_later_node_failure() -> None:
     world = IncidentWorld(CITIES)
     world.cut("overlay", "tokyo-1")
     world.run(20)
@@ -542,10 +544,10 @@ def test_what_is_resolved_does_not_hide_its_node_that_dies() -> None:
     assert world.incidents.find(1, world.now).state == "resolved"
 
 
-# --- what survives --------------------------------------------------------------------------------------------------
+# --- Persistence across restarts -------------------------------------------------------------------------------------
 
 
-def test_a_restart_forgets_nothing() -> None:
+def test_incident_keeps_id_title_and_acknowledgement_across_restarts() -> None:
     world = IncidentWorld(CITIES, members=("austin-1", "berlin-1", "tokyo-1"))
     world.down = {"tokyo-1"}
     world.run(30)
@@ -563,8 +565,8 @@ def test_a_restart_forgets_nothing() -> None:
     assert world.ids == 1
 
 
-def test_a_number_that_the_store_has_lost_is_not_given_to_another() -> None:
-    """When the power fails, what was saved of an incident is on disk, and the store's line of it may not be."""
+def test_incident_id_is_not_reused_when_the_store_lost_it() -> None:
+    """After a power failure, the saved state may contain an incident whose row is missing from the history store."""
     world = IncidentWorld(CITIES)
     world.down = {"tokyo-1"}
     world.run(30)
@@ -576,7 +578,7 @@ def test_a_number_that_the_store_has_lost_is_not_given_to_another() -> None:
     assert sorted(each.id for each in world.open) == [first.id, first.id + 1]
 
 
-def test_what_was_mended_while_it_was_away_is_over() -> None:
+def test_incident_ends_if_fault_cleared_while_controller_was_down() -> None:
     world = IncidentWorld(CITIES)
     world.cut("overlay")
     world.run(30)
@@ -586,7 +588,7 @@ def test_what_was_mended_while_it_was_away_is_over() -> None:
     assert world.open == ()
 
 
-def test_damaged_state_is_told_and_nothing_of_it_taken() -> None:
+def test_damaged_incident_state_is_reported_and_discarded() -> None:
     world = IncidentWorld(CITIES)
     for damage in (b"{", b"{}", b'[{"kept": 1}]', b"\xff"):
         fresh = world.life()
@@ -594,7 +596,7 @@ def test_damaged_state_is_told_and_nothing_of_it_taken() -> None:
         assert fresh.open(0.0) == ()
 
 
-def test_a_standby_that_failed_its_drill_is_one_until_a_drill_passes() -> None:
+def test_failed_drill_keeps_incident_open_until_a_drill_passes() -> None:
     world = IncidentWorld(THREE)
     world.unfit[("a", "b")] = "b: service check etcd: connection refused"
     world.run(30)
@@ -610,13 +612,13 @@ def test_a_standby_that_failed_its_drill_is_one_until_a_drill_passes() -> None:
     assert world.ids == 1
 
 
-# --- partitions ------------------------------------------------------------------------------------------------------
+# --- Network partitions ----------------------------------------------------------------------------------------------
 
 FOUR = {"austin": ("a",), "berlin": ("b",), "tokyo": ("c",), "frankfurt": ("v",)}
 
 
 def part(world: IncidentWorld, *groups: str, paths: tuple[str, ...] = ("overlay", "backup")) -> None:
-    """No link between nodes of two groups carries anything; nodes are letters."""
+    """Cut `paths` between all nodes in different groups. Each group is a string of one-letter node names."""
     of = {node: group for group in groups for node in group}
     world.dead |= {
         (pair, path)
@@ -634,8 +636,10 @@ def part(world: IncidentWorld, *groups: str, paths: tuple[str, ...] = ("overlay"
         (("av", "bc"), "a,v--b,c", "at-risk"),
     ],
 )
-def test_a_partition_is_one_incident_with_its_quorum_inside(groups: tuple[str, ...], cause: str, quorum: str) -> None:
-    """The controller hears all of them: what lies between them fails."""
+def test_network_partition_is_one_incident_including_quorum_trouble(
+    groups: tuple[str, ...], cause: str, quorum: str
+) -> None:
+    """The controller still receives reports from every node; only the links between the groups fail."""
     world = IncidentWorld(FOUR, members=("a", "b", "c"))
     part(world, *groups)
     world.etcd = dict.fromkeys("abc" if quorum == "lost" else "a", "fails")
@@ -650,7 +654,7 @@ def test_a_partition_is_one_incident_with_its_quorum_inside(groups: tuple[str, .
     assert len({each.id for each in world.told}) == 1
 
 
-def test_a_partition_over_one_path_moves_its_pairs_and_is_one() -> None:
+def test_partition_on_one_path_is_one_incident_and_moves_pairs() -> None:
     world = IncidentWorld(FOUR)
     part(world, "a", "bc", paths=("overlay",))
     world.run(30)
@@ -658,7 +662,7 @@ def test_a_partition_over_one_path_moves_its_pairs_and_is_one() -> None:
     assert world.the_one().did == "moved 2 pairs to backup"
 
 
-def test_a_partition_that_grows_keeps_its_number() -> None:
+def test_growing_partition_keeps_its_incident_id() -> None:
     world = IncidentWorld({**FOUR, "osaka": ("o",), "lima": ("l",)})
     for groups in (("a", "b"), ("a", "bc"), ("ao", "bc")):
         part(world, *groups, paths=("overlay",))
@@ -667,7 +671,7 @@ def test_a_partition_that_grows_keeps_its_number() -> None:
     assert world.the_one().id == min(each.id for each in world.told)
 
 
-def test_links_with_nothing_between_them_stay_apart() -> None:
+def test_unrelated_link_failures_stay_separate_incidents() -> None:
     world = IncidentWorld({**FOUR, "osaka": ("o",)})
     world.dead = {(("a", "b"), "overlay"), (("c", "v"), "overlay")}
     world.run(30)
@@ -679,7 +683,7 @@ def test_links_with_nothing_between_them_stay_apart() -> None:
     assert len(world.open) == 3, "all of them reach each other by way of what is left"
 
 
-def test_a_link_that_fails_long_after_another_of_its_node_is_another() -> None:
+def test_links_of_one_node_failing_far_apart_are_separate_incidents() -> None:
     world = IncidentWorld({**FOUR, "osaka": ("o",)})
     world.dead = {(("a", "b"), "overlay")}
     world.run(100)
@@ -689,7 +693,7 @@ def test_a_link_that_fails_long_after_another_of_its_node_is_another() -> None:
 
 
 @pytest.mark.parametrize("state", ["down", "degraded"])
-def test_what_fails_between_two_sites_is_one_incident(state: str) -> None:
+def test_link_failures_between_two_sites_are_one_incident(state: str) -> None:
     world = IncidentWorld(CITIES)
     between = [pair for pair in world.pairs if {world.site_of[node] for node in pair} == {"austin", "tokyo"}]
     for number, pair in enumerate(between):
@@ -708,7 +712,7 @@ def test_a_node_that_dies_in_a_partition_is_its_own_incident() -> None:
     assert world.found == ["link a--b,c/overlay down", "liveness l node down"]
 
 
-def test_a_partition_survives_a_restart() -> None:
+def test_partition_incident_survives_a_controller_restart() -> None:
     world = IncidentWorld(FOUR, members=("a", "b", "c"))
     part(world, "a", "bc")
     world.run(30)
@@ -718,7 +722,7 @@ def test_a_partition_survives_a_restart() -> None:
     assert (world.the_one().id, world.the_one().title) == (before.id, before.title)
 
 
-# --- a restart while leaders change ----------------------------------------------------------------------------------
+# --- Controller restart during etcd leader churn ---------------------------------------------------------------------
 
 
 def churning() -> IncidentWorld:
@@ -730,7 +734,7 @@ def churning() -> IncidentWorld:
     return world
 
 
-def test_a_restart_while_leaders_go_on_changing_tells_it_neither_as_over_nor_again() -> None:
+def test_leader_churn_incident_stays_open_across_controller_restart() -> None:
     world = churning()
     number = world.the_one().id
     world.restart()
@@ -743,7 +747,7 @@ def test_a_restart_while_leaders_go_on_changing_tells_it_neither_as_over_nor_aga
     assert world.open == ()
 
 
-def test_leaders_that_stay_after_a_restart_end_it_once_that_is_known() -> None:
+def test_leader_churn_incident_ends_after_restart_once_leader_is_stable() -> None:
     world = churning()
     world.restart()
     world.run(280)
@@ -753,10 +757,10 @@ def test_leaders_that_stay_after_a_restart_end_it_once_that_is_known() -> None:
     assert [each.state for each in world.told][-1] == "over"
 
 
-# --- two faults at once ----------------------------------------------------------------------------------------------
+# --- Two faults at once ----------------------------------------------------------------------------------------------
 
 
-def test_a_full_quota_is_no_consequence_of_a_dead_link_or_a_load() -> None:
+def test_full_etcd_quota_is_not_blamed_on_link_or_load() -> None:
     world = IncidentWorld(THREE, members=("a", "b", "c"))
     world.dead = {(("a", "b"), "overlay")}
     world.busy = {"c"}
@@ -774,7 +778,7 @@ def test_a_full_quota_is_no_consequence_of_a_dead_link_or_a_load() -> None:
         ("b", ["load b spike", "quorum at-risk"]),
     ],
 )
-def test_a_member_that_ends_is_a_consequence_of_its_own_load_alone(busy: str, found: list[str]) -> None:
+def test_etcd_member_failure_is_blamed_only_on_its_own_node_load(busy: str, found: list[str]) -> None:
     world = IncidentWorld(THREE, members=("a", "b", "c"))
     world.busy = {busy}
     world.run(30)

@@ -1,4 +1,4 @@
-"""What is judged only when it changed is judged as if everything were looked at each time."""
+"""Tests that incremental evaluation gives the same verdicts as evaluating everything each time."""
 
 from __future__ import annotations
 
@@ -48,13 +48,13 @@ def tell(world: World, step: Step, events: int) -> None:
         case "report":
             every = tuple(told if (each.peer, each.path) == (step.peer, step.path) else each for each in links(*others))
             world.seq[step.node] += 1
-            # A report has all events before it, as an agent's does.
+            # Like a real agent's report, this one covers all earlier events.
             message = report(step.node, world.seq[step.node], links=every, event_seq=events)
             world.fleet.on_report(message, world.now, encode(message))
         case "again":
             world.report(step.node, event_seq=events)
         case "event" if step.peer != step.node:
-            # It has happened since the last report, which has all before it.
+            # The event cannot be older than the last report, because that report covers all earlier events.
             heard = world.fleet.nodes[step.node].report_at
             age_s = min(step.pause_s, world.now - (world.now if heard is None else heard))
             world.tell(event(step.node, step.peer, told, seq=events, age_s=age_s))
@@ -69,7 +69,7 @@ def tell(world: World, step: Step, events: int) -> None:
 
 
 @given(st.lists(STEPS, max_size=40))
-def test_links_and_liveness_miss_nothing(story: list[Step]) -> None:
+def test_incremental_link_and_liveness_verdicts_match_full_evaluation(story: list[Step]) -> None:
     world = World(*NAMES)
     some, every = Links(world.config), Links(world.config)
     liveness = Liveness(world.config)
@@ -91,7 +91,7 @@ def test_links_and_liveness_miss_nothing(story: list[Step]) -> None:
         assert set(found) == set(world.fleet.nodes)
 
 
-def test_a_fleet_that_changes_at_once_is_judged_in_turns(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_fleet_wide_link_change_is_evaluated_in_batches(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(link_module, "_MOST", 3)
     world = World("a", "b", "c", "d", "e")
     found = Links(world.config)
@@ -111,7 +111,7 @@ def test_a_fleet_that_changes_at_once_is_judged_in_turns(monkeypatch: pytest.Mon
     assert found.judged == [], "all is well: nothing to look at"
 
 
-def test_a_report_that_is_kept_as_bytes_reads_the_same() -> None:
+def test_report_stored_as_bytes_decodes_to_the_same_report() -> None:
     world = World("a", "b")
     for seq in (1, 2, 3):
         message = report("a", seq, links=links("b"), etcd=member("a", "b"), lag_s=0.001 * seq)
@@ -122,7 +122,7 @@ def test_a_report_that_is_kept_as_bytes_reads_the_same() -> None:
         assert state.report == message
 
 
-def test_only_what_is_more_than_figures_stirs() -> None:
+def test_node_is_not_marked_changed_when_only_measurements_change() -> None:
     world = World("a", "b")
     world.reports()
     _, mark = world.fleet.stirred(0)
@@ -145,7 +145,7 @@ def test_only_what_is_more_than_figures_stirs() -> None:
         _, mark = world.fleet.stirred(mark)
 
 
-def test_a_silent_end_that_is_believed_by_a_late_event_is_looked_at_until_that_is_old_too() -> None:
+def test_link_of_silent_node_is_rechecked_until_its_last_event_expires() -> None:
     world = World("a", "b")
     found = Links(world.config)
     world.reports()

@@ -1,4 +1,4 @@
-"""vagus_install on a modelled machine: what it writes, finds, leaves alone, asks and removes."""
+"""Tests what `vagus_install` writes, discovers, preserves, asks and removes on a fake machine."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def machine(tmp_path, monkeypatch):
 
 
 def join(machine, described=None, *asked, yes=True):
-    """The line's steps from its claim on. Returns what is left to do."""
+    """Run the join line's steps that follow its claim, and return the notes on what the user still has to do."""
     line.PARAMETERS["asked"] = asked
     run = Run(machine)
     line.make_key(run)
@@ -64,7 +64,7 @@ def discover(machine):
     return machine.did
 
 
-def test_line_manual_and_ansible_give_the_same_files(machine, tmp_path):
+def test_join_line_manual_setup_and_ansible_write_identical_files(machine, tmp_path):
     fleet = sound({"tokyo": {"vagus_discover": True}})
     names = [each.name for each in fleet.nodes]
     kept, _ = secrets.completed({}, users=["controller", *names], tunnels=names, hosts=["a"], random=os.urandom)
@@ -80,7 +80,7 @@ def test_line_manual_and_ansible_give_the_same_files(machine, tmp_path):
 
     join(machine, described._replace(tunnel_key=""))
     playbook.carry_out(Run(by_ansible, force=True), json.loads(json.dumps(task)))
-    # What a person writes, and unpacks from the controller.
+    # In a manual setup, the user writes these files or unpacks them from the controller.
     for name in (AGENT_TOML, "/etc/vagus/ca.pem", "/etc/vagus/agent/keys.toml", "/etc/vagus/agent/mqtt-password"):
         text, mode = machine.files()[name]
         by_hand.put(name, text)
@@ -93,7 +93,7 @@ def test_line_manual_and_ansible_give_the_same_files(machine, tmp_path):
     assert by_ansible.files() == machine.files()
 
 
-def test_check_lists_what_apply_does_and_shows_no_secret(machine):
+def test_check_mode_lists_the_same_changes_as_apply_without_secrets(machine):
     checked, applied, again = Run(machine, check=True), Run(machine), Run(machine)
     node.apply(checked, offered(), machine.shipped())
     assert (machine.files(), machine.did) == ({}, [])
@@ -104,7 +104,7 @@ def test_check_lists_what_apply_does_and_shows_no_secret(machine):
     assert again.changes == []
 
 
-def test_a_restart_that_was_interrupted_is_made_up_for(machine):
+def test_failed_agent_restart_is_retried_on_the_next_run(machine):
     join(machine)
     new = offered()._replace(keys="new")
     machine.breaks = "systemctl restart vagus-agent"
@@ -115,7 +115,7 @@ def test_a_restart_that_was_interrupted_is_made_up_for(machine):
     assert machine.did == ["systemctl restart vagus-agent"]
 
 
-def test_edits_stay_and_a_new_line_sets_only_what_it_was_given(machine):
+def test_rejoining_keeps_user_edits_and_sets_only_requested_options(machine):
     join(machine)
     edited = machine.read(AGENT_TOML).replace("Tokio", "Mine") + '\n# my disk\n[report]\nmounts = ["/home"]\n'
     machine.put(AGENT_TOML, edited)
@@ -129,7 +129,7 @@ def test_edits_stay_and_a_new_line_sets_only_what_it_was_given(machine):
     assert "# my disk\n[report]" in machine.read(AGENT_TOML)
 
 
-def test_an_unedited_file_follows_the_controller_and_old_addresses_are_withdrawn(machine):
+def test_rejoining_replaces_unedited_settings_and_withdraws_old_addresses(machine):
     join(machine)
     new = offered(site="Osaka", addresses=("10.99.0.7",))
     join(machine, new)
@@ -138,7 +138,7 @@ def test_an_unedited_file_follows_the_controller_and_old_addresses_are_withdrawn
     assert machine.prefs["AdvertiseRoutes"] == ["192.0.2.0/24", "10.99.0.7/32"]
 
 
-def test_a_value_without_a_safe_place_is_left_to_the_user():
+def test_setting_that_cannot_be_edited_safely_raises_an_error():
     edited = offered().settings.replace("site =", '"site" =')
     with pytest.raises(ValueError, match='site = "Tokyo"'):
         settings.amended(edited, offered(site="Tokyo").settings, ["site"])
@@ -155,7 +155,7 @@ def test_a_node_of_release_0_2_gets_new_units_and_keeps_keys_and_settings(machin
     assert {name: machine.read(name) for name in stored["node"]} == stored["node"]
 
 
-def test_k3s_is_found_later_renewed_and_removed(machine):
+def test_k3s_credentials_are_discovered_renewed_and_removed(machine):
     join(machine)
     assert discover(machine) == []
     for name in ("tls/etcd/server-ca.crt", "tls/etcd/client.crt", "tls/etcd/client.key", "db/etcd/member/wal"):
@@ -174,7 +174,7 @@ def test_k3s_is_found_later_renewed_and_removed(machine):
 
 
 @pytest.mark.parametrize(("file", "text"), [(ETCD_TOML, ""), (AGENT_TOML, offered().settings + "[etcd]\n")])
-def test_a_user_decides_about_etcd(machine, file, text):
+def test_user_etcd_settings_override_discovery(machine, file, text):
     join(machine)
     for name in ("ca.crt", "healthcheck-client.crt", "healthcheck-client.key"):
         machine.put(f"/etc/kubernetes/pki/etcd/{name}", pem(name))
@@ -201,7 +201,7 @@ def test_a_user_decides_about_etcd(machine, file, text):
         ("ETCD_LISTEN_CLIENT_URLS=http://pi:port", None),
     ],
 )
-def test_debians_etcd_is_read_from_its_options(machine, options, found):
+def test_debian_etcd_is_discovered_from_its_options_file(machine, options, found):
     machine.put("/etc/default/etcd", options)
     assert cluster.etcd(machine) is None
     for name in (f"{UNITS}/multi-user.target.wants/etcd.service", "/ca", "/cert", "/key"):
@@ -210,7 +210,7 @@ def test_debians_etcd_is_read_from_its_options(machine, options, found):
     assert (etcd and (etcd.endpoint, etcd.ca, etcd.key)) == found
 
 
-def test_etcd_without_its_client_library_is_left_to_do(machine):
+def test_setup_notes_missing_etcd_client_library(machine):
     machine.path(f"{SITE_PACKAGES}/etcd3").rename(machine.path("/gone"))
     machine.put("/etc/default/etcd", "")
     machine.put(f"{UNITS}/multi-user.target.wants/etcd.service", "")
@@ -218,7 +218,7 @@ def test_etcd_without_its_client_library_is_left_to_do(machine):
     assert machine.read(ETCD_TOML) is None
 
 
-def test_what_can_hurt_needs_consent_and_uninstall_undoes_it(machine):
+def test_firewall_and_tailscale_changes_need_consent_and_uninstall_reverts_them(machine):
     machine.programs.add("ufw")
     machine.ufw = ["ufw allow 51820/udp"]
     reachable = offered(endpoint="192.0.2.9:51820")
@@ -235,14 +235,14 @@ def test_what_can_hurt_needs_consent_and_uninstall_undoes_it(machine):
     assert not machine.path("/opt/vagus").exists()
 
 
-def test_routes_are_never_accepted_where_that_cuts_off_the_lan(machine):
+def test_tailscale_routes_are_not_accepted_if_they_shadow_the_lan(machine):
     machine.routes = [{"dst": "default", "dev": "eth0"}, {"dst": "192.168.1.0/24", "dev": "eth0"}]
     machine.peers = {"nas": {"PrimaryRoutes": ["192.168.1.0/24"]}}
     assert "Another machine advertises 192.168.1.0/24" in join(machine)[0]
     assert machine.prefs["RouteAll"] is False
 
 
-def test_firewalld_is_changed_now_and_for_good():
+def test_firewalld_change_is_both_permanent_and_immediate():
     step = outside.open_interface("firewalld", "wg-vagus")
     assert step.shown == (
         "firewall-cmd --permanent --zone=trusted --add-interface=wg-vagus && "
@@ -251,7 +251,7 @@ def test_firewalld_is_changed_now_and_for_good():
     assert [command[-1] for command in step.undo] == ["--remove-interface=wg-vagus"] * 2
 
 
-def test_a_node_leaves_the_controller_and_may_keep_its_addresses(machine):
+def test_removing_node_role_keeps_controller_and_optionally_addresses(machine):
     join(machine)
     machine.put("/etc/vagus/controller.toml", "")
     remove.remove(Run(machine), ["node"], rest=False, keep_addresses=True)
@@ -260,7 +260,7 @@ def test_a_node_leaves_the_controller_and_may_keep_its_addresses(machine):
     assert machine.path("/opt/vagus").exists()
 
 
-def test_the_line_stops_at_a_network_in_use_unless_a_person_agrees(machine):
+def test_join_line_asks_before_using_an_overlapping_network(machine):
     machine.programs.add("podman")
     line.PARAMETERS.update(keep=False, networks=["10.88.0.0/24", "fd88::/64"])
     with pytest.raises(Failed, match=r"10\.88\.0\.0/24 overlaps 10\.88\.0\.0/16, which Podman uses"):
@@ -268,7 +268,7 @@ def test_the_line_stops_at_a_network_in_use_unless_a_person_agrees(machine):
     line.look(machine, lambda _: True)
 
 
-def test_a_new_fleet_takes_networks_and_ports_that_are_free(machine):
+def test_new_fleet_picks_unused_networks_and_ports(machine):
     machine.programs.add("podman")
     machine.put("/proc/net/tcp6", "head\n 0: 00:22B3 00:0000 0A\n 1: 00:1FB7 00:0001 01\n")
     fleet = controller.Fleet("home", "austin.example.org")
@@ -285,7 +285,7 @@ def test_a_new_fleet_takes_networks_and_ports_that_are_free(machine):
             controller.new_settings(wrong, [], set())
 
 
-def test_the_bundle_needs_nothing_but_the_standard_library():
+def test_installer_bundle_needs_only_the_standard_library():
     program = bundle.program("playbook", {"name": "Zürich '\"\n"})
     sources = dict(ast.literal_eval(program.partition("\n")[0].removeprefix("SOURCES = ")))
     assert tuple(sources) == bundle.MODULES

@@ -1,4 +1,7 @@
-"""install-release without environments: what it reads and refuses, and where the links lead wherever it is cut."""
+"""Tests `install-release` without building virtual environments.
+
+Covers the files that it reads and refuses, and the state of the release symlinks after an interruption at any step.
+"""
 
 from __future__ import annotations
 
@@ -31,16 +34,18 @@ SHA = "ab" * 32
 
 @pytest.fixture(autouse=True)
 def _starts(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Every release starts here; tests/contract has real ones."""
+    """Make every release pass its start-up check; tests/contract uses real releases."""
     monkeypatch.setattr(install_release, "trouble_of", lambda *_: "")
 
 
-def test_an_old_python_reads_it_far_enough_to_say_that_it_is_too_old() -> None:
+def test_installer_parses_on_old_python_so_it_can_report_the_version() -> None:
     source = Path(install_release.__file__).read_text()
     ast.parse(source, feature_version=(3, 7))
 
 
-def test_an_old_python_is_refused_in_words(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+def test_old_python_is_refused_with_the_required_version(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
     monkeypatch.setattr(install_release.sys, "version_info", (3, 9, 2))
     assert main(["--list", "--root", "/nowhere"]) == 1
     assert "vagus needs 3.11 or newer" in capsys.readouterr().err
@@ -52,28 +57,28 @@ def test_an_old_python_is_refused_in_words(monkeypatch: pytest.MonkeyPatch, caps
         ("x86_64", 64, "x86_64"),
         ("aarch64", 64, "aarch64"),
         ("armv7l", 32, "armv7l"),
-        # Raspberry Pi OS of 32 bits on the kernel of 64 that it boots by default.
+        # 32-bit Raspberry Pi OS boots a 64-bit kernel by default.
         ("aarch64", 32, "armv7l"),
         ("armv8l", 32, "armv7l"),
     ],
 )
-def test_the_platform_is_that_of_the_userland(machine: str, bits: int, platform: str) -> None:
+def test_platform_is_chosen_by_userland_rather_than_kernel(machine: str, bits: int, platform: str) -> None:
     assert platform_of(machine, bits) == platform
 
 
 @pytest.mark.parametrize(("machine", "bits"), [("armv6l", 32), ("x86_64", 32), ("i686", 32), ("riscv64", 64)])
-def test_other_machines_are_refused(machine: str, bits: int) -> None:
+def test_unsupported_cpu_architectures_are_refused(machine: str, bits: int) -> None:
     with pytest.raises(Refused, match=r"ARMv7|armv7l"):
         platform_of(machine, bits)
 
 
 @pytest.mark.parametrize("line", ["", "x", f"{SHA} one-space", f"{SHA}  /etc/passwd", f"{SHA}  a/../../b"])
-def test_damaged_sums_are_refused_with_their_line(line: str) -> None:
+def test_malformed_checksum_file_is_refused_with_line_number(line: str) -> None:
     with pytest.raises(Refused, match="line 2"):
         read_sums(f"{SHA}  wheels/a.whl\n{line}\n")
 
 
-def test_a_lock_is_read_whole() -> None:
+def test_lock_file_line_is_parsed_into_all_its_fields() -> None:
     text = f"# a comment\nmsgspec==0.20.0 --hash=sha256:{SHA}  # agent etcd: msgspec.whl\n"
     (one,) = read_lock(text, "lock")
     assert (one.name, one.version, one.sha256, one.parts) == ("msgspec", "0.20.0", SHA, ("agent", "etcd"))
@@ -89,7 +94,7 @@ def test_a_lock_is_read_whole() -> None:
         f"--pre msgspec==0.20.0 --hash=sha256:{SHA}  # agent: a.whl",
     ],
 )
-def test_a_lock_that_says_anything_else_is_refused(line: str) -> None:
+def test_malformed_lock_file_is_refused_with_line_number(line: str) -> None:
     with pytest.raises(Refused, match="lock line 1"):
         read_lock(line + "\n", "lock")
 
@@ -99,21 +104,23 @@ def test_a_lock_that_says_anything_else_is_refused(line: str) -> None:
     [
         (("3", "2"), 3, {"3", "2", "4"}),
         (("3", "2"), 1, {"3", "2"}),
-        # After a rollback both links lead to the same one.
+        # After a rollback, `current` and `previous` point to the same release.
         (("1", "1"), 2, {"1", "4"}),
         ((None, None), 2, {"4", "3"}),
         (("4", None), 9, {"1", "2", "3", "4"}),
     ],
 )
-def test_the_newest_are_kept_and_what_is_needed(needed: tuple[str | None, ...], keep: int, kept: set[str]) -> None:
+def test_pruning_keeps_newest_active_and_previous_releases(
+    needed: tuple[str | None, ...], keep: int, kept: set[str]
+) -> None:
     assert set(versions_kept({"1": 1, "2": 2, "3": 3, "4": 4}, needed, keep)) == kept
 
 
-# --- a release directory ---------------------------------------------------------------------------------------------
+# --- Release directories ---------------------------------------------------------------------------------------------
 
 
 def make_release(folder: Path, version: str = "1.0", *, target: str = "", glibc: tuple[int, int] = (2, 5)) -> Path:
-    """Its files are no wheels: nothing here installs them."""
+    """Create a release directory with dummy wheels, which is enough because these tests never install them."""
     target = target or install_release.this_node().target
     content = {"wheels/any/vagus.whl": f"vagus {version}".encode(), "wheels/any/pip.whl": b"pip"}
     sums = {name: hashlib.sha256(data).hexdigest() for name, data in content.items()}
@@ -135,7 +142,7 @@ def seal(folder: Path, content: dict[str, bytes]) -> None:
 
 
 def refusal(capsys: pytest.CaptureFixture[str], *arguments: object) -> str:
-    """What is said; it must be all on stderr, in words."""
+    """Run the installer, assert that it fails with a plain error on stderr only, and return that error."""
     assert main([str(each) for each in arguments]) == 1
     said = capsys.readouterr()
     assert said.out == ""
@@ -155,7 +162,7 @@ TARGET = install_release.this_node().target
 
 
 @pytest.mark.parametrize("name", ["wheels/any/vagus.whl", "wheels/any/pip.whl", f"locks/{TARGET}.txt", "release.json"])
-def test_a_changed_file_is_named_before_anything_is_changed(
+def test_tampered_release_file_is_named_before_anything_is_installed(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], name: str
 ) -> None:
     release = make_release(tmp_path / "release")
@@ -168,16 +175,16 @@ def test_a_changed_file_is_named_before_anything_is_changed(
 
 
 @pytest.mark.parametrize("name", ["wheels/any/vagus.whl", f"locks/{TARGET}.txt", "release.json", "SHA256SUMS"])
-def test_a_missing_file_is_named(tmp_path: Path, capsys: pytest.CaptureFixture[str], name: str) -> None:
+def test_missing_release_file_is_named_in_the_error(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], name: str
+) -> None:
     release = make_release(tmp_path / "release")
     (release / name).unlink()
     assert name in refusal(capsys, "--release", release, "--root", tmp_path / "root")
     assert not (tmp_path / "root/releases").exists()
 
 
-def test_a_lock_that_was_changed_along_with_its_sum_needs_a_wheel_that_is_listed(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_lock_file_requiring_an_unlisted_wheel_is_refused(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     release = make_release(tmp_path / "release")
     lock = release / f"locks/{TARGET}.txt"
     lock.write_text(lock.read_text().replace(hashlib.sha256(b"vagus 1.0").hexdigest(), SHA))
@@ -187,7 +194,9 @@ def test_a_lock_that_was_changed_along_with_its_sum_needs_a_wheel_that_is_listed
     )
 
 
-def test_whoever_names_the_digest_gets_that_release_or_none(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_digest_option_refuses_a_release_with_other_checksums(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     release = make_release(tmp_path / "release")
     digest = hashlib.sha256((release / "SHA256SUMS").read_bytes()).hexdigest()
     arguments = ("--release", release, "--root", tmp_path / "root", "--check", "--digest")
@@ -197,7 +206,9 @@ def test_whoever_names_the_digest_gets_that_release_or_none(tmp_path: Path, caps
     assert "--digest" in refusal(capsys, *arguments, digest)
 
 
-def test_another_platform_is_refused_with_the_remedy(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_release_for_another_platform_is_refused_with_build_hint(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     release = make_release(tmp_path / "release", target="s390x-cp399")
     said = refusal(capsys, "--release", release, "--root", tmp_path / "root")
     assert "has wheels for s390x-cp399" in said
@@ -205,19 +216,19 @@ def test_another_platform_is_refused_with_the_remedy(tmp_path: Path, capsys: pyt
 
 
 @pytest.mark.parametrize(("glibc", "words"), [((2, 31), "has 2.31"), ((), "such as musl")])
-def test_another_c_library_is_refused(tmp_path: Path, glibc: tuple[int, ...], words: str) -> None:
+def test_host_with_old_glibc_or_musl_is_refused(tmp_path: Path, glibc: tuple[int, ...], words: str) -> None:
     node = install_release.this_node()
     release = Release(make_release(tmp_path, glibc=(2, 34)))
     with pytest.raises(Refused, match=r"glibc 2.34 or newer.*" + words):
         release.check_node(Node(node.platform, node.python, glibc))
 
 
-def test_a_version_that_is_a_path_is_refused(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_release_version_containing_a_path_is_refused(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     release = make_release(tmp_path / "release", "1.0/../../etc")
     assert "not a valid version" in refusal(capsys, "--release", release, "--root", tmp_path / "root")
 
 
-def test_check_tells_what_would_be_and_does_nothing(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_check_option_reports_the_result_without_installing(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     release = make_release(tmp_path / "release")
     said = answer(capsys, "--release", release, "--activate", "--check", "--root", tmp_path / "root")
     assert said == {"changed": True, "version": "1.0", "active": "1.0", "previous": None}
@@ -240,18 +251,20 @@ def test_check_tells_what_would_be_and_does_nothing(tmp_path: Path, capsys: pyte
     ],
     ids=" ".join,
 )
-def test_a_wrong_command_line_is_told(arguments: list[str], capsys: pytest.CaptureFixture[str]) -> None:
+def test_invalid_command_line_prints_usage_and_exits_with_2(
+    arguments: list[str], capsys: pytest.CaptureFixture[str]
+) -> None:
     with pytest.raises(SystemExit) as ended:
         main(arguments)
     assert ended.value.code == 2
     assert "usage:" in capsys.readouterr().err
 
 
-# --- the links -------------------------------------------------------------------------------------------------------
+# --- Release symlinks ------------------------------------------------------------------------------------------------
 
 
 def tree_of(root: Path, *versions: str) -> Tree:
-    """Whole releases, made in this order."""
+    """Return a tree with the given versions installed completely, in that order."""
     tree = Tree(root)
     for version in versions:
         tree.path(version).mkdir(parents=True)
@@ -264,7 +277,9 @@ def links(root: Path) -> tuple[str | None, str | None]:
     return tree.active, tree.previous
 
 
-def test_switching_back_and_forth(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_activate_and_rollback_update_current_and_previous_symlinks(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     tree_of(tmp_path, "1.0", "2.0", "3.0")
     where = ("--root", tmp_path)
     assert "no previous release" in refusal(capsys, "--rollback", *where)
@@ -279,7 +294,7 @@ def test_switching_back_and_forth(tmp_path: Path, capsys: pytest.CaptureFixture[
     assert links(tmp_path) == ("2.0", "1.0")
     assert (tmp_path / "current").resolve() == tmp_path / "releases/2.0"
     assert answer(capsys, "--rollback", *where)["active"] == "1.0"
-    # A second time is not the way forth.
+    # A second rollback changes nothing; it does not return to the newer release.
     assert answer(capsys, "--rollback", *where) == {
         "changed": False,
         "version": "1.0",
@@ -289,7 +304,7 @@ def test_switching_back_and_forth(tmp_path: Path, capsys: pytest.CaptureFixture[
     assert answer(capsys, "--activate", "3.0", *where)["previous"] == "1.0"
 
 
-def test_a_half_made_release_is_never_active(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_incomplete_release_cannot_be_activated(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     tree = tree_of(tmp_path, "1.0")
     tree.activate("1.0")
     tree.path("2.0").mkdir()
@@ -300,7 +315,7 @@ def test_a_half_made_release_is_never_active(tmp_path: Path, capsys: pytest.Capt
     assert [(each["version"], each["whole"]) for each in listed["releases"]] == [("1.0", True), ("2.0", False)]
 
 
-def test_a_release_that_does_not_start_is_not_switched_to(
+def test_release_that_fails_to_start_cannot_be_activated(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     tree_of(tmp_path, "1.0")
@@ -309,13 +324,15 @@ def test_a_release_that_does_not_start_is_not_switched_to(
 
 
 @pytest.mark.parametrize("content", ["", "{", "[]", "{}", '{"wheels": {}, "serial": "1"}'])
-def test_a_damaged_record_is_none(tmp_path: Path, content: str) -> None:
+def test_damaged_release_record_is_treated_as_missing(tmp_path: Path, content: str) -> None:
     tree = tree_of(tmp_path, "1.0")
     (tree.path("1.0") / install_release.RECORD).write_text(content)
     assert tree.record("1.0") is None
 
 
-def test_removing(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_remove_deletes_inactive_release_and_refuses_the_active_one(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     tree = tree_of(tmp_path, "1.0", "2.0")
     tree.activate("1.0")
     tree.activate("2.0")
@@ -330,7 +347,7 @@ def test_removing(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert answer(capsys, "--remove", "1.0", "--root", tmp_path)["changed"] is False
 
 
-def test_keep_removes_half_made_ones_and_the_oldest(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_keep_option_removes_incomplete_and_oldest_releases(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     tree = tree_of(tmp_path, "9.0", "1.0", "2.0", "3.0")
     tree.activate("9.0")
     tree.activate("1.0")
@@ -342,23 +359,23 @@ def test_keep_removes_half_made_ones_and_the_oldest(tmp_path: Path, capsys: pyte
     assert answer(capsys, "--keep", "3", "--root", tmp_path)["changed"] is False
 
 
-def test_what_is_no_link_is_left_alone(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_activation_is_refused_if_current_is_not_a_symlink(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     tree_of(tmp_path, "1.0")
     (tmp_path / "current").mkdir()
     assert "is not a symlink" in refusal(capsys, "--activate", "1.0", "--root", tmp_path)
 
 
-def test_two_at_once_do_not_mix(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_second_concurrent_installer_run_is_refused(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     tree_of(tmp_path, "1.0")
     with install_release._alone(tmp_path, read_only=False):
         assert "another install-release" in refusal(capsys, "--activate", "1.0", "--root", tmp_path)
 
 
-# --- settings and units ----------------------------------------------------------------------------------------------
+# --- Settings and systemd units --------------------------------------------------------------------------------------
 
 
 class Machine:
-    """A node with an agent of release 1.0, on which 2.0 was activated. 1.0 rejects settings that name a colour."""
+    """A node that was upgraded from release 1.0 to 2.0. Release 1.0 rejects settings that contain "colour"."""
 
     def __init__(self, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         self.root = folder / "opt"
@@ -398,7 +415,7 @@ def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.Capt
     return made
 
 
-def test_a_rollback_brings_back_settings_that_the_release_can_read(
+def test_rollback_restores_settings_that_the_old_release_can_read(
     machine: Machine, capsys: pytest.CaptureFixture[str]
 ) -> None:
     for number, newer in enumerate(("colour = 1\n", "colour = 2\n")):
@@ -416,7 +433,7 @@ def test_a_rollback_brings_back_settings_that_the_release_can_read(
     assert machine.others() == {"agent.toml.of-2.0": "colour = 1\n", "agent.toml.of-2.0.2": "colour = 2\n"}
 
 
-def test_whoever_names_the_earlier_release_gets_its_settings_too(
+def test_activating_an_earlier_release_also_restores_its_settings(
     machine: Machine, capsys: pytest.CaptureFixture[str]
 ) -> None:
     machine.settings.write_text("colour = 1\n")
@@ -426,7 +443,7 @@ def test_whoever_names_the_earlier_release_gets_its_settings_too(
     assert machine.others() == {"agent.toml.of-2.0": "colour = 1\n"}
 
 
-def test_a_rollback_leaves_what_was_changed_since_and_is_taken(
+def test_rollback_keeps_edited_settings_that_the_old_release_accepts(
     machine: Machine, capsys: pytest.CaptureFixture[str]
 ) -> None:
     machine.settings.write_text("a new peer\n")
@@ -435,7 +452,7 @@ def test_a_rollback_leaves_what_was_changed_since_and_is_taken(
     assert machine.others() == {}
 
 
-def test_settings_that_no_copy_helps_are_told_with_the_mistake(
+def test_rollback_reports_rejected_settings_when_no_saved_copy_exists(
     machine: Machine, capsys: pytest.CaptureFixture[str]
 ) -> None:
     machine.settings.write_text("colour = 1\n")
@@ -445,7 +462,9 @@ def test_settings_that_no_copy_helps_are_told_with_the_mistake(
     assert machine.settings.read_text() == "colour = 1\n"
 
 
-def test_a_unit_goes_back_with_its_release(machine: Machine, capsys: pytest.CaptureFixture[str]) -> None:
+def test_rollback_restores_the_systemd_unit_of_the_old_release(
+    machine: Machine, capsys: pytest.CaptureFixture[str]
+) -> None:
     shipped = machine.root / "releases/2.0/vagus-agent.service"
     for unit, kept in (("of 2.0\n", {}), ("by hand\n", {"vagus-agent.service.of-2.0": "by hand\n"})):
         shipped.write_text("of 2.0\n")
@@ -456,7 +475,7 @@ def test_a_unit_goes_back_with_its_release(machine: Machine, capsys: pytest.Capt
         answer(capsys, "--activate", "2.0")
 
 
-def test_wherever_a_rollback_is_cut_it_can_be_run_again(
+def test_interrupted_rollback_can_be_run_again(
     machine: Machine, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     machine.settings.write_text("colour = 1\n")
@@ -475,7 +494,7 @@ def test_wherever_a_rollback_is_cut_it_can_be_run_again(
                 main(["--rollback"])
                 done = True
             except PowerCut:
-                # What runs by then is a release with settings that it takes.
+                # At every interruption, the active release must have settings that it accepts.
                 active = Tree(machine.root).active
                 assert active == "2.0" or machine.settings.read_text() == "of 1.0\n"
                 continue
@@ -488,12 +507,12 @@ def test_wherever_a_rollback_is_cut_it_can_be_run_again(
     assert machine.others() == {"agent.toml.of-2.0": "colour = 1\n"}
 
 
-def test_no_part_of_the_active_release_is_dropped(tmp_path: Path) -> None:
+def test_upgrade_keeps_all_parts_of_the_active_release(tmp_path: Path) -> None:
     tree = tree_of(tmp_path, "1.0")
     tree.write_record("1.0", install_release.this_node(), ["agent", "etcd"], {})
     tree.activate("1.0")
     assert tree.parts("2.0", ["controller"]) == ["agent", "etcd", "controller"]
-    # Nor when it is made anew, and that fails.
+    # The parts are also kept when rebuilding the active release fails.
     with pytest.raises(FileNotFoundError):
         install_release.make(tree, "1.0", {None: tmp_path / "gone.whl"}, ["agent", "etcd"])
     tree.path("1.0").mkdir()
@@ -502,7 +521,10 @@ def test_no_part_of_the_active_release_is_dropped(tmp_path: Path) -> None:
 
 
 class Systemd:
-    """Answers systemctl. `states`: of units; `broken`: the release under which the agent does not start."""
+    """A fake `systemctl`.
+
+    `states` maps units to their active state. `broken` is the release under which the agent fails to start.
+    """
 
     def __init__(self, machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
         self.states = {"vagus-agent": "active", "vagus-tunnel": "active"}
@@ -543,7 +565,7 @@ def test_restart_renews_shipped_units_and_leaves_edited_ones(
     [note] = answer(capsys, "--activate", "2.0", "--restart")["notes"]
     assert note.startswith(f"{tunnel} was edited")
     units = {file.name: file.read_text() for file in machine.unit.parent.iterdir()}
-    # Above all, no vagus-upgrade.service: an upgrade never allows remote upgrades.
+    # In particular, vagus-upgrade.service is not installed: an upgrade must never enable remote upgrades.
     assert units == {"vagus-agent.service": "of 2.0\n", "vagus-tunnel.service": "by hand\n"}
     assert systemd.did == ["reload vagus-tunnel", "restart vagus-agent"]
     answer(capsys, "--rollback", "--restart")
@@ -553,7 +575,7 @@ def test_restart_renews_shipped_units_and_leaves_edited_ones(
 @pytest.mark.parametrize(
     ("state", "did"), [("inactive", []), ("failed", ["restart vagus-tunnel", "restart vagus-agent"])]
 )
-def test_restart_starts_what_has_failed_and_not_what_was_stopped(
+def test_restart_starts_failed_units_but_not_stopped_ones(
     systemd: Systemd, capsys: pytest.CaptureFixture[str], state: str, did: list[str]
 ) -> None:
     systemd.states = dict.fromkeys(systemd.states, state)
@@ -585,10 +607,10 @@ class PowerCut(BaseException):
     pass
 
 
-def test_wherever_a_switch_is_cut_the_links_lead_to_whole_releases(
+def test_interrupted_activation_leaves_symlinks_to_complete_releases(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Before every change of the disk, in turn; run again, it is finished, and goes back to what was active."""
+    """Interrupt before each disk change in turn; a second run must finish, and a rollback must still work."""
     finished = False
     for cut in range(1, 20):
         root = tmp_path / str(cut)
@@ -625,7 +647,7 @@ def test_wherever_a_switch_is_cut_the_links_lead_to_whole_releases(
     assert cut > 4
 
 
-def test_wherever_a_removal_is_cut_what_is_left_is_not_whole(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_interrupted_removal_leaves_release_marked_incomplete(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     tree = tree_of(tmp_path, "1.0", "2.0")
     tree.activate("1.0")
     tree.activate("2.0")
@@ -641,7 +663,7 @@ def test_wherever_a_removal_is_cut_what_is_left_is_not_whole(tmp_path: Path, mon
     assert links(tmp_path) == ("2.0", None)
 
 
-def test_programs_are_found_by_name_and_what_is_not_ours_stays(tmp_path: Path) -> None:
+def test_command_symlinks_are_created_without_replacing_foreign_files(tmp_path: Path) -> None:
     root, commands = tmp_path / "vagus", tmp_path / "bin"
     (root / "releases/1.0").mkdir(parents=True)
     record = {"version": "1.0", "parts": ["agent", "controller"], "wheels": {}, "serial": 1}
@@ -661,7 +683,7 @@ def test_programs_are_found_by_name_and_what_is_not_ours_stays(tmp_path: Path) -
     assert (root / "install-release").read_bytes() == Path(install_release.__file__).read_bytes()
 
 
-def test_a_node_without_controller_gets_no_command_of_it(tmp_path: Path) -> None:
+def test_agent_only_install_gets_no_controller_commands(tmp_path: Path) -> None:
     (tmp_path / "releases/1.0").mkdir(parents=True)
     record = {"version": "1.0", "parts": ["agent"], "wheels": {}, "serial": 1}
     (tmp_path / "releases/1.0/vagus-release.json").write_text(json.dumps(record))

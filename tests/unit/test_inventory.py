@@ -1,4 +1,6 @@
-"""Ansible's preflight: every mistake of an inventory in words, with host and variable, before anything is changed."""
+"""Tests the Ansible preflight, which reports each inventory error with its host and variable before anything is
+changed.
+"""
 
 from __future__ import annotations
 
@@ -32,13 +34,13 @@ from vagus_protocol.topics import is_name
 from wheelhouse import PLATFORMS, PYTHONS
 
 
-def test_the_example_is_sound() -> None:
+def test_example_inventory_is_valid() -> None:
     fleet = sound()
     assert [node.name for node in fleet.nodes] == ["vps", "tokyo", "austin", "berlin"]
     assert made.mistakes(fleet) == []
 
 
-# --- bad input: what the host and the variable are called, and what is wrong -----------------------------------------
+# --- Invalid input: errors name the host, the variable and the problem -----------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -214,12 +216,12 @@ def test_the_example_is_sound() -> None:
         ),
     ],
 )  # fmt: skip
-def test_a_mistake_is_told_with_host_and_variable(changes: dict[str, dict[str, Any]], told: str) -> None:
+def test_inventory_error_names_host_and_variable(changes: dict[str, dict[str, Any]], told: str) -> None:
     _, problems = read(changes)
     assert any(problem.startswith(told) for problem in problems), problems
 
 
-def test_all_mistakes_are_told_at_once() -> None:
+def test_all_inventory_errors_are_reported_at_once() -> None:
     tokyo = {"vagus_backup_addresses": None, "vagus_prefixes": "x"}
     _, problems = read({"tokyo": tokyo, "berlin": {"vagus_sites": "B"}})
     assert sorted(problem.split(": ")[:2] for problem in problems) == [
@@ -230,16 +232,16 @@ def test_all_mistakes_are_told_at_once() -> None:
 
 
 @pytest.mark.parametrize("group", ["vagus_brokers", "vagus_controllers", "vagus_nodes"])
-def test_an_empty_group_is_told(group: str) -> None:
+def test_empty_inventory_group_is_reported(group: str) -> None:
     assert f"inventory: the group {group} is empty: it needs at least one host" in read(**{group: []})[1]
 
 
-def test_two_brokers_are_told() -> None:
+def test_inventory_with_two_brokers_is_reported() -> None:
     _, problems = read(vagus_brokers=["vps", "austin"])
     assert any("the group vagus_brokers has vps, austin" in problem for problem in problems)
 
 
-def test_a_broker_that_nobody_reaches_is_told() -> None:
+def test_broker_without_addresses_is_reported() -> None:
     _, problems = read({"broker": {"vagus_broker_addresses": []}}, vagus_brokers=["broker"])
     assert any(problem.startswith("broker: vagus_broker_addresses: is empty") for problem in problems)
 
@@ -252,26 +254,26 @@ def test_a_broker_that_nobody_reaches_is_told() -> None:
         ({"automatic": "perhaps"}, 'tokyo: agent.toml: automatic: must be true or false, not "perhaps"'),
     ],
 )
-def test_the_agent_itself_judges_its_settings(settings: dict[str, Any], told: str) -> None:
+def test_preflight_validates_agent_settings_with_the_agent_parser(settings: dict[str, Any], told: str) -> None:
     problems = made.mistakes(sound({"tokyo": {"vagus_agent_settings": settings}}))
     assert len(problems) == 1
     assert problems[0].startswith(told)
 
 
-def test_the_controller_itself_judges_its_settings() -> None:
+def test_preflight_validates_controller_settings_with_the_controller_parser() -> None:
     problems = made.mistakes(sound({"vps": {"vagus_controller_settings": {"failover": {"mode": "manual"}}}}))
     assert problems == ['vps: controller.toml: failover.mode: must be one of "auto", "recommend", not "manual"']
 
 
 @given(name=st.text(alphabet="abz09._-/+# Ä", min_size=1, max_size=70))
 @settings(max_examples=examples(100))
-def test_a_node_may_be_called_what_the_protocol_can_carry(name: str) -> None:
+def test_inventory_accepts_exactly_the_node_names_the_protocol_allows(name: str) -> None:
     _, problems = read({"tokyo": {"vagus_node_name": name}})
     refused = any("is not a valid node name" in problem for problem in problems)
     assert refused != is_name(name)
 
 
-# --- hosts -----------------------------------------------------------------------------------------------------------
+# --- Host checks -----------------------------------------------------------------------------------------------------
 
 FIT = """\
 user=0
@@ -292,7 +294,7 @@ def _problems(stdout: str, version: str = "0.1.0", **more: Any) -> list[str]:
     return list(hosts.problems(seen, sound(), version, ["aarch64-cp311", "armv7l-cp311"]))
 
 
-def test_a_fit_host_has_no_problem() -> None:
+def test_supported_host_passes_preflight() -> None:
     assert _problems(FIT) == []
     assert _problems(FIT.replace("active=", "active=0.1.0")) == []
 
@@ -314,27 +316,27 @@ def test_a_fit_host_has_no_problem() -> None:
         ("active=", "active=0.0.9", "tokyo: release 0.0.9 is active, but vagus_release_dir is 0.1.0: use rollout.yml"),
     ],
 )
-def test_an_unfit_host_is_told(was: str, now: str, told: str) -> None:
+def test_unsupported_host_is_reported_with_the_reason(was: str, now: str, told: str) -> None:
     problems = _problems(FIT.replace(was, now, 1))
     assert [problem[: len(told)] for problem in problems] == ([told] if told else [])
 
 
-def test_a_release_is_asked_for_what_can_be_made() -> None:
+def test_preflight_and_release_builder_support_the_same_targets() -> None:
     assert (hosts.PLATFORMS, hosts.PYTHONS) == (PLATFORMS, PYTHONS)
 
 
-def test_an_unreachable_host_is_told() -> None:
+def test_unreachable_host_is_reported_with_advice() -> None:
     problems = _problems("", unreachable=True, msg="Connection timed out")
     assert problems == [
         f"tokyo: cannot be reached: Connection timed out. {wording.BRING_BACK}, or run with --limit '!tokyo'"
     ]
 
 
-def test_a_shell_that_says_nothing_is_told() -> None:
+def test_host_without_a_shell_is_reported_as_unreachable() -> None:
     assert _problems("", rc=127, stderr="sh: not found")[0].startswith("tokyo: cannot be reached: sh: not found")
 
 
-def test_what_a_host_is_is_told_by_a_real_shell() -> None:
+def test_host_facts_script_runs_in_a_real_shell() -> None:
     done = subprocess.run(["sh", "-c", hosts.look(sys.executable)], check=True, capture_output=True, text=True)
     said = hosts.facts({"stdout": done.stdout})
     assert said["python"] == f"{sys.version_info[0]}.{sys.version_info[1]}"
@@ -343,12 +345,12 @@ def test_what_a_host_is_is_told_by_a_real_shell() -> None:
     assert set(said) == {line.partition("=")[0] for line in FIT.splitlines()}
 
 
-def test_what_a_host_runs_is_asked_of_the_right_python() -> None:
+def test_host_facts_script_uses_the_configured_python() -> None:
     assert "'/usr/bin/python3' -c" in hosts.look("")
     assert "'/opt/python' -c" in hosts.look("/opt/python")
 
 
-def test_a_release_is_told_from_what_is_none(tmp_path: Any) -> None:
+def test_missing_or_damaged_release_directory_is_reported(tmp_path: Any) -> None:
     folder = tmp_path / "vagus-0.1.0"
     assert wording.NO_RELEASE in hosts.release_in(folder)[1][0]
     folder.mkdir()
@@ -363,13 +365,13 @@ def test_a_release_is_told_from_what_is_none(tmp_path: Any) -> None:
 @pytest.mark.parametrize(
     ("record", "has"), [({"parts": ["agent", "etcd"]}, True), ({"parts": ["controller"]}, False), ({}, False)]
 )
-def test_an_installed_release_has_parts(record: dict[str, Any], has: bool) -> None:
+def test_has_parts_checks_the_installed_release_record(record: dict[str, Any], has: bool) -> None:
     slurped = {"content": base64.b64encode(json.dumps(record).encode()).decode()}
     assert hosts.has_parts(slurped, ["agent"]) is has
     assert not hosts.has_parts({"msg": "file not found"}, ["agent"])
 
 
-# --- what follows ----------------------------------------------------------------------------------------------------
+# --- Settings generated from the inventory ---------------------------------------------------------------------------
 
 
 def _secrets(fleet: Any) -> secrets.Secrets:
@@ -398,7 +400,7 @@ def test_agents_try_the_broker_over_the_backup_first_then_in_public_then_over_th
     assert all(broker.tls for broker in config.mqtt.brokers)
 
 
-def test_a_node_learns_no_secret_but_its_own() -> None:
+def test_node_plan_contains_only_its_own_secrets() -> None:
     fleet = sound()
     kept = _secrets(fleet)
     told = json.dumps(plan.host_plan(fleet, fleet.hosts["tokyo"], kept, ""))
@@ -410,20 +412,20 @@ def test_a_node_learns_no_secret_but_its_own() -> None:
     assert kept["wireguard"]["austin"] not in told
 
 
-def test_the_certificate_is_for_every_address_of_the_broker() -> None:
+def test_certificate_covers_every_broker_address() -> None:
     assert set(plan.certificate_hosts(sound()) or ()) == {
         *("127.0.0.1", "::1", "localhost", "203.0.113.7", "10.88.0.4", "fd88::4", "100.64.0.4", "10.99.0.4", "fd99::4")
     }
 
 
-def test_a_certificate_that_is_given_is_for_wherever_anybody_looks_for_the_broker() -> None:
+def test_user_certificate_must_cover_every_broker_address_clients_use() -> None:
     assert made.sought_brokers(sound()) == {"127.0.0.1", "10.88.0.4", "fd88::4", "203.0.113.7", "100.64.0.4"}
     elsewhere = {"mqtt": {"brokers": [{"host": "broker.example.org", "port": 8883, "tls": True}]}}
     given = {name: {"vagus_agent_settings": elsewhere} for name in ("vps", "tokyo", "austin", "berlin")}
     assert made.sought_brokers(sound(given)) == {"127.0.0.1", "broker.example.org"}
 
 
-def test_a_user_may_set_whatever_the_agent_can(tmp_path: Any) -> None:
+def test_agent_settings_variable_is_passed_to_the_agent_config(tmp_path: Any) -> None:
     over = {"report": {"interval_s": 5.0}, "etcd": {"endpoint": "127.0.0.1:2379"}}
     fleet = sound({"tokyo": {"vagus_agent_settings": over}})
     told = plan.host_plan(fleet, fleet.hosts["tokyo"], _secrets(fleet), "")
@@ -433,7 +435,7 @@ def test_a_user_may_set_whatever_the_agent_can(tmp_path: Any) -> None:
     assert plan.host_plan(fleet, fleet.hosts["vps"], _secrets(fleet), "")["parts"] == ["agent", "controller"]
 
 
-# --- nodes that join by a line while no playbook runs ----------------------------------------------------------------
+# --- Nodes added by a join line instead of a playbook ----------------------------------------------------------------
 
 JOIN = {"join": {"address": "203.0.113.7", "service_networks": ["10.99.0.0/24", "fd99::/64"]}}
 OSAKA = Entry(
@@ -447,12 +449,12 @@ OSAKA = Entry(
 
 
 def _joined(*entries: Entry) -> list[Entry]:
-    """As the controller's host tells of them."""
+    """Return `entries` as the playbook reads them from the facts of the controller's host."""
     told = msgspec.json.encode(Registry(nodes=entries)).decode()
     return joined.nodes({"vps": hosts.facts({"stdout": f"machine=x86_64\njoined={told}"})})
 
 
-def test_a_node_that_joined_stays_with_the_broker_and_all_agents(tmp_path: Any) -> None:
+def test_playbook_keeps_joined_nodes_in_broker_passwords_and_roster(tmp_path: Any) -> None:
     fleet = sound({"vps": {"vagus_controller_settings": JOIN}})
     assert made.mistakes(fleet) == []
     kept = _secrets(fleet)
@@ -465,14 +467,14 @@ def test_a_node_that_joined_stays_with_the_broker_and_all_agents(tmp_path: Any) 
     config = load(tmp_path / "agent.toml")
     assert config.roster is not None
     assert config.paths[1].endpoint == "203.0.113.7:51820"
-    # Another controller may have to lead nodes that it was never told of.
+    # A second controller may have to lead nodes that are not in the inventory, so its node list stays empty.
     other = sound(
         {name: {"vagus_controller_settings": JOIN} for name in ("vps", "tokyo")}, vagus_controllers=["vps", "tokyo"]
     )
     assert tomllib.loads(plan.host_plan(other, other.hosts["tokyo"], kept, "")["controller"]["toml"])["nodes"] == []
 
 
-def test_what_would_harm_a_node_that_joined_is_told() -> None:
+def test_address_clash_or_key_rotation_affecting_joined_node_is_reported() -> None:
     fleet = sound({"austin": {"vagus_service_addresses": ["10.99.0.5"]}})
     assert list(joined.problems(_joined(OSAKA), fleet, rotates=True)) == [
         f"austin: 10.99.0.5 is already used by osaka, which was {wording.JOINED}",
@@ -481,7 +483,7 @@ def test_what_would_harm_a_node_that_joined_is_told() -> None:
     ]
 
 
-def test_what_vagusctl_exports_is_an_inventory_and_the_node_keeps_its_password() -> None:
+def test_exported_node_is_valid_inventory_and_keeps_its_password() -> None:
     added = AddedView(
         name=OSAKA.name,
         site=OSAKA.site,
@@ -503,16 +505,16 @@ def test_what_vagusctl_exports_is_an_inventory_and_the_node_keeps_its_password()
     assert list(joined.problems(_joined(OSAKA), fleet, rotates=True)) == []
 
 
-# --- documents -------------------------------------------------------------------------------------------------------
+# --- Documentation ---------------------------------------------------------------------------------------------------
 
 
-def test_every_variable_is_in_the_documents_as_the_roles_declare_it() -> None:
+def test_documented_variables_match_the_role_declarations() -> None:
     text = (REPOSITORY / "docs/ansible.md").read_text()
     told = text[text.index(table.BEGIN) : text.index(table.END) + len(table.END)]
     assert told == table.table(list(KNOWN.values())), "python3 -m vagus_inventory.table, in ansible/plugins, makes it"
 
 
-def test_the_example_uses_no_variable_in_vain() -> None:
+def test_example_inventory_uses_only_declared_variables() -> None:
     _, given = example()
     assert {name for theirs in given.values() for name in theirs} <= set(KNOWN)
 
@@ -526,7 +528,7 @@ def test_roles_use_declared_variables_only() -> None:
     assert used
 
 
-def test_settings_are_read_as_typed_and_an_unknown_site_is_a_warning() -> None:
+def test_human_readable_settings_are_accepted_and_unknown_site_warns() -> None:
     typed = {
         "failover": {"windows": [{"at": "Sunday 10pm–2am", "reason": "updates", "scope": "node", "target": "VPS"}]},
         "thresholds": [{"scope": "site", "target": site, "disk_used": 0.9} for site in ("new york", "new yrok")],

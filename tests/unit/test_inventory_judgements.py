@@ -1,4 +1,4 @@
-"""What playbooks make of Tailscale's and the controller's answers."""
+"""Tests how the playbooks interpret responses from Tailscale and from the controller."""
 
 from __future__ import annotations
 
@@ -21,29 +21,29 @@ OWN = ["10.99.0.1/32"]
 NOTHING: dict[str, list[str]] = {"set": [], "missing": [], "person": []}
 
 
-def test_nothing_is_said_of_a_tailscale_that_does_all() -> None:
+def test_correctly_configured_tailscale_needs_no_changes() -> None:
     assert tailscale.judge(GOOD, RUNNING, OWN, []) == NOTHING
 
 
-def test_what_others_advertise_stays_when_ours_is_added() -> None:
+def test_existing_advertised_routes_are_kept_when_adding_ours() -> None:
     told = tailscale.judge(GOOD | {"AdvertiseRoutes": ["192.168.1.0/24"]}, RUNNING, OWN, ["192.168.30.0/24"])
     assert told["set"] == ["--advertise-routes=192.168.1.0/24,10.99.0.1/32,192.168.30.0/24"]
     assert "approve 10.99.0.1/32, 192.168.30.0/24" in told["person"][0]
 
 
-def test_routes_of_others_must_be_accepted() -> None:
+def test_accept_routes_is_turned_on_when_disabled() -> None:
     assert tailscale.judge(GOOD | {"RouteAll": False}, RUNNING, OWN, [])["set"] == ["--accept-routes=true"]
 
 
-def test_what_is_not_approved_is_a_persons_to_do() -> None:
+def test_operator_is_asked_to_approve_unapproved_routes() -> None:
     told = tailscale.judge(GOOD, {"BackendState": "Running", "Self": {"AllowedIPs": ["100.64.0.1/32"]}}, OWN, [])
     assert told["set"] == []
     assert told["person"][0].startswith("approve 10.99.0.1/32: in the admin console under Machines")
     assert "headscale" in told["person"][0]
 
 
-def test_headscale_keeps_what_is_approved_already() -> None:
-    """Its command replaces the whole list."""
+def test_headscale_approval_command_includes_already_approved_routes() -> None:
+    """Headscale's approval command replaces the whole list of approved routes."""
     prefs = GOOD | {"AdvertiseRoutes": ["192.168.1.0/24", "172.16.0.0/12", "10.99.0.1/32"]}
     status = {"BackendState": "Running", "Self": {"AllowedIPs": ["100.64.0.1/32", "192.168.1.0/24"]}}
     [told] = tailscale.judge(prefs, status, OWN, [])["person"]
@@ -51,7 +51,7 @@ def test_headscale_keeps_what_is_approved_already() -> None:
     assert "--routes 192.168.1.0/24,10.99.0.1/32`" in told
 
 
-def test_a_fleet_on_tailscales_own_addresses_needs_nothing_of_it() -> None:
+def test_fleet_using_tailscale_addresses_needs_no_route_settings() -> None:
     prefs, own = GOOD | {"RouteAll": False}, ["100.64.0.1/32"]
     assert tailscale.judge(prefs, RUNNING, own, [], ["100.64.0.2"], True) == NOTHING
     assert tailscale.judge(prefs, RUNNING, own, [], ["192.168.30.0/24"], True)["set"] == ["--accept-routes=true"]
@@ -62,7 +62,7 @@ def test_another_machines_tailscale_address_is_refused() -> None:
     assert "100.64.0.9/32 is not this node's Tailscale address, which is 100.64.0.1" in wrong
 
 
-def test_tailscales_firewall_is_named_and_its_mode_never_changed() -> None:
+def test_tailscale_firewall_conflict_is_reported_without_changing_its_mode() -> None:
     told = tailscale.judge(GOOD, RUNNING, ["100.64.0.1/32"], [])
     assert told["set"] == []
     assert "vagus_cluster_manage" in told["person"][0]
@@ -71,7 +71,7 @@ def test_tailscales_firewall_is_named_and_its_mode_never_changed() -> None:
     assert tailscale.judge(GOOD | {"NetfilterMode": 1}, RUNNING, ["100.64.0.1/32"], []) == NOTHING
 
 
-def test_the_shipped_inventory_keeps_tailscales_addresses_and_others_change_nothing_unasked() -> None:
+def test_only_shipped_inventory_uses_tailscale_addresses_and_manages_cluster() -> None:
     shipped, problems = fleet.read(*example(SHIPPED), KNOWN)
     assert problems + settings.mistakes(shipped) == []
     for node in shipped.nodes:
@@ -89,18 +89,18 @@ def test_the_shipped_inventory_keeps_tailscales_addresses_and_others_change_noth
         ("", "Tailscale is not running: its state is nothing; systemctl status tailscaled"),
     ],
 )
-def test_nothing_is_set_on_a_tailscale_that_does_not_run(state: str, told: str) -> None:
+def test_no_options_are_set_while_tailscale_is_not_running(state: str, told: str) -> None:
     assert tailscale.judge({}, {"BackendState": state}, OWN, []) == NOTHING | {"person": [told]}
 
 
-def test_uninstall_withdraws_what_is_ours_alone() -> None:
+def test_uninstall_withdraws_only_routes_added_by_vagus() -> None:
     prefs = {"AdvertiseRoutes": ["192.168.1.0/24", "10.99.0.1/32"]}
     assert tailscale.without(prefs, OWN, []) == "--advertise-routes=192.168.1.0/24"
     assert tailscale.without({"AdvertiseRoutes": OWN}, OWN, []) == "--advertise-routes="
     assert tailscale.without({"AdvertiseRoutes": None}, OWN, []) == ""
 
 
-# --- the controller --------------------------------------------------------------------------------------------------
+# --- Responses from the controller -----------------------------------------------------------------------------------
 
 
 def node(name: str, **changes: Any) -> dict[str, Any]:
@@ -108,7 +108,7 @@ def node(name: str, **changes: Any) -> dict[str, Any]:
     return {"name": name, "online": True, "liveness": liveness, "report": {}} | changes
 
 
-def test_who_does_not_report_is_told() -> None:
+def test_nodes_that_are_not_reporting_are_listed() -> None:
     silent = node("berlin", liveness={"state": "silent", "reason": "for 12 s"})
     assert calm.silent([node("tokyo"), silent], ["tokyo", "austin", "berlin"]) == [
         "austin has never reported",
@@ -137,7 +137,7 @@ def pair(**changes: Any) -> dict[str, Any]:
         ({"nodes": [node("tokyo", online=False)]}, [], ["tokyo is fresh: reports"]),
     ],
 )
-def test_keys_are_changed_in_a_calm_fleet_only(fleet: dict[str, Any], plans: list[Any], told: list[str]) -> None:
+def test_key_rotation_requires_a_stable_fleet(fleet: dict[str, Any], plans: list[Any], told: list[str]) -> None:
     whole = {"nodes": [node("tokyo")], "pauses": [], "pairs": [pair()]} | fleet
     assert calm.hindrances(whole, plans) == told
 
@@ -157,7 +157,7 @@ def _slurped(text: str) -> dict[str, str]:
     return {"content": base64.b64encode(text.encode()).decode()}
 
 
-def test_an_agent_is_restarted_only_for_what_a_reload_cannot_do() -> None:
+def test_agent_is_restarted_only_when_reload_is_not_enough() -> None:
     before = _slurped(_agent())
     assert not reload.needs_restart(before, _agent(vagus_agent_settings={"probe": {"burst": 6}}), "agent")
     assert not reload.needs_restart(before, _agent(vagus_site="Osaka"), "agent")
@@ -166,7 +166,7 @@ def test_an_agent_is_restarted_only_for_what_a_reload_cannot_do() -> None:
     assert reload.needs_restart(_slurped("nonsense"), _agent(), "agent")
 
 
-def test_a_controller_is_restarted_only_for_what_a_reload_cannot_do() -> None:
+def test_controller_is_restarted_only_when_reload_is_not_enough() -> None:
     before = _slurped(_controller())
     live = {"failover": {"mode": "auto"}, "liveness": {"late_intervals": 3.0}}
     assert not reload.needs_restart(before, _controller(vagus_controller_settings=live), "controller")

@@ -1,4 +1,4 @@
-"""Inventories as Ansible itself reads them, from the shipped example on: what users write, and what comes of it."""
+"""Tests inventories as Ansible's own loader reads them: the shipped example and the variations that users write."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from unit.inventory_samples import EXAMPLE, REPOSITORY
 
 
 def changed(tmp_path: Path, old: str, new: str) -> Path:
-    """The example with another line in its hosts."""
+    """Copy the example inventory, replace `old` with `new` in its hosts.yml, and return the copy's path."""
     inventory = shutil.copytree(EXAMPLE, tmp_path / "inventory")
     hosts = inventory / "hosts.yml"
     assert old in hosts.read_text()
@@ -44,7 +44,7 @@ def agent(inventory: Path, host: str) -> Mapping[str, Any]:
     return tomllib.loads(Control(inventory).act("plan", on=host)["node"]["toml"])
 
 
-def test_the_example_gets_its_secrets_and_keeps_them(tmp_path: Path) -> None:
+def test_secrets_are_generated_once_for_the_example_inventory(tmp_path: Path) -> None:
     inventory = shutil.copytree(EXAMPLE, tmp_path / "inventory")
     done = Control(inventory).act("secrets")
     assert done["changed"]
@@ -53,7 +53,7 @@ def test_the_example_gets_its_secrets_and_keeps_them(tmp_path: Path) -> None:
     assert not Control(inventory).act("secrets")["changed"]
 
 
-def test_every_host_of_the_example_gets_its_plan_and_its_next_keys(tmp_path: Path) -> None:
+def test_example_inventory_supports_host_plans_and_key_rotation(tmp_path: Path) -> None:
     control = Control(shutil.copytree(EXAMPLE, tmp_path / "inventory"))
     for host in ("tokyo", "austin", "berlin", "vps"):
         assert control.act("plan", on=host)["node"]["name"] == host
@@ -65,26 +65,26 @@ def test_every_host_of_the_example_gets_its_plan_and_its_next_keys(tmp_path: Pat
     assert "next" not in kept
 
 
-# --- YAML's traps ----------------------------------------------------------------------------------------------------
+# --- YAML pitfalls ---------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("text", ["0123", "12:30", "no", "off", "2026-12-18", "1e3", "1.10", "7", "0x1F", "Küche / 1."])
-def test_a_text_is_what_was_written(text: str, tmp_path: Path) -> None:
+def test_string_variable_is_not_coerced_by_yaml(text: str, tmp_path: Path) -> None:
     assert agent(changed(tmp_path, "vagus_site: Austin", f"vagus_site: {text}"), "austin")["site"] == text
 
 
-def test_nodes_have_their_names_whatever_else_is_wrong(tmp_path: Path) -> None:
-    """A rollback must not wait for a sound inventory."""
+def test_node_names_are_available_from_an_invalid_inventory(tmp_path: Path) -> None:
+    """A rollback needs the node names and must work even if the inventory has errors."""
     control = Control(changed(tmp_path, "vagus_site: Austin", "vagus_node_name: 0123\n      vagus_colour: red"))
     assert problems(control)
     assert control.act("names")["names"] == {"tokyo": "tokyo", "austin": "0123", "berlin": "berlin", "vps": "vps"}
 
 
-def test_nothing_is_what_was_left_out(tmp_path: Path) -> None:
+def test_null_variable_is_treated_as_unset(tmp_path: Path) -> None:
     assert agent(changed(tmp_path, "vagus_site: Austin", "vagus_site: null"), "austin")["site"] == ""
 
 
-def test_a_text_that_may_be_two_is_refused_with_what_to_write(tmp_path: Path) -> None:
+def test_ambiguous_yaml_number_is_refused_with_quoting_hint(tmp_path: Path) -> None:
     inventory = changed(tmp_path, "vagus_site: Austin", "vagus_site: 0123")
     (inventory / "host_vars").mkdir()
     (inventory / "host_vars/tokyo.yml").write_text("vagus_site: 83\n")
@@ -95,7 +95,7 @@ def test_a_text_that_may_be_two_is_refused_with_what_to_write(tmp_path: Path) ->
     ]
 
 
-def test_settings_are_read_as_the_agent_means_them(tmp_path: Path) -> None:
+def test_agent_settings_are_converted_to_the_types_the_agent_expects(tmp_path: Path) -> None:
     settings = """vagus_agent_settings:
         reflex: off
         automatic: "yes"
@@ -115,7 +115,7 @@ def test_settings_are_read_as_the_agent_means_them(tmp_path: Path) -> None:
     assert "etcd" not in told
 
 
-# --- inventories of other shapes -------------------------------------------------------------------------------------
+# --- Other inventory formats -----------------------------------------------------------------------------------------
 
 ADDRESSES = """\
 [master]
@@ -146,8 +146,8 @@ vagus_controller_settings={"failover": {"mode": "recommend", "adopt_reflex": fal
 """
 
 
-def test_an_ini_file_with_groups_of_its_own_and_addresses_for_names(tmp_path: Path) -> None:
-    """An INI file has texts and Python's literals, and `deskpi2.local` is a name as any other."""
+def test_ini_inventory_with_child_groups_and_ip_host_names_works(tmp_path: Path) -> None:
+    """INI values are strings or Python literals, and `deskpi2.local` is an ordinary node name."""
     inventory = tmp_path / "hosts"
     inventory.write_text(ADDRESSES)
     assert problems(Control(inventory)) == []
@@ -170,8 +170,8 @@ def test_an_ini_file_with_groups_of_its_own_and_addresses_for_names(tmp_path: Pa
     assert controller["failover"] == {"mode": "recommend", "adopt_reflex": False}
 
 
-def test_all_mistakes_are_told_at_once_whatever_they_are(tmp_path: Path) -> None:
-    """A wrong type, a name that is none, a setting, a template and a clash of two hosts, each with its remedy."""
+def test_inventory_errors_of_different_kinds_are_reported_together(tmp_path: Path) -> None:
+    """Covers wrong types, an invalid name, an unknown setting, a broken template and an address clash."""
     inventory = tmp_path / "hosts.yml"
     hosts = yaml.safe_load((EXAMPLE / "hosts.yml").read_text())
     nodes = hosts["vagus_nodes"]["hosts"]
@@ -200,7 +200,7 @@ def test_all_mistakes_are_told_at_once_whatever_they_are(tmp_path: Path) -> None
     assert len(told) == 9
 
 
-def test_a_vaulted_value_is_a_value(tmp_path: Path) -> None:
+def test_vault_encrypted_variable_is_decrypted_and_used(tmp_path: Path) -> None:
     password = tmp_path / "password"
     password.write_text("correct")
     vaulted = VaultLib([("default", VaultSecret(b"correct"))]).encrypt("Austin, Texas").decode()
@@ -209,7 +209,7 @@ def test_a_vaulted_value_is_a_value(tmp_path: Path) -> None:
     [problem] = problems(Control(inventory))
     assert problem.startswith("austin: vagus_agent_settings: ")
 
-    # Only a run of Ansible's own has its vault.
+    # The vault is only unlocked in a real Ansible run.
     ansible = [
         str(Path(sys.executable).with_name("ansible")),
         "-i",
@@ -229,11 +229,11 @@ def test_a_vaulted_value_is_a_value(tmp_path: Path) -> None:
     assert 'site = "Austin, Texas"' in done.stdout
 
 
-# --- the secrets file's place ----------------------------------------------------------------------------------------
+# --- Location of the secrets file ------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("source", ["", "hosts.yml"])
-def test_the_secrets_are_no_inventory_and_stay_out_of_a_repository(source: str, tmp_path: Path) -> None:
+def test_secrets_file_is_ignored_by_inventory_loader_and_git(source: str, tmp_path: Path) -> None:
     inventory = shutil.copytree(EXAMPLE, tmp_path / "inventory")
     before = Control(inventory / source).inventory.groups
     file = Path(Control(inventory / source).act("secrets")["file"])
@@ -246,7 +246,7 @@ def test_the_secrets_are_no_inventory_and_stay_out_of_a_repository(source: str, 
     assert added.split() == ["group_vars/all.yml", "hosts.yml"]
 
 
-def test_a_file_of_release_0_1_stays_where_it_is(tmp_path: Path) -> None:
+def test_secrets_file_from_release_0_1_stays_in_place(tmp_path: Path) -> None:
     inventory = shutil.copytree(EXAMPLE, tmp_path / "inventory")
     new = Path(Control(inventory).act("secrets")["file"])
     old = new.rename(inventory / "vagus-secrets.yml")
@@ -259,7 +259,7 @@ def test_a_file_of_release_0_1_stays_where_it_is(tmp_path: Path) -> None:
         Control(inventory).act("plan")
 
 
-def test_a_place_of_ones_own_is_made_and_a_link_stays_one(tmp_path: Path) -> None:
+def test_custom_secrets_path_is_created_and_symlink_is_preserved(tmp_path: Path) -> None:
     inventory = shutil.copytree(EXAMPLE, tmp_path / "inventory")
     extra = ['{"vagus_secrets_file": "../private/home.yml"}']
     assert Path(Control(inventory, extra=extra).act("secrets")["file"]).resolve() == tmp_path / "private/home.yml"
@@ -270,13 +270,13 @@ def test_a_place_of_ones_own_is_made_and_a_link_stays_one(tmp_path: Path) -> Non
     assert "next:" in (tmp_path / "private/home.yml").read_text()
 
 
-def test_a_rehearsal_writes_nothing(tmp_path: Path) -> None:
+def test_check_mode_writes_no_secrets_file(tmp_path: Path) -> None:
     inventory = shutil.copytree(EXAMPLE, tmp_path / "inventory")
     assert Control(inventory, check=True).act("secrets")["changed"]
     assert sorted(path.name for path in inventory.iterdir()) == ["group_vars", "hosts.yml"]
 
 
-# --- inventories that Ansible cannot read ----------------------------------------------------------------------------
+# --- Inventories that Ansible cannot parse ---------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -286,8 +286,8 @@ def test_a_rehearsal_writes_nothing(tmp_path: Path) -> None:
         pytest.param("hosts", "[node]\n", "[node]\npi7 vagus_site Garage\n", id="a variable without ="),
     ],
 )
-def test_a_part_of_an_inventory_is_none(name: str, old: str, new: str, tmp_path: Path) -> None:
-    """Ansible warns, and goes on with the hosts before the mistake: the others would lose their peers."""
+def test_partly_parsed_inventory_is_refused(name: str, old: str, new: str, tmp_path: Path) -> None:
+    """Ansible would only warn and skip the hosts after the error, so the other nodes would lose those peers."""
     text = ADDRESSES if name == "hosts" else (EXAMPLE / name).read_text()
     assert old in text
     (tmp_path / name).write_text(text.replace(old, new))
@@ -298,13 +298,13 @@ def test_a_part_of_an_inventory_is_none(name: str, old: str, new: str, tmp_path:
 
 
 @pytest.mark.parametrize("given", ["1,50%", "[1, 50%]", ["1", "50%"], [1, "50%"]])
-def test_a_play_has_its_batches_as_the_preflight_reads_them(given: Any) -> None:
-    """`-e vagus_rollout_batches=1,50%` is a text."""
+def test_rollout_batches_filter_accepts_strings_and_lists(given: Any) -> None:
+    """Ansible passes `-e vagus_rollout_batches=1,50%` as a single string."""
     filters = runpy.run_path(str(REPOSITORY / "ansible/plugins/filter/vagus.py"))["FilterModule"]().filters()
     assert filters["vagus_batches"](given) == ["1", "50%"]
 
 
-def test_a_host_that_cannot_be_reached_is_told_with_a_likely_cause(tmp_path: Path) -> None:
+def test_unreachable_host_error_points_out_misspelled_variable(tmp_path: Path) -> None:
     inventory = changed(tmp_path, "ansible_host: austin.example.org", "ansible-host: austin.example.org")
     control = Control(inventory)
     said = {"unreachable": True, "msg": "Task failed: Failed to connect to the host via ssh: no such name: austin"}

@@ -1,4 +1,6 @@
-"""The fleet's secrets: made once, never changed by chance, and the same keys that controller and broker would make."""
+"""Tests that the fleet's secrets are generated once, never change by accident, and match what controller and broker
+would derive.
+"""
 
 from __future__ import annotations
 
@@ -34,13 +36,13 @@ def made(kept: dict[str, Any] | None = None, **changes: Any) -> tuple[secrets.Se
     return secrets.completed(kept or {}, **(wanted | changes))
 
 
-def test_what_is_there_is_never_changed() -> None:
+def test_existing_secrets_are_never_regenerated() -> None:
     first, told = made()
     assert told
     assert made(first) == (first, [])
 
 
-def test_a_new_node_adds_what_is_its_own() -> None:
+def test_new_node_adds_only_its_own_password_and_key() -> None:
     first, _ = made()
     second, told = made(first, users=[*USERS, "berlin"], tunnels=["tokyo", "austin", "berlin"])
     assert told == ["password of berlin", "WireGuard key of berlin"]
@@ -50,7 +52,7 @@ def test_a_new_node_adds_what_is_its_own() -> None:
     assert len(set(second["passwords"].values())) == 4
 
 
-def test_a_new_address_of_the_broker_renews_its_certificate_by_the_same_authority() -> None:
+def test_new_broker_address_renews_certificate_with_the_same_ca() -> None:
     first, _ = made()
     second, told = made(first, hosts=[*HOSTS, "198.51.100.1"])
     assert second["ca"] == first["ca"]
@@ -58,11 +60,11 @@ def test_a_new_address_of_the_broker_renews_its_certificate_by_the_same_authorit
     assert told == ["certificate of the broker for 198.51.100.1, 203.0.113.7, broker.example.org, fd88::4"]
 
 
-def test_no_authority_where_the_certificate_is_given() -> None:
+def test_no_ca_is_generated_when_user_supplies_the_certificate() -> None:
     assert not {"ca", "broker"} & set(made(hosts=None)[0])
 
 
-def test_node_keys_are_those_that_the_controller_prints(tmp_path: Path) -> None:
+def test_node_keys_match_those_from_the_controller_command(tmp_path: Path) -> None:
     whole, _ = made()
     (tmp_path / "fleet.key").write_text(whole["fleet_key"] + "\n")
     (tmp_path / "fleet.key").chmod(0o600)
@@ -72,14 +74,14 @@ def test_node_keys_are_those_that_the_controller_prints(tmp_path: Path) -> None:
     assert all(f'{name} = "{key}"' in printed for name, key in secrets.node_keys(whole, "tokyo").items())
 
 
-def test_public_keys_are_those_of_wireguard() -> None:
+def test_wireguard_public_key_matches_rfc_7748_test_vector() -> None:
     # RFC 7748, 6.1: Alice's keys.
     private = bytes.fromhex("77076d0a7318a57d3c16c17251b26645df4c2f87ebc0992ab177fba51db92c2a")
     public = bytes.fromhex("8520f0098930a754748b7ddcb43ef75a0dbf3a0d26381af4eba4a98eaa9b4e6a")
     assert secrets.public_key(base64.b64encode(private).decode()) == base64.b64encode(public).decode()
 
 
-def test_the_same_secrets_make_the_same_password_file() -> None:
+def test_broker_password_hash_is_deterministic_and_salted_per_user() -> None:
     line = mosquitto.password_line("tokyo", "secret")
     assert line == mosquitto.password_line("tokyo", "secret")
     assert line.startswith("tokyo:$7$101$")
@@ -101,16 +103,16 @@ def test_the_same_secrets_make_the_same_password_file() -> None:
         ({"next": ["x"]}, "next: must be a table"),
     ],
 )
-def test_a_damaged_secret_is_told_and_not_shown(wrong: dict[str, Any], told: str) -> None:
+def test_malformed_secret_is_reported_by_its_key(wrong: dict[str, Any], told: str) -> None:
     problems = secrets.mistakes(made()[0] | wrong)
     assert len(problems) == 1
     assert problems[0].startswith(told)
 
 
-# --- certificates ----------------------------------------------------------------------------------------------------
+# --- Certificates ----------------------------------------------------------------------------------------------------
 
 
-def test_openssl_believes_the_broker_by_its_authority_and_its_names() -> None:
+def test_broker_certificate_is_signed_by_ca_and_lists_all_hosts() -> None:
     whole, _ = made()
     assert certificates.hosts_of(whole["broker"]["certificate"]) == certificates.sorted_hosts(HOSTS)
     context = ssl.create_default_context(cadata=whole["ca"]["certificate"])
@@ -119,15 +121,15 @@ def test_openssl_believes_the_broker_by_its_authority_and_its_names() -> None:
     x509.load_pem_x509_certificate(whole["broker"]["certificate"].encode()).verify_directly_issued_by(ca)
 
 
-def test_a_clock_of_the_past_still_believes_it() -> None:
-    """A Pi without a clock battery boots at the time of its image."""
+def test_certificates_are_valid_on_a_clock_set_years_back() -> None:
+    """A Pi has no battery-backed clock, so it boots with the date of its OS image."""
     whole, _ = made()
     for name in ("ca", "broker"):
         certificate = x509.load_pem_x509_certificate(whole[name]["certificate"].encode())
         assert certificate.not_valid_before_utc < datetime.datetime(2015, 1, 1, tzinfo=datetime.UTC)
 
 
-def test_no_certificate_is_for_nobody() -> None:
+def test_invalid_certificate_covers_no_hosts() -> None:
     assert certificates.hosts_of("rubbish") == []
 
 
@@ -135,7 +137,7 @@ NOW = datetime.datetime(2027, 1, 1, tzinfo=datetime.UTC)
 
 
 def judged(given: dict[str, str], hosts: list[str] = HOSTS, **changes: str) -> list[str]:
-    """What is said of a certificate with its key and authority; those that are not `given` fit."""
+    """Return the errors for a certificate, key and CA. Any of the three that is not passed in is valid."""
     whole, _ = made()
     texts = {**whole["broker"], "ca": whole["ca"]["certificate"]} | given | changes
     return certificates.mistakes(**texts, hosts=hosts, now=NOW)
@@ -146,18 +148,18 @@ def encrypted(key: str) -> str:
     return loaded.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, BestAvailableEncryption(b"secret")).decode()
 
 
-def test_a_given_certificate_that_fits_is_not_spoken_of() -> None:
+def test_valid_user_certificate_produces_no_errors() -> None:
     assert judged({}) == []
     assert judged({}, ["BROKER.example.org"]) == []
 
 
-def test_a_chain_is_judged_by_its_last_certificate() -> None:
+def test_certificate_chain_including_the_ca_is_accepted() -> None:
     whole, _ = made()
     chain = whole["broker"]["certificate"] + whole["ca"]["certificate"]
     assert judged({"certificate": chain, "key": whole["broker"]["key"], "ca": whole["ca"]["certificate"]}) == []
 
 
-def test_a_star_is_for_one_label() -> None:
+def test_wildcard_certificate_matches_exactly_one_dns_label() -> None:
     ca = authority.authority()
     given = {**authority.server(ca, ["*.example.org"]), "ca": ca["certificate"]}
     assert judged(given, ["a.example.org"]) == []
@@ -167,7 +169,7 @@ def test_a_star_is_for_one_label() -> None:
         )
 
 
-def test_what_is_wrong_with_a_given_certificate_is_told_by_its_variable() -> None:
+def test_user_certificate_error_names_the_inventory_variable() -> None:
     other, _ = made()
     assert judged({}, certificate="x") == ["vagus_broker_certificate_file: contains no PEM certificate"]
     assert judged({}, key="x", ca="x") == [
@@ -185,7 +187,7 @@ def test_what_is_wrong_with_a_given_certificate_is_told_by_its_variable() -> Non
     ]
 
 
-def test_a_given_certificate_that_has_ended_is_told() -> None:
+def test_expired_user_certificate_is_reported() -> None:
     whole, _ = made()
     texts = {**whole["broker"], "ca": whole["ca"]["certificate"]}
     late = datetime.datetime(2100, 1, 1, tzinfo=datetime.UTC)
@@ -194,10 +196,10 @@ def test_a_given_certificate_that_has_ended_is_told() -> None:
     ]
 
 
-# --- a change of keys ------------------------------------------------------------------------------------------------
+# --- Key rotation ----------------------------------------------------------------------------------------------------
 
 
-def test_keys_to_come_stand_beside_those_in_force_until_they_are_promoted() -> None:
+def test_staged_keys_do_not_replace_active_keys_until_promoted() -> None:
     first, _ = made()
     coming, told = secrets.staged(first, USERS, os.urandom)
     assert told == ["next fleet key", *(f"next password of {user}" for user in USERS)]
@@ -211,13 +213,13 @@ def test_keys_to_come_stand_beside_those_in_force_until_they_are_promoted() -> N
     assert secrets.mistakes(coming) == secrets.mistakes(whole) == []
 
 
-def test_an_interrupted_change_goes_on_with_the_same_keys() -> None:
+def test_interrupted_key_rotation_reuses_the_staged_keys() -> None:
     coming, _ = secrets.staged(made()[0], USERS, os.urandom)
     assert secrets.staged(coming, USERS, os.urandom) == (coming, [])
 
 
-def test_an_interrupted_change_is_taken_up_where_its_files_are_there_already() -> None:
-    """What a daemon still runs by, nobody sees in its files: whether they changed just now decides nothing."""
+def test_key_rotation_reloads_services_even_if_files_are_unchanged() -> None:
+    """After an interrupted rotation, a daemon may still use the old keys although its files are already up to date."""
     plays = yaml.safe_load((Path(__file__).parents[2] / "ansible/rotate-keys.yml").read_text())
     tasks = {task["name"]: task for play in plays for task in play.get("tasks", [])}
     for name in ("The broker loads the new passwords", "Switch to the new fleet key"):
@@ -225,16 +227,16 @@ def test_an_interrupted_change_is_taken_up_where_its_files_are_there_already() -
         assert "changed" not in str(tasks[name].get("vars"))
 
 
-def test_after_the_passwords_are_in_force_none_is_made_again_for_the_rest_of_the_change() -> None:
+def test_promoting_passwords_twice_changes_nothing() -> None:
     coming, _ = secrets.staged(made()[0], USERS, os.urandom)
     half = secrets.with_next(coming, ["passwords"])
     assert secrets.with_next(half, ["passwords"]) == half
 
 
-# --- the file --------------------------------------------------------------------------------------------------------
+# --- The secrets file ------------------------------------------------------------------------------------------------
 
 
-def test_the_file_is_private_and_comes_back_as_it_was(tmp_path: Path) -> None:
+def test_secrets_file_is_private_and_round_trips(tmp_path: Path) -> None:
     file, (whole, _) = tmp_path / "vagus-secrets.yml", made()
     secret_file.write(file, whole, None)
     assert stat.S_IMODE(file.stat().st_mode) == 0o600
@@ -242,7 +244,7 @@ def test_the_file_is_private_and_comes_back_as_it_was(tmp_path: Path) -> None:
     assert [path.name for path in tmp_path.iterdir()] == [file.name]
 
 
-def test_an_encrypted_file_stays_encrypted(tmp_path: Path) -> None:
+def test_vault_encrypted_secrets_file_stays_encrypted(tmp_path: Path) -> None:
     class Vault:
         def encrypt(self, plaintext: str) -> bytes:
             return b"$ANSIBLE_VAULT;" + plaintext.encode()[::-1]
@@ -253,7 +255,7 @@ def test_an_encrypted_file_stays_encrypted(tmp_path: Path) -> None:
     assert b"fleet_key" not in file.read_bytes()
 
 
-def test_a_file_that_others_may_read_is_refused(tmp_path: Path) -> None:
+def test_secrets_file_readable_by_others_is_refused(tmp_path: Path) -> None:
     file = tmp_path / "vagus-secrets.yml"
     file.write_text("fleet_key: x\n")
     file.chmod(0o644)
@@ -265,13 +267,13 @@ def test_a_file_that_others_may_read_is_refused(tmp_path: Path) -> None:
     ("content", "told"),
     [("a: [", "is not valid YAML"), ("- a", "must be a table"), ("fleet_key: !vault |\n  x", "is not valid YAML")],
 )
-def test_a_file_that_is_none_is_told(content: str, told: str, tmp_path: Path) -> None:
+def test_unparsable_secrets_file_is_reported(content: str, told: str, tmp_path: Path) -> None:
     with pytest.raises(secret_file.Unusable, match=told):
         secret_file.parsed(tmp_path / "x", content)
 
 
 @pytest.mark.parametrize("name", ["fleet_key", "passwords", "wireguard", "ca", "broker", "operator_password"])
-def test_what_was_taken_out_of_the_file_is_made_anew_though_its_name_stays(name: str, tmp_path: Path) -> None:
+def test_secret_set_to_null_is_regenerated(name: str, tmp_path: Path) -> None:
     first, _ = made()
     file = tmp_path / "vagus-secrets.yml"
     secret_file.write(file, first | {name: None, "next": None}, None)
@@ -283,11 +285,11 @@ def test_what_was_taken_out_of_the_file_is_made_anew_though_its_name_stays(name:
     assert "next" not in second
 
 
-def test_no_file_holds_nothing(tmp_path: Path) -> None:
+def test_missing_secrets_file_reads_as_empty(tmp_path: Path) -> None:
     assert secret_file.parsed(tmp_path, secret_file.text(tmp_path / "none")) == {}
 
 
-def test_passwords_differ_and_are_long() -> None:
+def test_generated_passwords_are_unique_and_24_characters_long() -> None:
     passwords = list(made()[0]["passwords"].values())
     assert all(a != b for a, b in itertools.combinations(passwords, 2))
     assert all(len(password) == 24 for password in passwords)

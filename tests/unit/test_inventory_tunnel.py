@@ -1,4 +1,4 @@
-"""The backup tunnel that an inventory gives each agent."""
+"""Tests the backup tunnel settings that an inventory generates for each agent."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def peers(name: str, changes: Mapping[str, Any] = {}) -> dict[str, Any]:
     return {peer["name"]: peer.get("tunnels", {}).get("backup") for peer in tables}
 
 
-def test_homes_know_each_other_and_the_relay() -> None:
+def test_node_behind_nat_gets_tunnel_settings_for_peers_and_relay() -> None:
     key = {name: secrets.public_key(private) for name, private in KEPT["wireguard"].items()}
     assert peers("tokyo") == {
         "vps": {"key": key["vps"], "port": 51820, "endpoint": "203.0.113.7:51820", "relay": True},
@@ -59,7 +59,7 @@ def test_a_listen_port_does_not_depend_on_other_nodes() -> None:
 
 
 @pytest.mark.parametrize("port", [51820, 4500])
-def test_variables_reach_the_tunnel(port: int) -> None:
+def test_port_mtu_and_keepalive_variables_configure_the_tunnel(port: int) -> None:
     changes = {"tokyo": {"vagus_backup_port": port, "vagus_backup_mtu": 1320, "vagus_backup_keepalive": 0}}
     assert path("tokyo", changes)["tunnel"].items() >= {"port": port, "mtu": 1320, "keepalive_s": 0}.items()
     assert peers("vps", changes)["tokyo"]["port"] == port
@@ -73,11 +73,11 @@ def test_variables_reach_the_tunnel(port: int) -> None:
         *(({"ansible_host": other}, None) for other in ("pi.local", "100.64.0.1", "10.99.0.1", "10.88.0.1", "::1")),
     ],
 )
-def test_lan_addresses(variables: dict[str, Any], lan: list[str] | None) -> None:
+def test_lan_addresses_default_to_a_private_ansible_host(variables: dict[str, Any], lan: list[str] | None) -> None:
     assert peers("austin", {"tokyo": variables})["tokyo"].get("lan") == lan
 
 
-def test_the_tunnel_survives_the_users_own_paths_and_peers() -> None:
+def test_tunnel_settings_are_merged_into_user_paths_and_peers() -> None:
     own = {
         "paths": [OVERLAY, {"name": "backup", "interface": "wg-vagus", "metered": True}],
         "peers": [
@@ -107,7 +107,7 @@ def test_malformed_paths_and_peers_are_reported(own: dict[str, Any]) -> None:
     assert {line.split(":")[0] for line in problems + settings.mistakes(fleet)} == {"tokyo"}
 
 
-def test_a_users_own_backup_gets_no_tunnel() -> None:
+def test_unmanaged_backup_network_gets_no_tunnel_settings() -> None:
     assert "tunnel" not in planned("vps", UNMANAGED)
     assert path("vps", UNMANAGED).keys() == {"name", "interface", "networks"}
     assert not any(peers("vps", UNMANAGED).values())
@@ -127,5 +127,5 @@ def test_a_users_own_backup_gets_no_tunnel() -> None:
         ({}, UNMANAGED, "remove"),
     ],
 )
-def test_the_interface_is_recreated_only_when_it_must_be(before: Changes, after: Changes, change: str) -> None:
+def test_tunnel_interface_is_recreated_only_when_necessary(before: Changes, after: Changes, change: str) -> None:
     assert tunnel_change(*(planned("tokyo", each)["node"]["toml"] for each in (before, after))) == change

@@ -1,4 +1,7 @@
-"""Lines that add nodes: valid once and for an hour, for one machine; and what a node that joined is set to."""
+"""Tests join lines, the shell commands that add a node, and the settings that a joining node receives.
+
+The secret token in a join line is valid for one hour and for one machine.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +36,7 @@ def entry(name: str, secret: str, now: float = NOW, **more: Any) -> Entry:
 
 
 def invited(*names: str) -> Registry:
-    """Each with its name as its line's secret."""
+    """Return a registry with a pending invitation for each name. Each invitation uses the name as its secret."""
     found = Registry()
     for name in names:
         found = registry.invite(found, entry(name, name), (), again=False)
@@ -46,24 +49,24 @@ def claim(
     return registry.claim(before, secret, machine, now, networks=NETWORKS, taken=taken, endpoint="", here=here)
 
 
-def test_a_line_works_once_and_its_machine_may_ask_again() -> None:
+def test_join_token_works_for_one_machine_which_may_retry() -> None:
     before = invited("tokyo")
     after, tokyo = claim(before, "tokyo", "m1")
     assert (tokyo.addresses, tokyo.inner, tokyo.joined_at) == (("10.99.0.2", "fd99::2"), ("10.88.0.2",), NOW)
-    # The controller died before it answered, or the answer was lost.
+    # The machine retries because the controller crashed before responding, or the response was lost.
     assert claim(after, "tokyo", "m1", NOW + 60) == (after, tokyo)
     with pytest.raises(Refused, match="already used by another machine, which joined as tokyo"):
         claim(after, "tokyo", "m2")
 
 
-def test_of_two_machines_at_once_one_is_the_node() -> None:
+def test_only_first_of_two_machines_can_claim_a_join_token() -> None:
     after, _ = claim(invited("tokyo"), "tokyo", "m1")
     with pytest.raises(Refused, match="already used"):
         claim(after, "tokyo", "m2")
     assert [each.name for each in after.nodes] == ["tokyo"]
 
 
-def test_a_line_ends_after_an_hour_and_says_so() -> None:
+def test_join_token_expires_after_an_hour() -> None:
     before = invited("tokyo")
     assert registry.expire(before, NOW + VALID_S - 1) is before
     with pytest.raises(Refused, match="has expired"):
@@ -74,17 +77,17 @@ def test_a_line_ends_after_an_hour_and_says_so() -> None:
         claim(after, "tokyo", "m1", NOW + VALID_S + 5)
 
 
-def test_what_has_joined_stays_when_its_line_ends() -> None:
+def test_joined_node_stays_registered_when_its_token_expires() -> None:
     after, tokyo = claim(invited("tokyo"), "tokyo", "m1")
     assert registry.expire(after, NOW + VALID_S).nodes == (replace(tokyo, line=None),)
 
 
-def test_nobody_guesses_a_line() -> None:
+def test_wrong_join_token_is_refused() -> None:
     with pytest.raises(Refused, match="is no longer valid"):
         claim(invited("tokyo"), "berlin", "m1")
 
 
-def test_a_name_is_taken_once() -> None:
+def test_inviting_an_existing_node_name_is_refused() -> None:
     with pytest.raises(Refused, match="choose another name"):
         registry.invite(Registry(), entry("tokyo", "x"), {"tokyo"}, again=False)
     joined, _ = claim(invited("tokyo"), "tokyo", "m1")
@@ -92,7 +95,7 @@ def test_a_name_is_taken_once() -> None:
         registry.invite(joined, entry("tokyo", "x"), {"tokyo"}, again=False)
 
 
-def test_a_newer_line_for_a_node_ends_the_older() -> None:
+def test_new_join_token_invalidates_the_previous_one() -> None:
     after = registry.invite(invited("tokyo"), entry("tokyo", "newer"), {"tokyo"}, again=False)
     with pytest.raises(Refused, match="has a newer line"):
         claim(after, "tokyo", "m1")
@@ -106,7 +109,7 @@ def test_a_node_with_a_new_disk_keeps_its_addresses() -> None:
     assert (found.addresses, found.inner) == (tokyo.addresses, tokyo.inner)
 
 
-def test_a_removed_node_is_gone_with_its_line_until_it_is_added_again() -> None:
+def test_removed_node_cannot_rejoin_until_it_is_invited_again() -> None:
     joined, _ = claim(invited("tokyo"), "tokyo", "m1")
     gone = registry.remove(joined, "tokyo")
     assert (gone.nodes, gone.removed) == ((), ("tokyo",))
@@ -117,7 +120,7 @@ def test_a_removed_node_is_gone_with_its_line_until_it_is_added_again() -> None:
     assert registry.invite(gone, entry("tokyo", "x"), (), again=False).removed == ()
 
 
-def test_each_node_has_addresses_of_its_own_and_the_first_are_the_controllers() -> None:
+def test_nodes_get_unique_addresses_and_controller_host_gets_the_first() -> None:
     found = invited("a", "b", "c", "d")
     found, a = claim(found, "a", "ma", taken={"10.88.0.2"})
     found, b = claim(found, "b", "mb", here=True)
@@ -129,7 +132,7 @@ def test_each_node_has_addresses_of_its_own_and_the_first_are_the_controllers() 
         )
 
 
-def test_the_list_of_nodes_is_kept_and_root_takes_no_strange_names_from_it(tmp_path: Path) -> None:
+def test_node_registry_round_trips_and_rejects_invalid_files(tmp_path: Path) -> None:
     assert book.read(tmp_path) == Registry()
     joined, _ = claim(invited("tokyo"), "tokyo", "m1")
     book.save(tmp_path, joined)
@@ -152,7 +155,7 @@ JOIN = Join(
 
 
 @pytest.mark.parametrize("tailscale", [True, False])
-def test_its_settings_are_sound_and_lead_to_the_broker_over_the_backup_first(tmp_path: Path, tailscale: bool) -> None:
+def test_joined_node_settings_are_valid_and_prefer_broker_via_backup(tmp_path: Path, tailscale: bool) -> None:
     found, austin = claim(invited("austin", "tokyo"), "austin", "m1", here=True)
     _, tokyo = claim(found, "tokyo", "m2")
     tokyo = replace(tokyo, site='A "quoted" \\ site', endpoint="[2001:db8::5]:51820")
@@ -180,7 +183,7 @@ def keeping(before: Registry, secret: str, *own: str, taken: Collection[str] = (
     )
 
 
-def test_a_node_keeps_its_tailscale_addresses_and_brings_new_ones_with_a_new_disk() -> None:
+def test_node_keeps_tailscale_addresses_and_may_change_them_on_rejoin() -> None:
     found, tokyo = keeping(invited("tokyo"), "tokyo", "FD7A:115C:A1E0::7", "192.168.1.5", "junk", "100.70.0.7")
     assert (tokyo.addresses, tokyo.inner) == (("100.70.0.7", "fd7a:115c:a1e0::7"), ("10.88.0.2",))
     for address in ("100.70.0.7", "100.70.0.8"):
@@ -203,7 +206,7 @@ def test_a_machine_without_a_tailscale_address_of_its_own_is_refused(own: tuple[
         keeping(found, "tokyo", *own)
 
 
-def test_only_a_fleet_that_keeps_its_addresses_has_its_cluster_protected(tmp_path: Path) -> None:
+def test_cluster_management_is_enabled_only_with_tailscale_addresses(tmp_path: Path) -> None:
     _, tokyo = keeping(invited("tokyo"), "tokyo", "100.70.0.7")
     tokyo = replace(tokyo, endpoint="203.0.113.7:51822")
     for join, expected in ((KEEP, EVERYTHING), (JOIN, Cluster())):
@@ -213,12 +216,12 @@ def test_only_a_fleet_that_keeps_its_addresses_has_its_cluster_protected(tmp_pat
         assert (config.cluster, config.paths[-1].tunnel.port) == (expected, 51822)
 
 
-def test_a_secret_is_kept_as_its_hash_alone() -> None:
+def test_join_secret_is_stored_only_as_a_hash() -> None:
     assert registry.digest("s") == hashlib.sha256(b"s").hexdigest()
     assert "tokyo-secret" not in repr(registry.invite(Registry(), entry("tokyo", "tokyo-secret"), (), again=False))
 
 
-def test_nodes_behind_nat_have_a_listen_port_each() -> None:
+def test_each_node_behind_nat_gets_a_different_listen_port() -> None:
     def port(number: int, endpoint: str = "") -> int:
         node = Entry(name="pi", inner=(f"10.88.0.{number}",), endpoint=endpoint)
         settings = tomllib.loads(agent_toml("home", JOIN, node, None, tailscale=False))
@@ -251,28 +254,28 @@ def test_only_a_public_ipv4_address_is_guessed_to_be_an_endpoint(client: str, ow
     "host",
     ["100.64.0.1", "::ffff:100.64.0.1", "a.tail1.TS.net.", "fd99:0::1", "10.88.0.1", "10.42.0.1", "240.0.0.1", "a b"],
 )
-def test_no_endpoint_is_inside_a_network_that_depends_on_the_paths(host: str) -> None:
+def test_endpoint_inside_overlay_backup_or_pod_network_is_rejected(host: str) -> None:
     assert endpoints.fault(f"[{host}]:51820" if ":" in host else f"{host}:51820", JOIN)
     assert endpoints.guess(replace(JOIN, address=host), "127.0.0.1", [], here=True) == ""
 
 
 @pytest.mark.parametrize("host", ["austin.example.org", "192.168.1.2", "[2001:db8::1]"])
-def test_the_controllers_machine_is_reached_where_the_controller_is(host: str) -> None:
+def test_controller_host_uses_the_join_address_as_its_endpoint(host: str) -> None:
     assert endpoints.guess(replace(JOIN, address=host.strip("[]")), "127.0.0.1", [], here=True) == f"{host}:51820"
 
 
-def test_a_node_that_is_added_again_takes_a_new_endpoint() -> None:
+def test_reinvited_node_gets_the_endpoint_from_the_invitation() -> None:
     joined, _ = claim(invited("tokyo"), "tokyo", "m1")
     again = registry.invite(joined, entry("tokyo", "newer", endpoint="a.example:51820"), (), again=True)
     assert claim(again, "newer", "m2")[1].endpoint == "a.example:51820"
 
 
-def test_a_claim_without_a_key_gets_nothing() -> None:
+def test_join_claim_without_a_machine_key_is_refused() -> None:
     with pytest.raises(Refused, match="must name the machine's key"):
         claim(invited("tokyo"), "tokyo", "")
 
 
-def test_a_removed_nodes_addresses_go_only_to_its_own_machine_or_when_no_others_are_left() -> None:
+def test_removed_node_addresses_are_reused_only_by_owner_or_when_exhausted() -> None:
     joined, tokyo = claim(invited("tokyo", "lima"), "tokyo", "m1")
     gone = registry.remove(joined, "tokyo")
     assert claim(gone, "lima", "m2")[1].addresses[0] == "10.99.0.3"
@@ -281,7 +284,7 @@ def test_a_removed_nodes_addresses_go_only_to_its_own_machine_or_when_no_others_
         assert lima.addresses == tokyo.addresses
 
 
-def test_a_node_that_is_added_again_takes_a_new_site_and_its_new_machines_endpoint() -> None:
+def test_rejoining_node_gets_new_site_and_detected_endpoint() -> None:
     found = invited("tokyo")
     for secret, seen in (("tokyo", "192.0.2.10:51820"), ("new", "192.0.2.77:51820"), ("behind NAT", "")):
         found = registry.invite(found, entry("tokyo", secret, site=secret), (), again=True)
@@ -291,7 +294,7 @@ def test_a_node_that_is_added_again_takes_a_new_site_and_its_new_machines_endpoi
         assert (tokyo.site, tokyo.endpoint) == (secret, seen)
 
 
-def test_a_machine_without_ipv6_gets_no_such_address_and_a_free_port(tmp_path: Path) -> None:
+def test_machine_without_ipv6_gets_only_ipv4_addresses_and_free_port(tmp_path: Path) -> None:
     join = replace(JOIN, backup_networks=(*JOIN.backup_networks, ip_network("fd88::/64")))
     networks = NETWORKS[0], [*map(str, join.backup_networks)]
     _, pi = registry.claim(
@@ -303,6 +306,6 @@ def test_a_machine_without_ipv6_gets_no_such_address_and_a_free_port(tmp_path: P
     assert tunnel_port(flannel_wireguard=False, taken=[51820, 51822]) == 51823
 
 
-def test_a_site_is_no_template_for_ansible() -> None:
+def test_exported_site_name_is_not_evaluated_as_ansible_template() -> None:
     joined = {"addresses": (), "joined_at": NOW, "line_ends_in_s": None, "who": "", "backup_addresses": ("10.88.0.2",)}
     assert 'vagus_site: !unsafe "{{ 6 * 7 }}"' in as_inventory(AddedView(name="pi", site="{{ 6 * 7 }}", **joined))

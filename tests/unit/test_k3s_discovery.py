@@ -1,4 +1,6 @@
-"""Discovery finds k3s wherever it keeps its data, cleans up after it, and restores the routes that it withdraws."""
+"""Tests that discovery finds the k3s data directory, cleans up after k3s is uninstalled, and restores Tailscale routes
+that k3s withdraws.
+"""
 
 from __future__ import annotations
 
@@ -131,7 +133,7 @@ PLACES = {
 
 
 @pytest.mark.parametrize("files", PLACES.values(), ids=PLACES)
-def test_data_dir_is_found(machine, files):
+def test_k3s_data_directory_is_found_wherever_it_is_configured(machine, files):
     for name, text in files.items():
         machine.put(name, text)
     # Users copy the data to the SSD, and often leave the original.
@@ -154,7 +156,7 @@ IGNORED = {
 
 
 @pytest.mark.parametrize("files", IGNORED.values(), ids=IGNORED)
-def test_untrusted_or_unusable_settings_leave_the_default(machine, files):
+def test_untrusted_or_invalid_k3s_settings_use_default_data_directory(machine, files):
     for name, text in files.items():
         machine.put(name, text)
     put_data(machine, K3S_DATA)
@@ -219,7 +221,7 @@ def test_uninstalling_k3s_removes_everything_that_discovery_wrote(server, data_s
     assert not [name for name in server.files() if "k3s" in name or "etcd" in name]
 
 
-def test_edited_drop_in_outlives_k3s(server):
+def test_edited_drop_in_is_kept_after_k3s_is_uninstalled(server):
     server.put(K3S_DROP_IN, "mine")
     server.path(UNIT).unlink()
     discover(server)
@@ -233,7 +235,7 @@ def test_removing_the_node_removes_the_recorded_problem(server):
     assert not server.path(K3S_PROBLEM).exists()
 
 
-def test_kubeadm_drop_in_goes_and_returns_with_its_cluster(machine):
+def test_kubeadm_drop_in_is_removed_and_restored_with_the_cluster(machine):
     scheduler, shipped = "/etc/kubernetes/scheduler.conf", machine.shipped()["kubeadm.conf"]
     machine.put(KUBEADM_DROP_IN, shipped)
     discover(machine)
@@ -242,7 +244,7 @@ def test_kubeadm_drop_in_goes_and_returns_with_its_cluster(machine):
     discover(machine)
     assert (machine.read(KUBEADM_DROP_IN), machine.did) == (shipped, RESTART)
 
-    # The user's own decisions stand: a deleted drop-in stays deleted, and an edited one stays.
+    # Respect the user's changes: a deleted drop-in is not recreated, and an edited one is not removed.
     machine.path(KUBEADM_DROP_IN).unlink()
     discover(machine)
     assert machine.read(KUBEADM_DROP_IN) is None
@@ -290,7 +292,7 @@ def test_routes_are_restored_from_a_record_of_release_0_3(machine):
     ],
     ids=["tailscale down", "logged out", "other addresses", "other overlay", "damaged record", "no setup"],
 )
-def test_tailscale_is_left_alone(machine, prefs, files):
+def test_routes_are_not_restored_when_tailscale_is_down_or_unmanaged(machine, prefs, files):
     machine.prefs |= {"AdvertiseRoutes": [], **prefs}
     for name, text in files.items():
         machine.put(name, text)

@@ -1,4 +1,4 @@
-"""The ladder and its diff, as values and as properties over any table."""
+"""Tests the routes that a node should have, and the diff that installs them, with examples and property tests."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def lines(routes: frozenset[Route]) -> list[str]:
     return [str(route) for route in sorted(routes, key=lambda r: (r.family, r.destination, r.metric))]
 
 
-def test_segments_between_two_nodes_behind_nat_fit_through_a_relay() -> None:
+def test_tcp_mss_between_nodes_behind_nat_fits_through_a_relay() -> None:
     backup = Path(name="backup", interface="wg0", tunnel=Tunnel(addresses=(), key_file="/k"))
     for endpoint, sizes in (("", {(4, 1320), (6, 1300)}), ("berlin.example.org:51820", {(4, 0), (6, 0)})):
         peer = replace(BERLIN, tunnels={"backup": PeerTunnel(key="", endpoint=endpoint)})
@@ -70,7 +70,7 @@ def test_every_standby_route_has_tailscales_mtu() -> None:
     }
 
 
-def test_only_paths_behind_tailscale_are_limited() -> None:
+def test_only_paths_listed_after_tailscale_get_an_mtu_limit() -> None:
     overlay, backup, lte = config().paths
     renamed = replace(config(), paths=(replace(overlay, interface="mesh0"), backup))
     assert packet_limits(renamed) == {}
@@ -79,7 +79,7 @@ def test_only_paths_behind_tailscale_are_limited() -> None:
     assert packet_limits(replace(config(), steering=Steering(enabled=False))) == {}
 
 
-def test_a_peer_has_a_rung_for_every_path_in_order_and_then_unreachable() -> None:
+def test_peer_gets_one_route_per_path_followed_by_unreachable() -> None:
     assert lines(wanted(config(BERLIN), UP, {}).routes) == [
         "10.99.0.2/32 dev tailscale0 metric 100",
         "10.99.0.2/32 via 10.8.0.2 dev wg0 metric 500",
@@ -96,7 +96,7 @@ def test_a_peer_has_a_rung_for_every_path_in_order_and_then_unreachable() -> Non
     ]
 
 
-def test_every_way_through_leaves_from_the_own_service_address_of_its_family() -> None:
+def test_routes_use_own_service_address_of_same_family_as_source() -> None:
     sources = {(r.family, r.kind, r.source) for r in wanted(config(BERLIN), UP, {"berlin": "backup"}).routes}
     assert sources == {
         (4, "unicast", "10.99.0.1"),
@@ -106,7 +106,7 @@ def test_every_way_through_leaves_from_the_own_service_address_of_its_family() -
     }
 
 
-def test_an_override_adds_one_route_a_destination_and_takes_nothing_away() -> None:
+def test_override_adds_one_route_per_destination_and_removes_none() -> None:
     before = wanted(config(BERLIN, OSLO), UP, {}).routes
     after = wanted(config(BERLIN, OSLO), UP, {"berlin": "backup"}).routes
     assert before < after
@@ -117,11 +117,11 @@ def test_an_override_adds_one_route_a_destination_and_takes_nothing_away() -> No
     ]
 
 
-def test_being_assigned_the_first_path_is_no_override() -> None:
+def test_assigning_the_primary_path_adds_no_override_route() -> None:
     assert wanted(config(BERLIN), UP, {"berlin": "overlay"}) == wanted(config(BERLIN), UP, {})
 
 
-def test_a_peer_takes_only_its_own_paths() -> None:
+def test_peer_gets_routes_only_over_its_configured_paths() -> None:
     assert lines(wanted(config(OSLO), UP, {"oslo": "lte"}).routes) == [
         "10.99.0.3/32 dev wwan0 metric 10",
         "10.99.0.3/32 dev tailscale0 metric 100",
@@ -130,7 +130,7 @@ def test_a_peer_takes_only_its_own_paths() -> None:
     ]
 
 
-def test_a_missing_interface_leaves_its_rungs_out_and_says_so() -> None:
+def test_routes_over_a_missing_interface_are_omitted_and_reported() -> None:
     found = wanted(config(OSLO), {"overlay": None, "lte": None}, {"oslo": "lte"})
     assert lines(found.routes) == ["unreachable 10.99.0.3/32 metric 9999"]
     assert found.missing == (
@@ -140,14 +140,14 @@ def test_a_missing_interface_leaves_its_rungs_out_and_says_so() -> None:
     )
 
 
-def test_a_family_without_an_own_service_address_is_left_alone_and_said() -> None:
+def test_address_family_without_service_address_is_skipped_and_reported() -> None:
     found = wanted(config(BERLIN, addresses=("10.99.0.1",)), UP, {})
     assert {route.family for route in found.routes} == {4}
     assert found.missing == ("fd99::2/128 of berlin is not routed: this node has no service address of that family",)
     assert {rule.family for rule in wanted_rules(config(addresses=("10.99.0.1",)), (4, 6))} == {4}
 
 
-def test_what_the_configuration_does_not_offer_routes_nothing() -> None:
+def test_override_for_unknown_peer_or_path_adds_no_route() -> None:
     found = wanted(config(OSLO), UP, {"oslo": "backup", "evil": "overlay"})
     assert found.routes == wanted(config(OSLO), UP, {}).routes
     assert found.missing == (
@@ -156,7 +156,7 @@ def test_what_the_configuration_does_not_offer_routes_nothing() -> None:
     )
 
 
-def test_the_rule_skips_marked_packets() -> None:
+def test_routing_rule_skips_marked_packets() -> None:
     assert wanted_rules(config(), (4,)) == {
         Rule(4, 5180, 5180, mark=0x80000, mask=0xFF0000, inverted=True, protocol=118)
     }
@@ -165,7 +165,7 @@ def test_the_rule_skips_marked_packets() -> None:
     ]
 
 
-def test_a_lookup_is_named_by_its_device_and_gateway() -> None:
+def test_path_is_identified_by_route_device_and_gateway() -> None:
     assert path_of(config(), BERLIN, 4, "tailscale0", None) == "overlay"
     assert path_of(config(), BERLIN, 4, "wg0", "10.8.0.2") == "backup"
     assert path_of(config(), BERLIN, 4, "wg0", None) == ""
@@ -173,7 +173,7 @@ def test_a_lookup_is_named_by_its_device_and_gateway() -> None:
     assert path_of(config(), OSLO, 4, None, None) == ""
 
 
-# --- properties: tables of few destinations and metrics, so that they collide ---------------------------------------
+# --- Property tests, with few destinations and metrics so that routes collide ----------------------------------------
 
 DESTINATIONS = ("10.99.0.2/32", "10.99.0.3/32", "fd99::2/128")
 
@@ -189,7 +189,7 @@ routes = st.builds(
     st.sampled_from((10, 50, 100, 500, 9999)),
     st.sampled_from(("tailscale0", "wg0", None)),
 )
-# What a kernel can hold: one route a key.
+# The kernel holds at most one route per key.
 tables = st.lists(routes, unique_by=lambda route: route.key).map(frozenset)
 ladders = st.builds(
     lambda interfaces, overrides: wanted(config(BERLIN, OSLO), interfaces, overrides).routes,
@@ -199,7 +199,7 @@ ladders = st.builds(
 
 
 def steps(goal: frozenset[Route], table: frozenset[Route]) -> list[frozenset[Route]]:
-    """The table before, after every single write, and at the end, as the kernel would do them."""
+    """Return the initial routing table, followed by the table after each write of the diff."""
     add, remove = diff(goal, table)
     states = [table]
     for route in add:
@@ -216,7 +216,7 @@ def usable(table: frozenset[Route], destination: str) -> bool:
 
 
 @given(tables | ladders, tables | ladders)
-def test_diff_then_apply_gives_what_is_wanted_and_twice_is_nothing(
+def test_applying_route_diff_reaches_the_goal_and_is_idempotent(
     goal: frozenset[Route], table: frozenset[Route]
 ) -> None:
     assert steps(goal, table)[-1] == goal
@@ -224,7 +224,7 @@ def test_diff_then_apply_gives_what_is_wanted_and_twice_is_nothing(
 
 
 @given(tables | ladders, tables | ladders)
-def test_who_has_a_way_before_and_after_has_one_after_every_write(
+def test_reachable_destination_stays_reachable_during_route_update(
     goal: frozenset[Route], table: frozenset[Route]
 ) -> None:
     for destination in (*DESTINATIONS, "192.168.20.0/24"):
@@ -233,16 +233,14 @@ def test_who_has_a_way_before_and_after_has_one_after_every_write(
 
 
 @given(ladders, ladders)
-def test_from_ladder_to_ladder_nothing_ever_leaks_to_the_default_route(
-    goal: frozenset[Route], table: frozenset[Route]
-) -> None:
+def test_route_update_never_leaks_traffic_to_the_default_route(goal: frozenset[Route], table: frozenset[Route]) -> None:
     destinations = {route.destination for route in table}
     for state in steps(goal, table):
         assert {route.destination for route in state} == destinations
 
 
 @given(tables, tables)
-def test_only_what_stands_and_is_not_wanted_is_removed(goal: frozenset[Route], table: frozenset[Route]) -> None:
+def test_route_diff_removes_only_installed_unwanted_routes(goal: frozenset[Route], table: frozenset[Route]) -> None:
     add, remove = diff(goal, table)
     assert set(remove) <= table - goal
     assert set(add) == goal - table

@@ -1,4 +1,4 @@
-"""Once the fleet is calm, titles and the last notification about each subject are true."""
+"""Tests that incident titles and the last notification about each subject are correct once the fleet is stable."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def test_a_link_that_dies_as_its_node_returns_is_notified(stopped: bool, after_s
     assert desk.world.the_one().did == "moved 1 pair to backup"
 
 
-def test_a_member_that_stays_out_after_its_node_returned_is_notified() -> None:
+def test_etcd_member_still_down_after_node_recovery_is_notified() -> None:
     desk = Desk(world=IncidentWorld({"": ("a", "b", "c")}, members=("a", "b", "c")))
     desk.world.down = {"a"}
     desk.run(40)
@@ -44,7 +44,7 @@ def test_a_member_that_stays_out_after_its_node_returned_is_notified() -> None:
     assert desk.hear(60) == ["began: quorum at-risk"]
 
 
-def test_a_network_that_dies_again_while_one_link_kept_its_incident_open_is_notified() -> None:
+def test_second_overlay_outage_during_an_open_incident_is_notified() -> None:
     desk = Desk()
     desk.world.cut("overlay")
     desk.run(20)
@@ -57,7 +57,7 @@ def test_a_network_that_dies_again_while_one_link_kept_its_incident_open_is_noti
     assert worse.title == "[harbour] update, warning: overlay is dead everywhere"
 
 
-def test_a_title_says_only_what_is_still_true() -> None:
+def test_incident_title_follows_the_current_link_states() -> None:
     world = IncidentWorld({"x": ("a",), "y": ("b",), "z": ("c",)})
     for overlay, backup, title in (
         ("down", "down", "every path between a and c is dead"),
@@ -94,7 +94,7 @@ def test_a_fault_that_turns_into_another_is_notified(kind: str, subject: str, fi
 
 @pytest.mark.parametrize("state", ["blocked", "black-hole", "diverted"])
 @pytest.mark.parametrize("severity", [Severity.WARNING, Severity.CRITICAL])
-def test_a_path_in_use_that_passes_only_probes_is_never_called_harmless(state: str, severity: Severity) -> None:
+def test_notification_states_impact_when_active_path_passes_only_probes(state: str, severity: Severity) -> None:
     feed = Feed()
     feed.say("link", OVERLAY, state, severity, LinkFacts(brief="ufw on tokyo-1", remedy="run `ufw allow 2380`"))
     [notice] = feed.run(60)
@@ -145,7 +145,7 @@ def test_a_second_problem_under_the_same_state_is_notified_once() -> None:
     assert feed.run(600) == []
 
 
-def test_a_flapping_link_in_a_lasting_incident_ends_up_reported_as_bad() -> None:
+def test_link_flapping_during_open_incident_is_last_reported_as_down() -> None:
     feed = Feed()
     feed.say("link", OVERLAY, "down")
     for _ in range(20):
@@ -156,11 +156,11 @@ def test_a_flapping_link_in_a_lasting_incident_ends_up_reported_as_bad() -> None
     assert len(feed.told[-1].faults) == 2
 
 
-# --- restarts and takeovers ------------------------------------------------------------------------------------------
+# --- Restarts and takeovers ------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("ends_s", [10, 7200])
-def test_a_recovery_that_waits_for_the_morning_survives_a_restart(ends_s: int) -> None:
+def test_recovery_notice_held_for_quiet_hours_survives_a_restart(ends_s: int) -> None:
     feed = Feed(channel(quiet=("* 12:05-15:00",)))
     feed.say("machine", "tokyo-1", "disk-full")
     feed.run(600)
@@ -173,7 +173,7 @@ def test_a_recovery_that_waits_for_the_morning_survives_a_restart(ends_s: int) -
     assert whats(feed.run(3 * 3600)) == ["over"]
 
 
-def test_a_short_cut_that_is_no_news_yet_survives_a_restart() -> None:
+def test_short_outage_not_yet_notified_survives_a_restart() -> None:
     desk = Desk()
     desk.world.cut("overlay")
     desk.run(3)
@@ -184,7 +184,7 @@ def test_a_short_cut_that_is_no_news_yet_survives_a_restart() -> None:
     assert whats(desk.run(60)) == ["began", "over"]
 
 
-def test_a_new_leader_confirms_what_is_open_and_ends_the_rest() -> None:
+def test_new_leader_sends_reminder_and_summary_of_open_incidents() -> None:
     feed = Feed()
     feed.leads = False
     feed.say("liveness", "tokyo-1", "node down", Severity.CRITICAL)
@@ -207,7 +207,7 @@ def test_a_new_leader_sends_what_quiet_hours_held_back() -> None:
     assert whats(feed.run(700)) == ["began"]
 
 
-def test_what_a_full_queue_dropped_is_sent_again() -> None:
+def test_notification_dropped_by_a_full_queue_is_sent_again() -> None:
     feed = Feed()
     feed.say("machine", "tokyo-1", "disk-full")
     feed.notices.dropped(*feed.run(60), feed.world.now)
@@ -222,7 +222,7 @@ def test_the_incident_of_a_removed_node_ends() -> None:
     assert whats(feed.run(120)) == ["over"]
 
 
-def test_what_release_0_2_notified_is_not_repeated() -> None:
+def test_notifications_sent_by_release_0_2_are_not_repeated() -> None:
     feed = Feed()
     feed.say("machine", "tokyo-1", "disk-full")
     feed.run(60)
@@ -232,12 +232,12 @@ def test_what_release_0_2_notified_is_not_repeated() -> None:
     assert feed.run(3600) == []
 
 
-# --- any story -------------------------------------------------------------------------------------------------------
+# --- Random fault sequences ------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_after_any_story_a_reader_knows_what_is_broken(seed: int) -> None:
-    """Unlike the simulation's, these faults last minutes, the fleet has sites, and nodes may stay down."""
+def test_notifications_match_actual_faults_after_any_fault_sequence(seed: int) -> None:
+    """Unlike in the simulation tests, faults here last for minutes, the fleet has sites, and nodes may stay down."""
     rng, desk = Random(seed), Desk()
     world = desk.world
     for _ in range(10):

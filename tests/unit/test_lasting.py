@@ -1,4 +1,6 @@
-"""What stays unknown, expires or overheats reaches the page and a channel with default settings."""
+"""Tests that long-lasting unknown states, expiring credentials and overheating are shown and notified with default
+settings.
+"""
 
 from __future__ import annotations
 
@@ -53,7 +55,7 @@ def test_a_reboot_is_shown_and_not_notified() -> None:
     assert not pager.notices
 
 
-def test_starts_without_a_report_are_no_return() -> None:
+def test_agent_restarting_without_reporting_does_not_count_as_recovered() -> None:
     pager = Pager()
     pager.mute.add("a")
     for _ in range(8):
@@ -75,7 +77,7 @@ def test_maintenance_excuses_a_stopped_agent_until_it_ends(how: str) -> None:
     assert len(pager.wait(60)) == 1
 
 
-def test_a_removed_node_is_not_missed() -> None:
+def test_offline_incident_ends_when_the_node_is_removed() -> None:
     pager = Pager()
     pager.stop("a")
     assert pager.wait(180)
@@ -113,7 +115,9 @@ def test_a_node_that_is_never_installed_is_notified() -> None:
         ((build.member(*"abc"), None, None), "unknown", Severity.WARNING),
     ],
 )
-def test_a_quorum_in_doubt_is_notified(members: tuple[Etcd | None, ...], state: str, severity: Severity) -> None:
+def test_unknown_or_lost_quorum_is_notified_with_matching_severity(
+    members: tuple[Etcd | None, ...], state: str, severity: Severity
+) -> None:
     pager = Pager()
     pager.extra = {node: {"etcd": etcd} for node, etcd in zip(NODES, members, strict=True)}
     last = pager.wait(120)[-1]
@@ -136,7 +140,7 @@ def test_an_outage_of_the_broker_is_not_blamed_on_nodes_or_quorum() -> None:
 
 
 @pytest.mark.parametrize("role", ["server", "ca", "client"])
-def test_a_certificate_that_locks_a_node_out_is_announced_and_then_the_cause(role: str) -> None:
+def test_expiring_certificate_is_announced_and_later_named_as_cause(role: str) -> None:
     pager = Pager()
     pager.extra["a"] = {"certificates": (Certificate(role=role, where="there", expires_s=14.5 * DAY_S),)}
     assert not pager.wait(60)
@@ -155,7 +159,7 @@ def test_a_certificate_that_locks_a_node_out_is_announced_and_then_the_cause(rol
     assert not pager.incidents.open(pager.now)
 
 
-def test_the_brokers_certificate_is_one_finding_and_a_dead_node_does_not_keep_it() -> None:
+def test_broker_certificate_warning_is_sent_once_and_ignores_silent_nodes() -> None:
     pager = Pager()
     pager.extra = {node: {"certificates": (Certificate(where="vps:8883", expires_s=DAY_S),)} for node in NODES}
     assert len(pager.wait(60)) == 1
@@ -165,7 +169,7 @@ def test_the_brokers_certificate_is_one_finding_and_a_dead_node_does_not_keep_it
     assert pager.brain.certificates.verdict.state == "valid"
 
 
-def test_etcds_certificate_stays_the_cause_when_agents_restart_and_cannot_read_it() -> None:
+def test_expired_etcd_certificate_stays_the_cause_when_it_becomes_unreadable() -> None:
     pager = Pager()
     soon = (Certificate(where="10.0.0.1:2380", expires_s=1.0),)
     pager.extra = {node: {"etcd": build.member(node, *set(NODES) - {node}, certificates=soon)} for node in NODES}
@@ -181,7 +185,7 @@ def test_etcds_certificate_stays_the_cause_when_agents_restart_and_cannot_read_i
         ("down", "tailscale-key-expired", "Tailscale's key has expired"),
     ],
 )
-def test_tailscales_key_is_named(state: str, code: str, cause: str) -> None:
+def test_notification_names_expiring_or_expired_tailscale_key(state: str, code: str, cause: str) -> None:
     pager = Pager()
     if state == "down":
         pager.kill("overlay", "a--b", "a--c")
@@ -206,7 +210,9 @@ def test_tailscales_key_is_named(state: str, code: str, cause: str) -> None:
         ({"unread": (Unread(what="/srv", cause="hangs", since_s=5.0),)}, 30, None),
     ],
 )
-def test_machines_need_no_threshold(figures: dict[str, Any], lasts_s: int, state: str | None) -> None:
+def test_overheating_and_hung_disks_are_notified_without_configured_thresholds(
+    figures: dict[str, Any], lasts_s: int, state: str | None
+) -> None:
     pager = Pager()
     pager.extra["a"] = {"system": build.system(**figures)}
     assert len(pager.wait(lasts_s)) == (state is not None)

@@ -1,4 +1,4 @@
-"""A node whose event loop is late every time it wakes up: it is slower to find a dead path, and it finds it."""
+"""Tests that a node whose event loop always wakes up late still detects a dead path, only more slowly."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from unit.link_world import DOWN, SUSPECT, Network
 
 
 class Late(Network):
-    """Each of `late` sleeps so long after every turn, whatever comes meanwhile, and reads it then."""
+    """A network whose `late` nodes stall for `seconds` after each loop iteration, and only then read queued packets."""
 
     late: tuple[str, ...] = ()
     seconds: float = 0.0
@@ -20,7 +20,7 @@ class Late(Network):
             self.stalled_until[node] = self.now + self.seconds
 
     def run(self, seconds: float) -> None:
-        """In steps in which a node that woke up reads what had come."""
+        """Advance in 1 ms steps, so that a node reads its queued packets as soon as it wakes up."""
         end = self.now + seconds
         while self.now < end:
             super().run(min(0.001, end - self.now))
@@ -39,7 +39,7 @@ def late(seed: int, seconds: float, *nodes: str) -> Late:
 
 @pytest.mark.parametrize("nodes", ["a", "abc"])
 @pytest.mark.parametrize("seconds", [0.012, 0.03, 0.1])
-def test_a_living_path_is_not_called_dead(seconds: float, nodes: str) -> None:
+def test_late_event_loop_does_not_mark_a_working_path_down(seconds: float, nodes: str) -> None:
     network = late(0, seconds, *nodes)
     network.run(30)
     assert network.downs() == network.downs("backup") == []
@@ -48,19 +48,19 @@ def test_a_living_path_is_not_called_dead(seconds: float, nodes: str) -> None:
 @pytest.mark.parametrize("nodes", ["a", "abc"])
 @pytest.mark.parametrize("seconds", [0.012, 0.03, 0.1, 0.3])
 @pytest.mark.parametrize("seed", share(range(3)))
-def test_a_dead_path_is_found(seed: int, seconds: float, nodes: str) -> None:
+def test_late_event_loop_still_detects_a_dead_path(seed: int, seconds: float, nodes: str) -> None:
     network = late(seed, seconds, *nodes)
     network.lost = lambda sender, to, path: path == "overlay" and {sender, to} == {"a", "b"}
-    # A whole turn more for each step: to meet the cut, to miss a probe twice, to send each of five, to be patient.
+    # Allow one stall for each step: noticing the cut, two missed probes, five burst probes, and the final wait.
     network.run(0.295 + 10 * seconds + min(seconds, 0.5))
     assert network.state("a", "b", "overlay") is network.state("b", "a", "overlay") is DOWN
 
 
-def test_a_verification_on_a_dead_path_has_an_end() -> None:
+def test_verification_of_dead_path_ends_despite_late_event_loop() -> None:
     network = late(0, 0.1, "a")
     network.lost = lambda sender, to, path: path == "overlay"
     network.verify("a", "b", "overlay")
-    # A second, four times the lateness, half a second for our own stalls, and a turn.
+    # Allow one second, four times the loop's lag, half a second for the node's own stalls, and one loop iteration.
     network.run(1.7 + 4 * max(link.own_lag for link in network.probers["a"].links))
     [proof] = network.probers["a"].proofs
     assert not proof.ok
@@ -69,8 +69,10 @@ def test_a_verification_on_a_dead_path_has_an_end() -> None:
 
 @pytest.mark.parametrize("seed", share(range(5)))
 @pytest.mark.parametrize("node", ["a", "b"])
-def test_patience_that_ends_in_the_middle_of_a_burst_is_no_lateness_of_ours(seed: int, node: str) -> None:
-    """Of a starved machine, or of its peer: the end of the burst is in the past at once, and nobody was late for it."""
+def test_starvation_ending_mid_burst_is_not_counted_as_loop_lag(seed: int, node: str) -> None:
+    """When a node or its peer stops being starved, the burst's deadline jumps into the past although the loop was not
+    late.
+    """
     network = late(seed, 0.03, "a")
     network.probers[node].starve(True)
     network.run(1)

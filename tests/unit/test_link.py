@@ -1,4 +1,4 @@
-"""The link state machine and the prober, in virtual time, over simulated paths."""
+"""Tests the link state machine and the prober on simulated paths, in virtual time."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from vagus_protocol.probe import MAX_PACKET, Kind, Packet, unpack
 
 
 def exchange(network: Network) -> list[tuple[str, bytes]]:
-    """(path, echo) of a's next probes, both of one moment, in the order of paths."""
+    """Send node a's next probes, which are due together, and return `(path, echo)` for each in path order."""
     network.now = network.probers["a"].deadline
     sends = network.probers["a"].poll(network.now)
     assert [send.path for send in sends] == ["overlay", "backup"]
@@ -32,7 +32,7 @@ def exchange(network: Network) -> list[tuple[str, bytes]]:
     return [(echo.path, echo.data) for answer in answers for echo in answer]
 
 
-def test_an_echo_asks_for_a_look_when_no_other_of_its_moment_is_waited_for() -> None:
+def test_echo_triggers_poll_only_after_all_simultaneous_probes_return() -> None:
     network = healthy()
     prober, stale = network.probers["a"], []
     for path, echo in exchange(network):
@@ -41,7 +41,7 @@ def test_an_echo_asks_for_a_look_when_no_other_of_its_moment_is_waited_for() -> 
     assert stale == [False, True]
 
 
-def test_an_echo_over_a_link_that_is_not_up_asks_for_a_look_at_once() -> None:
+def test_echo_on_a_down_link_triggers_poll_immediately() -> None:
     network = healthy()
     network.lost = lambda sender, to, path: path == "overlay"
     network.run(5)
@@ -51,18 +51,18 @@ def test_an_echo_over_a_link_that_is_not_up_asks_for_a_look_at_once() -> None:
     assert network.probers["a"].stale
 
 
-def test_every_link_comes_up_and_idles_at_its_interval() -> None:
+def test_links_come_up_and_probe_at_the_idle_interval() -> None:
     network = healthy()
     network.run(10)
     before = network.sent
     network.run(100)
-    # 2 nodes × 2 links × 4 probes a second, every eighth with an echo
+    # 2 nodes × 2 links × 4 probes per second, plus an echo for every eighth probe.
     assert network.sent - before == pytest.approx(2 * 2 * 4 * 9 / 8 * 100, rel=0.02)
     assert network.changes == []
 
 
 def metered(seed: int) -> Network:
-    """Just started; the backup is a metered path."""
+    """Return a newly started network whose backup is a metered path."""
     network = Network(("a", "b"), seed)
     slow = Path(name="backup", interface="b", metered=True, idle_interval_s=5.0)
     for boot, (node, peer) in enumerate((("a", "b"), ("b", "a")), 7):
@@ -73,8 +73,8 @@ def metered(seed: int) -> Network:
 
 
 @pytest.mark.parametrize("seed", share(range(10)))
-def test_a_metered_path_is_known_soon_after_a_start_and_idles_at_its_interval(seed: int) -> None:
-    """Before anybody is told that it is not proven."""
+def test_metered_path_comes_up_quickly_then_probes_at_idle_interval(seed: int) -> None:
+    """The link must be up before the controller would report it as unproven."""
     network = metered(seed)
     network.run(1.5)
     assert all(link.state is UP for prober in network.probers.values() for link in prober.links)
@@ -82,7 +82,7 @@ def test_a_metered_path_is_known_soon_after_a_start_and_idles_at_its_interval(se
     network.run(10)
     before = network.sent
     network.run(100)
-    # 2 nodes × (4 probes a second, every eighth with an echo; and 0.2 with one each)
+    # Each of 2 nodes sends 4 overlay probes per second (every eighth is echoed) and 0.2 backup probes (all echoed).
     assert network.sent - before == pytest.approx(2 * (4 * 9 / 8 + 0.2 * 2) * 100, rel=0.02)
     assert network.changes == []
 
@@ -100,13 +100,13 @@ def test_a_metered_path_is_up_soon_after_its_first_reply(seed: int) -> None:
     network.run(30)
     ups = [change.at - healed for _, change in network.changes if change.new is UP]
     assert len(ups) == 2
-    # an idle interval, and five replies
+    # Allow one idle interval plus five replies.
     assert max(ups) <= 5.0 + 5 * 0.26
 
 
 @settings(max_examples=examples(25))
 @given(seed=st.integers(0, 10_000), moment=st.floats(0, 0.2))
-def test_silent_cut_is_found_by_both_ends_within_the_stated_bound(seed: int, moment: float) -> None:
+def test_both_ends_detect_silent_link_failure_within_documented_time(seed: int, moment: float) -> None:
     network = healthy(seed)
     network.run(moment)
     cut = network.now
@@ -114,13 +114,13 @@ def test_silent_cut_is_found_by_both_ends_within_the_stated_bound(seed: int, mom
     network.run(1)
     found = {node: change.at - cut for node, change in network.downs()}
     assert set(found) == {"a", "b"}
-    # 0.65 × idle + timeout + 4 × burst interval + confirm wait, on a way of 2 ms
+    # The bound is 0.65 × idle interval + timeout + 4 × burst interval + confirm wait, for a 2 ms round trip.
     assert max(found.values()) <= 0.1625 + 0.022 + 0.048 + 0.08 + 1e-6
     assert abs(found["a"] - found["b"]) < 0.02
     assert network.state("a", "b", "backup") is UP
 
 
-def test_the_other_path_is_proven_while_the_first_is_silent() -> None:
+def test_backup_has_a_fresh_reply_when_primary_is_declared_down() -> None:
     network = healthy()
     network.lost = lambda sender, to, path: path == "overlay"
     network.run(1)
@@ -132,7 +132,7 @@ def test_the_other_path_is_proven_while_the_first_is_silent() -> None:
         assert change.link.peer_state is DOWN
 
 
-def test_a_link_comes_back_only_after_a_run_of_replies() -> None:
+def test_link_recovers_only_after_several_consecutive_replies() -> None:
     network = healthy()
     network.lost = lambda sender, to, path: path == "overlay"
     network.run(2)
@@ -145,8 +145,8 @@ def test_a_link_comes_back_only_after_a_run_of_replies() -> None:
     assert all(0.75 <= up <= 1.3 for up in ups)
 
 
-def test_random_loss_is_not_down() -> None:
-    """Half an hour of 5 % loss each way on both paths: the two ends never call a link down together."""
+def test_random_packet_loss_does_not_take_a_link_down() -> None:
+    """With 5% loss in each direction for half an hour, the two ends never mark a link down at the same time."""
     network = healthy()
     network.lost = lambda sender, to, path: network.random.random() < 0.05
     network.run(1800)
@@ -157,7 +157,7 @@ def test_random_loss_is_not_down() -> None:
     assert network.state("a", "b", "overlay") in (DEGRADED, SUSPECT)
 
 
-def test_degraded_is_left_after_the_loss_is_gone() -> None:
+def test_degraded_link_recovers_after_packet_loss_stops() -> None:
     network = healthy()
     network.lost = lambda sender, to, path: path == "overlay" and network.random.random() < 0.06
     network.run(120)
@@ -167,7 +167,7 @@ def test_degraded_is_left_after_the_loss_is_gone() -> None:
     assert network.state("a", "b", "overlay") is UP
 
 
-def test_a_degraded_link_keeps_its_reason_through_a_suspicion() -> None:
+def test_degraded_link_keeps_its_reason_after_being_suspect() -> None:
     network = healthy()
     network.lost = lambda sender, to, path: path == "overlay" and network.random.random() < 0.06
     network.run(120)
@@ -176,7 +176,7 @@ def test_a_degraded_link_keeps_its_reason_through_a_suspicion() -> None:
     assert all("probes lost" in change.reason for change in entries)
 
 
-def test_one_slow_event_loop_declares_nobody_down() -> None:
+def test_node_with_stalled_event_loop_marks_no_link_down() -> None:
     network = healthy()
     for _ in range(20):
         network.stalled_until["a"] = network.now + 0.4
@@ -185,14 +185,14 @@ def test_one_slow_event_loop_declares_nobody_down() -> None:
 
 
 def stalled_tunnel(network: Network, seconds: float) -> None:
-    """What b sends or gets over the overlay lies still for so long."""
+    """Hold all packets on the overlay for `seconds`, then deliver them."""
     until = network.now + seconds
     network.delay = lambda sender, to, path: max(until - network.now, 0.001) if path == "overlay" else 0.001
     network.run(seconds + 2)
 
 
-def test_a_fleet_in_trouble_does_not_ask_more_and_more() -> None:
-    """Where each suspicion costs probes, and probes make suspicions: pairs without traffic have a budget."""
+def test_probe_rate_stays_bounded_when_all_links_are_unstable() -> None:
+    """Suspect links cause extra probes, which make more links suspect, so idle pairs have a probe budget."""
     nodes = tuple("abcdefghijkl")
     network = healthy(nodes=nodes)
     for node in nodes:
@@ -213,7 +213,7 @@ def test_a_fleet_in_trouble_does_not_ask_more_and_more() -> None:
     )
 
 
-def test_a_starved_machines_tunnel_has_time_to_wake_up() -> None:
+def test_stalled_tunnel_is_tolerated_while_node_is_cpu_starved() -> None:
     network = healthy()
     network.probers["b"].starve(True)
     network.run(1)
@@ -227,7 +227,7 @@ def test_a_starved_machines_tunnel_has_time_to_wake_up() -> None:
 
 
 @pytest.mark.parametrize("seed", share(range(10)))
-def test_a_starved_machine_finds_a_cut_later_and_still_finds_it(seed: int) -> None:
+def test_cpu_starved_node_still_detects_dead_path_after_extra_wait(seed: int) -> None:
     network = healthy(seed)
     network.probers["b"].starve(True)
     network.run(1)
@@ -242,8 +242,8 @@ def test_a_starved_machine_finds_a_cut_later_and_still_finds_it(seed: int) -> No
     assert reasons["a"].endswith(", waited 400 ms longer because the peer was late")
 
 
-def test_a_link_that_never_answered_has_time_for_a_second_handshake_and_claims_no_patience() -> None:
-    """Both ends of a tunnel begin a handshake at once, neither succeeds, and both try again after 5.33 s."""
+def test_new_link_waits_for_second_handshake_without_extra_starvation_delay() -> None:
+    """If both ends of a tunnel start a handshake at once, neither succeeds, and both retry after 5.33 s."""
     network = Network(("a", "b"))
     begun = network.now
     network.lost = lambda sender, to, path: path == "overlay" and network.now < begun + 5.4
@@ -269,19 +269,21 @@ def test_a_link_that_never_answered_has_time_for_a_second_handshake_and_claims_n
         (None, None, False),
     ],
 )
-def test_starved_by_pressure_or_by_the_run_queue(psi: float | None, runnable: int | None, expected: bool) -> None:
+def test_cpu_starvation_is_detected_from_pressure_or_run_queue(
+    psi: float | None, runnable: int | None, expected: bool
+) -> None:
     pressure = None if psi is None else Pressure(some=psi)
     system = System(cores=4, load1=25.0, load5=9.0, load15=4.0, uptime_s=1.0, psi_cpu=pressure, runnable=runnable)
     assert starved(system) is expected
 
 
 @pytest.mark.parametrize(("mean", "expected"), [(25.0, True), (8.0, False)])
-def test_without_pressure_one_crowded_moment_is_no_starvation(mean: float, expected: bool) -> None:
+def test_brief_run_queue_peak_is_not_cpu_starvation(mean: float, expected: bool) -> None:
     system = System(cores=4, load1=1.0, load5=1.0, load15=1.0, uptime_s=1.0, runnable=26, active_mean=mean)
     assert starved(system) is expected
 
 
-def test_a_verification_waits_for_echoes_that_starved_machines_hold() -> None:
+def test_verification_waits_longer_for_echoes_from_cpu_starved_peer() -> None:
     network = healthy()
     network.probers["b"].starve(True)
     network.run(1)
@@ -291,8 +293,8 @@ def test_a_verification_waits_for_echoes_that_starved_machines_hold() -> None:
     assert [proof.ok for proof in network.probers["a"].proofs] == [True]
 
 
-def test_a_longer_way_is_not_a_dead_one() -> None:
-    """38 ms direct becomes 120 ms by a relay: no end calls it down."""
+def test_latency_increase_does_not_take_a_link_down() -> None:
+    """The round trip grows from 38 ms (direct) to 120 ms (relayed), and neither end marks the link down."""
     network = Network(("a", "b"), delay=lambda sender, to, path: 0.019)
     network.run(10)
     network.delay = lambda sender, to, path: 0.06
@@ -302,14 +304,14 @@ def test_a_longer_way_is_not_a_dead_one() -> None:
     assert network.state("a", "b", "overlay") is UP
 
 
-def test_a_one_way_cut_is_down_at_both_ends() -> None:
+def test_one_way_packet_loss_marks_link_down_at_both_ends() -> None:
     network = healthy()
     network.lost = lambda sender, to, path: path == "overlay" and sender == "a"
     network.run(2)
     assert {node for node, _ in network.downs()} == {"a", "b"}
 
 
-def test_a_path_that_the_kernel_refuses_is_down_at_once_and_the_peer_is_told() -> None:
+def test_kernel_send_error_marks_link_down_and_notifies_peer() -> None:
     network = healthy()
     prober = network.probers["a"]
     sends = prober.refused("b", "overlay", "interface o is gone", network.now)
@@ -330,12 +332,12 @@ def test_forged_replayed_and_foreign_packets_change_nothing() -> None:
     first = prober.received(genuine.data, "b", genuine.path, network.now, network.now, 0.0)
     assert len(first) == 1
     again = prober.received(genuine.data, "b", genuine.path, network.now, network.now, 0.0)
-    assert len(again) == 1  # an echo costs nothing and tells nothing new
+    assert len(again) == 1  # Echoing a replayed probe is harmless and does not change the link.
     assert [(link.state, link.rtt, link.peer_state) for link in prober.links] == before
 
 
 @given(st.binary(max_size=MAX_PACKET * 2))
-def test_no_datagram_raises(data: bytes) -> None:
+def test_prober_ignores_arbitrary_datagrams_without_raising(data: bytes) -> None:
     prober = Prober(config("a", ("b",)), KEY, 1, 0.0, 0.0)
     assert prober.received(data, "b", "overlay", 0.0, 0.0, 0.0) == []
 
@@ -349,7 +351,7 @@ def test_an_echo_is_never_larger_than_its_probe() -> None:
         assert packet.kind is Kind.ECHO  # type: ignore[union-attr]
 
 
-def test_the_table_leads_out_of_every_state() -> None:
+def test_transition_table_can_enter_and_leave_every_link_state() -> None:
     for state in LinkState:
         assert any(old is state for old, _ in TRANSITIONS)
         assert state is UNKNOWN or state in TRANSITIONS.values()
@@ -357,7 +359,7 @@ def test_the_table_leads_out_of_every_state() -> None:
 
 @settings(max_examples=examples(10))
 @given(st.integers(0, 2**32), st.lists(st.tuples(st.floats(0.01, 3), st.floats(0, 1), st.booleans()), max_size=8))
-def test_after_any_trouble_a_healed_network_is_up_again(seed: int, troubles: list[tuple[float, float, bool]]) -> None:
+def test_links_recover_after_any_sequence_of_packet_loss(seed: int, troubles: list[tuple[float, float, bool]]) -> None:
     network = healthy(seed)
     for seconds, loss, both in troubles:
         network.lost = lambda sender, to, path, loss=loss, both=both: (  # type: ignore[misc]
@@ -369,7 +371,7 @@ def test_after_any_trouble_a_healed_network_is_up_again(seed: int, troubles: lis
     assert all(link.state is UP for prober in network.probers.values() for link in prober.links)
 
 
-def test_an_outage_that_is_over_is_not_loss() -> None:
+def test_finished_outage_does_not_count_as_packet_loss() -> None:
     network = healthy()
     network.run(120)
     network.lost = lambda sender, to, path: path == "overlay"
@@ -385,14 +387,16 @@ def test_an_outage_that_is_over_is_not_loss() -> None:
     assert [change.new for _, change in network.changes if change.link.path == "overlay"] == [UP, UP]
 
 
-# --- verification: packets that go by the kernel's own route --------------------------------------------------------
+# --- Verification with packets that follow the kernel's route --------------------------------------------------------
 
 
 def verifying(
     network: Network, route: str, seconds: float = 5.0, lost: Callable[[str], bool] = lambda path: False
 ) -> tuple[list[Proof], int]:
-    """What "a" finds out of "b" over the backup, and how many unpinned packets it took; `route`: where its kernel sends
-    what is not pinned."""
+    """Let node "a" verify the backup to "b", and return its proofs and the number of unpinned packets sent.
+
+    `route` is the path over which the kernel sends unpinned packets. `lost` decides whether such a packet is dropped.
+    """
     prober = network.probers["a"]
     unpinned = 0
 
@@ -412,7 +416,7 @@ def verifying(
     return prober.proofs, unpinned
 
 
-def test_one_packet_that_comes_back_on_the_path_proves_it() -> None:
+def test_one_echo_on_the_expected_path_passes_verification() -> None:
     network = healthy()
     [proof], packets = verifying(network, "backup", 0.1)
     assert (proof.peer, proof.path, proof.ok) == ("b", "backup", True)
@@ -420,7 +424,7 @@ def test_one_packet_that_comes_back_on_the_path_proves_it() -> None:
     assert packets == 1
 
 
-def test_a_path_that_the_kernel_does_not_use_is_not_proven_however_well_it_is() -> None:
+def test_verification_fails_when_kernel_routes_over_another_path() -> None:
     network = healthy()
     [proof], packets = verifying(network, "overlay", 1.01)
     assert not proof.ok
@@ -429,7 +433,7 @@ def test_a_path_that_the_kernel_does_not_use_is_not_proven_however_well_it_is() 
 
 
 @pytest.mark.parametrize("missing", [1, 4])
-def test_it_takes_loss(missing: int) -> None:
+def test_verification_tolerates_lost_packets(missing: int) -> None:
     network = healthy()
     gone = iter([True] * missing)
     [proof], packets = verifying(network, "backup", lost=lambda _: next(gone, False))
@@ -437,7 +441,7 @@ def test_it_takes_loss(missing: int) -> None:
     assert packets == missing + 1
 
 
-def test_none_that_comes_back_in_time_says_what_was_missed() -> None:
+def test_verification_without_echoes_fails_and_reports_packet_count() -> None:
     network = healthy()
     [proof], packets = verifying(network, "backup", lost=lambda _: True)
     assert not proof.ok
@@ -445,7 +449,7 @@ def test_none_that_comes_back_in_time_says_what_was_missed() -> None:
     assert packets == 5
 
 
-def test_what_the_kernel_refuses_is_the_reason() -> None:
+def test_verification_reports_kernel_routing_error_as_its_reason() -> None:
     network = healthy()
     prober = network.probers["a"]
 
@@ -457,7 +461,7 @@ def test_what_the_kernel_refuses_is_the_reason() -> None:
     assert (proof.ok, proof.reason) == (False, "no route to b by backup")
 
 
-def test_a_long_path_has_three_times_its_timeout() -> None:
+def test_verification_on_slow_path_waits_three_link_timeouts() -> None:
     network = Network(("a", "b"), delay=lambda sender, to, path: 0.45)
     network.run(30)
     prober = network.probers["a"]
@@ -470,7 +474,7 @@ def test_a_long_path_has_three_times_its_timeout() -> None:
     assert network.now - started < 2.1
 
 
-def test_a_new_verification_takes_the_place_of_the_former() -> None:
+def test_new_verification_replaces_the_running_one() -> None:
     network = healthy()
     network.verify("a", "b", "overlay")
     proofs, _ = verifying(network, "backup")
@@ -478,7 +482,7 @@ def test_a_new_verification_takes_the_place_of_the_former() -> None:
 
 
 @pytest.mark.parametrize("comes_back", [True, False])
-def test_it_counts_neither_for_loss_nor_for_the_state_of_the_link(comes_back: bool) -> None:
+def test_verification_packets_do_not_affect_link_loss_or_state(comes_back: bool) -> None:
     network = healthy()
     for _ in range(20):
         verifying(network, "backup", 2.0, lost=lambda _: not comes_back)
@@ -488,8 +492,8 @@ def test_it_counts_neither_for_loss_nor_for_the_state_of_the_link(comes_back: bo
     assert network.changes == []
 
 
-def test_it_does_not_revive_a_dead_link() -> None:
-    """Five replies in a row would: but only packets that were pinned to it speak for it."""
+def test_verification_echoes_do_not_bring_a_dead_link_up() -> None:
+    """Five replies in a row normally bring a link up, but only replies to packets pinned to that link count."""
     network = healthy()
     network.lost = lambda sender, to, path: path == "backup"
     network.run(2)
@@ -498,7 +502,7 @@ def test_it_does_not_revive_a_dead_link() -> None:
     seqs: set[int] = set()
 
     def transmit(sender: str, sends: list[Send]) -> None:
-        """Over the dead path pass only the verification's packets and their echoes."""
+        """Let only verification packets and their echoes through the dead path."""
         for send in sends:
             packet = unpack(send.data, KEY)
             assert isinstance(packet, Packet)

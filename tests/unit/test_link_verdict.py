@@ -1,4 +1,4 @@
-"""One path between two nodes, judged from both ends."""
+"""Tests how the controller combines the reports of a link's two ends into one verdict."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class Watch(World):
         self.events = 0
 
     def both(self, at_a: Link | None, at_b: Link | None) -> None:
-        """Both ends report, each its view of the other."""
+        """Send a report from each end with its view of the link. None means that this end sends no report."""
         for name, told in ((A, at_a), (B, at_b)):
             if told is not None:
                 self.report(name, links=(told,))
@@ -66,7 +66,7 @@ def view(peer: str, state: str, **changes: Any) -> Link:
         (None, None, "unknown"),
     ],
 )
-def test_table_of_both_ends(at_a: str | None, at_b: str | None, state: str) -> None:
+def test_link_verdict_combines_the_states_of_both_ends(at_a: str | None, at_b: str | None, state: str) -> None:
     for first, second in ((at_a, at_b), (at_b, at_a)):
         world = Watch()
         world.both(view(B, first, since_s=60.0) if first else None, view(A, second, since_s=60.0) if second else None)
@@ -76,7 +76,7 @@ def test_table_of_both_ends(at_a: str | None, at_b: str | None, state: str) -> N
         assert verdict.reason
 
 
-def test_down_words_name_both_ends() -> None:
+def test_down_verdict_reason_names_both_ends() -> None:
     world = Watch()
     world.both(view(B, "up"), view(A, "up"))
     assert world.verdict().severity is Severity.OK
@@ -90,7 +90,7 @@ def test_down_words_name_both_ends() -> None:
     assert len(verdict.evidence) == 2
 
 
-def test_the_first_word_waits_for_the_second() -> None:
+def test_first_down_event_waits_for_the_other_end_to_confirm() -> None:
     world = Watch()
     world.both(view(B, "up"), view(A, "up"))
     up = world.verdict()
@@ -104,7 +104,7 @@ def test_the_first_word_waits_for_the_second() -> None:
     assert world.verdict().state == "down"
 
 
-def test_the_other_ends_word_by_way_of_the_probes_is_enough() -> None:
+def test_peer_state_carried_in_probes_confirms_link_is_down() -> None:
     world = Watch()
     world.both(view(B, "up"), view(A, "up"))
     world.verdict()
@@ -115,7 +115,7 @@ def test_the_other_ends_word_by_way_of_the_probes_is_enough() -> None:
     assert "from austin-1" in verdict.reason
 
 
-def test_no_word_from_the_other_end_in_time_is_down() -> None:
+def test_link_is_down_when_other_end_does_not_respond_in_time() -> None:
     world = Watch()
     world.both(view(B, "up"), view(A, "up"))
     world.verdict()
@@ -127,7 +127,7 @@ def test_no_word_from_the_other_end_in_time_is_down() -> None:
     assert "austin-1 has had no reply since" in world.verdict().reason
 
 
-def test_an_end_that_only_suspects_does_not_make_it_one_way() -> None:
+def test_link_with_one_down_and_one_suspect_end_is_down() -> None:
     world = Watch()
     world.both(view(B, "up"), view(A, "up"))
     world.verdict()
@@ -138,8 +138,8 @@ def test_an_end_that_only_suspects_does_not_make_it_one_way() -> None:
     assert world.verdict().state == "down"
 
 
-def test_an_end_that_has_not_probed_since_makes_it_down_not_one_way() -> None:
-    """A pair without traffic is probed every 18 s: who says up may just not know yet."""
+def test_outdated_up_state_does_not_make_a_link_one_way() -> None:
+    """An idle pair is probed only every 18 s, so the end that reports "up" may not have noticed the failure yet."""
     world = Watch()
     for seconds in (0.0, 2.0, 4.0):
         world.both(view(B, "up", proven_s=10.0 + seconds), view(A, "down", since_s=seconds))
@@ -148,7 +148,7 @@ def test_an_end_that_has_not_probed_since_makes_it_down_not_one_way() -> None:
     assert state == "down"
 
 
-def test_an_end_that_goes_on_saying_up_makes_it_one_way() -> None:
+def test_link_is_one_way_when_one_end_keeps_reporting_up() -> None:
     world = Watch()
     world.both(view(B, "up"), view(A, "up"))
     world.verdict()
@@ -164,7 +164,7 @@ def test_an_end_that_goes_on_saying_up_makes_it_one_way() -> None:
     assert world.verdict().since == verdict.since
 
 
-def test_healing_goes_from_down_to_up_without_one_way() -> None:
+def test_recovering_link_goes_from_down_to_up_without_one_way() -> None:
     world = Watch()
     world.both(view(B, "down", since_s=60.0), view(A, "down", since_s=60.0))
     assert world.verdict().state == "down"
@@ -175,7 +175,7 @@ def test_healing_goes_from_down_to_up_without_one_way() -> None:
     assert world.verdict().state == "up"
 
 
-def test_suspect_is_no_change() -> None:
+def test_suspect_event_does_not_change_the_link_verdict() -> None:
     world = Watch()
     world.both(view(B, "degraded"), view(A, "up"))
     before = world.verdict()
@@ -193,7 +193,7 @@ def test_suspect_is_no_change() -> None:
         (Relay.RIDING_BACKUP, "over the backup"),
     ],
 )
-def test_relayed_by_either_end(relay: Relay, words: str) -> None:
+def test_link_is_relayed_if_either_end_reports_a_relay(relay: Relay, words: str) -> None:
     world = Watch()
     world.both(view(B, "up", relay=Relay.DIRECT), view(A, "up", relay=Relay.DIRECT))
     assert world.verdict().state == "up"
@@ -204,7 +204,7 @@ def test_relayed_by_either_end(relay: Relay, words: str) -> None:
     assert "degraded: 8% lost" in verdict.reason
 
 
-def test_a_relay_is_no_trouble_while_the_link_recovers() -> None:
+def test_relayed_link_is_no_warning_for_a_minute_after_recovery() -> None:
     world = Watch()
     world.both(view(B, "up", relay=Relay.DIRECT), view(A, "up", relay=Relay.DIRECT))
     assert world.verdict().state == "up"
@@ -222,26 +222,26 @@ def test_a_relay_is_no_trouble_while_the_link_recovers() -> None:
     assert (world.verdict().state, world.verdict().severity) == ("relayed", Severity.WARNING)
 
 
-def test_riding_the_backup_names_its_cause_and_counts_as_hindered() -> None:
+def test_overlay_tunneled_through_backup_is_flagged_with_its_cause() -> None:
     world = Watch()
     world.both(view(B, "up", relay=Relay.RIDING_BACKUP, obstacle="CAUSE; REMEDY"), view(A, "up", relay=Relay.DIRECT))
     assert world.verdict().reason.endswith(f"the two paths are not independent, because {A}: CAUSE; REMEDY")
     assert world.links.hindered() == [(A, B)]
 
 
-def test_idle_says_nothing_about_the_path() -> None:
+def test_idle_tailscale_peer_does_not_count_as_relayed() -> None:
     world = Watch()
     world.both(view(B, "up", relay=Relay.IDLE), view(A, "up", relay=Relay.DIRECT))
     assert world.verdict().state == "up"
 
 
-def test_a_relay_does_not_hide_that_it_is_down() -> None:
+def test_dead_relayed_link_is_reported_as_down() -> None:
     world = Watch()
     world.both(view(B, "down", relay=Relay.DERP, since_s=5.0), view(A, "down", relay=Relay.DERP, since_s=5.0))
     assert world.verdict().state == "down"
 
 
-def test_a_silent_ends_old_word_is_not_believed() -> None:
+def test_outdated_link_state_from_silent_node_is_ignored() -> None:
     world = Watch()
     world.both(view(B, "up"), view(A, "up"))
     world.pass_time(8.0)
@@ -256,7 +256,7 @@ def test_a_silent_ends_old_word_is_not_believed() -> None:
     assert world.verdict().state == "unknown"
 
 
-def test_all_pairs_at_once_and_what_is_gone_is_forgotten() -> None:
+def test_unchanged_link_verdicts_are_reused_and_removed_pairs_forgotten() -> None:
     world = Watch()
     world.both(view(B, "up"), view(A, "up"))
     every = world.links.evaluate(world.fleet, world.now)
@@ -270,10 +270,10 @@ def test_all_pairs_at_once_and_what_is_gone_is_forgotten() -> None:
     assert world.links._memory == {}
 
 
-# --- the standby -----------------------------------------------------------------------------------------------------
+# --- Proving a standby path ------------------------------------------------------------------------------------------
 
 
-def test_proven_from_both_ends() -> None:
+def test_link_is_proven_only_while_both_ends_have_recent_replies() -> None:
     world = Watch()
     world.both(view(B, "up", proven_s=0.2), view(A, "degraded", proven_s=0.2))
     assert world.proven() == (True, "")
@@ -297,7 +297,7 @@ def test_proven_from_both_ends() -> None:
         (None, "tokyo-1 reports no link to austin-1 over overlay"),
     ],
 )
-def test_why_not_names_the_end_and_what_is_missing(told: Link | None, why: str) -> None:
+def test_unproven_reason_names_the_node_and_missing_evidence(told: Link | None, why: str) -> None:
     world = Watch()
     world.both(view(B, "up"), told)
     assert world.proven() == (False, why)
@@ -313,7 +313,7 @@ def test_a_link_stays_proven_between_the_reports_of_a_large_fleet() -> None:
     assert not world.proven()[0]
 
 
-def test_a_node_that_said_goodbye_or_was_never_heard_proves_nothing() -> None:
+def test_link_to_offline_or_unknown_node_is_not_proven() -> None:
     world = Watch()
     world.both(view(B, "up"), view(A, "up"))
     world.tell(goodbye(B))
@@ -334,13 +334,13 @@ def test_a_metered_path_is_proven_by_an_older_reply() -> None:
     assert not world.proven()[0]
 
 
-# --- what an end knows to be in the way ------------------------------------------------------------------------------
+# --- Obstacles reported by either end --------------------------------------------------------------------------------
 
 
 DROP = "Tailscale's firewall drops 100.64.0.2; set node attribute disable-linux-cgnat-drop-rule"
 
 
-def test_a_standby_that_never_had_a_reply_is_not_proven_because_of_what_an_end_knows() -> None:
+def test_unproven_standby_reason_includes_the_reported_obstacle() -> None:
     world = Watch()
     world.both(view(B, "unknown", obstacle=DROP), view(A, "unknown"))
     good, why = world.proven()
@@ -352,7 +352,7 @@ def test_a_standby_that_never_had_a_reply_is_not_proven_because_of_what_an_end_k
     assert verdict.reason.endswith(f"never had a reply over it, because austin-1: {DROP}")
 
 
-def test_a_path_that_died_of_it_says_so_too_and_both_ends_may_know_something() -> None:
+def test_down_link_reason_includes_obstacles_from_both_ends() -> None:
     world = Watch()
     strict = "strict rp_filter drops 10.118.0.1; sysctl -w net.ipv4.conf.wg0.rp_filter=2"
     world.both(view(B, "down", since_s=9.0, obstacle=DROP), view(A, "down", since_s=9.0, obstacle=strict))
@@ -361,7 +361,7 @@ def test_a_path_that_died_of_it_says_so_too_and_both_ends_may_know_something() -
     assert world.proven()[1].startswith(f"austin-1: {DROP}; tokyo-1: {strict} (")
 
 
-def test_packets_decide_and_an_obstacle_that_they_do_not_meet_is_a_warning_before_the_day() -> None:
+def test_obstacle_on_a_working_link_is_only_a_warning() -> None:
     world = Watch()
     world.both(view(B, "up"), view(A, "up"))
     well = world.verdict()
@@ -378,7 +378,7 @@ def test_packets_decide_and_an_obstacle_that_they_do_not_meet_is_a_warning_befor
     assert world.links.hindered() == []
 
 
-def test_an_obstacle_that_appears_or_goes_is_news_in_the_next_tick() -> None:
+def test_added_or_removed_obstacle_updates_verdict_on_next_tick() -> None:
     world = Watch()
     world.both(view(B, "up"), view(A, "up"))
     world.links.evaluate(world.fleet, world.now)
@@ -389,7 +389,7 @@ def test_an_obstacle_that_appears_or_goes_is_news_in_the_next_tick() -> None:
         assert (DROP in world.links.verdicts[PAIR, "overlay"].reason) == bool(told)
 
 
-def test_a_silent_ends_old_obstacle_is_not_told() -> None:
+def test_outdated_obstacle_from_silent_node_is_not_reported() -> None:
     world = Watch()
     world.both(view(B, "up", obstacle=DROP), view(A, "up"))
     world.verdict()
@@ -399,7 +399,7 @@ def test_a_silent_ends_old_obstacle_is_not_told() -> None:
     assert DROP not in world.verdict().reason
 
 
-def test_unproven_pairs_are_known_until_they_are_proven_or_gone() -> None:
+def test_unproven_pair_is_listed_as_hindered_until_it_is_removed() -> None:
     world = Watch()
     world.both(view(B, "up"), view(A, "unknown"))
     world.verdict()
@@ -426,7 +426,7 @@ STATES = st.sampled_from(list(LinkState))
         max_size=40,
     )
 )
-def test_no_story_of_two_ends_contradicts_the_rules(story: list[Any]) -> None:
+def test_link_verdict_invariants_hold_for_any_report_sequence(story: list[Any]) -> None:
     world = Watch()
     before: Verdict | None = None
     for node, state, as_event, pause, relay, peer_state in story:
@@ -446,7 +446,7 @@ def test_no_story_of_two_ends_contradicts_the_rules(story: list[Any]) -> None:
         if states == [LinkState.UP] * 2:
             assert verdict.state in ("up", "relayed", "riding-backup")
         if world.proven()[0]:
-            # An end that cannot reach the broker is heard through its peer.
+            # If one end cannot reach the broker, its peer reports that end's link state.
             heard = [states[index] or ends[1 - index].link.peer_state for index in (0, 1)]
             assert all(each in (LinkState.UP, LinkState.DEGRADED) for each in heard)
         assert world.proven()[0] == (world.proven()[1] == "")

@@ -1,4 +1,7 @@
-"""Who is alive, as told by its reports and its peers, and when the controller must doubt itself first."""
+"""Tests node liveness, derived from a node's reports and its peers' probes.
+
+Also tests when the controller must suspect its own connection instead of the nodes.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +40,7 @@ def without(*names: str) -> tuple[str, ...]:
     return tuple(name for name in NODES if name not in names)
 
 
-def test_reports_make_fresh_and_their_absence_late() -> None:
+def test_node_is_fresh_while_reporting_and_late_when_reports_stop() -> None:
     world = Watch(*NODES)
     world.run(6.0)
     assert {world.state(name) for name in NODES} == {"fresh"}
@@ -46,7 +49,7 @@ def test_reports_make_fresh_and_their_absence_late() -> None:
     assert "every 2.0 s" in world.verdict("e").reason
 
 
-def test_silent_and_unreached_by_every_peer_is_down() -> None:
+def test_silent_node_that_no_peer_reaches_is_down() -> None:
     world = Watch(*NODES)
     world.run(6.0)
     died = world.now
@@ -56,7 +59,7 @@ def test_silent_and_unreached_by_every_peer_is_down() -> None:
             peers = world.peers(name)
             told = links(*(peer for peer in peers if peer != "e")) + links("e", state="down")
             world.report(name, links=told)
-        # Four sites see that nothing answers: that shortens the 10 s.
+        # Peers at four sites get no reply, which shortens the usual 10 s timeout.
         if world.now <= died + 4.0:
             assert world.state("e") in ("fresh", "late")
     verdict = world.verdict("e")
@@ -71,7 +74,7 @@ def test_silent_and_unreached_by_every_peer_is_down() -> None:
     assert world.state("e") == "fresh"
 
 
-def test_one_path_that_answers_makes_it_cut_off() -> None:
+def test_silent_node_reachable_on_one_path_is_cut_off() -> None:
     world = Watch(*NODES)
     world.run(6.0)
     world.run(12.0, *without("e"), links=(link("e", state="down"), link("e", "backup")))
@@ -80,14 +83,14 @@ def test_one_path_that_answers_makes_it_cut_off() -> None:
     assert "backup up, answered" in verdict.evidence[0]
 
 
-def test_an_up_link_whose_last_reply_is_old_proves_nothing() -> None:
+def test_link_with_old_last_reply_does_not_prove_node_is_alive() -> None:
     world = Watch(*NODES)
     world.run(6.0)
     world.run(12.0, *without("e"), links=(link("e", proven_s=9.0),))
     assert world.state("e") == "unknown"
 
 
-def test_peers_that_contradict_each_other_prove_nothing() -> None:
+def test_node_state_is_unknown_when_its_peers_disagree() -> None:
     world = Watch("a", "b", "c")
     world.run(6.0)
     while world.now < 118.0:
@@ -98,7 +101,7 @@ def test_peers_that_contradict_each_other_prove_nothing() -> None:
     assert "disagree" in world.verdict("c").reason
 
 
-def test_a_metered_path_answers_seldom_and_still_counts() -> None:
+def test_older_reply_on_metered_path_proves_node_is_alive() -> None:
     world = Watch("a", "b", "c")
     slow = (PathOffer(name="overlay", metered=True, idle_interval_s=5.0),)
     for name in ("a", "b"):
@@ -108,7 +111,7 @@ def test_a_metered_path_answers_seldom_and_still_counts() -> None:
     assert world.state("c") == "cut off"
 
 
-def test_without_a_fresh_witness_it_is_unknown() -> None:
+def test_silent_node_is_unknown_when_no_peer_reports_on_it() -> None:
     world = Watch(*NODES)
     world.run(6.0)
     world.run(12.0, *without("e"), links=())
@@ -116,7 +119,7 @@ def test_without_a_fresh_witness_it_is_unknown() -> None:
     assert "no reporting peer" in world.verdict("e").reason
 
 
-def test_the_word_of_a_peer_that_is_silent_too_does_not_count() -> None:
+def test_link_state_from_a_silent_peer_is_not_evidence() -> None:
     world = Watch(*NODES)
     world.run(6.0)
     world.report("d", links=links("e", state="down"))
@@ -125,7 +128,7 @@ def test_the_word_of_a_peer_that_is_silent_too_does_not_count() -> None:
     assert world.state("e") == "unknown"
 
 
-def test_a_goodbye_is_no_failure_until_it_reports_again() -> None:
+def test_cleanly_stopped_agent_is_offline_rather_than_down() -> None:
     world = Watch(*NODES)
     world.run(6.0)
     world.tell(goodbye("e"))
@@ -137,7 +140,7 @@ def test_a_goodbye_is_no_failure_until_it_reports_again() -> None:
     assert world.state("e") == "fresh"
 
 
-def test_a_last_will_is_only_a_hint() -> None:
+def test_mqtt_last_will_only_shortens_the_node_down_timeout() -> None:
     world = Watch(*NODES)
     world.run(6.0)
     world.tell(last_will("e"))
@@ -150,7 +153,7 @@ def test_a_last_will_is_only_a_hint() -> None:
     assert world.state("e") == "fresh"
 
 
-def test_intervals_are_the_nodes_own() -> None:
+def test_lateness_uses_the_report_interval_of_each_node() -> None:
     world = Watch("a", "b", "c")
     world.run(4.0)
     world.tell(report("c", 50, interval_s=20.0, links=links("a", "b")))
@@ -160,7 +163,7 @@ def test_intervals_are_the_nodes_own() -> None:
     assert world.state("c") == "late"
 
 
-def test_a_configured_node_that_never_spoke_is_unknown() -> None:
+def test_configured_node_that_never_reported_is_unknown() -> None:
     world = Watch("a", "b", nodes=("a", "b", "ghost"))
     assert world.state("ghost") == "unknown"
     world.run(30.0)
@@ -168,10 +171,10 @@ def test_a_configured_node_that_never_spoke_is_unknown() -> None:
     assert "has not reported" in world.verdict("ghost").reason
 
 
-# --- the observer ----------------------------------------------------------------------------------------------------
+# --- The controller's own connection ---------------------------------------------------------------------------------
 
 
-def test_no_broker_session_is_blind_and_none_is_down() -> None:
+def test_without_broker_session_controller_is_blind_and_nodes_unknown() -> None:
     world = Watch(*NODES)
     world.run(6.0)
     assert world.observer() == "connected"
@@ -182,14 +185,14 @@ def test_no_broker_session_is_blind_and_none_is_down() -> None:
     assert {world.state(name) for name in NODES} == {"unknown"}
 
 
-def test_never_connected_is_blind() -> None:
+def test_controller_that_never_reached_the_broker_is_blind() -> None:
     world = World()
     fresh = Liveness(world.config)
     world.fleet.session_at = None
     assert fresh.controller(world.fleet, 5.0).state == "blind"
 
 
-def test_settles_for_one_report_interval_after_connecting() -> None:
+def test_controller_settles_for_one_report_interval_after_connecting() -> None:
     world = Watch(*NODES)
     world.pass_time(1.9)
     assert world.observer() == "settling"
@@ -197,7 +200,7 @@ def test_settles_for_one_report_interval_after_connecting() -> None:
     assert world.observer() == "connected"
 
 
-def test_most_of_the_fleet_silent_at_once_is_blindness() -> None:
+def test_controller_is_blind_when_most_nodes_go_silent_at_once() -> None:
     world = Watch(*NODES)
     world.run(6.0)
     world.run(11.0, "a", "b", links=links("c", "d", "e", state="down"))
@@ -208,8 +211,8 @@ def test_most_of_the_fleet_silent_at_once_is_blindness() -> None:
     assert world.observer() == "connected"
 
 
-def test_last_wills_do_not_hide_blindness() -> None:
-    """The broker's own uplink dies: it publishes everybody's last will."""
+def test_controller_is_blind_despite_last_wills_from_most_nodes() -> None:
+    """When the broker loses its own uplink, it publishes the last will of every remote node."""
     world = Watch(*NODES)
     world.run(6.0)
     for name in without("a"):
@@ -218,7 +221,7 @@ def test_last_wills_do_not_hide_blindness() -> None:
     assert world.observer() == "blind"
 
 
-def test_fewer_than_the_share_is_no_blindness() -> None:
+def test_silent_minority_is_down_and_controller_stays_connected() -> None:
     world = Watch(*NODES)
     world.run(6.0)
     world.run(12.0, "a", "b", "c", links=links("d", "e", state="down"))
@@ -226,7 +229,7 @@ def test_fewer_than_the_share_is_no_blindness() -> None:
     assert [world.state(name) for name in "de"] == ["node down"] * 2
 
 
-def test_nodes_that_die_one_by_one_are_no_blindness() -> None:
+def test_controller_is_not_blind_when_nodes_die_one_by_one() -> None:
     world = Watch(*NODES)
     world.run(6.0)
     for alive in (("a", "b", "c", "d"), ("a", "b", "c"), ("a", "b"), ("a",)):
@@ -236,7 +239,7 @@ def test_nodes_that_die_one_by_one_are_no_blindness() -> None:
         assert {world.state(name) for name in dead} == {"node down"}
 
 
-def test_one_node_alone_is_not_a_share() -> None:
+def test_controller_is_not_blind_when_its_only_node_goes_silent() -> None:
     world = Watch("a")
     world.run(6.0)
     world.pass_time(60.0)
@@ -244,7 +247,7 @@ def test_one_node_alone_is_not_a_share() -> None:
     assert world.state("a") == "unknown"
 
 
-def test_two_that_die_one_after_the_other_are_no_blindness() -> None:
+def test_controller_is_not_blind_when_both_nodes_die_separately() -> None:
     world = Watch("a", "b")
     world.run(6.0)
     world.run(20.0, "a")
@@ -252,14 +255,14 @@ def test_two_that_die_one_after_the_other_are_no_blindness() -> None:
     assert world.observer() == "connected"
 
 
-def test_two_of_two_silent_at_once_is_blindness() -> None:
+def test_controller_is_blind_when_both_nodes_go_silent_together() -> None:
     world = Watch("a", "b")
     world.run(6.0)
     world.pass_time(12.0)
     assert world.observer() == "blind"
 
 
-def test_nodes_dead_before_a_reconnect_do_not_make_us_blind_after_it() -> None:
+def test_nodes_dead_before_reconnect_do_not_make_controller_blind() -> None:
     world = Watch("a", "b", "c")
     world.run(6.0)
     world.run(60.0, "a", "b")
@@ -270,7 +273,7 @@ def test_nodes_dead_before_a_reconnect_do_not_make_us_blind_after_it() -> None:
     assert world.observer() == "connected"
 
 
-def test_after_a_reconnect_old_reports_say_neither_fresh_nor_dead() -> None:
+def test_nodes_are_unknown_after_reconnect_until_they_report() -> None:
     world = Watch(*NODES)
     world.run(6.0)
     world.fleet.on_session(False, world.now, "restart")
@@ -293,7 +296,7 @@ def test_after_a_reconnect_old_reports_say_neither_fresh_nor_dead() -> None:
         max_size=40,
     )
 )
-def test_while_in_doubt_no_node_is_down_and_since_never_moves_within_a_state(
+def test_blind_controller_marks_no_node_down_and_since_is_stable(
     story: list[tuple[str, str, float]],
 ) -> None:
     world = Watch(*NODES[:3])
@@ -324,10 +327,10 @@ def test_while_in_doubt_no_node_is_down_and_since_never_moves_within_a_state(
         before = dict(now)
 
 
-# --- helpers of verdicts ---------------------------------------------------------------------------------------------
+# --- Verdict helpers -------------------------------------------------------------------------------------------------
 
 
-def test_follow_keeps_since_and_the_object_when_nothing_changed() -> None:
+def test_verdict_keeps_its_start_time_until_the_state_changes() -> None:
     first = follow(None, "link", "x", "up", Severity.OK, "well", (), 1.0)
     assert follow(first, "link", "x", "up", Severity.OK, "well", (), 2.0) is first
     worded = follow(first, "link", "x", "up", Severity.OK, "very well", (), 2.0)
@@ -335,7 +338,7 @@ def test_follow_keeps_since_and_the_object_when_nothing_changed() -> None:
     assert follow(worded, "link", "x", "down", Severity.CRITICAL, "gone", (), 3.0).since == 3.0
 
 
-def test_hysteresis_enters_and_leaves_late() -> None:
+def test_hysteresis_delays_both_entering_and_leaving() -> None:
     condition = Hysteresis(4.0, 6.0)
     states = [condition.update(on, not on, float(at)) for at, on in enumerate([True] * 6 + [False] * 8)]
     assert states == [False] * 4 + [True] * 8 + [False] * 2
@@ -351,19 +354,22 @@ def test_hysteresis_ignores_a_short_burst_and_finds_a_noisy_condition() -> None:
 @pytest.mark.parametrize(
     ("value", "words"), [(0.04, "0.0 s"), (0.31, "0.3 s"), (12.4, "12 s"), (300.0, "5 min"), (7190.0, "2 h")]
 )
-def test_durations_in_words(value: float, words: str) -> None:
+def test_durations_are_formatted_with_a_suitable_unit(value: float, words: str) -> None:
     assert seconds(value) == words
 
 
-def test_evidence_is_bounded() -> None:
+def test_long_evidence_list_is_truncated_with_a_count() -> None:
     assert some([str(number) for number in range(20)], 3) == ("0", "1", "2", "and 17 more")
 
 
-# --- patience --------------------------------------------------------------------------------------------------------
+# --- Timeout before a node counts as down ----------------------------------------------------------------------------
 
 
 def silent_for(world: Watch, witnesses: dict[str, str]) -> float:
-    """Seconds from e's last word until it is down, with these words of its peers; others do not probe it."""
+    """Return the seconds from node e's last report until it is declared down.
+
+    `witnesses` maps peers to the link state that they report for e. The other peers do not probe e.
+    """
     world.run(6.0)
     died = world.now
     while world.now < died + 30.0:
@@ -385,7 +391,7 @@ def sited(sites: str) -> Watch:
     return world
 
 
-def test_more_independent_witnesses_shorten_patience() -> None:
+def test_witnesses_at_more_sites_shorten_the_node_down_timeout() -> None:
     alone = silent_for(sited("abcde"), {"a": "down"})
     two = silent_for(sited("abcde"), {"a": "down", "b": "down"})
     three = silent_for(sited("abcde"), {"a": "down", "b": "down", "c": "down"})
@@ -393,7 +399,7 @@ def test_more_independent_witnesses_shorten_patience() -> None:
     assert silent_for(sited("xxxxe"), dict.fromkeys("abcd", "down")) == alone, "of one site they count once"
 
 
-def test_one_witness_that_reaches_it_takes_all_of_the_patience() -> None:
+def test_timeout_is_not_shortened_while_one_peer_reaches_the_node() -> None:
     world = sited("abcde")
     world.run(6.0)
     for _ in range(4):
@@ -404,13 +410,13 @@ def test_one_witness_that_reaches_it_takes_all_of_the_patience() -> None:
         assert world.state("e") in ("fresh", "late")
 
 
-def test_our_own_trouble_stretches_it() -> None:
+def test_slow_controller_extends_the_node_down_timeout() -> None:
     world = sited("abcde")
     world.fleet.patience = 2.0
     assert silent_for(world, dict.fromkeys("abc", "down")) > 10.0
 
 
-def test_patience_grows_with_how_late_we_are_and_is_gone_soon() -> None:
+def test_timeout_factor_grows_with_controller_lag_and_decays() -> None:
     patience = LocalHealth(0.0, 0.5)
     assert patience.tick(0.5) == 1.0
     assert patience.tick(1.4) == 1.0, "0.4 s is no trouble"
@@ -422,7 +428,7 @@ def test_patience_grows_with_how_late_we_are_and_is_gone_soon() -> None:
         assert now < 1060.0
 
 
-# --- reboots, doubles and clones -------------------------------------------------------------------------------------
+# --- Reboots, duplicate names and cloned disks -----------------------------------------------------------------------
 
 
 def reboot(world: Watch, name: str, away_s: float) -> None:
@@ -432,7 +438,7 @@ def reboot(world: Watch, name: str, away_s: float) -> None:
 
 
 def goes_on(world: Watch, name: str, seconds: float) -> set[str]:
-    """Its states while all report, `name` as its new self."""
+    """Let all nodes report for `seconds`, `name` with its new boot ID, and return the states that `name` had."""
     seen = set()
     end = world.now + seconds
     while world.now < end:
@@ -443,7 +449,7 @@ def goes_on(world: Watch, name: str, seconds: float) -> set[str]:
     return seen
 
 
-def test_a_fast_reboot_is_seen_by_its_boot_and_passes() -> None:
+def test_fast_reboot_is_detected_by_boot_id_and_then_clears() -> None:
     world = Watch(*NODES)
     world.run(6.0)
     reboot(world, "e", 4.0)
@@ -453,7 +459,7 @@ def test_a_fast_reboot_is_seen_by_its_boot_and_passes() -> None:
     assert not any(notice.kind == "joined" for notice in world.notices if notice.subject == "e"), "it is not new"
 
 
-def test_a_reboot_after_a_goodbye_is_none_of_our_business() -> None:
+def test_reboot_after_clean_shutdown_is_only_informational() -> None:
     world = Watch(*NODES)
     world.run(6.0)
     world.tell(goodbye("e"))
@@ -463,7 +469,7 @@ def test_a_reboot_after_a_goodbye_is_none_of_our_business() -> None:
     assert [notice.severity for notice in world.notices if notice.kind == "reboot"] == [Severity.INFO]
 
 
-def test_an_agent_that_restarts_is_no_reboot() -> None:
+def test_agent_restart_is_not_reported_as_a_reboot() -> None:
     world = Watch(*NODES)
     world.run(6.0)
     for _ in range(20):
@@ -474,7 +480,7 @@ def test_an_agent_that_restarts_is_no_reboot() -> None:
 
 
 @pytest.mark.parametrize(("boot", "words"), [("b2", "two machines: a cloned SD card"), ("e-b1", "on one machine")])
-def test_two_agents_of_one_name_are_named_as_long_as_both_report(boot: str, words: str) -> None:
+def test_duplicate_node_name_is_flagged_while_both_agents_report(boot: str, words: str) -> None:
     world = Watch(*NODES)
     world.run(6.0)
     seq = 0
@@ -496,7 +502,7 @@ def test_two_agents_of_one_name_are_named_as_long_as_both_report(boot: str, word
     assert last in ("fresh", "rebooted")
 
 
-def test_a_cloned_disk_under_another_name() -> None:
+def test_nodes_sharing_a_machine_id_are_flagged_as_cloned() -> None:
     world = Watch(*NODES)
     for name in ("d", "e"):
         world.tell(presence(name, *world.peers(name), machine="cafe"))
@@ -510,7 +516,7 @@ def test_a_cloned_disk_under_another_name() -> None:
     assert world.state("d") == "fresh"
 
 
-def test_two_agents_on_one_machine_share_its_id_and_its_boot() -> None:
+def test_two_agents_on_one_machine_are_not_flagged_as_cloned() -> None:
     world = Watch(*NODES)
     for name in ("d", "e"):
         world.tell(presence(name, *world.peers(name), machine="cafe", boot_id="same"))
@@ -530,7 +536,7 @@ WORDS = st.tuples(
 
 
 @given(st.lists(WORDS, max_size=25))
-def test_whatever_was_said_the_same_is_found_twice_and_all_of_it_passes(story: list[tuple[str, str, float]]) -> None:
+def test_liveness_is_deterministic_and_recovers_from_any_message_sequence(story: list[tuple[str, str, float]]) -> None:
     worlds = Watch(*NODES), Watch(*NODES)
     for world in worlds:
         for number, (node, what, pause) in enumerate(story):

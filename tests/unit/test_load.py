@@ -1,4 +1,4 @@
-"""Spikes are found in seconds with their cause, and nothing else is."""
+"""Tests that load spikes are detected within seconds, with their cause and without false alarms."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from vagus_controller.records import Severity
 from vagus_protocol.messages import DiskIo, Pressure, Process, Relay, Throttling
 
 
-def test_a_pi_at_load_25_is_found_in_seconds() -> None:
+def test_load_25_on_a_pi_is_detected_within_seconds() -> None:
     machine = Machine()
     assert set(machine.run(60.0, runnable=1)) == {"normal"}
     started = machine.now
@@ -35,7 +35,7 @@ def test_a_pi_at_load_25_is_found_in_seconds() -> None:
     )
 
 
-def test_it_ends_after_the_condition_does() -> None:
+def test_spike_ends_soon_after_the_load_drops() -> None:
     machine = Machine()
     machine.run(30.0)
     assert machine.run(600.0, runnable=25)[-1] == "spike"
@@ -59,7 +59,7 @@ def test_load_that_hovers_between_the_thresholds_does_not_flap() -> None:
     assert states.count("normal") == states.index("spike")
 
 
-def test_a_report_at_load_25_each_hour_is_nothing() -> None:
+def test_two_second_load_peak_each_hour_is_not_a_spike() -> None:
     machine = Machine()
     states = []
     for _ in range(24):
@@ -68,7 +68,7 @@ def test_a_report_at_load_25_each_hour_is_nothing() -> None:
     assert set(states) == {"normal"}
 
 
-def test_three_tasks_at_once_are_nothing_on_a_single_core_and_eight_are() -> None:
+def test_single_core_spikes_at_eight_tasks_but_not_three() -> None:
     machine = Machine()
     assert set(machine.run(600.0, cores=1, runnable=0, load1=0.5, load5=0.5, load15=0.5)) == {"normal"}
     assert set(machine.run(60.0, cores=1, runnable=3)) == {"normal"}
@@ -77,8 +77,8 @@ def test_three_tasks_at_once_are_nothing_on_a_single_core_and_eight_are() -> Non
     assert machine.verdict.reason.startswith("8 tasks running or waiting on 1 core (usually ")
 
 
-def test_a_busy_machine_is_as_usual() -> None:
-    """Steady work that load15 tells of from the first report on, and work learned over hours."""
+def test_steadily_busy_machine_is_not_in_a_spike() -> None:
+    """Covers a baseline taken from load15 in the first report, and a baseline learned over hours."""
     steady = Machine()
     assert set(steady.run(7200.0, runnable=10, load15=10.0)) == {"normal"}
     learned = Machine()
@@ -88,19 +88,19 @@ def test_a_busy_machine_is_as_usual() -> None:
     assert learned.run(10.0, runnable=25)[-1] == "spike"
 
 
-def test_a_spike_that_was_there_before_the_controller_is_still_one() -> None:
+def test_extreme_load_present_at_controller_start_is_a_spike() -> None:
     machine = Machine()
     assert machine.run(10.0, runnable=25, load15=25.0)[-1] == "spike"
 
 
-def test_a_spike_that_was_there_before_the_controller_is_one_by_what_the_kernel_remembers() -> None:
-    """Not so high that it is nobody's usual work: load1 says that it is new, load15 what was before."""
+def test_moderate_spike_at_controller_start_is_found_from_load_averages() -> None:
+    """This load could be normal for some machines, but load1 far above load15 shows that it is new."""
     machine, steady = Machine(), Machine()
     assert machine.run(30.0, runnable=10, load1=9.6, load15=1.5)[-1] == "spike"
     assert set(steady.run(3600.0, runnable=8, load1=8.0, load15=7.5)) == {"normal"}
 
 
-def test_a_spike_that_ended_as_the_controller_came_does_not_hide_the_next() -> None:
+def test_spike_ending_at_controller_start_does_not_hide_the_next() -> None:
     machine = Machine()
     machine.run(60.0, runnable=1, load1=30.0, load15=8.0)
     machine.run(600.0, runnable=1, load1=1.0, load15=6.0)
@@ -108,8 +108,8 @@ def test_a_spike_that_ended_as_the_controller_came_does_not_hide_the_next() -> N
     assert machine.run(60.0, runnable=1, load15=4.0)[-1] == "normal"
 
 
-def test_agents_that_count_at_each_others_moments_are_at_no_load_once_they_have_started() -> None:
-    """Four of them on one kernel with two cores: each sees the others, and the load averages do not."""
+def test_agents_sharing_a_kernel_do_not_cause_a_false_spike() -> None:
+    """Four agents on two cores sample at the same moment, so they count each other although load1 stays low."""
     machine = Machine()
     figures = {"cores": 2, "load15": 1.0, "runnable": 3}
     machine.run(24.0, **figures, active_mean=9.0, load1=3.0)
@@ -117,7 +117,7 @@ def test_agents_that_count_at_each_others_moments_are_at_no_load_once_they_have_
     assert set(states[20:]) == {"normal"}
 
 
-def test_a_noisy_spike_is_found() -> None:
+def test_spike_with_fluctuating_task_count_is_detected() -> None:
     machine = Machine()
     machine.run(30.0)
     states = []
@@ -126,8 +126,8 @@ def test_a_noisy_spike_is_found() -> None:
     assert "spike" in states
 
 
-def test_after_boot_more_evidence_is_wanted_and_less_and_less() -> None:
-    """A storm of 20 tasks is none; what is greater or lasts longer is told before three minutes are over."""
+def test_spike_threshold_is_raised_after_boot_and_decays() -> None:
+    """A boot storm of 20 tasks is ignored; a higher or longer load is reported within three minutes."""
 
     def booted(tasks: int, lasts_s: int) -> tuple[list[str], Machine]:
         machine = Machine()
@@ -147,7 +147,7 @@ def test_after_boot_more_evidence_is_wanted_and_less_and_less() -> None:
     assert after[3] <= 30
 
 
-def test_a_reboot_ends_what_was_counted() -> None:
+def test_reboot_resets_accumulated_spike_evidence() -> None:
     machine = Machine()
     machine.run(30.0)
     machine.run(2.0, runnable=25)
@@ -155,7 +155,7 @@ def test_a_reboot_ends_what_was_counted() -> None:
     assert set(machine.run(30.0, runnable=25, uptime_s=20.0)) == {"normal"}
 
 
-# --- a restart of the controller -----------------------------------------------------------------------------------
+# --- Controller restarts ---------------------------------------------------------------------------------------------
 
 
 def again(machine: Machine, later_s: float = 10.0) -> Machine:
@@ -166,7 +166,7 @@ def again(machine: Machine, later_s: float = 10.0) -> Machine:
 
 
 @pytest.mark.parametrize("into_s", [10.0, 120.0, 600.0])
-def test_a_spike_under_way_is_told_again_after_a_restart(into_s: float) -> None:
+def test_ongoing_spike_is_reported_again_after_controller_restart(into_s: float) -> None:
     machine = Machine()
     machine.run(3600.0, runnable=1)
     assert machine.run(into_s, runnable=16)[-1] == "spike"
@@ -176,7 +176,7 @@ def test_a_spike_under_way_is_told_again_after_a_restart(into_s: float) -> None:
     assert again(machine).sample(runnable=1).state == "normal"
 
 
-def test_what_stays_after_a_gap_or_a_restart_becomes_usual_too() -> None:
+def test_lasting_load_becomes_baseline_after_report_gap_or_restart() -> None:
     machine = Machine()
     machine.run(3600.0, runnable=1)
     assert machine.run(60.0, runnable=9)[-1] == "spike"
@@ -185,7 +185,7 @@ def test_what_stays_after_a_gap_or_a_restart_becomes_usual_too() -> None:
         assert each.run(7200.0, runnable=9)[-1] == "normal"
 
 
-def test_what_is_usual_survives_restarts_also_of_nodes_that_are_away_meanwhile() -> None:
+def test_load_baseline_survives_restarts_even_without_new_reports() -> None:
     machine = Machine()
     for _ in range(5):
         machine.run(3540.0, runnable=6)
@@ -199,7 +199,7 @@ def test_what_is_usual_survives_restarts_also_of_nodes_that_are_away_meanwhile()
     assert new.run(40.0, runnable=13, **figures)[-1] == "spike"
 
 
-def test_minutes_are_forgotten_with_the_clock_that_they_belong_to() -> None:
+def test_hourly_load_pattern_is_forgotten_when_the_clock_resets() -> None:
     machine = Machine()
     for _ in range(5):
         machine.run(3540.0, runnable=1)
@@ -209,7 +209,7 @@ def test_minutes_are_forgotten_with_the_clock_that_they_belong_to() -> None:
     assert again(machine, -machine.now + 3600.0 * 2 + 940.0).run(40.0, runnable=8)[-1] == "spike"
 
 
-def test_damage_is_told_and_nothing_is_taken() -> None:
+def test_damaged_load_state_is_reported_and_discarded() -> None:
     machine = Machine()
     assert machine.detector.restore(b'{"at": 1, "nodes": {"pi": [1]}}', 5.0)
     assert machine.detector.restore(b'{"at": 1, "nodes": {"pi": [0.5, "AAAA"]}}', 5.0) == ""
@@ -217,20 +217,20 @@ def test_damage_is_told_and_nothing_is_taken() -> None:
 
 
 @pytest.mark.parametrize("since_s", [5, 60, 300, 900])
-def test_a_spike_is_told_by_a_controller_that_knows_nothing(since_s: int) -> None:
-    """The kernel's averages, of 16 tasks more for so long, tell what was before."""
+def test_ongoing_spike_is_detected_without_a_saved_baseline(since_s: int) -> None:
+    """The kernel's load averages, after `since_s` seconds with 16 extra tasks, reveal the earlier baseline."""
     load1, load5, load15 = (0.5 + 16 * (1 - math.exp(-since_s / tau)) for tau in (60, 300, 900))
     machine = Machine()
     assert machine.run(8.0, runnable=17, load1=load1, load5=load5, load15=load15)[-1] == "spike"
 
 
-def test_without_task_counts_it_is_worked_out_of_load1() -> None:
+def test_spike_is_detected_from_load1_when_task_counts_are_missing() -> None:
     machine = Machine()
     load1 = 1.0
     machine.run(60.0, runnable=None, blocked=None, load1=load1)
     states = []
     for second in range(0, 20, 2):
-        if second % 4 == 0:  # the kernel's update, every 5 s in truth
+        if second % 4 == 0:  # The real kernel updates load1 every 5 s.
             load1 = load1 * math.exp(-5 / 60) + 25.0 * (1 - math.exp(-5 / 60))
         states.append(machine.sample(runnable=None, blocked=None, load1=round(load1, 2)).state)
     assert "spike" in states
@@ -240,8 +240,8 @@ def test_without_task_counts_it_is_worked_out_of_load1() -> None:
     assert states[-1] == "normal"
 
 
-def test_one_step_of_load1_is_not_a_lasting_load() -> None:
-    """25 tasks for 3 s lift load1 by 2.0 at one update; until the next, that is all there is to see."""
+def test_single_jump_in_load1_is_not_a_spike() -> None:
+    """25 tasks for 3 s raise load1 by 2.0 in one update, and no new data arrives until the next update."""
     machine = Machine()
     machine.run(60.0, runnable=None, blocked=None, load1=1.0)
     jumped = 1.0 * math.exp(-5 / 60) + 25.0 * (1 - math.exp(-5 / 60))
@@ -253,7 +253,7 @@ def test_one_step_of_load1_is_not_a_lasting_load() -> None:
     assert set(states) == {"normal"}
 
 
-def test_minutes_of_a_spike_do_not_become_usual() -> None:
+def test_load_during_a_spike_does_not_raise_the_baseline() -> None:
     machine = Machine()
     machine.run(60.0)
     machine.run(900.0, runnable=40)
@@ -261,7 +261,7 @@ def test_minutes_of_a_spike_do_not_become_usual() -> None:
     assert machine.run(40.0, runnable=14)[-1] == "spike"
 
 
-def test_a_gap_in_the_reports_is_no_evidence() -> None:
+def test_gap_between_reports_does_not_count_as_high_load() -> None:
     machine = Machine()
     machine.run(30.0)
     machine.sample(runnable=25)
@@ -269,7 +269,7 @@ def test_a_gap_in_the_reports_is_no_evidence() -> None:
     assert machine.run(6.0, runnable=25)[-1] == "spike"
 
 
-def test_without_figures_it_is_unknown() -> None:
+def test_load_state_is_unknown_without_system_metrics() -> None:
     machine = Machine()
     machine.run(30.0)
     machine.run(20.0, runnable=25)
@@ -278,13 +278,13 @@ def test_without_figures_it_is_unknown() -> None:
     assert machine.sample(runnable=1).state == "normal"
 
 
-def test_figures_that_come_later_are_taken_as_they_are_met() -> None:
+def test_first_metrics_set_the_baseline_even_if_they_arrive_late() -> None:
     machine = Machine()
     machine.detector.on_report("pi", report("pi", 0), machine.now)
     assert set(machine.run(600.0, runnable=8, load1=8.0, load5=8.0, load15=8.0)) == {"normal"}
 
 
-def test_a_spike_ends_with_the_agent_that_told_of_it() -> None:
+def test_spike_ends_when_the_reporting_agent_stops() -> None:
     machine = Machine()
     machine.run(30.0)
     assert machine.run(20.0, runnable=25)[-1] == "spike"
@@ -301,7 +301,7 @@ def test_a_spike_ends_with_the_agent_that_told_of_it() -> None:
     machine.detector.on_presence(fleet.nodes["pi"], machine.now + 2.0)
     machine.detector.on_presence(None, machine.now + 2.0)
     assert machine.detector.take_news() == []
-    # It is back, and so is the load.
+    # The agent returns, and the load is still high.
     assert machine.sample(runnable=25).state == "normal"
     assert machine.run(10.0, runnable=25)[-1] == "spike"
 
@@ -335,7 +335,7 @@ BUSY = Pressure(some=0.6, full=0.3)
         ({"cpu_steal": 0.35}, "the host takes 35%"),
     ],
 )
-def test_causes(figures: dict[str, Any], words: str) -> None:
+def test_spike_reason_names_the_cause_shown_by_the_metrics(figures: dict[str, Any], words: str) -> None:
     machine = Machine()
     machine.run(30.0)
     machine.run(10.0, **({"runnable": 25} | figures))
@@ -344,14 +344,14 @@ def test_causes(figures: dict[str, Any], words: str) -> None:
     assert words in machine.verdict.reason.split(": ", 1)[1]
 
 
-def test_an_old_undervoltage_is_not_the_cause() -> None:
+def test_past_undervoltage_is_not_named_as_spike_cause() -> None:
     machine = Machine()
     machine.run(10.0, runnable=25, throttling=Throttling(undervoltage_since_boot=True, throttled_since_boot=True))
     assert machine.verdict is not None
     assert machine.verdict.reason.endswith(": CPU")
 
 
-def test_heat_that_came_of_the_spike_is_told_last_and_heat_that_was_there_first() -> None:
+def test_throttling_is_listed_first_only_if_it_preceded_the_spike() -> None:
     hot = Throttling(throttled=True)
     k3s = (Process(name="k3s", count=1, cpu=3.5, rss_bytes=1),)
     after, before = Machine(), Machine()
@@ -368,7 +368,7 @@ def test_heat_that_came_of_the_spike_is_told_last_and_heat_that_was_there_first(
     assert causes[1] == "the CPU is throttled; CPU, k3s uses 3.5 cores"
 
 
-def test_a_storm_of_retransmissions_names_the_link() -> None:
+def test_spike_with_retransmission_storm_names_the_relayed_link() -> None:
     machine = Machine()
     sent, again = 1000, 10
     verdict = machine.sample(runnable=1, tcp_segments=sent, tcp_retransmits=again)
@@ -383,7 +383,7 @@ def test_a_storm_of_retransmissions_names_the_link() -> None:
     )
 
 
-def test_some_retransmissions_of_many_segments_are_no_storm() -> None:
+def test_small_share_of_retransmissions_is_not_a_spike_cause() -> None:
     machine = Machine()
     for turn in range(30):
         machine.sample(runnable=25 if turn > 20 else 1, tcp_segments=100_000 * turn, tcp_retransmits=100 * turn)
@@ -391,17 +391,17 @@ def test_some_retransmissions_of_many_segments_are_no_storm() -> None:
     assert machine.verdict.reason.endswith(": CPU")
 
 
-def test_the_mean_of_many_counts_is_believed_before_the_one_of_the_moment() -> None:
+def test_mean_task_count_is_preferred_over_the_instant_count() -> None:
     machine = Machine()
     machine.run(60.0, active_mean=1.0)
-    # A count is of the moment at which many timers fire, the agent's too; but what is very steep is told by it.
+    # The instant count is taken when many timers fire, so it overstates the load; only steep rises rely on it.
     assert set(machine.run(60.0, runnable=9, active_mean=1.5)) == {"normal"}
     assert machine.run(10.0, runnable=9, active_mean=1.5)[-1] == "normal"
     assert machine.run(10.0, runnable=1, active_mean=25.0)[-1] == "spike"
 
 
-def test_tasks_that_hang_for_no_disk_are_found_by_load1_alone() -> None:
-    """Nothing runs, nothing waits for a disk, and load1 rises as 16 tasks in uninterruptible sleep make it rise."""
+def test_tasks_in_uninterruptible_sleep_are_detected_from_load1() -> None:
+    """No task runs or waits for a disk, but load1 rises because 16 tasks are in uninterruptible sleep."""
     machine = Machine()
     load1, states = 0.5, []
     for second in range(0, 240, 2):
@@ -416,7 +416,7 @@ def test_tasks_that_hang_for_no_disk_are_found_by_load1_alone() -> None:
     assert "no local disk explains" in machine.verdict.reason
 
 
-def test_impaired_links_are_a_hint() -> None:
+def test_spike_evidence_lists_relayed_and_degraded_links() -> None:
     machine = Machine()
     machine.run(10.0, runnable=25, links=(link("tokyo-1", relay=Relay.DERP), link("austin-1", state="degraded")))
     assert machine.verdict is not None
@@ -451,7 +451,7 @@ LOAD = st.one_of(st.floats(0, 50), st.floats(0, 1e308))
         max_size=40,
     )
 )
-def test_no_samples_break_it_and_it_always_comes_to_rest(samples: list[dict[str, Any]]) -> None:
+def test_load_detector_handles_any_samples_and_returns_to_normal(samples: list[dict[str, Any]]) -> None:
     machine = Machine()
     for sample in samples:
         verdict = machine.sample(**sample)
@@ -460,7 +460,7 @@ def test_no_samples_break_it_and_it_always_comes_to_rest(samples: list[dict[str,
     assert machine.run(120.0, runnable=0)[-1] == "normal"
 
 
-def test_a_spike_names_the_processes_that_take_the_cpu() -> None:
+def test_spike_names_the_processes_that_use_the_cpu() -> None:
     machine = Machine()
     machine.run(60.0, runnable=1)
     disk = (DiskIo(device="sda", busy=0.99, await_s=1.4),)
@@ -472,11 +472,11 @@ def test_a_spike_names_the_processes_that_take_the_cpu() -> None:
     assert machine.verdict.facts.takers == ("tmux: server", "k3s")
 
 
-def test_a_process_is_blamed_for_what_it_takes_more_than_usual() -> None:
+def test_process_is_blamed_only_for_cpu_use_above_its_baseline() -> None:
     machine = Machine()
 
     def watched(cpu: float) -> tuple[Process, ...]:
-        """And others of ever new names, which cost no more memory."""
+        """Return k3s and three idle processes with new names each time, which must not grow the detector."""
         names = ("k3s", f"job-{machine.seq}", f"more-{machine.seq}", f"most-{machine.seq}")
         return tuple(Process(name=name, count=1, cpu=cpu * (name == "k3s"), rss_bytes=1) for name in names)
 

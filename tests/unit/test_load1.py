@@ -1,4 +1,4 @@
-"""The tasks behind load1, against the kernel's own arithmetic."""
+"""Tests the task count recovered from load1 against a model of the kernel's arithmetic."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from vagus_controller.core.detect.load1 import UPDATE_S, Load1
 
 
 class Kernel:
-    """calc_load() and loadavg_proc_show() of kernel/sched/loadavg.c and fs/proc/loadavg.c."""
+    """Models `calc_load()` of kernel/sched/loadavg.c and `loadavg_proc_show()` of fs/proc/loadavg.c."""
 
     def __init__(self, tasks: int) -> None:
         self.load = tasks * 2048
         self.updates = 0
 
     def at(self, now: float, tasks: list[int]) -> float:
-        """load1 as it is shown; `tasks`: at each update."""
+        """Return load1 as /proc/loadavg shows it at `now`. `tasks` has the task count at each kernel update."""
         while (self.updates + 1) * UPDATE_S <= now:
             active = tasks[self.updates] * 2048
             grown = self.load * 1884 + active * (2048 - 1884)
@@ -31,8 +31,11 @@ class Kernel:
 
 @given(st.lists(st.integers(0, 60), min_size=20, max_size=60), st.floats(1.0, 2.4), st.floats(0.0, 2.0))
 @example([54, 41, 53, 0, 28, 25, 8, 3, 3, 1, 2, 2, 2, 39, 60, 30, 0, 0, 8, 23], 2.25, 0.0)
-def test_every_update_gives_its_count_back(tasks: list[int], every_s: float, first: float) -> None:
-    """Reports come more often than updates. No update counts twice, and only one that leaves load1 alone is missed."""
+def test_task_count_is_recovered_from_each_load1_update(tasks: list[int], every_s: float, first: float) -> None:
+    """Reports are more frequent than kernel updates.
+
+    No update is counted twice, and an update is missed only if it leaves load1 unchanged.
+    """
     kernel, load1 = Kernel(tasks[0]), Load1()
     now, counted, before = first, 0, kernel.at(first, tasks)
     while now < len(tasks) * UPDATE_S:
@@ -49,14 +52,14 @@ def test_every_update_gives_its_count_back(tasks: list[int], every_s: float, fir
 
 
 @pytest.mark.parametrize("every_s", [1.0, 2.0, 2.25, 5.0, 12.0])
-def test_a_steady_load_counts_for_all_of_its_time(every_s: float) -> None:
+def test_constant_load1_is_counted_for_its_whole_duration(every_s: float) -> None:
     load1 = Load1()
     counted_s = sum(load1.take(25.0, report * every_s) for report in range(101))
     assert counted_s == pytest.approx(100 * every_s, abs=1.5 * UPDATE_S)
     assert load1.tasks == 25.0
 
 
-def test_a_step_is_seen_at_the_next_update() -> None:
+def test_load_step_is_detected_at_the_next_kernel_update() -> None:
     tasks = [1] * 10 + [25] * 10
     kernel, load1 = Kernel(1), Load1()
     seen = []
@@ -67,7 +70,7 @@ def test_a_step_is_seen_at_the_next_update() -> None:
     assert {count for _, count in seen} == {1, 25}
 
 
-def test_what_lasts_is_known_by_three_updates() -> None:
+def test_load_lasting_under_three_updates_is_not_sustained() -> None:
     kernel, load1 = Kernel(1), Load1()
     tasks = [1] * 3 + [9] * 2 + [1] * 5
     least = []
@@ -78,7 +81,7 @@ def test_what_lasts_is_known_by_three_updates() -> None:
 
 
 @given(st.lists(st.tuples(st.one_of(st.floats(0, 100), st.floats(0, 1e12)), st.floats(-100.0, 100.0)), max_size=40))
-def test_nothing_breaks_it(samples: list[tuple[float, float]]) -> None:
+def test_task_estimate_stays_finite_and_non_negative_for_any_input(samples: list[tuple[float, float]]) -> None:
     load1, now = Load1(), 0.0
     for value, step in samples:
         now += step

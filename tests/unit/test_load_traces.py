@@ -1,4 +1,4 @@
-"""The generated loads are what they say, and the product's detector holds on them what its figures claim."""
+"""Tests that the benchmark's load traces are realistic and that the detector meets its published figures on them."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from load_traces import MACHINES, Spike
 PI = next(iter(MACHINES))
 
 
-def test_the_same_seed_is_the_same_day_and_another_is_not() -> None:
+def test_load_trace_is_determined_by_its_seed() -> None:
     first, again, other = (load_traces.node(PI, seed, 2, 0.3) for seed in (7, 7, 8))
     assert np.array_equal(first.running, again.running)
     assert np.array_equal(first.loads, again.loads)
@@ -27,8 +27,8 @@ def test_the_same_seed_is_the_same_day_and_another_is_not() -> None:
     assert not np.array_equal(first.running, other.running)
 
 
-def test_load_averages_are_the_kernels_of_the_same_tasks() -> None:
-    """Where the count stays as it is for minutes, load1 comes to it; and it never leaps."""
+def test_trace_load_averages_follow_the_kernel_formula() -> None:
+    """With a constant task count, each load average approaches that count gradually."""
     ones, fives, fifteens = load_traces._averages(np.array([4] * 300 + [20] * 300), set())
     assert ones[299] == pytest.approx(4.0, abs=0.02)
     assert ones[311] == pytest.approx(20 - 16 * (1884 / 2048) ** 12, abs=0.05)
@@ -38,7 +38,7 @@ def test_load_averages_are_the_kernels_of_the_same_tasks() -> None:
 
 
 @pytest.mark.parametrize("machine", MACHINES)
-def test_spikes_are_in_what_is_reported(machine: str) -> None:
+def test_generated_spikes_appear_in_the_trace_task_counts(machine: str) -> None:
     node = load_traces.node(machine, 3, 3, 0.6)
     assert node.spikes
     active = node.running + node.blocked
@@ -49,8 +49,8 @@ def test_spikes_are_in_what_is_reported(machine: str) -> None:
         assert 8 <= spike.tasks <= 30 * max(node.cores, 4) / 4
 
 
-def test_the_detector_finds_each_on_every_machine_and_says_what_it_is() -> None:
-    """Nodes of seeds that the figures are not of; a few hours each, so that a test takes seconds."""
+def test_detector_finds_and_classifies_spikes_on_each_machine_type() -> None:
+    """Use other seeds than the published figures do, and only a few hours per node to keep the test fast."""
     found = []
     for machine in list(MACHINES)[:5]:
         node = load_traces.node(machine, 9, 1, 0.3)
@@ -64,7 +64,7 @@ def test_the_detector_finds_each_on_every_machine_and_says_what_it_is() -> None:
     assert figures["steps_median_s"] <= 5.8
 
 
-def test_spikes_are_told_whatever_starts_again_meanwhile() -> None:
+def test_spikes_are_detected_despite_restarts_during_them() -> None:
     found = detection.moments(load_traces.node(PI, 9, 0, 0.5))
     assert set(found) == set(detection.MOMENTS)
     for delays in found.values():
@@ -72,7 +72,7 @@ def test_spikes_are_told_whatever_starts_again_meanwhile() -> None:
         assert all(delay is not None and delay < 120.0 for delay in delays)
 
 
-def test_alerts_are_judged_by_when_they_were() -> None:
+def test_benchmark_matches_alerts_to_spikes_by_time() -> None:
     spikes = [Spike(100.0, 90.0, 0.0, 10, "io", "etcd"), Spike(900.0, 90.0, 0.0, 20, "process", "etcd")]
     node = load_traces.node(PI, 1, 0, 0.01)._replace(spikes=spikes)
     alerts = [(50.0, "cpu: CPU"), (107.0, "io: I/O"), (903.0, "process: CPU, k3s takes 2.0 cores"), (905.0, "cpu: CPU")]
@@ -83,7 +83,7 @@ def test_alerts_are_judged_by_when_they_were() -> None:
     assert (figures["recall"], figures["right_kind"], figures["false_per_node_day"]) == (1.0, 0.5, 1.0)
 
 
-def test_requests_share_what_the_host_and_a_build_leave() -> None:
+def test_simulated_requests_slow_down_under_cpu_steal_and_builds() -> None:
     four = [(1.0, 1.0)] * 4
     assert serve(2, four, []) == [(1.0, 3.0)] * 4
     assert serve(2, four, [Episode(0.0, 99.0, steal=0.5)]) == [(1.0, 5.0)] * 4
@@ -95,7 +95,7 @@ def test_requests_share_what_the_host_and_a_build_leave() -> None:
     ("machine", "findings", "notifications"),
     [("steal, 2 cores", 5, 1), ("make -j12, 8 cores", 0, 0), ("nightly backup, 4 cores", 2, 1)],
 )
-def test_two_days_on_which_work_queues_up(machine: str, findings: int, notifications: int) -> None:
+def test_busy_machines_cause_few_false_alarms_in_two_days(machine: str, findings: int, notifications: int) -> None:
     found = detection.run_node((machine, 1), 5, 2.0, "vagus")["vagus"]
     assert found.notified is not None
     assert detection.summary([found])["recall"] == 1.0

@@ -1,4 +1,4 @@
-"""Log lines: with priorities for the journal, with the time for a person."""
+"""Tests log formatting: priority prefixes for the journal, and timestamps for a terminal."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ def record(level: int, text: str) -> logging.LogRecord:
     return logging.LogRecord("vagus", level, __file__, 1, text, None, None)
 
 
-def test_every_line_carries_its_priority() -> None:
+def test_journal_formatter_prefixes_every_line_with_its_priority() -> None:
     formatter = JournalFormatter("%(message)s")
     assert formatter.format(record(logging.WARNING, "one\ntwo")) == "<4>one\n<4>two"
     assert formatter.format(record(logging.INFO, "")) == "<6>"
@@ -30,12 +30,12 @@ def test_every_line_carries_its_priority() -> None:
 
 
 @pytest.mark.parametrize("formatter", [PlainFormatter("%(message)s"), JournalFormatter("%(message)s")])
-def test_what_a_stranger_sent_controls_no_terminal_and_is_a_text_to_the_journal(formatter: logging.Formatter) -> None:
+def test_control_characters_in_log_messages_are_replaced(formatter: logging.Formatter) -> None:
     told = formatter.format(record(logging.WARNING, "pi-1 says: \x1b[2J\x00\x9b31m\u202e\tZürich ⇄ Ōsaka"))
     assert told.removeprefix("<4>") == "pi-1 says: \ufffd[2J\ufffd\ufffd31m\ufffd\tZürich ⇄ Ōsaka"
 
 
-def test_a_journal_that_hangs_stops_nobody_and_hears_what_it_missed() -> None:
+def test_blocked_journal_drops_lines_and_later_reports_the_count() -> None:
     ours, journal = socket.socketpair()
     with ours, journal:
         handler = JournalHandler(ours)
@@ -57,7 +57,7 @@ def test_a_journal_that_hangs_stops_nobody_and_hears_what_it_missed() -> None:
     assert lines[-2] == f"<4>vagus: {10_000 - took} log lines dropped: the journal did not accept them"
 
 
-def test_only_the_journals_own_stream_is_the_journal(tmp_path: Path) -> None:
+def test_journal_is_detected_only_when_journal_stream_matches(tmp_path: Path) -> None:
     with (tmp_path / "log").open("w") as stream:
         stat = os.fstat(stream.fileno())
         assert is_journal({"JOURNAL_STREAM": f"{stat.st_dev}:{stat.st_ino}"}, stream.fileno())

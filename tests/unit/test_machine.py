@@ -1,4 +1,4 @@
-"""Disks that take no writes, undervoltage and heat: at the top of the page at once, and incidents."""
+"""Tests that unwritable disks, undervoltage and overheating appear in the headline at once and become incidents."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ READ_ONLY = Unwritten(what="/var/lib/vagus-agent/state.json", cause="EROFS", sin
 
 
 class Warm(Floor):
-    """Three nodes, of which `a` says `flags`."""
+    """A three-node fleet in which node `a` reports the throttling flags in `flags`."""
 
     flags: Throttling | None = None
 
@@ -36,7 +36,7 @@ class Warm(Floor):
     ("flags", "severity", "words"),
     [(HOT, Severity.INFO, "Thermal throttling on a"), (DIM, Severity.WARNING, "Undervoltage on a")],
 )
-def test_all_is_not_well_while_a_node_is_throttled(flags: Throttling, severity: Severity, words: str) -> None:
+def test_headline_shows_current_throttling_and_undervoltage(flags: Throttling, severity: Severity, words: str) -> None:
     floor = Warm()
     assert summary(floor.brain, floor.now)[1] is Severity.OK
     floor.flags = flags
@@ -52,7 +52,7 @@ def test_all_is_not_well_while_a_node_is_throttled(flags: Throttling, severity: 
     assert summary(floor.brain, floor.now)[1] is Severity.OK
 
 
-def test_a_dip_of_two_seconds_is_no_news() -> None:
+def test_two_second_voltage_dip_is_not_reported() -> None:
     floor = Warm()
     floor.flags = DIM
     floor.run(2)
@@ -61,7 +61,7 @@ def test_a_dip_of_two_seconds_is_no_news() -> None:
     assert summary(floor.brain, floor.now)[1] is Severity.OK
 
 
-def test_voltage_that_dips_again_and_again_is_one_finding() -> None:
+def test_repeated_voltage_dips_are_one_finding() -> None:
     floor = Warm()
     for _ in range(6):
         floor.flags = DIM
@@ -73,8 +73,8 @@ def test_voltage_that_dips_again_and_again_is_one_finding() -> None:
     assert (machine.state, machine.since_s > 60) == ("undervoltage", True)
 
 
-def test_a_clock_that_is_lowered_for_its_voltage_is_no_heat() -> None:
-    """The firmware reports 0x50005."""
+def test_throttling_caused_by_undervoltage_is_not_reported_as_heat() -> None:
+    """In this case the Pi's firmware reports the throttling flags 0x50005."""
     world = IncidentWorld(THREE)
     world.throttling["a"] = Throttling(undervoltage=True, throttled=True)
     world.run(400)
@@ -82,7 +82,7 @@ def test_a_clock_that_is_lowered_for_its_voltage_is_no_heat() -> None:
     assert "heat" not in world.the_one().troubles[0].reason
 
 
-def test_a_disk_that_takes_no_writes_is_an_incident_until_it_does() -> None:
+def test_unwritable_disk_is_an_incident_until_writes_succeed() -> None:
     world = IncidentWorld(THREE)
     world.unwritten["a"] = READ_ONLY
     world.run(20)
@@ -99,7 +99,7 @@ def test_a_disk_that_takes_no_writes_is_an_incident_until_it_does() -> None:
     assert world.told[-1].state == "over"
 
 
-def test_what_an_agent_reported_ends_when_it_is_stopped() -> None:
+def test_machine_incident_ends_when_its_agent_stops() -> None:
     world = IncidentWorld(THREE)
     world.unwritten["a"] = READ_ONLY
     world.run(20)
@@ -109,7 +109,7 @@ def test_what_an_agent_reported_ends_when_it_is_stopped() -> None:
     assert "machine a unwritable-disk" not in world.found
 
 
-def test_heat_is_an_incident_when_it_lasts_and_a_restart_does_not_end_it() -> None:
+def test_lasting_thermal_throttling_is_an_incident_that_survives_restart() -> None:
     world = IncidentWorld(THREE)
     world.throttling["a"] = HOT
     world.run(200)
@@ -140,7 +140,7 @@ def test_heat_is_an_incident_when_it_lasts_and_a_restart_does_not_end_it() -> No
         ({"a", "b", "c"}, {("a", "b"): (8, 8), ("b", "c"): (8, 8)}, "b", "packets to a, c are delayed by"),
     ],
 )
-def test_a_network_that_holds_packets_is_one_finding_of_one_node(
+def test_network_stalls_are_attributed_to_a_single_node(
     wifi: set[str], held: dict[tuple[str, str], tuple[int, int]], node: str, words: str
 ) -> None:
     world = IncidentWorld(THREE)
@@ -157,14 +157,14 @@ def test_a_network_that_holds_packets_is_one_finding_of_one_node(
     assert world.open == ()
 
 
-def test_packets_that_are_held_now_and_then_are_no_finding() -> None:
+def test_occasional_network_stalls_are_not_reported() -> None:
     world = IncidentWorld(THREE)
     world.held = {("a", "b"): (3, 3)}
     world.run(400)
     assert all(verdict.state == "well" for verdict in world.machines.verdicts.values())
 
 
-def test_heat_that_a_load_spike_makes_is_part_of_it() -> None:
+def test_throttling_during_load_spike_joins_the_spike_incident() -> None:
     world = IncidentWorld(THREE)
     world.busy = {"a"}
     world.run(60)
@@ -173,7 +173,7 @@ def test_heat_that_a_load_spike_makes_is_part_of_it() -> None:
     assert {each.kind for each in world.the_one().troubles} == {"load", "machine"}
 
 
-def test_the_controller_s_own_disk_is_an_incident_that_names_it() -> None:
+def test_full_controller_disk_opens_incident_naming_the_controller() -> None:
     world = IncidentWorld(THREE)
     problem = "sqlite:////var/lib/vagus.db: history is kept in memory only: database or disk is full; make room"
     verdict = own_disk(None, "brain", [problem], world.now)

@@ -1,4 +1,4 @@
-"""The pure parts of maintenance: edits of settings, the controllers' list of nodes, a node's fleet settings."""
+"""Tests the maintenance code that does no I/O: settings edits, node list replication and fleet-wide node settings."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ address = "a.example.org"
     ],
 )
 @pytest.mark.parametrize("text", [SETTINGS, SETTINGS.rstrip()], ids=["newline", "none"])
-def test_an_edit_changes_one_key_and_keeps_comments(text: str, table: str, key: str, value: object) -> None:
+def test_settings_edit_changes_one_key_and_keeps_comments(text: str, table: str, key: str, value: object) -> None:
     wanted = tomllib.loads(text)
     (wanted.setdefault(table, {}) if table else wanted)[key] = value
     after = edited(text, table, {key: value})
@@ -59,22 +59,22 @@ def test_an_edit_changes_one_key_and_keeps_comments(text: str, table: str, key: 
     assert edited(after, table, {key: value}) == after
 
 
-def test_none_removes_a_key() -> None:
+def test_editing_a_setting_to_none_removes_the_key() -> None:
     assert tomllib.loads(edited(SETTINGS, "report", {"mounts": None, "processes": None}))["report"] == {}
     assert edited(SETTINGS, "drill", {"schedule": None}) == SETTINGS
 
 
-def test_an_inline_table_is_refused() -> None:
+def test_editing_an_inline_toml_table_is_refused() -> None:
     with pytest.raises(Failed, match=r"write its table as \[report\]"):
         edited('report = { mounts = ["/"] }\n', "report", {"mounts": ["/data"]})
 
 
 @pytest.mark.parametrize("address", ["b.example.org.", "192.0.2.7", "2001:db8::1", "a--b." + "c" * 50 + ".org"])
-def test_a_standbys_name_is_a_name(address: str) -> None:
+def test_standby_name_derived_from_its_address_is_valid(address: str) -> None:
     assert is_name(standby_name(address))
 
 
-# --- the list of nodes ------------------------------------------------------------------------------------------------
+# --- Replicating the node list between controllers -------------------------------------------------------------------
 
 
 def added(before: Registry, name: str, now: float) -> Registry:
@@ -82,10 +82,10 @@ def added(before: Registry, name: str, now: float) -> Registry:
     return stamped(before, registry.invite(before, entry, (), again=False), now)
 
 
-def test_controllers_that_were_apart_keep_each_others_changes() -> None:
+def test_merging_node_lists_keeps_changes_from_both_controllers() -> None:
     shared = added(added(Registry(), "tokyo", 100), "berlin", 100)
     first = added(shared, "lima", 300)
-    # Its clock is behind.
+    # The second controller's clock is behind.
     second = added(stamped(shared, registry.remove(shared, "tokyo"), 50), "oslo", 50)
     for both in (merged(first, second), merged(second, first)):
         assert [entry.name for entry in both.nodes] == ["berlin", "lima", "oslo"]
@@ -96,17 +96,17 @@ def test_controllers_that_were_apart_keep_each_others_changes() -> None:
     assert (again.find("tokyo") is not None, again.removed) == (True, ())
 
 
-def test_a_line_that_expired_on_one_controller_does_not_remove_the_node_that_used_it() -> None:
+def test_expired_invitation_on_one_controller_does_not_remove_joined_node() -> None:
     invited = added(Registry(), "tokyo", 100)
     joined = stamped(invited, replace(invited, nodes=(replace(invited.nodes[0], joined_at=101.0),)), 101)
     expired = registry.expire(invited, 1e6)
     assert merged(expired, joined).nodes == merged(joined, expired).nodes == joined.nodes
 
 
-# --- a node -----------------------------------------------------------------------------------------------------------
+# --- Fleet-wide settings on a node -----------------------------------------------------------------------------------
 
 
-def test_a_nodes_file_wins_key_by_key_even_with_a_default() -> None:
+def test_node_file_overrides_fleet_settings_even_with_default_values() -> None:
     fleet = ReportSettings(interval_s=5.0, mounts=("/data",), processes=())
     assert fleet_settings.report(Report(), {"mounts"}, fleet) == Report(interval_s=5.0, processes=())
     assert fleet_settings.report(Report(), (), ReportSettings(mounts=("/data",))) == Report(mounts=("/data",))
@@ -130,11 +130,11 @@ def test_all_nodes_try_the_fleets_brokers_in_one_order(own: str, fleet: str, for
     found = fleet_settings.brokers(mqtt, roster)
     assert [each.host for each in found] == expected.split()
     assert all(each.tls for each in found)
-    # The system's authorities would vouch for anybody's broker.
+    # Without the fleet's CA, ignore the roster's brokers: the system CAs would accept anyone's broker.
     assert fleet_settings.brokers(replace(mqtt, ca_file=""), roster) == mqtt.brokers
 
 
-def test_a_redirect_counts_only_for_the_node_it_was_signed_for() -> None:
+def test_redirect_is_valid_only_for_the_node_it_was_signed_for() -> None:
     redirect = Redirect(v=1, fleet="home", node="tokyo", broker=BrokerAddress(host="new.example.org", port=8883))
     datagram = seal_redirect(redirect, b"k" * 32)
     assert open_redirect(datagram, b"k" * 32, "home", "tokyo") == redirect
@@ -147,7 +147,7 @@ def test_a_redirect_counts_only_for_the_node_it_was_signed_for() -> None:
     "secret",
     ["ab" * 32, "tskey-auth-k123", "-----BEGIN EC PRIVATE KEY-----\nMHc\n-----END EC PRIVATE KEY-----", "hunter2"],
 )
-def test_a_bug_report_loses_secrets_and_keeps_the_rest(secret: str) -> None:
+def test_bug_report_redaction_removes_secrets_and_keeps_other_text(secret: str) -> None:
     assert redacted(f"tokyo 10.88.0.2 {secret} up", ["hunter2", "", "up"]) == f"tokyo 10.88.0.2 {REMOVED} up"
 
 

@@ -1,4 +1,4 @@
-"""Low memory and OOM kills, from the reports to the headline, the incident and the notification."""
+"""Tests low memory and OOM kills, from the agent's report to the headline, incident and notification."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def test_low_memory_is_a_warning_that_does_not_flap(cluster: Cluster) -> None:
     assert "over after" in over
 
 
-def test_short_peak_is_no_warning(cluster: Cluster) -> None:
+def test_short_memory_peak_raises_no_warning(cluster: Cluster) -> None:
     cluster.include("a", system=memory(0.99))
     cluster.run(20)
     cluster.include("a", system=memory())
@@ -53,7 +53,9 @@ def test_short_peak_is_no_warning(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize(("threshold", "used", "severity"), [(0.8, 0.85, Severity.WARNING), (1.0, 0.99, Severity.OK)])
-def test_threshold_replaces_the_default(cluster: Cluster, threshold: float, used: float, severity: Severity) -> None:
+def test_configured_memory_threshold_replaces_the_default(
+    cluster: Cluster, threshold: float, used: float, severity: Severity
+) -> None:
     cluster.brain.reconfigure(replace(cluster.config, thresholds=(Threshold(memory_used=threshold),)))
     cluster.include("a", system=memory(used))
     cluster.run(40)
@@ -94,7 +96,7 @@ def test_oom_kill_is_named_as_the_cause_of_a_stopped_member(
     assert cluster.summary[0].startswith(f"etcd quorum is at risk: a does not answer, {KILLED}")
 
 
-def test_cause_stays_until_the_member_is_back(cluster: Cluster) -> None:
+def test_oom_kill_stays_the_cause_until_etcd_member_recovers(cluster: Cluster) -> None:
     cluster.stop_etcd("a")
     cluster.include("a", system=memory(kills=1))
     assert len(cluster.wait(400)) == 1
@@ -107,7 +109,7 @@ def test_cause_stays_until_the_member_is_back(cluster: Cluster) -> None:
     assert KILLED not in cluster.brain.quorum_verdict.reason
 
 
-def test_lost_quorum_leads_and_names_the_kill(cluster: Cluster) -> None:
+def test_lost_quorum_notification_names_the_oom_kill(cluster: Cluster) -> None:
     cluster.stop_etcd("b")
     cluster.run(60)
     cluster.stop_etcd("a")
@@ -118,7 +120,7 @@ def test_lost_quorum_leads_and_names_the_kill(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize(("node", "apart_s"), [("b", 0.0), ("a", 60.0)], ids=["another node", "a minute later"])
-def test_unrelated_stop_is_not_blamed_on_the_kill(cluster: Cluster, node: str, apart_s: float) -> None:
+def test_unrelated_etcd_stop_is_not_blamed_on_oom_kill(cluster: Cluster, node: str, apart_s: float) -> None:
     cluster.include("a", system=memory(kills=1))
     cluster.run(apart_s)
     cluster.stop_etcd(node)
@@ -128,7 +130,7 @@ def test_unrelated_stop_is_not_blamed_on_the_kill(cluster: Cluster, node: str, a
 
 
 @pytest.mark.parametrize("seen_after_s", [0.0, 10.0])
-def test_incident_of_the_dead_overlay_names_the_kill_of_tailscale(cluster: Cluster, seen_after_s: float) -> None:
+def test_dead_overlay_incident_names_oom_kill_of_tailscaled(cluster: Cluster, seen_after_s: float) -> None:
     cluster.kill("overlay", "a--b", "a--c")
     cluster.run(seen_after_s)
     cluster.include("a", system=memory(kills=1), tailscale=DEAD)
@@ -137,7 +139,7 @@ def test_incident_of_the_dead_overlay_names_the_kill_of_tailscale(cluster: Clust
     assert links.why.startswith(f"tailscaled on a was {KILLED} → overlay of a down")
 
 
-def test_service_that_a_peer_checks_is_a_victim_on_its_own_node(cluster: Cluster) -> None:
+def test_service_failure_seen_by_peer_is_blamed_on_oom_kill(cluster: Cluster) -> None:
     cluster.include("b", services=(Service(name="db", peer="a", ok=True),))
     cluster.run(2)
     cluster.include("a", system=memory(kills=1))
@@ -147,7 +149,7 @@ def test_service_that_a_peer_checks_is_a_victim_on_its_own_node(cluster: Cluster
 
 
 @pytest.mark.parametrize("goodbye", [False, True])
-def test_agent_is_a_victim_unless_it_was_stopped_on_purpose(cluster: Cluster, goodbye: bool) -> None:
+def test_agent_restart_is_blamed_on_oom_unless_stopped_cleanly(cluster: Cluster, goodbye: bool) -> None:
     if goodbye:
         cluster.stop("a")
         cluster.revive("a")
@@ -197,7 +199,7 @@ REBOOTED: dict[str, Any] = {"boot_id": "b2", "session": "s2"}
         *("reboot", "kill after a reboot", "process", "agent", "etcd hangs", "stopped before", "slow reports"),
     ],
 )
-def test_kills_and_victims_between_two_reports(
+def test_oom_kills_and_victims_are_derived_from_consecutive_reports(
     before: dict[str, Any], after: dict[str, Any], gap_s: float, kills: int, victims: list[str]
 ) -> None:
     history = OomHistory()

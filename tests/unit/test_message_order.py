@@ -1,4 +1,4 @@
-"""A failover by permit leaves the same record, in whatever order the messages of its two ends arrive."""
+"""Tests that a failover by permit is recorded the same way, in whichever order the messages of its two ends arrive."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ class Scene:
         return build.report(node, self.floor.seq, links=links, event_seq=self.floor.seq)
 
     def deliver(self, messages: Sequence[Message], *, gap_s: float = 0.0) -> None:
-        """Deliver the messages, with a tick after each one if `gap_s` is set."""
+        """Deliver the messages. If `gap_s` is not 0, advance by that many seconds and tick after each one."""
         for message in messages:
             self.floor.say(message.node, LEAF[type(message)], message)
             if gap_s:
@@ -92,7 +92,7 @@ class Scene:
         return [entry.action for entry in self.outbox.ledger.values()]
 
     def record(self, seconds: int) -> Record:
-        """Let the fleet run on, and return everything that users can see of the failover."""
+        """Run the fleet for `seconds`, and return everything that users can see of the failover."""
         floor, brain = self.floor, self.floor.brain
         incidents = Incidents(
             brain.fleet, brain.failover, brain.members, lambda last: last + 1, brain.drills.unfit, brain.quorum.missing
@@ -143,7 +143,7 @@ def record_of(order: Sequence[str], gap_s: float, **settings: Any) -> Record:
         pytest.param(("b's move",), 0.0, id="both ends move"),
     ],
 )
-def test_every_order_of_messages_gives_the_same_record(others: tuple[str, ...], gap_s: float) -> None:
+def test_failover_record_is_the_same_for_every_message_order(others: tuple[str, ...], gap_s: float) -> None:
     names = ("a's event", "b's event", "a's move", *others)
     expected = record_of(names, gap_s)
     assert [entry[:2] for entry in expected.ledger] == [("failover", "a--b")]
@@ -155,13 +155,13 @@ def test_every_order_of_messages_gives_the_same_record(others: tuple[str, ...], 
 
 
 @pytest.mark.parametrize("settings", [{"adopt_reflex": False}, {"max_moves": 2}], ids=str)
-def test_order_does_not_matter_with_reverts_or_after_the_limit_withdrew_the_permits(settings: dict[str, Any]) -> None:
+def test_failover_is_recorded_in_any_order_with_restrictive_settings(settings: dict[str, Any]) -> None:
     for order in permutations(["a's move", "a's event", "b's event"]):
         record = record_of(order, 0.0, **settings)
         assert [entry[0] for entry in record.ledger] == ["failover"], order
 
 
-def test_an_outage_that_ends_before_the_other_end_confirms_it_is_a_failover_in_every_order() -> None:
+def test_short_unconfirmed_outage_is_a_failover_in_any_message_order() -> None:
     for order in permutations(range(4)):
         scene = Scene()
         messages = [
@@ -176,7 +176,7 @@ def test_an_outage_that_ends_before_the_other_end_confirms_it_is_a_failover_in_e
         assert scene.floor.word("b", "a").origin == "auto"
 
 
-def test_a_black_hole_that_an_agent_left_by_itself_is_a_failover_in_every_order() -> None:
+def test_move_off_black_hole_is_a_failover_in_any_message_order() -> None:
     for order in permutations(range(2)):
         scene = Scene()
         messages = [scene.moved("a"), scene.event("a", "up", large_lost_s=6.0)]
@@ -184,7 +184,7 @@ def test_a_black_hole_that_an_agent_left_by_itself_is_a_failover_in_every_order(
         assert scene.actions() == ["failover"], order
 
 
-def test_link_events_may_be_seconds_late_if_no_report_overtakes_them() -> None:
+def test_move_is_a_failover_even_if_link_events_arrive_late() -> None:
     scene = Scene()
     scene.deliver([scene.moved("a")], gap_s=2.5)
     scene.deliver([scene.event("a", "down"), scene.event("b", "down")])
@@ -200,7 +200,7 @@ def test_a_move_is_adopted_once_a_later_report_shows_no_outage() -> None:
     assert scene.actions() == ["adopt"]
 
 
-def test_an_outage_long_before_a_move_is_not_its_cause() -> None:
+def test_outage_long_before_a_move_is_not_its_cause() -> None:
     scene = Scene()
     scene.deliver([scene.event("a", "down"), scene.event("a", "up")])
     scene.floor.run(15)
@@ -209,7 +209,7 @@ def test_an_outage_long_before_a_move_is_not_its_cause() -> None:
     assert scene.actions() == ["adopt"]
 
 
-def test_the_controller_stops_waiting_for_a_node_that_falls_silent_after_its_move() -> None:
+def test_move_is_adopted_when_the_node_goes_silent_afterwards() -> None:
     scene = Scene()
     scene.deliver([scene.moved("a")])
     for _ in range(11):

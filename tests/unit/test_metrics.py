@@ -1,4 +1,4 @@
-"""/metrics, its document, the dashboard and the alert rules: they name the same metrics, labels and states."""
+"""Tests that /metrics, its documentation, the dashboard and the alert rules use the same metrics, labels and states."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ RULES = DOCS / "alert-rules.yaml"
 
 
 def exposed() -> dict[str, tuple[tuple[str, ...], str]]:
-    """name → labels and words of every family of a fleet that has everything."""
+    """Map each metric name to its labels and help text, for a sample fleet that produces every metric."""
     view = samples.bad_hour()
     assert view.quorum.margin is not None
     return {
@@ -31,16 +31,16 @@ def exposed() -> dict[str, tuple[tuple[str, ...], str]]:
     }
 
 
-def test_the_document_lists_every_metric_with_its_labels_and_words() -> None:
+def test_docs_list_every_metric_with_its_labels_and_help_text() -> None:
     rows = re.findall(r"^\| `(vagus_\w+)` \| (.*?) ?\| (.*?) \|$", (DOCS / "interfaces.md").read_text(), re.MULTILINE)
     documented = {name: (tuple(re.findall(r"`(\w+)`", labels)), words) for name, labels, words in rows}
     sensors = {METRICS[each.name].gauge for each in SENSORS}
     assert documented == {name: family for name, family in exposed().items() if name not in sensors}
 
 
-# --- what is built on them --------------------------------------------------------------------------------------------
+# --- Grafana dashboard and alert rules -------------------------------------------------------------------------------
 
-# Every label's values are bounded: names of nodes, sites, paths and pairs, or a closed set of words.
+# Label values are bounded: they are names of nodes, sites, paths and pairs, or one of these fixed states.
 _STATES = {
     "vagus_node_liveness": set(liveness._SEVERITY),
     "vagus_node_load_state": {"normal", "spike", "unknown"},
@@ -55,7 +55,7 @@ _WORDS = {"sum", "by", "on", "and", "or", "vector", "label_values", "node", "pai
 
 
 def wrong(expression: str) -> list[str]:
-    """What an expression names that a scrape would not have."""
+    """Return the errors in a PromQL expression, such as metrics, labels or states that are not exported."""
     known = {name: labels for name, (labels, _) in exposed().items()} | _SCRAPED
     found: list[str] = []
     metrics = re.findall(r"\b(vagus_\w+|up\b)(?:\{(.*?)\})?", expression)
@@ -89,7 +89,7 @@ def rules() -> Iterator[dict[str, Any]]:
 
 
 @pytest.mark.parametrize("panel", panels(), ids=lambda panel: panel["title"])
-def test_a_panel_shows_what_there_is(panel: dict[str, Any]) -> None:
+def test_dashboard_panel_uses_only_exported_metrics_and_labels(panel: dict[str, Any]) -> None:
     assert panel["targets"]
     names = {name for target in panel["targets"] for name in re.findall(r"vagus_\w+", target["expr"])}
     labels = {label for name in names for label in exposed()[name][0]}
@@ -99,7 +99,7 @@ def test_a_panel_shows_what_there_is(panel: dict[str, Any]) -> None:
         assert target["datasource"]["uid"] == "${datasource}", "whoever imports it chooses"
 
 
-def test_the_dashboard_can_be_imported() -> None:
+def test_dashboard_has_valid_ids_layout_and_variables() -> None:
     dashboard = json.loads(DASHBOARD.read_text())
     all_of_it = dashboard["panels"]
     assert len({panel["id"] for panel in all_of_it}) == len(all_of_it)
@@ -119,7 +119,7 @@ def test_the_dashboard_can_be_imported() -> None:
 
 
 @pytest.mark.parametrize("rule", list(rules()), ids=lambda rule: rule["alert"])
-def test_an_alert_asks_for_what_there_is(rule: dict[str, Any]) -> None:
+def test_alert_rule_uses_only_exported_metrics_and_labels(rule: dict[str, Any]) -> None:
     assert set(rule) <= {"alert", "expr", "for", "labels", "annotations"}
     assert re.fullmatch(r"Vagus[A-Za-z]+", rule["alert"])
     assert re.fullmatch(r"\d+[smh]", rule.get("for", "0s"))
@@ -133,7 +133,7 @@ def test_an_alert_asks_for_what_there_is(rule: dict[str, Any]) -> None:
     assert set(re.findall(r"\$labels\.(\w+)", words)) <= labels, "what the alert says, it has"
 
 
-def test_alerts_have_names_of_their_own() -> None:
+def test_alert_rule_names_are_unique() -> None:
     names = [rule["alert"] for rule in rules()]
     assert len(set(names)) == len(names)
 
@@ -149,11 +149,11 @@ def test_alerts_have_names_of_their_own() -> None:
         "sum(vagus_pairs > 0",
     ],
 )
-def test_the_check_sees_what_is_wrong(expression: str) -> None:
+def test_promql_checker_rejects_invalid_expressions(expression: str) -> None:
     assert wrong(expression)
 
 
-def test_the_document_lists_every_figure_of_charts() -> None:
+def test_docs_list_every_chart_metric_with_unit_and_title() -> None:
     text = (DOCS / "interfaces.md").read_text().split("\n### Charts\n")[1].split("\n#")[0]
     rows = re.findall(r"^\| `(\w+)` \| (.*?) ?\| (.*?) \|$", text, re.MULTILINE)
     sensors = {each.name for each in SENSORS}

@@ -1,4 +1,7 @@
-"""One event, one notice: what is told to whom and when, over restarts, other leaders, quiet hours and maintenance."""
+"""Tests that each event is notified once, to the right channels and at the right time.
+
+Covers restarts, leader changes, quiet hours and maintenance windows.
+"""
 
 from __future__ import annotations
 
@@ -20,11 +23,11 @@ from vagus_protocol.messages import Unprotected
 HOUR = 3600.0
 
 
-def test_the_clock_is_a_sunday_noon() -> None:
+def test_fixture_clock_starts_at_noon_on_a_sunday() -> None:
     assert Windows((Window(at="sun 12:00-12:01", reason="x"),)).over("", "", NOON)
 
 
-def test_a_dead_node_is_told_once_and_its_return_once_with_how_long_it_took() -> None:
+def test_dead_node_and_its_recovery_are_each_notified_once() -> None:
     desk = Desk()
     desk.world.down = {"tokyo-1"}
     [notice] = desk.run(120)
@@ -46,7 +49,7 @@ def test_a_dead_node_is_told_once_and_its_return_once_with_how_long_it_took() ->
     assert over.severity is Severity.OK
 
 
-def test_what_vagus_did_is_told() -> None:
+def test_notification_states_the_automatic_action_taken() -> None:
     desk = Desk()
     desk.world.cut("overlay")
     [notice] = desk.run(60)
@@ -55,7 +58,7 @@ def test_what_vagus_did_is_told() -> None:
 
 @pytest.mark.parametrize("unprotected", [(Unprotected(code="masqueraded"),), None], ids=["containers", "not-checked"])
 @pytest.mark.parametrize(("path", "claims_no_loss"), [("overlay", False), ("backup", True)])
-def test_no_loss_is_claimed_only_for_traffic_that_is_known_to_survive(unprotected, path, claims_no_loss):
+def test_notification_claims_no_loss_only_when_all_traffic_is_protected(unprotected, path, claims_no_loss):
     desk = Desk(world=IncidentWorld(CITIES))
     desk.world.unprotected["tokyo-1"] = unprotected
     desk.world.cut(path, "tokyo-1")
@@ -64,7 +67,7 @@ def test_no_loss_is_claimed_only_for_traffic_that_is_known_to_survive(unprotecte
     assert ("no traffic is lost" in impact, "tokyo-1" in impact) == (claims_no_loss, not claims_no_loss)
 
 
-def test_what_vagus_has_handled_is_a_warning_and_waits_for_the_morning() -> None:
+def test_successful_failover_is_a_warning_held_during_quiet_hours() -> None:
     desk = Desk(channel(quiet=("* 11:00-12:05",)), channel("day"), world=IncidentWorld(CITIES))
     desk.world.cut("overlay", "tokyo-1")
     desk.world.dead.add((("austin-1", "berlin-1"), "backup"))
@@ -78,7 +81,7 @@ def test_what_vagus_has_handled_is_a_warning_and_waits_for_the_morning() -> None
     assert lost[0].text.startswith("Impact: no traffic between austin-1 and tokyo-1, austin-2 and tokyo-1, ")
 
 
-def test_a_stopped_agent_wakes_nobody_unless_quorum_goes_with_it() -> None:
+def test_stopped_agent_is_not_critical_unless_quorum_is_lost() -> None:
     desk = Desk(channel(severities=("critical",)), world=IncidentWorld(THREE, members=("a", "b", "c")))
     desk.world.stop("a")
     assert desk.run(60) == []
@@ -96,14 +99,14 @@ def test_a_stopped_agent_wakes_nobody_unless_quorum_goes_with_it() -> None:
         ("backup", ("tokyo-1", "tokyo-2"), "a node of"),
     ],
 )
-def test_a_notice_says_where_to_look(path: str, nodes: tuple[str, ...], where: str) -> None:
+def test_notification_says_on_which_node_to_run_doctor(path: str, nodes: tuple[str, ...], where: str) -> None:
     desk = Desk()
     desk.world.cut(path, *nodes)
     [notice] = desk.run(30)
     assert f"To do: run `vagus-agent doctor` on {where}" in notice.text
 
 
-def test_a_cut_that_was_over_before_it_was_told_asks_for_nothing() -> None:
+def test_notification_of_already_ended_outage_has_no_to_do() -> None:
     desk = Desk()
     desk.world.cut("overlay")
     desk.run(3)
@@ -113,7 +116,7 @@ def test_a_cut_that_was_over_before_it_was_told_asks_for_nothing() -> None:
     assert notice.text.startswith("Impact: already resolved\nvagus: moved 6 pairs to backup\nWhy: ")
 
 
-def test_what_comes_back_is_over_after_the_time_that_it_lasted_this_time() -> None:
+def test_recovery_notice_gives_duration_of_the_latest_occurrence() -> None:
     desk = Desk()
     for lasts in (100, 50):
         desk.world.down = {"tokyo-1"}
@@ -124,7 +127,7 @@ def test_what_comes_back_is_over_after_the_time_that_it_lasted_this_time() -> No
     assert over.title == "[harbour] over after 50 s: tokyo-1 is down"
 
 
-def test_worse_is_told_better_is_not() -> None:
+def test_worsening_incident_is_notified_once_and_improvement_is_not() -> None:
     desk = Desk()
     pair = ("austin-1", "tokyo-1")
     desk.world.sick = {(pair, "overlay"): "degraded"}
@@ -138,7 +141,7 @@ def test_worse_is_told_better_is_not() -> None:
     assert desk.run(20) == [], "that was told"
 
 
-def test_what_comes_back_is_told_as_such() -> None:
+def test_recurring_incident_is_notified_as_happening_again() -> None:
     desk = Desk()
     desk.world.cut("overlay")
     desk.run(20)
@@ -151,7 +154,7 @@ def test_what_comes_back_is_told_as_such() -> None:
     assert len({notice.incident for notice in desk.told}) == 1
 
 
-def test_a_node_that_comes_and_goes_is_told_until_somebody_acknowledges_it() -> None:
+def test_flapping_node_is_notified_until_acknowledged() -> None:
     desk = Desk()
 
     def turns(count: int) -> list[str]:
@@ -168,7 +171,7 @@ def test_a_node_that_comes_and_goes_is_told_until_somebody_acknowledges_it() -> 
     assert turns(3) == []
 
 
-def test_what_lasts_is_repeated_until_somebody_acknowledges_it() -> None:
+def test_open_incident_reminders_repeat_until_acknowledged() -> None:
     desk = Desk(channel(repeat_s=60.0), channel("never", repeat_s=0.0))
     desk.world.down = {"tokyo-1"}
     desk.run(30)
@@ -188,19 +191,19 @@ def test_what_lasts_is_repeated_until_somebody_acknowledges_it() -> None:
         ({"sites": ("austin",)}, []),
     ],
 )
-def test_routing(routing: dict[str, Any], found: list[str]) -> None:
+def test_channel_filters_notifications_by_severity_kind_and_site(routing: dict[str, Any], found: list[str]) -> None:
     desk = Desk(channel(**routing))
     desk.world.down, desk.world.busy = {"tokyo-1"}, {"berlin-1"}
     assert desk.hear(60) == found
 
 
-def test_what_is_about_the_whole_fleet_is_told_to_every_sites_channel() -> None:
+def test_fleet_wide_incident_is_sent_to_every_site_channel() -> None:
     desk = Desk(channel(sites=(" Tokyo",)), channel("a", sites=("austin",)))
     desk.world.cut("overlay")
     assert sorted(notice.channel for notice in desk.run(60)) == ["a", "ops"]
 
 
-def test_quiet_hours_let_only_the_critical_pass_and_the_rest_waits_if_it_lasts() -> None:
+def test_quiet_hours_pass_critical_notifications_and_delay_the_rest() -> None:
     desk = Desk(channel(quiet=("* 11:00-12:05",)))
     desk.world.busy = {"berlin-1"}
     desk.world.sick = {(("austin-1", "tokyo-1"), "overlay"): "degraded"}
@@ -212,7 +215,7 @@ def test_quiet_hours_let_only_the_critical_pass_and_the_rest_waits_if_it_lasts()
     assert desk.hear(180) == ["began: load berlin-1 spike"]
 
 
-def test_in_maintenance_nothing_is_told_and_afterwards_what_lasts() -> None:
+def test_maintenance_window_delays_notifications_until_it_ends() -> None:
     windows = (Window(at="sun 12:00-12:03", reason="new power", scope="site", target="tokyo"),)
     desk = Desk(windows=windows)
     desk.world.down = {"tokyo-1"}
@@ -221,7 +224,7 @@ def test_in_maintenance_nothing_is_told_and_afterwards_what_lasts() -> None:
     assert whats(desk.run(150)) == ["began"]
 
 
-def test_what_maintenance_began_and_ended_is_never_told() -> None:
+def test_incident_entirely_within_maintenance_window_is_never_notified() -> None:
     desk = Desk(windows=(Window(at="sun 12:00-12:05", reason="new power", scope="node", target="tokyo-1"),))
     desk.world.down = {"tokyo-1"}
     desk.run(60)
@@ -229,7 +232,7 @@ def test_what_maintenance_began_and_ended_is_never_told() -> None:
     assert desk.run(600) == []
 
 
-def test_no_recovery_where_none_is_wanted() -> None:
+def test_channel_can_turn_off_recovery_notifications() -> None:
     desk = Desk(channel(recovery=False))
     desk.world.down = {"tokyo-1"}
     desk.run(30)
@@ -238,7 +241,7 @@ def test_no_recovery_where_none_is_wanted() -> None:
     assert whats(desk.told) == ["began"]
 
 
-def test_a_resolved_one_is_told_with_its_note() -> None:
+def test_resolved_incident_is_notified_with_the_operator_note() -> None:
     desk = Desk()
     desk.world.down = {"tokyo-1"}
     [began] = desk.run(30)
@@ -249,10 +252,10 @@ def test_a_resolved_one_is_told_with_its_note() -> None:
     assert desk.run(300) == []
 
 
-# --- faults that come again, at once, or one inside another -----------------------------------------------------------
+# --- Recurring, simultaneous and nested faults -----------------------------------------------------------------------
 
-# Seconds, what is so from then on, and what is told of it within a minute; all else is as it was before. A node that is
-# down, "path" or "a--b/path" that is dead, "+" for load on a node.
+# Each step has a duration in seconds, the active faults, and the expected notifications. A fault is a node name (the
+# node is down), "path" or "a--b/path" (the path is dead), or "+node" (the node is under load).
 STORIES: dict[str, list[tuple[int, str, list[str]]]] = {
     "a node, three times": [
         (60, "tokyo-1", ["began: liveness tokyo-1 node down"]),
@@ -309,7 +312,7 @@ STORIES: dict[str, list[tuple[int, str, list[str]]]] = {
 
 
 @pytest.mark.parametrize("story", STORIES)
-def test_each_fault_is_told_once_by_its_cause_also_when_it_comes_again(story: str) -> None:
+def test_each_fault_is_notified_once_per_occurrence_by_its_cause(story: str) -> None:
     members = ("austin-1", "berlin-1", "tokyo-1") if "member" in story else ()
     desk = Desk(world=IncidentWorld(CITIES, members=members))
     world = desk.world
@@ -329,22 +332,20 @@ def test_each_fault_is_told_once_by_its_cause_also_when_it_comes_again(story: st
     assert {notice.incident for notice in desk.told if notice.what == "over"} == began
 
 
-# --- a lost quorum --------------------------------------------------------------------------------------------------
+# --- Lost quorum -----------------------------------------------------------------------------------------------------
 
 THREE = {"austin": ("a",), "berlin": ("b",), "tokyo": ("c",)}
 FIVE = {"austin": ("a", "d"), "berlin": ("b", "e"), "tokyo": ("c",)}
 
 
 def lose(world: IncidentWorld, *dead: str) -> None:
-    """Of three members these die, or with none all are stuck."""
+    """Break the quorum: the `dead` members go down, and all other members get stuck."""
     world.down = set(dead)
     world.etcd = {name: "stuck" for name in world.members if name not in dead}
 
 
 @pytest.mark.parametrize(("sites", "busy"), list(product((THREE, FIVE), ("", "abc", "c"))))
-def test_each_loss_of_quorum_is_told_with_the_dead_members_and_never_blamed_on_load(
-    sites: dict[str, tuple[str, ...]], busy: str
-) -> None:
+def test_each_quorum_loss_is_blamed_on_dead_members_not_load(sites: dict[str, tuple[str, ...]], busy: str) -> None:
     desk = Desk(world=IncidentWorld(sites, members=("a", "b", "c")))
     desk.world.busy = set(busy)
     desk.run(40)
@@ -356,7 +357,7 @@ def test_each_loss_of_quorum_is_told_with_the_dead_members_and_never_blamed_on_l
         assert desk.hear(60) == []
 
 
-def test_quorum_that_is_lost_in_an_incident_that_is_critical_already_is_told_each_time() -> None:
+def test_each_quorum_loss_is_notified_within_an_already_critical_incident() -> None:
     desk = Desk(world=IncidentWorld(THREE, members=("a", "b", "c")))
     desk.world.down = {"a"}
     [first] = desk.run(60)
@@ -376,7 +377,7 @@ def test_quorum_that_is_lost_in_an_incident_that_is_critical_already_is_told_eac
     assert len(desk.told) == 5, "what comes back for seconds was not back"
 
 
-def test_quorum_that_is_lost_in_a_resolved_incident_is_told() -> None:
+def test_quorum_loss_in_a_resolved_incident_is_notified() -> None:
     desk = Desk(world=IncidentWorld(THREE, members=("a", "b", "c")))
     lose(desk.world, "a")
     [first] = desk.run(60)
@@ -388,7 +389,7 @@ def test_quorum_that_is_lost_in_a_resolved_incident_is_told() -> None:
     assert desk.hear(60) == ["back: liveness a node down + quorum lost"]
 
 
-def test_a_lost_quorum_reaches_who_asked_for_quorum_or_for_another_site_in_maintenance_too() -> None:
+def test_quorum_loss_during_maintenance_reaches_quorum_and_site_channels() -> None:
     desk = Desk(
         channel("quorum", kinds=("quorum",)),
         channel("tokyo", sites=("tokyo",)),
@@ -403,7 +404,7 @@ def test_a_lost_quorum_reaches_who_asked_for_quorum_or_for_another_site_in_maint
 
 
 @pytest.mark.parametrize(("lost_s", "what"), [(120, []), (15, ["worse"])])
-def test_a_new_leader_tells_of_a_loss_that_the_former_may_not_have_told(lost_s: float, what: list[str]) -> None:
+def test_new_leader_notifies_only_a_recent_quorum_loss(lost_s: float, what: list[str]) -> None:
     desk = Desk(world=IncidentWorld(THREE, members=("a", "b", "c")))
     desk.leads = False
     desk.world.down = {"a"}
@@ -416,10 +417,10 @@ def test_a_new_leader_tells_of_a_loss_that_the_former_may_not_have_told(lost_s: 
     assert desk.run(60) == []
 
 
-# --- other leaders --------------------------------------------------------------------------------------------------
+# --- Leader changes --------------------------------------------------------------------------------------------------
 
 
-def test_a_standby_tells_nothing_and_does_not_repeat_when_it_leads() -> None:
+def test_standby_sends_nothing_and_repeats_nothing_after_takeover() -> None:
     desk = Desk()
     desk.leads = False
     desk.world.down = {"tokyo-1"}
@@ -430,7 +431,7 @@ def test_a_standby_tells_nothing_and_does_not_repeat_when_it_leads() -> None:
     assert whats(desk.run(120)) == ["over"]
 
 
-def test_what_began_as_the_leader_died_is_told_by_the_next() -> None:
+def test_incident_starting_during_takeover_is_notified_by_new_leader() -> None:
     desk = Desk()
     desk.leads = False
     desk.world.down = {"tokyo-1"}
@@ -440,7 +441,7 @@ def test_what_began_as_the_leader_died_is_told_by_the_next() -> None:
     assert whats(desk.run(60)) == ["began"]
 
 
-# --- restarts -------------------------------------------------------------------------------------------------------
+# --- Restarts --------------------------------------------------------------------------------------------------------
 
 
 @settings(max_examples=examples(30), suppress_health_check=[HealthCheck.too_slow])
@@ -449,7 +450,7 @@ def test_what_began_as_the_leader_died_is_told_by_the_next() -> None:
     st.lists(st.floats(0.5, 90.0), min_size=1, max_size=4),
     st.booleans(),
 )
-def test_a_restart_at_any_moment_tells_nothing_twice(kind: str, moments: list[float], heals: bool) -> None:
+def test_restart_at_any_moment_sends_no_duplicate_notification(kind: str, moments: list[float], heals: bool) -> None:
     desk = Desk()
     world = desk.world
     if kind == "down":
@@ -473,7 +474,7 @@ def test_a_restart_at_any_moment_tells_nothing_twice(kind: str, moments: list[fl
         assert whats(desk.told) == ["began", "over"]
 
 
-def test_what_waits_for_the_morning_is_told_after_a_restart_too() -> None:
+def test_notification_held_for_quiet_hours_is_sent_after_restart() -> None:
     desk = Desk(channel(quiet=("* 11:00-12:05",)))
     desk.world.busy = {"berlin-1"}
     desk.run(60)

@@ -1,4 +1,6 @@
-"""What keeps a path from carrying traffic: the words, the remedy, and when it is asked."""
+"""Tests obstacles, the host problems that keep a path from carrying traffic: their text, their remedy, and when the
+agent checks for them.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +28,7 @@ from vagus_protocol.messages import LinkState
 
 OVERLAY, BACKUP = Path(name="overlay", interface="tailscale0"), Path(name="backup", interface="wg0")
 KEY, OTHER = "aKey+/aKey=", "bKey+/bKey="
-# As iptables-save and nft print them.
+# Tailscale's CGNAT drop rule, as iptables-save and nft print it.
 IPTABLES_DROP = "-A ts-input ! -i tailscale0 -s 100.64.0.0/10 -j DROP"
 NFT_DROP = 'iifname != "tailscale0" ip saddr 100.64.0.0/10 counter packets 3 bytes 252 drop'
 NFT_DROP_2 = 'ip saddr 100.64.0.0/10 iifname != "tailscale0" counter drop'
@@ -55,7 +57,7 @@ def networks(*each: str) -> Any:
 
 
 def sound(config: Config, **changes: Any) -> Facts:
-    """A host on which nothing is in the way."""
+    """Return the facts of a host without obstacles, with `changes` applied."""
     facts = Facts(
         places={str(own): frozenset({"lo"}) for own in config.addresses},
         devices={"overlay": Device(True, 1280), "backup": Device(True, 1420)},
@@ -85,7 +87,7 @@ def found(facts: Facts, path: Path = BACKUP, **addresses: tuple[str, ...]) -> li
 CONFIG, TOKYO = fleet()
 
 
-def test_a_sound_host_has_none_and_what_could_not_be_read_is_none() -> None:
+def test_healthy_host_or_unreadable_facts_yield_no_obstacles() -> None:
     for path in (OVERLAY, BACKUP):
         assert found(sound(CONFIG), path) == []
         assert found(Facts(), path) == []
@@ -138,7 +140,9 @@ def test_a_sound_host_has_none_and_what_could_not_be_read_is_none() -> None:
         ),
     ],
 )
-def test_each_is_named_with_its_remedy(changes: dict[str, Any], code: str, words: str, remedy: str) -> None:
+def test_each_host_obstacle_has_code_text_and_remedy(
+    changes: dict[str, Any], code: str, words: str, remedy: str
+) -> None:
     [one] = found(sound(CONFIG, **changes))
     assert one.code == code
     assert words in one.text
@@ -146,7 +150,7 @@ def test_each_is_named_with_its_remedy(changes: dict[str, Any], code: str, words
     assert str(one) == f"{one.text}; {one.remedy}"
 
 
-def test_an_address_that_no_path_can_take_away_is_in_nobodys_way() -> None:
+def test_service_address_is_an_obstacle_only_on_another_paths_interface() -> None:
     assert found(sound(CONFIG, places={"10.118.0.1": frozenset({"dummy0"})})) == []
     assert found(sound(CONFIG, places={"10.118.0.1": frozenset({"lo", "tailscale0"})})) == []
     on_the_overlay = sound(CONFIG, places={"10.118.0.1": frozenset({"tailscale0"})})
@@ -154,24 +158,24 @@ def test_an_address_that_no_path_can_take_away_is_in_nobodys_way() -> None:
     assert len(found(on_the_overlay, BACKUP)) == 1
 
 
-def test_traffic_that_another_rule_sends_by_the_same_path_is_not_in_its_way() -> None:
+def test_earlier_routing_rule_is_no_obstacle_for_the_path_it_uses() -> None:
     facts = sound(CONFIG, ways={"10.118.0.2": Way("overlay", "tailscale0", 52)})
     facts = replace(facts, shadowing={4: (Rule(4, 5000, 52),)})
     assert found(facts, OVERLAY) == []
     assert found(facts, BACKUP)[0].code == "rule-before-ours"
 
 
-def test_while_our_own_rule_is_away_nobody_else_is_blamed() -> None:
+def test_other_rules_are_not_blamed_while_vagus_rule_is_missing() -> None:
     assert found(sound(CONFIG, ways={"10.118.0.2": Way("", "eth0", 254)}, shadowing={4: ()})) == []
 
 
-def test_what_the_kernel_refuses_for_another_reason_is_not_blamed_on_rp_filter() -> None:
+def test_other_kernel_rejections_are_not_blamed_on_rp_filter() -> None:
     [one] = found(sound(CONFIG, drops={("10.118.0.2", "wg0"): "cannot accept 10.118.0.2: No route to host"}))
     assert one.text == "cannot accept 10.118.0.2: No route to host"
     assert "rp_filter" not in one.remedy
 
 
-# --- Tailscale itself ------------------------------------------------------------------------------------------------
+# --- Tailscale's state -----------------------------------------------------------------------------------------------
 
 
 DAY_S = 86_400.0
@@ -232,7 +236,7 @@ WELL = Own(
         ),
     ],
 )
-def test_what_tailscale_lacks_is_in_the_way_of_its_path_alone(
+def test_tailscale_problem_is_an_obstacle_only_for_the_overlay(
     changes: dict[str, Any], code: str, words: str, remedy: str
 ) -> None:
     facts = sound(CONFIG, tailscale=replace(WELL, **changes))
@@ -244,7 +248,7 @@ def test_what_tailscale_lacks_is_in_the_way_of_its_path_alone(
     assert obstacles.of_link(config, TOKYO, BACKUP, facts) == []
 
 
-def test_a_tailscale_that_carries_this_node_is_in_nobodys_way() -> None:
+def test_correctly_configured_tailscale_is_no_obstacle() -> None:
     config = structs.replace(CONFIG, tailscale=Tailscale())
     wider = replace(
         WELL, advertised=networks("10.118.0.0/24", "fd76::/64"), allowed=networks("10.118.0.0/24", "fd76::/64")
@@ -266,7 +270,7 @@ INSIDE = {"own": ("100.64.0.1",), "peer": ("100.64.0.2",)}
 
 
 @pytest.mark.parametrize("line", [IPTABLES_DROP, NFT_DROP, NFT_DROP_2])
-def test_the_cgnat_drop_is_in_the_way_of_the_backup_of_a_100_address_only(line: str) -> None:
+def test_cgnat_drop_rule_blocks_only_the_backup_for_cgnat_addresses(line: str) -> None:
     facts = Facts(firewall=(line,))
     [one] = found(facts, BACKUP, **INSIDE)
     assert one.code == "cgnat-dropped"
@@ -288,7 +292,7 @@ def test_the_cgnat_drop_is_in_the_way_of_the_backup_of_a_100_address_only(line: 
         ("-A INPUT ! -i wg+ -s 100.64.0.0/10 -j DROP", False),
     ],
 )
-def test_a_rule_counts_where_it_applies(line: str, on_wg0: bool) -> None:
+def test_drop_rule_applies_only_to_matching_interfaces(line: str, on_wg0: bool) -> None:
     assert obstacles.drops_on(line, "wg0") is on_wg0
 
 
@@ -325,7 +329,7 @@ NFT = f"""table ip filter {{
     [(IPTABLES, "-A INPUT -j ts-input", IPTABLES_DROP), (NFT, "jump ts-input", NFT_DROP_2)],
     ids=["iptables-save", "nft"],
 )
-def test_tailscales_chain_counts_while_something_jumps_to_it(text: str, jump: str, drop: str) -> None:
+def test_tailscale_chain_counts_only_while_a_rule_jumps_to_it(text: str, jump: str, drop: str) -> None:
     kept = [line for line in text.splitlines() if obstacles.bears_on_cgnat(line)]
     assert [line.strip() for line in obstacles.standing_drops(kept)] == [drop]
     assert obstacles.standing_drops(text.splitlines()) == obstacles.standing_drops(kept), "what is not kept matters"
@@ -335,7 +339,7 @@ def test_tailscales_chain_counts_while_something_jumps_to_it(text: str, jump: st
 
 
 @pytest.mark.parametrize("line", ["-A INPUT -s 100.64.0.0/10 -j DROP", "ip saddr 100.64.0.0/10 drop"])
-def test_a_drop_of_ones_own_counts_as_well(line: str) -> None:
+def test_user_defined_cgnat_drop_rule_is_also_detected(line: str) -> None:
     assert obstacles.standing_drops(["chain mine {", line]) == (line,)
 
 
@@ -354,7 +358,7 @@ def test_a_missing_allowed_ip_is_named_with_the_command_that_adds_it() -> None:
     assert f"wg set wg0 peer {KEY} allowed-ips 10.60.0.2/32,10.118.0.2/32,fd76::2/128" in one.remedy
 
 
-def test_one_command_adds_all_that_are_missing() -> None:
+def test_remedy_adds_all_missing_allowed_ips_in_one_command() -> None:
     facts = with_peers(
         TunnelPeer(KEY, "", networks("10.60.0.2/32")), TunnelPeer(OTHER, "", networks("10.60.0.3/32", "fd76::2/128"))
     )
@@ -366,7 +370,7 @@ def test_one_command_adds_all_that_are_missing() -> None:
     assert "10.118.0.2/32 and fd76::2/128 of tokyo are in no WireGuard peer's AllowedIPs on wg0" in both.text
 
 
-def test_an_allowed_ip_of_another_peer_is_named() -> None:
+def test_allowed_ip_assigned_to_the_wrong_peer_is_reported() -> None:
     facts = with_peers(
         TunnelPeer(KEY, "", networks("10.60.0.2/32", "fd76::/64", "10.118.0.0/16")),
         TunnelPeer(OTHER, "", networks("10.118.0.2/32")),
@@ -376,7 +380,7 @@ def test_an_allowed_ip_of_another_peer_is_named() -> None:
     assert KEY in one.remedy
 
 
-def test_networks_cover_their_addresses_and_prefixes_count_too() -> None:
+def test_allowed_ips_check_accepts_wider_networks_and_covers_prefixes() -> None:
     whole = TunnelPeer(KEY, "", networks("0.0.0.0/0", "::/0"))
     assert found(with_peers(whole)) == []
     site = Peer(
@@ -389,13 +393,13 @@ def test_networks_cover_their_addresses_and_prefixes_count_too() -> None:
     assert "192.168.7.0/24 of tokyo" in one.text
 
 
-def test_a_family_that_this_node_does_not_steer_needs_no_allowed_ip() -> None:
+def test_unrouted_address_family_needs_no_allowed_ip() -> None:
     facts = with_peers(TunnelPeer(KEY, "", networks("10.60.0.2/32", "10.118.0.2/32")))
     assert "fd76::2/128" in found(facts)[0].text
     assert found(facts, own=("10.118.0.1",)) == []
 
 
-def test_without_a_via_any_peer_that_has_the_address_will_do() -> None:
+def test_without_via_address_any_wireguard_peer_may_hold_allowed_ip() -> None:
     plain = Peer(name="tokyo", addresses=TOKYO.addresses)
     assert list(obstacles.allowed(CONFIG, plain, BACKUP, sound(CONFIG))) == []
     lacking = with_peers(TunnelPeer(KEY, "", networks("10.118.0.2/32")))
@@ -404,7 +408,7 @@ def test_without_a_via_any_peer_that_has_the_address_will_do() -> None:
     assert "AllowedIPs of tokyo" in one.remedy
 
 
-def test_a_backup_whose_endpoint_is_inside_the_overlay_is_named_unless_its_packets_are_marked() -> None:
+def test_backup_endpoint_routed_via_overlay_is_reported_unless_fwmark_set() -> None:
     peers = sound(CONFIG).tunnels["wg0"].peers
     inside = {"203.0.113.2": "tailscale0", "203.0.113.3": "eth0"}
     [one] = found(sound(CONFIG, tunnels={"wg0": Tunnel(0, peers)}, exits=inside))
@@ -416,7 +420,7 @@ def test_a_backup_whose_endpoint_is_inside_the_overlay_is_named_unless_its_packe
     assert found(sound(CONFIG, tunnels={"wg0": Tunnel(0, peers)}, exits=elsewhere)) == [], "another peer's endpoint"
 
 
-def test_a_backup_whose_own_network_an_exit_node_takes_is_named() -> None:
+def test_backup_network_captured_by_exit_node_is_reported() -> None:
     facts = sound(CONFIG, exits={"203.0.113.2": "eth0", "10.60.0.2": "tailscale0"})
     [one] = found(facts)
     assert one.code == "network-captured"
@@ -426,7 +430,7 @@ def test_a_backup_whose_own_network_an_exit_node_takes_is_named() -> None:
     assert found(facts, OVERLAY) == []
 
 
-def test_a_peer_that_answers_elsewhere_and_not_at_its_endpoint_has_moved() -> None:
+def test_silent_endpoint_is_reported_when_peer_answers_on_another_path() -> None:
     silent = with_peers(TunnelPeer(KEY, "203.0.113.2", networks("10.60.0.2/32", "10.118.0.2/32", "fd76::2/128"), True))
     assert found(silent) == []
     [one] = found(replace(silent, answering=frozenset({"tokyo"}), wg_quick=frozenset({"wg0"})))
@@ -436,8 +440,8 @@ def test_a_peer_that_answers_elsewhere_and_not_at_its_endpoint_has_moved() -> No
     assert found(sound(CONFIG, answering=frozenset({"tokyo"}))) == []
 
 
-def test_a_peer_with_a_new_address_is_named_within_a_minute() -> None:
-    """WireGuard's own session lasts for three."""
+def test_peer_with_changed_address_is_reported_within_a_minute() -> None:
+    """Waiting for WireGuard's session to expire would take three minutes."""
     hearing, [peer], backup = obstacles.Hearing(), CONFIG.peers, CONFIG.paths[1]
 
     def look(received: int, now: float, *, dead: bool) -> list[Obstacle]:
@@ -448,12 +452,12 @@ def test_a_peer_with_a_new_address_is_named_within_a_minute() -> None:
         return found(hearing.judge(facts, [(peer, backup)] if dead else [], now))
 
     assert look(1000, 0.0, dead=False) == []
-    # Idle, and well.
+    # An idle but healthy link receives no bytes, which is no obstacle.
     assert look(1000, 600.0, dead=False) == []
     assert look(1200, 604.0, dead=True) == []
     [one] = look(1200, 634.0, dead=True)
     assert one.code == "endpoint-silent"
-    # It answers there, and something else is wrong.
+    # The peer answers at its endpoint, so the link is down for another reason.
     assert look(1232, 664.0, dead=True) == []
 
 
@@ -466,7 +470,7 @@ def test_a_peer_with_a_new_address_is_named_within_a_minute() -> None:
         ("", 400, False),
     ],
 )
-def test_wireguards_last_handshake_tells_who_is_silent(
+def test_wireguard_peer_is_silent_when_its_last_handshake_is_old(
     endpoint: str, ago: int, silent: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("time.time", lambda: 2e9)
@@ -476,7 +480,7 @@ def test_wireguards_last_handshake_tells_who_is_silent(
     assert peer.silent == silent
 
 
-def test_a_backup_that_tailscale_may_use_itself_is_named_once_with_the_rule_against_it() -> None:
+def test_tailscale_able_to_route_through_backup_is_reported_with_remedy() -> None:
     backup = structs.replace(BACKUP, networks=networks("10.60.0.0/24", "fd60::/64"))
     tokyo = structs.replace(TOKYO, via={"backup": (ip_address("10.60.0.2"), ip_address("fd60::2"))})
     config = structs.replace(CONFIG, paths=(OVERLAY, backup), peers=(tokyo,), tailscale=Tailscale())
@@ -495,7 +499,7 @@ def test_a_backup_that_tailscale_may_use_itself_is_named_once_with_the_rule_agai
     assert obstacles.of_link(structs.replace(config, tailscale=None), tokyo, OVERLAY, open_to_it) == []
 
 
-def test_wireguards_answer_becomes_facts() -> None:
+def test_wireguard_uapi_response_is_parsed_into_tunnel_facts() -> None:
     raw = "00" * 31 + "01"
     key = "AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAE="
     uapi = f"""private_key={"f" * 64}
@@ -518,10 +522,10 @@ protocol_version=1
     assert tunnel.peers[1].allowed == ()
 
 
-# --- many, and when --------------------------------------------------------------------------------------------------
+# --- Multiple obstacles, and when links are checked ------------------------------------------------------------------
 
 
-def test_more_than_one_are_told_in_one_text_that_fits_a_report() -> None:
+def test_multiple_obstacles_are_joined_into_one_bounded_text() -> None:
     one = Obstacle("one", "a", "the first", "mend it")
     assert obstacles.told([one, Obstacle("two", "b", "the second", "mend it too")]) == (
         "the first; mend it. Also: the second; mend it too"
@@ -541,20 +545,20 @@ def links(*states: LinkState) -> list[Link]:
 def asked(
     rounds: Rounds, each: list[Link], start: int, end: int, hindered: frozenset[tuple[str, str]] = frozenset()
 ) -> list[int]:
-    """When `rounds` examines the one link, looked at every second."""
+    """Poll `rounds` once a second from `start` to `end`, and return the seconds at which a check was due."""
     return [now for now in range(start, end) if rounds.due(each, hindered, float(now))]
 
 
 @pytest.mark.parametrize("state", [LinkState.UNKNOWN, LinkState.DOWN])
-def test_an_unproven_link_is_examined_after_some_seconds_and_then_every_half_minute(state: LinkState) -> None:
+def test_unproven_link_is_checked_after_3_then_every_30_seconds(state: LinkState) -> None:
     assert asked(Rounds(), links(state), 0, 100) == [3, 33, 63, 93]
 
 
-def test_a_proven_link_is_examined_every_ten_minutes() -> None:
+def test_proven_link_is_checked_for_obstacles_every_ten_minutes() -> None:
     assert asked(Rounds(), links(LinkState.UP), 0, 1300) == [0, 600, 1200]
 
 
-def test_a_link_that_was_proven_since_is_asked_again_soon() -> None:
+def test_recovered_link_is_checked_once_more_before_slowing_down() -> None:
     rounds, each = Rounds(), links(LinkState.DOWN)
     assert asked(rounds, each, 0, 10) == [3]
     each[0].state = LinkState.UP
@@ -568,26 +572,26 @@ def test_the_obstacle_of_a_link_that_comes_up_is_checked_again_at_once() -> None
     assert asked(rounds, each, 10, 50, frozenset({("n0", "backup")})) == [10, 40]
 
 
-def test_a_link_that_dies_is_asked_soon_but_not_twice_in_half_a_minute() -> None:
+def test_dying_link_is_checked_at_most_every_30_seconds() -> None:
     rounds, each = Rounds(), links(LinkState.UP)
     assert asked(rounds, each, 0, 10) == [0]
     each[0].state, each[0].since = LinkState.DOWN, 10.0
     assert asked(rounds, each, 10, 50) == [30]
 
 
-def test_a_proven_link_with_an_obstacle_is_asked_again_soon() -> None:
+def test_proven_link_with_an_obstacle_is_checked_every_30_seconds() -> None:
     rounds, each = Rounds(), links(LinkState.UP)
     assert asked(rounds, each, 0, 70, frozenset({("n0", "backup")})) == [0, 30, 60]
     assert asked(rounds, each, 70, 700) == [660]
 
 
-def test_many_are_examined_in_turn() -> None:
+def test_obstacle_checks_run_in_batches_of_50_links() -> None:
     rounds, each = Rounds(), links(*[LinkState.UP] * 120)
     sizes = [len(rounds.due(each, (), now)) for now in (0.0, 2.0, 4.0, 6.0)]
     assert sizes == [50, 50, 20, 0]
 
 
-def test_the_manual_has_every_code() -> None:
+def test_docs_list_every_obstacle_code() -> None:
     code = ast.parse(pathlib.Path(obstacles.__file__).read_text())
     made = [node for node in ast.walk(code) if isinstance(node, ast.Call) and ast.unparse(node.func) == "Obstacle"]
     codes = {node.args[0].value for node in made if isinstance(node.args[0], ast.Constant)}
@@ -613,7 +617,7 @@ def test_the_manual_has_every_code() -> None:
         (LinkState.UP, True, True, 1),
     ],
 )
-def test_replies_end_the_findings_that_they_disprove(
+def test_probe_replies_clear_the_obstacles_they_disprove(
     state: LinkState, replied: bool, was_dead: bool, left: int
 ) -> None:
     codes = ("tailscale-key-expires", "allowed-ips", "interface-missing", "endpoint-silent")
@@ -633,7 +637,9 @@ def test_replies_end_the_findings_that_they_disprove(
         ({"marked": {("10.118.0.2", Rule(4, 100, 7)): "vpn0"}}, LinkState.DOWN, ["behind-vpn"]),
     ],
 )
-def test_findings_about_the_host(changes: dict[str, Any], state: LinkState, codes: list[str]) -> None:
+def test_host_obstacles_are_reported_according_to_link_state(
+    changes: dict[str, Any], state: LinkState, codes: list[str]
+) -> None:
     config, peer = fleet()
     agent = obstacles.Status(links=(messages.Link(peer="tokyo", path="backup", state=state),))
     assert [

@@ -1,4 +1,4 @@
-"""Quick where traffic would notice a cut, cheap elsewhere."""
+"""Tests that pairs with traffic are probed quickly and idle pairs cheaply."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ from vagus_protocol.messages import LinkState
 
 NAMES = tuple(f"n{number:02}" for number in range(18))
 DAY_S = 86400
-# A probe or its echo with IP and UDP, inside WireGuard's.
+# Size of a probe or echo, including its IP and UDP headers and WireGuard's encapsulation.
 PACKET_BYTES = 176
 
 
 def fleet(*pairs: tuple[str, str], names: tuple[str, ...] = NAMES, seed: int = 1) -> Network:
-    """A fleet that settled, where these pairs have traffic."""
+    """Return a fleet that has run for a minute, in which only `pairs` have traffic."""
     network = Network(names, seed)
     set_pace(network, *pairs)
     network.run(60)
@@ -35,13 +35,13 @@ def set_pace(network: Network, *pairs: tuple[str, str]) -> None:
 
 
 def cut(network: Network, node: str, path: str, other: str = "") -> float:
-    """Returns when."""
+    """Cut `path` between `node` and `other` (or all peers if `other` is ""), and return the time of the cut."""
     network.lost = lambda sender, to, by: by == path and node in (sender, to) and (not other or other in (sender, to))
     return network.now
 
 
 def found(network: Network, since: float, node: str) -> dict[str, float]:
-    """Peer → seconds until `node` knew that its path was down."""
+    """Map each peer to the seconds after `since` at which `node` marked a link to that peer down."""
     return {
         change.link.peer: change.at - since
         for name, change in network.changes
@@ -49,7 +49,7 @@ def found(network: Network, since: float, node: str) -> dict[str, float]:
     }
 
 
-def test_a_fleet_of_eighteen_comes_up_at_once_and_costs_little_when_quiet() -> None:
+def test_eighteen_idle_nodes_come_up_quickly_and_use_little_bandwidth() -> None:
     network = Network(NAMES)
     set_pace(network)
     network.run(3)
@@ -57,13 +57,13 @@ def test_a_fleet_of_eighteen_comes_up_at_once_and_costs_little_when_quiet() -> N
     network.run(60)
     before, seconds = network.sent, 600
     network.run(seconds)
-    # Each packet is sent by one and received by another.
+    # Each packet counts twice: once for its sender and once for its receiver.
     of_a_pair = 2 * (network.sent - before) / len(NAMES) / (len(NAMES) - 1) / seconds * DAY_S * PACKET_BYTES
     assert of_a_pair < 5e6
 
 
 @pytest.mark.parametrize("seed", share(range(6)))
-def test_a_quiet_pair_finds_its_cut_within_ten_seconds(seed: int) -> None:
+def test_idle_pair_detects_dead_path_in_about_ten_seconds(seed: int) -> None:
     network = fleet(names=NAMES[:2], seed=seed)
     network.run(seed * 1.7)
     since = cut(network, NAMES[0], "overlay")
@@ -75,7 +75,7 @@ def test_a_quiet_pair_finds_its_cut_within_ten_seconds(seed: int) -> None:
     assert network.state(NAMES[0], NAMES[1], "overlay") is LinkState.UP
 
 
-def test_one_watched_pair_watches_for_all() -> None:
+def test_failure_on_one_watched_pair_triggers_probes_to_all_peers() -> None:
     network = fleet((NAMES[0], NAMES[1]))
     since = cut(network, NAMES[0], "overlay")
     network.run(1)
@@ -84,7 +84,7 @@ def test_one_watched_pair_watches_for_all() -> None:
     assert max(silence.values()) < 0.6
 
 
-def test_a_pair_that_gets_traffic_is_looked_at_at_once() -> None:
+def test_pair_is_probed_immediately_when_it_gets_traffic() -> None:
     network = fleet(names=NAMES[:3])
     since = cut(network, NAMES[0], "overlay", NAMES[1])
     set_pace(network, NAMES[:2])
@@ -92,7 +92,7 @@ def test_a_pair_that_gets_traffic_is_looked_at_at_once() -> None:
     assert found(network, since, NAMES[0]).keys() == {NAMES[1]}
 
 
-def test_a_standby_is_proven_at_the_moment_of_need() -> None:
+def test_standby_is_probed_immediately_when_primary_fails() -> None:
     network = fleet(NAMES[:2], names=NAMES[:2])
     network.run(2)
     cut(network, NAMES[0], "overlay")
@@ -102,7 +102,7 @@ def test_a_standby_is_proven_at_the_moment_of_need() -> None:
     assert network.now - backup.last_reply < 0.5
 
 
-def test_a_node_watches_a_few_pairs_however_many_are_in_use() -> None:
+def test_number_of_pairs_probed_at_full_rate_is_limited() -> None:
     watch = Watch()
     watch.look({"n05": 0.0}, (), NAMES, 0.0)
     watch.look(dict.fromkeys(NAMES, 0.0), (), NAMES, 20.0)
@@ -116,7 +116,7 @@ def test_a_node_watches_a_few_pairs_however_many_are_in_use() -> None:
     assert not watch.watched | watch.busy
 
 
-def test_etcd_members_are_watched_first_and_then_the_most_traffic() -> None:
+def test_full_probe_rate_goes_to_etcd_members_then_busiest_peers() -> None:
     watch, members = Watch(), ("n16", "n17")
     traffic = {name: 1e6 - 1000 * abs(number - 7.4) for number, name in enumerate(NAMES[:14])}
     watch.look(traffic, (), NAMES, 0.0)
@@ -129,7 +129,7 @@ def test_etcd_members_are_watched_first_and_then_the_most_traffic() -> None:
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_a_busy_pair_finds_its_cut_within_a_second(seed: int) -> None:
+def test_busy_pair_detects_dead_path_within_a_second(seed: int) -> None:
     a, b = NAMES[:2]
     network = fleet(names=(a, b), seed=seed)
     for name, prober in network.probers.items():
@@ -141,7 +141,7 @@ def test_a_busy_pair_finds_its_cut_within_a_second(seed: int) -> None:
     assert found(network, since, a)[b] < 1.0
 
 
-def test_a_server_without_room_for_a_pair_is_not_probed_at_full_rate() -> None:
+def test_both_ends_slow_down_when_server_has_no_full_rate_slot() -> None:
     server, worker = NAMES[:2]
     network = fleet(names=(server, worker))
 
@@ -159,7 +159,7 @@ def test_a_server_without_room_for_a_pair_is_not_probed_at_full_rate() -> None:
 
 
 @pytest.mark.parametrize(("overlay_s", "backup_s", "compared"), [(0.0012, 0.0004, False), (0.2, 0.1, True)])
-def test_a_standby_is_compared_closely_only_where_it_is_noticeably_faster(overlay_s, backup_s, compared) -> None:
+def test_standby_is_probed_at_full_rate_only_if_noticeably_faster(overlay_s, backup_s, compared) -> None:
     network = Network(NAMES[:2])
     network.delay = lambda sender, to, path: (overlay_s if path == "overlay" else backup_s) / 2
     network.run(20)
@@ -174,7 +174,7 @@ def test_a_peer_that_left_the_fleet_is_not_watched() -> None:
     assert not watch.watched
 
 
-def test_under_a_controller_that_does_not_know_of_it_all_are_at_full_rate() -> None:
+def test_all_links_use_full_rate_when_controller_lacks_pacing_support() -> None:
     network = fleet(names=NAMES[:3])
     for name, prober in network.probers.items():
         prober.set_pace(None, {}, network.now)
@@ -185,14 +185,14 @@ def test_under_a_controller_that_does_not_know_of_it_all_are_at_full_rate() -> N
     assert {link.idle_interval for prober in network.probers.values() for link in prober.links} == {0.25}
 
 
-def test_what_a_node_of_eighteen_costs_a_day_is_known_beforehand() -> None:
+def test_estimated_daily_traffic_of_18_node_fleet_is_in_range() -> None:
     config = replace(A, peers=tuple(Peer(name=name, addresses=()) for name in NAMES[1:]), paths=A.paths[:2])
     quiet = volume.reports_mb(config) + sum(volume.probes_mb(config, peer, watched=False) for peer in config.peers)
     assert 100 < quiet < 200
     assert 120 < volume.probes_mb(config, config.peers[0], watched=True) < 180
 
 
-def test_who_begins_to_look_closely_was_not_late_before() -> None:
+def test_raising_the_probe_rate_is_not_counted_as_loop_lag() -> None:
     network = fleet(names=NAMES[:3])
     for prober in network.probers.values():
         prober.take_worst_lag()
@@ -202,7 +202,7 @@ def test_who_begins_to_look_closely_was_not_late_before() -> None:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_probes_that_a_relay_held_during_an_outage_leave_no_jitter_on_a_quiet_standby(seed: int) -> None:
+def test_probes_delayed_by_an_outage_leave_no_jitter_on_standby(seed: int) -> None:
     network = Network(("a", "b"), seed, delay=lambda *_: 0.06)
 
     def run(seconds: float) -> None:
@@ -225,7 +225,7 @@ def test_probes_that_a_relay_held_during_an_outage_leave_no_jitter_on_a_quiet_st
     assert all(link.sent - before <= 1 for link, before in zip(links, sent, strict=True))
 
 
-def test_jitter_that_lasts_costs_a_quiet_link_few_probes() -> None:
+def test_lasting_jitter_adds_few_probes_to_an_idle_link() -> None:
     network = Network(("a", "b"))
     network.delay = lambda *_: 0.03 + network.random.uniform(0.0, 0.2)
     network.run(10)

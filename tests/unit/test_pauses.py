@@ -1,4 +1,4 @@
-"""Pauses: what they cover, how they end, and requests that make no sense."""
+"""Tests what a pause covers, how it ends, and which pause requests are refused."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from vagus_controller.records import Refused
 from vagus_controller.text.pauses import describe
 
 
-def test_pauses_cover_end_and_survive_a_restart() -> None:
+def test_pause_covers_its_target_survives_restart_and_expires() -> None:
     world = World()
     pauses = Pauses()
     pause = pauses.add(world.fleet, "node", "a", "works", "ann", 60.0, 100.0)
@@ -42,20 +42,20 @@ def test_pauses_cover_end_and_survive_a_restart() -> None:
         ("site", "", 60.0, "name of the site"),
     ],
 )
-def test_a_pause_without_sense_is_refused_in_words(scope: str, target: str, for_s: float, told: str) -> None:
+def test_invalid_pause_request_is_refused_with_a_reason(scope: str, target: str, for_s: float, told: str) -> None:
     pauses = Pauses()
     with pytest.raises(Refused, match=told):
         pauses.add(World().fleet, scope, target, "", "ann", for_s, 0.0)
     assert pauses.standing == []
 
 
-def test_a_name_that_nobody_has_is_not_found() -> None:
+def test_pausing_an_unknown_node_or_site_raises_key_error() -> None:
     for scope in ("node", "site"):
         with pytest.raises(KeyError):
             Pauses().add(World().fleet, scope, "nowhere", "", "ann", 60.0, 0.0)
 
 
-def test_a_pause_within_one_that_stands_is_refused_and_a_longer_or_other_one_is_not() -> None:
+def test_pause_is_refused_only_if_same_target_is_paused_longer() -> None:
     world = World()
     pauses = Pauses()
     pauses.add(world.fleet, "node", "a", "works", "ann", 600.0, 0.0)
@@ -73,7 +73,7 @@ def test_a_pause_within_one_that_stands_is_refused_and_a_longer_or_other_one_is_
     pauses.add(world.fleet, "node", "a", "short works", "ann", 60.0, 700.0)
 
 
-def test_pauses_are_bounded() -> None:
+def test_number_of_active_pauses_is_limited() -> None:
     world = World()
     pauses = Pauses()
     for longer in range(200):

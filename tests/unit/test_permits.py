@@ -1,4 +1,4 @@
-"""Standing permits: when the controller grants and withdraws them, and what an agent does with one."""
+"""Tests when the controller grants and withdraws failover permits, and how an agent uses them."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def permits(floor: Floor) -> set[str]:
     return {node + peer for node in NODES for peer, word in floor.desired(node).assignments.items() if word.permit}
 
 
-def test_a_pause_withdraws_them_at_once_and_until_it_ends() -> None:
+def test_pause_withdraws_permits_immediately_until_it_ends() -> None:
     floor = Floor()
     assert permits(floor) == ALL
     floor.commands.pause("node", "a", floor.now, who="operator", reason="new disk", for_s=60)
@@ -33,7 +33,7 @@ def test_a_pause_withdraws_them_at_once_and_until_it_ends() -> None:
     assert permits(floor) == ALL
 
 
-def test_so_does_a_maintenance_window() -> None:
+def test_maintenance_window_withdraws_permits_until_it_ends() -> None:
     floor = Floor(windows=(Window(at="sun 02:00-04:00", scope="node", target="a", reason="new disk"),))
     floor.brain.tick(floor.now, SUNDAY_3_AM)
     assert permits(floor) == WITHOUT_A
@@ -41,20 +41,20 @@ def test_so_does_a_maintenance_window() -> None:
     assert permits(floor) == ALL
 
 
-def test_a_node_that_opts_out_takes_them_from_its_peers_too() -> None:
+def test_node_with_automatic_off_removes_permits_at_both_ends() -> None:
     floor = Floor()
     floor.say("a", "presence", build.presence("a", "b", "c", automatic=False))
     assert permits(floor) == WITHOUT_A
 
 
 @pytest.mark.parametrize("settings", [{"mode": "recommend"}, {"max_moves": 2}])
-def test_there_are_none_where_a_person_decides_or_all_pairs_together_would_pass_the_limit(settings) -> None:
+def test_no_permits_in_recommend_mode_or_above_the_move_limit(settings) -> None:
     floor = Floor()
     floor.brain.reconfigure(replace(floor.config, failover=replace(floor.config.failover, **settings)))
     assert not permits(floor)
 
 
-def test_a_pair_has_none_on_trial_and_after_a_failed_one() -> None:
+def test_pair_has_no_permit_during_trial_or_after_failed_trial() -> None:
     floor = Floor()
     floor.manner["a"] = "failed"
     floor.plan("operator", pairs=("a--b",), path="backup")
@@ -66,7 +66,7 @@ def test_a_pair_has_none_on_trial_and_after_a_failed_one() -> None:
     assert permits(floor) == ALL
 
 
-def test_a_permitted_move_that_is_reported_before_the_other_end_agrees_is_an_ordinary_failover() -> None:
+def test_permitted_move_reported_before_peer_confirms_is_a_failover() -> None:
     floor = Floor()
     told = floor.desired("a")
     floor.kill("overlay", "a--b")
@@ -89,7 +89,7 @@ def test_a_permitted_move_that_is_reported_before_the_other_end_agrees_is_an_ord
         ({"automatic": False}, PERMIT, "overlay"),
     ],
 )
-def test_an_agent_that_is_led_leaves_a_dead_path_with_a_permit_only(settings, word, path) -> None:
+def test_agent_with_a_controller_needs_permit_to_leave_dead_path(settings, word, path) -> None:
     world = World(replace(A, **settings))
     world.led(True)
     world.say((1, 1), b=word)
@@ -99,7 +99,7 @@ def test_an_agent_that_is_led_leaves_a_dead_path_with_a_permit_only(settings, wo
     assert world.paths == {"b": path, "c": "overlay"}
 
 
-def test_a_quiet_pair_waits_for_the_controller_until_it_has_traffic() -> None:
+def test_idle_pair_uses_its_permit_only_once_it_has_traffic() -> None:
     world = World()
     world.say((1, 1), b=PERMIT)
     world.link("b", "overlay").in_use = False
@@ -111,7 +111,7 @@ def test_a_quiet_pair_waits_for_the_controller_until_it_has_traffic() -> None:
     assert world.paths["b"] == "backup"
 
 
-def test_traffic_that_only_the_peer_has_seen_so_far_is_enough() -> None:
+def test_traffic_seen_only_by_the_peer_activates_the_permit() -> None:
     world = World()
     world.say((1, 1), b=PERMIT)
     link = world.link("b", "overlay")
@@ -131,7 +131,7 @@ def test_a_withdrawn_permit_cannot_be_replayed() -> None:
     assert world.paths["b"] == "overlay"
 
 
-def test_a_permit_outlasts_the_controller_and_returns_after_a_restart() -> None:
+def test_permit_works_after_agent_restart_and_broker_disconnect() -> None:
     world = World()
     world.say((1, 1), b=PERMIT)
     world.restart()
@@ -152,7 +152,7 @@ def test_a_permit_outlasts_the_controller_and_returns_after_a_restart() -> None:
         (LinkState.DOWN, True, (2380,), "overlay"),
     ],
 )
-def test_it_needs_the_peers_word_and_a_proven_standby(peer, flawless, blocked, path) -> None:
+def test_permitted_move_needs_peer_confirmation_and_proven_standby(peer, flawless, blocked, path) -> None:
     world = World()
     world.led(True)
     world.say((1, 1), b=PERMIT)

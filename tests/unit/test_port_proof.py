@@ -1,4 +1,4 @@
-"""When a TCP port counts as blocked on a path, in virtual time."""
+"""Tests when a TCP port counts as blocked on a path, in virtual time."""
 
 from __future__ import annotations
 
@@ -18,7 +18,10 @@ FILTERS = [Outcome.UNANSWERED, Outcome.RESET, Outcome.DENIED]
 
 
 class Pair:
-    """`silent`: paths that carry nothing; `down`: those of which the prober knows it."""
+    """Simulates the port checks between a node and its peer.
+
+    `silent` holds the paths that drop all packets, and `down` the paths that the prober knows to be dead.
+    """
 
     def __init__(self, *, old_peer: bool = False) -> None:
         self.now = 0.0
@@ -44,7 +47,7 @@ class Pair:
         self.proof = PortProof(msgspec.json.decode(stored, type=list[Remembered]), self.now)
 
     def run(self, seconds: int) -> set[str]:
-        """The paths that are blocked afterwards."""
+        """Run for `seconds`, and return the paths that count as blocked at the end."""
         for _ in range(seconds):
             self.now += 1
             self._replies |= {path: self.now for path in PATHS if path not in self.silent}
@@ -79,7 +82,7 @@ def pair(request: pytest.FixtureRequest) -> Pair:
 
 @pytest.mark.parametrize("how", FILTERS)
 @pytest.mark.parametrize("path", PATHS)
-def test_a_new_firewall_is_found_and_its_fix_too(pair: Pair, path: str, how: Outcome) -> None:
+def test_firewall_is_detected_when_added_and_cleared_when_removed(pair: Pair, path: str, how: Outcome) -> None:
     pair.filters = {path: how}
     assert pair.run(110) == {path}
     pair.filters = {}
@@ -97,7 +100,7 @@ def test_a_port_filtered_everywhere_counts_against_no_path(pair: Pair, how: Outc
 
 
 @pytest.mark.parametrize("how", FILTERS)
-def test_closing_a_blocked_port_everywhere_withdraws_the_finding(pair: Pair, how: Outcome) -> None:
+def test_path_is_unblocked_once_the_port_is_filtered_on_all_paths(pair: Pair, how: Outcome) -> None:
     pair.filters = {"backup": how}
     assert pair.run(110)
     pair.filters["overlay"] = how
@@ -117,7 +120,7 @@ def test_a_listening_port_that_no_path_reaches_is_reported_while_in_use(how: Out
     assert not pair.proof.filtered()
 
 
-def test_a_stopped_service_is_no_firewall(pair: Pair) -> None:
+def test_stopped_service_is_not_mistaken_for_a_firewall(pair: Pair) -> None:
     for seconds in range(1, 150):
         pair.listening = not pair.listening
         pair.run(seconds)
@@ -127,7 +130,7 @@ def test_a_stopped_service_is_no_firewall(pair: Pair) -> None:
 
 
 @pytest.mark.parametrize("loss", [0.1, 0.4])
-def test_loss_is_no_firewall_and_hides_none(pair: Pair, loss: float) -> None:
+def test_packet_loss_neither_mimics_nor_hides_a_firewall(pair: Pair, loss: float) -> None:
     pair.loss = loss
     pair.run(20_000)
     assert not pair.ever
@@ -136,7 +139,7 @@ def test_loss_is_no_firewall_and_hides_none(pair: Pair, loss: float) -> None:
 
 
 @pytest.mark.parametrize("path", PATHS)
-def test_an_unnoticed_outage_is_no_firewall(pair: Pair, path: str) -> None:
+def test_undetected_path_outage_is_not_mistaken_for_a_firewall(pair: Pair, path: str) -> None:
     for seconds in range(1, 100):
         pair.silent ^= {path}
         pair.run(seconds)
@@ -152,14 +155,14 @@ def test_a_firewall_is_found_when_the_overlay_is_dead_from_the_start(how: Outcom
 
 
 @pytest.mark.parametrize(("cause", "value"), [("overloaded", True), ("route", "overlay")])
-def test_the_peer_can_explain_its_silence(cause: str, value: object) -> None:
+def test_overloaded_or_misrouted_peer_is_not_mistaken_for_a_firewall(cause: str, value: object) -> None:
     pair = Pair()
     pair.overlay_dies()
     setattr(pair, cause, value)
     assert not pair.run(300)
 
 
-def test_a_finding_outlasts_restarts_and_the_connections_that_the_firewall_broke(pair: Pair) -> None:
+def test_blocked_port_is_remembered_across_restart_and_without_connections(pair: Pair) -> None:
     pair.filters = {"backup": Outcome.UNANSWERED}
     assert pair.run(80)
     pair.listening = False
@@ -184,14 +187,14 @@ def test_unused_ports_are_forgotten(pair: Pair) -> None:
 
 
 @pytest.mark.parametrize("listening", [True, False])
-def test_many_ports_are_all_probed_within_ufws_limit(pair: Pair, listening: bool) -> None:
+def test_probes_of_many_ports_stay_within_the_ufw_rate_limit(pair: Pair, listening: bool) -> None:
     pair.used, pair.listening = [ETCD._replace(port=2380 + n) for n in range(100)], listening
     pair.run(900)
     assert len({syn for _, syn in pair.sent}) == 2 * proof.MOST_PORTS
     assert all(later - at >= 30 for (at, _), (later, _) in zip(pair.sent, pair.sent[3:], strict=False))
 
 
-def test_a_metered_path_is_probed_rarely_and_at_a_move(pair: Pair) -> None:
+def test_ports_on_metered_path_are_probed_rarely_and_on_move(pair: Pair) -> None:
     pair.metered, pair.sent = True, []
     pair.run(3000)
     pair.proof.reprove("backup")
@@ -199,7 +202,7 @@ def test_a_metered_path_is_probed_rarely_and_at_a_move(pair: Pair) -> None:
     assert sum(syn.path == "backup" for _, syn in pair.sent) == 11
 
 
-def test_an_enclosed_message_is_an_ordinary_wide_probe() -> None:
+def test_message_embedded_in_a_probe_parses_as_wide_probe() -> None:
     key = b"k" * 32
     data = probe.enclose(1, 2, b"{}", key)
     packet = probe.unpack(data, key)

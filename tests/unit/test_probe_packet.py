@@ -1,4 +1,4 @@
-"""The probe packet: exact round trip, nothing forged is believed, and a reply never larger than its request."""
+"""Tests that probe packets round-trip, forgeries are rejected, and a reply is never larger than its request."""
 
 from __future__ import annotations
 
@@ -37,30 +37,30 @@ keys = st.binary(min_size=32, max_size=32)
 
 
 @given(packets, keys)
-def test_a_packet_survives_the_wire(packet: Packet, key: bytes) -> None:
+def test_probe_packet_round_trips_through_pack_and_unpack(packet: Packet, key: bytes) -> None:
     assert unpack(pack(packet, key), key) == packet
 
 
 @given(packets, packets)
-def test_with_as_many_views_an_echo_is_as_large_as_its_probe(probe: Packet, echo: Packet) -> None:
+def test_echo_is_no_larger_than_the_probe_it_answers(probe: Packet, echo: Packet) -> None:
     echo = echo._replace(views=echo.views[: len(probe.views)])
     assert len(pack(echo, KEY)) <= len(pack(probe, KEY)) <= MAX_PACKET
 
 
 @given(packets)
-def test_views_beyond_the_limit_are_cut(packet: Packet) -> None:
+def test_link_states_beyond_the_packet_limit_are_dropped(packet: Packet) -> None:
     many = tuple((number, LinkState.UP) for number in range(MAX_VIEWS + 5))
     assert unpack(pack(packet._replace(views=many), KEY), KEY) == packet._replace(views=many[:MAX_VIEWS])
 
 
 @given(packets, keys, keys)
-def test_another_fleets_key_is_refused(packet: Packet, key: bytes, other: bytes) -> None:
+def test_probe_signed_with_another_key_is_rejected(packet: Packet, key: bytes, other: bytes) -> None:
     assume(key != other)
     assert isinstance(unpack(pack(packet, key), other), Rejected)
 
 
 @given(packets, st.data())
-def test_any_changed_byte_is_found(packet: Packet, data: st.DataObject) -> None:
+def test_probe_with_any_changed_byte_is_rejected(packet: Packet, data: st.DataObject) -> None:
     wire = bytearray(pack(packet, KEY))
     at = data.draw(st.integers(0, len(wire) - 1))
     wire[at] ^= data.draw(st.integers(1, 255))
@@ -68,19 +68,19 @@ def test_any_changed_byte_is_found(packet: Packet, data: st.DataObject) -> None:
 
 
 @given(packets, st.integers(0, 200))
-def test_any_other_length_is_refused(packet: Packet, length: int) -> None:
+def test_truncated_or_padded_probe_is_rejected(packet: Packet, length: int) -> None:
     wire = pack(packet, KEY)
     assume(length != len(wire))
     assert isinstance(unpack(wire[:length].ljust(length, b"\0"), KEY), Rejected)
 
 
 @given(st.binary(max_size=2 * MAX_PACKET))
-def test_any_bytes_give_a_value(data: bytes) -> None:
+def test_unpacking_arbitrary_bytes_rejects_without_raising(data: bytes) -> None:
     assert isinstance(unpack(data, KEY), Rejected)
 
 
 @given(st.binary(max_size=MAX_PACKET - TAG - 4))
-def test_any_body_with_a_right_tag_gives_a_value(body: bytes) -> None:
+def test_unpacking_any_correctly_signed_body_never_raises(body: bytes) -> None:
     body = b"vgs1" + body
     result = unpack(body + hashlib.blake2b(body, digest_size=TAG, key=KEY).digest(), KEY)
     assert isinstance(result, Packet | Rejected)
@@ -97,7 +97,7 @@ PLAIN = Packet(Kind.PROBE, 1, 2, 3, 4, 5, 6, 7, 8, ((9, LinkState.UP),))
     ("at", "value", "words"),
     [(4, 5, "unknown kind 5"), (49, 2, "view count"), (54, 5, "unknown link state 5")],
 )
-def test_a_signed_packet_of_a_later_version_is_refused_with_what_is_strange(at: int, value: int, words: str) -> None:
+def test_signed_probe_with_unknown_field_value_is_rejected_with_reason(at: int, value: int, words: str) -> None:
     body = bytearray(pack(PLAIN, KEY)[:-TAG])
     body[at] = value
     result = unpack(signed(bytes(body)), KEY)
@@ -105,8 +105,8 @@ def test_a_signed_packet_of_a_later_version_is_refused_with_what_is_strange(at: 
     assert words in result.reason
 
 
-def test_the_layout_is_fixed() -> None:
-    """Both ends of a fleet may run different releases: the bytes of a known packet never change."""
+def test_probe_packet_byte_layout_never_changes() -> None:
+    """Nodes may run different releases, so the encoding of a known packet must never change."""
     assert pack(PLAIN, KEY)[:-TAG].hex() == (
         "76677331" "01" "0000000000000001" "0000000000000002" "0000000000000003" "00000004"
         "0000000000000005" "00000006" "0007" "0008" "01" "00000009" "01"
@@ -115,7 +115,7 @@ def test_the_layout_is_fixed() -> None:
 
 
 @given(packets, st.integers(MAX_PACKET + 1, MAX_WIDE))
-def test_a_wide_probe_is_as_large_as_wanted_and_nothing_else_may_be(packet: Packet, size: int) -> None:
+def test_only_wide_probes_may_be_padded_to_a_larger_size(packet: Packet, size: int) -> None:
     wide = pack(packet._replace(kind=Kind.WIDE), KEY, size)
     assert len(wide) == size
     assert unpack(wide, KEY) == packet._replace(kind=Kind.WIDE)
@@ -123,5 +123,5 @@ def test_a_wide_probe_is_as_large_as_wanted_and_nothing_else_may_be(packet: Pack
         assert isinstance(unpack(pack(packet._replace(kind=kind), KEY, size), KEY), Rejected)
 
 
-def test_a_wide_probe_beyond_a_frame_is_refused() -> None:
+def test_wide_probe_above_the_maximum_size_is_rejected() -> None:
     assert isinstance(unpack(pack(PLAIN._replace(kind=Kind.WIDE), KEY, MAX_WIDE + 1), KEY), Rejected)

@@ -1,4 +1,6 @@
-"""Degraded and relayed paths: what counts as trouble, when another path is better, and what is done about it."""
+"""Tests moves for poor path quality: what counts as degraded, when another path is better, and what the controller
+does.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +23,7 @@ from vagus_controller.core.failover.policy import Decision, Situation
 from vagus_protocol.messages import PathOffer, PeerOffer, Relay
 
 AUTO = Quality(mode="auto", members="auto")
-# Two paths that are much alike, and what may be wrong with one.
+# Measurements of two similar healthy paths, followed by the ways in which a path can degrade.
 WELL = {"rtt_s": 0.040, "jitter_s": 0.001, "loss_10s": 0.0, "loss_60s": 0.0}
 OTHER = {"rtt_s": 0.045, "jitter_s": 0.001, "loss_10s": 0.0, "loss_60s": 0.0}
 TROUBLE: dict[str, dict[str, object]] = {
@@ -33,7 +35,7 @@ TROUBLE: dict[str, dict[str, object]] = {
 
 
 def measured(quality: Quality = AUTO, **failover: object) -> World:
-    """A pair on its overlay, whose paths have been well for long enough to know what is usual."""
+    """Return a pair on its overlay whose paths have been healthy long enough to have a baseline."""
     world = World(quality=quality, **failover)
     world.figures = {"overlay": dict(WELL), "backup": dict(OTHER)}
     world.pass_time(200)
@@ -46,7 +48,7 @@ def kinds(decided: list[Decision]) -> list[str]:
 
 
 @pytest.mark.parametrize("trouble", TROUBLE)
-def test_a_path_in_trouble_is_left_for_a_better_one_after_a_while_and_not_before(trouble: str) -> None:
+def test_degraded_path_is_left_only_after_the_configured_delay(trouble: str) -> None:
     world = measured()
     world.figures["overlay"] |= TROUBLE[trouble]
     assert kinds(world.pass_time(AUTO.for_s - 1)) == []
@@ -59,7 +61,7 @@ def test_a_path_in_trouble_is_left_for_a_better_one_after_a_while_and_not_before
 
 
 @pytest.mark.parametrize("trouble", TROUBLE)
-def test_it_goes_home_when_the_trouble_is_over(trouble: str) -> None:
+def test_pair_fails_back_after_primary_quality_recovers(trouble: str) -> None:
     world = measured(failback_hold_s=60.0)
     world.figures["overlay"] |= TROUBLE[trouble]
     world.pass_time(AUTO.for_s + 5)
@@ -71,7 +73,7 @@ def test_it_goes_home_when_the_trouble_is_over(trouble: str) -> None:
 
 
 @pytest.mark.parametrize("trouble", TROUBLE)
-def test_a_burst_is_no_trouble(trouble: str) -> None:
+def test_short_bursts_of_poor_quality_cause_no_move(trouble: str) -> None:
     world = measured()
     for _ in range(10):
         world.figures["overlay"] = WELL | TROUBLE[trouble]
@@ -81,47 +83,47 @@ def test_a_burst_is_no_trouble(trouble: str) -> None:
 
 
 @pytest.mark.parametrize("trouble", TROUBLE)
-def test_a_backup_in_the_same_trouble_is_no_way_out(trouble: str) -> None:
+def test_no_move_when_backup_is_equally_degraded(trouble: str) -> None:
     world = measured()
     for path, figures in (("overlay", WELL), ("backup", OTHER)):
         world.figures[path] = figures | TROUBLE[trouble]
     assert kinds(world.pass_time(300)) == []
 
 
-def test_a_backup_that_is_only_a_little_better_is_no_way_out() -> None:
+def test_no_move_when_backup_is_only_slightly_better() -> None:
     world = measured()
     world.figures["overlay"] |= {"rtt_s": 0.090}
     world.figures["backup"] |= {"rtt_s": 0.075}
     assert kinds(world.pass_time(120)) == []
 
 
-def test_a_backup_that_loses_is_no_way_out_of_a_relay() -> None:
+def test_no_move_from_relayed_overlay_to_lossy_backup() -> None:
     world = measured()
     world.figures["overlay"] |= {"rtt_s": 0.9, "relay": Relay.DERP}
     world.figures["backup"] |= {"loss_10s": 0.06, "loss_60s": 0.06}
     assert kinds(world.pass_time(120)) == []
 
 
-def test_a_backup_that_is_not_proven_is_no_way_out_however_fast() -> None:
+def test_no_quality_move_to_an_unproven_backup() -> None:
     world = measured()
     world.figures["overlay"] |= TROUBLE["loses"]
     world.figures["backup"] |= {"proven_s": 30.0}
     assert kinds(world.pass_time(120)) == []
 
 
-def test_by_default_a_person_decides_and_it_is_told_once() -> None:
+def test_quality_move_is_only_recommended_once_by_default() -> None:
     world = measured(Quality())
     world.figures["overlay"] |= TROUBLE["loses"]
     told = world.pass_time(120)
     assert kinds(told) == ["recommend"]
     assert world.path == "overlay"
-    assert world.failover.stuck() == []  # a degraded path is no emergency
+    assert world.failover.stuck() == []  # A degraded path does not make the pair count as stuck.
     world.figures["overlay"] = dict(WELL)
     world.pass_time(60)
     assert world.failover.waiting(PAIR) is None
 
 
-def test_trouble_on_the_backup_makes_no_failback_wait_for_a_person() -> None:
+def test_failback_from_degraded_backup_needs_no_operator_approval() -> None:
     world = measured(Quality(), failback_hold_s=60.0)
     world.pass_time(5, overlay=DOWN)
     assert world.path == "backup"
@@ -142,7 +144,7 @@ def test_only_trouble_that_lasts_restarts_the_hold_before_failback(lasts_s: int,
     assert kinds(world.pass_time(10)) == ["failback"]
 
 
-def test_off_is_off() -> None:
+def test_quality_mode_off_ignores_degradation_but_not_outages() -> None:
     world = measured(Quality(mode="off", members="off"))
     world.figures["overlay"] |= TROUBLE["loses"] | TROUBLE["relayed"]
     assert kinds(world.pass_time(300)) == []
@@ -150,7 +152,7 @@ def test_off_is_off() -> None:
     assert world.kinds() == ["failover"]
 
 
-def test_a_person_s_switchover_is_left_alone() -> None:
+def test_poor_quality_does_not_undo_a_manual_switchover() -> None:
     world = measured()
     by_hand = Decision(kind="switchover", pair=PAIR, path="backup", origin="operator", reason="works", was="overlay")
     world.failover.record(by_hand, world.now)
@@ -159,7 +161,7 @@ def test_a_person_s_switchover_is_left_alone() -> None:
     assert kinds(world.pass_time(300)) == []
 
 
-def test_a_person_s_failback_is_not_undone_at_once_by_old_trouble() -> None:
+def test_manual_failback_restarts_the_degradation_timer() -> None:
     world = measured()
     world.figures["overlay"] |= TROUBLE["loses"]
     world.pass_time(AUTO.for_s + 5)
@@ -171,7 +173,7 @@ def test_a_person_s_failback_is_not_undone_at_once_by_old_trouble() -> None:
     assert kinds(world.pass_time(5)) == ["failover"]
 
 
-def test_members_move_sooner_by_etcd_s_timers_and_by_default() -> None:
+def test_etcd_members_leave_slow_path_sooner_by_default() -> None:
     world = World()
     world.members = frozenset(PAIR)
     world.figures = {"overlay": WELL | {"rtt_s": 0.120}, "backup": dict(OTHER)}
@@ -184,14 +186,14 @@ def test_members_move_sooner_by_etcd_s_timers_and_by_default() -> None:
 @pytest.mark.parametrize(
     ("heartbeat_s", "election_s", "moves"), [(0.1, 1.0, True), (0.3, 3.0, False), (0.05, 3.0, True)]
 )
-def test_what_members_bear_follows_from_their_timers(heartbeat_s: float, election_s: float, moves: bool) -> None:
+def test_latency_limit_between_members_follows_etcd_timers(heartbeat_s: float, election_s: float, moves: bool) -> None:
     world = World(quality=Quality(etcd_heartbeat_s=heartbeat_s, etcd_election_s=election_s))
     world.members = frozenset(PAIR)
     world.figures = {"overlay": WELL | {"rtt_s": 0.120}, "backup": dict(OTHER)}
     assert bool(world.pass_time(60)) == moves
 
 
-def test_half_the_loss_is_trouble_between_members() -> None:
+def test_etcd_members_tolerate_only_half_the_packet_loss() -> None:
     for members in (True, False):
         world = measured()
         world.members = frozenset(PAIR) if members else frozenset()
@@ -199,15 +201,15 @@ def test_half_the_loss_is_trouble_between_members() -> None:
         assert bool(world.pass_time(120)) == members
 
 
-def test_of_a_path_that_has_not_carried_for_long_chance_makes_more() -> None:
-    """4.6 points of loss are beyond chance in a minute of probes, and not in half of one."""
+def test_loss_difference_needs_enough_probes_before_a_move() -> None:
+    """A loss difference of 4.6 points is significant after a minute of probes, but not after half a minute."""
     world = World(quality=AUTO)
     world.figures = {"overlay": WELL | {"loss_10s": 0.05, "loss_60s": 0.056}, "backup": OTHER | {"loss_60s": 0.01}}
     assert kinds(world.pass_time(AUTO.for_s + 5)) == []
     assert kinds(world.pass_time(60)) == ["failover"]
 
 
-def test_an_interval_that_no_agent_has_is_survived() -> None:
+def test_absurdly_small_probe_interval_does_not_crash_evaluation() -> None:
     world = Many("a", "b")
     for node, peer in (PAIR, PAIR[::-1]):
         offers = tuple(PathOffer(name=path, idle_interval_s=5e-324) for path in ("overlay", "backup"))
@@ -221,8 +223,8 @@ def test_an_interval_that_no_agent_has_is_survived() -> None:
     assert failover.links.judge(world.fleet, PAIR, "overlay", world.now).figures.reading is not None
 
 
-def test_equal_loss_on_both_paths_moves_nobody_whatever_chance_makes_of_it() -> None:
-    """5 % each way on both paths for two hours, between members: windows of 300 probes differ by chance."""
+def test_equal_random_loss_on_both_paths_never_causes_a_move() -> None:
+    """Two etcd members lose 5% each way on both paths for two hours, so their loss windows differ by chance."""
     world = measured()
     world.members = frozenset(PAIR)
     dice = random.Random(1)
@@ -237,13 +239,13 @@ def test_equal_loss_on_both_paths_moves_nobody_whatever_chance_makes_of_it() -> 
     assert moves == []
 
 
-def test_what_is_slow_from_the_start_is_usual() -> None:
+def test_path_that_was_always_slow_is_not_degraded() -> None:
     world = World(quality=AUTO)
     world.figures = {"overlay": WELL | {"rtt_s": 0.180}, "backup": dict(OTHER)}
     assert kinds(world.pass_time(600)) == []
 
 
-def test_a_slower_route_becomes_usual_only_over_hours() -> None:
+def test_higher_latency_becomes_the_baseline_only_after_hours() -> None:
     world = measured()
     world.figures["backup"] |= {"rtt_s": 0.100}
     world.figures["overlay"] |= {"rtt_s": 0.100}
@@ -256,7 +258,7 @@ def test_a_slower_route_becomes_usual_only_over_hours() -> None:
     assert quality.troubles(PAIR, "overlay") == ()
 
 
-def test_a_home_that_is_still_relayed_is_not_gone_home_to_while_the_backup_is_better() -> None:
+def test_no_failback_to_relayed_primary_while_backup_is_better() -> None:
     world = measured(failback_hold_s=10.0)
     world.pass_time(5, DOWN)
     assert world.path == "backup"
@@ -267,18 +269,20 @@ def test_a_home_that_is_still_relayed_is_not_gone_home_to_while_the_backup_is_be
 
 
 @pytest.mark.parametrize("loss", [0.0, 0.01, 0.02, 0.05, 0.1, 0.3, 0.9])
-def test_reach_is_the_round_trip_and_the_wait_for_what_is_sent_again(loss: float) -> None:
+def test_delivery_time_is_round_trip_plus_retransmission_waits(loss: float) -> None:
     reading = Reading(rtt_s=0.05, jitter_s=0.0, loss_10s=loss, loss_60s=loss, relayed=False)
     if loss <= 0.01:
         assert reading.reach_s == 0.05
     elif loss == 0.1:
-        assert reading.reach_s == pytest.approx(0.05 + 0.2)  # sent twice: one wait
+        assert reading.reach_s == pytest.approx(0.05 + 0.2)  # Sending twice costs one retransmission timeout.
     else:
         assert reading.reach_s > 0.05
 
 
 @given(st.floats(0, 1), st.floats(0, 1), st.floats(1e-4, 10), st.floats(0, 5))
-def test_reach_never_falls_with_loss_or_time(one: float, other: float, rtt_s: float, jitter_s: float) -> None:
+def test_delivery_time_never_decreases_with_more_loss_or_latency(
+    one: float, other: float, rtt_s: float, jitter_s: float
+) -> None:
     less, more = sorted((one, other))
     low = Reading(rtt_s, jitter_s, less, less, relayed=False)
     high = low._replace(loss_60s=more)
@@ -286,7 +290,7 @@ def test_reach_never_falls_with_loss_or_time(one: float, other: float, rtt_s: fl
     assert high._replace(rtt_s=rtt_s * 2).reach_s >= high.reach_s
 
 
-# --- many pairs at once ------------------------------------------------------------------------------------------
+# --- Many degraded pairs at once -------------------------------------------------------------------------------------
 
 
 def calm_situation() -> Situation:
@@ -300,8 +304,10 @@ def calm_situation() -> Situation:
 
 
 def fleet_in_trouble(share: float, count: int = 9) -> tuple[list[Decision], int]:
-    """All decisions of two minutes in a fleet where that share of the pairs loses packets on the overlay, and how many
-    pairs there are."""
+    """Let `share` of the pairs lose packets on the overlay for two minutes.
+
+    Return all decisions, and the number of pairs in the fleet.
+    """
     many = Many(*(f"n{index}" for index in range(count)))
     failover = policy(Settings(quality=AUTO, max_moves=10_000))
     pairs = [(a, b) for a in many.names for b in many.names if a < b]
@@ -324,24 +330,24 @@ def fleet_in_trouble(share: float, count: int = 9) -> tuple[list[Decision], int]
     return decided, len(pairs)
 
 
-def test_few_pairs_in_trouble_move() -> None:
+def test_small_share_of_degraded_pairs_fails_over() -> None:
     decided, pairs = fleet_in_trouble(0.2)
     assert kinds(decided) == ["failover"] * round(0.2 * pairs)
 
 
-def test_when_too_many_would_move_on_degraded_evidence_none_does_and_it_says_so() -> None:
+def test_quality_moves_are_held_when_too_many_pairs_are_degraded() -> None:
     decided, pairs = fleet_in_trouble(0.6)
     assert {decision.kind for decision in decided} == {"hold"}
     assert f"of {pairs} pairs moved or would move for poor quality alone" in decided[-1].reason
     assert decided[-1].guard == "degraded share"
 
 
-def test_one_pair_may_always_move_however_small_the_fleet() -> None:
+def test_one_degraded_pair_may_move_even_in_a_tiny_fleet() -> None:
     decided, _ = fleet_in_trouble(0.4, count=3)
     assert kinds(decided) == ["failover"]
 
 
-# --- any schedule ------------------------------------------------------------------------------------------------
+# --- Random measurement sequences ------------------------------------------------------------------------------------
 
 FIGURES = st.fixed_dictionaries(
     {
@@ -360,7 +366,7 @@ STATES = st.sampled_from([UP, UP, UP, DOWN])
     st.booleans(),
     st.sampled_from(["", "blind", "paused"]),
 )
-def test_whatever_the_figures_degraded_moves_are_few_and_only_to_what_is_up(
+def test_quality_moves_are_limited_and_only_target_working_paths(
     story: list[tuple[dict[str, object], dict[str, object], object, object, int]], members: bool, forbidden: str
 ) -> None:
     world = World(quality=Quality(mode="auto", for_s=5.0), failback_hold_s=0.0)
@@ -379,11 +385,11 @@ def test_whatever_the_figures_degraded_moves_are_few_and_only_to_what_is_up(
                     assert (overlay_is, backup_is)[decision.path == "backup"] is UP
                     if not decision.urgent:
                         calm.append(world.now)
-    # The story is shorter than an hour; see test_damping.py for where the bound comes from.
+    # The sequence lasts less than an hour; test_damping.py explains this bound.
     assert len(calm) <= 21
 
 
-def test_of_several_better_paths_the_best_is_taken_and_of_the_proven_ones_only() -> None:
+def test_quality_move_picks_the_best_proven_path() -> None:
     paths = ("overlay", "backup", "lte", "fibre")
     figures = {
         "overlay": WELL | TROUBLE["loses"],

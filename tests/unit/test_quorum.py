@@ -1,4 +1,4 @@
-"""etcd's quorum, from every member's own endpoint, in clusters of 1 to 7."""
+"""Tests the etcd quorum verdict, built from each member's own endpoint, for clusters of 1 to 7 members."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class Watch(World):
         self.quorum = Quorum(self.config)
 
     def etcd(self, node: str, **changes: Any) -> None:
-        """The node reports its member, which answers and reads unless told otherwise."""
+        """Report the node's etcd member, which answers and serves reads unless `changes` overrides that."""
         told = changes.pop("links", links(*self.peers(node)))
         self.report(node, etcd=member(node, *self.peers(node), **changes), links=told)
 
@@ -56,7 +56,7 @@ def cluster(size: int) -> Watch:
     return world
 
 
-def test_no_etcd_anywhere_is_none() -> None:
+def test_quorum_state_is_none_when_no_node_runs_etcd() -> None:
     world = Watch("a", "b")
     world.reports()
     verdict = world.verdict()
@@ -65,7 +65,7 @@ def test_no_etcd_anywhere_is_none() -> None:
 
 
 @pytest.mark.parametrize(("size", "margin"), [(1, 0), (3, 1), (5, 2), (7, 3)])
-def test_healthy(size: int, margin: int) -> None:
+def test_healthy_cluster_reports_leader_voters_and_margin(size: int, margin: int) -> None:
     world = cluster(size)
     view = world.view()
     assert view.verdict.state == "healthy"
@@ -75,12 +75,12 @@ def test_healthy(size: int, margin: int) -> None:
     assert world.quorum.members(world.fleet) == frozenset(world.names)
 
 
-def test_two_members_are_always_at_risk() -> None:
+def test_two_member_cluster_is_always_at_risk() -> None:
     assert cluster(2).verdict().state == "at-risk"
 
 
 @pytest.mark.parametrize("size", [1, 3, 5, 7])
-def test_each_number_of_failures(size: int) -> None:
+def test_quorum_state_and_margin_follow_the_number_of_failed_members(size: int) -> None:
     majority = size // 2 + 1
     for failed in range(1, size + 1):
         world = cluster(size)
@@ -124,7 +124,7 @@ def test_a_single_election_is_neither_churning_nor_lost() -> None:
     assert world.view().leader_changes_1h == 1
 
 
-def test_an_election_that_does_not_end_is_lost() -> None:
+def test_quorum_is_lost_when_an_election_does_not_end() -> None:
     world = cluster(3)
     for _ in range(3):
         for name in DB:
@@ -134,7 +134,7 @@ def test_an_election_that_does_not_end_is_lost() -> None:
     assert world.verdict().state == "lost"
 
 
-def test_lost_does_not_turn_into_an_election() -> None:
+def test_lost_quorum_stays_lost_while_members_have_no_leader() -> None:
     world = cluster(3)
     for name in DB:
         world.etcd(name, **TIMED_OUT)
@@ -146,7 +146,7 @@ def test_lost_does_not_turn_into_an_election() -> None:
     assert world.verdict().since == lost.since
 
 
-def test_a_leader_that_comes_back_under_its_term_is_no_change() -> None:
+def test_leader_returning_in_the_same_term_is_no_leader_change() -> None:
     world = cluster(3)
     world.verdict()
     for leader in ("", "id-db-1", "", "id-db-1"):
@@ -157,7 +157,7 @@ def test_a_leader_that_comes_back_under_its_term_is_no_change() -> None:
     assert world.view().leader_changes_1h == 0
 
 
-def test_leader_after_leader_is_churning_until_it_calms() -> None:
+def test_repeated_leader_changes_count_as_churning_until_they_stop() -> None:
     world = cluster(3)
     world.verdict()
     for term in range(3, 6):
@@ -176,7 +176,7 @@ def test_leader_after_leader_is_churning_until_it_calms() -> None:
     assert world.view().leader_changes_1h == 3
 
 
-def test_the_election_that_ends_a_loss_of_quorum_is_no_churn() -> None:
+def test_election_that_restores_quorum_does_not_count_as_churn() -> None:
     world = cluster(3)
     world.verdict()
     for term in (3, 4, 5, 6):
@@ -192,7 +192,7 @@ def test_the_election_that_ends_a_loss_of_quorum_is_no_churn() -> None:
     assert world.view().leader_changes_1h == 4
 
 
-def test_a_member_that_lags_behind_is_no_leader_change() -> None:
+def test_member_reporting_an_old_term_is_no_leader_change() -> None:
     world = cluster(3)
     world.verdict()
     for turn in range(20):
@@ -202,13 +202,13 @@ def test_a_member_that_lags_behind_is_no_leader_change() -> None:
     assert world.view().leader_changes_1h == 1
 
 
-def test_split_views_are_evidence() -> None:
+def test_members_following_different_leaders_appear_in_the_evidence() -> None:
     world = cluster(3)
     world.etcd("db-3", leader_id="id-db-3", term=2)
     assert any("split view" in line and "db-3 follows db-3" in line for line in world.verdict().evidence)
 
 
-def test_too_few_views_are_unknown_and_never_healthy() -> None:
+def test_quorum_is_not_healthy_until_enough_members_report() -> None:
     world = Watch(*DB)
     world.etcd("db-1")
     verdict = world.verdict()
@@ -222,7 +222,7 @@ def test_too_few_views_are_unknown_and_never_healthy() -> None:
     assert world.verdict().state == "healthy"
 
 
-def test_a_silent_fleet_is_unknown() -> None:
+def test_quorum_is_unknown_when_all_agents_are_silent() -> None:
     world = cluster(3)
     world.verdict()
     world.pass_time(30.0)
@@ -230,7 +230,7 @@ def test_a_silent_fleet_is_unknown() -> None:
     assert world.view().leader == ""
 
 
-def test_hosts_that_no_peer_reaches_count_as_failed() -> None:
+def test_members_on_unreachable_hosts_count_as_failed() -> None:
     world = cluster(3)
     for _ in range(5):
         world.pass_time(2.0)
@@ -240,7 +240,7 @@ def test_hosts_that_no_peer_reaches_count_as_failed() -> None:
     assert any("db-2: its agent is silent and no peer reaches the node" in line for line in verdict.evidence)
 
 
-def test_hosts_that_are_silent_but_reached_may_be_a_quorum_of_their_own() -> None:
+def test_quorum_is_unknown_when_majority_is_silent_but_reachable() -> None:
     world = cluster(3)
     for _ in range(5):
         world.pass_time(2.0)
@@ -248,7 +248,7 @@ def test_hosts_that_are_silent_but_reached_may_be_a_quorum_of_their_own() -> Non
     assert world.verdict().state == "unknown"
 
 
-def test_a_goodbye_of_an_agent_says_nothing_of_its_etcd() -> None:
+def test_stopped_agent_leaves_its_etcd_member_unheard_not_failed() -> None:
     world = cluster(3)
     world.tell(goodbye("db-3"))
     verdict = world.verdict()
@@ -256,7 +256,7 @@ def test_a_goodbye_of_an_agent_says_nothing_of_its_etcd() -> None:
     assert "db-3 unheard" in verdict.reason
 
 
-def test_a_frozen_members_old_answer_does_not_count() -> None:
+def test_outdated_response_from_frozen_member_does_not_count() -> None:
     world = cluster(3)
     world.etcd("db-3", age_s=9.0)
     verdict = world.verdict()
@@ -264,14 +264,14 @@ def test_a_frozen_members_old_answer_does_not_count() -> None:
     assert any("its last response is 9.0 s old" in line for line in verdict.evidence)
 
 
-def test_a_read_not_tried_yet_is_no_failure() -> None:
+def test_etcd_read_not_yet_attempted_is_not_a_failure() -> None:
     world = Watch(*DB)
     for name in DB:
         world.etcd(name, read_s=None, read_error="not tried yet")
     assert world.verdict().state == "unknown"
 
 
-def test_learners_do_not_vote() -> None:
+def test_etcd_learners_do_not_count_towards_quorum() -> None:
     world = Watch(*DB, "db-4")
     for name in DB:
         world.report(name, etcd=member(name, *(other for other in DB if other != name), learners=("db-4",)))
@@ -283,7 +283,7 @@ def test_learners_do_not_vote() -> None:
     assert world.quorum.members(world.fleet) == frozenset(DB)
 
 
-def test_a_removed_member_does_not_count() -> None:
+def test_removed_etcd_member_does_not_count_towards_quorum() -> None:
     world = cluster(3)
     world.verdict()
     world.pass_time(2.0)
@@ -295,7 +295,7 @@ def test_a_removed_member_does_not_count() -> None:
     assert any("db-3: its etcd is not a member" in line for line in view.verdict.evidence)
 
 
-def test_members_without_an_agent_are_named_as_etcd_does() -> None:
+def test_member_without_an_agent_is_listed_by_its_etcd_name() -> None:
     world = Watch("db-1", "db-2")
     for name in world.names:
         others = [other for other in (*world.names, "elsewhere") if other != name]
@@ -324,7 +324,7 @@ def test_a_member_that_never_answered_is_found_by_its_peer_address() -> None:
 
 
 @pytest.mark.parametrize("alarm", ["NOSPACE on db-2", "CORRUPT on db-2"])
-def test_alarms_are_critical_whatever_the_state(alarm: str) -> None:
+def test_etcd_alarm_is_critical_even_with_healthy_quorum(alarm: str) -> None:
     world = cluster(3)
     world.etcd("db-1", alarms=(alarm,))
     verdict = world.verdict()
@@ -332,7 +332,7 @@ def test_alarms_are_critical_whatever_the_state(alarm: str) -> None:
     assert alarm in verdict.reason
 
 
-def test_the_links_to_blame_are_named() -> None:
+def test_lost_quorum_evidence_names_dead_links_between_members() -> None:
     world = cluster(3)
     world.verdict()
     world.pass_time(2.0)
@@ -350,16 +350,16 @@ def test_the_links_to_blame_are_named() -> None:
     assert world.quorum.findings.impaired
 
 
-def test_a_relayed_link_between_members_is_blamed_too() -> None:
+def test_quorum_evidence_names_relayed_link_between_members() -> None:
     world = cluster(3)
     world.etcd("db-3", links=(link("db-1", relay=Relay.DERP),), **TIMED_OUT)
     assert "db-1--db-3/overlay: db-3 sees it relayed (derp)" in world.verdict().evidence
 
 
-# --- what an agent cannot find out -----------------------------------------------------------------------------------
+# --- Agents that cannot query their etcd member ----------------------------------------------------------------------
 
 UNASKED = Etcd(answering=False, absence="unasked", reason="etcd3 cannot be imported; install it: …")
-# As release 0.1 says it.
+# Release 0.1 reports the same situation without the `absence` field.
 UNASKED_0_1 = Etcd(answering=False, reason="etcd3 cannot be imported, install vagus[etcd]: No module named 'etcd3'")
 NEVER = Etcd(answering=False, absence="never", reason="127.0.0.1:2379 refused the connection")
 GONE = Etcd(answering=False, absence="gone", reason="127.0.0.1:2379 refused the connection")
@@ -371,7 +371,7 @@ GONE = Etcd(answering=False, absence="gone", reason="127.0.0.1:2379 refused the 
     ids=["cannot ask", "release 0.1 cannot ask", "nothing answers there"],
 )
 @pytest.mark.parametrize("size", [1, 3])
-def test_agents_that_never_heard_their_member_know_of_no_loss(told: Etcd, severity: Severity, size: int) -> None:
+def test_quorum_is_unknown_when_no_agent_ever_reached_its_member(told: Etcd, severity: Severity, size: int) -> None:
     world = Watch(*DB[:size])
     for _ in range(10):
         world.pass_time(2.0)
@@ -385,14 +385,14 @@ def test_agents_that_never_heard_their_member_know_of_no_loss(told: Etcd, severi
 
 
 @pytest.mark.parametrize("size", [1, 3])
-def test_a_controller_that_has_just_started_believes_agents_whose_member_is_gone(size: int) -> None:
+def test_new_controller_reports_lost_quorum_when_all_members_are_gone(size: int) -> None:
     world = Watch(*DB[:size])
     for name in world.names:
         world.report(name, etcd=GONE)
     assert (world.verdict().state, world.verdict().severity) == ("lost", Severity.CRITICAL)
 
 
-def test_a_controller_that_has_just_started_believes_members_without_a_leader() -> None:
+def test_new_controller_reports_lost_quorum_when_members_have_no_leader() -> None:
     world = Watch(*DB)
     for name in DB:
         world.etcd(name, **TIMED_OUT)
@@ -400,8 +400,8 @@ def test_a_controller_that_has_just_started_believes_members_without_a_leader() 
 
 
 @pytest.mark.parametrize("suffix", ["", "-3f2a91bc"])
-def test_a_controller_that_has_just_started_counts_hosts_that_died_before(suffix: str) -> None:
-    """By the names of their members; k3s adds something to them."""
+def test_new_controller_counts_members_that_died_before_it_started(suffix: str) -> None:
+    """Members are matched to nodes by name, to which k3s appends a suffix."""
     members = tuple(EtcdMember(id=f"id-{name}", name=f"{name}{suffix}") for name in DB)
     world = Watch(*DB)
     for _ in range(10):
@@ -410,7 +410,7 @@ def test_a_controller_that_has_just_started_counts_hosts_that_died_before(suffix
     assert world.verdict().state == "lost"
 
 
-def test_an_agent_of_release_0_1_that_restarts_without_its_library_loses_no_quorum() -> None:
+def test_release_0_1_agents_without_etcd_library_make_quorum_unknown() -> None:
     world = cluster(3)
     world.verdict()
     world.pass_time(2.0)
@@ -420,7 +420,7 @@ def test_an_agent_of_release_0_1_that_restarts_without_its_library_loses_no_quor
     assert world.verdict().state == "unknown"
 
 
-def test_members_that_cannot_be_asked_are_no_failures_beside_those_that_read() -> None:
+def test_member_that_cannot_be_queried_does_not_count_as_failed() -> None:
     world = cluster(3)
     world.report("db-3", etcd=UNASKED)
     verdict = world.verdict()
@@ -433,7 +433,7 @@ def test_members_that_cannot_be_asked_are_no_failures_beside_those_that_read() -
 
 
 @pytest.mark.parametrize(("gone", "state"), [(1, "unknown"), (2, "lost")])
-def test_a_loss_needs_more_members_without_quorum_than_may_be_well_unseen(gone: int, state: str) -> None:
+def test_quorum_is_lost_only_if_unqueried_members_cannot_form_majority(gone: int, state: str) -> None:
     world = cluster(3)
     world.verdict()
     world.pass_time(10.0)
@@ -442,7 +442,7 @@ def test_a_loss_needs_more_members_without_quorum_than_may_be_well_unseen(gone: 
     assert world.verdict().state == state
 
 
-def test_dead_hosts_are_no_loss_while_no_member_says_so() -> None:
+def test_dead_hosts_alone_do_not_prove_lost_quorum() -> None:
     world = cluster(3)
     for _ in range(5):
         world.pass_time(2.0)
@@ -452,14 +452,14 @@ def test_dead_hosts_are_no_loss_while_no_member_says_so() -> None:
     assert verdict.state == "unknown"
 
 
-def test_a_member_that_refuses_its_status_and_reads_has_a_quorum() -> None:
+def test_quorum_is_healthy_when_reads_work_but_status_is_refused() -> None:
     world = Watch(*DB)
     for name in DB:
         world.report(name, etcd=Etcd(answering=True, reason="the status request was refused: …", read_s=0.004))
     assert (world.verdict().state, world.verdict().severity) == ("healthy", Severity.OK)
 
 
-def test_a_cluster_restored_at_a_lower_term_is_believed_after_a_while() -> None:
+def test_cluster_restored_at_a_lower_term_is_eventually_accepted() -> None:
     world = cluster(3)
     for name in DB:
         world.etcd(name, term=50)
@@ -497,7 +497,7 @@ ANSWERS = st.one_of(
 
 
 @given(st.lists(st.tuples(st.sampled_from(DB), ANSWERS, st.sampled_from((0.0, 2.0, 9.0))), max_size=30))
-def test_no_story_breaks_it_and_healthy_is_never_said_without_reads(story: list[Any]) -> None:
+def test_quorum_is_never_healthy_without_reads_for_any_report_sequence(story: list[Any]) -> None:
     world = Watch(*DB)
     for node, answer, pause in story:
         world.pass_time(pause)
@@ -515,11 +515,11 @@ def test_no_story_breaks_it_and_healthy_is_never_said_without_reads(story: list[
         assert view.margin is None or 0 <= view.margin <= max(view.voters - 1, 0)
 
 
-# --- what is behind it -----------------------------------------------------------------------------------------------
+# --- Causes of quorum trouble ----------------------------------------------------------------------------------------
 
 
 def churn(world: Watch, turns: int = 4, every: float = 20.0, **changes: Any) -> Verdict:
-    """A leader after the other."""
+    """Elect a new leader `turns` times, `every` seconds apart, and return the last verdict."""
     world.verdict()
     for turn in range(1, turns + 1):
         world.pass_time(every)
@@ -531,7 +531,7 @@ def churn(world: Watch, turns: int = 4, every: float = 20.0, **changes: Any) -> 
 
 
 def trips(world: Watch, slow: str, **figures: Any) -> Any:
-    """Links by which the members' traffic goes, those of one node with these figures."""
+    """Return a function that builds a node's links. Overlay links to or from the node `slow` get `figures`."""
     usual = {"rtt_s": 0.03, "loss_10s": 0.0, "loss_60s": 0.0, "current": True}
 
     def told(name: str) -> Any:
@@ -542,7 +542,7 @@ def trips(world: Watch, slow: str, **figures: Any) -> Any:
     return told
 
 
-def test_churning_says_how_often_and_which_pairs_explain_it_against_etcds_timers() -> None:
+def test_churn_reason_gives_frequency_and_links_too_slow_for_etcd() -> None:
     world = cluster(3)
     verdict = churn(world, links=trips(world, "db-3", rtt_s=0.21))
     assert verdict.state == "churning"
@@ -554,7 +554,7 @@ def test_churning_says_how_often_and_which_pairs_explain_it_against_etcds_timers
     assert world.quorum.findings.blamed == ("db-1--db-3/overlay", "db-2--db-3/overlay")
 
 
-def test_loss_explains_it_too_and_other_timers_bear_more() -> None:
+def test_churn_is_blamed_on_loss_and_longer_timers_tolerate_latency() -> None:
     world = cluster(3)
     assert "12% lost" in churn(world, links=trips(world, "db-3", loss_10s=0.1, loss_60s=0.12)).reason
     patient = Watch(*DB, failover=Failover(quality=Quality(etcd_heartbeat_s=0.5, etcd_election_s=5.0)))
@@ -574,7 +574,7 @@ def test_loss_explains_it_too_and_other_timers_bear_more() -> None:
         (("db-1-3f2a91bc",), Quality(etcd_heartbeat_s=0.2, etcd_election_s=2.0), (0.2, 2.0)),
     ],
 )
-def test_k3s_runs_its_etcd_with_longer_timers(
+def test_k3s_member_names_select_longer_default_etcd_timers(
     names: tuple[str, ...], settings: Quality, timers: tuple[float, float]
 ) -> None:
     listed = tuple(EtcdMember(id=str(number), name=name) for number, name in enumerate(names))
@@ -593,7 +593,7 @@ def test_k3s_runs_its_etcd_with_longer_timers(
         (((0.3, 3.0), (0.3, 3.0)), Quality(etcd_heartbeat_s=0.2, etcd_election_s=2.0), (0.2, 2.0)),
     ],
 )
-def test_members_tell_the_timers_that_they_were_started_with(
+def test_shortest_reported_etcd_timers_are_used_unless_configured(
     told: tuple[tuple[float | None, float | None], ...], settings: Quality, timers: tuple[float, float]
 ) -> None:
     world = Watch("db-1", "db-2", failover=Failover(quality=settings))
@@ -615,7 +615,7 @@ def test_members_tell_the_timers_that_they_were_started_with(
         ("etcd --heartbeat-interval=what --config-file /etc/etcd.yml", (None, None)),
     ],
 )
-def test_an_etcd_s_command_line_has_its_timers(
+def test_etcd_timers_are_read_from_its_command_line(
     command: str, timers: tuple[float | None, float | None], tmp_path: Path
 ) -> None:
     for number, name, line in ((7, "etcd", command), (8, "bash", "bash --heartbeat-interval=1")):
@@ -625,7 +625,7 @@ def test_an_etcd_s_command_line_has_its_timers(
     assert etcd_timers.read(str(tmp_path)) == timers
 
 
-def test_churning_by_a_slow_disk_or_by_nothing_that_is_seen() -> None:
+def test_churn_is_blamed_on_slow_disk_or_marked_unexplained() -> None:
     world = cluster(3)
     slow = {"db-2": system(disk_io=(DiskIo(device="mmcblk0", await_s=0.4),))}
     verdict = churn(world, links=trips(world, ""))
@@ -649,7 +649,7 @@ def test_a_dead_link_between_members_is_not_called_relayed() -> None:
 
 
 @pytest.mark.parametrize("size", [3, 5, 7])
-def test_lost_says_who_is_missing_and_by_which_path_it_is_reached(size: int) -> None:
+def test_lost_quorum_names_missing_members_and_paths_that_reach_them(size: int) -> None:
     world = cluster(size)
     gone = world.names[size // 2 :]
     for _ in range(6):
@@ -674,7 +674,7 @@ def test_lost_says_who_is_missing_and_by_which_path_it_is_reached(size: int) -> 
         assert f"{gone[-1]}: frozen, short of CPU, or unable to join, peers reach its node via backup" in verdict.reason
 
 
-def test_a_metered_path_answers_seldom_and_still_reaches_a_member() -> None:
+def test_older_reply_on_metered_path_shows_member_host_is_reachable() -> None:
     world = cluster(3)
     paths = (PathOffer(name="overlay"), PathOffer(name="backup", metered=True, idle_interval_s=5.0))
     for name in ("db-1", "db-2"):
@@ -688,13 +688,13 @@ def test_a_metered_path_answers_seldom_and_still_reaches_a_member() -> None:
 @pytest.mark.parametrize(
     ("reason", "words"), [("127.0.0.1:2379 refused the connection", "not running"), ("no answer in 2 s", "frozen")]
 )
-def test_a_member_that_is_frozen_is_not_one_that_does_not_run(reason: str, words: str) -> None:
+def test_frozen_and_stopped_etcd_members_get_different_reasons(reason: str, words: str) -> None:
     world = cluster(3)
     world.silent_etcd("db-3", reason)
     assert f"db-3: {words}" in world.verdict().reason
 
 
-def test_a_full_quota_says_that_writes_are_refused() -> None:
+def test_nospace_alarm_explains_that_writes_are_refused() -> None:
     world = cluster(5)
     world.etcd("db-1", alarms=("NOSPACE on db-2",))
     assert "alarm NOSPACE on db-2 (its disk quota is full: writes are refused)" in world.verdict().reason
@@ -702,7 +702,7 @@ def test_a_full_quota_says_that_writes_are_refused() -> None:
     assert world.verdict().severity is Severity.OK
 
 
-def test_members_that_follow_different_leaders_for_long_are_trouble() -> None:
+def test_lasting_disagreement_about_the_leader_is_a_warning() -> None:
     world = cluster(5)
     severities = []
     for _ in range(8):
@@ -718,7 +718,7 @@ def test_members_that_follow_different_leaders_for_long_are_trouble() -> None:
     assert world.verdict().severity is Severity.OK
 
 
-def test_who_joins_and_who_leaves_is_told_once() -> None:
+def test_etcd_membership_changes_are_each_reported_once() -> None:
     world = cluster(3)
     world.verdict()
     world.pass_time(2.0)
@@ -741,7 +741,7 @@ def test_who_joins_and_who_leaves_is_told_once() -> None:
     assert any("db-3 was removed from the cluster" in line for line in world.verdict().evidence)
 
 
-def test_a_member_that_comes_back_with_another_id_was_replaced() -> None:
+def test_member_returning_with_new_id_is_reported_as_replaced() -> None:
     world = cluster(3)
     world.verdict()
     world.pass_time(2.0)
@@ -771,7 +771,9 @@ DAY = 86_400.0
         (Certificate(where="x:2380"), Severity.OK, ""),
     ],
 )
-def test_certificates(certificate: Certificate, severity: Severity, words: str) -> None:
+def test_etcd_certificate_severity_depends_on_expiry_and_addresses(
+    certificate: Certificate, severity: Severity, words: str
+) -> None:
     world = cluster(3)
     world.etcd("db-2", certificates=(certificate,))
     verdict = world.verdict()
@@ -784,7 +786,7 @@ def test_certificates(certificate: Certificate, severity: Severity, words: str) 
 
 
 @given(st.lists(st.tuples(st.sampled_from(DB), ANSWERS, st.sampled_from((0.0, 2.0, 9.0))), max_size=20))
-def test_the_same_story_gives_the_same_words_and_all_of_it_passes(story: list[Any]) -> None:
+def test_quorum_verdict_is_deterministic_and_recovers_from_any_sequence(story: list[Any]) -> None:
     worlds = Watch(*DB), Watch(*DB)
     for world in worlds:
         for node, answer, pause in story:
@@ -802,18 +804,18 @@ def test_the_same_story_gives_the_same_words_and_all_of_it_passes(story: list[An
     assert (verdict.state, verdict.severity) == ("healthy", Severity.OK), verdict.reason
 
 
-# --- other clusters, full disks, elections as they are seen -----------------------------------------------------------
+# --- Foreign clusters, full disks and normal elections ---------------------------------------------------------------
 
 
 def of_cluster(world: Watch, name: str, cluster_id: str, *others: str, **changes: Any) -> None:
-    """The node's etcd is of that cluster, in which `others` are too."""
+    """Report that the etcd on node `name` belongs to cluster `cluster_id`, together with `others`."""
     world.report(name, etcd=member(name, *others, cluster_id=cluster_id, **changes))
 
 
 @pytest.mark.parametrize("known", [True, False])
 @pytest.mark.parametrize("new_id", ["id-db-3", "new"])
-def test_a_member_that_began_a_cluster_of_its_own_is_none_of_the_others(known: bool, new_id: str) -> None:
-    """Its data were lost and it was started as new: it answers, reads, and knows a leader: itself."""
+def test_member_that_started_its_own_cluster_is_not_counted(known: bool, new_id: str) -> None:
+    """The member lost its data and started a new cluster, so it answers, serves reads and is its own leader."""
     world = Watch(*DB)
     if known:
         for name in DB:
@@ -833,7 +835,7 @@ def test_a_member_that_began_a_cluster_of_its_own_is_none_of_the_others(known: b
     assert view.leader_changes_1h == 0
 
 
-def test_one_that_reads_alone_does_not_hide_that_the_others_lost_their_quorum() -> None:
+def test_member_of_another_cluster_does_not_hide_lost_quorum() -> None:
     world = Watch(*DB)
     for name in DB:
         of_cluster(world, name, "c1", *world.peers(name))
@@ -848,7 +850,7 @@ def test_one_that_reads_alone_does_not_hide_that_the_others_lost_their_quorum() 
     assert state == "lost"
 
 
-def test_a_cluster_restored_by_most_of_its_nodes_is_believed() -> None:
+def test_new_cluster_id_is_accepted_when_most_nodes_report_it() -> None:
     world = Watch(*DB)
     for name in DB:
         of_cluster(world, name, "c1", *world.peers(name))
@@ -862,14 +864,14 @@ def test_a_cluster_restored_by_most_of_its_nodes_is_believed() -> None:
     assert "db-3: its etcd belongs to another cluster (c1)" in view.verdict.reason
 
 
-def test_agents_that_do_not_tell_the_cluster_are_judged_without() -> None:
+def test_agents_reporting_no_cluster_id_are_not_treated_as_foreign() -> None:
     world = Watch(*DB)
     for name, cluster_id in (("db-1", "c1"), ("db-2", ""), ("db-3", "")):
         of_cluster(world, name, cluster_id, *world.peers(name))
     assert world.verdict().severity is Severity.OK
 
 
-def test_a_member_that_ended_on_a_full_disk_says_so() -> None:
+def test_stopped_member_reason_names_its_full_file_system() -> None:
     world = cluster(3)
     full = system(disks=(Disk(mount="/var", used=1.0, free_bytes=0),))
     world.report("db-3", etcd=Etcd(answering=False, reason="127.0.0.1:2379 refused the connection"), system=full)
@@ -877,7 +879,7 @@ def test_a_member_that_ended_on_a_full_disk_says_so() -> None:
 
 
 @pytest.mark.parametrize("every", [2.0, 30.0, 300.0])
-def test_how_old_an_answer_may_be_follows_how_often_the_agent_asks(every: float) -> None:
+def test_maximum_etcd_response_age_follows_the_agent_poll_interval(every: float) -> None:
     world = cluster(3)
     world.etcd("db-3", age_s=every + 1.0, patience_s=every + 6.0)
     assert world.verdict().severity is Severity.OK
@@ -889,8 +891,8 @@ CHANGED: dict[str, Any] = {"read_s": None, "read_error": "127.0.0.1:2379: leader
 
 
 @pytest.mark.parametrize("size", [3, 5, 7])
-def test_a_normal_election_as_its_members_tell_of_it_is_no_trouble(size: int) -> None:
-    """A leader hands over or stalls: reads that wait fail once, some members know no leader, for some seconds."""
+def test_normal_etcd_election_raises_no_warning(size: int) -> None:
+    """During a leader change, pending reads fail once and some members have no leader for a few seconds."""
     world = cluster(size)
     world.verdict()
     world.pass_time(1.0)
@@ -906,15 +908,15 @@ def test_a_normal_election_as_its_members_tell_of_it_is_no_trouble(size: int) ->
     assert (world.verdict().state, world.verdict().severity) == ("healthy", Severity.OK)
 
 
-def test_an_election_beside_a_member_that_is_away_is_trouble_at_once() -> None:
+def test_election_while_a_member_is_down_warns_immediately() -> None:
     world = cluster(3)
     world.etcd("db-2", **CHANGED)
     world.silent_etcd("db-3")
     assert (world.verdict().state, world.verdict().severity) == ("at-risk", Severity.WARNING)
 
 
-def test_a_certificate_that_is_over_is_told_of_a_member_that_nobody_can_ask_any_more() -> None:
-    """Its own agent is refused by it too, and so are its peers: that is why."""
+def test_expired_certificate_is_named_for_a_member_that_stopped_answering() -> None:
+    """The expired certificate is why neither the member's agent nor its peers can connect to it."""
     world = cluster(3)
     over = Certificate(where="10.1.0.3:2380", expires_s=-3600.0)
     refused = Etcd(answering=False, reason="127.0.0.1:2379: its certificate is out of date", certificates=(over,))
@@ -924,7 +926,7 @@ def test_a_certificate_that_is_over_is_told_of_a_member_that_nobody_can_ask_any_
     assert "the certificate of db-3 at 10.1.0.3:2380 expired" in verdict.reason
 
 
-def test_a_learners_certificate_is_looked_at_too() -> None:
+def test_expiring_certificate_of_an_etcd_learner_is_reported() -> None:
     world = Watch(*DB, "db-4")
     for name in DB:
         world.report(name, etcd=member(name, *(other for other in DB if other != name), learners=("db-4",)))
@@ -944,7 +946,7 @@ def test_a_learners_certificate_is_looked_at_too() -> None:
         (("100.64.0.1",), ("10.99.0.1",), ""),
     ],
 )
-def test_members_that_no_failover_moves_are_named_before_the_day(
+def test_members_on_addresses_that_cannot_fail_over_raise_a_warning(
     hosts: tuple[str, ...], service: tuple[str, ...], stuck: str
 ) -> None:
     names = DB[: len(hosts)]
@@ -975,7 +977,7 @@ def test_members_that_no_failover_moves_are_named_before_the_day(
         assert "its members use Tailscale addresses, which cannot fail over since now" in chain
 
 
-def test_members_that_one_path_alone_carries_are_named_by_whoever_sees_it() -> None:
+def test_member_address_reachable_over_one_path_only_is_reported() -> None:
     world = Watch(*DB[:3])
 
     def listed(far: str) -> tuple[EtcdMember, ...]:
@@ -985,7 +987,7 @@ def test_members_that_one_path_alone_carries_are_named_by_whoever_sees_it() -> N
             for name, url in urls.items()
         )
 
-    # db-3 is in another LAN than the other two.
+    # db-3 is on a different LAN from the other two members.
     for name, far in zip(DB[:3], ("db-3", "db-3", ""), strict=True):
         world.etcd(name, members=listed(far))
     verdict = world.verdict()
@@ -1009,7 +1011,9 @@ def test_members_that_one_path_alone_carries_are_named_by_whoever_sees_it() -> N
         ),
     ],
 )
-def test_what_needs_attention_is_in_the_title_and_in_the_chain(size: int, told: dict[str, Any], title: str) -> None:
+def test_etcd_alarm_or_expiry_appears_in_incident_title_and_explanation(
+    size: int, told: dict[str, Any], title: str
+) -> None:
     world = cluster(size)
     world.etcd("db-1", **told)
     trouble = Trouble(world.verdict(), world.now)
@@ -1029,7 +1033,7 @@ def test_what_needs_attention_is_in_the_title_and_in_the_chain(size: int, told: 
         (("100.64.0.1", "100.64.0.2", "100.64.0.3"), True),
     ],
 )
-def test_certificate_needs_the_service_address_only_if_the_members_do(hosts: tuple[str, ...], warned: bool) -> None:
+def test_certificate_needs_service_address_only_if_members_use_it(hosts: tuple[str, ...], warned: bool) -> None:
     world = Watch(*DB[: len(hosts)])
     listed = tuple(
         EtcdMember(id=f"id-{name}", name=name, peer_urls=(f"https://{host}:2380",))

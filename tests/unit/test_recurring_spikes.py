@@ -1,4 +1,4 @@
-"""A load spike that recurs with the same cause and does no harm is one incident, notified once."""
+"""Tests that a harmless load spike that recurs with the same cause is one incident, notified once."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def spike(
     return whats(feed.told[before:])
 
 
-def test_a_nightly_backup_over_weeks_and_restarts() -> None:
+def test_nightly_backup_spike_is_notified_once_across_restarts() -> None:
     feed = Feed()
     assert spike(feed) == NOTIFIED
     for night in range(40):
@@ -43,7 +43,7 @@ def test_a_nightly_backup_over_weeks_and_restarts() -> None:
     assert incident.duration_s < 1500
 
 
-def test_steal_a_dozen_times_a_day_whatever_runs_meanwhile() -> None:
+def test_repeated_cpu_steal_is_one_incident_whichever_process_runs() -> None:
     feed = Feed()
     for turn in range(12):
         facts = LoadFacts(load=6.0, kinds=("steal", "process"), takers=(f"job-{turn}",))
@@ -51,7 +51,7 @@ def test_steal_a_dozen_times_a_day_whatever_runs_meanwhile() -> None:
     assert (whats(feed.told), feed.world.ids) == (NOTIFIED, 1)
 
 
-def test_a_backup_on_every_node_in_any_order() -> None:
+def test_recurring_fleet_wide_spike_is_notified_once_in_any_order() -> None:
     feed = Feed()
     assert spike(feed, nodes=feed.world.names)
     assert spike(feed, nodes=feed.world.names[::-1]) == []
@@ -66,14 +66,14 @@ def test_a_backup_on_every_node_in_any_order() -> None:
         LoadFacts(load=9.0, kinds=("cpu",)),
     ],
 )
-def test_another_cause_is_notified(facts: LoadFacts) -> None:
+def test_spike_with_a_different_cause_is_notified(facts: LoadFacts) -> None:
     feed = Feed()
     spike(feed)
     assert spike(feed, facts) == NOTIFIED
     assert spike(feed) == []
 
 
-def test_another_node_a_far_longer_spike_and_one_after_months_are_notified() -> None:
+def test_spike_is_notified_again_if_elsewhere_longer_or_months_later() -> None:
     feed = Feed()
     spike(feed)
     assert spike(feed, nodes=("berlin-1",)) == NOTIFIED
@@ -94,7 +94,7 @@ def test_a_spike_that_harms_a_link_is_notified_each_time() -> None:
     assert spike(feed) == []
 
 
-def test_a_spike_that_quiet_hours_hid_is_still_new() -> None:
+def test_spike_hidden_by_quiet_hours_is_notified_when_it_recurs() -> None:
     feed = Feed(channel(quiet=("* 11:00-13:00",)))
     assert spike(feed, then_s=7200) == []
     assert spike(feed) == NOTIFIED

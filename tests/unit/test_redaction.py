@@ -22,10 +22,10 @@ from vagus_controller.history.database import Database
 from vagus_runtime import bug_report, redaction
 from vagus_runtime.settings import ConfigError, parse_toml, read_line, show
 
-# Every secret below contains this.
+# Every secret below contains this marker, so that a leak is easy to find.
 MARK = "Xq7sEcr3t"
 URLS = [f"tgram://123456:{MARK}/42", f"https://hc-ping.com/{MARK}", f"mqtt://user:{MARK}@host", f"/json://{MARK}"]
-# The last is a base64 key that happens to start with a slash.
+# The last password is a base64 key that happens to start with a slash.
 PASSWORDS = [f"my {MARK}", MARK, f"/{MARK}/b+c="]
 PROGRAMS = {"agent": (agent.Config, agent_file.load), "controller": (controller.Config, controller_file.load)}
 

@@ -1,4 +1,4 @@
-"""Fencing and reflex: pure decisions of the agent."""
+"""Tests two pure decisions of the agent: which `Desired` messages it accepts, and when it makes a reflex move."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def desired(epoch: int, generation: int, **assignments: str) -> Desired:
 
 
 @given(st.tuples(st.integers(0, 5), st.integers(0, 5)), st.tuples(st.integers(0, 5), st.integers(0, 5)))
-def test_only_a_greater_term_is_taken(last: tuple[int, int], new: tuple[int, int]) -> None:
+def test_agent_accepts_only_a_higher_epoch_and_generation(last: tuple[int, int], new: tuple[int, int]) -> None:
     kept = Accepted(*last, {"b": "overlay"})
     verdict = judge(desired(*new, b="backup"), kept, CONFIG)
     if new > last:
@@ -43,8 +43,8 @@ def test_only_a_greater_term_is_taken(last: tuple[int, int], new: tuple[int, int
         assert isinstance(verdict, Refusal)
 
 
-def test_an_epoch_is_one_controllers() -> None:
-    """Two that lost their memory, and whose broker did, may choose the same one: what they tell must not be mixed."""
+def test_agent_accepts_only_one_controller_session_per_epoch() -> None:
+    """Two controllers may pick the same epoch if they and the broker lost their state; never mix their orders."""
     first = judge(msgspec.structs.replace(desired(1, 1, b="backup"), session="s1"), Accepted(), CONFIG)
     assert isinstance(first, Accepted)
     for session in ("s2", ""):
@@ -63,7 +63,7 @@ def test_an_epoch_is_one_controllers() -> None:
     )
 
 
-def test_the_same_again_is_the_same() -> None:
+def test_repeated_desired_message_keeps_the_accepted_state() -> None:
     kept = Accepted(1, 1, {"b": "backup"})
     assert judge(desired(1, 1, b="backup"), kept, CONFIG) is kept
 
@@ -78,7 +78,7 @@ def test_the_same_again_is_the_same() -> None:
         (desired(1, 0, b="overlay"), "older"),
     ],
 )
-def test_what_is_refused_says_why(message: Desired, words: str) -> None:
+def test_refused_desired_message_states_the_reason(message: Desired, words: str) -> None:
     verdict = judge(message, Accepted(1, 1, {"b": "backup"}), CONFIG)
     assert isinstance(verdict, Refusal)
     assert words in verdict.reason
@@ -90,7 +90,7 @@ def on_trial(epoch: int, generation: int, **assignments: str) -> Desired:
     return msgspec.structs.replace(message, assignments=words)
 
 
-def test_a_trial_is_kept_beside_what_was_confirmed() -> None:
+def test_trial_path_is_stored_separately_from_the_confirmed_path() -> None:
     kept = Accepted(1, 1, {"b": "overlay", "c": "overlay"})
     taken = judge(on_trial(1, 2, b="backup"), kept, CONFIG)
     assert taken == Accepted(1, 2, {"b": "overlay"}, {"b": "backup"})
@@ -112,7 +112,7 @@ def link(path: str, state: LinkState, last_reply: float | None = 10.0, peer_stat
 DEAD = (link("overlay", DOWN, 5.0), link("backup", UP, 10.0))
 
 
-def test_an_orphan_saves_its_own_link_and_says_why() -> None:
+def test_agent_without_controller_leaves_dead_path_with_a_reason() -> None:
     step = decide("orphaned", True, "b", DEAD, "overlay", None)
     assert step == Step("b", "backup", f"overlay is down (because), backup answers, and {wording.ORPHANED}")
 
@@ -121,7 +121,7 @@ def test_an_orphan_saves_its_own_link_and_says_why() -> None:
     ("mode", "orphaned", "acts"),
     [("orphaned", False, False), ("off", True, False), ("always", False, True), ("always", True, True)],
 )
-def test_modes(mode: str, orphaned: bool, acts: bool) -> None:
+def test_reflex_mode_decides_when_the_agent_may_move_alone(mode: str, orphaned: bool, acts: bool) -> None:
     assert (decide(mode, orphaned, "b", DEAD, "overlay", None) is not None) is acts  # type: ignore[arg-type]
 
 
@@ -132,27 +132,27 @@ def test_modes(mode: str, orphaned: bool, acts: bool) -> None:
         (link("overlay", UP, 10.0), link("backup", UP)),
         (link("overlay", DOWN, 5.0), link("backup", DOWN, 5.0)),
         (link("overlay", DOWN, 5.0), link("backup", SUSPECT)),
-        # the backup's last reply is older than the overlay's: perhaps it is the peer that is gone
+        # The backup's last reply is older than the overlay's, so the peer itself may be down.
         (link("overlay", DOWN, 5.0), link("backup", UP, 4.0)),
-        # the peer itself calls the link up
+        # The peer reports the link as up.
         (link("overlay", DOWN, 5.0, UP), link("backup", UP)),
-        # it has yet to find out: it has just started, and perhaps it was away and not the path
+        # The peer has just started and has no link state yet, so its restart may explain the lost probes.
         (link("overlay", DOWN, 5.0, UNKNOWN), link("backup", UP)),
         (link("overlay", DOWN, 5.0),),
     ],
 )
-def test_without_proof_nothing_moves(links: tuple[Link, ...]) -> None:
+def test_no_reflex_move_without_proof_of_failure_and_working_standby(links: tuple[Link, ...]) -> None:
     assert decide("always", True, "b", links, "overlay", None) is None
 
 
-def test_a_reflex_lets_go_when_its_path_dies_and_the_first_lives() -> None:
+def test_reflex_ends_when_its_path_dies_and_primary_is_up() -> None:
     links = (link("overlay", UP), link("backup", DOWN, 5.0))
     step = decide("orphaned", False, "b", links, "overlay", "backup")
     assert step is not None
     assert step.path is None
 
 
-def test_the_controller_s_word_ends_a_reflex_unless_it_points_into_the_void() -> None:
+def test_controller_assignment_ends_reflex_unless_assigned_path_is_dead() -> None:
     alive = {"b": (link("overlay", UP), link("backup", UP))}
     dead = {"b": DEAD}
     assert heed({"b": "overlay"}, {"b": "backup"}, alive) == {}

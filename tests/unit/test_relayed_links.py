@@ -1,4 +1,4 @@
-"""Relayed links: how they are shown, when they are an incident, and when a reason to move."""
+"""Tests how relayed links are displayed, and when they cause an incident or a move."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from vagus_protocol.messages import Relay
 USUALLY_DIRECT = ("austin-1", "tokyo-1")
 ALWAYS_RELAYED = ("lima-1", "tokyo-1")
 
-# --- what is shown -----------------------------------------------------------------------------------------------
+# --- Display ---------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -46,12 +46,14 @@ ALWAYS_RELAYED = ("lima-1", "tokyo-1")
         (VIA_VPS | {"state": "down"}, DIRECT | {"state": "unknown"}, ("", ())),
     ],
 )
-def test_two_ends_make_one_connection(one: dict[str, Any], other: dict[str, Any], expected: object) -> None:
+def test_transport_reports_of_both_ends_are_merged_symmetrically(
+    one: dict[str, Any], other: dict[str, Any], expected: object
+) -> None:
     ends = [LinkSeen(link("peer", **fields), 0.0) for fields in (one, other)]
     assert connection(ends)[:2] == connection(ends[::-1])[:2] == expected
 
 
-def test_api_and_metrics_name_transports_and_what_the_relay_carries() -> None:
+def test_api_and_metrics_show_link_transports_and_relay_traffic() -> None:
     view = Homes().view()
     assert view.severity is Severity.OK
     found = {pair.nodes: [(path.transport, path.relayed_by) for path in pair.paths] for pair in view.pairs}
@@ -71,7 +73,7 @@ def test_api_and_metrics_name_transports_and_what_the_relay_carries() -> None:
     }
 
 
-def test_a_link_is_one_line_of_80_columns() -> None:
+def test_links_table_fits_each_link_in_80_columns() -> None:
     view, output = Homes().view(), StringIO()
     tables.links(Console(file=output, width=80), view.pairs)
     lines = [" ".join(line.split()) for line in output.getvalue().splitlines()]
@@ -96,7 +98,7 @@ def test_a_change_of_relay_reaches_live_pages_at_once() -> None:
         assert {node.name: [each.pairs for each in node.relaying] for node in change.nodes} == {"c": carried}
 
 
-# --- incidents ---------------------------------------------------------------------------------------------------
+# --- Incidents -------------------------------------------------------------------------------------------------------
 
 
 def test_pairs_that_are_always_on_derp_are_healthy_also_after_a_restart() -> None:
@@ -109,7 +111,7 @@ def test_pairs_that_are_always_on_derp_are_healthy_also_after_a_restart() -> Non
         world.restart()
 
 
-def test_a_relay_hides_no_fault() -> None:
+def test_slow_or_degraded_link_is_reported_even_when_relayed() -> None:
     world = Homes()
     world.run(130)
     world.fields[ALWAYS_RELAYED, "overlay"] = DERP | {"rtt_s": 0.9}
@@ -121,7 +123,7 @@ def test_a_relay_hides_no_fault() -> None:
 
 
 @pytest.mark.parametrize("restart", [False, True])
-def test_a_fallback_that_slows_a_pair_is_an_incident_that_ends(restart: bool) -> None:
+def test_fallback_to_slower_relay_opens_a_temporary_incident(restart: bool) -> None:
     world = Homes()
     world.run(130)
     world.fields[USUALLY_DIRECT, "overlay"] = DERP
@@ -136,7 +138,7 @@ def test_a_fallback_that_slows_a_pair_is_an_incident_that_ends(restart: bool) ->
     assert not world.told
 
 
-def test_a_fallback_that_costs_nothing_is_no_incident() -> None:
+def test_fallback_to_equally_fast_relay_opens_no_incident() -> None:
     world = Homes()
     world.fields[USUALLY_DIRECT, "overlay"] = DERP | {"rtt_s": 0.05}
     world.run(60)
@@ -151,7 +153,7 @@ def test_a_backup_that_changes_its_transport_or_relay_is_no_incident() -> None:
     assert not world.told
 
 
-def test_probes_that_a_switch_to_direct_reorders_are_no_incident() -> None:
+def test_probes_reordered_by_switch_to_direct_open_no_incident() -> None:
     world = Homes()
     for fields in (VIA_VPS | {"sent": 10, "heard": 10}, DIRECT | {"sent": 20, "heard": 20, "reordered": 5}):
         world.fields[USUALLY_DIRECT, "backup"] = fields
@@ -194,7 +196,7 @@ def test_a_relay_is_not_blamed_for_a_node_behind_it() -> None:
     assert world.found == ["link lima-1/backup down"]
 
 
-def test_a_node_that_returns_leaves_its_relayed_links_to_the_dead_relay() -> None:
+def test_links_of_recovered_node_move_to_the_dead_relay_incident() -> None:
     world = Homes()
     world.down.add("tokyo-1")
     world.run(30)
@@ -207,7 +209,7 @@ def test_a_node_that_returns_leaves_its_relayed_links_to_the_dead_relay() -> Non
     assert "lima-1--tokyo-1/backup" in [each.subject for each in relay.troubles]
 
 
-# --- moves -------------------------------------------------------------------------------------------------------
+# --- Moves -----------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -238,7 +240,7 @@ def test_derp_is_no_reason_to_move_to_a_relayed_backup_or_stay_there(mode: Any) 
 
 
 @pytest.mark.parametrize(("mode", "expected"), [("auto", ["failover"]), ("recommend", [])])
-def test_always_on_derp_with_a_faster_direct_backup(mode: Any, expected: list[str]) -> None:
+def test_pair_always_on_derp_takes_direct_backup_only_in_auto_mode(mode: Any, expected: list[str]) -> None:
     world = World(quality=Quality(mode=mode))
     world.figures = {"overlay": DERP, "backup": DIRECT}
     assert [each.kind for each in world.pass_time(400)] == expected

@@ -1,4 +1,6 @@
-"""A configuration that is read again: what counts at once, what waits, and that nothing is lost by it."""
+"""Tests reloading the agent's configuration: which settings apply at once, which need a restart, and that no state is
+lost.
+"""
 
 from __future__ import annotations
 
@@ -43,7 +45,7 @@ RUNNING = Config(
 )
 C = Peer(name="c", addresses=(ip_address("10.99.0.3"),))
 
-# What is another in the file, by the name it is told under.
+# Changes to the settings, keyed by the name under which a reload reports them.
 AT_ONCE: dict[str, dict[str, Any]] = {
     "cluster": {"cluster": Cluster(snat_pods=True)},
     "site": {"site": "Osaka"},
@@ -98,17 +100,17 @@ LATER: dict[str, dict[str, Any]] = {
 
 
 @pytest.mark.parametrize("name", AT_ONCE)
-def test_this_counts_at_once(name: str) -> None:
+def test_reloadable_setting_is_applied_immediately(name: str) -> None:
     read = replace(RUNNING, **AT_ONCE[name])
     assert plan(RUNNING, read) == (read, (name,), ())
 
 
 @pytest.mark.parametrize("name", LATER)
-def test_this_needs_a_restart_and_is_told_by_its_name(name: str) -> None:
+def test_setting_that_needs_a_restart_is_reported_by_name(name: str) -> None:
     assert plan(RUNNING, replace(RUNNING, **LATER[name])) == (RUNNING, (), (name,))
 
 
-def test_every_setting_is_one_or_the_other() -> None:
+def test_every_setting_is_classified_as_reloadable_or_restart_only() -> None:
     told = {name.partition(": ")[2] or name for name in (*AT_ONCE, *LATER)}
     settings = {field.name for field in msgspec.structs.fields(Config)} - {"probe", "steering"}
     settings |= {f"probe.{field.name}" for field in msgspec.structs.fields(Probe)}
@@ -117,7 +119,7 @@ def test_every_setting_is_one_or_the_other() -> None:
     assert told == settings
 
 
-def test_of_a_file_with_both_each_is_told() -> None:
+def test_reload_reports_applied_and_deferred_settings_separately() -> None:
     read = replace(RUNNING, peers=(C,), mqtt=Mqtt(brokers=(), username="a"), probe=Probe(port=1, burst=3))
     assert plan(RUNNING, read) == (
         replace(RUNNING, peers=(C,), probe=Probe(burst=3)),
@@ -126,21 +128,21 @@ def test_of_a_file_with_both_each_is_told() -> None:
     )
 
 
-def test_peers_wait_with_the_paths_that_they_are_offered() -> None:
+def test_peer_changes_wait_for_restart_when_they_need_new_paths() -> None:
     lte = Path(name="lte", interface="l0")
     read = replace(RUNNING, paths=(*PATHS, lte), peers=(replace(RUNNING.peers[0], paths=("lte",)),))
     assert plan(RUNNING, read) == (RUNNING, (), ("paths", "peers"))
 
 
-def test_nothing_new_is_nothing() -> None:
+def test_reloading_an_unchanged_config_changes_nothing() -> None:
     assert plan(RUNNING, RUNNING) == (RUNNING, (), ())
 
 
-# --- probing -------------------------------------------------------------------------------------------------------
+# --- Probing ---------------------------------------------------------------------------------------------------------
 
 
 class Wire:
-    """Probers whose packets arrive after 5 ms, as long as both know each other."""
+    """Connects probers with a 5 ms delay. A packet is dropped if its target is missing or its path is `dead_path`."""
 
     def __init__(self, *configs: Config) -> None:
         self.now = 1000.0
@@ -186,7 +188,7 @@ def node(name: str, *peers: str, **more: Any) -> Config:
     )
 
 
-def test_links_that_stay_keep_all_they_know_whenever_the_reload_comes() -> None:
+def test_existing_links_keep_their_state_across_a_reload() -> None:
     for moment in (0.0, 0.001, 0.006, 0.05, 0.13, 0.24):
         wire = Wire(node("a", "b"), node("b", "a"))
         wire.run(5 + moment)
@@ -203,7 +205,7 @@ def test_links_that_stay_keep_all_they_know_whenever_the_reload_comes() -> None:
         assert wire.states("a")["c", "overlay"] is LinkState.DOWN, "the new peer is probed, and there is none yet"
 
 
-def test_a_new_peer_comes_up_and_one_that_is_gone_is_left_alone() -> None:
+def test_reload_starts_probing_new_peers_and_stops_for_removed_ones() -> None:
     wire = Wire(node("a", "b"), node("b", "a"), node("c", "a"))
     wire.run(3)
     wire.ends["a"].reconfigure(node("a", "c"), wire.now, 0.7)
@@ -218,7 +220,7 @@ def test_a_new_peer_comes_up_and_one_that_is_gone_is_left_alone() -> None:
     assert set(wire.states("a").values()) == {LinkState.UP}
 
 
-def test_an_interval_counts_at_once_in_both_directions() -> None:
+def test_longer_or_shorter_probe_interval_applies_right_after_reload() -> None:
     wire = Wire(node("a", "b"), node("b", "a"))
     wire.run(3)
     slow = (replace(PATHS[0], idle_interval_s=2.0), replace(PATHS[1], idle_interval_s=2.0))
@@ -227,12 +229,13 @@ def test_an_interval_counts_at_once_in_both_directions() -> None:
             wire.ends[name].reconfigure(node(name, peer, paths=paths), wire.now, 0.7)
         wire.sent.clear()
         wire.run(10)
-        probes = sum(source == "a" for source, _ in wire.sent) / 2  # as many echoes, except for beats
+        # Halve the count, since about half of the packets are echoes.
+        probes = sum(source == "a" for source, _ in wire.sent) / 2
         assert least <= probes <= most
         assert set(wire.states("a").values()) == {LinkState.UP}
 
 
-def test_thresholds_count_from_the_next_burst_on() -> None:
+def test_reloaded_burst_size_applies_to_the_next_burst() -> None:
     wire = Wire(node("a", "b"), node("b", "a"))
     wire.run(3)
     wire.ends["a"].reconfigure(node("a", "b", probe=Probe(burst=3)), wire.now, 0.7)
@@ -241,11 +244,11 @@ def test_thresholds_count_from_the_next_burst_on() -> None:
     assert wire.ends["a"].links[0].reason.startswith(f"3 of 3 {wording.BURST_LOST}")
 
 
-# --- conduct -------------------------------------------------------------------------------------------------------
+# --- Path selection --------------------------------------------------------------------------------------------------
 
 
 def reconfigure(world: World, config: Config) -> None:
-    """As the daemon does it: the links are what the configuration says, then the conduct is told."""
+    """Apply `config` as the daemon does: update the links first, then reconfigure path selection."""
     for peer in world.links.keys() - {peer.name for peer in config.peers}:
         del world.links[peer]
         del world.kernel[peer]
@@ -257,7 +260,7 @@ def reconfigure(world: World, config: Config) -> None:
     world.follow()
 
 
-def test_what_is_still_offered_stays_where_it_is() -> None:
+def test_reload_keeps_assigned_paths_of_remaining_peers() -> None:
     world = World()
     world.say((1, 1), b="backup", c="backup")
     world.run(1)
@@ -271,7 +274,7 @@ def test_what_is_still_offered_stays_where_it_is() -> None:
     assert world.paths == {"b": "overlay"}
 
 
-def test_a_trial_of_what_is_not_offered_any_more_is_over_and_nobody_waits_for_it() -> None:
+def test_trial_is_reverted_when_reload_removes_its_path() -> None:
     world = World(proof_s=5.0)
     world.say((1, 1), b=Word("lte", trial=True), c=Word("lte", trial=True))
     world.run(0.5)
@@ -282,7 +285,7 @@ def test_a_trial_of_what_is_not_offered_any_more_is_over_and_nobody_waits_for_it
     assert "no longer in the configuration" in world.verification("b").reason
 
 
-def test_a_reflex_of_its_own_ends_with_the_path_and_orphans_are_counted_anew() -> None:
+def test_reload_ends_reflex_on_removed_path_and_applies_orphan_timeout() -> None:
     world = World(config=replace(A, reflex="always"))
     world.break_link("b", "overlay")
     world.run(3)

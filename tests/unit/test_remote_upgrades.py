@@ -1,4 +1,6 @@
-"""`vagusctl upgrade`, the controller's orders and the nodes' followers together, under a real brain in virtual time."""
+"""Tests `vagusctl upgrade`, the controller's upgrade orders and the nodes' followers together, against the real
+controller core in virtual time.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +24,7 @@ KEY, OFFER = b"k" * 32, Offer(NEW, "ab")
 
 
 class AtOnce:
-    """In the place of the follower's thread."""
+    """Replaces the follower's thread pool and runs each job immediately."""
 
     def __init__(self, _workers):
         pass
@@ -34,7 +36,10 @@ class AtOnce:
 
 
 class Node:
-    """A node's installation, and its way to the controller. `fault`: what the new release does there."""
+    """A fake node installation and its connection to the controller.
+
+    `fault` is "refused" if the upgrade fails, "silent" if the new release stops reporting, or "" if the upgrade works.
+    """
 
     def __init__(self, name, world):
         self.name, self.world = name, world
@@ -63,7 +68,10 @@ class Node:
 
 
 class World:
-    """Also vagusctl's client. `interrupt`: Ctrl-C comes as soon as that holds."""
+    """A fleet with its controller, which also acts as the API client of `vagusctl`.
+
+    `sleep` raises `KeyboardInterrupt` as soon as `interrupt()` returns true.
+    """
 
     def __init__(self):
         self.fleet, self.said, self.ledger, self.notes = Fleet(), [], [], []
@@ -138,9 +146,9 @@ def test_a_node_that_fails_is_rolled_back_and_the_rollout_stops(world, fault):
     assert not world.fleet.gone
 
 
-def test_a_node_that_has_not_allowed_it_is_left_out_and_named(world):
+def test_node_that_disallows_remote_upgrades_is_skipped_and_named(world):
     del world.followers["b"]
-    # The others have not asked this controller yet.
+    # After the restart, the controller has not heard from the other nodes either.
     world.restart_controller()
     with pytest.raises(CtlError, match=r"left out.*: b\."):
         world.run()
@@ -149,7 +157,7 @@ def test_a_node_that_has_not_allowed_it_is_left_out_and_named(world):
         world.controller.order("b", Order(id="1", action="upgrade"), "ann", world.fleet.now)
 
 
-def test_an_open_incident_needs_a_reason_which_is_noted(world):
+def test_upgrade_during_open_incident_needs_a_recorded_reason(world):
     world.fleet.opens(7, "c is hot")
     with pytest.raises(CtlError, match="incident 7 is open"):
         world.run()
@@ -172,7 +180,7 @@ def test_an_interrupted_rollout_continues_or_its_node_rolls_back(world, again, v
     assert world.versions == versions
 
 
-def test_the_controller_may_restart_during_a_rollout(world):
+def test_rollout_survives_a_controller_restart(world):
     first = world.controller
     world.interrupt = lambda: world.nodes["a"].on_trial and world.controller is first and world.restart_controller()
     world.run("a")

@@ -1,4 +1,4 @@
-"""What an agent says of itself, as values."""
+"""Tests the messages that an agent publishes about itself, and how often it sends reports."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from vagus_protocol.codec import MAX_LINKS, MAX_PAYLOAD, decode, encode
 from vagus_protocol.messages import Etcd, Link, LinkState, Presence, Relay, Relayed, Report, Service, System
 
 
-def test_the_last_will_and_the_goodbye() -> None:
+def test_last_will_and_goodbye_messages_have_the_expected_content() -> None:
     assert encode(report.last_will(A, "s1")) == (
         b'{"v":1,"node":"a","session":"s1","online":false,"reason":"connection lost"}'
     )
@@ -21,7 +21,7 @@ def test_the_last_will_and_the_goodbye() -> None:
 
 
 def said(reason: str) -> Report:
-    """Of a node with as many links as there may be, whose figures are as long as they get."""
+    """Return a report with the maximum number of links, the longest possible numbers, and `reason` in every text."""
     links = [
         Link(
             peer=f"a-node-with-a-long-name-{number}",
@@ -50,17 +50,17 @@ def said(reason: str) -> Report:
     )
 
 
-def test_a_report_that_would_be_refused_for_its_size_keeps_its_figures() -> None:
+def test_oversized_report_drops_its_texts_but_keeps_measurements() -> None:
     small, large = said(""), said("no reply within 120 ms, and so on " * 20)
     assert report.payload(small) == encode(small)
     assert len(encode(large)) > MAX_PAYLOAD
     sent = report.payload(large)
-    # There is room for the machine's own figures.
+    # Leave room for the node's system metrics.
     assert len(sent) < MAX_PAYLOAD - 4096
     assert decode(sent, Report) == small
 
 
-def test_a_large_report_does_not_say_why_links_are_up() -> None:
+def test_large_report_omits_reasons_for_healthy_links() -> None:
     whole = said("answered in 1 ms")
     links = (whole.links[0], *(replace(link, state=LinkState.UP) for link in whole.links[1:34]))
     for count, reasons in ((8, 8), (34, 1)):
@@ -88,8 +88,8 @@ def probed(peer: str, path: str, state: LinkState) -> Probed:
     return link
 
 
-def test_a_suspicion_that_was_told_is_news_again_when_it_turns_out_well() -> None:
-    """Whoever decides would hold it against the path until the next report."""
+def test_link_recovery_is_announced_only_if_suspect_state_was_reported() -> None:
+    """Otherwise the controller would treat the link as suspect until the next report."""
     up, suspect, down = LinkState.UP, LinkState.SUSPECT, LinkState.DOWN
     backup, overlay = probed("b", "backup", up), probed("b", "overlay", up)
     announcer = report.Announcer()
@@ -110,7 +110,10 @@ def test_a_suspicion_that_was_told_is_news_again_when_it_turns_out_well() -> Non
 
 
 def times(size: int, seconds: int, tasks: float = 0.0, etcd: Etcd | None = None, since: float = 0.0) -> list[float]:
-    """When reports of this size went, of a machine whose load, or etcd's member, changed at `since`."""
+    """Return the times at which reports of `size` bytes are sent.
+
+    The machine's load changes to `tasks`, and its etcd status to `etcd`, at the time `since`.
+    """
     rhythm, sent = report.Rhythm(), []
     for now in map(float, range(0, seconds, 2)):
         system = System(cores=4, load1=0, load5=0, load15=0, uptime_s=0, active_mean=tasks if now >= since else 0.0)
@@ -121,20 +124,20 @@ def times(size: int, seconds: int, tasks: float = 0.0, etcd: Etcd | None = None,
     return sent
 
 
-def test_a_small_fleet_reports_as_configured_and_a_large_one_costs_no_more() -> None:
+def test_report_interval_grows_with_size_to_cap_bandwidth() -> None:
     assert times(2_900, 60) == list(range(0, 60, 2))
     for size in (5_000, 8_000, 30_000):
         assert size * len(times(size, 600)) / 600 <= 1.3 * 1500
 
 
-def test_news_of_load_and_of_etcd_comes_at_once_and_in_a_row() -> None:
+def test_load_or_etcd_change_triggers_a_burst_of_reports() -> None:
     for news in ({"tasks": 3.0}, {"etcd": Etcd(answering=False)}):
         sent = times(8_000, 120, since=50.0, **news)
         assert [at for at in sent if 50 <= at < 78] == list(range(50, 78, 2))
         assert len([at for at in sent if at >= 86]) < 8
 
 
-def test_load_that_never_rests_does_not_multiply_what_reports_cost() -> None:
+def test_constantly_changing_load_keeps_report_bandwidth_bounded() -> None:
     rhythm, spent = report.Rhythm(), 0
     for now in map(float, range(0, 7200, 2)):
         system = System(cores=4, load1=0, load5=0, load15=0, uptime_s=0, active_mean=now % 3 * 8)
@@ -144,7 +147,7 @@ def test_load_that_never_rests_does_not_multiply_what_reports_cost() -> None:
     assert spent / 7200 < 1.5 * 1500
 
 
-def test_a_report_says_for_how_long_it_stands() -> None:
+def test_report_announces_the_interval_until_the_next_one() -> None:
     rhythm, system = report.Rhythm(), System(cores=4, load1=0, load5=0, load15=0, uptime_s=0)
     assert rhythm.look(2.0, system, None, 0.0) == 2.0
     rhythm.sent(9_000, system, None, 0.0)
@@ -156,8 +159,8 @@ def test_a_report_says_for_how_long_it_stands() -> None:
 
 @pytest.mark.parametrize("size", [8_000, 40_000])
 @pytest.mark.parametrize("changes_every_s", [2, 100])
-def test_no_report_is_later_than_the_one_before_said(size: int, changes_every_s: int) -> None:
-    """When news ends, or has used up its bytes, the controller would take the pause for silence."""
+def test_report_is_never_later_than_the_previous_one_announced(size: int, changes_every_s: int) -> None:
+    """Otherwise the controller would consider the node silent when a burst of reports ends."""
     rhythm, due = report.Rhythm(), 0.0
     for now in map(float, range(0, 1000, 2)):
         system = System(cores=4, load1=0, load5=0, load15=0, uptime_s=0, active_mean=now // changes_every_s % 2 * 8)

@@ -1,4 +1,6 @@
-"""Whether a rollout may begin, and whether a batch is healthy: on pictures of a real brain, as the API gives them."""
+"""Tests whether a rollout may begin and whether an upgraded batch is healthy, using API responses from the real
+controller core.
+"""
 
 from __future__ import annotations
 
@@ -43,7 +45,7 @@ def troubles(fleet: Fleet, before: dict[str, Any], *nodes: str, controller: str 
     return found
 
 
-# --- is it healthy ---------------------------------------------------------------------------------------------------
+# --- Health of an upgraded batch -------------------------------------------------------------------------------------
 
 
 def test_a_batch_that_came_back_on_the_new_version_is_healthy(fleet: Fleet) -> None:
@@ -52,8 +54,8 @@ def test_a_batch_that_came_back_on_the_new_version_is_healthy(fleet: Fleet) -> N
     assert troubles(fleet, before, "a", "b") == []
 
 
-def test_a_restart_moves_nothing(fleet: Fleet) -> None:
-    """Why no pause is needed: the node says goodbye, all its paths fall silent at once, and it comes back."""
+def test_agent_restart_causes_no_failover(fleet: Fleet) -> None:
+    """A rollout needs no pause: the agent announces its stop, all its paths go silent together, and it returns."""
     before = fleet.picture
     fleet.stop("a")
     fleet.kill("overlay", "a--b", "a--c")
@@ -70,19 +72,19 @@ def test_a_restart_moves_nothing(fleet: Fleet) -> None:
     assert troubles(fleet, rollout.portrait(before), "a") == []
 
 
-def test_what_goes_through_ansible_is_plain_json(fleet: Fleet) -> None:
+def test_fleet_snapshot_passed_through_ansible_is_plain_json(fleet: Fleet) -> None:
     before = rollout.portrait(fleet.picture)
     assert msgspec.json.decode(msgspec.json.encode(before)) == before
 
 
-def test_a_node_on_another_version_is_not(fleet: Fleet) -> None:
+def test_node_on_the_wrong_version_fails_the_health_check(fleet: Fleet) -> None:
     before = rollout.portrait(fleet.picture)
     fleet.upgrade("a", version="0.1.9")
     assert troubles(fleet, before, "a") == ["a runs 0.1.9, not 0.2.0"]
 
 
-def test_a_report_of_its_former_life_proves_nothing(fleet: Fleet) -> None:
-    """The new agent has said that it is there; what its links do is yet to come."""
+def test_restarted_node_is_unhealthy_until_its_first_new_report(fleet: Fleet) -> None:
+    """The new agent has announced itself, but has not reported on its links yet."""
     before = rollout.portrait(fleet.picture)
     fleet.stop("a")
     fleet.start(node="a")
@@ -91,7 +93,7 @@ def test_a_report_of_its_former_life_proves_nothing(fleet: Fleet) -> None:
     assert troubles(fleet, before, "a") == []
 
 
-def test_a_node_that_does_not_come_back_is_not(fleet: Fleet) -> None:
+def test_node_that_stays_offline_fails_the_health_check(fleet: Fleet) -> None:
     before = rollout.portrait(fleet.picture)
     fleet.stop("a")
     fleet.run(5)
@@ -99,7 +101,7 @@ def test_a_node_that_does_not_come_back_is_not(fleet: Fleet) -> None:
     assert first == f"a is offline: {wording.AGENT_STOPPED}"
 
 
-def test_a_node_that_falls_silent_is_not(fleet: Fleet) -> None:
+def test_node_that_goes_silent_fails_the_health_check(fleet: Fleet) -> None:
     before = rollout.portrait(fleet.picture)
     fleet.upgrade("a")
     fleet.gone.add("a")
@@ -109,12 +111,12 @@ def test_a_node_that_falls_silent_is_not(fleet: Fleet) -> None:
     assert "last report" in first
 
 
-def test_a_node_that_nobody_knows_is_not(fleet: Fleet) -> None:
+def test_unknown_node_fails_the_health_check(fleet: Fleet) -> None:
     assert troubles(fleet, rollout.portrait(fleet.picture), "z") == ["z is not known to the controller"]
 
 
-def test_links_that_stay_down_are_told_with_what_was_lost(fleet: Fleet) -> None:
-    """An agent that runs and reports, and whose links are down."""
+def test_health_check_lists_dead_active_links_and_lost_standbys(fleet: Fleet) -> None:
+    """The upgraded agent runs and reports, but its links are down."""
     before = rollout.portrait(fleet.picture)
     for path in ("overlay", "backup"):
         fleet.kill(path, "a--b", "a--c")
@@ -125,7 +127,7 @@ def test_links_that_stay_down_are_told_with_what_was_lost(fleet: Fleet) -> None:
     assert f"a--c {wording.STANDBY_LOST}: backup is down: a sees backup down" in "; ".join(found)
 
 
-def test_a_lost_standby_is_told_wherever_it_is(fleet: Fleet) -> None:
+def test_health_check_reports_lost_standby_outside_the_batch(fleet: Fleet) -> None:
     before = rollout.portrait(fleet.picture)
     fleet.upgrade("a")
     fleet.kill("backup", "b--c")
@@ -134,7 +136,7 @@ def test_a_lost_standby_is_told_wherever_it_is(fleet: Fleet) -> None:
     assert found.startswith(f"b--c {wording.STANDBY_LOST}: backup is down")
 
 
-def test_a_standby_that_was_not_there_before_is_not_missed(fleet: Fleet) -> None:
+def test_health_check_ignores_standby_that_was_already_down(fleet: Fleet) -> None:
     fleet.kill("backup", "a--b")
     fleet.run(3)
     before = rollout.portrait(fleet.picture)
@@ -142,7 +144,7 @@ def test_a_standby_that_was_not_there_before_is_not_missed(fleet: Fleet) -> None
     assert troubles(fleet, before, "a") == []
 
 
-def test_a_pair_that_was_moved_meanwhile_is_told(fleet: Fleet) -> None:
+def test_health_check_reports_failover_during_the_upgrade(fleet: Fleet) -> None:
     before = rollout.portrait(fleet.picture)
     fleet.upgrade("a")
     fleet.kill("overlay", "b--c")
@@ -155,7 +157,7 @@ def test_a_pair_that_was_moved_meanwhile_is_told(fleet: Fleet) -> None:
     )
 
 
-def test_a_kernel_that_does_not_follow_any_more_is_told(fleet: Fleet) -> None:
+def test_health_check_reports_kernel_route_that_differs_from_assignment(fleet: Fleet) -> None:
     before = rollout.portrait(fleet.picture)
     fleet.upgrade("a")
     picture = fleet.picture
@@ -164,7 +166,7 @@ def test_a_kernel_that_does_not_follow_any_more_is_told(fleet: Fleet) -> None:
     assert rollout.troubles(before, picture, {"a": NEW}) == ["a sends a--b via none of its paths, not via overlay"]
 
 
-def test_another_node_that_is_lost_meanwhile_is_told(fleet: Fleet) -> None:
+def test_health_check_reports_offline_node_outside_the_batch(fleet: Fleet) -> None:
     before = rollout.portrait(fleet.picture)
     fleet.upgrade("a")
     fleet.stop("c")
@@ -172,13 +174,13 @@ def test_another_node_that_is_lost_meanwhile_is_told(fleet: Fleet) -> None:
     assert troubles(fleet, before, "a")[0] == f"c is offline: {wording.AGENT_STOPPED}"
 
 
-def test_a_pair_that_vanishes_is_told(fleet: Fleet) -> None:
+def test_health_check_reports_a_pair_that_disappeared(fleet: Fleet) -> None:
     before, picture = rollout.portrait(fleet.picture), fleet.picture
     picture["fleet"]["pairs"] = [each for each in picture["fleet"]["pairs"] if each["name"] != "a--b"]
     assert rollout.troubles(before, picture, {}) == ["a--b is gone: its nodes no longer have each other as peers"]
 
 
-def test_only_incidents_that_have_opened_since_count(fleet: Fleet) -> None:
+def test_health_check_counts_only_incidents_opened_since_the_upgrade(fleet: Fleet) -> None:
     fleet.opens(7, "disk of c is full")
     before = rollout.portrait(fleet.picture)
     fleet.upgrade("a")
@@ -189,7 +191,7 @@ def test_only_incidents_that_have_opened_since_count(fleet: Fleet) -> None:
     assert troubles(fleet, before, "a") == [], "nothing of it lasts"
 
 
-def test_a_blind_controller_finds_nobody_healthy(fleet: Fleet) -> None:
+def test_health_check_fails_when_controller_has_no_broker(fleet: Fleet) -> None:
     before = rollout.portrait(fleet.picture)
     fleet.upgrade("a")
     fleet.brain.on_session(False, "the broker is gone", fleet.now)
@@ -198,13 +200,13 @@ def test_a_blind_controller_finds_nobody_healthy(fleet: Fleet) -> None:
     assert troubles(fleet, before, "a")[0].startswith(f"{wording.SELF_DOUBT}: no broker session")
 
 
-def test_the_controllers_own_version(fleet: Fleet) -> None:
+def test_health_check_compares_the_controller_version(fleet: Fleet) -> None:
     before = rollout.portrait(fleet.picture)
     assert troubles(fleet, before, controller=NEW) == ["the controller runs 0.1.0, not 0.2.0"]
     assert troubles(fleet, before, controller=OLD) == []
 
 
-# --- until when ------------------------------------------------------------------------------------------------------
+# --- Waiting for a batch to become healthy ---------------------------------------------------------------------------
 
 
 def watch(fleet: Fleet, *nodes: str, before: dict[str, Any] | None = None) -> Any:
@@ -214,7 +216,7 @@ def watch(fleet: Fleet, *nodes: str, before: dict[str, Any] | None = None) -> An
 
 
 def follow(fleet: Fleet, watching: Any, seconds: float = 300.0) -> tuple[str, float]:
-    """What it comes to, and after how long."""
+    """Poll until the watch stops waiting, and return its final state and the seconds that it took."""
     end = fleet.now + seconds
     while fleet.now < end:
         state = watching.see(fleet.picture, "", fleet.now)
@@ -224,7 +226,7 @@ def follow(fleet: Fleet, watching: Any, seconds: float = 300.0) -> tuple[str, fl
     raise AssertionError("it never came to an end")
 
 
-def test_it_is_healthy_when_all_has_been_well_for_a_while(fleet: Fleet) -> None:
+def test_batch_is_healthy_after_the_steady_period(fleet: Fleet) -> None:
     watching = watch(fleet, "a")
     fleet.upgrade("a")
     state, took = follow(fleet, watching)
@@ -232,7 +234,7 @@ def test_it_is_healthy_when_all_has_been_well_for_a_while(fleet: Fleet) -> None:
     assert 10 <= took < 20
 
 
-def test_it_fails_at_the_end_of_its_patience_with_the_last_reasons(fleet: Fleet) -> None:
+def test_batch_fails_at_the_timeout_with_the_latest_reasons(fleet: Fleet) -> None:
     watching = watch(fleet, "a")
     fleet.stop("a")
     state, took = follow(fleet, watching)
@@ -241,8 +243,8 @@ def test_it_fails_at_the_end_of_its_patience_with_the_last_reasons(fleet: Fleet)
     assert f"a is offline: {wording.AGENT_STOPPED}" in watching.why()
 
 
-def test_an_agent_that_crashes_again_and_again_is_never_healthy(fleet: Fleet) -> None:
-    """Well for some seconds after each start: long enough for one look, never for the while."""
+def test_crash_looping_agent_never_passes_the_health_check(fleet: Fleet) -> None:
+    """After each start the agent is healthy long enough for one check, but never for the whole steady period."""
     watching = watch(fleet, "a")
     fleet.stop("a")
     state = "wait"
@@ -261,7 +263,7 @@ def test_an_agent_that_crashes_again_and_again_is_never_healthy(fleet: Fleet) ->
     assert any("a has started" in each for each in watching.why())
 
 
-def test_a_bad_moment_begins_the_while_anew(fleet: Fleet) -> None:
+def test_failed_health_check_restarts_the_steady_period(fleet: Fleet) -> None:
     before = rollout.portrait(fleet.picture)
     fleet.upgrade("a")
     watching = watch(fleet, "a", before=before)
@@ -273,7 +275,7 @@ def test_a_bad_moment_begins_the_while_anew(fleet: Fleet) -> None:
     assert watching.see(fleet.picture, "", 1021.0) == "healthy"
 
 
-def test_a_controller_that_cannot_be_asked_finds_nobody_healthy(fleet: Fleet) -> None:
+def test_batch_fails_when_the_controller_stays_unreachable(fleet: Fleet) -> None:
     watching = watch(fleet, "a")
     began = watching.began
     assert watching.see(None, "the controller at X cannot be reached", began) == "wait"
@@ -281,10 +283,10 @@ def test_a_controller_that_cannot_be_asked_finds_nobody_healthy(fleet: Fleet) ->
     assert watching.why() == ["the controller at X cannot be reached"]
 
 
-# --- may it begin ----------------------------------------------------------------------------------------------------
+# --- Preconditions for a rollout -------------------------------------------------------------------------------------
 
 
-def test_a_calm_fleet_may_be_upgraded(fleet: Fleet) -> None:
+def test_stable_fleet_may_be_upgraded(fleet: Fleet) -> None:
     assert rollout.doubt(fleet.picture) == ""
     assert rollout.hindrances(fleet.picture, list(NODES)) == []
     assert rollout.outdated(fleet.picture, list(NODES), NEW) == list(NODES)
@@ -292,12 +294,12 @@ def test_a_calm_fleet_may_be_upgraded(fleet: Fleet) -> None:
     assert rollout.outdated(fleet.picture, list(NODES), NEW) == ["a", "c"]
 
 
-def test_an_open_incident_is_in_the_way(fleet: Fleet) -> None:
+def test_open_incident_blocks_the_rollout(fleet: Fleet) -> None:
     fleet.opens(7, "overlay is dead everywhere")
     assert rollout.hindrances(fleet.picture, ["a"]) == ["incident 7 is open: overlay is dead everywhere"]
 
 
-def test_a_failover_is_in_the_way_until_it_is_home(fleet: Fleet) -> None:
+def test_failover_blocks_the_rollout_until_failback(fleet: Fleet) -> None:
     fleet.kill("overlay", "a--b")
     fleet.event("a", "b")
     fleet.event("b", "a")
@@ -311,7 +313,7 @@ def test_a_failover_is_in_the_way_until_it_is_home(fleet: Fleet) -> None:
     assert rollout.hindrances(fleet.picture, ["c"]) == []
 
 
-def test_what_a_person_holds_on_the_backup_is_not_in_the_way(fleet: Fleet) -> None:
+def test_manual_switchover_does_not_block_the_rollout(fleet: Fleet) -> None:
     fleet.commands.switchover("a--b", "backup", fleet.now, who="ann", reason="work")
     fleet.run(5)
     assert fleet.pair("a--b").status == "held"
@@ -321,18 +323,18 @@ def test_what_a_person_holds_on_the_backup_is_not_in_the_way(fleet: Fleet) -> No
     assert troubles(fleet, before, "a") == []
 
 
-def test_a_plan_under_way_is_in_the_way(fleet: Fleet) -> None:
+def test_running_plan_blocks_the_rollout(fleet: Fleet) -> None:
     made: PlanView = fleet.plan("ann", path="backup", scope="fleet", reason="work")
     found = rollout.hindrances(fleet.picture, ["a"])
     assert found[0] == f"{wording.PLAN_UNDER_WAY}: {made.what} (ann)"
 
 
-def test_a_drill_is_in_the_way(fleet: Fleet) -> None:
+def test_running_drill_blocks_the_rollout(fleet: Fleet) -> None:
     fleet.brain.drills.ask([("a", "b")], "a--b", fleet.now, who="ann", reason="", automatic=False)
     assert "a drill is running: a--b (ann)" in rollout.hindrances(fleet.picture, ["c"])
 
 
-def test_a_node_that_is_not_there_is_in_the_way(fleet: Fleet) -> None:
+def test_offline_or_unknown_node_blocks_the_rollout(fleet: Fleet) -> None:
     fleet.stop("a")
     fleet.run(1)
     assert rollout.hindrances(fleet.picture, ["a", "z"]) == [
@@ -341,7 +343,7 @@ def test_a_node_that_is_not_there_is_in_the_way(fleet: Fleet) -> None:
     ]
 
 
-def test_a_blind_controller_judges_nothing(fleet: Fleet) -> None:
+def test_controller_without_broker_cannot_approve_a_rollout(fleet: Fleet) -> None:
     fleet.brain.on_session(False, "the broker is gone", fleet.now)
     fleet.now += 1
     fleet.brain.tick(fleet.now)
@@ -361,7 +363,7 @@ def test_a_blind_controller_judges_nothing(fleet: Fleet) -> None:
         ("yes", "", wording.FORCE_NEEDS_REASON),
     ],
 )
-def test_force_takes_a_reason(given: object, reason: str, mistake: str) -> None:
+def test_forcing_a_rollout_requires_a_written_reason(given: object, reason: str, mistake: str) -> None:
     found, wrong = rollout.reason_to_force(given)
     assert found == reason
     assert (mistake in wrong) if mistake else wrong == ""
@@ -373,7 +375,7 @@ def test_the_canary_goes_first_and_the_controllers_host_last() -> None:
     assert rollout.order(["vps", "a"], "vps", ["vps"]) == ["vps", "a"]
 
 
-# --- drills ----------------------------------------------------------------------------------------------------------
+# --- Drills ----------------------------------------------------------------------------------------------------------
 
 
 def drilled(fleet: Fleet, *pairs: tuple[str, str]) -> dict[str, Any]:
@@ -386,7 +388,7 @@ def drilled(fleet: Fleet, *pairs: tuple[str, str]) -> dict[str, Any]:
     raise AssertionError("the drill has no end")
 
 
-def test_a_drill_is_told_pair_by_pair(fleet: Fleet) -> None:
+def test_drill_result_is_reported_for_each_pair(fleet: Fleet) -> None:
     done = drilled(fleet, ("a", "b"), ("b", "c"))
     assert drill.failure(done) == ""
     assert drill.told(done) == [
@@ -395,14 +397,14 @@ def test_a_drill_is_told_pair_by_pair(fleet: Fleet) -> None:
     ]
 
 
-def test_a_drill_that_an_end_does_not_verify_has_failed(fleet: Fleet) -> None:
+def test_drill_fails_when_one_end_cannot_verify_the_move(fleet: Fleet) -> None:
     fleet.manner["b"] = "failed"
     done = drilled(fleet, ("a", "b"))
     assert drill.failure(done) == "the drill was stopped with a--b: b: no packet came back; it is on overlay"
     assert drill.told(done)[0].startswith("a--b: aborted: ")
 
 
-def test_a_drill_of_nothing_has_failed(fleet: Fleet) -> None:
+def test_drill_fails_if_all_pairs_were_skipped_or_it_stopped(fleet: Fleet) -> None:
     each = {"pair": "a--b", "path": "", "state": "skipped", "reason": "no standby", "gap_s": None, "gap_back_s": None}
     done = {"state": "done", "outcome": "", "pairs": [each]}
     assert drill.failure(done) == "nothing was drilled: a--b: skipped: no standby"

@@ -1,4 +1,4 @@
-"""Figures over time: what is kept of a report, and what minutes, hours and charts make of it."""
+"""Tests metric history: which values are kept from a report, and how they roll up into minutes, hours and charts."""
 
 from __future__ import annotations
 
@@ -28,10 +28,10 @@ def band(chunks: list[Chunk], key: str, start: int, end: int, step: int) -> list
     return list(zip(cells.low, cells.means(), cells.high, strict=True))
 
 
-# --- what is kept of a report ---------------------------------------------------------------------------------------
+# --- Metrics extracted from a report ---------------------------------------------------------------------------------
 
 
-def test_every_figure_of_a_full_report() -> None:
+def test_full_report_yields_every_history_metric() -> None:
     machine = system(
         cores=4,
         load1=2.0,
@@ -99,7 +99,7 @@ def test_every_figure_of_a_full_report() -> None:
     assert {key.partition(":")[0] for key in found} == set(METRICS)
 
 
-def test_what_a_machine_lacks_is_absent() -> None:
+def test_metrics_a_machine_does_not_report_are_omitted() -> None:
     bare = report("a", system=system(runnable=None, blocked=None, memory_bytes=8, swap_bytes=0, swap_used_bytes=0))
     assert figures(bare, None) == {"agent_lag": 0, "load": 40}
     assert figures(report("a"), observed("a", paths={"b": "overlay"})) == {"agent_lag": 0}
@@ -121,7 +121,7 @@ def test_what_a_machine_lacks_is_absent() -> None:
         ("another", Relay.DIRECT, ""),
     ],
 )
-def test_which_way_traffic_goes(used: str, relay: Relay | None, way: str) -> None:
+def test_traffic_is_classified_as_direct_relayed_or_backup(used: str, relay: Relay | None, way: str) -> None:
     told = (link("b", "overlay", relay=relay), link("b", "backup"))
     found = figures(report("a", links=told), observed("a", paths={"b": used}))
     ways = {name: found[f"{name}:b"] for name in ("direct", "relayed", "backup")}
@@ -134,8 +134,8 @@ def test_a_dead_link_has_loss_and_no_round_trip() -> None:
     assert "rtt:b:overlay" not in found
 
 
-def test_absurd_reports_make_bounded_samples() -> None:
-    """Whatever passes the decoder fits a sample, in size and in number of keys."""
+def test_extreme_report_values_produce_bounded_samples() -> None:
+    """Any report that the decoder accepts must fit in a sample, both in value range and in number of keys."""
     many = tuple(Disk(mount="/" + "m" * 1000 + str(number), used=1, free_bytes=0) for number in range(50))
     wild = report(
         "a",
@@ -151,17 +151,17 @@ def test_absurd_reports_make_bounded_samples() -> None:
     assert max(map(len, found)) < 200
 
 
-# --- samples and chunks -----------------------------------------------------------------------------------------------
+# --- Samples and chunks ----------------------------------------------------------------------------------------------
 
 
-def test_samples_of_the_same_keys_share_them() -> None:
+def test_samples_with_equal_keys_share_one_key_tuple() -> None:
     one, two, other = samples({"a": 1, "b": 2}, {"b": 4, "a": 3}, {"a": 5})
     assert one.keys is two.keys
     assert list(two.values) == [3, 4]
     assert other.keys == ("a",)
 
 
-def test_a_chunk_comes_back_as_it_was_and_knows_what_was_absent() -> None:
+def test_chunk_round_trips_and_marks_missing_values() -> None:
     chunk = chunk_of(samples({"a": 1}, {"a": 2, "b": 3}, {"b": 4}))
     assert rollup.decode(rollup.encode(chunk)) == chunk
     assert chunk.start == HOUR_AT
@@ -169,7 +169,7 @@ def test_a_chunk_comes_back_as_it_was_and_knows_what_was_absent() -> None:
     assert chunk.mean == {"a": [1, 2, None], "b": [None, 3, 4]}
 
 
-def test_a_minute_is_the_lowest_mean_and_highest_of_its_samples() -> None:
+def test_minute_rollup_keeps_minimum_mean_and_maximum() -> None:
     raw = chunk_of(samples(*({"a": value} for value in (10, 20, 60, 1, 1, 1, 7))))
     minutes = roll([raw], HOUR_AT, MINUTE)
     assert minutes is not None
@@ -178,29 +178,29 @@ def test_a_minute_is_the_lowest_mean_and_highest_of_its_samples() -> None:
     assert band([minutes], "a", HOUR_AT, HOUR_AT + 120, 60) == [(1, 16, 60), (7, 7, 7)]
 
 
-def test_an_hour_weighs_its_minutes_by_their_samples_and_keeps_the_extremes() -> None:
+def test_hour_rollup_weights_minutes_by_sample_count_and_keeps_extremes() -> None:
     full = chunk_of(samples(*({"a": 10} for _ in range(5)), {"a": 100}))
     short = chunk_of(samples({"a": 0}, at=HOUR_AT + 1800))
     rows = [roll([full], HOUR_AT, MINUTE), roll([short], HOUR_AT + 1800, MINUTE)]
     hour = roll([row for row in rows if row is not None], HOUR_AT, HOUR)
     assert hour is not None
     assert hour.counts == [7]
-    # 150 over seven samples is 21.4; the first minute's mean of 25 is whole already
+    # The mean is 150 / 7 samples = 21.4. The first minute's mean is exactly 25, so it adds no rounding error.
     assert band([hour], "a", HOUR_AT, HOUR_AT + 3600, 3600) == [(0, 21, 100)]
 
 
-def test_nothing_makes_no_row() -> None:
+def test_rollup_without_samples_produces_no_row() -> None:
     assert roll([], HOUR_AT, MINUTE) is None
     assert roll([chunk_of(samples({"a": 1}))], HOUR_AT + 3600, HOUR) is None
 
 
-def test_a_chart_has_gaps_where_there_was_nothing() -> None:
+def test_chart_has_gaps_where_samples_are_missing() -> None:
     chunks = [chunk_of(samples({"a": 1})), chunk_of(samples({"a": 3}, at=HOUR_AT + 30))]
     assert band(chunks, "a", HOUR_AT, HOUR_AT + 40, 10) == [(1, 1, 1), (None,) * 3, (None,) * 3, (3, 3, 3)]
 
 
-def test_two_records_of_one_moment_are_one_slot() -> None:
-    """After a clock that was set back."""
+def test_samples_with_the_same_timestamp_share_one_chart_slot() -> None:
+    """Duplicate timestamps occur after the clock is set back."""
     chunks = [chunk_of(samples({"a": 1})), chunk_of(samples({"a": 3}))]
     assert band(chunks, "a", HOUR_AT, HOUR_AT + 10, 10) == [(1, 2, 3)]
 
@@ -209,9 +209,7 @@ def test_two_records_of_one_moment_are_one_slot() -> None:
     st.lists(st.tuples(st.integers(0, 3599), st.integers(-(2**31) + 1, 2**31 - 1)), min_size=1, max_size=60),
     st.sampled_from([60, 600, 3600]),
 )
-def test_rolled_up_or_not_a_chart_shows_the_same_extremes_and_nearly_the_same_means(
-    taken: list[tuple[int, int]], step: int
-) -> None:
+def test_rollup_preserves_chart_extremes_and_approximates_means(taken: list[tuple[int, int]], step: int) -> None:
     sampler = Sampler()
     raw = [chunk_of([sampler.take("a", HOUR_AT + at, {"x": value})]) for at, value in taken]
     rows = [roll(raw, HOUR_AT + start, MINUTE) for start in range(0, 3600, 600)]
@@ -224,7 +222,7 @@ def test_rolled_up_or_not_a_chart_shows_the_same_extremes_and_nearly_the_same_me
         assert mean is None or abs(mean - middle) <= 1
 
 
-# --- what is shown ----------------------------------------------------------------------------------------------------
+# --- Charts ----------------------------------------------------------------------------------------------------------
 
 
 def told(peer: str, used: str = "overlay", relay: Relay = Relay.DIRECT, rtt: float = 0.01) -> tuple[Report, Any]:
@@ -237,7 +235,7 @@ def chunk(*each: tuple[Report, Any], at: int = HOUR_AT) -> Chunk:
     return chunk_of(samples(*(figures(*one) for one in each), at=at))
 
 
-def test_a_nodes_columns_have_units_and_no_links_unless_asked_for() -> None:
+def test_node_history_has_units_and_includes_links_only_on_request() -> None:
     chunks = [chunk(told("b"), told("b"))]
     plain = charts.node_history(chunks, "a", HOUR_AT - 60, HOUR_AT + 60, 10, links=False)
     assert plain.at == [HOUR_AT, HOUR_AT + 10], "what is empty before and after is left out"
@@ -257,7 +255,7 @@ def test_a_nodes_columns_have_units_and_no_links_unless_asked_for() -> None:
     assert [column.metric for column in some.columns] == [column.metric for column in plain.columns]
 
 
-def test_a_pair_has_both_ends_and_the_shares_of_time() -> None:
+def test_pair_history_has_both_ends_and_time_share_per_transport() -> None:
     a = chunk(told("b"), told("b", relay=Relay.DERP), told("b", used="backup"), told("b", relay=Relay.IDLE))
     b = chunk(told("a", rtt=0.03), at=HOUR_AT + 50)
     found = charts.pair_history([("a", [a]), ("b", [b])], HOUR_AT, HOUR_AT + 3600, 10)
@@ -272,14 +270,14 @@ def test_a_pair_has_both_ends_and_the_shares_of_time() -> None:
     assert second.paths[1].rtt_s.high == [None] * 5 + [0.03]
 
 
-def test_a_pair_of_which_nothing_is_known() -> None:
+def test_pair_history_is_empty_without_samples() -> None:
     found = charts.pair_history([("a", []), ("b", [])], HOUR_AT, HOUR_AT + 3600, 10)
     assert found.at == []
     assert found.ends[0].paths == []
     assert found.ends[0].shares.direct is None
 
 
-def test_other_pairs_and_figures_of_a_later_version_are_left_out() -> None:
+def test_history_omits_other_pairs_and_unknown_metrics() -> None:
     strange = chunk_of(samples({"load": 40, "quarks": 3, "rtt:b:overlay": 5, "rtt:bb:overlay": 7, "direct:bb": 1}))
     node = charts.node_history([strange], "a", HOUR_AT, HOUR_AT + 10, 10, links=True)
     assert [column.metric for column in node.columns] == ["load"]
@@ -288,10 +286,10 @@ def test_other_pairs_and_figures_of_a_later_version_are_left_out() -> None:
     assert pair.ends[0].shares.direct is None
 
 
-# --- sparklines -------------------------------------------------------------------------------------------------------
+# --- Sparklines ------------------------------------------------------------------------------------------------------
 
 
-def test_a_sparkline_is_the_last_hour() -> None:
+def test_sparkline_shows_only_the_last_hour() -> None:
     spark = charts.Spark()
     slot = HOUR_AT // charts.SPARK_S
     for at in range(HOUR_AT - 7200, HOUR_AT, 10):
@@ -303,7 +301,7 @@ def test_a_sparkline_is_the_last_hour() -> None:
     assert spark.means(slot + 100) == [None] * 30
 
 
-def test_a_sparkline_over_a_gap_and_a_clock_that_was_set_back() -> None:
+def test_sparkline_handles_gaps_and_a_clock_set_back() -> None:
     spark = charts.Spark()
     slot = HOUR_AT // charts.SPARK_S
     spark.add(HOUR_AT, 5)

@@ -1,5 +1,8 @@
-"""Peers from the fleet's roster: an agent takes those that its own file has room for, and a controller names nobody who
-did not say so himself."""
+"""Tests how agents learn their peers from the fleet's roster.
+
+An agent accepts only members that its own settings allow, and the controller lists only nodes that signed their own
+card.
+"""
 
 from __future__ import annotations
 
@@ -45,18 +48,18 @@ def said(*members: Member, epoch: int = 1, generation: int = 1) -> messages.Rost
     return messages.Roster(v=1, fleet="home", node="tokyo", epoch=epoch, generation=generation, members=members)
 
 
-def test_a_member_becomes_a_peer_beside_those_of_the_file() -> None:
+def test_roster_member_is_added_to_the_configured_peers() -> None:
     joined = roster.join(TOKYO, said(BERLIN))
     berlin = Peer(name="berlin", addresses=(ip_address("10.99.0.3"),), via={"backup": (ip_address("10.88.0.3"),)})
     assert joined == (replace(TOKYO, peers=(*TOKYO.peers, berlin)), {})
 
 
-def test_without_its_table_a_file_names_all_peers() -> None:
+def test_roster_is_ignored_without_a_roster_table_in_settings() -> None:
     closed = replace(TOKYO, roster=None)
     assert roster.join(closed, said(BERLIN)) == (closed, {})
 
 
-def test_what_the_file_says_of_a_peer_and_of_itself_wins() -> None:
+def test_roster_cannot_override_configured_peers_or_the_node_itself() -> None:
     others = [replace(BERLIN, name=name, addresses=("10.99.0.77",)) for name in ("austin", "tokyo")]
     assert roster.join(TOKYO, said(*others)) == (TOKYO, {})
 
@@ -76,25 +79,25 @@ def test_what_the_file_says_of_a_peer_and_of_itself_wins() -> None:
         ({"paths": {"lte": ()}}, "none of the paths overlay, backup"),
     ],
 )
-def test_a_member_that_does_not_fit_is_no_peer(changes: dict[str, Any], why: str) -> None:
+def test_invalid_roster_member_is_refused_with_a_reason(changes: dict[str, Any], why: str) -> None:
     joined = roster.join(TOKYO, said(replace(BERLIN, **changes)))
     assert joined.config == TOKYO
     assert why in joined.refused["berlin"]
 
 
-def test_an_address_on_a_path_counts_inside_that_path_alone() -> None:
+def test_member_path_address_must_be_inside_the_path_networks() -> None:
     stray = replace(BERLIN, paths={"backup": ("203.0.113.9", "10.88.0.3", "10.88.0.4")})
     *_, peer = roster.join(TOKYO, said(stray)).config.peers
     assert (peer.via, peer.paths) == ({"backup": (ip_address("10.88.0.3"),)}, ("backup",))
 
 
-def test_of_two_members_with_one_address_one_is_a_peer() -> None:
+def test_second_member_with_the_same_address_is_refused() -> None:
     joined = roster.join(TOKYO, said(replace(BERLIN, name="cairo"), BERLIN))
     assert [peer.name for peer in joined.config.peers] == ["austin", "berlin"]
     assert "10.99.0.3/32 of berlin" in joined.refused["cairo"]
 
 
-def test_there_are_no_more_links_than_a_report_has_room_for() -> None:
+def test_roster_peers_are_capped_at_the_report_link_limit() -> None:
     many = [
         replace(BERLIN, name=f"n{index:03}", addresses=(f"192.168.9.{index}",), paths={"overlay": (), "backup": ()})
         for index in range(100)
@@ -104,7 +107,7 @@ def test_there_are_no_more_links_than_a_report_has_room_for() -> None:
     assert len(joined.refused) == 1 + 100 - MAX_LINKS // 2
 
 
-def test_a_node_tells_its_addresses_inside_its_own_paths() -> None:
+def test_node_advertises_path_and_lan_addresses_but_not_container_ones() -> None:
     machine = [
         ("tailscale0", "100.64.0.1/32"),
         ("wg0", "10.88.0.1/24"),
@@ -126,7 +129,7 @@ def test_a_node_tells_its_addresses_inside_its_own_paths() -> None:
     )
 
 
-# --- WireGuard's peers -----------------------------------------------------------------------------------------------
+# --- WireGuard peers -------------------------------------------------------------------------------------------------
 
 
 def networks(*texts: str) -> frozenset[Any]:
@@ -144,7 +147,7 @@ def changes(there, before=(), *, members=(WITH_KEY,), in_file=()):
 
 
 @pytest.mark.parametrize("key", ["not a key", "B" * 43 + "=", KEY_3 + "\n"])
-def test_a_peer_of_the_roster_has_a_tunnel_and_one_of_the_file_has_its_own(key) -> None:
+def test_roster_adds_tunnels_only_for_new_peers_with_valid_keys(key) -> None:
     members = [
         WITH_KEY,
         replace(BERLIN, name="austin", addresses=("10.99.0.2",), tunnels={"backup": Tunnel(key=KEY_2)}),
@@ -162,46 +165,46 @@ def test_a_tunnel_address_or_key_belongs_to_one_peer(differs, why) -> None:
     assert f"{why} berlin" in roster.join(TOKYO, said(WITH_KEY, rival)).refused["cairo"]
 
 
-def test_what_is_missing_is_made_and_what_is_there_stays() -> None:
+def test_missing_or_outdated_wireguard_peer_is_updated() -> None:
     assert changes({}) == [Change(KEY_1, *B)]
     assert changes({KEY_1: PeerState(*B)}, [KEY_1]) == []
     assert changes({KEY_1: PeerState(networks("10.88.0.9/32"))}, [KEY_1]) == [Change(KEY_1, *B)]
     assert changes({KEY_1: PeerState(B.allowed)}, [KEY_1]) == [Change(KEY_1, keepalive_s=25)]
 
 
-def test_only_our_own_peer_goes_when_its_member_leaves() -> None:
+def test_only_wireguard_peers_created_by_vagus_are_removed() -> None:
     there = {KEY_1: PeerState(*B), KEY_2: PeerState(networks("10.88.0.4/32"))}
     assert changes(there, [KEY_1, KEY_3], members=()) == [Change(KEY_1, remove=True)]
 
 
-def test_a_member_that_moves_into_the_file_keeps_its_wireguard_peer() -> None:
+def test_member_moved_into_the_settings_file_keeps_its_wireguard_peer() -> None:
     there = {KEY_1: PeerState(*B), KEY_2: PeerState()}
     assert changes(there, [KEY_1, KEY_2], members=[BERLIN], in_file=["berlin"]) == [Change(KEY_2, remove=True)]
 
 
-def test_a_peer_whose_key_the_file_names_is_adopted() -> None:
+def test_wireguard_peer_is_adopted_when_settings_file_names_its_key() -> None:
     assert changes({KEY_1: PeerState()}, in_file=["berlin"]) == [Change(KEY_1, *B)]
 
 
-def test_our_peers_on_our_interface_are_recognised_without_the_record() -> None:
+def test_own_wireguard_peers_are_recognised_without_saved_state() -> None:
     path = replace(TOKYO.paths[1], tunnel=OwnTunnel(addresses=(), key_file="/k"))
     known = roster.join(TOKYO, said(WITH_KEY)).config.peers
     for more, owned in (("248.3.0.0/16", {KEY_1}), ("192.168.7.0/24", set())):
         assert peers.owned((), known, (), path, {KEY_1: PeerState(B.allowed | networks(more))}) == owned
 
 
-def test_a_tunnel_that_restarts_stays_on_the_card() -> None:
+def test_node_keeps_advertising_its_tunnel_while_it_restarts() -> None:
     assert roster.with_known_tunnels(replace(BERLIN, paths={"overlay": (), "backup": ()}), WITH_KEY) == WITH_KEY
     rekeyed = replace(BERLIN, tunnels={"backup": Tunnel(key=KEY_2)})
     assert roster.with_known_tunnels(rekeyed, WITH_KEY) == rekeyed
 
 
-def test_a_peer_that_somebody_else_made_keeps_all_that_it_has() -> None:
+def test_foreign_wireguard_peer_keeps_its_allowed_ips() -> None:
     assert changes({KEY_1: PeerState(networks("10.0.0.0/8"))}) == []
     assert changes({KEY_2: PeerState(networks("10.99.0.3/32"))}) == [Change(KEY_1, networks("10.88.0.3/32"), 25)]
 
 
-# --- the controller --------------------------------------------------------------------------------------------------
+# --- The controller's side -------------------------------------------------------------------------------------------
 
 
 def card(node: str, address: str = "", epoch: int = 0, by: str = "") -> str:
@@ -227,7 +230,7 @@ def names(outbox: Outbox, node: str) -> list[str]:
     return [] if found is None else [member.name for member in found.members]
 
 
-def test_each_node_with_a_card_hears_of_all_that_have_one() -> None:
+def test_roster_lists_and_reaches_every_node_with_a_signed_card() -> None:
     floor = Floor()
     show(floor, "a", card("a"))
     floor.run(1)
@@ -240,7 +243,7 @@ def test_each_node_with_a_card_hears_of_all_that_have_one() -> None:
     assert floor.outbox.published.count(topics.roster("test", "a")) == before
 
 
-def test_nobody_speaks_for_another_node() -> None:
+def test_card_signed_or_sent_by_another_node_is_ignored() -> None:
     floor = Floor()
     show(floor, "a", card("a"))
     show(floor, "b", card("b", by="a"))
@@ -258,13 +261,13 @@ def test_an_address_stays_with_the_node_that_had_it_first() -> None:
     assert names(floor.outbox, "b") == ["b"]
 
 
-def test_a_node_that_is_away_stays_a_member_when_another_controller_leads() -> None:
+def test_offline_node_stays_in_roster_after_leader_change() -> None:
     floor = Floor()
     show(floor, "a", card("a"))
     show(floor, "b", card("b"))
     floor.run(1)
     epoch = floor.brain.leadership.epoch
-    # It knows what the broker retains; of b that is a last will by now.
+    # The new controller knows only the broker's retained messages, which for b is its last will by now.
     floor.start(session="s2")
     show(floor, "a", card("a"))
     floor.run(10)
@@ -274,7 +277,7 @@ def test_a_node_that_is_away_stays_a_member_when_another_controller_leads() -> N
     assert found.epoch == floor.brain.leadership.epoch > epoch
 
 
-def test_a_node_that_took_a_newer_roster_is_told_under_a_newer_epoch() -> None:
+def test_controller_raises_its_epoch_above_a_node_with_newer_roster() -> None:
     floor = Floor()
     show(floor, "a", card("a", epoch=40))
     floor.run(1)
@@ -283,7 +286,7 @@ def test_a_node_that_took_a_newer_roster_is_told_under_a_newer_epoch() -> None:
     assert found.epoch > 40
 
 
-def test_a_roster_is_for_one_node_and_signed() -> None:
+def test_roster_is_signed_and_valid_for_one_node_only() -> None:
     payload = seal_roster(said(BERLIN), node_key(KEY, "tokyo"))
     assert open_roster(payload, node_key(KEY, "tokyo"), "home", "tokyo") == said(BERLIN)
     assert isinstance(open_roster(payload, node_key(KEY, "austin"), "home", "austin"), Rejected)

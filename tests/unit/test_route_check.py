@@ -1,4 +1,4 @@
-"""When traffic counts as lost although the path's probes pass."""
+"""Tests when traffic on the kernel's route counts as lost although the path's own probes pass."""
 
 from __future__ import annotations
 
@@ -14,7 +14,10 @@ from vagus_agent.core.route_check import RouteChecks
 
 
 def play(passes: Callable[[bool, float], bool], seconds: int, every_s: float = 0.25) -> tuple[list[float], int]:
-    """The moments at which traffic counts as lost, and the number of probes. `passes(pinned, now)`."""
+    """Return the times at which traffic counts as lost, and the number of probes sent.
+
+    `passes(pinned, now)` decides whether a probe is answered.
+    """
     checks, carriers = RouteChecks(), {"b": Link("b", "overlay", every_s, Probe(), 0.0, [])}
     now, lost, numbers = 0.0, [], count()
     while now < seconds:
@@ -29,21 +32,21 @@ def play(passes: Callable[[bool, float], bool], seconds: int, every_s: float = 0
     return lost, next(numbers)
 
 
-def test_a_diversion_is_found_and_ends_with_the_first_reply() -> None:
+def test_diverted_traffic_is_detected_and_clears_on_first_reply() -> None:
     lost, _ = play(lambda pinned, now: pinned or not 15 < now < 60, 100)
     assert (lost[0], lost[-1]) == (26, 58)
 
 
 @pytest.mark.parametrize("loss", [0.1, 0.5, 0.9, 1.0])
-def test_loss_is_no_diversion(loss: float) -> None:
+def test_packet_loss_is_not_mistaken_for_diverted_traffic(loss: float) -> None:
     dice = random.Random(1)
     assert not play(lambda *_: dice.random() >= loss, 20_000)[0]
 
 
-def test_short_gaps_do_not_add_up() -> None:
+def test_repeated_short_gaps_do_not_count_as_diverted_traffic() -> None:
     assert not play(lambda pinned, now: pinned or now % 14 >= 4, 1000)[0]
 
 
 @pytest.mark.parametrize(("every_s", "probes"), [(0.25, 360), (18.0, 12)])
-def test_the_cost_of_a_calm_hour(every_s: float, probes: int) -> None:
+def test_route_check_sends_few_probes_per_healthy_hour(every_s: float, probes: int) -> None:
     assert play(lambda *_: True, 3600, every_s) == ([], probes)

@@ -1,4 +1,4 @@
-"""sd_notify over real sockets: what systemd would read, and that nothing ever raises."""
+"""Tests the sd_notify messages that systemd receives over real sockets, and that sending never raises."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ from vagus_runtime.sdnotify import Notifier
 
 @pytest.fixture(params=["path", "abstract"])
 def systemd(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[str, socket.socket]]:
-    """(NOTIFY_SOCKET, the socket that systemd reads)."""
+    """Yield the value for `NOTIFY_SOCKET` and the socket that systemd would read."""
     name = str(tmp_path / "notify") if request.param == "path" else f"@vagus-test-{secrets.token_hex(8)}"
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as reader:
         reader.bind(name.replace("@", "\0"))
         yield name, reader
 
 
-def test_each_word_is_a_datagram(systemd: tuple[str, socket.socket]) -> None:
+def test_each_systemd_notification_is_one_datagram(systemd: tuple[str, socket.socket]) -> None:
     address, reader = systemd
     notifier = Notifier({"NOTIFY_SOCKET": address})
     notifier.ready()
@@ -39,9 +39,9 @@ def test_each_word_is_a_datagram(systemd: tuple[str, socket.socket]) -> None:
     ]
 
 
-def test_a_queue_that_is_full_neither_blocks_nor_raises(systemd: tuple[str, socket.socket]) -> None:
+def test_full_notify_socket_neither_blocks_nor_raises(systemd: tuple[str, socket.socket]) -> None:
     notifier = Notifier({"NOTIFY_SOCKET": systemd[0]})
-    for _ in range(10_000):  # net.unix.max_dgram_qlen is 10 to 512
+    for _ in range(10_000):  # More than the socket can queue: net.unix.max_dgram_qlen is 10 to 512.
         notifier.watchdog()
 
 
@@ -61,7 +61,7 @@ def test_a_queue_that_is_full_neither_blocks_nor_raises(systemd: tuple[str, sock
 @pytest.mark.parametrize(
     "call", [Notifier.ready, Notifier.watchdog, Notifier.stopping, lambda notifier: notifier.status("\ud800\0")]
 )
-def test_without_systemd_nothing_happens(environ: dict[str, str], call: Callable[[Notifier], None]) -> None:
+def test_missing_or_invalid_notify_socket_is_ignored(environ: dict[str, str], call: Callable[[Notifier], None]) -> None:
     call(Notifier(environ))
 
 
@@ -81,6 +81,6 @@ def test_without_systemd_nothing_happens(environ: dict[str, str], call: Callable
     ],
     ids=str,
 )
-def test_the_watchdog_is_fed_twice_as_often_as_systemd_looks(environ: dict[str, str], expected: float | None) -> None:
+def test_watchdog_interval_is_half_the_systemd_timeout(environ: dict[str, str], expected: float | None) -> None:
     ours = {name: value.replace("ours", str(os.getpid())) for name, value in environ.items()}
     assert Notifier(ours).watchdog_interval_s == expected

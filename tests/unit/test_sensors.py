@@ -1,4 +1,4 @@
-"""A sensor of the metric registry reaches Prometheus, Home Assistant and vagusctl."""
+"""Tests that a sensor in the metric registry appears in Prometheus, Home Assistant and `vagusctl`."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from vagus_controller.views.home_assistant import retained
 FLEET = with_sensors(OSAKA, nvme_temperature=41.87, fan_speed=2940.0)
 
 
-def test_prometheus_has_a_series_for_the_node_that_has_it() -> None:
+def test_prometheus_exports_sensor_only_for_nodes_that_have_it() -> None:
     lines = exposition(FLEET, 0, 0).decode().splitlines()
     assert [line for line in lines if line.startswith(("vagus_node_nvme", "vagus_node_fan"))] == [
         'vagus_node_nvme_temperature_celsius{node="pi-osaka",site="osaka"} 41.9',
@@ -25,7 +25,7 @@ def test_prometheus_has_a_series_for_the_node_that_has_it() -> None:
     ]
 
 
-def test_home_assistant_gets_an_entity_that_stays_without_a_reading() -> None:
+def test_home_assistant_sensor_entity_remains_when_its_reading_is_missing() -> None:
     found, without = retained(FLEET, "ha"), retained(calm(), "ha")
     fan, nvme = (json.loads(found[topic]) for topic in sorted(found.keys() - without.keys()))
     assert (nvme["device_class"], nvme["unit_of_measurement"]) == ("temperature", "°C")
@@ -35,7 +35,7 @@ def test_home_assistant_gets_an_entity_that_stays_without_a_reading() -> None:
     assert retained(calm(), "ha", found).keys() == found.keys()
 
 
-def test_vagusctl_has_a_column_once_a_node_has_it() -> None:
+def test_vagusctl_shows_sensor_column_only_if_a_node_reports_it() -> None:
     def shown(fleet) -> str:
         console = Console(file=io.StringIO(), width=200)
         tables.nodes(console, fleet.nodes)
@@ -45,5 +45,5 @@ def test_vagusctl_has_a_column_once_a_node_has_it() -> None:
     assert "fan" not in shown(calm()).lower()
 
 
-def test_a_stored_threshold_names_no_sensor_that_an_earlier_release_would_refuse() -> None:
+def test_stored_threshold_omits_unset_sensors_for_older_releases() -> None:
     assert msgspec.to_builtins(Threshold(disk_used=0.9)) == {"disk_used": 0.9}

@@ -1,4 +1,6 @@
-"""What people set without the settings file: versions, what the file wins, and what is on disk."""
+"""Tests settings that operators change at run time: their versions, their storage, and the precedence of the settings
+file.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +33,7 @@ def add(kept: SettingsKeeper, window: Window) -> int:
     return made.id
 
 
-def test_a_window_counts_at_once_and_after_a_restart(tmp_path: Path) -> None:
+def test_added_window_applies_immediately_and_survives_a_restart(tmp_path: Path) -> None:
     applied: list[Config] = []
     ledger: list[Any] = []
     kept = keeper(tmp_path, lambda *line: ledger.append(line), apply=applied.append)
@@ -44,21 +46,21 @@ def test_a_window_counts_at_once_and_after_a_restart(tmp_path: Path) -> None:
     assert stat.S_IMODE((tmp_path / FILE).stat().st_mode) == 0o600
 
 
-def test_what_the_file_has_is_the_files(tmp_path: Path) -> None:
+def test_window_in_settings_file_takes_precedence_over_added_one(tmp_path: Path) -> None:
     filed = replace(FILED, failover=Failover(windows=(SUNDAY,)))
     kept = keeper(tmp_path, filed=filed)
     with pytest.raises(Refused, match="a window sun 02:00-04:00"):
         add(kept, SUNDAY)
     number = add(kept, TOKYO)
     assert [(each.at, each.id) for each in kept.windows()] == [(SUNDAY.at, None), (TOKYO.at, number)]
-    # The file takes it over, and gives it back.
+    # The window belongs to the settings file while the file lists it, and is editable again afterwards.
     kept.reread(replace(FILED, failover=Failover(windows=(TOKYO,))))
     assert [(each.at, each.id) for each in kept.windows()] == [(TOKYO.at, None)]
     kept.reread(FILED)
     assert [(each.at, each.id) for each in kept.windows()] == [(TOKYO.at, number)]
 
 
-def test_every_change_can_be_undone_and_that_too(tmp_path: Path) -> None:
+def test_any_settings_version_can_be_restored_including_after_undo(tmp_path: Path) -> None:
     kept = keeper(tmp_path)
     first, second = add(kept, SUNDAY), add(kept, TOKYO)
     assert (first, second) == (1, 2)
@@ -78,7 +80,7 @@ def test_every_change_can_be_undone_and_that_too(tmp_path: Path) -> None:
         asyncio.run(kept.restore(99, who="ines"))
 
 
-def test_two_at_once_both_count(tmp_path: Path) -> None:
+def test_concurrent_settings_changes_are_both_applied(tmp_path: Path) -> None:
     kept = keeper(tmp_path)
 
     async def both() -> None:
@@ -88,7 +90,7 @@ def test_two_at_once_both_count(tmp_path: Path) -> None:
     assert set(kept.config.failover.windows) == {SUNDAY, TOKYO}
 
 
-def test_old_versions_go(tmp_path: Path) -> None:
+def test_only_the_last_50_settings_versions_are_kept(tmp_path: Path) -> None:
     kept = keeper(tmp_path)
     for hour in range(60):
         add(kept, replace(SUNDAY, at=f"sun 00:{hour:02}-04:00"))
@@ -96,7 +98,7 @@ def test_old_versions_go(tmp_path: Path) -> None:
     assert len(kept.config.failover.windows) == 60
 
 
-def test_a_damaged_file_is_told_and_left_alone(tmp_path: Path) -> None:
+def test_damaged_stored_settings_are_reported_and_not_overwritten(tmp_path: Path) -> None:
     add(keeper(tmp_path), SUNDAY)
     (tmp_path / FILE).write_text("{")
     kept = keeper(tmp_path)
@@ -108,7 +110,7 @@ def test_a_damaged_file_is_told_and_left_alone(tmp_path: Path) -> None:
     assert (tmp_path / FILE).read_text() == "{"
 
 
-def test_what_cannot_be_written_does_not_count(tmp_path: Path) -> None:
+def test_settings_change_that_cannot_be_saved_is_not_applied(tmp_path: Path) -> None:
     kept = keeper(tmp_path / "gone")
     with pytest.raises(Unsaved, match="nothing was changed"):
         add(kept, SUNDAY)
@@ -116,7 +118,7 @@ def test_what_cannot_be_written_does_not_count(tmp_path: Path) -> None:
     assert kept.versions == ()
 
 
-def test_after_a_rollback_the_newer_file_waits(tmp_path: Path) -> None:
+def test_settings_stored_by_newer_release_are_preserved_after_rollback(tmp_path: Path) -> None:
     newer = json.dumps({"v": 2, "kept": "in another way"})
     (tmp_path / FILE).write_text(newer)
     (tmp_path / FILE).chmod(0o600)
@@ -128,7 +130,7 @@ def test_after_a_rollback_the_newer_file_waits(tmp_path: Path) -> None:
     assert keeper(tmp_path).config.failover.windows == (SUNDAY,)
 
 
-def test_a_url_is_kept_as_long_as_it_can_be_restored(tmp_path: Path) -> None:
+def test_channel_url_file_is_kept_while_any_version_needs_it(tmp_path: Path) -> None:
     kept = keeper(tmp_path)
     asyncio.run(kept.add_channel(Channel(name="ops", url="json://127.0.0.1:9/x"), who="ines"))
     (file,) = (tmp_path / URLS).iterdir()
@@ -151,7 +153,7 @@ def test_a_url_is_kept_as_long_as_it_can_be_restored(tmp_path: Path) -> None:
     assert not file.exists()
 
 
-def test_the_windows_of_whoever_leads_are_ours(tmp_path: Path) -> None:
+def test_standby_follows_leader_windows_and_refuses_own_changes(tmp_path: Path) -> None:
     leading, second = tmp_path / "a", tmp_path / "b"
     for directory in (leading, second):
         directory.mkdir()
@@ -168,11 +170,11 @@ def test_the_windows_of_whoever_leads_are_ours(tmp_path: Path) -> None:
     assert keeper(second).config.failover.windows == (TOKYO,)
     asyncio.run(standby.follow("brain-1", leader.window_orders))
     assert [each.what for each in standby.versions] == [f"{wording.WINDOWS_OF} brain-1"]
-    # It leads now.
+    # The former standby is now the leader.
     assert add(keeper(second), SUNDAY) == 3
 
 
-def test_an_earlier_life_of_ours_knows_no_better_than_our_disk(tmp_path: Path) -> None:
+def test_own_retained_windows_are_used_only_if_disk_is_empty(tmp_path: Path) -> None:
     kept = keeper(tmp_path)
     orders = (WindowOrder(id=1, at=SUNDAY.at, reason=SUNDAY.reason),)
     asyncio.run(kept.follow(FILED.name, orders))
@@ -182,7 +184,7 @@ def test_an_earlier_life_of_ours_knows_no_better_than_our_disk(tmp_path: Path) -
     assert kept.config.failover.windows == ()
 
 
-def test_thresholds_match_any_spelling_and_two_spellings_get_a_warning() -> None:
+def test_threshold_site_names_ignore_case_and_duplicates_warn() -> None:
     both = tuple(
         Threshold(scope="site", target=name, disk_used=used) for name, used in (("tokyo", 0.8), ("TOKYO ", 0.9))
     )

@@ -1,4 +1,4 @@
-"""When the observer is the one in trouble: nothing is told, and nothing is done."""
+"""Tests that problems of the controller itself cause no node incidents and no moves."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def quiet(world: IncidentWorld) -> None:
 
 
 def deaf(world: IncidentWorld, seconds: float) -> None:
-    """The controller hears nobody for so long, and knows it."""
+    """Disconnect the controller from its broker for `seconds`."""
     world.fleet.on_session(False, world.now, "the broker closed the connection")
     world.mute = set(world.names)
     world.run(seconds)
@@ -28,14 +28,14 @@ def deaf(world: IncidentWorld, seconds: float) -> None:
 
 
 @pytest.mark.parametrize("seconds", [1.0, 5.0, 20.0])
-def test_a_broker_that_restarts(seconds: float) -> None:
+def test_broker_restart_causes_no_incident_or_move(seconds: float) -> None:
     world = IncidentWorld(CITIES, members=MEMBERS)
     deaf(world, seconds)
     world.run(60.0)
     quiet(world)
 
 
-def test_agents_that_come_back_one_after_the_other() -> None:
+def test_agents_reconnecting_one_by_one_cause_no_incident() -> None:
     world = IncidentWorld(CITIES, members=MEMBERS)
     deaf(world, 5.0)
     world.mute = set(world.names)
@@ -46,7 +46,7 @@ def test_agents_that_come_back_one_after_the_other() -> None:
     quiet(world)
 
 
-def test_a_controller_that_restarts() -> None:
+def test_controller_restart_causes_no_incident_or_move() -> None:
     world = IncidentWorld(CITIES, members=MEMBERS)
     world.restart()
     world.run(60.0)
@@ -54,8 +54,8 @@ def test_a_controller_that_restarts() -> None:
 
 
 @pytest.mark.parametrize("seconds", [10.0, 3600.0, 86_400.0])
-def test_a_laptop_that_sleeps(seconds: float) -> None:
-    """Its monotonic clock goes on, as on some systems; what it hears first was said while it slept."""
+def test_suspended_controller_host_causes_no_incident_or_move(seconds: float) -> None:
+    """On some systems the monotonic clock keeps running during suspend, so all reports look old on wake-up."""
     world = IncidentWorld(CITIES, members=MEMBERS)
     world.world.pass_time(seconds)
     world.fleet.on_sleep(seconds, world.now)
@@ -64,7 +64,7 @@ def test_a_laptop_that_sleeps(seconds: float) -> None:
 
 
 @pytest.mark.parametrize("step", [-86_400.0, -30.0, 30.0, 86_400.0 * 365])
-def test_a_wall_clock_that_jumps(step: float) -> None:
+def test_wall_clock_jump_affects_neither_incidents_nor_durations(step: float) -> None:
     world = IncidentWorld(CITIES, members=MEMBERS)
     world.incidents.tick(world.now, 1_900_000_000.0 + step)
     world.run(60.0)
@@ -74,7 +74,7 @@ def test_a_wall_clock_that_jumps(step: float) -> None:
     assert world.the_one().duration_s < 60.0, "durations are of the monotonic clock"
 
 
-def test_a_blind_controller_says_that_and_nothing_else() -> None:
+def test_controller_hearing_no_node_reports_only_its_own_problem() -> None:
     world = IncidentWorld(CITIES, members=MEMBERS)
     world.mute = set(world.names)
     world.run(120.0)
@@ -87,7 +87,7 @@ def test_a_blind_controller_says_that_and_nothing_else() -> None:
 
 @settings(max_examples=examples(45))
 @given(st.lists(st.tuples(st.sampled_from(("deaf", "restart", "sleep", "run")), st.floats(0.5, 25.0)), max_size=5))
-def test_whatever_happens_to_the_observer_alone(story: list[tuple[str, float]]) -> None:
+def test_controller_side_faults_never_open_node_incidents(story: list[tuple[str, float]]) -> None:
     world = IncidentWorld(CITIES, members=MEMBERS)
     for what, seconds in story:
         if what == "deaf":

@@ -1,4 +1,4 @@
-"""The picture that a stream begins with is what everybody was told, and says how long ago that was."""
+"""Tests that a new stream's first snapshot matches the updates already sent, and states how old each part is."""
 
 from __future__ import annotations
 
@@ -25,11 +25,11 @@ def whole(snapshot_cache: SnapshotCache, fleet: FleetView, now: float) -> FleetV
 
 
 @given(st.lists(fleets(), min_size=1, max_size=5))
-def test_it_is_the_fleet_as_it_was_told(story: list[FleetView]) -> None:
+def test_cached_snapshot_matches_the_streamed_fleet_state(story: list[FleetView]) -> None:
     deltas, snapshot_cache = Deltas(), SnapshotCache()
     now = 0.0
     for fleet in story:
-        # Late enough that nothing waits; and what a look leaves out is the rest.
+        # Advance past all rate limits. `rest` then returns the changes that `look` left out.
         now += 10.0
         for change in (deltas.look(Whole(fleet), now), deltas.rest(Whole(fleet), now, 10_000)):
             if change is not None:
@@ -43,7 +43,7 @@ def test_it_is_the_fleet_as_it_was_told(story: list[FleetView]) -> None:
     assert young == decoded(replace(story[-1], nodes=tuple(map(lean, story[-1].nodes))))
 
 
-def test_each_part_says_how_old_it_is() -> None:
+def test_each_cached_node_and_pair_reports_its_age() -> None:
     calm, snapshot_cache = samples.calm(), SnapshotCache()
     head = replace(calm, nodes=(), pairs=())
     snapshot_cache.take(FleetChange(head=head, nodes=calm.nodes, pairs=calm.pairs), 100.0)
@@ -53,7 +53,7 @@ def test_each_part_says_how_old_it_is() -> None:
     assert [pair.drawn_s for pair in shown.pairs] == [3.25, *[10.5] * (len(calm.pairs) - 1)]
 
 
-def test_a_change_reads_the_same_encoded() -> None:
+def test_pre_encoded_fleet_change_decodes_to_the_same_value() -> None:
     bad = samples.bad_hour()
     change = FleetChange(head=replace(bad, nodes=(), pairs=()), nodes=bad.nodes, pairs=bad.pairs, gone_nodes=("x",))
     told = SnapshotCache().take(change, 1.0)

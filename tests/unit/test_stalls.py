@@ -1,5 +1,8 @@
-"""Packets that are held and not lost: by a radio, a full uplink, a machine that stands still. All paths of a node share
-it, so none of them is down; and a path that really dies is found as soon as ever."""
+"""Tests network stalls, in which Wi-Fi, a full uplink or a frozen machine delays packets without losing them.
+
+A stall affects all paths of a node, so no path may be marked down. A path that really dies must still be detected in
+the usual time.
+"""
 
 from __future__ import annotations
 
@@ -15,14 +18,17 @@ from unit.link_world import DEGRADED, DOWN, SUSPECT, UP, Network
 from vagus_agent.core import reflex
 
 BOUND_S = 0.295
-# One path's packets go so much later than the other's when a radio lets them go.
+# When a stall ends, one path's packets are released this many seconds after the other's.
 SKEW_S = 0.02
 
 
 @dataclass
 class Radio(Network):
-    """`holds`: (node, "in" or "out") → from when until when it holds packets, of whatever path; `longer_s`: how much
-    longer the backup's way is than the overlay's `way_s`."""
+    """A network whose nodes can stall, as on Wi-Fi.
+
+    `holds` maps `(node, "in" or "out")` to the start and end of a stall on all paths. `way_s` is the overlay's one-way
+    delay, and `longer_s` is the backup's extra delay.
+    """
 
     holds: dict[tuple[str, str], tuple[float, float]] = field(default_factory=dict)
     last: str = "overlay"
@@ -40,7 +46,7 @@ class Radio(Network):
             since, until = self.holds.get(door, (0.0, 0.0))
             if since <= at < until:
                 at = until + (SKEW_S if path == self.last else 0.0)
-        # In the order in which they were sent, one after the other.
+        # A little jitter makes packets that are released together arrive one at a time.
         way_s = self.way_s + (self.longer_s if path == "backup" else 0.0)
         return at - self.now + way_s + self.random.uniform(0.0, 0.0005)
 
@@ -50,7 +56,7 @@ class Radio(Network):
             self.holds[node, way] = self.now, self.now + seconds
 
     def moves(self) -> list[str]:
-        """The pairs that an agent would move by itself, as it sees them now."""
+        """Return the pairs for which an agent would make a reflex move now."""
         found = []
         for node, prober in self.probers.items():
             for peer in self.nodes:
@@ -74,7 +80,7 @@ def radio(seed: int, longer_s: float = 0.0, way_s: float = 0.001) -> Radio:
 
 
 def cut_found_s(network: Radio) -> float:
-    """How long both ends take to find the overlay of a and b cut."""
+    """Cut the overlay between a and b, and return the seconds until both ends have detected it."""
     network.may_move = True
     network.changes.clear()
     cut = network.now
@@ -88,8 +94,8 @@ def cut_found_s(network: Radio) -> float:
 
 @settings(max_examples=examples(25))
 @given(seed=st.integers(0, 10_000), ways=st.sampled_from(["in", "out", "in out"]), both=st.booleans())
-def test_a_radio_that_holds_packets_moves_nothing(seed: int, ways: str, both: bool) -> None:
-    """For 100 to 600 ms, now and then 2 s, at one end or two."""
+def test_wifi_stalls_cause_no_move_and_do_not_slow_detection(seed: int, ways: str, both: bool) -> None:
+    """The stalls last 100 to 600 ms, occasionally 2 s, and hit one end or both."""
     network, rng = radio(seed), random.Random(seed)
     for _ in range(8):
         lasts_s = 2.0 if rng.random() < 0.15 else rng.uniform(0.1, 0.6)
@@ -109,7 +115,7 @@ def test_a_radio_that_holds_packets_moves_nothing(seed: int, ways: str, both: bo
     longer_s=st.sampled_from([-0.03, 0.0, 0.05]),
     lasts_s=st.floats(0.02, 2.0),
 )
-def test_nor_does_the_first_stall_of_a_flawless_link_between_continents(seed, ways, way_s, longer_s, lasts_s) -> None:
+def test_first_stall_on_clean_intercontinental_link_causes_no_move(seed, ways, way_s, longer_s, lasts_s) -> None:
     network = radio(seed, longer_s, way_s)
     network.run(4 + network.random.random())
     network.hold("a", lasts_s, ways)
@@ -117,7 +123,7 @@ def test_nor_does_the_first_stall_of_a_flawless_link_between_continents(seed, wa
     assert network.downs() == network.downs("backup") == []
 
 
-def test_nor_a_stall_whose_held_answers_make_the_shorter_backup_look_slow() -> None:
+def test_stall_that_delays_the_faster_backup_marks_no_link_down() -> None:
     network = Radio(("a", "b"), 1447, longer_s=-0.03, way_s=0.08)
     network.run(7.6389)
     network.hold("a", 0.2536, "out")
@@ -126,7 +132,7 @@ def test_nor_a_stall_whose_held_answers_make_the_shorter_backup_look_slow() -> N
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_the_alarmed_end_of_a_flawless_link_waits_for_no_round_trip_of_its_own(seed: int) -> None:
+def test_peer_alarm_saves_a_round_trip_on_a_clean_link(seed: int) -> None:
     network = radio(seed, way_s=0.14)
     network.run(5 + network.random.random())
     cut_found_s(network)
@@ -147,7 +153,7 @@ def test_one_lost_packet_on_a_flawless_link_moves_nothing(seed: int, longer_s: f
     assert network.downs() == []
 
 
-def test_a_distant_link_that_loses_packets_is_not_probed_without_end() -> None:
+def test_probe_rate_on_distant_lossy_link_stays_bounded() -> None:
     network = radio(0, way_s=0.14)
     network.may_move = True
     network.lost = lambda sender, to, path: path == "overlay" and network.random.random() < 0.2
@@ -159,7 +165,7 @@ def test_a_distant_link_that_loses_packets_is_not_probed_without_end() -> None:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_a_distant_link_that_held_packets_is_given_more_time_for_a_minute(seed: int) -> None:
+def test_distant_link_gets_longer_timeout_for_a_minute_after_stall(seed: int) -> None:
     def suspect_s(calm_s: float) -> float:
         network = radio(seed, way_s=0.08)
         network.hold("a", 0.5, "in out")
@@ -172,14 +178,14 @@ def test_a_distant_link_that_held_packets_is_given_more_time_for_a_minute(seed: 
 
 
 @pytest.mark.parametrize("seed", share(range(10)))
-def test_held_packets_are_counted_at_both_ends(seed: int) -> None:
+def test_network_stalls_are_counted_at_both_ends(seed: int) -> None:
     network = radio(seed)
     for seconds in (0.4, 0.3, 2.0, 0.5, 0.6):
         network.hold("a", seconds, "in out")
         network.run(seconds + 2.0)
     for node, peer in ("ab", "ba", "ac", "ca"):
         [held] = [each for each in network.probers[node].stalls(network.now) if each.peer == peer]
-        # Of 0.3 s, half may be over before anybody looks.
+        # The 0.3 s stall may be missed, because half of it can pass before the next probe.
         assert 3 <= held.count <= 5
         assert 1.7 < held.longest_s < 2.1
     assert [each.peer for each in network.probers["b"].stalls(network.now)] == ["a"]
@@ -187,7 +193,7 @@ def test_held_packets_are_counted_at_both_ends(seed: int) -> None:
     assert network.probers["a"].stalls(network.now) == ()
 
 
-def test_packets_that_are_lost_or_late_on_one_path_are_not_held() -> None:
+def test_packet_loss_or_single_path_delay_is_not_a_stall() -> None:
     network = radio(0)
     for _ in range(5):
         network.lost = lambda sender, to, path: "a" in (sender, to)
@@ -204,7 +210,7 @@ def test_packets_that_are_lost_or_late_on_one_path_are_not_held() -> None:
 
 
 @pytest.mark.parametrize("seed", share(range(20)))
-def test_an_answer_from_before_the_silence_is_no_proof(seed: int) -> None:
+def test_backup_reply_from_before_a_stall_does_not_justify_failover(seed: int) -> None:
     network = radio(seed, longer_s=0.06)
     network.run(2)
     for _ in range(8):
@@ -215,7 +221,7 @@ def test_an_answer_from_before_the_silence_is_no_proof(seed: int) -> None:
 
 @pytest.mark.parametrize("seed", share(range(5)))
 @pytest.mark.parametrize("seconds", [3.5, 8.0])
-def test_a_silence_of_all_paths_is_told_and_moves_nothing_when_it_ends(seed: int, seconds: float) -> None:
+def test_long_stall_on_all_paths_is_reported_but_causes_no_move(seed: int, seconds: float) -> None:
     network = radio(seed)
     network.hold("a", seconds, "in out")
     network.run(seconds - 0.05)
@@ -228,13 +234,13 @@ def test_a_silence_of_all_paths_is_told_and_moves_nothing_when_it_ends(seed: int
 
 @pytest.mark.parametrize("seed", share(range(10)))
 @pytest.mark.parametrize("seconds", [0.3, 2.0, 5.0])
-def test_a_path_that_dies_in_a_silence_of_all_is_found_when_it_ends(seed: int, seconds: float) -> None:
+def test_path_that_dies_during_a_stall_is_detected_afterwards(seed: int, seconds: float) -> None:
     network = radio(seed)
     network.hold("a", seconds, "in out")
     network.run(seconds / 2)
     network.may_move = True
     network.lost = lambda sender, to, path: path == "overlay" and {sender, to} == {"a", "b"}
-    # What was sent before the cut still comes.
+    # Packets sent before the cut still arrive.
     network.run(seconds / 2 + BOUND_S + 0.1)
     assert network.state("a", "b", "overlay") is network.state("b", "a", "overlay") is DOWN
     assert network.state("a", "b", "backup") is network.state("b", "a", "backup") is UP
@@ -243,8 +249,8 @@ def test_a_path_that_dies_in_a_silence_of_all_is_found_when_it_ends(seed: int, s
 
 @pytest.mark.parametrize("seed", share(range(5)))
 @pytest.mark.parametrize(("seconds", "downs"), [(0.7, 0), (5.0, 20)])
-def test_packets_that_all_paths_lose_for_a_while_move_nothing(seed: int, seconds: float, downs: int) -> None:
-    """As a radio does that changes its access point."""
+def test_temporary_loss_on_all_paths_causes_no_move(seed: int, seconds: float, downs: int) -> None:
+    """This happens when Wi-Fi roams to another access point."""
     network = radio(seed)
     for _ in range(5):
         network.lost = lambda sender, to, path: "a" in (sender, to)
@@ -255,15 +261,15 @@ def test_packets_that_all_paths_lose_for_a_while_move_nothing(seed: int, seconds
     assert len(network.downs()) == len(network.downs("backup")) == downs
 
 
-def test_a_backup_that_takes_longer_than_a_burst_is_proof_too() -> None:
+def test_dead_overlay_is_detected_even_with_a_slow_backup() -> None:
     network = radio(0, longer_s=0.15)
     network.run(10)
-    # its answer, and the wait for ours
+    # Also allow for the backup's round trip and the confirm wait.
     assert cut_found_s(network) <= BOUND_S + 0.3 + 0.08
 
 
 @pytest.mark.parametrize("seed", share(range(20)))
-def test_a_backup_that_loses_packets_is_proof_in_time(seed: int) -> None:
+def test_dead_overlay_is_detected_in_time_despite_lossy_backup(seed: int) -> None:
     network = radio(seed)
     network.may_move = True
     cut = network.now
@@ -274,7 +280,7 @@ def test_a_backup_that_loses_packets_is_proof_in_time(seed: int) -> None:
     assert max(first.values()) - cut <= BOUND_S + 0.1
 
 
-def test_a_peer_that_is_gone_is_down_on_all_paths() -> None:
+def test_unresponsive_peer_is_marked_down_on_all_paths() -> None:
     network = radio(0)
     network.stalled_until["b"] = network.now + 60
     network.run(2.9)

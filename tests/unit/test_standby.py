@@ -1,4 +1,4 @@
-"""A standby that an end knows an obstacle of: told before the day, and never moved to while it is not proven."""
+"""Tests a standby path with a known obstacle: it raises an early warning, and is never used while unproven."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ DROP = "Tailscale's firewall drops 100.64.0.2; set node attribute disable-linux-
 
 
 class Standby(Floor):
-    """Between a and b, the backup's `state` at both ends, and what a knows of it."""
+    """A fleet in which the backup between a and b has `state` at both ends, and node a reports `obstacle`."""
 
     state = LinkState.UP
     obstacle = ""
@@ -41,7 +41,7 @@ def summary(floor: Floor) -> tuple[str, Severity]:
     return view.summary, view.severity
 
 
-def test_an_unproven_standby_is_a_warning_before_the_day_and_all_is_not_well() -> None:
+def test_unproven_standby_is_a_warning_while_primary_still_works() -> None:
     floor = Standby()
     assert summary(floor)[1] is Severity.OK
     floor.state, floor.obstacle = LinkState.UNKNOWN, DROP
@@ -57,7 +57,7 @@ def test_an_unproven_standby_is_a_warning_before_the_day_and_all_is_not_well() -
     assert summary(floor)[1] is Severity.OK
 
 
-def test_with_the_first_path_dead_too_nothing_moves_and_the_ledger_says_host_setting_and_fix() -> None:
+def test_failover_to_unproven_standby_is_held_with_cause_and_fix() -> None:
     floor = Standby()
     floor.state, floor.obstacle = LinkState.DOWN, DROP
     floor.run(5)
@@ -68,7 +68,7 @@ def test_with_the_first_path_dead_too_nothing_moves_and_the_ledger_says_host_set
     assert f"backup {wording.NOT_PROVEN}, because a: {DROP} (" in floor.entries("hold", NAME)[-1].reason
 
 
-def test_packets_decide_a_proven_path_is_moved_to_whatever_is_said_of_it() -> None:
+def test_proven_standby_is_used_despite_a_reported_obstacle() -> None:
     floor = Standby()
     floor.obstacle = DROP
     floor.run(5)

@@ -1,4 +1,4 @@
-"""New links come up without a false alarm, and a restart during an outage still finds it quickly."""
+"""Tests that new links come up without a false alarm, and that a restarted agent still detects an outage quickly."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from vagus_agent.core.prober import Prober
 
 
 def start(network: Network, nodes: str = "ab", *, first: bool, carrier: str = "overlay") -> Network:
-    """New agents, at the slow pace of a pair without traffic."""
+    """Start new probers on `nodes`, at the slow probe rate of an idle pair."""
     for node in nodes:
         peer = "ab".replace(node, "")
         prober = Prober(config(node, (peer,)), KEY, ord(node), network.now, 0.0)
@@ -33,7 +33,7 @@ def fresh(**works_after_s: float) -> Network:
     [(10.7, 0), (0, 21.4), (15, 15), (25.4, 20), (20, 36)],
     ids=["two-handshakes", "four-through-a-relay", "late-peer", "late-peer-backup-first", "late-peer-slow-backup"],
 )
-def test_a_slow_start_is_no_outage(overlay: float, backup: float) -> None:
+def test_slow_tunnel_startup_is_not_reported_as_an_outage(overlay: float, backup: float) -> None:
     network = fresh(overlay=overlay, backup=backup)
     network.run(max(overlay, backup) + 2)
     assert DOWN not in {change.new for _, change in network.changes}
@@ -73,7 +73,7 @@ def test_a_missing_endpoint_is_normal_only_while_a_link_starts() -> None:
 
 
 @pytest.mark.parametrize("rtt", [0.07, 0.14])
-def test_another_transport_has_its_own_round_trip_at_once(rtt: float) -> None:
+def test_round_trip_estimate_resets_when_the_transport_changes(rtt: float) -> None:
     network = fresh()
     network.delay = lambda *_: 0.05
     network.run(10)
@@ -91,7 +91,7 @@ def test_a_burst_that_one_probe_overtakes_counts_as_reordered_once() -> None:
     assert link.reordered == 2
 
 
-def test_a_starting_link_neither_opens_an_incident_nor_closes_one() -> None:
+def test_starting_link_neither_opens_nor_closes_an_incident() -> None:
     world, link = IncidentWorld(CITIES), (("berlin-1", "tokyo-1"), "backup")
     world.unknown_for_s = 20.0
     for state, incidents in (("unknown", 0), ("down", 1), ("unknown", 1)):
@@ -100,7 +100,7 @@ def test_a_starting_link_neither_opens_an_incident_nor_closes_one() -> None:
         assert len(world.open) == incidents
 
 
-def test_a_trouble_soon_after_the_start_is_not_blamed_on_the_wait_for_a_first_report() -> None:
+def test_link_failure_at_startup_is_not_blamed_on_late_node() -> None:
     class LateNode(IncidentWorld):
         def _speak(self) -> None:
             self.mute = {"tokyo-1"} if self.now < 104 else set()
@@ -113,7 +113,7 @@ def test_a_trouble_soon_after_the_start_is_not_blamed_on_the_wait_for_a_first_re
 
 
 @pytest.mark.parametrize(("install_s", "incidents"), [(300, 0), (1000, 1)])
-def test_a_node_of_the_inventory_has_time_for_its_installation(install_s, incidents):
+def test_new_inventory_node_gets_a_grace_period_for_installation(install_s, incidents):
     world = IncidentWorld({"home": ("a", "b")})
     world.fleet._expected = frozenset(world.names)
     world.fleet.expect("c")

@@ -1,4 +1,4 @@
-"""The public status page: what it says, and that nothing leaks which was not chosen."""
+"""Tests the content of the public status page, and that it reveals only what the operator chose to publish."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ CHOSEN = PublicStatus(title="Harbour lights", group=(PI, RENTED), uptime_days=90
 
 
 def with_states(**states: str) -> FleetView:
-    """The calm fleet, with the liveness of some nodes ("_" for "-") in other states."""
+    """Return the healthy sample fleet with the given liveness states. Write "_" for "-" in node names."""
     fleet = samples.calm()
 
     def seen(name: str) -> VerdictView:
@@ -49,13 +49,13 @@ def with_states(**states: str) -> FleetView:
         ({"vps_fra": "node down"}, Standing.WELL),
     ],
 )
-def test_how_a_group_is(states: dict[str, str], expected: Standing) -> None:
+def test_group_status_follows_the_liveness_of_its_nodes(states: dict[str, str], expected: Standing) -> None:
     fleet = with_states(**states)
     assert {node.name for node in members(fleet, PI)} == {BERLIN, OSAKA}
     assert standing(fleet, members(fleet, PI)) is expected
 
 
-def test_traffic_on_a_dead_path_is_a_disruption_and_moved_traffic_is_none() -> None:
+def test_group_is_disrupted_only_while_traffic_uses_a_dead_path() -> None:
     moved = samples.bad_hour()
     assert standing(moved, members(moved, PI)) is Standing.WELL
     stuck = tuple(
@@ -67,24 +67,24 @@ def test_traffic_on_a_dead_path_is_a_disruption_and_moved_traffic_is_none() -> N
     assert standing(dark, members(dark, RENTED)) is Standing.WELL
 
 
-def test_a_controller_in_doubt_claims_nothing() -> None:
+def test_status_is_unknown_when_the_controller_is_blind() -> None:
     blind = samples.blind()
     assert standing(blind, members(blind, PI)) is Standing.UNKNOWN
     assert "All systems operational" not in render(CHOSEN, blind, {}, 0.0)
     assert standing(samples.calm(), ()) is Standing.UNKNOWN
 
 
-def test_uptime_counts_hours_from_the_first_on_and_leaves_out_those_of_which_nothing_is_known() -> None:
+def test_uptime_ignores_hours_before_first_report_and_without_data() -> None:
     assert uptime([], set()) is None
     assert uptime([set()], {1, 2}) is None
     assert uptime([{1, 2, 3, 4}], {1, 2, 3, 4}) == 1.0
     assert uptime([{1, 2, 4}], {1, 2, 3, 4}) == 0.75
-    assert uptime([{1, 2, 4}], {1, 2, 4}) == 1.0  # nobody was heard in hour 3
-    assert uptime([{3, 4}], {1, 2, 3, 4}) == 1.0  # new since hour 3
+    assert uptime([{1, 2, 4}], {1, 2, 4}) == 1.0  # No node reported in hour 3, so that hour is not counted.
+    assert uptime([{3, 4}], {1, 2, 3, 4}) == 1.0  # The node joined in hour 3.
     assert uptime([{1, 2, 3, 4}, {1, 2}, set()], {1, 2, 3, 4}) == 0.75
 
 
-def test_it_says_what_was_chosen() -> None:
+def test_status_page_shows_configured_title_groups_and_uptime() -> None:
     text = render(CHOSEN, with_states(pi_osaka="node down"), {"Home": 0.99999, "Rented": None}, 1_700_000_000.0)
     words = re.sub(r"\s+", " ", re.sub(r"<[^>]*>", " ", text))
     assert "Harbour lights" in words
@@ -95,7 +95,7 @@ def test_it_says_what_was_chosen() -> None:
 
 
 def secrets(fleet: FleetView) -> set[str]:
-    """Every name, address and version of a fleet."""
+    """Return the names, addresses, versions and reasons in `fleet` that the page must not reveal."""
     found = {fleet.fleet, fleet.controller, fleet.broker, fleet.version, fleet.summary}
     for node in fleet.nodes:
         found |= {node.name, node.site, node.broker, *node.addresses}
@@ -116,7 +116,7 @@ def secrets(fleet: FleetView) -> set[str]:
     "where",
     ["10.70.0.1:2379", "10.70.0.1", "[fd70::1]:2379", "fd70::1", "fd70::1:2379", "192.168.40.0/24", "(10.0.0.1),"],
 )
-def test_titles_of_incidents_tell_no_address(where: str) -> None:
+def test_addresses_are_removed_from_public_incident_titles(where: str) -> None:
     title = f"etcd needs attention: the certificate of pi-osaka at {where} expires in 3 days: renew"
     brief = replace(incident_samples.brief(incident_samples.overlay_of_osaka()), title=title)
     text = render(replace(CHOSEN, incidents=True), replace(samples.calm(), incidents=(brief,)), {}, 1_700_000_000.0)
@@ -124,19 +124,19 @@ def test_titles_of_incidents_tell_no_address(where: str) -> None:
 
 
 @pytest.mark.parametrize("groups", [(), (PI, RENTED), (StatusGroup(name="All", sites=("osaka", "lisbon")),)])
-def test_nothing_leaks_that_was_not_chosen(groups: tuple[StatusGroup, ...]) -> None:
+def test_status_page_leaks_no_unpublished_fleet_details(groups: tuple[StatusGroup, ...]) -> None:
     brief = incident_samples.brief(incident_samples.overlay_of_osaka())
     fleet = replace(node_samples.talkative(), incidents=(brief,))
     status = PublicStatus(title="Lights", group=groups, uptime_days=30)
     text = render(status, fleet, {group.name: 0.5 for group in groups}, 1_700_000_000.0)
-    # What the page consists of anyhow, without a fleet.
+    # Render a page without fleet data, to ignore words that belong to the template.
     plain = render(replace(status, group=()), samples.blind(), {}, 1_700_000_000.0)
     leaked = {word for word in secrets(fleet) if word in text and word not in plain}
     assert leaked == set()
     assert not re.search(r"\d+\.\d+\.\d+\.\d+|[0-9a-f]*::[0-9a-f]+", text)
 
 
-def test_titles_of_incidents_are_there_only_when_chosen() -> None:
+def test_incident_titles_are_published_only_when_enabled() -> None:
     brief = incident_samples.brief(incident_samples.overlay_of_osaka())
     fleet = replace(samples.bad_hour(), incidents=(brief,))
     assert brief.title[1:] not in render(CHOSEN, fleet, {}, 0.0)
@@ -145,7 +145,7 @@ def test_titles_of_incidents_are_there_only_when_chosen() -> None:
     assert "None." in render(replace(CHOSEN, incidents=True), samples.calm(), {}, 0.0)
 
 
-def test_hostile_words_are_text() -> None:
+def test_status_page_escapes_html_in_titles_and_names() -> None:
     brief = replace(incident_samples.brief(incident_samples.overlay_of_osaka()), title=HOSTILE)
     status = PublicStatus(title=HOSTILE, group=(StatusGroup(name=HOSTILE, nodes=(OSAKA,)),), incidents=True)
     text = render(status, replace(samples.bad_hour(), incidents=(brief,)), {}, 0.0)
@@ -154,7 +154,7 @@ def test_hostile_words_are_text() -> None:
 
 
 class Counted:
-    """An operator who counts how often he is asked."""
+    """A fake `Operator` that counts the requests for the fleet view."""
 
     def __init__(self) -> None:
         self.view = samples.calm()
@@ -165,7 +165,7 @@ class Counted:
         return self.view
 
 
-def test_it_is_made_at_most_every_few_seconds_whatever_the_traffic() -> None:
+def test_status_page_is_cached_for_a_few_seconds() -> None:
     operator = Counted()
     made = StatusPage(PublicStatus(title="x"), operator, Waves(operator.fleet))  # type: ignore[arg-type]
     texts = {made.text(100.0 + at / 1000, 0.0) for at in range(1000)}
@@ -176,7 +176,7 @@ def test_it_is_made_at_most_every_few_seconds_whatever_the_traffic() -> None:
     assert operator.asked == 2
 
 
-def test_uptime_is_counted_beside_and_then_shown() -> None:
+def test_uptime_is_computed_in_the_background_and_then_shown() -> None:
     async def story() -> None:
         operator = Counted()
         made = StatusPage(CHOSEN, operator, Waves(lambda: operator.view))  # type: ignore[arg-type]
@@ -184,9 +184,9 @@ def test_uptime_is_counted_beside_and_then_shown() -> None:
         counting = made._counting
         assert counting is not None
         await counting
-        # The samples have nothing of anybody in a sixth of the time: hours that do not count.
+        # The sample history has no data from any node for a sixth of the time; those hours are not counted.
         assert "100 % up" in made.text(200.0, 1_700_000_100.0)
-        assert made._counting is None  # not again so soon
+        assert made._counting is None  # The uptime is still fresh, so it is not recomputed.
         made.text(100.0 + status_page.UPTIME_FRESH_S, 1_700_000_700.0)
         assert made._counting is not None
         await made._counting

@@ -1,4 +1,4 @@
-"""The store on real SQLite files: on a disk that works, and under a damaged file."""
+"""Tests the history store on real SQLite files, both healthy and damaged."""
 
 from __future__ import annotations
 
@@ -39,10 +39,10 @@ def place(tmp_path: Path) -> Place:
     return Place(tmp_path / "vagus.db")
 
 
-# --- a disk that works --------------------------------------------------------------------------------------------
+# --- Normal operation ------------------------------------------------------------------------------------------------
 
 
-def test_what_is_recorded_is_read_at_once_and_after_a_restart(opened: Opener, place: Place) -> None:
+def test_recorded_entries_are_readable_immediately_and_after_restart(opened: Opener, place: Place) -> None:
     store = opened(place)
     first, second = event(store), event(store, "a--b/overlay")
     entry = decision(store)
@@ -56,14 +56,14 @@ def test_what_is_recorded_is_read_at_once_and_after_a_restart(opened: Opener, pl
     assert decision(again).id == entry.id + 1
 
 
-def test_rows_are_on_disk_without_a_stop(opened: Opener, place: Place) -> None:
+def test_rows_are_written_to_disk_without_stopping_the_store(opened: Opener, place: Place) -> None:
     store = opened(place)
     event(store)
     until(lambda: not store._events.waiting, "the row is written")
     assert place.ask("select subject, severity from events") == [("pi-1", "warning")]
 
 
-def test_an_outcome_is_updated_before_and_after_its_row_is_on_disk(opened: Opener, place: Place) -> None:
+def test_ledger_outcome_can_be_updated_before_and_after_flush(opened: Opener, place: Place) -> None:
     store = opened(place)
     entry = decision(store)
     store.update_outcome(entry.id, "one end applied")
@@ -75,7 +75,7 @@ def test_an_outcome_is_updated_before_and_after_its_row_is_on_disk(opened: Opene
     assert opened(place).ledger(Wanted(1))[0].outcome == "both ends applied"
 
 
-def test_what_an_earlier_life_left_open_is_closed(opened: Opener, place: Place) -> None:
+def test_ledger_entries_left_open_by_previous_run_are_closed(opened: Opener, place: Place) -> None:
     store = opened(place)
     done, open_ = decision(store, outcome="done"), decision(store, outcome="under way")
     store.stop()
@@ -88,7 +88,7 @@ def test_what_an_earlier_life_left_open_is_closed(opened: Opener, place: Place) 
     assert {entry.id: entry.outcome for entry in opened(place).ledger(Wanted(10))} == expected
 
 
-def test_paging_and_limits_over_disk_and_memory(opened: Opener, place: Place) -> None:
+def test_event_paging_spans_rows_on_disk_and_in_memory(opened: Opener, place: Place) -> None:
     store = opened(place)
     ids = [event(store).id for _ in range(30)]
     until(lambda: not store._events.waiting, "the rows are written")
@@ -111,7 +111,9 @@ def test_paging_and_limits_over_disk_and_memory(opened: Opener, place: Place) ->
         ("%", set()),
     ],
 )
-def test_a_subject_brings_what_belongs_to_it(opened: Opener, place: Place, wanted: str, expected: set[str]) -> None:
+def test_subject_filter_includes_related_pairs_and_links(
+    opened: Opener, place: Place, wanted: str, expected: set[str]
+) -> None:
     subjects = ["a", "a--b", "a--b/overlay", "a--c", "xb--b", "A--x", "y--B", "fleet"]
     store = opened(place)
     for subject in subjects:
@@ -121,7 +123,7 @@ def test_a_subject_brings_what_belongs_to_it(opened: Opener, place: Place, wante
     assert {entry.subject for entry in store.events(Wanted(100, subject=wanted))} == expected
 
 
-def test_an_incident_is_about_all_that_it_consists_of(opened: Opener, place: Place) -> None:
+def test_incident_is_found_by_any_of_its_subjects(opened: Opener, place: Place) -> None:
     store = opened(place)
     store.record_incident(incident_samples.overlay_of("osaka", ("berlin--osaka", "osaka--vps"), 1))
     store.record_incident(replace(incident_samples.overlay_of("lima", ("lima--quito",), 2), subject=""))
@@ -136,7 +138,7 @@ def test_an_incident_is_about_all_that_it_consists_of(opened: Opener, place: Pla
     assert found() == expected
 
 
-def test_any_text_is_kept(opened: Opener, place: Place) -> None:
+def test_store_keeps_any_text_and_replaces_nul_bytes(opened: Opener, place: Place) -> None:
     store = opened(place)
     odd = '50 % of Zürich\'s "π" 🥧; drop table events;\n\t\\'
     texts = {event(store, text=text).id: text for text in (odd, "a\0b", "")}
@@ -154,7 +156,7 @@ def test_any_text_is_kept(opened: Opener, place: Place) -> None:
     assert store.ledger(Wanted(2))[1] == msgspec.structs.replace(entry, outcome="a\N{REPLACEMENT CHARACTER}b")
 
 
-def test_state_is_on_disk_soon_and_the_newest_counts(opened: Opener, place: Place) -> None:
+def test_latest_saved_state_is_written_and_loaded_after_restart(opened: Opener, place: Place) -> None:
     store = opened(place)
     assert store.load_state("controller") is None
     assert saved(store, b"epoch 3")
@@ -164,7 +166,7 @@ def test_state_is_on_disk_soon_and_the_newest_counts(opened: Opener, place: Plac
     assert opened(place).load_state("controller") == b"epoch 4"
 
 
-def test_many_threads_at_once_lose_nothing(opened: Opener, place: Place) -> None:
+def test_concurrent_writes_from_many_threads_lose_no_events(opened: Opener, place: Place) -> None:
     store = opened(place)
     threads = [threading.Thread(target=lambda: [event(store) for _ in range(500)]) for _ in range(4)]
     for thread in threads:
@@ -178,8 +180,8 @@ def test_many_threads_at_once_lose_nothing(opened: Opener, place: Place) -> None
     assert place.ask("select count(*), count(distinct id) from events") == [(2000, 2000)]
 
 
-def test_what_a_wrong_clock_wrote_moves_when_it_is_set(opened: Opener, place: Place) -> None:
-    """Also what is not on disk yet; and an incident, unless it was recorded anew."""
+def test_timestamps_from_a_wrong_clock_are_shifted_when_corrected(opened: Opener, place: Place) -> None:
+    """Rows that are not on disk yet are shifted too, and so are incidents unless they were recorded again."""
     store, now = opened(place), float(int(time.time()))
     before = event(store, at=now)
     first = store.next_ids()
@@ -204,10 +206,10 @@ def test_what_a_wrong_clock_wrote_moves_when_it_is_set(opened: Opener, place: Pl
     assert replace(moved, at=own.at, ended_at=own.ended_at, timeline=own.timeline, notes=own.notes) == own
 
 
-# --- nothing grows for ever ----------------------------------------------------------------------------------------
+# --- Retention limits ------------------------------------------------------------------------------------------------
 
 
-def test_old_rows_go_at_start(opened: Opener, place: Place) -> None:
+def test_expired_rows_are_pruned_at_startup(opened: Opener, place: Place) -> None:
     store = opened(place)
     event(store, at=time.time() - 8 * 86400)
     kept = event(store, at=time.time() - 6 * 86400)
@@ -218,7 +220,7 @@ def test_old_rows_go_at_start(opened: Opener, place: Place) -> None:
     assert again.events(Wanted(10)) == [kept]
 
 
-def test_rows_beyond_the_limit_go(opened: Opener, place: Place) -> None:
+def test_rows_beyond_the_row_limit_are_pruned(opened: Opener, place: Place) -> None:
     store = opened(place, keep_rows=1000)
     for _ in range(5000):
         event(store)
@@ -233,7 +235,7 @@ def test_rows_beyond_the_limit_go(opened: Opener, place: Place) -> None:
     assert len(again.events(Wanted(1000))) == 1000
 
 
-def test_rows_beyond_the_limit_go_and_the_disk_gets_its_space_back(opened: Opener, place: Place) -> None:
+def test_pruning_rows_frees_disk_space(opened: Opener, place: Place) -> None:
     store = opened(place, keep_rows=1_000_000)
     for _ in range(5000):
         event(store, text="x" * 500)
@@ -247,7 +249,7 @@ def test_rows_beyond_the_limit_go_and_the_disk_gets_its_space_back(opened: Opene
     assert place.size() < before / 3
 
 
-def test_a_busy_store_stays_small(opened: Opener, place: Place) -> None:
+def test_database_size_stays_bounded_under_heavy_writes(opened: Opener, place: Place) -> None:
     store = opened(place, keep_rows=1000)
     largest = 0
     for _ in range(20):
@@ -255,18 +257,18 @@ def test_a_busy_store_stays_small(opened: Opener, place: Place) -> None:
             event(store, text="x" * 200)
         until(lambda: not store._events.waiting, "the rows are written")
         largest = max(largest, place.size())
-    # 20,000 rows of 0.3 kB went through; 1,000 to 3,000 rows, their indexes and a WAL of at most 4 MiB may stand.
+    # After 20,000 rows of 0.3 kB, only 1,000 to 3,000 rows, their indexes and a WAL of up to 4 MiB remain.
     assert largest < 6_000_000
     assert len(store.events(Wanted(1000))) == 1000
 
 
-# --- a disk that does not work --------------------------------------------------------------------------------------
+# --- Damaged, missing or newer databases -----------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
     "content", [b"this is no database, " * 500, b"SQLite format 3\0" + os.urandom(20_000)], ids=["a text", "noise"]
 )
-def test_a_damaged_file_is_told_and_a_new_one_is_made_once_it_is_away(
+def test_damaged_database_is_reported_and_recreated_once_moved_away(
     opened: Opener, place: Place, content: bytes
 ) -> None:
     place.file.write_bytes(content)
@@ -281,15 +283,15 @@ def test_a_damaged_file_is_told_and_a_new_one_is_made_once_it_is_away(
     assert event(store).id == entry.id + 1
 
 
-def test_a_missing_directory_is_told(opened: Opener, tmp_path: Path) -> None:
+def test_missing_database_directory_is_reported_until_it_exists(opened: Opener, tmp_path: Path) -> None:
     store = opened(Place(tmp_path / "nowhere" / "vagus.db"))
     assert wording.MAKE_DIRECTORY in store.problem
     (tmp_path / "nowhere").mkdir()
     until(lambda: store.problem == "", "the store recovers")
 
 
-def test_a_newer_database_stays_as_it_is_and_another_is_kept_meanwhile(opened: Opener, place: Place) -> None:
-    """A rollback, some restarts, and the next upgrade."""
+def test_database_with_newer_schema_is_untouched_and_fallback_is_used(opened: Opener, place: Place) -> None:
+    """Simulate a rollback, a restart, and the next upgrade."""
     newer = opened(place)
     before = event(newer)
     assert saved(newer, b"newer")
@@ -314,7 +316,7 @@ def test_a_newer_database_stays_as_it_is_and_another_is_kept_meanwhile(opened: O
     assert (upgraded.note, upgraded.events(Wanted(10)), upgraded.load_state("controller")) == ("", [before], b"newer")
 
 
-def test_a_database_that_is_migrated_while_it_is_open_is_left_alone(opened: Opener, place: Place) -> None:
+def test_database_migrated_while_open_receives_no_more_writes(opened: Opener, place: Place) -> None:
     store = opened(place)
     event(store)
     until(lambda: not store._events.waiting, "the row is written")

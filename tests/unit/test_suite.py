@@ -1,4 +1,4 @@
-"""Rules of CONTRIBUTING.md for the tests themselves."""
+"""Enforces the rules that CONTRIBUTING.md sets for the tests themselves."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ TESTS = REPOSITORY / "tests"
 PHRASES = {name: phrase for name, phrase in vars(wording).items() if name.isupper()}
 
 
-def test_every_shared_phrase_is_one_that_vagus_says() -> None:
-    """Otherwise a test that it is not said would pass for ever."""
+def test_every_shared_test_phrase_occurs_in_the_product() -> None:
+    """Otherwise an assertion that the phrase is absent would always pass."""
     assert {name: phrase for name, phrase in PHRASES.items() if phrase not in texts()} == {}
 
 
-def test_no_assertion_spells_a_shared_phrase_itself() -> None:
+def test_assertions_use_wording_constants_instead_of_literal_phrases() -> None:
     found = set()
     for file in TESTS.rglob("test_*.py"):
         source = file.read_text()
@@ -29,6 +29,6 @@ def test_no_assertion_spells_a_shared_phrase_itself() -> None:
     assert not found
 
 
-def test_no_module_takes_helpers_from_a_module_of_tests() -> None:
+def test_no_module_imports_helpers_from_a_test_module() -> None:
     takes = re.compile(r"^\s*from (\w+\.)*test_\w+ import", re.MULTILINE)
     assert [str(file) for file in TESTS.rglob("*.py") if takes.search(file.read_text())] == []

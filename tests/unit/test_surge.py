@@ -1,4 +1,4 @@
-"""A surge is found soon, bursts are not one, and what is usual is learned."""
+"""Tests that the surge detector reacts quickly, ignores short bursts and learns a node's baseline load."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ DAY_S = 86400.0
 
 
 class Node:
-    """Levels in tasks per core, a sample every 2 s."""
+    """Feeds a surge detector one sample every 2 s. Load levels are in tasks per core."""
 
     def __init__(self, usual: float = 0.25) -> None:
         self.settings = Load()
@@ -25,7 +25,7 @@ class Node:
         self.now = 1000.0
 
     def run(self, level: float, seconds: float, *, noise: float = 0.0, seed: int = 1) -> float | None:
-        """Seconds until there was a surge; None: there was none at the end."""
+        """Run at `level`, and return the seconds until a surge was detected, or None if none is active at the end."""
         rng, found = Random(seed), None
         for second in range(2, round(seconds) + 1, 2):
             self.now += STEP_S
@@ -36,7 +36,7 @@ class Node:
 
 
 @pytest.mark.parametrize(("tasks", "within_s"), [(8, 28.0), (12, 14.0), (15, 8.0), (25, 6.0), (60, 6.0)])
-def test_a_step_is_found_in_time(tasks: int, within_s: float) -> None:
+def test_higher_load_steps_are_detected_sooner(tasks: int, within_s: float) -> None:
     node = Node()
     node.run(0.25, 12 * 3600.0)
     found = node.run(0.25 + tasks / 4, 60.0)
@@ -51,7 +51,7 @@ def test_a_single_sample_is_no_surge_however_high() -> None:
     assert node.run(0.25, 60.0) is None
 
 
-def test_hourly_bursts_are_learned_and_more_is_still_found() -> None:
+def test_hourly_bursts_are_learned_but_higher_load_is_detected() -> None:
     node = Node()
     found = []
     for _ in range(24):
@@ -61,7 +61,7 @@ def test_hourly_bursts_are_learned_and_more_is_still_found() -> None:
     assert (node.run(0.25, 600.0), node.run(4.0, 20.0)) != (None, None)
 
 
-def test_a_job_of_its_minute_that_does_not_end_is_found() -> None:
+def test_hourly_job_that_overruns_is_detected_as_a_surge() -> None:
     node = Node()
     for _ in range(12):
         node.run(0.25, 3540.0)
@@ -72,7 +72,7 @@ def test_a_job_of_its_minute_that_does_not_end_is_found() -> None:
     assert 90.0 <= found <= 120.0
 
 
-def test_a_calm_day_makes_no_spike_of_the_next_ordinary_job() -> None:
+def test_ordinary_job_after_an_idle_day_is_not_a_surge() -> None:
     node = Node()
     node.run(0.25, DAY_S)
     assert node.run(0.25 + 6 / 4, 20.0) is None
@@ -82,7 +82,7 @@ def test_a_calm_day_makes_no_spike_of_the_next_ordinary_job() -> None:
     assert node.run(0.25 + 8 / 4, 28.0) is not None
 
 
-def test_a_single_day_excuses_nothing() -> None:
+def test_one_surge_does_not_excuse_the_same_time_next_day() -> None:
     node = Node()
     node.run(0.25, 7 * 3600.0)
     assert node.run(6.0, 1800.0) is not None
@@ -90,7 +90,7 @@ def test_a_single_day_excuses_nothing() -> None:
     assert node.run(4.0, 30.0) is not None
 
 
-def test_minutes_of_a_surge_leave_nothing_behind_and_what_stays_becomes_usual() -> None:
+def test_short_surge_keeps_the_baseline_but_lasting_load_raises_it() -> None:
     node = Node()
     node.run(0.25, 6 * 3600.0)
     before = node.surge.usual
@@ -102,14 +102,14 @@ def test_minutes_of_a_surge_leave_nothing_behind_and_what_stays_becomes_usual() 
     assert node.run(3.0, 8 * 3600.0) is None
 
 
-def test_what_stays_is_usual_within_an_hour() -> None:
+def test_moderate_lasting_load_becomes_baseline_within_an_hour() -> None:
     node = Node()
     node.run(0.25, 3600.0)
     assert node.run(1.25, 3600.0) is None
     assert node.surge.average == pytest.approx(1.25, abs=0.1)
 
 
-def test_an_excuse_holds_evidence_back_and_teaches_nothing() -> None:
+def test_excused_load_neither_triggers_a_surge_nor_raises_baseline() -> None:
     excused, other = Node(), Node()
     for node, excuse in ((excused, 4.0), (other, 0.0)):
         for _ in range(60):
@@ -119,7 +119,7 @@ def test_an_excuse_holds_evidence_back_and_teaches_nothing() -> None:
     assert excused.surge.average == 0.25
 
 
-def test_always_busy_is_at_load_above_the_bound_only() -> None:
+def test_constant_load_is_a_surge_only_above_the_baseline_cap() -> None:
     below, above = Node(2.5), Node(2.5)
     for hour in range(12):
         below.run(2.5, 3600.0, noise=0.5, seed=hour)
@@ -136,7 +136,7 @@ def test_always_busy_is_at_load_above_the_bound_only() -> None:
     st.floats(0.0, 0.5),
     st.integers(0, 1000),
 )
-def test_it_leaves_after_the_condition_does(
+def test_surge_ends_within_a_minute_after_load_drops(
     before: float, seen_s: float, more: float, lasts_s: float, noise: float, seed: int
 ) -> None:
     node = Node(before)
@@ -147,7 +147,7 @@ def test_it_leaves_after_the_condition_does(
     assert node.run(before, 600.0, noise=noise, seed=seed) is None
 
 
-def test_what_only_hovers_is_over_within_an_hour_and_is_not_told_again() -> None:
+def test_surge_with_slightly_raised_load_ends_within_an_hour() -> None:
     node = Node()
     node.run(0.25, 3600.0)
     assert node.run(4.0, 60.0) is not None
@@ -161,7 +161,7 @@ LEVELS = st.one_of(st.floats(0.0, 20.0), st.floats(0.0, 1e6))
 
 
 @given(st.lists(st.tuples(LEVELS, st.floats(0.0, 1e5), st.floats(0.0, 7.0)), max_size=60), st.floats(0.0, 1e6))
-def test_it_never_breaks_is_the_same_again_and_comes_to_rest(
+def test_surge_detector_is_deterministic_and_recovers_from_any_input(
     samples: list[tuple[float, float, float]], usual: float
 ) -> None:
     nodes = [Node(usual), Node(usual)]
@@ -175,7 +175,7 @@ def test_it_never_breaks_is_the_same_again_and_comes_to_rest(
     assert not nodes[0].surge.active
 
 
-def test_it_is_small() -> None:
+def test_surge_detector_memory_is_bounded() -> None:
     tracemalloc.start()
     before = tracemalloc.get_traced_memory()[0]
     kept = [Surge(Load(), 0.25) for _ in range(200)]

@@ -1,4 +1,7 @@
-"""Would it survive? From the nodes' reports to the answer. tests/lab/test_homes.py holds it against real failures."""
+"""Tests the prediction of which failures the fleet would survive, from the nodes' reports to the answer.
+
+tests/lab/test_homes.py checks these predictions against real failures.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +40,7 @@ def test_the_reference_fleet_survives_each_failure() -> None:
     assert risks(homes, "overlay") == risks(homes, "a") == {}
 
 
-def test_a_pair_without_a_proven_backup_is_lost_with_tailscale_and_only_then() -> None:
+def test_pair_without_proven_backup_is_lost_only_if_tailscale_fails() -> None:
     homes = Homes()
     homes.kill("backup", "a2--b1")
     found = homes.run().scenario("overlay")
@@ -48,7 +51,7 @@ def test_a_pair_without_a_proven_backup_is_lost_with_tailscale_and_only_then() -
 
 
 @pytest.mark.parametrize("defect", [{"large_lost_s": 30.0}, {"blocked_ports": (2380,)}, {"proven_s": 600.0}])
-def test_a_backup_that_only_answers_probes_does_not_count(defect: dict) -> None:
+def test_backup_that_passes_only_probes_does_not_count_for_survival(defect: dict) -> None:
     homes = Homes()
     homes.links["a1--b1", "backup"] = defect
     assert risks(homes.run(), "overlay") == {"unproven": ("a1--b1",)}
@@ -74,7 +77,7 @@ def test_without_tailscale_relayed_pairs_need_a_relay(second_relay: bool) -> Non
         assert risks(homes.run(), "vps")["relay"] == ("b1--c1",)
 
 
-def test_two_members_in_one_home_lose_quorum_with_it() -> None:
+def test_losing_a_site_with_two_of_three_members_loses_quorum() -> None:
     homes = Homes()
     homes.members = ("a1", "a2", "b1")
     view = homes.run().survival()
@@ -82,7 +85,7 @@ def test_two_members_in_one_home_lose_quorum_with_it() -> None:
     assert view.summary == "No. The fleet would not survive the loss of site a."
 
 
-def test_a_member_that_is_down_leaves_no_margin() -> None:
+def test_with_one_member_down_losing_another_site_is_not_survivable() -> None:
     homes = Homes().run()
     homes.power_off("c1")
     view = homes.run(20).survival()
@@ -91,7 +94,7 @@ def test_a_member_that_is_down_leaves_no_margin() -> None:
     assert "c1" in view.notes[0]
 
 
-def test_a_member_without_an_agent_is_neither_counted_on_nor_given_up() -> None:
+def test_member_without_an_agent_makes_the_quorum_forecast_unknown() -> None:
     homes = Homes()
     homes.members = ("a1", "b1", "elsewhere")
     assert [homes.run().scenario(name).quorum_kept for name in ("overlay", "a")] == [True, None]
@@ -112,7 +115,7 @@ def test_a_cluster_on_addresses_that_vagus_does_not_move_fails_with_tailscale() 
     assert homes.scenario("b").answer == "yes"
 
 
-def test_a_pause_holds_pairs_on_a_dead_path_unless_both_agents_always_act() -> None:
+def test_paused_pairs_cannot_fail_over_unless_both_reflexes_are_always() -> None:
     homes = Homes()
     homes.presences = {"a2": {"reflex": "always"}, "b1": {"reflex": "always"}}
     Commands(homes.run().brain).pause("node", "a2", homes.now, who="me", reason="moving house", for_s=600)
@@ -120,16 +123,16 @@ def test_a_pause_holds_pairs_on_a_dead_path_unless_both_agents_always_act() -> N
     assert "moving house" in homes.scenario("overlay").risks[0].text
 
 
-def test_moves_that_need_approval_do_not_count() -> None:
+def test_no_pair_survives_overlay_failure_in_recommend_mode() -> None:
     assert Homes(mode="recommend").run().scenario("overlay").pairs.left == 0
 
 
 @pytest.mark.parametrize(("most", "left"), [(9, 0), (10, 10)])
-def test_the_limit_of_moves_must_allow_all_pairs_to_move(most: int, left: int) -> None:
+def test_survival_requires_move_limit_to_cover_all_pairs(most: int, left: int) -> None:
     assert Homes(max_moves=most).run().scenario("overlay").pairs.left == left
 
 
-def test_an_agent_that_loses_its_broker_needs_its_reflex() -> None:
+def test_agent_reaching_broker_via_tailscale_needs_reflex_to_survive() -> None:
     homes = Homes()
     homes.presences["a2"] = {"reflex": "off"}
     assert risks(homes.run(), "overlay") == {}
@@ -171,14 +174,14 @@ def test_pods_can_be_lost_while_their_hosts_survive(risk: str, code: str, left: 
 
 
 @pytest.mark.parametrize(("state", "answer"), [("down", "partly"), ("no-route", "partly"), ("unknown", "unknown")])
-def test_pods_count_only_if_both_ends_have_proven_them(state: str, answer: str) -> None:
+def test_pod_traffic_survives_only_if_both_ends_have_proven_it(state: str, answer: str) -> None:
     homes = Homes()
     homes.pod_states["b1", "a1"] = state
     found = homes.run().scenario("c")
     assert (found.answer, found.pods.left, found.lost_pod_pairs) == (answer, 5, ("a1--b1",))
 
 
-def test_what_the_fleet_does_not_report_is_missing_and_not_zero() -> None:
+def test_unreported_pods_and_quorum_are_none_instead_of_zero() -> None:
     homes = Homes()
     homes.members, homes.nodes = (), {}
     for name in SITES:
@@ -196,20 +199,20 @@ def test_k3s_labels_name_the_members_where_no_agent_monitors_etcd() -> None:
     assert [homes.run().scenario(name).quorum_kept for name in "abc"] == [False, True, True]
 
 
-def test_a_single_server_is_lost_with_its_home() -> None:
+def test_only_api_server_is_lost_with_its_site() -> None:
     homes = Homes()
     homes.members = ()
     homes.nodes = {name: homes.node(name, control_plane=name == "a1") for name in SITES}
     assert risks(homes.run(), "a") == {"api-server-lost": ()}
 
 
-def test_a_fleet_in_one_site_does_not_survive_it() -> None:
+def test_single_site_fleet_does_not_survive_losing_that_site() -> None:
     homes = Homes({"a1": "a", "a2": "a"})
     homes.members, homes.nodes = (), {}
     assert (homes.run().scenario("a").answer, list(risks(homes, "a"))) == ("no", ["all-nodes-lost"])
 
 
-def test_no_answer_without_nodes_or_without_a_broker() -> None:
+def test_survival_is_unknown_without_nodes_or_broker() -> None:
     homes = Homes()
     assert (homes.survival().answer, homes.survival().scenarios) == ("unknown", ())
     homes.run().brain.on_session(False, "gone", homes.now)
@@ -217,7 +220,7 @@ def test_no_answer_without_nodes_or_without_a_broker() -> None:
     assert (homes.survival().answer, homes.survival().scenarios) == ("unknown", ())
 
 
-# --- Kubernetes beside vagus -----------------------------------------------------------------------------------------
+# --- Comparing the Kubernetes and vagus views of the nodes -----------------------------------------------------------
 
 
 def differences(homes: Homes) -> dict[str, list[str]]:
@@ -225,7 +228,7 @@ def differences(homes: Homes) -> dict[str, list[str]]:
     return {name: codes for name, codes in found.items() if codes}
 
 
-def test_nodes_are_matched_by_address_and_then_by_name() -> None:
+def test_kubernetes_nodes_are_matched_by_address_then_by_name() -> None:
     homes = Homes()
     homes.nodes["a1"] = homes.node("a1", name="raspberrypi")
     homes.nodes["old"] = homes.node("a1", ready=None)
@@ -239,7 +242,7 @@ def test_nodes_are_matched_by_address_and_then_by_name() -> None:
     assert differences(homes) == {"a1": ["no-agent"]}
 
 
-def test_a_dead_node_differs_until_kubernetes_notices() -> None:
+def test_dead_node_is_flagged_while_kubernetes_still_calls_it_ready() -> None:
     homes = Homes().run()
     assert (differences(homes), homes.kubernetes().severity) == ({}, "ok")
     homes.power_off("b1")
@@ -250,7 +253,7 @@ def test_a_dead_node_differs_until_kubernetes_notices() -> None:
     assert told == ["critical", "info"]
 
 
-def test_ready_nodes_that_cannot_reach_each_other() -> None:
+def test_ready_nodes_that_cannot_reach_each_other_are_flagged() -> None:
     homes = Homes().run()
     homes.kill("overlay", "a2--b1")
     assert differences(homes.run()) == {}
@@ -258,7 +261,7 @@ def test_ready_nodes_that_cannot_reach_each_other() -> None:
     assert differences(homes.run()) == {"a2": ["ready-but-unreachable"], "b1": ["ready-but-unreachable"]}
 
 
-def test_pod_routes_that_are_lost_or_left_over_count_once_they_last() -> None:
+def test_missing_or_stale_pod_routes_are_flagged_once_they_persist() -> None:
     homes = Homes().run()
     homes.pod_states |= {("a2", "b1"): "no-route", ("b1", "a2"): "down"}
     homes.nodes["vps"] = homes.node("vps", ready=False)
@@ -273,7 +276,7 @@ def test_pod_routes_that_are_lost_or_left_over_count_once_they_last() -> None:
     assert differences(homes.run(40)) == {name: ["stale-route"] for name in ("a1", "a2", "b1", "c1")}
 
 
-def test_routes_to_machines_outside_the_fleet_and_routes_that_the_agent_never_saw() -> None:
+def test_pod_routes_are_compared_with_all_kubernetes_nodes() -> None:
     homes = Homes()
     homes.nodes["nas"] = KubernetesNode(name="nas", ready=True, pod_networks=("10.42.8.0/24",))
     homes.other_subnets = {"a1": ("10.42.8.0/24",), "a2": ("10.42.8.0/24", "10.42.9.0/24")}
@@ -297,7 +300,7 @@ def test_pods_that_are_cut_off_are_reported(reads_nodes: bool) -> None:
 
 
 @pytest.mark.parametrize("how", ["error", "silence"])
-def test_an_old_list_is_shown_as_old_and_not_compared(how: str) -> None:
+def test_outdated_kubernetes_node_list_is_marked_and_not_compared(how: str) -> None:
     homes = troubled()
     homes.pod_states.clear()
     if how == "error":
@@ -308,7 +311,7 @@ def test_an_old_list_is_shown_as_old_and_not_compared(how: str) -> None:
     assert (view.current, len(view.nodes), len(view.errors), differences(homes)) == (False, 6, how == "error", {})
 
 
-def test_vagusctl_fits_80_columns_and_keeps_text_as_text() -> None:
+def test_survival_tables_fit_80_columns_and_escape_node_names() -> None:
     homes = troubled()
     homes.nodes["odd"] = KubernetesNode(name="[bold]\x1b[2J{node}")
     console = Console(file=(shown := io.StringIO()), width=80, markup=False)

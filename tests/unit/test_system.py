@@ -1,4 +1,4 @@
-"""The machine's probe, on this machine and on copies of /proc and /sys of others."""
+"""Tests the system metrics probe on the real host and on fake /proc and /sys trees."""
 
 import os
 import subprocess
@@ -57,7 +57,7 @@ SwapFree:          51200 kB
 
 
 class Host:
-    """A copy of another machine's /proc and /sys."""
+    """A fake /proc and /sys tree that models a Raspberry Pi."""
 
     def __init__(self, root: Path) -> None:
         self.proc, self.sys = root / "proc", root / "sys"
@@ -101,10 +101,10 @@ def host(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Host:
     return host
 
 
-def test_this_machine() -> None:
+def test_probe_reads_plausible_metrics_from_the_real_host() -> None:
     probe = SystemProbe(Report(processes=(Path(f"/proc/{os.getpid()}/comm").read_text().strip(),)))
     first = probe.read(10.0)
-    # Some of this process's time passes between the reads.
+    # Use some CPU time between the two reads.
     sum(range(3_000_000))
     second = probe.read(10.5)
     assert first.cpu_user is None
@@ -120,7 +120,7 @@ def test_this_machine() -> None:
     assert len(boot_id()) == 36
 
 
-def test_a_pi_at_load_25(host: Host) -> None:
+def test_probe_parses_metrics_of_a_pi_at_load_25(host: Host) -> None:
     probe = host.probe()
     first = probe.read(100.0)
     assert (first.cores, first.load1, first.load5, first.load15) == (4, 25.10, 18.05, 9.50)
@@ -141,7 +141,7 @@ def test_a_pi_at_load_25(host: Host) -> None:
     assert disk.await_s == pytest.approx(0.04)
 
 
-def test_the_traffic_of_physical_interfaces_and_paths(host: Host) -> None:
+def test_traffic_is_reported_for_physical_and_path_interfaces_only(host: Host) -> None:
     host.put("sys/class/net/eth0/device/vendor", "0x1af4\n")
     probe = SystemProbe(Report(), str(host.proc), str(host.sys), interfaces=("wg0",))
     more = " veth12: 5 0 0 0 0 0 0 0 5 0 0 0 0 0 0 0\n   wg0: {} 0 0 0 0 0 0 0 1000 0 0 0 0 0 0 0\n"
@@ -162,7 +162,7 @@ def counts(running: int, blocked: int) -> str:
     )
 
 
-def test_tasks_are_counted_between_reports_too(host: Host) -> None:
+def test_mean_task_count_includes_samples_between_reports(host: Host) -> None:
     probe = host.probe()
     assert probe.read(100.0).active_mean == 28.0
     for number, (running, blocked) in enumerate(((1, 0), (3, 2), (1, 0))):
@@ -170,12 +170,12 @@ def test_tasks_are_counted_between_reports_too(host: Host) -> None:
         probe.sample(100.5 + number / 2)
     host.put("proc/stat", counts(9, 4))
     second = probe.read(102.0)
-    # The agent itself is no task of the machine's: 0, 4, 0 and 12.
+    # The agent does not count itself, so the samples are 0, 4, 0 and 12.
     assert (second.active_mean, second.runnable, second.blocked) == (4.0, 8, 4)
     assert probe.read(104.0).active_mean == 12.0
 
 
-def test_they_are_counted_when_the_agent_is_awake_anyway_four_times_a_report(host: Host) -> None:
+def test_tasks_are_sampled_four_times_per_report_on_existing_wakeups(host: Host) -> None:
     probe = host.probe()
     probe.read(100.0)
     for report in range(3):
@@ -185,11 +185,11 @@ def test_they_are_counted_when_the_agent_is_awake_anyway_four_times_a_report(hos
             host.put("proc/stat", counts(1 + wake**2, 0))
             probe.awake(began + wake / 10)
         host.put("proc/stat", counts(401, 0))
-        # At half a second, one, one and a half, and at the report itself.
+        # Samples are taken after 0.5, 1.0 and 1.5 s, and at the report itself.
         assert probe.read(began + 2).active_mean == (5**2 + 10**2 + 15**2 + 20**2) / 4
 
 
-def test_who_sleeps_until_the_report_counts_them_then(host: Host) -> None:
+def test_tasks_are_sampled_at_report_time_without_earlier_wakeups(host: Host) -> None:
     probe = host.probe()
     probe.read(100.0)
     probe.expect(102.0, 2.0)
@@ -200,7 +200,7 @@ def test_who_sleeps_until_the_report_counts_them_then(host: Host) -> None:
 @pytest.mark.parametrize(
     "stat", ["", "procs_running", "procs_running x\nprocs_blocked y\n", "procs_running 5\nsoftirq 1 2\n"]
 )
-def test_a_count_that_cannot_be_read_is_none(host: Host, stat: str) -> None:
+def test_unreadable_task_count_sample_is_skipped(host: Host, stat: str) -> None:
     probe = host.probe()
     probe.read(100.0)
     host.put("proc/stat", stat)
@@ -209,7 +209,7 @@ def test_a_count_that_cannot_be_read_is_none(host: Host, stat: str) -> None:
     assert probe.read(102.0).active_mean == 2.0
 
 
-def test_at_load_the_busiest_are_named_whoever_they_are(host: Host) -> None:
+def test_busiest_processes_are_reported_only_under_high_load(host: Host) -> None:
     hertz = os.sysconf("SC_CLK_TCK")
     probe = host.probe()
     hogs = {500: "python (x)", 501: "python (x)", 502: "sh"}
@@ -224,7 +224,7 @@ def test_at_load_the_busiest_are_named_whoever_they_are(host: Host) -> None:
     assert probe.read(114.0).busiest == ()
 
 
-def test_while_it_is_calm_nobody_is_looked_at(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_processes_are_not_scanned_while_load_is_low(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
     host.put("proc/stat", counts(8, 0))
     host.process(500, "sh", started=7, ticks=0)
     probe = host.probe()
@@ -233,7 +233,7 @@ def test_while_it_is_calm_nobody_is_looked_at(host: Host, monkeypatch: pytest.Mo
         probe.sample(100.0 + turn)
 
 
-def test_what_the_machine_lacks_is_absent(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unavailable_system_metrics_are_omitted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(psutil, "PROCFS_PATH", str(tmp_path))
     probe = SystemProbe(Report(mounts=("/no/such/mount",)), str(tmp_path), str(tmp_path))
     probe.read(0.0)
@@ -250,7 +250,7 @@ def test_what_the_machine_lacks_is_absent(tmp_path: Path, monkeypatch: pytest.Mo
     assert boot_id(str(tmp_path)) == ""
 
 
-def test_a_machine_without_swap_and_network_has_none_of_them_not_zero(host: Host) -> None:
+def test_missing_swap_and_network_are_reported_as_none(host: Host) -> None:
     host.put("proc/meminfo", MEMINFO.replace("102400 kB", "0 kB").replace("51200 kB", "0 kB"))
     host.put("proc/net/dev", "".join(line for line in NET_DEV.splitlines(keepends=True) if "0:" not in line))
     system = host.probe().read(0.0)
@@ -259,7 +259,7 @@ def test_a_machine_without_swap_and_network_has_none_of_them_not_zero(host: Host
     assert system.memory_bytes is not None
 
 
-def test_a_counter_that_ran_backwards_is_absent(host: Host) -> None:
+def test_counter_that_decreased_yields_no_rate(host: Host) -> None:
     probe = host.probe()
     probe.read(0.0)
     host.put("proc/stat", PI_STAT.replace("1000 200 300 8000 400", "1050 200 300 8050 390", 1))
@@ -272,7 +272,7 @@ def test_a_counter_that_ran_backwards_is_absent(host: Host) -> None:
     assert (disk.busy, disk.await_s) == (0.0, None)
 
 
-def test_no_time_between_two_reads_gives_no_rates(host: Host) -> None:
+def test_two_reads_at_the_same_time_yield_no_rates(host: Host) -> None:
     host.process(7, "etcd", started=50, ticks=100)
     probe = host.probe("etcd")
     probe.read(1.0)
@@ -293,7 +293,7 @@ def test_no_time_between_two_reads_gives_no_rates(host: Host) -> None:
         ("garbage\n", None),
     ],
 )
-def test_pressure(host: Host, text: str, expected: Pressure | None) -> None:
+def test_pressure_stall_file_is_parsed_or_ignored_if_invalid(host: Host, text: str, expected: Pressure | None) -> None:
     host.put("proc/pressure/cpu", text)
     system = host.probe().read(0.0)
     assert system.psi_cpu == expected
@@ -340,7 +340,9 @@ def test_sensors_that_appear_later_are_found(host: Host) -> None:
         (None, None, None),
     ],
 )
-def test_raspberry_pi_throttling(host: Host, flags: str | None, alarm: str | None, expected: Throttling | None) -> None:
+def test_raspberry_pi_throttling_flags_and_voltage_alarm_are_decoded(
+    host: Host, flags: str | None, alarm: str | None, expected: Throttling | None
+) -> None:
     if flags is not None:
         host.put("sys/devices/platform/soc/soc:firmware/get_throttled", flags)
     if alarm is not None:
@@ -368,8 +370,8 @@ def test_a_pi_5_reports_its_hottest_nvme_drive_and_its_fan(host: Host) -> None:
     assert [probe.read(now).sensors["fan_speed"] for now in (2.0, 10.0)] == [0.0, 2950.0]
 
 
-def test_a_pi_whose_kernel_has_no_get_throttled_shows_its_heat_by_its_clock(host: Host) -> None:
-    """As on Raspberry Pi OS 13: what remains is the voltage monitor's alarm, and the cooling devices."""
+def test_pi_without_get_throttled_detects_throttling_from_cooling_devices(host: Host) -> None:
+    """Raspberry Pi OS 13 provides only the voltage monitor's alarm and the cooling devices."""
     host.put("sys/class/hwmon/hwmon3/name", "rpi_volt\n")
     host.put("sys/class/hwmon/hwmon3/in0_lcrit_alarm", "0\n")
     cooler(host, 0, "pwm-fan", 4)
@@ -380,12 +382,12 @@ def test_a_pi_whose_kernel_has_no_get_throttled_shows_its_heat_by_its_clock(host
     assert probe.read(2.0).throttling == Throttling(throttled_since_boot=True)
 
 
-def test_another_board_tells_of_heat_and_not_of_voltage(host: Host) -> None:
+def test_other_boards_report_thermal_throttling_but_not_voltage(host: Host) -> None:
     cooler(host, 0, "cpufreq-cpu4", 0)
     assert host.probe().read(0.0).throttling == Throttling(voltage_known=False)
 
 
-def test_a_mount_where_nothing_is_mounted_has_no_figures_of_another_disk(host: Host, tmp_path: Path) -> None:
+def test_unmounted_mount_point_does_not_report_the_parent_disk(host: Host, tmp_path: Path) -> None:
     (tmp_path / "my usb").mkdir()
     root = "23 1 179:2 / / rw - ext4 /dev/root rw\n"
     host.put("proc/self/mountinfo", root)
@@ -398,15 +400,15 @@ def test_a_mount_where_nothing_is_mounted_has_no_figures_of_another_disk(host: H
     assert ([disk.mount for disk in system.disks], system.unread) == (["/", f"{tmp_path}/my usb"], ())
 
 
-def test_a_directory_that_the_unit_hides_is_not_an_empty_disk(host: Host, tmp_path: Path) -> None:
+def test_directory_hidden_by_systemd_is_reported_as_inaccessible(host: Host, tmp_path: Path) -> None:
     disk = f"98 23 8:1 / {tmp_path} rw - ext4 /dev/sda1 rw\n"
     host.put("proc/self/mountinfo", f"{disk}99 98 0:22 /systemd/inaccessible/dir {tmp_path} ro - tmpfs tmpfs rw\n")
     system = SystemProbe(Report(mounts=(str(tmp_path),)), str(host.proc), str(host.sys)).read(0.0)
     assert (system.disks, [one.cause for one in system.unread]) == ((), ["EACCES"])
 
 
-def test_a_container_has_its_own_load_and_not_its_hosts(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
-    """lxcfs shows the container's CPU time beside the running tasks of the whole host."""
+def test_container_reports_its_own_load_instead_of_the_hosts(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
+    """lxcfs shows the container's CPU time, but the running task count of the whole host."""
     monkeypatch.setattr("vagus_agent.probes.system._same_device", lambda _file, _directory: False)
     probe = host.probe()
     probe.read(0.0)
@@ -414,7 +416,7 @@ def test_a_container_has_its_own_load_and_not_its_hosts(host: Host, monkeypatch:
     probe.sample(1.0)
     system = probe.read(2.0)
     assert (system.runnable, system.blocked) == (None, None)
-    # 6 % of four cores: neither the 26 tasks nor the load of 25 of the host.
+    # The container uses 6% of four cores; the host's 26 tasks and load of 25 are ignored.
     assert system.active_mean == pytest.approx(0.25)
     assert system.load1 < 0.3
 
@@ -448,7 +450,7 @@ def test_named_processes_are_summed_by_name(host: Host) -> None:
     assert (processes["k3s"].count, processes["k3s"].cpu) == (2, 1.5)
 
 
-def test_a_process_that_vanishes_and_a_reused_pid(host: Host) -> None:
+def test_probe_handles_a_vanished_process_and_a_reused_pid(host: Host) -> None:
     host.process(10, "etcd", started=5, ticks=100)
     probe = host.probe("etcd")
     probe.read(0.0)
@@ -463,7 +465,7 @@ def test_a_process_that_vanishes_and_a_reused_pid(host: Host) -> None:
     assert [probe.read(40.0 + 2 * turn).processes for turn in range(PID_SLICES + 2)] == [()] * (PID_SLICES + 2)
 
 
-def test_a_zombie_does_not_count(host: Host) -> None:
+def test_zombie_process_is_not_reported(host: Host) -> None:
     host.process(10, "etcd", started=5, ticks=100, state="Z")
     probe = host.probe("etcd")
     probe.read(0.0)

@@ -1,4 +1,4 @@
-"""Tailscale's status in our words: what each combination of fields means, and that nothing malformed gets through."""
+"""Tests how the agent interprets Tailscale's status, and that malformed responses are handled safely."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ JUST_NOW = "2026-11-21T11:59:30.123456789Z"
 
 
 def peer(**changes: Any) -> dict[str, Any]:
-    """A peer as tailscaled shows it: idle, with its home DERP filled as always."""
+    """Return an idle peer as tailscaled reports it. `Relay` always names the peer's home DERP region."""
     return {
         "ID": "n1",
         "HostName": "pi-2",
@@ -77,7 +77,7 @@ def relay(*peers: dict[str, Any], **changes: Any) -> Relay | None:
         ({"Active": True, "LastHandshake": "yesterday"}, Relay.IDLE),
     ],
 )
-def test_how_a_peer_is_carried(fields: dict[str, Any], expected: Relay) -> None:
+def test_peer_connection_type_is_derived_from_tailscale_status(fields: dict[str, Any], expected: Relay) -> None:
     assert relay(peer(**fields)) is expected
 
 
@@ -99,26 +99,28 @@ def test_how_a_peer_is_carried(fields: dict[str, Any], expected: Relay) -> None:
         ({"Active": True, "LastHandshake": JUST_NOW, "Relay": ""}, "relayed", "DERP"),
     ],
 )
-def test_transport_and_relay(fields: dict[str, Any], transport: str, relayed_by: str) -> None:
+def test_transport_and_relay_name_are_derived_from_peer_endpoint(
+    fields: dict[str, Any], transport: str, relayed_by: str
+) -> None:
     itself = {"Addrs": ["198.51.100.6:41641", "[2001:db8:1::6]:41641", "rubbish"]}
     found = interpret(status(peer(**fields), Self=itself), PEERS, BACKUP, WALL)[1]["pi-2"]
     assert (found.transport, found.relayed_by) == (transport, relayed_by)
 
 
-def test_an_endpoint_in_a_pod_network_that_tailscale_is_kept_out_of_is_no_direct_path() -> None:
-    """As a direct path, its end would be a fall to DERP: an incident, and no failback."""
+def test_endpoint_inside_excluded_pod_network_does_not_count_as_direct() -> None:
+    """If it counted as direct, losing it would look like a fallback to DERP: an incident, and no failback."""
     through_pods = status(peer(CurAddr="10.42.2.0:41641", Active=True, LastHandshake=JUST_NOW))
     assert interpret(through_pods, PEERS, BACKUP, WALL, [ip_network("10.42.0.0/16")])[1]["pi-2"].relay is Relay.DERP
 
 
-def test_a_peers_subnets_are_those_that_the_tailnet_allows() -> None:
+def test_peer_subnets_are_taken_from_its_allowed_ips() -> None:
     allowed = ["100.64.0.2/32", "10.118.0.2/32", "10.42.2.0/24", "0.0.0.0/0"]
     assert interpret(status(peer(AllowedIPs=allowed)), PEERS, BACKUP, WALL)[1]["pi-2"].subnets == (
         ip_network("10.42.2.0/24"),
     )
 
 
-def test_a_session_ends_with_wireguards_own_limit() -> None:
+def test_derp_peer_counts_as_idle_once_wireguard_session_expires() -> None:
     answer = status(peer(Active=True, LastHandshake="2026-11-21T12:00:00Z"))
     assert interpret(answer, PEERS, (), WALL + SESSION_S - 1)[1]["pi-2"].relay is Relay.DERP
     assert interpret(answer, PEERS, (), WALL + SESSION_S + 1)[1]["pi-2"].relay is Relay.IDLE
@@ -147,17 +149,17 @@ def test_a_peer_is_found_by_its_second_address() -> None:
     assert relay(peer(AllowedIPs=["100.64.0.2/32"], PrimaryRoutes=None, **DIRECT)) is None
 
 
-def test_an_exit_node_does_not_stand_for_every_address() -> None:
+def test_exit_node_default_route_does_not_match_every_peer() -> None:
     assert relay(peer(AllowedIPs=["100.64.0.9/32", "0.0.0.0/0", "::/0"], PrimaryRoutes=["0.0.0.0/0"], **DIRECT)) is None
 
 
 @pytest.mark.parametrize(("status", "used"), [({}, False), ({"ExitNodeStatus": {"ID": "n1", "Online": True}}, True)])
-def test_an_exit_node_in_use_is_known(status: dict[str, Any], used: bool) -> None:
+def test_use_of_an_exit_node_is_detected(status: dict[str, Any], used: bool) -> None:
     told, _, _ = interpret(json.dumps({"BackendState": "Running", **status}).encode(), {}, (), WALL)
     assert told.exit_node is used
 
 
-def test_a_backend_that_does_not_run_carries_nobody() -> None:
+def test_logged_out_tailscale_reports_no_peer_connections() -> None:
     told, relays, _ = interpret(
         status(peer(**DIRECT), BackendState="NeedsLogin", Health=["You are logged out."]), PEERS, BACKUP, WALL
     )
@@ -176,7 +178,7 @@ def test_a_backend_that_does_not_run_carries_nobody() -> None:
         ({"KeyExpiry": "soon"}, None),
     ],
 )
-def test_key_expiry_is_a_duration(own: dict[str, Any] | None, expected: float | None) -> None:
+def test_key_expiry_is_reported_as_seconds_remaining(own: dict[str, Any] | None, expected: float | None) -> None:
     assert interpret(status(Self=own), PEERS, BACKUP, WALL)[0].key_expires_s == expected
 
 
@@ -192,7 +194,7 @@ def test_key_expiry_is_a_duration(own: dict[str, Any] | None, expected: float | 
         (b'"\xff\xfe"', "cannot parse"),
     ],
 )
-def test_a_malformed_answer_is_an_error_in_words(answer: bytes, word: str) -> None:
+def test_malformed_tailscale_status_yields_a_readable_error(answer: bytes, word: str) -> None:
     told, relays, _ = interpret(answer, PEERS, BACKUP, WALL)
     assert told.backend_state == ""
     assert word in told.error
@@ -223,7 +225,7 @@ ANSWERS = (
 
 
 @given(answer=ANSWERS)
-def test_no_answer_raises_and_every_result_fits_a_report(answer: bytes) -> None:
+def test_any_tailscale_response_yields_a_valid_report(answer: bytes) -> None:
     told, relays, _ = interpret(answer, PEERS, BACKUP, WALL)
     assert relays.keys() <= PEERS.keys()
     report = Report(v=1, node="pi-1", session="s", seq=1, boot_id="b", interval_s=2.0, tailscale=told)

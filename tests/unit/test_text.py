@@ -1,4 +1,4 @@
-"""Settings, secrets and certificates as people save them."""
+"""Tests reading settings, secrets and certificates in the encodings and formats that editors produce."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ EXAMPLES = {
     ROOT / "agent/vagus_agent/examples/agent.toml": agent_file.load,
     ROOT / "controller/vagus_controller/examples/controller.toml": controller_file.load,
 }
-# How an editor or another system saves the same text.
+# Ways in which an editor or another operating system may save the same text.
 SAVED = {
     "UTF-8 with a mark": lambda data: b"\xef\xbb\xbf" + data,
     "UTF-16": lambda data: data.decode().encode("utf-16"),
@@ -56,14 +56,14 @@ def secret(file: Path, data: bytes) -> Path:
 
 @pytest.mark.parametrize("example", EXAMPLES, ids=lambda file: file.name)
 @pytest.mark.parametrize("saved", SAVED)
-def test_settings_are_the_same_however_they_were_saved(example: Path, saved: str, tmp_path: Path) -> None:
+def test_settings_load_identically_in_any_encoding_or_line_ending(example: Path, saved: str, tmp_path: Path) -> None:
     other = tmp_path / example.name
     other.write_bytes(SAVED[saved](example.read_bytes()))
     assert EXAMPLES[example](other) == EXAMPLES[example](example)
 
 
 @pytest.mark.parametrize("saved", SECRET_SAVED)
-def test_secrets_are_the_same_however_they_were_saved(saved: str, tmp_path: Path) -> None:
+def test_secrets_load_identically_in_any_encoding_or_line_ending(saved: str, tmp_path: Path) -> None:
     def file(words: str) -> Path:
         return secret(tmp_path / "secret", SECRET_SAVED[saved](words.encode() + b"\n"))
 
@@ -74,7 +74,7 @@ def test_secrets_are_the_same_however_they_were_saved(saved: str, tmp_path: Path
 
 
 @pytest.mark.parametrize("saved", SAVED)
-def test_keys_are_the_same_however_they_were_saved(saved: str, tmp_path: Path) -> None:
+def test_keys_load_identically_in_any_encoding_or_line_ending(saved: str, tmp_path: Path) -> None:
     class Named:
         keys_file = str(secret(tmp_path / "k", SAVED[saved](f'node = "{"ab" * 32}"\nprobe = "{"cd" * 32}"\n'.encode())))
 
@@ -97,7 +97,7 @@ def test_keys_are_the_same_however_they_were_saved(saved: str, tmp_path: Path) -
         (b"#" * text.MAX_BYTES + b"\n", "is larger than 1048576 bytes"),
     ],
 )
-def test_what_is_refused_is_named_with_its_remedy(data: bytes, words: str, tmp_path: Path) -> None:
+def test_unreadable_settings_file_error_names_the_problem_and_fix(data: bytes, words: str, tmp_path: Path) -> None:
     file = tmp_path / "agent.toml"
     file.write_bytes(data)
     with pytest.raises(ConfigError) as error:
@@ -106,7 +106,7 @@ def test_what_is_refused_is_named_with_its_remedy(data: bytes, words: str, tmp_p
     assert words in str(error.value)
 
 
-def test_no_message_holds_a_secret(tmp_path: Path) -> None:
+def test_file_read_errors_never_contain_the_secret(tmp_path: Path) -> None:
     word = "Tr0ub4dor"
     for data in (f"{word}\xfc".encode("latin-1"), f"{word}\0".encode()):
         for read in (access.load_password, lambda file: controller_file.read_fleet_key(Path(file))):
@@ -116,19 +116,19 @@ def test_no_message_holds_a_secret(tmp_path: Path) -> None:
     assert word not in settings.show(f"mqtt://pi:{word}@10.0.0.1")
 
 
-def test_a_password_that_a_broker_refuses_may_hold_what_was_not_typed(tmp_path: Path) -> None:
+def test_typographic_characters_in_a_password_file_produce_a_hint(tmp_path: Path) -> None:
     assert settings.doubt_of(secret(tmp_path / "secret", b"it's right\n")) == ""
     for data in ("it’s wrong\n", "it's\u00a0wrong\n", "its–wrong\n", "its\u200bwrong\n"):
         told = settings.doubt_of(secret(tmp_path / "secret", data.encode()))
         assert told == ": it contains a typographic quote, dash or space"
 
 
-def test_what_nobody_would_see_is_shown() -> None:
+def test_invisible_characters_are_escaped_in_error_messages() -> None:
     assert settings.show("home\u00a0") == r'"home\u00a0"'
 
 
-def test_a_password_of_release_0_1_keeps_its_blanks_and_needs_none() -> None:
-    # As 0.1 hashed the line of a file that ended with a blank.
+def test_password_with_trailing_space_matches_old_and_new_hashes() -> None:
+    # Release 0.1 included a trailing space from the password file in the hash.
     old = passwords._HASHER.hash(b"correct horse ")
     assert passwords.is_password("correct horse ", old)
     new = passwords.hash_password("correct horse ")
@@ -137,7 +137,7 @@ def test_a_password_of_release_0_1_keeps_its_blanks_and_needs_none() -> None:
     assert not passwords.is_password("correcthorse", new)
 
 
-def test_check_config_reads_what_the_settings_name(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_check_config_also_validates_referenced_files(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     example = (
         (ROOT / "agent/vagus_agent/examples/agent.toml")
         .read_text()
@@ -156,10 +156,10 @@ def test_check_config_reads_what_the_settings_name(tmp_path: Path, capsys: pytes
     assert len(told) == 2
 
 
-# --- what is no file -------------------------------------------------------------------------------------------------
+# --- Paths that are not regular files --------------------------------------------------------------------------------
 
 
-def test_what_is_no_file_gets_a_sentence_at_once(tmp_path: Path) -> None:
+def test_non_regular_settings_file_fails_quickly_with_clear_error(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "pipe")
     (tmp_path / "dangling").symlink_to("/nowhere/at/all")
     (tmp_path / "round").symlink_to("round")
@@ -178,7 +178,7 @@ def test_what_is_no_file_gets_a_sentence_at_once(tmp_path: Path) -> None:
 
 
 def test_a_pipe_is_read_to_its_end(tmp_path: Path) -> None:
-    """As the shell's <(command) gives one: what writes may be slow."""
+    """A shell's `<(command)` creates such a pipe, and its writer may be slow."""
     pipe = tmp_path / "pipe"
     os.mkfifo(pipe)
 
@@ -194,7 +194,7 @@ def test_a_pipe_is_read_to_its_end(tmp_path: Path) -> None:
     writer.join(5)
 
 
-def test_the_shell_may_give_the_settings() -> None:
+def test_config_can_be_passed_by_shell_process_substitution() -> None:
     example = ROOT / "agent/vagus_agent/examples/agent.toml"
     done = subprocess.run(
         ["bash", "-c", f"{sys.executable} -m vagus_agent check-config --no-files --config <(cat {example})"],

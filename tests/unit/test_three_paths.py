@@ -1,4 +1,4 @@
-"""A pair with three paths, the last of them metered: which one it goes to, and how it comes back."""
+"""Tests failover and failback for a pair with three paths, the last of which is metered."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class Three(World):
         self.fleet.on_presence(birth, self.now)
 
     def hear(self, states: Mapping[str, LinkState]) -> None:
-        """Both ends' reports; a path that is not named is up."""
+        """Send a report from both ends. Paths missing from `states` are up."""
         self.seq += 1
         for node, peer in (PAIR, PAIR[::-1]):
             links = tuple(
@@ -35,7 +35,7 @@ class Three(World):
                     peer=peer,
                     path=path,
                     state=states.get(path, UP),
-                    # the idle probes of a metered path are 5 s apart
+                    # A metered path is probed only every 5 s, so its last reply is older.
                     proven_s=30.0 if states.get(path) is DOWN else 6.0 if path == "lte" else 0.1,
                     reason="said so",
                     since_s=0.5,
@@ -58,7 +58,7 @@ def moves(decided: list[Decision]) -> list[tuple[str, str]]:
     return [(one.kind, one.path) for one in decided]
 
 
-def test_the_first_fit_path_in_order_carries_it() -> None:
+def test_failover_picks_the_first_working_path_in_order() -> None:
     world = Three()
     assert moves(world.live(2, overlay=DOWN)) == [("failover", "backup")]
     world = Three()
@@ -71,7 +71,7 @@ def test_when_the_backup_dies_too_the_metered_path_is_next() -> None:
     assert moves(world.live(2, overlay=DOWN, backup=DOWN)) == [("failover", "lte")]
 
 
-def test_with_every_path_dead_it_stays_and_says_why_of_each() -> None:
+def test_pair_stays_and_explains_each_path_when_all_are_dead() -> None:
     world = Three()
     (decision,) = world.live(2, overlay=DOWN, backup=DOWN, lte=DOWN)
     assert decision.kind == "hold"
@@ -80,7 +80,7 @@ def test_with_every_path_dead_it_stays_and_says_why_of_each() -> None:
     assert world.path == "overlay"
 
 
-def test_it_leaves_the_metered_path_for_the_backup_after_a_hold_though_home_is_dead() -> None:
+def test_pair_leaves_metered_path_for_recovered_backup_after_hold() -> None:
     world = Three()
     world.live(2, overlay=DOWN, backup=DOWN)
     assert moves(world.live(int(HOLD_S), overlay=DOWN)) == []
@@ -90,13 +90,13 @@ def test_it_leaves_the_metered_path_for_the_backup_after_a_hold_though_home_is_d
     assert moves(world.live(60, overlay=DOWN)) == [], "there it stays"
 
 
-def test_home_comes_first_when_both_are_good() -> None:
+def test_failback_prefers_primary_when_it_recovers_with_backup() -> None:
     world = Three()
     world.live(2, overlay=DOWN, backup=DOWN)
     assert moves(world.live(int(HOLD_S) + 2)) == [("failback", "overlay")]
 
 
-def test_a_backup_that_does_not_hold_is_not_gone_to() -> None:
+def test_pair_does_not_move_to_a_flapping_backup() -> None:
     world = Three()
     world.live(2, overlay=DOWN, backup=DOWN)
     for _ in range(5):
@@ -105,13 +105,13 @@ def test_a_backup_that_does_not_hold_is_not_gone_to() -> None:
     assert world.path == "lte"
 
 
-def test_a_degraded_backup_is_no_reason_to_leave_a_sound_metered_path() -> None:
+def test_pair_stays_on_healthy_metered_path_while_backup_is_degraded() -> None:
     world = Three()
     world.live(2, overlay=DOWN, backup=DOWN)
     assert moves(world.live(60, overlay=DOWN, backup=DEGRADED)) == []
 
 
-def test_a_person_who_put_it_there_ends_it() -> None:
+def test_manual_switchover_to_metered_path_holds_until_it_dies() -> None:
     world = Three()
     world.hear({})
     world.failover.record(
@@ -123,7 +123,7 @@ def test_a_person_who_put_it_there_ends_it() -> None:
 
 
 @pytest.mark.parametrize("away", ["overlay", "backup"])
-def test_the_way_home_is_told_in_words(away: str) -> None:
+def test_explanation_shows_progress_towards_failback(away: str) -> None:
     world = Three()
     world.live(2, overlay=DOWN, backup=DOWN)
     world.live(3, **{away: DOWN})

@@ -1,4 +1,4 @@
-"""Thresholds that operators set: which counts, what they report, and that no traffic moves by them."""
+"""Tests operator-defined thresholds: which one applies, what they report, and that they never move traffic."""
 
 from __future__ import annotations
 
@@ -20,7 +20,10 @@ SITES = {"a": "tokyo", "b": "tokyo", "c": "austin"}
 
 
 class Watched(Floor):
-    """`figures`: of `a`; `measured`: of its link to `b` over the overlay."""
+    """A fleet with adjustable reports.
+
+    `figures` overrides node a's system metrics, and `measured` overrides fields of its overlay link to b.
+    """
 
     figures: dict[str, Any] = {}  # noqa: RUF012
     measured: dict[str, Any] = {}  # noqa: RUF012
@@ -47,7 +50,7 @@ class Watched(Floor):
         return (node.machine.state, node.machine.reason) if node.machine is not None else ("", "")
 
 
-def test_of_each_value_the_narrowest_counts() -> None:
+def test_most_specific_threshold_wins_for_each_metric() -> None:
     thresholds = Thresholds(
         (
             Threshold(disk_used=0.9, temperature_c=80.0, link_loss=0.05),
@@ -80,7 +83,7 @@ def test_a_disk_that_fills_is_reported_until_there_is_room() -> None:
     assert floor.machine() == ("", "")
 
 
-def test_heat_is_reported_when_it_lasts() -> None:
+def test_temperature_over_threshold_is_reported_only_when_it_lasts() -> None:
     floor = Watched()
     floor.set(Threshold(temperature_c=85.0), Threshold(scope="site", target="a", temperature_c=70.0))
     floor.figures = {"temperature_c": 74.0}
@@ -93,7 +96,7 @@ def test_heat_is_reported_when_it_lasts() -> None:
     assert floor.machine() == ("", "")
 
 
-def test_a_sensor_has_its_default_threshold_or_the_one_that_is_set() -> None:
+def test_sensor_uses_its_default_threshold_unless_one_is_configured() -> None:
     floor = Watched()
     floor.figures = {"sensors": {"nvme_temperature": 73.85, "fan_speed": 8020.0, "of_a_newer_agent": 1e9}}
     floor.run(30)
@@ -105,7 +108,7 @@ def test_a_sensor_has_its_default_threshold_or_the_one_that_is_set() -> None:
     assert floor.machine() == ("high-fan-speed", "Fan speed is 8000 rpm (threshold 7000 rpm)")
 
 
-def test_a_busy_node_may_have_a_threshold_of_its_own() -> None:
+def test_load_threshold_applies_only_to_its_target_node() -> None:
     def load(*thresholds: Threshold) -> str:
         floor = Watched()
         floor.set(*thresholds)
@@ -144,8 +147,8 @@ def test_a_link_over_its_threshold_is_a_warning_and_moves_nothing(measured: dict
 
 
 @pytest.mark.parametrize(("state", "moves"), [("slow", ["failover"]), ("over-threshold", [])])
-def test_it_is_no_reason_to_move_while_etcd_has_no_quorum(state: str, moves: list[str]) -> None:
-    """There, a path that is impaired is left; what an operator sets on the page must not decide that."""
+def test_exceeded_threshold_causes_no_move_even_without_quorum(state: str, moves: list[str]) -> None:
+    """Without quorum a pair leaves any impaired path, but an alert threshold must not trigger that move."""
     world = World()
     world.failover.links._thresholds = Thresholds((Threshold(link_rtt_s=0.2),), lambda _: "")
     world.figures["overlay"] = {"rtt_s": 0.04 if state == "slow" else 0.3}

@@ -1,4 +1,4 @@
-"""Topics: built and parsed as one another's inverse; nothing that is not ours is taken for ours."""
+"""Tests that building and parsing MQTT topics are inverses, and that foreign topics are not recognised."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def test_an_orders_topic_parses_to_its_parts(fleet: str, name: str) -> None:
         max_size=8,
     )
 )
-def test_what_parses_is_what_was_built(parts: list[str]) -> None:
+def test_any_parsed_topic_rebuilds_to_the_same_string(parts: list[str]) -> None:
     topic = "/".join(parts)
     match topics.parse(topic):
         case NodeTopic(fleet, node, leaf):
@@ -62,21 +62,21 @@ def test_what_parses_is_what_was_built(parts: list[str]) -> None:
         "vagus/1/home/nodes/tokyo/orders",
     ],
 )
-def test_a_strange_topic_is_none_of_ours(topic: str) -> None:
+def test_malformed_or_foreign_topic_parses_to_none(topic: str) -> None:
     assert topics.parse(topic) is None
 
 
 @pytest.mark.parametrize("name", ["a", "pi-4", "a.b_c-d", "0", "a" * 63])
-def test_names(name: str) -> None:
+def test_valid_topic_names_are_accepted(name: str) -> None:
     assert topics.is_name(name)
 
 
 @pytest.mark.parametrize("name", ["", "-a", "a-", "a--b", "A", "ä", "a b", "a/b", "+", "#", "a\n", "a" * 64, "٣"])
-def test_what_is_no_name(name: str) -> None:
+def test_invalid_topic_names_are_rejected(name: str) -> None:
     assert not topics.is_name(name)
 
 
-def test_a_controller_hears_every_leaf_of_every_node_and_reports_at_most_once() -> None:
+def test_controller_subscribes_to_all_node_topics_with_reports_at_qos_0() -> None:
     subscriptions = dict(topics.controller_subscriptions("home"))
     assert set(subscriptions) == {
         *(f"vagus/1/home/nodes/+/{leaf}" for leaf in topics.NODE_LEAVES),
@@ -86,7 +86,7 @@ def test_a_controller_hears_every_leaf_of_every_node_and_reports_at_most_once() 
     assert [name for name, qos in subscriptions.items() if qos == 0] == ["vagus/1/home/nodes/+/report"]
 
 
-def test_an_agent_hears_only_its_own_desired_and_the_controllers() -> None:
+def test_agent_subscribes_only_to_its_desired_and_controller_topics() -> None:
     assert topics.agent_subscriptions("home", "tokyo") == (
         ("vagus/1/home/nodes/tokyo/desired", 1),
         ("vagus/1/home/controllers/+", 1),

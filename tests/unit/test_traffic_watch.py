@@ -1,4 +1,4 @@
-"""Which pairs are in use: by connections, by what tunnels carry beyond our own probes, or by a check."""
+"""Tests how the agent detects pairs with traffic from connections, tunnel byte counters and service checks."""
 
 from __future__ import annotations
 
@@ -22,8 +22,11 @@ FLEET = replace(A, peers=(Peer(name="b", addresses=(B,)), Peer(name="c", address
 
 
 class Machine:
-    """`far`: the ends of its connections and whether TCP retransmits to them, None where the kernel does not tell;
-    `carried`: bytes by peer."""
+    """A fake host for `TrafficWatch`.
+
+    `far` maps the remote address of each connection to whether TCP is retransmitting; None makes the kernel query fail.
+    `carried` holds the bytes sent to each peer.
+    """
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, config: Config = FLEET) -> None:
         self.far: dict[bytes, bool] | None = {}
@@ -54,7 +57,7 @@ class Machine:
         return set(asyncio.run(self.watch.look({"b": "overlay", "c": "overlay"}, now)))
 
 
-def test_a_connection_is_use_when_it_appears_or_retransmits_and_not_while_it_idles(monkeypatch) -> None:
+def test_connection_counts_as_traffic_only_when_new_or_retransmitting(monkeypatch) -> None:
     machine = Machine(monkeypatch)
     assert machine.look(0.0) == set()
     machine.far = {C.packed: False, ip_address("192.0.2.1").packed: True}
@@ -65,7 +68,7 @@ def test_a_connection_is_use_when_it_appears_or_retransmits_and_not_while_it_idl
     assert machine.look(3.0) == {"c"}
 
 
-def test_without_a_counter_for_the_peer_any_connection_is_use(monkeypatch) -> None:
+def test_any_connection_counts_as_traffic_without_a_byte_counter(monkeypatch) -> None:
     machine = Machine(monkeypatch)
     del machine.carried[C]
     machine.far = {C.packed: False}
@@ -82,20 +85,20 @@ def test_without_a_counter_for_the_peer_any_connection_is_use(monkeypatch) -> No
         ("stranger", "https://192.0.2.1:2380", set()),
     ],
 )
-def test_etcd_members_are_found_among_the_peers_and_outlast_a_silent_member(monkeypatch, name, url, found) -> None:
+def test_etcd_members_are_matched_to_peers_and_kept_when_etcd_stops(monkeypatch, name, url, found) -> None:
     watch = Machine(monkeypatch).watch
     watch.see_etcd(Etcd(answering=True, members=(EtcdMember(id="1", name=name, peer_urls=(url,)),)))
     watch.see_etcd(Etcd(answering=False))
     assert watch.members == found
 
 
-def test_packets_without_a_connection_are_use_and_our_own_are_not(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_tunnel_bytes_count_as_traffic_except_for_own_probes(monkeypatch: pytest.MonkeyPatch) -> None:
     machine = Machine(monkeypatch)
     machine.look(0.0)
     for second in range(1, 200):
         link, _ = machine.links["b"]
         link.sent, link.heard = link.sent + 4, link.heard + 4
-        # Probes, ours and the peer's, and their echoes; wide ones now and then; reports by the other path.
+        # Add probes and echoes in both directions, occasional wide probes, and reports on the other path.
         wide = 2 * 1500 if second % 12 == 0 else 0
         link.wide_bytes += wide
         machine.carried[B] += 16 * 144 + wide
@@ -105,7 +108,7 @@ def test_packets_without_a_connection_are_use_and_our_own_are_not(monkeypatch: p
 
 
 @pytest.mark.parametrize(("bytes_per_s", "found_s"), [(2_000, 3), (800, 8), (300, None)])
-def test_how_soon_a_thin_stream_counts(monkeypatch, bytes_per_s, found_s) -> None:
+def test_slower_streams_take_longer_to_count_as_traffic(monkeypatch, bytes_per_s, found_s) -> None:
     machine = Machine(monkeypatch)
     machine.look(0.0)
     found = []
@@ -115,7 +118,7 @@ def test_how_soon_a_thin_stream_counts(monkeypatch, bytes_per_s, found_s) -> Non
     assert min(found, default=None) == found_s
 
 
-def test_a_member_is_reached_by_a_connection_that_moves_on_a_path_that_is_up(monkeypatch) -> None:
+def test_member_counts_as_reached_with_healthy_connection_and_path(monkeypatch) -> None:
     machine = Machine(monkeypatch)
     machine.watch.members = frozenset("bc")
     for links in machine.links.values():
@@ -133,18 +136,18 @@ def test_a_member_is_reached_by_a_connection_that_moves_on_a_path_that_is_up(mon
     assert reached(None) == 0
 
 
-def test_who_is_checked_is_in_use(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_peer_with_a_service_check_counts_as_having_traffic(monkeypatch: pytest.MonkeyPatch) -> None:
     checks = (Check(name="db", tcp="10.118.0.3:5432", peer="c"),)
     assert Machine(monkeypatch, replace(FLEET, checks=checks)).look(0.0) == {"c"}
 
 
-def test_where_the_kernel_does_not_tell_all_may_be(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_all_peers_count_as_active_when_connections_cannot_be_listed(monkeypatch: pytest.MonkeyPatch) -> None:
     machine = Machine(monkeypatch)
     machine.far = None
     assert machine.look(0.0) == {"b", "c"}
 
 
-def test_what_tailscale_carried_counts_from_one_answer_to_the_next(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_tailscale_byte_counters_detect_traffic_between_polls(monkeypatch: pytest.MonkeyPatch) -> None:
     machine = Machine(monkeypatch)
     _, link = machine.links["b"]
     for second in range(200):
@@ -155,8 +158,8 @@ def test_what_tailscale_carried_counts_from_one_answer_to_the_next(monkeypatch: 
         assert set(found) == ({"c"} if second >= 105 else set())
 
 
-def test_tailscale_is_asked_at_once_when_its_tunnel_begins_to_carry_something(monkeypatch: pytest.MonkeyPatch) -> None:
-    """And not each time that much traffic becomes somewhat more."""
+def test_tailscale_is_polled_immediately_when_its_traffic_jumps(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A small increase in already heavy traffic does not trigger a poll."""
     machine = Machine(monkeypatch)
     asked = []
     for second in range(60):

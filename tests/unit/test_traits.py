@@ -1,4 +1,4 @@
-"""How a link that carries does it badly, told apart by what both ends count and measure."""
+"""Tests how the controller classifies an impaired link from the counters and measurements of both ends."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ USUAL_S = 0.038
 
 
 class Wire(World):
-    """Two ends that report every 2 s and probe each other 5 times a second, over a wire that does what it is told."""
+    """Two nodes that report every 2 s and probe each other 5 times a second, with configurable loss."""
 
     def __init__(self) -> None:
         super().__init__(A, B)
@@ -31,15 +31,18 @@ class Wire(World):
         self.sent = {A: 0, B: 0}
         self.heard = {A: 0, B: 0}
         self.late = {A: 0, B: 0}
-        # of each end: what else it says of the link, and of itself
+        # Per-node overrides: `says` for the fields of its link, `is_so` for the fields of its report.
         self.says: dict[str, dict[str, Any]] = {A: {}, B: {}}
         self.is_so: dict[str, dict[str, Any]] = {A: {}, B: {}}
 
     def pass_for(
         self, seconds: float, *, there: float = 0.0, back: float = 0.0, late: float = 0.0, **both: Any
     ) -> Verdict:
-        """`there`, `back`: the shares that are lost from austin to tokyo, and back; `late`: that come after later
-        ones, at tokyo."""
+        """Run for `seconds`, and return the overlay's verdict.
+
+        `there` and `back` are the shares of probes lost from austin to tokyo and in reverse. `late` is the share that
+        reaches tokyo out of order.
+        """
         for _ in range(round(seconds / 2)):
             self.pass_time(2.0)
             for name, lost in ((A, back), (B, there)):
@@ -58,7 +61,7 @@ class Wire(World):
                 }
                 told = link(peer, **(said | both | self.says[name]))
                 self.seq[name] += 1
-                # All is well with the other path, so that nothing but figures may change.
+                # Keep the backup healthy, so that only the overlay's measurements change.
                 paths = (told, link(peer, "backup"))
                 self.tell(report(name, self.seq[name], links=paths, **self.is_so[name]))
             found = self.links.evaluate(self.fleet, self.now)
@@ -72,7 +75,7 @@ def wire() -> Wire:
     return found
 
 
-def test_loss_in_one_direction_is_named_with_it(wire: Wire) -> None:
+def test_one_way_loss_is_reported_with_its_direction(wire: Wire) -> None:
     verdict = wire.pass_for(60, there=0.2, state="degraded")
     assert verdict.state == "one-way-loss"
     assert "20% lost from austin to tokyo, 0% from tokyo to austin" in verdict.reason
@@ -81,13 +84,13 @@ def test_loss_in_one_direction_is_named_with_it(wire: Wire) -> None:
     assert "30% lost from tokyo to austin" in verdict.reason
 
 
-def test_loss_in_both_directions_has_none(wire: Wire) -> None:
+def test_symmetric_loss_is_reported_as_degraded(wire: Wire) -> None:
     assert wire.pass_for(60, there=0.2, back=0.2, state="degraded").state == "degraded"
 
 
 @pytest.mark.parametrize(("back", "most", "least"), [(0.25, 1, 0), (0.0, 40, 40)])
-def test_loss_by_chance_is_not_named_one_way_and_loss_one_way_is_in_time(back: float, most: int, least: int) -> None:
-    """Every probe is lost by itself, as a wire does it; somebody is told some 12 s after it began."""
+def test_one_way_loss_is_detected_quickly_without_false_positives(back: float, most: int, least: int) -> None:
+    """Each probe is lost independently. Detection must precede the notification, about 12 s after the start."""
     named = in_time = 0
     for seed in range(40):
         wire, rng, found = Wire(), random.Random(seed), set[str]()
@@ -103,10 +106,8 @@ def test_loss_by_chance_is_not_named_one_way_and_loss_one_way_is_in_time(back: f
 
 
 @pytest.mark.parametrize(("loses_now", "state"), [(0.5, "degraded"), (0.0, "one-way")])
-def test_an_end_that_lost_a_whole_burst_makes_it_one_way_only_while_the_other_loses_nothing(
-    wire: Wire, loses_now: float, state: str
-) -> None:
-    """The other end is degraded in both: by what it loses, or by what it lost a minute ago."""
+def test_lost_burst_is_one_way_only_if_other_end_loses_nothing(wire: Wire, loses_now: float, state: str) -> None:
+    """The other end is degraded in both cases, by either current loss or loss from a minute ago."""
     wire.pass_for(10, there=0.3, back=0.3, state="degraded", reason="15 of 40 lost")
     wire.says[A] = {"state": "down", "reason": f"5 of 5 {wording.BURST_LOST}", "since_s": 4.0}
     verdict = wire.pass_for(8, there=0.3, back=0.3, state="degraded", reason="15 of 40 lost", loss_10s=loses_now)
@@ -115,11 +116,11 @@ def test_an_end_that_lost_a_whole_burst_makes_it_one_way_only_while_the_other_lo
     assert f"5 of 5 {wording.BURST_LOST}" in verdict.reason
 
 
-def test_an_agent_that_does_not_count_is_judged_without(wire: Wire) -> None:
+def test_link_without_probe_counters_is_only_reported_as_degraded(wire: Wire) -> None:
     assert wire.pass_for(60, there=0.2, state="degraded", sent=0, heard=0).state == "degraded"
 
 
-def test_a_link_that_is_dead_one_way_is_one_way(wire: Wire) -> None:
+def test_link_dead_in_one_direction_is_reported_as_one_way(wire: Wire) -> None:
     verdict = wire.pass_for(20, there=1.0, state="down")
     assert verdict.state == "one-way"
     assert "packets from austin to tokyo" in verdict.reason
@@ -127,7 +128,7 @@ def test_a_link_that_is_dead_one_way_is_one_way(wire: Wire) -> None:
     assert wire.pass_for(20).state == "up"
 
 
-def test_tailscale_says_direct_and_no_packet_passes(wire: Wire) -> None:
+def test_dead_link_that_tailscale_calls_direct_gets_its_own_state(wire: Wire) -> None:
     verdict = wire.pass_for(8, there=1.0, back=1.0, state="down", since_s=5.0, relay=Relay.DIRECT)
     assert verdict.state == "down", "it trusts a path for some seconds"
     wire.says[B] = {"relay": Relay.IDLE}
@@ -141,7 +142,7 @@ def test_tailscale_says_direct_and_no_packet_passes(wire: Wire) -> None:
     assert wire.pass_for(20).state == "up"
 
 
-def test_a_step_of_the_round_trip_against_the_links_own(wire: Wire) -> None:
+def test_lasting_round_trip_increase_marks_the_link_slow(wire: Wire) -> None:
     assert wire.pass_for(10, rtt_s=0.21).state == "up", "not for long enough"
     verdict = wire.pass_for(20, rtt_s=0.21)
     assert (verdict.state, verdict.severity) == ("slow", Severity.WARNING)
@@ -149,24 +150,24 @@ def test_a_step_of_the_round_trip_against_the_links_own(wire: Wire) -> None:
     assert wire.pass_for(30).state == "up"
 
 
-def test_a_link_that_was_always_slow_is_not(wire: Wire) -> None:
+def test_link_with_constant_high_latency_is_not_marked_slow(wire: Wire) -> None:
     fresh = Wire()
     assert fresh.pass_for(600, rtt_s=0.21).state == "up"
 
 
-def test_a_relay_tells_its_step(wire: Wire) -> None:
+def test_relayed_verdict_includes_the_round_trip_increase(wire: Wire) -> None:
     verdict = wire.pass_for(30, rtt_s=0.21, relay=Relay.DERP)
     assert verdict.state == "relayed"
     assert "round trip 38 ms → 210 ms" in verdict.reason
 
 
-def test_riding_the_backup_is_no_relay(wire: Wire) -> None:
+def test_overlay_tunneled_through_backup_is_distinct_from_relayed(wire: Wire) -> None:
     verdict = wire.pass_for(10, relay=Relay.RIDING_BACKUP)
     assert (verdict.state, verdict.severity) == ("riding-backup", Severity.WARNING)
     assert "not independent" in verdict.reason
 
 
-def test_large_packets_that_get_lost_one_way(wire: Wire) -> None:
+def test_loss_of_only_large_packets_is_a_black_hole(wire: Wire) -> None:
     wire.says[A] = {"large_lost_s": 20.0}
     verdict = wire.pass_for(4)
     assert (verdict.state, verdict.severity) == ("black-hole", Severity.CRITICAL)
@@ -177,7 +178,7 @@ def test_large_packets_that_get_lost_one_way(wire: Wire) -> None:
     assert wire.pass_for(4).state == "up"
 
 
-def test_reordering(wire: Wire) -> None:
+def test_out_of_order_probes_are_reported_with_their_direction(wire: Wire) -> None:
     verdict = wire.pass_for(40, late=0.2)
     assert verdict.state == "reordering"
     assert "from austin to tokyo arrive out of order" in verdict.reason
@@ -187,7 +188,7 @@ def test_reordering(wire: Wire) -> None:
 BUSY = {"system": system(runnable=25, load1=25.0)}
 
 
-def test_a_peer_that_is_slow_since_it_is_overloaded(wire: Wire) -> None:
+def test_degraded_link_to_busy_peer_is_reported_as_overloaded(wire: Wire) -> None:
     wire.is_so[B] = BUSY
     verdict = wire.pass_for(10, state="degraded", reason="7% of the last minute's probes lost")
     assert verdict.state == "overloaded"
@@ -196,13 +197,13 @@ def test_a_peer_that_is_slow_since_it_is_overloaded(wire: Wire) -> None:
     assert wire.pass_for(10, state="degraded").state == "degraded"
 
 
-def test_a_busy_peer_is_no_excuse_for_a_path_that_was_bad_before(wire: Wire) -> None:
+def test_link_degraded_before_peer_got_busy_stays_degraded(wire: Wire) -> None:
     assert wire.pass_for(60, state="degraded").state == "degraded"
     wire.is_so[B] = BUSY
     assert wire.pass_for(10, state="degraded").state == "degraded"
 
 
-def test_a_busy_peer_whose_link_is_well_is_none_of_the_links(wire: Wire) -> None:
+def test_healthy_link_to_busy_peer_stays_up(wire: Wire) -> None:
     wire.is_so[B] = BUSY
     assert wire.pass_for(60).state == "up"
 
@@ -231,7 +232,7 @@ STORY = st.lists(
 
 
 @given(STORY)
-def test_whatever_the_ends_say_it_says_the_same_twice_and_it_passes(story: list[Any]) -> None:
+def test_link_verdict_is_deterministic_and_recovers_from_any_reports(story: list[Any]) -> None:
     worlds = World(A, B), World(A, B)
     links = [Links(world.config) for world in worlds]
     found: list[list[tuple[str, str]]] = [[], []]
@@ -244,7 +245,7 @@ def test_whatever_the_ends_say_it_says_the_same_twice_and_it_passes(story: list[
         verdict = links[number].evaluate(world.fleet, world.now)[PAIR, "overlay"]
         found[number].append((verdict.state, verdict.reason))
     assert found[0] == found[1]
-    # Whatever it was: a quarter of an hour of a good wire, and it is well.
+    # After any sequence, 15 minutes of healthy reports must bring the link back up.
     world = worlds[0]
     for count in range(450):
         world.pass_time(2.0)

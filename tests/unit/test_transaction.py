@@ -1,4 +1,4 @@
-"""Plans, stages and trials in virtual time: whatever the ends say, each trial ends once, in time, in the right way."""
+"""Tests plans, stages and trials in virtual time: each trial ends exactly once, in time, with the right outcome."""
 
 from __future__ import annotations
 
@@ -36,7 +36,10 @@ def step(pair: Pair = AB, path: str = "backup", was: str = "overlay") -> Decisio
 
 @dataclass
 class Floor:
-    """An executor, the world that it asks about, and what it wants done; each trial is told under a new generation."""
+    """Wraps an `Executor`, answers its questions about the fleet, and records its actions.
+
+    Each trial is assigned under a new generation.
+    """
 
     now: float = 100.0
     dead_paths: set[tuple[Pair, str]] = field(default_factory=set)
@@ -117,7 +120,7 @@ def test_a_trial_that_both_ends_verify_is_confirmed_at_once() -> None:
 
 
 @pytest.mark.parametrize("state", ["failed", "reverted"])
-def test_where_the_old_path_lives_the_first_end_that_fails_ends_it(state: State) -> None:
+def test_one_failed_end_rolls_back_trial_while_old_path_works(state: State) -> None:
     floor = Floor()
     floor.start((step(),))
     floor.say("b", AB, "verified")
@@ -145,7 +148,7 @@ def test_a_service_check_that_fails_rolls_back_but_never_onto_a_dead_path() -> N
     assert "overlay is dead" in confirmed.outcome
 
 
-def test_patience_tells_what_is_missing() -> None:
+def test_trial_timeout_names_the_node_that_did_not_answer() -> None:
     floor = Floor()
     floor.start((step(),))
     floor.say("a", AB, "verified")
@@ -156,7 +159,7 @@ def test_patience_tells_what_is_missing() -> None:
     assert "a " not in back.reason
 
 
-def test_off_a_dead_path_one_end_that_verified_is_enough_and_the_other_is_named() -> None:
+def test_one_verified_end_confirms_a_move_off_a_dead_path() -> None:
     floor = Floor(dead_paths={(AB, "overlay")})
     floor.start((step(),), urgent=True)
     floor.say("b", AB, "verified")
@@ -165,7 +168,7 @@ def test_off_a_dead_path_one_end_that_verified_is_enough_and_the_other_is_named(
     assert "a has not answered" in confirmed.outcome
 
 
-def test_off_a_dead_path_ends_that_are_late_with_their_first_word_are_given_longer() -> None:
+def test_move_off_dead_path_waits_longer_for_first_response() -> None:
     floor = Floor(dead_paths={(AB, "overlay")})
     floor.start((step(),), urgent=True)
     assert floor.wait(PATIENCE_S + 1) == []
@@ -177,15 +180,15 @@ def test_off_a_dead_path_ends_that_are_late_with_their_first_word_are_given_long
     assert isinstance(other.wait(LAST_WORD_S - PATIENCE_S)[0], RollBack)
 
 
-def test_both_ends_failed_goes_back_although_the_old_path_is_dead() -> None:
-    """The reason makes the path unfit for a while; either is dead, and the next try may be another path."""
+def test_trial_failing_at_both_ends_rolls_back_even_to_dead_path() -> None:
+    """Neither path works, and the rollback blocks the failed path for a while so that another can be tried."""
     floor = Floor(dead_paths={(AB, "overlay")})
     floor.start((step(),), urgent=True)
     assert floor.say("a", AB, "failed") == []
     assert isinstance(floor.say("b", AB, "failed")[0], RollBack)
 
 
-def test_an_old_path_that_lives_again_is_gone_back_to() -> None:
+def test_unconfirmed_trial_rolls_back_when_the_old_path_recovers() -> None:
     floor = Floor(dead_paths={(AB, "overlay")})
     floor.start((step(),), urgent=True)
     floor.say("a", AB, "verified")
@@ -194,7 +197,7 @@ def test_an_old_path_that_lives_again_is_gone_back_to() -> None:
 
 
 @pytest.mark.parametrize("dead", [True, False])
-def test_agents_that_know_no_trials(dead: bool) -> None:
+def test_agents_without_trial_support_move_only_off_a_dead_path(dead: bool) -> None:
     floor = Floor(dead_paths={(AB, "overlay")} if dead else set())
     floor.start((step(),), urgent=dead)
     for node, peer in (AB, AB[::-1]):
@@ -206,7 +209,7 @@ def test_agents_that_know_no_trials(dead: bool) -> None:
     assert wording.NOT_VERIFIED in words
 
 
-def test_an_end_that_refuses_has_failed() -> None:
+def test_trial_rolls_back_when_an_agent_refuses_the_assignment() -> None:
     floor = Floor()
     floor.start((step(),))
     term = floor.terms[AB, "a"]
@@ -216,7 +219,7 @@ def test_an_end_that_refuses_has_failed() -> None:
     assert "no such path" in back.reason
 
 
-def test_words_of_an_earlier_trial_count_for_nothing() -> None:
+def test_results_from_an_earlier_trial_are_ignored() -> None:
     floor = Floor()
     floor.start((step(),))
     floor.say("a", AB, "failed")
@@ -226,7 +229,7 @@ def test_words_of_an_earlier_trial_count_for_nothing() -> None:
     assert floor.executor.on_trial(AB) is not None
 
 
-def test_an_end_that_is_silent_at_the_start_is_not_waited_for() -> None:
+def test_trial_does_not_wait_for_an_already_silent_node() -> None:
     floor = Floor(silent_nodes={"b"})
     floor.start((step(),), urgent=True)
     confirmed = floor.say("a", AB, "verified")[0]
@@ -235,7 +238,7 @@ def test_an_end_that_is_silent_at_the_start_is_not_waited_for() -> None:
     assert "b is silent" in confirmed.outcome
 
 
-def test_a_silent_end_that_speaks_after_all_is_heard() -> None:
+def test_failure_from_a_previously_silent_node_rolls_back_the_trial() -> None:
     floor = Floor(silent_nodes={"b"})
     floor.start((step(),))
     assert isinstance(floor.say("b", AB, "failed")[0], RollBack)
@@ -274,7 +277,7 @@ def test_a_canary_that_fails_stops_the_plan() -> None:
     assert floor.executor.last[0].states[AC] == ("not begun", "")
 
 
-def test_a_stage_goes_back_as_a_whole_but_nobody_onto_a_dead_path() -> None:
+def test_failed_stage_rolls_back_all_pairs_except_onto_dead_paths() -> None:
     floor = Floor()
     floor.start((step(AB), step(AC), step(BC)))
     for pair in (AB, AC):
@@ -286,7 +289,7 @@ def test_a_stage_goes_back_as_a_whole_but_nobody_onto_a_dead_path() -> None:
     assert kinds == {AB: (RollBack, False), AC: (Confirm, None), BC: (RollBack, True)}
 
 
-def test_what_became_unfit_stops_the_plan_before_its_stage() -> None:
+def test_failed_preflight_stops_the_plan_before_the_next_stage() -> None:
     floor = Floor()
     floor.start((step(AB),), (step(AC),))
     floor.unfit[AC] = f"backup {wording.NOT_PROVEN}"
@@ -299,14 +302,14 @@ def test_what_became_unfit_stops_the_plan_before_its_stage() -> None:
     assert "before stage 2" in finished.stopped
 
 
-def test_what_is_urgent_or_forced_is_not_checked_again() -> None:
+def test_urgent_or_forced_plans_skip_the_preflight_check() -> None:
     for urgent, force in ((True, False), (False, True)):
         floor = Floor(unfit={AB: "whatever"})
         assert isinstance(floor.start((step(),), urgent=urgent, force=force)[0], Try)
     assert isinstance(Floor(unfit={AB: "whatever"}).start((step(),))[0], Refuse)
 
 
-def test_an_urgent_move_takes_its_pair_out_of_the_plan_and_waits_for_nothing() -> None:
+def test_urgent_move_starts_immediately_and_removes_pair_from_plan() -> None:
     floor = Floor()
     floor.start((step(AB),), (step(AC),))
     (begun,) = floor.start((step(AC),), urgent=True)
@@ -317,14 +320,14 @@ def test_an_urgent_move_takes_its_pair_out_of_the_plan_and_waits_for_nothing() -
     assert floor.executor.on_trial(AC) is not None
 
 
-def test_a_pair_is_in_one_trial_at_most() -> None:
+def test_pair_cannot_be_in_two_trials_at_once() -> None:
     floor = Floor()
     floor.start((step(AB),))
     with pytest.raises(ValueError, match="on trial already"):
         floor.start((step(AB),), urgent=True)
 
 
-def test_after_a_lost_session_what_is_on_trial_has_its_whole_time_again() -> None:
+def test_trial_timeout_restarts_after_broker_reconnect() -> None:
     floor = Floor()
     floor.start((step(AB),))
     floor.now += PATIENCE_S * 3
@@ -333,7 +336,7 @@ def test_after_a_lost_session_what_is_on_trial_has_its_whole_time_again() -> Non
     assert isinstance(floor.wait(0.2)[0], RollBack)
 
 
-def test_who_does_not_lead_any_more_ends_nothing() -> None:
+def test_former_leader_neither_confirms_nor_rolls_back_its_trials() -> None:
     floor = Floor()
     floor.start((step(AB),), (step(AC),))
     (finished,) = floor.executor.abandon("another one leads")
@@ -343,7 +346,7 @@ def test_who_does_not_lead_any_more_ends_nothing() -> None:
     assert isinstance(floor.start((step(AB),))[0], Try)
 
 
-def test_a_blackout_does_not_wash_away_what_a_person_planned() -> None:
+def test_many_urgent_moves_do_not_evict_operator_plans_from_history() -> None:
     floor = Floor()
     floor.start((step(AB),))
     floor.say("a", AB, "failed")
@@ -372,17 +375,17 @@ EVENTS = st.lists(
 
 @given(EVENTS, st.booleans(), st.sets(st.sampled_from("abc"), max_size=2))
 @settings(max_examples=examples(400))
-def test_whatever_the_ends_say_each_trial_ends_once_in_time_and_in_the_right_way(
+def test_every_trial_ends_once_in_time_for_any_agent_responses(
     events: list[tuple[object, ...]], urgent: bool, silent: set[str]
 ) -> None:
     pairs = (AB, AC, BC)
     floor = Floor(silent_nodes=silent, dead_paths={(pair, "overlay") for pair in pairs} if urgent else set())
     began: dict[Pair, float] = {}
-    # what each end said last of its trial
+    # The latest trial result from each end of each pair.
     words: dict[tuple[Pair, str], str] = {}
 
     def note() -> None:
-        """What was asked for is checked as it is asked for."""
+        """Check the executor's new actions against the invariants."""
         fresh, note.seen = floor.actions[note.seen :], len(floor.actions)  # type: ignore[attr-defined]
         for action in fresh:
             if isinstance(action, Try):

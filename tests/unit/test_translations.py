@@ -1,4 +1,4 @@
-"""Which tracked connections a move leaves behind, and when a peer has moved."""
+"""Tests which NAT entries become stale after a move, and when a peer counts as moved."""
 
 from __future__ import annotations
 
@@ -8,7 +8,8 @@ import pytest
 
 from vagus_agent.core.translations import Moved, Standing, Translation, whose
 
-# From overlay (100.64.0.1, fd7a::1) to backup (10.88.0.1, fd88::1); the node's LAN is 192.168.1.0/24.
+# The peers moved from the overlay (100.64.0.1, fd7a::1) to the backup (10.88.0.1, fd88::1). This node's LAN is
+# 192.168.1.0/24.
 KEPT = frozenset(map(ip_address, ("127.0.0.1", "10.99.0.1", "fd99::1", "192.168.1.5", "10.88.0.1", "fd88::1")))
 MOVED = (
     Moved("austin", (ip_network("10.99.0.2/32"), ip_network("fd99::2/128")), KEPT),
@@ -23,28 +24,30 @@ MOVED = (
         ("192.168.1.9", "100.64.0.1", "192.168.30.7", "berlin"),
         ("fd01::9", "fd7a::1", "fd99::2", "austin"),
         ("fd01::9", "fd7a::1", "fd30::7", "berlin"),
-        # an address that went with its interface
+        # The translated address disappeared together with its interface.
         ("192.168.1.9", "100.64.0.99", "10.99.0.3", "berlin"),
-        # nobody moved
+        # The target belongs to no peer that moved.
         ("192.168.1.9", "100.64.0.1", "10.99.0.4", ""),
         ("192.168.1.9", "203.0.113.7", "1.1.1.1", ""),
-        # only its port was changed
+        # NAT changed only the port, not the source address.
         ("100.64.0.1", "100.64.0.1", "10.99.0.2", ""),
-        # holds on any path: our service address, or the LAN's
+        # The node's service address and LAN address stay valid on every path.
         ("192.168.1.9", "10.99.0.1", "10.99.0.2", ""),
         ("192.168.1.9", "192.168.1.5", "192.168.30.7", ""),
-        # began on the new path already
+        # The connection was opened on the new path.
         ("192.168.1.9", "10.88.0.1", "10.99.0.2", ""),
-        # from the peer into our LAN: where it goes has not moved
+        # The connection goes from the peer into this node's LAN, so its target has not moved.
         ("10.99.0.2", "192.168.1.5", "192.168.1.9", ""),
     ],
 )
-def test_only_a_source_of_another_path_is_left_behind(source: str, translated: str, target: str, expected: str) -> None:
+def test_nat_entry_is_stale_only_if_translated_to_old_path_address(
+    source: str, translated: str, target: str, expected: str
+) -> None:
     connection = Translation(ip_address(source), ip_address(translated), ip_address(target))
     assert whose(connection, MOVED) == expected
 
 
-def test_a_peer_has_moved_once_it_stands_on_another_path() -> None:
+def test_each_path_change_is_reported_as_a_move_once() -> None:
     standing = Standing()
     here = {"austin": "overlay", "berlin": "overlay"}
     assert standing.moved(here, ()) == {}, "the start moves nothing"
@@ -54,7 +57,7 @@ def test_a_peer_has_moved_once_it_stands_on_another_path() -> None:
     assert standing.moved(here, ()) == {"austin": "overlay"}
 
 
-def test_a_trial_counts_when_it_is_over_and_only_if_it_stays() -> None:
+def test_trial_counts_as_a_move_only_once_confirmed() -> None:
     standing = Standing()
     standing.moved({"austin": "overlay"}, ())
     assert standing.moved({"austin": "backup"}, {"austin"}) == {}
@@ -63,7 +66,7 @@ def test_a_trial_counts_when_it_is_over_and_only_if_it_stays() -> None:
     assert standing.moved({"austin": "backup"}, ()) == {"austin": "backup"}
 
 
-def test_a_way_that_is_none_for_a_while_is_no_move() -> None:
+def test_temporarily_missing_route_does_not_count_as_a_move() -> None:
     standing = Standing()
     standing.moved({"austin": "overlay"}, ())
     assert standing.moved({"austin": ""}, ()) == {}

@@ -1,4 +1,4 @@
-"""Trials: traffic goes at once, is verified with real packets, and goes back by itself unless it is confirmed."""
+"""Tests trials on the agent: traffic moves at once, is verified with real packets, and reverts unless confirmed."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ UP, DOWN, DEGRADED, SUSPECT = LinkState.UP, LinkState.DOWN, LinkState.DEGRADED, 
 TRIAL = Word("backup", True)
 
 
-def test_a_trial_goes_at_once_is_verified_and_stays_once_confirmed() -> None:
+def test_trial_moves_immediately_and_stays_once_verified_and_confirmed() -> None:
     world = World(kernel_s=0.01, proof_s=0.1)
     world.say((1, 1), b=TRIAL)
     world.run(0.05)
@@ -34,7 +34,7 @@ def test_a_trial_goes_at_once_is_verified_and_stays_once_confirmed() -> None:
     assert not world.said(EventKind.TRIAL)
 
 
-def test_the_verification_waits_for_the_kernel() -> None:
+def test_verification_starts_only_after_the_kernel_applies_the_route() -> None:
     world = World(kernel_s=1.0)
     world.say((1, 1), b=TRIAL)
     world.run(0.9)
@@ -43,7 +43,7 @@ def test_the_verification_waits_for_the_kernel() -> None:
     assert world.verified == [("b", "backup")]
 
 
-def test_without_confirmation_it_goes_back_after_its_time_and_the_same_desired_does_not_try_again() -> None:
+def test_unconfirmed_trial_reverts_and_is_not_retried_on_redelivery() -> None:
     world = World()
     world.say((1, 1), b="overlay")
     world.say((1, 2), within_s=3.0, b=TRIAL)
@@ -66,7 +66,7 @@ def test_without_confirmation_it_goes_back_after_its_time_and_the_same_desired_d
     assert world.verification("b").state == "reverted"
 
 
-def test_a_rollback_takes_it_back_before_its_time() -> None:
+def test_controller_rollback_ends_a_trial_before_its_deadline() -> None:
     world = World()
     world.say((1, 1), b=TRIAL)
     world.run(1)
@@ -77,7 +77,7 @@ def test_a_rollback_takes_it_back_before_its_time() -> None:
     assert not world.said(EventKind.TRIAL)
 
 
-def test_packets_that_do_not_come_back_fail_it_and_the_controller_decides() -> None:
+def test_failed_verification_is_reported_but_does_not_revert_early() -> None:
     world = World(silent={("b", "backup")})
     world.say((1, 1), b=TRIAL)
     world.run(1)
@@ -90,7 +90,7 @@ def test_packets_that_do_not_come_back_fail_it_and_the_controller_decides() -> N
     assert "none of 5 came back" in world.verification("b").reason
 
 
-def test_a_kernel_that_does_not_obey_fails_it_in_the_kernel_s_words() -> None:
+def test_trial_fails_with_the_kernel_error_when_route_is_refused() -> None:
     world = World()
     world.kernel_refuses["b"] = f"b is assigned to backup, {wording.ROUTE_IMPOSSIBLE}"
     world.say((1, 1), b=TRIAL)
@@ -99,7 +99,7 @@ def test_a_kernel_that_does_not_obey_fails_it_in_the_kernel_s_words() -> None:
     assert world.verified == []
 
 
-def test_service_checks_that_worked_before_are_told_and_a_verified_path_is_verified_all_the_same() -> None:
+def test_failed_service_checks_are_reported_alongside_a_verified_path() -> None:
     world = World(failing_checks=("db",))
     world.say((1, 1), c=TRIAL)
     world.run(1)
@@ -108,14 +108,15 @@ def test_service_checks_that_worked_before_are_told_and_a_verified_path_is_verif
     assert "db" in world.said(EventKind.TRIAL)[0]
 
 
-def test_it_is_not_verified_before_its_service_checks_are_through() -> None:
+def test_trial_stays_pending_until_its_service_checks_finish() -> None:
     world = World(silent={("c", "backup")})
     world.say((1, 1), c=TRIAL)
     conduct = world.conduct
     conduct.on_checks("c", "lte", ("db",))
     assert conduct.observed.verifications["c"].failed_checks == (), "another path's checks are none of it"
     world.silent.clear()
-    world.config = msgspec.structs.replace(world.config, checks=())  # the driver's: nothing tells of the checks
+    # Stop the test driver from reporting check results.
+    world.config = msgspec.structs.replace(world.config, checks=())
     world.run(1)
     assert world.verification("c").state == "pending"
     conduct.on_checks("c", "backup", ())
@@ -123,7 +124,7 @@ def test_it_is_not_verified_before_its_service_checks_are_through() -> None:
     assert world.verification("c").state == "verified"
 
 
-def test_a_trial_of_the_confirmed_path_is_verified_and_needs_no_way_back() -> None:
+def test_trial_of_the_already_confirmed_path_never_reverts() -> None:
     world = World()
     world.say((1, 1), b="backup")
     world.say((1, 2), b=TRIAL)
@@ -134,7 +135,7 @@ def test_a_trial_of_the_confirmed_path_is_verified_and_needs_no_way_back() -> No
     assert not world.said(EventKind.TRIAL)
 
 
-def test_another_generation_with_the_same_trial_keeps_deadline_and_verification() -> None:
+def test_repeating_a_trial_in_new_generation_keeps_deadline_and_result() -> None:
     world = World()
     world.say((1, 1), b=TRIAL)
     world.run(6)
@@ -148,7 +149,7 @@ def test_another_generation_with_the_same_trial_keeps_deadline_and_verification(
     assert world.paths == {"b": "overlay", "c": "backup"}
 
 
-def test_a_new_epoch_begins_it_anew() -> None:
+def test_new_epoch_restarts_a_running_trial() -> None:
     world = World()
     world.say((1, 1), b=TRIAL)
     world.run(6)
@@ -162,7 +163,7 @@ def test_a_new_epoch_begins_it_anew() -> None:
     assert world.paths["b"] == "overlay"
 
 
-def test_another_trial_path_is_another_trial_and_the_way_back_stays_the_confirmed_one() -> None:
+def test_changing_the_trial_path_restarts_it_and_keeps_the_fallback() -> None:
     world = World()
     world.say((1, 1), b=TRIAL)
     world.run(6)
@@ -173,7 +174,7 @@ def test_another_trial_path_is_another_trial_and_the_way_back_stays_the_confirme
     assert world.paths["b"] == "overlay"
 
 
-def test_nobody_is_sent_back_onto_a_dead_path() -> None:
+def test_expired_trial_does_not_revert_to_a_dead_path() -> None:
     world = World()
     world.say((1, 1), b=TRIAL)
     world.break_link("b", "overlay")
@@ -189,7 +190,7 @@ def test_nobody_is_sent_back_onto_a_dead_path() -> None:
     assert world.paths["b"] == "backup"
 
 
-def test_one_that_stayed_stays_when_it_is_told_once_more() -> None:
+def test_expired_trial_kept_as_reflex_survives_a_repeated_assignment() -> None:
     world = World()
     world.say((1, 1), b=TRIAL)
     world.break_link("b", "overlay")
@@ -202,7 +203,7 @@ def test_one_that_stayed_stays_when_it_is_told_once_more() -> None:
     assert world.paths["b"] == "backup"
 
 
-def test_a_led_agent_does_not_leave_a_trial_whose_path_dies_but_an_orphan_does() -> None:
+def test_agent_leaves_dead_trial_path_early_only_without_controller() -> None:
     world = World()
     world.say((1, 1), within_s=60.0, b=TRIAL)
     world.break_link("b", "backup")
@@ -215,7 +216,7 @@ def test_a_led_agent_does_not_leave_a_trial_whose_path_dies_but_an_orphan_does()
     assert world.observed.reflex == {}, "it is where it was confirmed"
 
 
-def test_a_trial_onto_a_path_that_is_dead_here_does_not_end_a_reflex_that_works() -> None:
+def test_trial_onto_a_dead_path_does_not_end_a_working_reflex() -> None:
     world = World()
     world.led(False)
     world.break_link("b", "overlay")
@@ -228,7 +229,7 @@ def test_a_trial_onto_a_path_that_is_dead_here_does_not_end_a_reflex_that_works(
     assert "overlay is down" in world.verification("b").reason
 
 
-def test_after_a_restart_it_has_its_whole_time_again_and_is_verified_again() -> None:
+def test_agent_restart_resets_trial_deadline_and_verifies_again() -> None:
     world = World()
     world.say((1, 1), within_s=7.0, b=TRIAL)
     world.run(5)
@@ -242,7 +243,7 @@ def test_after_a_restart_it_has_its_whole_time_again_and_is_verified_again() -> 
     assert world.paths["b"] == "overlay"
 
 
-def test_a_failback_on_trial_outlives_a_restart_although_the_kernel_shows_no_override() -> None:
+def test_failback_trial_survives_agent_restart_without_an_override_route() -> None:
     world = World()
     world.say((1, 1), b="backup")
     world.say((1, 2), b=Word("overlay", True))
@@ -252,7 +253,7 @@ def test_a_failback_on_trial_outlives_a_restart_although_the_kernel_shows_no_ove
     assert world.paths["b"] == "backup"
 
 
-def test_an_override_that_somebody_took_away_while_we_were_dead_ends_it() -> None:
+def test_trial_ends_if_its_route_was_removed_while_agent_was_down() -> None:
     world = World()
     world.say((1, 1), b=TRIAL)
     world.kernel["b"] = "overlay"
@@ -261,14 +262,14 @@ def test_an_override_that_somebody_took_away_while_we_were_dead_ends_it() -> Non
     assert world.verification("b").state == "reverted"
 
 
-def test_a_state_of_an_older_version_is_still_read() -> None:
+def test_state_file_from_an_older_release_is_still_read() -> None:
     old = b'{"epoch":3,"generation":4,"assignments":{"b":"backup"},"reflex":{}}'
     world = World(disk=msgspec.json.decode(old, type=State))
     assert world.conduct.term == (3, 4)
     assert world.paths["b"] == "backup"
 
 
-def test_the_state_on_disk_round_trips() -> None:
+def test_agent_state_with_a_trial_round_trips_through_json() -> None:
     world = World()
     world.say((1, 1), b=TRIAL, c="lte")
     world.run(11)
@@ -283,7 +284,7 @@ def test_the_state_on_disk_round_trips() -> None:
     kernel=st.booleans(),
     restart=st.booleans(),
 )
-def test_unconfirmed_it_ends_on_the_confirmed_path_unless_that_is_dead_and_the_other_lives(
+def test_unconfirmed_trial_reverts_unless_only_the_trial_path_works(
     within_s: float,
     states: tuple[LinkState, LinkState],
     moment: float,

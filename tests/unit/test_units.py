@@ -1,4 +1,4 @@
-"""The systemd units, judged by systemd itself: what they expose, and that it knows every word of them."""
+"""Tests the systemd units with `systemd-analyze`: their security exposure, and that every directive is valid."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import pytest
 REPOSITORY = Path(__file__).parents[2]
 AGENT = REPOSITORY / "agent/vagus_agent/examples"
 CONTROLLER = REPOSITORY / "controller/vagus_controller/examples"
-# Overall exposure level, ten times what systemd-analyze prints.
+# Maximum exposure level per unit, on the scale of `--threshold`: ten times the level that is printed.
 MOST = {"vagus-agent": 19, "vagus-controller": 13, "vagus-broker": 13}
 
 
@@ -28,7 +28,7 @@ def analyze(*arguments: str) -> subprocess.CompletedProcess[str]:
 
 
 def exposure(unit: Path) -> float:
-    """What `security` prints as the overall level."""
+    """Return the overall exposure level that `systemd-analyze security` prints for the unit."""
     done = analyze("security", "--offline=true", "--no-pager", str(unit))
     found = re.search(r"Overall exposure level for \S+: ([\d.]+)", done.stdout)
     assert found, done.stdout + done.stderr
@@ -40,7 +40,7 @@ def unit(request: pytest.FixtureRequest) -> str:
     return str(request.param)
 
 
-def test_it_exposes_little_and_the_documents_say_how_much(unit: str) -> None:
+def test_unit_exposure_is_low_and_matches_the_docs(unit: str) -> None:
     file = unit_file(unit)
     level = exposure(file)
     assert level * 10 <= MOST[unit]
@@ -49,7 +49,7 @@ def test_it_exposes_little_and_the_documents_say_how_much(unit: str) -> None:
     assert f"| `{unit}` | {level} |" in (REPOSITORY / "docs/maintenance.md").read_text()
 
 
-def test_the_judge_can_fail(unit: str, tmp_path: Path) -> None:
+def test_systemd_analyze_rejects_an_unhardened_or_misspelled_unit(unit: str, tmp_path: Path) -> None:
     bare = tmp_path / f"{unit}.service"
     bare.write_text("[Service]\nExecStart=/bin/true\n")
     assert exposure(bare) > 9
@@ -58,8 +58,11 @@ def test_the_judge_can_fail(unit: str, tmp_path: Path) -> None:
     assert "MemoryMaxx" in analyze("verify", str(bare)).stderr
 
 
-def test_systemd_knows_every_word_of_it(unit: str, tmp_path: Path) -> None:
-    """`verify` exits with 0 in spite of unknown keys; it looks for the programs, which are not installed here."""
+def test_unit_passes_systemd_verify_without_warnings(unit: str, tmp_path: Path) -> None:
+    """Check the output too, because `verify` exits with 0 on unknown keys.
+
+    `verify` also requires the unit's programs to exist, so they are replaced by stubs.
+    """
     for program in ("vagus-agent", "vagus-controller", "mosquitto"):
         (tmp_path / program).symlink_to("/bin/true")
     text = unit_file(unit).read_text()
@@ -70,7 +73,7 @@ def test_systemd_knows_every_word_of_it(unit: str, tmp_path: Path) -> None:
 
 
 def settings(unit: str) -> dict[str, list[str]]:
-    """Every value of each key."""
+    """Map each key in the unit file to all of its values."""
     found: dict[str, list[str]] = {}
     for line in unit_file(unit).read_text().splitlines():
         key, equals, value = line.partition("=")
@@ -79,14 +82,14 @@ def settings(unit: str) -> dict[str, list[str]]:
     return found
 
 
-def test_its_privileges_are_what_is_needed_and_no_more() -> None:
+def test_units_have_dedicated_users_and_minimal_capabilities() -> None:
     agent, controller = settings("vagus-agent"), settings("vagus-controller")
     assert agent["CapabilityBoundingSet"] == agent["AmbientCapabilities"] == ["CAP_NET_ADMIN CAP_NET_RAW"]
     assert controller["CapabilityBoundingSet"] == controller["AmbientCapabilities"] == [""]
     assert (agent["User"], controller["User"]) == (["vagus-agent"], ["vagus-controller"])
 
 
-def test_it_depends_on_nobody_and_comes_after_the_networks(unit: str) -> None:
+def test_unit_starts_after_the_network_without_hard_dependencies(unit: str) -> None:
     found = settings(unit)
     assert not found.keys() & {"Requires", "BindsTo", "PartOf", "Requisite"}
     assert found["Wants"] == ["network-online.target"]
@@ -95,7 +98,7 @@ def test_it_depends_on_nobody_and_comes_after_the_networks(unit: str) -> None:
         assert "tailscaled.service" in found["After"][0]
 
 
-def test_its_files_are_where_the_programs_look_for_them(unit: str) -> None:
+def test_unit_paths_match_the_example_configuration(unit: str) -> None:
     found = settings(unit)
     program, example = {
         "vagus-agent": ("/opt/vagus/current/bin/vagus-agent run", "agent.toml"),
@@ -108,7 +111,7 @@ def test_its_files_are_where_the_programs_look_for_them(unit: str) -> None:
     assert found["Type"] == ["notify"]
 
 
-def test_the_drop_in_is_for_systemd_254_and_waits_longer_and_longer() -> None:
+def test_backoff_drop_in_sets_growing_restart_delays() -> None:
     drop_in = configparser.ConfigParser()
     drop_in.optionxform = str  # type: ignore[assignment,method-assign]
     drop_in.read(AGENT / "backoff.conf")

@@ -1,4 +1,4 @@
-"""Traffic that would not survive a move: the agents' exchange, and the warnings that the controller derives."""
+"""Tests traffic that would not survive a move: how agents query each other about it, and the controller's warnings."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def query_times(exchange, prefixes, ports, *, answers):
     ],
     ids=["idle", "connected", "peer-never-answers", "prefix"],
 )
-def test_peers_are_asked_rarely_and_only_if_there_is_traffic(prefixes, ports, answers, times):
+def test_peers_are_queried_rarely_and_only_if_there_is_traffic(prefixes, ports, answers, times):
     assert query_times(PeerExchange(), prefixes, ports, answers=answers) == times
 
 
@@ -69,7 +69,7 @@ def test_a_connection_to_a_port_inside_tailscaled_is_reported_while_it_is_open()
     assert list(exchange.findings("b", [], frozenset({6443}))) == []
 
 
-def test_a_prefix_is_unchecked_until_its_node_has_answered():
+def test_prefix_forwarding_is_unchecked_until_the_peer_answers():
     asking, forwarding = PeerExchange(), PeerExchange()
     forwarding.on_query(asking.next_query(LAN, NO_PORTS, 0), 0)
     assert [each.code for each in asking.findings("b", LAN, NO_PORTS)] == [Code.FORWARDING_UNCHECKED]
@@ -91,7 +91,7 @@ def test_the_largest_messages_fit_into_the_smallest_mtu():
         assert len(msgspec.json.encode(message)) < 1120
 
 
-def test_every_code_has_its_own_text_in_the_doctor_and_the_controller():
+def test_every_finding_code_has_text_in_doctor_and_controller():
     settings = config.Config(fleet="f", node="a", addresses=(), paths=(), mqtt=config.Mqtt(brokers=()), keys_file="")
     for code in (*Code, "from-a-later-release"):
         is_known = code in set(Code)
@@ -119,14 +119,14 @@ def test_survival_lists_a_finding_that_all_nodes_share_once():
     assert all(name in risk.text for name in homes.sites)
 
 
-def test_survival_notes_agents_that_do_not_check():
+def test_survival_notes_agents_that_do_not_check_unprotected_traffic():
     homes = Homes()
     homes.reports["a2"] = {"unprotected": None}
     assert text.not_checked(["a2"]) in homes.run().survival().notes
 
 
 class FleetWithSession(Floor):
-    """Node a has an open Tailscale SSH session to node b."""
+    """A fleet in which node a has an open Tailscale SSH session to node b."""
 
     def say(self, node, leaf, message):
         if isinstance(message, Report) and node == "a":
@@ -134,7 +134,7 @@ class FleetWithSession(Floor):
         super().say(node, leaf, message)
 
 
-def test_only_the_pair_with_the_session_has_a_move_warning():
+def test_only_the_pair_with_an_ssh_session_has_a_move_warning():
     fleet = FleetWithSession()
     pairs = Snapshot(fleet.brain, fleet.now).whole().pairs
     assert {pair.name: [each.code for each in pair.move_warnings] for pair in pairs if pair.move_warnings} == {

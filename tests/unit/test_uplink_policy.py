@@ -1,4 +1,4 @@
-"""Which broker next, when silent, when back: in virtual time, against brokers that are only a table of who answers."""
+"""Tests in virtual time which broker the agent tries next, when it gives up on one, and when it returns."""
 
 import random
 from itertools import pairwise
@@ -25,7 +25,10 @@ from vagus_protocol.brokers import (
 
 
 def seek(rotation: Rotation, now: float, answering: set[int], *, roll: float = 1.0, limit: int = 50) -> float:
-    """When a session stands, trying what `rotation` says; every dead broker costs the full connect timeout."""
+    """Try brokers in the order of `rotation`, and return the time at which one of `answering` connects.
+
+    Each dead broker costs the full connect timeout.
+    """
     for _ in range(limit):
         broker, wait_s = rotation.next(now)
         now += max(wait_s, 0.0)
@@ -43,7 +46,7 @@ def test_brokers_are_tried_in_order() -> None:
     assert rotation.current == 1
 
 
-def test_a_silent_broker_is_replaced_within_5_s_though_the_next_is_a_black_hole_too() -> None:
+def test_silent_broker_is_replaced_within_5_s_despite_second_dead_broker() -> None:
     rotation, silence = Rotation(3), Silence(100.0)
     seek(rotation, 100.0 - 2 * STABLE_S, {0})
     cut = 100.0
@@ -57,7 +60,7 @@ def test_a_silent_broker_is_replaced_within_5_s_though_the_next_is_a_black_hole_
     assert rotation.current == 2
 
 
-def test_after_a_loss_the_next_in_the_order_comes_first_and_wraps_around() -> None:
+def test_after_disconnect_the_next_broker_is_tried_first() -> None:
     rotation = Rotation(3)
     seek(rotation, 0.0, {1})
     rotation.lost(100.0, 1.0)
@@ -71,7 +74,7 @@ def test_after_a_loss_the_next_in_the_order_comes_first_and_wraps_around() -> No
     assert tried == [2, 0, 1]
 
 
-def test_a_hint_moves_at_once_and_a_loss_spreads_the_fleet() -> None:
+def test_reconnect_is_immediate_with_a_hint_and_jittered_otherwise() -> None:
     for hinted, roll, wait in ((True, 1.0, 0.0), (False, 1.0, SPREAD_S), (False, 0.0, 0.0)):
         rotation = Rotation(2)
         seek(rotation, 0.0, {0})
@@ -81,7 +84,7 @@ def test_a_hint_moves_at_once_and_a_loss_spreads_the_fleet() -> None:
         assert wait_s == pytest.approx(wait)
 
 
-def test_when_none_works_rounds_are_spaced_by_a_growing_jittered_wait() -> None:
+def test_retries_back_off_with_jitter_when_no_broker_works() -> None:
     waits = []
     for roll in (0.0, 1.0):
         rotation, now, row = Rotation(2), 0.0, []
@@ -116,7 +119,7 @@ def test_a_refusing_broker_waits_longer_and_does_not_hold_up_the_others() -> Non
     assert waits == pytest.approx([REFUSED_FIRST_S, 2 * REFUSED_FIRST_S, REFUSED_CAP_S, REFUSED_CAP_S])
 
 
-def test_a_broker_that_takes_us_and_drops_us_at_once_is_no_success() -> None:
+def test_broker_that_disconnects_immediately_still_triggers_backoff() -> None:
     rotation, now, attempts = Rotation(1), 0.0, 0
     while now < 60.0:
         broker, wait_s = rotation.next(now)
@@ -128,7 +131,7 @@ def test_a_broker_that_takes_us_and_drops_us_at_once_is_no_success() -> None:
     assert attempts <= 60.0 / BACKOFF_CAP_S + 5
 
 
-def test_back_to_an_earlier_broker_only_at_calm_and_growing_intervals() -> None:
+def test_preferred_broker_is_retried_at_growing_intervals() -> None:
     rotation = Rotation(2)
     seek(rotation, 0.0, {1}, roll=0.5)
     looks, now = [], 0.0
@@ -143,7 +146,7 @@ def test_back_to_an_earlier_broker_only_at_calm_and_growing_intervals() -> None:
     assert gaps[-1] == pytest.approx(RETURN_CAP_S, abs=1.0)
 
 
-def test_every_earlier_broker_gets_its_look() -> None:
+def test_all_preferred_brokers_are_retried_in_turn() -> None:
     rotation = Rotation(3)
     seek(rotation, 0.0, {2}, roll=0.5)
     targets = []
@@ -154,7 +157,7 @@ def test_every_earlier_broker_gets_its_look() -> None:
     assert targets[:4] == [0, 1, 0, 1]
 
 
-def test_a_return_that_does_not_last_makes_the_next_one_rarer() -> None:
+def test_short_lived_return_to_preferred_broker_increases_retry_interval() -> None:
     rotation = Rotation(2)
     now = seek(rotation, 0.0, {1}, roll=0.5)
     returns = []
@@ -169,7 +172,7 @@ def test_a_return_that_does_not_last_makes_the_next_one_rarer() -> None:
     assert returns[-1] - returns[-2] >= RETURN_CAP_S
 
 
-def test_the_first_broker_is_home() -> None:
+def test_agent_on_the_first_broker_never_tries_another() -> None:
     rotation = Rotation(2)
     seek(rotation, 0.0, {0})
     assert all(rotation.earlier(float(now)) is None for now in range(0, 10_000, 50))
@@ -200,7 +203,7 @@ def test_a_working_broker_is_always_found_again(count: int, seed: int, data: st.
     assert found - now <= REFUSED_CAP_S + BACKOFF_CAP_S + count * CONNECT_S
 
 
-def test_our_own_slowness_is_not_the_brokers_silence() -> None:
+def test_agent_stall_is_not_mistaken_for_broker_silence() -> None:
     silence = Silence(0.0)
     assert silence.check(60.0) == "ping"
     assert silence.check(60.0 + PING_WAIT_S - 0.1) is None
@@ -208,7 +211,7 @@ def test_our_own_slowness_is_not_the_brokers_silence() -> None:
     assert silence.check(60.0 + PING_WAIT_S) is None
 
 
-def test_any_byte_from_the_broker_ends_the_wait() -> None:
+def test_any_data_from_the_broker_resets_the_silence_timer() -> None:
     silence = Silence(0.0)
     assert silence.check(PING_AFTER_S - 0.1) is None
     assert silence.check(PING_AFTER_S) == "ping"

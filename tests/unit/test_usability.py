@@ -1,4 +1,4 @@
-"""A path that passes probes but not the pair's traffic: policy, commands, drills, reflex and page agree on it."""
+"""Tests that policy, commands, drills, reflex and web page agree about a path that passes only probes."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from vagus_controller.core.failover.decision import Decision
 from vagus_controller.records import DrillAsk, Refused, Severity
 from vagus_controller.views.snapshot import Snapshot
 
-# From worst to best.
+# Link conditions and their report fields, ordered from worst to best.
 REPORTS = {
     "down": {"state": DOWN},
     "black-hole": {"large_lost_s": 8.0},

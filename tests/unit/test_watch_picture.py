@@ -1,4 +1,4 @@
-"""What `vagusctl watch` makes of the stream: the picture that the controller has, and how old it is."""
+"""Tests how `vagusctl watch` rebuilds the fleet's state from the event stream, and tracks the age of each part."""
 
 from __future__ import annotations
 
@@ -15,24 +15,24 @@ from whole import Whole
 
 
 def first_told(deltas: Deltas, fleet: FleetView) -> FleetView:
-    """The picture that a stream begins with."""
+    """Return the snapshot with which a stream begins."""
     change = deltas.rest(Whole(fleet), 0.0, 10_000)
     assert change is not None
     return changed(replace(fleet, nodes=(), pairs=()), change)
 
 
 @given(fleets(), fleets())
-def test_the_differences_of_any_two_pictures_make_the_second_of_the_first(first: FleetView, second: FleetView) -> None:
+def test_applying_a_delta_turns_first_snapshot_into_the_second(first: FleetView, second: FleetView) -> None:
     deltas = Deltas()
     whole = first_told(deltas, first)
-    # Late enough that nothing waits, for an age that no sample differs by.
+    # Advance past all rate limits, by a duration that matches no age difference in the samples.
     change = deltas.look(Whole(second), 10.0)
     assert change is not None
     assert changed(whole, change) == replace(second, nodes=tuple(map(lean, second.nodes)))
 
 
 @given(st.lists(fleets(), min_size=2, max_size=5))
-def test_a_stream_of_differences_ends_where_the_fleet_is(story: list[FleetView]) -> None:
+def test_stream_of_deltas_reproduces_the_final_fleet_state(story: list[FleetView]) -> None:
     deltas = Deltas()
     shown = heard(Picture(), first_told(deltas, story[0]), 0.0)
     now = 0.0
@@ -44,7 +44,7 @@ def test_a_stream_of_differences_ends_where_the_fleet_is(story: list[FleetView])
     assert {pair.name for pair in shown.fleet.pairs} <= shown.pairs_at.keys()
 
 
-def test_each_part_is_as_old_as_its_last_word() -> None:
+def test_each_node_and_pair_keeps_the_time_of_its_last_update() -> None:
     calm, bad = samples.calm(), samples.bad_hour()
     moved = next(pair for pair in bad.pairs if pair.assigned == "backup")
     shown = heard(Picture(), calm, 1.0)
@@ -55,7 +55,7 @@ def test_each_part_is_as_old_as_its_last_word() -> None:
     assert set(shown.nodes_at.values()) == {1.0}
 
 
-def test_what_was_drawn_before_it_came_is_as_old_as_that() -> None:
+def test_cached_pair_is_backdated_by_its_reported_age() -> None:
     calm = samples.calm()
     [first, *others] = calm.pairs
     shown = heard(Picture(), replace(calm, pairs=(replace(first, drawn_s=40.0), *others)), 100.0)
@@ -63,18 +63,18 @@ def test_what_was_drawn_before_it_came_is_as_old_as_that() -> None:
     assert {shown.pairs_at[pair.name] for pair in others} == {100.0}
 
 
-def test_a_word_of_nothing_is_a_sign_of_life() -> None:
+def test_keepalive_clears_connection_error_without_refreshing_data() -> None:
     lost = replace(heard(Picture(), samples.calm(), 1.0), trouble="the connection is lost")
     back = heard(lost, None, 9.0)
     assert (back.heard_at, back.head_at, back.trouble) == (9.0, 1.0, "")
 
 
-def test_a_change_of_a_picture_that_never_came_is_no_picture() -> None:
+def test_delta_before_the_first_snapshot_is_ignored() -> None:
     change = FleetChange(head=replace(samples.calm(), nodes=(), pairs=()), pairs=samples.calm().pairs)
     assert heard(Picture(), change, 1.0).fleet is None
 
 
-def test_entries_are_newest_first_bounded_and_about_the_fleet() -> None:
+def test_watch_entries_are_newest_first_bounded_and_exclude_sign_ins() -> None:
     shown = Picture()
     for number in range(300):
         shown = heard(shown, samples.event(number, "pi-1", "news", samples.Severity.INFO), 1.0)

@@ -1,4 +1,4 @@
-"""The screen of `vagusctl watch`, drawn at fixed sizes: what a person reads there, and that it always fits."""
+"""Tests the content of the `vagusctl watch` screen at fixed sizes, and that it always fits the terminal."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def bad_hour() -> FleetView:
 
 
 def picture(fleet: FleetView) -> Picture:
-    """As it came at 100 s."""
+    """Return the watch state for `fleet`, received at time 100 s."""
     return with_entries(heard(Picture(), fleet, 100.0), [*samples.events(), *samples.ledger()])
 
 
@@ -56,7 +56,7 @@ def shown(
     colour: bool = False,
     environment: dict[str, str] | None = None,
 ) -> str:
-    """What stands on a terminal of that size."""
+    """Return the screen as rendered on a terminal of the given size."""
     console = Console(
         file=io.StringIO(),
         width=width,
@@ -80,7 +80,7 @@ SIZES = [(80, 24), (100, 30), (160, 50), (240, 80)]
 
 
 @pytest.mark.parametrize(("width", "height"), SIZES)
-def test_a_bad_hour_is_whole_on_every_screen(width: int, height: int) -> None:
+def test_troubled_fleet_is_shown_completely_at_every_screen_size(width: int, height: int) -> None:
     screen = shown(picture(bad_hour()), width, height)
     flowing = " ".join(screen.split())
     assert f"! WARNING {bad_hour().summary}" in flowing
@@ -90,13 +90,13 @@ def test_a_bad_hour_is_whole_on_every_screen(width: int, height: int) -> None:
     assert all(pair.name in screen for pair in bad_hour().pairs)
     assert all(f"\n{node.name} " in screen for node in bad_hour().nodes)
     assert "load spike: 6.3 tasks per core" in screen
-    # The newest five are there on the smallest screen too.
+    # The five newest entries fit even on the smallest screen.
     assert "traffic is on the backup at both ends, 0.2" in screen
     decision = "= brain-1: failover pi-osaka--vps-fra (both ends applied generation 12)"
     assert (decision in screen) == (height > 24)
 
 
-def test_a_link_says_state_traffic_figures_and_whether_the_standby_is_proven() -> None:
+def test_link_row_shows_state_active_path_latency_and_standby_proof() -> None:
     screen = shown(picture(bad_hour()))
     moved = line_of(f"{BERLIN}--{OSAKA} ", screen)
     assert "○ ✗ down 100 %" in moved
@@ -109,12 +109,12 @@ def test_a_link_says_state_traffic_figures_and_whether_the_standby_is_proven() -
     assert "! waits 12 min" in relayed
 
 
-def test_a_controller_that_stands_by_says_so() -> None:
+def test_header_shows_when_the_controller_is_on_standby() -> None:
     assert "controller brain-1, mode auto" in shown(picture(bad_hour()))
     assert "controller brain-2, standby: brain-1 is the leader" in shown(picture(samples.standby()), 120)
 
 
-def test_the_worst_comes_first() -> None:
+def test_worst_links_and_nodes_are_listed_first() -> None:
     screen = shown(picture(bad_hour()))
     places = [
         screen.index(f"\n{name} ") for name in (f"{BERLIN}--{OSAKA}", "pi-lisbon--vps-fra", f"{BERLIN}--{LISBON}")
@@ -123,7 +123,7 @@ def test_the_worst_comes_first() -> None:
     assert screen.index(f"\n{OSAKA} ") < screen.index(f"\n{BERLIN} ")
 
 
-def test_traffic_of_one_end_only_is_marked_as_such() -> None:
+def test_path_used_by_only_one_end_gets_its_own_marker() -> None:
     still = samples.calm()
     torn = replace(still.pairs[0], observed=("overlay", "backup"))
     screen = shown(picture(replace(still, pairs=(torn, *still.pairs[1:]))))
@@ -131,21 +131,21 @@ def test_traffic_of_one_end_only_is_marked_as_such() -> None:
     assert "▷ ✓ direct 51 ms" in line_of(f"{BERLIN}--{LISBON} ", screen)
 
 
-def test_a_node_says_load_per_core_pressure_heat_and_what_holds_it_back() -> None:
+def test_node_row_shows_load_pressure_temperature_and_throttling() -> None:
     screen = shown(picture(bad_hour()), 160, 50)
     words = line_of("! spike", screen)
     for each in (OSAKA, "6.28", "100%/42%/0%", "81 °C!", "78 %", "under-voltage; throttled"):
         assert each in words
 
 
-def test_one_failure_from_loss_is_a_warning_that_names_member_and_disk() -> None:
+def test_quorum_at_risk_warning_names_failed_member_and_slow_disk() -> None:
     screen = shown(picture(samples.one_from_loss()))
     assert "QUORUM ! at risk; 2/3 answer, one more failure loses quorum" in screen
     assert "✗ pi-osaka: connection refused" in screen
     assert "slow disk? pi-lisbon: mmcblk0 is 97 %" in screen
 
 
-def test_ages_grow_from_when_each_part_came() -> None:
+def test_displayed_ages_keep_counting_between_updates() -> None:
     seen = heard(picture(bad_hour()), None, 157.0)
     screen = shown(seen, now=159.0)
     assert "✓ live" in screen
@@ -154,7 +154,7 @@ def test_ages_grow_from_when_each_part_came() -> None:
     assert "41 min left" in screen
 
 
-def test_a_silent_controller_and_a_lost_one_are_told_with_the_age_of_the_picture() -> None:
+def test_silent_or_disconnected_controller_is_shown_with_data_age() -> None:
     seen = picture(samples.calm())
     assert "✓ live" in shown(seen, now=105.0)
     silent = shown(seen, now=112.0)
@@ -166,13 +166,13 @@ def test_a_silent_controller_and_a_lost_one_are_told_with_the_age_of_the_picture
     assert samples.calm().summary in lost
 
 
-def test_without_a_picture_it_says_what_it_waits_for() -> None:
+def test_screen_without_data_shows_waiting_message_or_error() -> None:
     assert "waiting for the controller's first data" in shown(Picture())
     assert "nowhere" in shown(Picture(trouble="nowhere"))
 
 
 @pytest.mark.parametrize(("width", "height"), [(80, 24), (160, 50)])
-def test_a_large_fleet_is_grouped_by_site_and_what_does_not_fit_is_counted(width: int, height: int) -> None:
+def test_large_fleet_screen_counts_the_rows_that_do_not_fit(width: int, height: int) -> None:
     fleet = samples.large()
     screen = shown(picture(fleet), width, height)
     lost = sum(pair.assigned == "backup" for pair in fleet.pairs)
@@ -185,7 +185,7 @@ def test_a_large_fleet_is_grouped_by_site_and_what_does_not_fit_is_counted(width
     assert nodes_rest == f"and {100 - nodes} more, all healthy"
 
 
-def test_the_matrix_of_sites_counts_what_is_impaired() -> None:
+def test_site_matrix_counts_impaired_links_between_sites() -> None:
     fleet = samples.large()
     site_of = {node.name: node.site for node in fleet.nodes}
     lost = [pair for pair in fleet.pairs if pair.assigned == "backup"]
@@ -198,11 +198,11 @@ def test_the_matrix_of_sites_counts_what_is_impaired() -> None:
     assert f"✗ berlin and osaka: {between} of 289 links impaired or moved" in shown(picture(fleet), 80, 24)
 
 
-def test_a_path_that_has_no_room_is_counted() -> None:
+def test_narrow_screen_counts_the_path_columns_it_omits() -> None:
     assert "overlay +1" in shown(picture(bad_hour()), 50, 24)
 
 
-def test_it_is_told_by_shape_and_words_and_colour_only_adds() -> None:
+def test_watch_screen_is_readable_without_colour() -> None:
     seen = picture(bad_hour())
     plain, coloured = shown(seen), shown(seen, colour=True)
     assert "\x1b[31" in coloured or "\x1b[1;31" in coloured
@@ -212,14 +212,14 @@ def test_it_is_told_by_shape_and_words_and_colour_only_adds() -> None:
         assert words in plain
 
 
-def test_a_terminal_of_few_letters() -> None:
+def test_plain_mode_uses_ascii_status_symbols() -> None:
     screen = shown(picture(bad_hour()), signs=PLAIN)
     assert "- X down 100 %" in screen
     assert "T + direct 244 ms" in screen
     assert "s + direct 51 ms" in screen
 
 
-def test_hostile_words_are_words() -> None:
+def test_watch_screen_neutralises_escape_sequences_and_markup() -> None:
     hostile = "\x1b]0;owned\x07[bold]\x9b31m\u202e"
     view = bad_hour()
     dressed = replace(
@@ -253,7 +253,9 @@ PICTURES = [
     st.floats(0, 1e6),
     st.sampled_from(["", "the connection is lost, " * 20]),
 )
-def test_it_fits_every_terminal(seen: Picture, width: int, height: int, later: float, trouble: str) -> None:
+def test_watch_screen_fits_any_terminal_size(
+    seen: Picture, width: int, height: int, later: float, trouble: str
+) -> None:
     drawn = draw(replace(seen, trouble=trouble), width, height, 100.0 + later, AT, SIGNS)
     lines = drawn.split("\n", allow_blank=True)
     assert len(lines) <= height
@@ -261,18 +263,20 @@ def test_it_fits_every_terminal(seen: Picture, width: int, height: int, later: f
 
 
 @given(st.integers(0, 100), st.lists(st.tuples(st.integers(0, 60), st.integers(1, 3)), max_size=4))
-def test_room_is_shared_out_and_none_is_kept_back(room: int, wanted: list[tuple[int, int]]) -> None:
+def test_sections_use_all_available_rows_without_exceeding_their_needs(
+    room: int, wanted: list[tuple[int, int]]
+) -> None:
     wants, steps = [want for want, _ in wanted], [step for _, step in wanted]
     given_out = share(room, wants, steps)
     assert sum(given_out) == min(room, sum(wants))
     assert all(got <= want for got, want in zip(given_out, wants, strict=True))
 
 
-def test_who_wants_little_leaves_the_rest_to_others() -> None:
+def test_small_section_leaves_its_spare_rows_to_the_others() -> None:
     assert share(14, [6, 4, 100], [2, 1, 1]) == [6, 4, 4]
     assert share(16, [4950, 100, 100], [2, 1, 1]) == [8, 4, 4]
 
 
-def test_severities_have_signs_of_their_own() -> None:
+def test_each_severity_has_a_distinct_symbol() -> None:
     for signs in (SIGNS, PLAIN):
         assert len({signs.severity[severity] for severity in Severity}) == len(Severity)

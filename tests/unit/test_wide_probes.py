@@ -1,4 +1,4 @@
-"""Large probes beside small ones: a path that swallows large packets one way is found, and nothing else is harmed."""
+"""Tests that large ("wide") probes detect a path that drops large packets in one direction, without side effects."""
 
 from __future__ import annotations
 
@@ -13,7 +13,11 @@ from vagus_protocol.probe import MAX_PACKET, unpack
 
 
 class Narrow(Network):
-    """`hole`: (sender, path) whose packets above 500 bytes vanish; `wide`: the bytes of those that were sent."""
+    """A network that can drop large packets.
+
+    `hole` holds the `(sender, path)` pairs whose wide probes are dropped. `wide` records the size of each wide probe
+    sent.
+    """
 
     def __init__(self, **fields: Any) -> None:
         self.hole: set[tuple[str, str]] = set()
@@ -39,7 +43,7 @@ class Narrow(Network):
         return next(link for link in self.probers[node].links if link.path == path).large_lost_s(self.now)
 
 
-def test_a_hole_is_found_at_the_end_whose_packets_vanish_and_leaves_with_it() -> None:
+def test_mtu_black_hole_is_detected_by_the_sender_and_clears() -> None:
     net = Narrow()
     net.run(30.0)
     net.hole = {("a", "overlay")}
@@ -56,7 +60,7 @@ def test_a_hole_is_found_at_the_end_whose_packets_vanish_and_leaves_with_it() ->
     assert net.lost_s("a", "overlay") is None
 
 
-def test_a_backup_that_never_took_large_packets_is_found_at_once_though_it_is_probed_seldom() -> None:
+def test_black_hole_on_idle_backup_is_detected_soon_after_start() -> None:
     net = Narrow()
     net.hole = {("a", "backup")}
     for name, prober in net.probers.items():
@@ -69,7 +73,7 @@ def test_a_backup_that_never_took_large_packets_is_found_at_once_though_it_is_pr
     assert net.lost_s("a", "backup") is None
 
 
-def test_a_hole_on_one_path_has_the_standby_checked_at_once() -> None:
+def test_black_hole_on_primary_triggers_a_check_of_the_standby() -> None:
     net = Narrow()
     net.run(30.0)
     net.probers["a"].set_pace(("b",), {"b": "overlay"}, net.now)
@@ -79,7 +83,7 @@ def test_a_hole_on_one_path_has_the_standby_checked_at_once() -> None:
     assert [link.black_hole for link in net.probers["a"].links] == [True, True]
 
 
-def test_they_are_few_as_large_as_the_interface_takes_and_wake_nobody_up() -> None:
+def test_wide_probes_are_rare_full_size_and_need_no_extra_wakeups() -> None:
     net, plain = Narrow(), Network(("a", "b"))
     plain_moments: list[float] = []
     transmit = plain.transmit
@@ -93,13 +97,13 @@ def test_they_are_few_as_large_as_the_interface_takes_and_wake_nobody_up() -> No
     net.run(60.0)
     plain.run(60.0)
     assert set(net.wide) == {1232, 1372}
-    # Two nodes, two paths, one each ten seconds.
+    # Two nodes each send one wide probe per path every ten seconds.
     assert 16 <= len(net.wide) <= 24
-    # Each is answered by one more datagram; no moment of its own.
+    # Each wide probe adds one reply, but is itself sent together with a regular probe.
     assert len(net.moments) <= len(plain_moments) + len(net.wide)
 
 
-def test_loss_of_all_sizes_is_no_hole() -> None:
+def test_size_independent_loss_is_not_a_black_hole() -> None:
     net = Narrow(seed=3)
     net.lost = lambda sender, to, path: net.random.random() < 0.1
     seen = []
@@ -109,11 +113,11 @@ def test_loss_of_all_sizes_is_no_hole() -> None:
     assert sum(each is not None for each in seen) == 0
 
 
-def test_a_peer_that_does_not_answer_them_is_not_sent_any() -> None:
+def test_wide_probes_are_not_sent_to_peers_without_support() -> None:
     net = Narrow()
 
     def old(sender: str, sends: list[Send]) -> None:
-        """As an agent of before sends: without saying that it answers."""
+        """Act like an older agent, which does not announce support for wide probes."""
         for send in sends:
             packet = unpack(send.data, KEY)
             assert not isinstance(packet, str)
@@ -130,7 +134,7 @@ def test_a_peer_that_does_not_answer_them_is_not_sent_any() -> None:
 
 
 @pytest.mark.parametrize("end", ["a", "b"])
-def test_both_ends_count_what_is_sent_and_heard(end: str) -> None:
+def test_sent_and_received_probe_counters_match_across_both_ends(end: str) -> None:
     net = Network(("a", "b"))
     net.run(20.0)
     other = "b" if end == "a" else "a"
@@ -141,20 +145,20 @@ def test_both_ends_count_what_is_sent_and_heard(end: str) -> None:
     assert all(link.reordered == 0 for link in net.probers[end].links)
 
 
-def test_a_peer_that_starts_anew_again_and_again_reorders_nothing() -> None:
+def test_repeated_peer_restarts_do_not_count_as_reordering() -> None:
     net = Network(("a", "b"))
     net.run(60.0)
     for life in range(2, 12):
         net.probers["b"] = Prober(config("b", ("a",)), KEY, 100 + life, net.now, 0.5)
         net.due["b"] = net.now
-        # As soon as it sends; some lives end before it was answered.
+        # Restart at short intervals, so that some runs end before their probes are answered.
         net.run(0.2 * life)
     net.run(5.0)
     for prober in net.probers.values():
         assert all(link.heard > 0 and link.reordered == 0 for link in prober.links)
 
 
-def test_a_new_endpoint_of_a_quiet_link_is_tested_at_once_and_counts_its_own_losses() -> None:
+def test_endpoint_change_triggers_wide_probes_and_resets_their_loss_count() -> None:
     net = Narrow()
     for name, prober in net.probers.items():
         prober.set_pace((), {"b" if name == "a" else "a": "overlay"}, net.now)

@@ -1,4 +1,4 @@
-"""Maintenance windows and the other guards that let nothing move by itself."""
+"""Tests maintenance windows and the other guards that block automatic moves."""
 
 from __future__ import annotations
 
@@ -34,12 +34,12 @@ def over(at: str, moment: datetime) -> Window | None:
         ("* 03:00-03:30", ["wed 03:29", "sun 03:00"], ["wed 03:30"]),
         ("fri-mon 12:00-13:00", ["fri 12:00", "sun 12:00", "mon 12:00"], ["tue 12:00", "thu 12:00"]),
         (" Sun  02:00-04:00 ", ["sun 02:00"], ["mon 02:00"]),
-        # SUNDAY and the week that follows
+        # These dates fall in the week that starts on `SUNDAY`.
         ("2026-11-23 22:00-02:00", ["mon 22:00", "tue 01:59"], ["mon 21:59", "tue 02:00", "sun 23:00"]),
         ("2026-11-24,2026-11-26 00:00-24:00", ["tue 12:00", "thu 00:00"], ["mon 12:00", "wed 00:00", "fri 00:00"]),
     ],
 )
-def test_a_window_covers_its_times(at: str, inside: list[str], outside: list[str]) -> None:
+def test_window_covers_exactly_its_days_and_hours(at: str, inside: list[str], outside: list[str]) -> None:
     for moments, covered in ((inside, True), (outside, False)):
         for moment in moments:
             day, clock = moment.split()
@@ -54,7 +54,9 @@ def test_a_window_covers_its_times(at: str, inside: list[str], outside: list[str
     st.integers(0, 1440),
     st.integers(0, 60 * 24 * 365),
 )
-def test_a_window_is_open_from_its_beginning_for_its_length(days: set[str], first: int, last: int, minute: int) -> None:
+def test_window_is_open_from_its_start_for_its_full_duration(
+    days: set[str], first: int, last: int, minute: int
+) -> None:
     if first == last:
         return
     at = f"{','.join(days)} {first // 60:02}:{first % 60:02}-{last // 60:02}:{last % 60:02}"
@@ -92,7 +94,7 @@ def test_a_window_is_open_from_its_beginning_for_its_length(days: set[str], firs
         ("2026-11-23,sun 02:00-04:00", "is not a valid day"),
     ],
 )
-def test_what_is_no_window_is_told(at: str, told: str) -> None:
+def test_invalid_window_time_is_rejected_with_a_reason(at: str, told: str) -> None:
     with pytest.raises(ValueError, match=told):
         parse(at, needs_days=True)
 
@@ -114,7 +116,7 @@ def test_what_is_no_window_is_told(at: str, told: str) -> None:
         ("\u200b2026\u201112\u20114\u00a022:00:00-2:00:00", "2026-12-04 22:00-02:00"),
     ],
 )
-def test_hours_are_read_as_people_type_them(typed: str, canonical: str) -> None:
+def test_informal_day_and_time_formats_are_normalised(typed: str, canonical: str) -> None:
     assert parse(typed).canonical == canonical
     assert parse(typed) == parse(canonical)
 
@@ -135,7 +137,7 @@ def test_a_window_with_a_date_is_open_once() -> None:
     assert not over(once, SUNDAY - timedelta(days=7) + timedelta(hours=3))
 
 
-def test_a_clock_that_was_never_set_opens_no_window() -> None:
+def test_no_window_opens_while_the_wall_clock_is_unset() -> None:
     always = Windows((Window(at="* 00:00-24:00", reason="works"),))
     assert always.over("a", "", SUNDAY.timestamp())
     assert always.over("a", "", None) is None
@@ -143,7 +145,7 @@ def test_a_clock_that_was_never_set_opens_no_window() -> None:
     assert always.over("a", "", 1000.0) is None
 
 
-def test_nothing_moves_in_a_window_and_it_moves_when_it_is_over() -> None:
+def test_failover_is_held_until_the_maintenance_window_ends() -> None:
     world = World(windows=(Window(at="sun 02:00-04:00", scope="site", target="site-b", reason="new router"),))
     world.both(DOWN)
     world.wall = (SUNDAY + timedelta(hours=3)).timestamp()
@@ -156,7 +158,7 @@ def test_nothing_moves_in_a_window_and_it_moves_when_it_is_over() -> None:
 
 
 @pytest.mark.parametrize("node", PAIR)
-def test_a_node_that_opted_out_is_left_alone_and_the_reason_says_so(node: str) -> None:
+def test_failover_is_held_for_a_node_with_automatic_moves_off(node: str) -> None:
     world = World()
     world.present(node, automatic=False)
     world.both(DOWN)
@@ -168,9 +170,7 @@ def test_a_node_that_opted_out_is_left_alone_and_the_reason_says_so(node: str) -
 
 @pytest.mark.parametrize("alone", PAIR)
 @pytest.mark.parametrize("node", PAIR)
-def test_what_an_agent_did_alone_is_taken_over_and_brought_home_also_of_a_node_that_opted_out(
-    node: str, alone: str
-) -> None:
+def test_reflex_move_is_adopted_and_failed_back_despite_opt_out(node: str, alone: str) -> None:
     world = World(failback_hold_s=60.0)
     world.present(node, automatic=False)
     world.both(DOWN)
@@ -195,7 +195,7 @@ def test_what_an_agent_did_alone_is_taken_over_and_brought_home_also_of_a_node_t
         world.both()
         told += [each.kind for each in world.decide()]
     assert told == ["failback"]
-    # From here on the node is left alone again.
+    # After the failback, the opt-out blocks automatic moves again.
     world.both(DOWN)
     (hold,) = world.wishes()
     assert hold.guard == "opt-out"
@@ -213,7 +213,7 @@ STATES = st.sampled_from([UP, DOWN, DEGRADED, SUSPECT, LinkState.UNKNOWN])
     st.booleans(),
     st.booleans(),
 )
-def test_nothing_moves_while_it_is_forbidden(
+def test_pause_blindness_window_and_opt_out_each_block_automatic_moves(
     story: list[tuple[str, LinkState, LinkState, LinkState | None, int]], why: str, quorum_lost: bool, reflex: bool
 ) -> None:
     quality = Quality(mode="auto", members="auto", for_s=5.0)
@@ -256,7 +256,7 @@ def test_nothing_moves_while_it_is_forbidden(
         ("sun 02:00-04:00 Europe/Berlin", "2026-01-04 00:59", False),
         ("sun 02:00-04:00 Europe/Berlin", "2026-07-05 00:00", True),
         ("sun 02:00-04:00 Europe/Berlin", "2026-07-05 02:00", False),
-        # The clocks go back, and 02:30 comes twice.
+        # Daylight saving time ends on this night, so 02:30 occurs twice.
         ("sun 02:00-03:00 Europe/Berlin", "2026-10-25 00:30", True),
         ("sun 02:00-03:00 Europe/Berlin", "2026-10-25 01:30", True),
         ("mon 08:00-09:00 Asia/Tokyo", "2026-01-04 23:30", True),
@@ -264,12 +264,12 @@ def test_nothing_moves_while_it_is_forbidden(
         ("2026-12-24 22:00-02:00 America/Chicago", "2026-12-24 23:00", False),
     ],
 )
-def test_hours_in_a_time_zone_follow_its_clocks(at, utc, inside) -> None:
+def test_window_in_a_time_zone_follows_daylight_saving_time(at, utc, inside) -> None:
     minute = int(datetime.fromisoformat(utc).replace(tzinfo=UTC).timestamp()) // 60
     assert hours.parse(at).has(minute) is inside
 
 
-def test_time_zones_as_people_type_them() -> None:
+def test_time_zone_names_are_parsed_in_informal_spellings() -> None:
     for typed in ("10pm-6am america/new york", "22:00-06:00 (America/New_York)", "22:00-06:00 in America/New_York."):
         assert hours.parse(typed).canonical == "* 22:00-06:00 America/New_York"
     assert hours.parse("22:00-06:00 Etc/UTC").canonical == "* 22:00-06:00"
