@@ -1,7 +1,8 @@
-"""Reads the facts that `core/obstacles.py` puts into words: interfaces, addresses, lookups, WireGuard, the firewall.
+"""Collects the host facts that `core/obstacles.py` uses: interfaces, addresses, route lookups, WireGuard, firewall.
 
-Nothing here writes. A tool, socket or file that is not there leaves its fact out. Other programs (nft,
-iptables-save) are run only where the kernel cannot be asked directly, a few times an hour, and never to act on.
+This module only reads. If a tool, socket or file is missing, the corresponding fact is omitted. External programs (nft,
+iptables-save) run only where the kernel cannot be queried directly, a few times an hour, and their output never
+triggers an action.
 """
 
 from __future__ import annotations
@@ -32,10 +33,10 @@ from vagus_agent.wireguard import device as wireguard
 from vagus_runtime import threads
 
 _SIOCGIFFLAGS, _SIOCGIFMTU = 0x8913, 0x8921
-# WireGuard renews a session in use every 2 min, and drops it after 3.
+# WireGuard renews an active session every 2 minutes and drops it after 3.
 _SESSION_S: Final = 180.0
 _IFF_POINTOPOINT: Final = 0x10
-# Other programs answer at once or not at all.
+# Seconds to wait for an external program. These programs either finish quickly or hang.
 _TIMEOUT_S: Final = 5.0
 _RUNNING: Final = "/run/systemd/units/invocation:"
 
@@ -43,7 +44,7 @@ Ends = Sequence[tuple[Peer, Path]]
 
 
 async def read(config: Config, kernel: Kernel, ends: Ends) -> Facts:
-    """What bears on these links; the kernel must be open. Raises SteeringError."""
+    """Collect the facts that affect the links in `ends`. `kernel` must be open. Raises SteeringError."""
     peers = {peer.name: peer for peer, _ in ends}
     devices: dict[str, Device | None] = {}
     for path in config.paths:
@@ -146,7 +147,10 @@ async def _drops(config: Config, kernel: Kernel, ends: Ends) -> dict[tuple[str, 
 
 
 async def _exits(kernel: Kernel, tunnels: Mapping[str, Tunnel], peers: Iterable[Peer]) -> dict[str, str]:
-    """Where a tunnel marks its packets, they pass our rules and Tailscale's: those endpoints are left out."""
+    """Return the outgoing interface for each tunnel endpoint and each peer's `via` address.
+
+    Endpoints of tunnels that mark their packets are omitted, because marked packets bypass our rules and Tailscale's.
+    """
     hosts = {peer.endpoint for tunnel in tunnels.values() if not tunnel.mark for peer in tunnel.peers if peer.endpoint}
     hosts |= {str(address) for peer in peers for addresses in peer.via.values() for address in addresses}
     return {
@@ -157,7 +161,10 @@ async def _exits(kernel: Kernel, tunnels: Mapping[str, Tunnel], peers: Iterable[
 
 
 async def _tailscale_exits(config: Config, kernel: Kernel, peers: Iterable[Peer]) -> dict[str, str]:
-    """Of tunnels alone: on a LAN, Tailscale's own way through it is the best that it has."""
+    """Return the interface that Tailscale's own packets would use to reach each peer's `via` address.
+
+    Only tunnel paths are checked, because Tailscale is allowed to use a LAN path.
+    """
     if config.tailscale is None:
         return {}
     tunnels = [path.name for path in config.paths if path.name != config.tailscale.path and is_tunnel(path.interface)]
@@ -170,13 +177,13 @@ async def _tailscale_exits(config: Config, kernel: Kernel, peers: Iterable[Peer]
     }
 
 
-# --- what blocks: in a thread --------------------------------------------------------------------------------------
+# --- blocking calls, run in a worker thread --------------------------------------------------------------------------
 
 
 def _beside(
     config: Config, interfaces: Iterable[str], cgnat: bool
 ) -> tuple[dict[str, frozenset[str]], dict[str, Tunnel], tuple[str, ...] | None]:
-    """Where our addresses are, the WireGuard interfaces, and the firewall where it matters."""
+    """Return the interfaces of our service addresses, the WireGuard tunnels and, if `cgnat`, the CGNAT drop rules."""
     tunnels = {name: tunnel for name in interfaces if (tunnel := _tunnel(name)) is not None}
     return places(config), tunnels, _firewall() if cgnat else None
 
@@ -194,7 +201,7 @@ def conntrack_error() -> str:
 
 
 def places(config: Config) -> dict[str, frozenset[str]]:
-    """Own service address → the interfaces that have it."""
+    """Map each of this node's service addresses to the interfaces that have it."""
     found: dict[str, set[str]] = {str(own): set() for own in config.addresses}
     for device, addresses in psutil.net_if_addrs().items():
         for address in addresses:
@@ -205,7 +212,10 @@ def places(config: Config) -> dict[str, frozenset[str]]:
 
 
 def address_units(config: Config) -> dict[str, str]:
-    """Own service address → the unit that puts it on lo: the join line's and the manual's, or Ansible's."""
+    """Map each of this node's service addresses to the systemd unit that adds it to `lo`.
+
+    The join command and manual installs use `vagus-address@`. Ansible uses `vagus-addresses`.
+    """
     return {str(own): unit for own in config.addresses for unit in _address_units(own) if _in_use(unit)}
 
 
@@ -222,13 +232,16 @@ def _wg_quick(config: Config) -> frozenset[str]:
 
 
 def _in_use(unit: str) -> bool:
-    """Whether the service is enabled or running, by links that every user can see."""
+    """Return whether a systemd service is enabled or running. Checks symlinks, so it needs no privileges."""
     links = ("/etc/systemd/system/multi-user.target.wants/", _RUNNING)
     return any(os.path.lexists(f"{link}{unit}.service") for link in links)
 
 
 def only_path(config: Config, host: str) -> str:
-    """The path that alone carries packets to this address; "" when steering moves them, or for any other way."""
+    """Return the name of the only path that carries packets to `host`.
+
+    Return "" if vagus can move this traffic between paths, or if the traffic uses no configured path.
+    """
     try:
         address = ip_address(host)
         steered = [ip_network(own) for own in config.addresses]
@@ -238,7 +251,7 @@ def only_path(config: Config, host: str) -> str:
         if config.tailscale is not None and is_tailscales(ip_network(address)):
             return config.tailscale.path
         with socket.socket(socket.AF_INET6 if address.version == 6 else socket.AF_INET, socket.SOCK_DGRAM) as asking:
-            # Sends nothing: the kernel chooses the way, and with it our own address.
+            # A UDP connect() sends nothing. It makes the kernel choose a route and thus our source address.
             asking.connect((host, 9))
             own = asking.getsockname()[0]
     except (OSError, ValueError):
@@ -248,7 +261,7 @@ def only_path(config: Config, host: str) -> str:
 
 
 def interfaces(without: Container[str]) -> list[tuple[str, IPv4Interface | IPv6Interface]]:
-    """(device, address with its network) of this machine, except those of the devices `without`."""
+    """Return (device, address with prefix length) for each local address, skipping the devices in `without`."""
     found = []
     for device, addresses in psutil.net_if_addrs().items():
         for one in addresses:
@@ -264,7 +277,7 @@ def _mtu(interface: str) -> int | None:
 
 
 def is_tunnel(interface: str) -> bool:
-    """Whether it is a tunnel's: WireGuard's, Nebula's."""
+    """Return whether the interface is a point-to-point tunnel, such as WireGuard or Nebula."""
     answer = _ask(interface, _SIOCGIFFLAGS)
     return answer is not None and bool(struct.unpack_from("H", answer, 16)[0] & _IFF_POINTOPOINT)
 
@@ -279,7 +292,7 @@ def _ask(interface: str, question: int) -> bytes | None:
 
 
 def _tunnel(interface: str) -> Tunnel | None:
-    """None: not WireGuard, or not ours to ask."""
+    """Read a WireGuard interface. Return None if it is not WireGuard or cannot be queried."""
     try:
         found = wireguard.read(interface)
     except OSError:
@@ -297,20 +310,27 @@ def tunnel_of(device: wireguard.Device) -> Tunnel:
 
 
 def _silent(endpoint: str, answered: int) -> bool:
-    """`answered`: the date of the last handshake, 0 for none. One from before this boot: the clock has jumped."""
+    """Return whether a WireGuard peer has an endpoint but no recent handshake.
+
+    `answered` is the Unix time of the last handshake, or 0 if there was none. A handshake dated before this boot means
+    that the clock has jumped, so the peer does not count as silent.
+    """
     return bool(endpoint) and (answered == 0 or _SESSION_S < time.time() - answered < time.monotonic())
 
 
 def _firewall() -> tuple[str, ...] | None:
-    """The rules that drop CGNAT, in whichever framework; None where no tool could tell."""
+    """Return the iptables and nftables rules that drop CGNAT addresses, or None if neither tool works."""
     commands = (("iptables-save", "-t", "filter"), ("nft", "-st", "list", "ruleset"))
     found = [lines for command in commands if (lines := output(*command, keep=obstacles.bears_on_cgnat)) is not None]
     return tuple(line for lines in found for line in obstacles.standing_drops(lines)) if found else None
 
 
 def output(*command: str, keep: Callable[[str], bool] = bool) -> list[str] | None:
-    """The lines to `keep` of a program's output; None when it is not there, fails, or is not done in time. Line by
-    line: a k3s node's rules are megabytes."""
+    """Run a program and return the output lines that `keep` accepts.
+
+    Return None if the program is missing, fails or times out. The output is read line by line, because the firewall
+    rules of a k3s node take megabytes.
+    """
     try:
         with subprocess.Popen(
             command,

@@ -1,5 +1,8 @@
-"""Interfaces, their addresses, and the keep-out rule, by plain netlink. Every call blocks for a moment, and raises
-OSError."""
+"""Manages interfaces, addresses and keep-out rules over raw netlink.
+
+A keep-out rule stops Tailscale from sending its own packets into a network. Every call blocks briefly and may raise
+OSError.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,7 @@ from vagus_agent.wireguard.netlink import ACK, CREATE, DUMP, EXCLUSIVE, REPLACE,
 Assigned = IPv4Interface | IPv6Interface
 LOOPBACK: Final = 1
 
-# linux/rtnetlink.h, if_link.h, if_addr.h, fib_rules.h
+# Constants from linux/rtnetlink.h, if_link.h, if_addr.h and fib_rules.h.
 _NEW_LINK, _DELETE_LINK, _GET_LINK = 16, 17, 18
 _NEW_ADDRESS, _DELETE_ADDRESS, _GET_ADDRESS = 20, 21, 22
 _NEW_RULE, _DELETE_RULE, _GET_RULE = 32, 33, 34
@@ -99,7 +102,7 @@ def _address(command: int, flags: int, index: int, address: Assigned) -> None:
 
 
 def has_keep_out(network: Network, protocol: int = 0) -> bool:
-    """Whether the rule stands that keeps Tailscale's own packets out of the network."""
+    """Return whether the rule that keeps Tailscale's own packets out of `network` is installed."""
     head, wanted = _keep_out(network, protocol)
     return any(
         _RULE_HEAD.unpack_from(reply) == _RULE_HEAD.unpack(head)
@@ -109,7 +112,7 @@ def has_keep_out(network: Network, protocol: int = 0) -> bool:
 
 
 def keep_outs(protocol: int) -> frozenset[Network]:
-    """The networks of the keep-out rules that were added with this protocol number."""
+    """Return the networks of the keep-out rules that were added with this protocol number."""
     found = set()
     for reply in _ask(_GET_RULE, DUMP, bytes(_RULE_HEAD.size)):
         _, length, action = _RULE_HEAD.unpack_from(reply)
@@ -135,7 +138,8 @@ def _keep_out(network: Network, protocol: int) -> tuple[bytes, bytes]:
     body = b"".join(attribute(kind, _U32.pack(value)) for kind, value in numbers.items())
     head = _RULE_HEAD.pack(_FAMILIES[network.version], network.prefixlen, _PROHIBIT)
     if protocol:
-        # A pod network's. Only UDP: tailscaled may need TCP to a pod, for `tailscale serve` or a headscale there.
+        # This rule is for a pod network. Block only UDP, because tailscaled may need TCP to a pod, for `tailscale
+        # serve` or for a headscale server in the cluster.
         body += attribute(_PROTOCOL, bytes([protocol])) + attribute(_IP_PROTOCOL, bytes([socket.IPPROTO_UDP]))
     return head, body + attribute(_TO, network.network_address.packed)
 

@@ -1,6 +1,6 @@
-"""Routes and rules in the kernel: `Kernel` is the port, `Netlink` the real one.
+"""Reads and writes the kernel's routes and rules. `Kernel` is the interface and `Netlink` implements it.
 
-pyroute2 is imported when `Netlink` opens, not before: it costs megabytes and a good part of a second.
+pyroute2 is imported only when `Netlink` opens, because the import costs megabytes and most of a second.
 """
 
 from __future__ import annotations
@@ -23,17 +23,21 @@ from vagus_agent.net import route_socket
 
 
 class SteeringError(Exception):
-    """The kernel refused, or cannot do, what steering asked of it: the sentence says what and why."""
+    """The kernel rejected or does not support a routing request. The message names the request and the reason."""
 
 
-# Words of `Kernel.events` that mean more than "look again": a route of ours may be in any table.
+# After these two events from `Kernel.events`, any table may hold a stray route of ours, so all tables are searched.
 ROUTE_CHANGED: Final = "a route was changed"
 EVENTS_LOST: Final = "events were lost"
 
 
 @dataclass(frozen=True, slots=True)
 class Interface:
-    """`addressed`: whether it has an IPv4 address. With its last one the kernel takes every IPv4 route by it."""
+    """The state of a network interface.
+
+    `addressed` is whether it has an IPv4 address. When the last one is removed, the kernel deletes every IPv4 route
+    through the interface.
+    """
 
     index: int
     up: bool
@@ -42,7 +46,7 @@ class Interface:
 
 @dataclass(frozen=True, slots=True)
 class Table:
-    """Our table: the routes of our protocol, and whatever else stands in it (never touched)."""
+    """The contents of vagus's routing table. `foreign` holds other protocols' routes, which vagus never changes."""
 
     ours: frozenset[Route]
     foreign: frozenset[Route]
@@ -50,7 +54,7 @@ class Table:
 
 @dataclass(frozen=True, slots=True)
 class Lookup:
-    """What the kernel's own route lookup answers. `error`: why there is no way, in words."""
+    """The result of a kernel route lookup. If there is no route, `error` explains why."""
 
     device: str | None = None
     gateway: str | None = None
@@ -59,11 +63,14 @@ class Lookup:
 
 
 class Kernel(Protocol):
-    """All methods raise SteeringError. Only routes and rules of our protocol are ever written."""
+    """Access to the kernel's routes and rules.
+
+    All methods may raise SteeringError. Only routes and rules with our protocol number are ever written.
+    """
 
     @property
     def families(self) -> tuple[int, ...]:
-        """4, 6 or both, as this host has them; known after `open`."""
+        """The IP versions that this host supports: 4, 6 or both. Available after `open`."""
 
     async def open(self) -> None: ...
 
@@ -74,39 +81,46 @@ class Kernel(Protocol):
     async def routes(self) -> Table: ...
 
     async def strays(self) -> frozenset[Stray]:
-        """Routes of our protocol in other tables than ours. It walks every table: not for every look."""
+        """Return our protocol's routes in other tables. This scans every table, so do not call it on every check."""
 
     async def rules(self) -> frozenset[Rule]:
-        """Every rule of this host, also other people's."""
+        """Return all routing rules on this host, including those of other programs."""
 
     async def replace(self, route: Route) -> None: ...
 
     async def remove(self, route: Route) -> None:
-        """Removing what is already gone is no error."""
+        """Remove a route from our table. A route that does not exist is ignored."""
 
     async def remove_stray(self, stray: Stray) -> None:
-        """Removing what is already gone is no error."""
+        """Remove one of our routes from another table. A route that does not exist is ignored."""
 
     async def add_rule(self, rule: Rule) -> None:
-        """Adding what already stands is no error."""
+        """Add a routing rule, unless it already exists."""
 
     async def remove_rule(self, rule: Rule) -> None:
-        """Removing what is already gone is no error."""
+        """Remove a routing rule, if it exists."""
 
     async def lookup(self, address: str, source: str = "", mark: int = 0) -> Lookup:
-        """The way a packet from `source` (empty: the kernel's choice) to `address` takes now."""
+        """Return the current route from `source` to `address`. If `source` is empty, the kernel chooses it."""
 
     async def drops_from(self, peer: str, own: str, device: str) -> str:
-        """Why the kernel would drop a packet from `peer` to `own` coming in on `device` (strict rp_filter), or ""."""
+        """Return why the kernel would drop a packet from `peer` to `own` that arrives on `device`, or "" if it would
+        not.
+
+        The usual cause is strict rp_filter.
+        """
 
     def events(self) -> AsyncIterator[str]:
-        """One word for every change, made by somebody else, that may concern us; coarse, and possibly spurious."""
+        """Yield a short description of each change by another program that may affect our routes.
+
+        Events are coarse and may be spurious.
+        """
 
 
-# linux/rtnetlink.h, linux/fib_rules.h, linux/netlink.h
+# Constants from linux/rtnetlink.h, linux/fib_rules.h and linux/netlink.h.
 _RTM_NEWLINK, _RTM_DELLINK, _RTM_NEWADDR, _RTM_DELADDR, _RTM_NEWROUTE, _RTM_DELROUTE = 16, 17, 20, 21, 24, 25
 _RTM_NEWRULE, _RTM_DELRULE = 32, 33
-_GROUPS: Final = 0x1 | 0x10 | 0x40 | 0x80 | 0x100 | 0x400 | (1 << 18)  # link, v4 address/route/rule, v6 the same
+_GROUPS: Final = 0x1 | 0x10 | 0x40 | 0x80 | 0x100 | 0x400 | (1 << 18)  # links; IPv4 and IPv6 addresses, routes, rules
 _NLM_F_REPLACE: Final = 0x100
 _FIB_RULE_INVERT: Final = 2
 _RT_TABLE_COMPAT: Final = 252
@@ -114,7 +128,7 @@ _IFF_UP: Final = 1
 _SIOCGIFNAME, _SIOCGIFFLAGS, _SIOCGIFADDR = 0x8910, 0x8913, 0x8915
 _RULE_ACTIONS: Final = {1: "lookup", 2: "goto", 3: "nop", 6: "blackhole", 7: "unreachable", 8: "prohibit"}
 _FAMILIES: Final = {4: socket.AF_INET, 6: socket.AF_INET6}
-# A netlink request is answered within a millisecond; longer than this, something is badly wrong.
+# Seconds to wait for a netlink reply. A reply normally takes under a millisecond.
 _TIMEOUT_S: Final = 5.0
 _NO_WAY: Final = (errno.ENETUNREACH, errno.EHOSTUNREACH, errno.EACCES, errno.EINVAL)
 # Rule conditions other than the mark, named as in `ip rule`.
@@ -133,7 +147,7 @@ _SELECTORS: Final = {
 
 
 def has_ipv6() -> bool:
-    """False when the kernel was built or booted without IPv6."""
+    """Return whether IPv6 is available. A kernel can be built or booted without it."""
     try:
         socket.socket(socket.AF_INET6, socket.SOCK_DGRAM).close()
     except OSError:
@@ -142,7 +156,7 @@ def has_ipv6() -> bool:
 
 
 class Netlink:
-    """The kernel of the network namespace that `open` runs in. Rules go through pyroute2."""
+    """Implements `Kernel` for the network namespace in which `open` is called. Rules are managed with pyroute2."""
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
@@ -158,11 +172,11 @@ class Netlink:
             return
         from pyroute2 import AsyncIPRoute
 
-        logging.getLogger("pyroute2").setLevel(logging.WARNING)  # at debug, every message of every dump
+        logging.getLogger("pyroute2").setLevel(logging.WARNING)  # DEBUG would log every message of every dump
         try:
             self.families = (4, 6) if has_ipv6() else (4,)
             self._requests = AsyncIPRoute(strict_check=True, ext_ack=True)
-            await self._requests.bind(groups=0)  # its default: every event of the host, kept for ever
+            await self._requests.bind(groups=0)  # by default, pyroute2 queues all host events forever
             if self._routes is None:
                 self._events = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE)
                 self._events.setblocking(False)
@@ -184,7 +198,10 @@ class Netlink:
         self._events = self._control = self._routes = None
 
     async def interface(self, name: str) -> Interface | None:
-        """By ioctl: microseconds, where dumping the links of a host with many containers takes a Pi a tenth of one."""
+        """Return the state of an interface, or None if it does not exist.
+
+        This uses ioctls, which take microseconds. Dumping all links takes about 0.1 s on a Pi with many containers.
+        """
         try:
             index = self._index(name)
             (flags,) = struct.unpack_from("H", self._ioctl(_SIOCGIFFLAGS, struct.pack("16s16x8x", name.encode())), 16)
@@ -207,7 +224,7 @@ class Netlink:
         return fcntl.ioctl(self._control, request, argument)
 
     def _index(self, name: str) -> int:
-        """Raises OSError (ENODEV)."""
+        """Return an interface's index. Raises OSError with ENODEV if it does not exist."""
         if self._routes is None:
             raise SteeringError("netlink is not open")
         return route_socket.interface_index(self._routes, name)
@@ -246,7 +263,7 @@ class Netlink:
         await self.remove_stray(Stray(self._settings.table, route))
 
     async def remove_stray(self, stray: Stray) -> None:
-        # A route cannot outlive its interface.
+        # ENODEV counts as success, because the kernel deletes a route together with its interface.
         gone = (errno.ESRCH, errno.ENODEV)
         await self._write(f"remove route {stray}", route_socket.delete, stray.route, stray.table, gone)
 
@@ -292,7 +309,7 @@ class Netlink:
         return self._routes
 
     async def events(self) -> AsyncIterator[str]:
-        """Reads headers only: no event of a busy host is worth parsing its attributes."""
+        """Yield a description of each relevant change. Only headers are parsed, to keep this cheap on a busy host."""
         if self._events is None:
             raise SteeringError("netlink is not open")
         loop = asyncio.get_running_loop()
@@ -321,7 +338,7 @@ class Netlink:
     async def _write(
         self, what: str, write: Callable[..., None], route: Route, table: int, gone: tuple[int, ...] = ()
     ) -> None:
-        """An error in `gone` means that there was nothing to do."""
+        """Add or delete a route with `write`. An errno in `gone` means that there was nothing to do, and is ignored."""
         kernel = await self._route_socket()
         try:
             write(kernel, route, self._index(route.device) if route.device else 0, table, self._settings.protocol)
@@ -339,7 +356,10 @@ class Netlink:
     async def _ask(
         self, what: str, send: Callable[[Any], Awaitable[list[Any]]], gone: tuple[int, ...] = ()
     ) -> list[Any]:
-        """Errors in words; an error in `gone` means that there was nothing to do."""
+        """Send a pyroute2 request and convert failures to SteeringError.
+
+        An errno in `gone` means that there was nothing to do, and is ignored.
+        """
         if self._requests is None:
             await self.open()
         from pyroute2.netlink.exceptions import NetlinkError
@@ -351,7 +371,7 @@ class Netlink:
             if error.code in gone:
                 return []
             raise SteeringError(f"cannot {what}: {_reason(error.code, str(error.args[-1]))}") from error
-        except OSError as error:  # TimeoutError is one; the socket is not to be trusted any more
+        except OSError as error:  # includes TimeoutError; the socket may be broken, so reopen it later
             self._requests.close()
             self._requests = None
             reason = f"no answer within {_TIMEOUT_S:.0f} s" if isinstance(error, TimeoutError) else str(error)
@@ -363,7 +383,7 @@ def _dump_rules(ipr: Any, family: int) -> Awaitable[Any]:
 
 
 def _reason(code: int, text: str) -> str:
-    """The kernel's own words, with the remedy where there is one."""
+    """Return the kernel's error message, with a suggested fix if one is known."""
     remedies = {
         errno.EPERM: "not permitted: needs CAP_NET_ADMIN (run as root, or AmbientCapabilities=CAP_NET_ADMIN)",
         errno.EAFNOSUPPORT: "this host has no such address family",
@@ -424,7 +444,7 @@ def _rule_request(rule: Rule) -> dict[str, Any]:
 
 
 def _words(data: bytes, settings: Settings, own_ports: tuple[int, ...]) -> list[str]:
-    """One word for each notification in `data` that may concern us. Our own requests are no news."""
+    """Return a description of each relevant netlink notification in `data`, skipping those that we caused."""
     words = []
     offset = 0
     while offset + 16 <= len(data):
@@ -437,8 +457,8 @@ def _words(data: bytes, settings: Settings, own_ports: tuple[int, ...]) -> list[
             elif kind == _RTM_DELADDR:
                 words.append("an address was removed")
             elif kind == _RTM_NEWADDR:
-                # struct ifaddrmsg: family, prefix length. A whole prefix is no service address of the usual kind, and
-                # routers announce theirs every few seconds.
+                # struct ifaddrmsg starts with the family and the prefix length. Report only /32 and /128 addresses:
+                # service addresses normally have that length, and routers re-announce other prefixes every few seconds.
                 if offset + 18 <= len(data) and data[offset + 17] in (32, 128):
                     words.append("an address was added")
             elif kind == _RTM_DELRULE:
@@ -446,14 +466,15 @@ def _words(data: bytes, settings: Settings, own_ports: tuple[int, ...]) -> list[
             elif kind == _RTM_NEWRULE:
                 words.append("a rule was added")
             elif kind in (_RTM_NEWROUTE, _RTM_DELROUTE) and offset + 28 <= len(data):
-                # struct rtmsg: family, lengths, tos, then table and protocol; tables above 255 show as "compat".
+                # struct rtmsg holds family, two lengths, tos, table and protocol. Tables above 255 appear as
+                # RT_TABLE_COMPAT.
                 table, protocol = data[offset + 20], data[offset + 21]
                 in_our_table = table == (settings.table if settings.table < 256 else _RT_TABLE_COMPAT)
                 ours = protocol == settings.protocol
                 if ours or (in_our_table and kind == _RTM_NEWROUTE and flags & _NLM_F_REPLACE):
                     words.append(ROUTE_CHANGED)
                 elif data[offset + 17] <= 1:
-                    # A VPN may add its rule first. Some cover the internet with two halves.
+                    # A VPN may add its default route after its rule. Some VPNs use two /1 routes instead of a /0.
                     words.append("a default route changed")
         offset += (length + 3) & ~3
     return words

@@ -1,6 +1,7 @@
-"""nftables by plain netlink: expressions, transactions, and the rules that stand. Calls block, and raise OSError.
+"""Builds nftables expressions, commits transactions and lists rules over raw netlink.
 
-Attributes are written by their number, in the order of each enum in linux/netfilter/nf_tables.h.
+Calls block and may raise OSError. Attributes are identified by number, following the enums in
+linux/netfilter/nf_tables.h.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from vagus_agent.wireguard.netlink import ACK, APPEND, CREATE, attribute, attrib
 
 INET, IPV4, NETDEV, IPV6 = 1, 2, 5, 10
 NEW_TABLE, DELETE_TABLE, NEW_CHAIN, DELETE_CHAIN, NEW_RULE, DELETE_RULE = 0, 2, 3, 5, 6, 8
-# A NEW_RULE that goes in front of the rule that it names.
+# A pseudo-command: NEW_RULE, but the new rule is inserted before the rule that the message refers to.
 INSERT_RULE: Final = -NEW_RULE
 DROP, JUMP, GOTO, RETURN = 0, -3, -4, -5
 REGISTER: Final = 1
@@ -25,7 +26,7 @@ NETWORK_HEADER, TRANSPORT_HEADER = 1, 2
 _SUBSYSTEM, _BEGIN, _END = 10, 16, 17
 _GET_RULE, _GET_GENERATION = 7, 16
 _FLAGS: Final = {DELETE_TABLE: 0, DELETE_CHAIN: 0, DELETE_RULE: 0, INSERT_RULE: CREATE}
-# It is gone, or this kernel could never have it.
+# These errors mean that the object does not exist, or that this kernel does not support it.
 _ABSENT: Final = (errno.ENOENT, errno.EINVAL, errno.EOPNOTSUPP, errno.EPROTONOSUPPORT, errno.EAFNOSUPPORT)
 
 Step = tuple[int, bytes]
@@ -38,7 +39,7 @@ class Rule(NamedTuple):
 
 
 def commit(family: int, *steps: Step) -> None:
-    """All of them, or none."""
+    """Apply the steps as one atomic transaction."""
     begin, end = (netlink.message(kind, 0, _SUBSYSTEM.to_bytes(4)) for kind in (_BEGIN, _END))
     messages = (
         _message(family, abs(command), _FLAGS.get(command, CREATE | APPEND) | ACK * (turn == len(steps)), body)
@@ -60,7 +61,7 @@ def remove_table(family: int, table: str) -> None:
 
 
 def rules(family: int, table: str, chain: str = "") -> list[Rule]:
-    """In their order; none where there is no such table or chain."""
+    """Return the rules in evaluation order, or an empty list if the table or chain does not exist."""
     where = attribute(1, table) + (attribute(2, chain) if chain else b"")
     found = dump(family, _GET_RULE, where)
     return [Rule(each[3], each.get(4, b""), each.get(7, b"")[2:-1].decode(errors="replace")) for each in found]
@@ -113,7 +114,10 @@ def equals(value: bytes, *, negated: bool = False) -> bytes:
 
 
 def address_in(network: Network, *, source: bool, negated: bool = False) -> bytes:
-    """Of a packet that is known to be of the network's family."""
+    """Return expressions that match a source or destination address in `network`.
+
+    The caller must make sure that the packet has the same address family as `network`.
+    """
     mask = network.netmask.packed
     offset = (12 if network.version == 4 else 8) + (0 if source else len(mask))
     return payload(offset, len(mask)) + masked(mask) + equals(network.network_address.packed, negated=negated)
@@ -133,7 +137,7 @@ def expression(name: str, *parts: bytes) -> bytes:
 
 
 def parts(rule: Rule, name: str) -> list[dict[int, bytes]]:
-    """The attributes of each of its expressions of this name."""
+    """Return the attributes of each expression in `rule` that has this name."""
     return [data for found, data in expressions(rule) if found == name]
 
 

@@ -1,7 +1,7 @@
-"""`ip route get`, `show`, `replace` and `del`, each as one netlink request.
+"""Implements `ip route get`, `show`, `replace` and `del`, each as one netlink request.
 
-The kernel has answered when `send` returns, so nothing is awaited. With pyroute2 every route waits its turn in the
-event loop, which is at its busiest when a whole overlay has died. It is also slow to read a table.
+The kernel's reply is ready when `send` returns, so nothing is awaited. With pyroute2, each route would wait for the
+event loop, which is busiest just when the whole overlay has failed. pyroute2 is also slow to read a table.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 
 from vagus_agent.core.ladder import Kind, Route
 
-# linux/netlink.h, linux/rtnetlink.h
+# Constants from linux/netlink.h and linux/rtnetlink.h.
 _HEADER: Final = struct.Struct("=IHHII")
 _RTMSG: Final = struct.Struct("=BBBBBBBBI")
 _ATTRIBUTE: Final = struct.Struct("=HH")
@@ -31,7 +31,7 @@ _IFINFOMSG: Final = struct.Struct("=4xi8x")
 _RTM_F_LOOKUP_TABLE, _RTNH_F_ONLINK = 0x1000, 0x4
 _SCOPE_UNIVERSE, _SCOPE_LINK, _SCOPE_NOWHERE = 0, 253, 255
 _SOL_NETLINK, _CAP_ACK, _EXT_ACK, _STRICT_CHECK = 270, 10, 11, 12
-# Of an error: it has attributes, and which of them is the kernel's explanation.
+# For error replies: the flag that says attributes follow, and the attribute that holds the kernel's explanation.
 _ACK_TLVS, _EXPLANATION = 0x200, 1
 _FAMILIES: Final = {4: socket.AF_INET, 6: socket.AF_INET6}
 UNICAST, _UNREACHABLE = 1, 7
@@ -39,7 +39,10 @@ _KINDS: Final[dict[int, Kind]] = {UNICAST: "unicast", _UNREACHABLE: "unreachable
 
 
 class Answer(NamedTuple):
-    """`kind`: the route's type, RTN_*. `interface`: the index of the outgoing interface, 0 for none."""
+    """The result of a route lookup.
+
+    `kind` is the route type (RTN_*). `interface` is the index of the outgoing interface, or 0 if there is none.
+    """
 
     kind: int
     table: int
@@ -56,11 +59,11 @@ class Entry(NamedTuple):
 def open_socket() -> socket.socket:
     kernel = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, socket.NETLINK_ROUTE)
     kernel.bind((0, 0))
-    # An emulator or an old kernel may lack them: errors then have a number only, and dumps are not filtered.
+    # An emulator or an old kernel may lack these options. Errors then have only an errno, and dumps are not filtered.
     with suppress(OSError):
         kernel.setsockopt(_SOL_NETLINK, _CAP_ACK, 1)
         kernel.setsockopt(_SOL_NETLINK, _EXT_ACK, 1)
-        # The kernel filters dumps by table, so a full BGP table next door costs nothing.
+        # Let the kernel filter dumps by table, so that a full BGP table on the same host costs nothing.
         kernel.setsockopt(_SOL_NETLINK, _STRICT_CHECK, 1)
     return kernel
 
@@ -76,7 +79,10 @@ def interface_index(kernel: socket.socket, name: str) -> int:
 
 
 def get(kernel: socket.socket, address: str, source: str = "", mark: int = 0, incoming: int = 0) -> Answer:
-    """The route of a packet to `address`; `incoming`: the index of the interface that it arrives on. Raises OSError."""
+    """Look up the route of a packet to `address`. Raises OSError.
+
+    `incoming` is the index of the interface that the packet arrives on, or 0 for a packet sent by this host.
+    """
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     bits = 128 if family == socket.AF_INET6 else 32
     asked = {
@@ -85,7 +91,7 @@ def get(kernel: socket.socket, address: str, source: str = "", mark: int = 0, in
         _MARK: mark and _U32.pack(mark),
         _IIF: incoming and _U32.pack(incoming),
     }
-    # Without the flag IPv4 always answers table main; IPv6 tells the truth and refuses the flag.
+    # Without RTM_F_LOOKUP_TABLE, IPv4 always reports table main. IPv6 reports the real table and rejects the flag.
     flags = _RTM_F_LOOKUP_TABLE if family == socket.AF_INET else 0
     head = _RTMSG.pack(family, bits, bits if source else 0, 0, 0, 0, 0, 0, flags)
     answer = _ask(kernel, _RTM_GETROUTE, 0, head + _pack(asked))
@@ -102,7 +108,11 @@ def get(kernel: socket.socket, address: str, source: str = "", mark: int = 0, in
 def show(
     kernel: socket.socket, family: int, name_of: Callable[[int], str], table: int = 0, protocol: int = 0
 ) -> list[Entry]:
-    """At least the routes of this table and protocol; 0: any. `name_of`: an interface's, by index. Raises OSError."""
+    """List the routes with this table and protocol, where 0 means any. Raises OSError.
+
+    The result may include other routes if the kernel does not filter dumps. `name_of` maps an interface index to its
+    name.
+    """
     head = _RTMSG.pack(_FAMILIES[family], 0, 0, 0, 0, protocol, 0, 0, 0)
     _send(kernel, _RTM_GETROUTE, _DUMP, head + _pack({_TABLE: table and _U32.pack(table)}))
     found: list[Entry] = []
@@ -113,7 +123,7 @@ def show(
             body, data = data[_HEADER.size : length], data[length + 3 & ~3 :]
             if kind not in (_NLMSG_DONE, _NLMSG_ERROR):
                 found.append(_entry(body, family, name_of))
-            # A table without routes does not exist.
+            # ENOENT is expected here, because the kernel treats an empty table as nonexistent.
             elif (code := -struct.unpack_from("=i", body)[0]) not in (0, errno.ENOENT):
                 raise OSError(code, os.strerror(code))
             else:
@@ -131,7 +141,7 @@ def _entry(body: bytes, family: int, name_of: Callable[[int], str]) -> Entry:
         destination=f"{texts.get(_DST, '0.0.0.0' if family == 4 else '::')}/{bits}",
         metric=numbers.get(_PRIORITY, 0),
         kind=_KINDS.get(kind, "other"),
-        # IPv6 hangs reject routes on lo: that is no property of the route that we asked for.
+        # IPv6 attaches reject routes to `lo`. Ignore that device, so the route equals the one we added.
         device=name_of(numbers[_OIF]) if kind == UNICAST and numbers.get(_OIF) else None,
         gateway=texts.get(_GATEWAY),
         source=texts.get(_PREFSRC),
@@ -141,7 +151,7 @@ def _entry(body: bytes, family: int, name_of: Callable[[int], str]) -> Entry:
 
 
 def replace(kernel: socket.socket, route: Route, interface: int, table: int, protocol: int) -> None:
-    """`interface`: the index of the route's device, 0 for none. Raises OSError."""
+    """Add or replace a route. `interface` is the index of its device, or 0 for none. Raises OSError."""
     kind = _UNREACHABLE if route.kind == "unreachable" else UNICAST
     scope = _SCOPE_LINK if kind == UNICAST and route.gateway is None else _SCOPE_UNIVERSE
     metrics = _pack({_MTU: route.mtu and _U32.pack(route.mtu), _ADVMSS: route.mss and _U32.pack(route.mss)})
@@ -150,7 +160,7 @@ def replace(kernel: socket.socket, route: Route, interface: int, table: int, pro
 
 
 def delete(kernel: socket.socket, route: Route, interface: int, table: int, protocol: int) -> None:
-    """Whatever its scope and type are. Raises OSError."""
+    """Delete a route, regardless of its scope and type. Raises OSError."""
     _ask(kernel, _RTM_DELROUTE, _ACK, _describe(route, interface, table, protocol, _SCOPE_NOWHERE, 0))
 
 
@@ -180,14 +190,14 @@ def _ask(kernel: socket.socket, kind: int, flags: int, body: bytes) -> bytes:
     length, kind, flags, *_ = _HEADER.unpack_from(data)
     answer = data[_HEADER.size : length]
     if kind == _NLMSG_ERROR and (code := -struct.unpack_from("=i", answer)[0]):
-        # After the code comes the request's header.
+        # The error code is followed by the request's header, and then by the attributes.
         more = _unpack(answer[_U32.size + _HEADER.size :]) if flags & _ACK_TLVS else {}
         raise OSError(code, more.get(_EXPLANATION, b"").rstrip(b"\0").decode(errors="replace") or os.strerror(code))
     return answer
 
 
 def _pack(attributes: Mapping[int, object]) -> bytes:
-    """Those that are bytes, in lengths that need no padding."""
+    """Encode the attributes whose value is `bytes` and skip the others. Values must not need padding."""
     given = ((kind, value) for kind, value in attributes.items() if isinstance(value, bytes))
     return b"".join(_ATTRIBUTE.pack(_ATTRIBUTE.size + len(value), kind) + value for kind, value in given)
 

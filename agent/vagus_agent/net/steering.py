@@ -1,4 +1,4 @@
-"""Brings the kernel to the ladder of the configuration and the overrides asked for, and keeps it there."""
+"""Keeps the kernel's routes and rules in line with the configuration and the requested path overrides."""
 
 from __future__ import annotations
 
@@ -19,11 +19,12 @@ from vagus_agent.net.netlink import EVENTS_LOST, ROUTE_CHANGED, Interface, Kerne
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """What stands now.
+    """The state of the routes after a reconciliation.
 
-    `changed`: something was written. `paths`: peer → the path that the kernel's own lookup answers with, or "" when
-    it answers with none of ours. `drift`: what others had changed, found before the repair. `missing`: rungs that
-    cannot stand now, with the reason. `failed`: what is not as wanted in spite of us; "" when all is well.
+    `changed` is whether anything was written. `paths` maps each peer to the path that the kernel's route lookup
+    returns, or to "" if that is none of our paths. `drift` lists the changes by other programs that were found before
+    the repair. `missing` lists the routes that cannot be installed now, with reasons. `failed` describes what could not
+    be fixed, or is "" on success.
     """
 
     changed: bool = False
@@ -33,20 +34,24 @@ class Outcome:
     failed: str = ""
 
 
-# path → interface index; None while the interface is missing or down
+# Maps each path to its interface index, or to None while the interface is missing or down.
 Interfaces = Mapping[str, int | None]
 Devices = Mapping[str, Interface | None]
 
-# Events come in bursts (an interface going down is a dozen): look once, this long after the first.
+# Seconds between a netlink event and the recheck. Events come in bursts: an interface going down causes a dozen.
 _DEBOUNCE_S: Final = 0.05
-# Another writer may change what we have just read: so many rounds, then say so.
+# Maximum repair attempts before reporting a failure. Another program may change routes right after we read them.
 _ROUNDS: Final = 3
-# A VPN that answers each of our moves with one of its own has won after so many, for so long.
+# If a VPN keeps moving its rules ahead of ours, stop competing after this many moves within this many seconds.
 _MOST_OVERTAKES, _OVERTAKES_S = 8, 3600.0
 
 
 class Steering:
-    """One writer at a time; `reconcile`, `override` and `watch` raise no SteeringError."""
+    """Installs and repairs this node's routes and rules.
+
+    A lock serializes all writes. `reconcile`, `override` and `watch` report failures in an `Outcome` instead of raising
+    SteeringError.
+    """
 
     def __init__(self, kernel: Kernel, config: Config, log: logging.Logger) -> None:
         self._kernel = kernel
@@ -56,28 +61,28 @@ class Steering:
         self._asked = asyncio.Event()
         self._looked = False
         self._overrides: dict[str, str] = {}
-        # path → its interface
+        # The last seen state of each path's interface.
         self._devices: dict[str, Interface | None] = {}
-        # Our routes and everybody else's in our table, as far as we know.
+        # The last known contents of our table: our own routes, and those of other programs.
         self._standing: frozenset[Route] = frozenset()
         self._foreign: frozenset[Route] = frozenset()
-        # What an earlier configuration, or somebody in our name, put into other tables, and whether to look for it:
-        # that walks every table.
+        # Routes with our protocol number in other tables, left by an earlier configuration or another program. Finding
+        # them scans every table, so `_seek` records whether a scan is due.
         self._strays: frozenset[Stray] = frozenset()
         self._seek = True
-        # Our rules before a VPN's, and when they had to move further ahead.
+        # The rules that we placed ahead of a VPN's rules, and the times at which we had to move them further ahead.
         self._ahead: frozenset[Rule] = frozenset()
         self._overtakes: list[float] = []
         self._last = Outcome()
 
     @property
     def overrides(self) -> Mapping[str, str]:
-        """peer → path, as asked for last."""
+        """The most recently requested path for each peer."""
         return dict(self._overrides)
 
     @property
     def interfaces(self) -> Interfaces:
-        """As seen last."""
+        """The last seen interface index of each path, or None if the interface is missing or down."""
         return {name: device.index if device and device.up else None for name, device in self._devices.items()}
 
     async def open(self) -> None:
@@ -86,33 +91,34 @@ class Steering:
             self._log.warning("this host has no IPv6: only IPv4 is steered")
 
     async def close(self) -> None:
-        """Leaves routes and rules as they are."""
+        """Close the netlink sockets. Routes and rules stay installed."""
         await self._kernel.close()
 
     async def standing_overrides(self) -> dict[str, str] | None:
-        """peer → path of the overrides that an earlier run left in the kernel; None when nothing of ours is there.
+        """Return the overrides (peer to path) that an earlier run left in the kernel.
 
-        Raises SteeringError.
+        Return None if our table has none of our routes. Raises SteeringError.
         """
         ours = (await self._kernel.routes()).ours
         return standing_overrides(self._config, ours) if ours else None
 
     async def reconcile(self, overrides: Mapping[str, str], reason: str) -> Outcome:
-        """Make the kernel what `overrides` (peer → path) asks for, adopting or removing whatever is ours in it."""
+        """Update routes and rules to match `overrides` (peer to path). Our existing routes are reused or removed."""
         async with self._lock:
             self._asked.set()
             return await self._reconcile(dict(overrides), reason)
 
     async def reconfigure(self, config: Config, overrides: Mapping[str, str]) -> Outcome:
-        """As `reconcile`, by another configuration of the same table, rule and interfaces from now on."""
+        """Switch to a new configuration and reconcile. The table, rule and interfaces must be unchanged."""
         async with self._lock:
             self._config = config
             return await self._reconcile(dict(overrides), "reload")
 
     async def override(self, peer: str, path: str, reason: str = "") -> Outcome:
-        """Move one peer to `path` (its first path: back home) at once, from what is known to stand; then verify.
+        """Move one peer to `path` immediately, then verify the route. Passing the primary path fails back.
 
-        Where that does not give what was asked for, a full reconcile follows before this returns.
+        For speed, this relies on the cached routes. If the result is wrong, a full reconciliation runs before this
+        returns.
         """
         async with self._lock:
             overrides = {**self._overrides, peer: path}
@@ -126,7 +132,8 @@ class Steering:
             add, remove = ladder.diff(goal.routes, standing)
             changed = bool(add or remove)
             if remove:
-                # What the traffic falls back on may be gone, unannounced (link down): set it again first.
+                # The kernel deletes routes without an event when a link goes down. Reinstall the fallback routes before
+                # removing the route that carries the traffic.
                 rungs = {route for route in goal.routes if route.kind == "unicast"}
                 add = sorted(rungs | set(add), key=lambda route: route.metric)
             failures = await self._set(add)
@@ -144,7 +151,10 @@ class Steering:
             return self._last
 
     async def clear(self, overrides_only: bool) -> list[str]:
-        """Remove the overrides, or all that is ours; returns what was removed. End `watch` first: it repairs."""
+        """Remove the overrides, or all our routes and rules, and return what was removed.
+
+        Stop `watch` first, or it will restore them.
+        """
         async with self._lock:
             self._overrides = {}
             return await clear(self._kernel, self._config, overrides_only)
@@ -155,10 +165,11 @@ class Steering:
         on_interfaces: Callable[[Interfaces], None] = lambda _: None,
         on_event: Callable[[], None] = lambda: None,
     ) -> None:
-        """Repair on events and every `recheck_s`, for ever, once `reconcile` has said what is wanted.
+        """Repair the routes after each netlink event and every `recheck_s`, forever. Waits for the first `reconcile`.
 
-        `on_outcome` gets only news: drift, other paths, other failures. `on_interfaces`: at the start and every change.
-        `on_event`: somebody changed an interface, address, rule or route.
+        `on_outcome` is called only if there is drift or if the paths or failures changed. `on_interfaces` is called at
+        the start and whenever the interfaces change. `on_event` is called when another program changes an interface,
+        address, rule or route.
         """
         woken = asyncio.Event()
         listener = asyncio.create_task(self._listen(woken, on_event))
@@ -199,7 +210,7 @@ class Steering:
     async def _reconcile(
         self, overrides: dict[str, str], reason: str, changed: bool = False, earlier: list[str] | None = None
     ) -> Outcome:
-        """`earlier`: the drift that a first attempt found."""
+        """Reconcile while the lock is held. On a retry, `earlier` is the drift that the first attempt found."""
         self._overrides, previously = overrides, self._devices
         drift = earlier or []
         missing: tuple[str, ...] = ()
@@ -222,7 +233,7 @@ class Steering:
                 failures += failed.values()
                 refused = await _each(self._kernel.add_rule, add_rules)
                 if not refused:
-                    # Before the routes: without the rule, nothing meets a ladder that is half removed.
+                    # Remove rules before routes, so that no packet is routed by a half-emptied table.
                     refused += await _each(self._kernel.remove_rule, remove_rules)
                 failures += refused
                 failures += (await self._unset(remove, failed)).values()
@@ -247,7 +258,10 @@ class Steering:
         return outcome
 
     async def _look(self, drift: list[str] | None, previously: Devices) -> frozenset[Rule]:
-        """Read the kernel; returns the rules. Appends to `drift` what others changed since we last looked."""
+        """Read interfaces, routes and rules from the kernel, and return the rules.
+
+        Changes made by other programs since the last read are appended to `drift`.
+        """
         self._devices = {path.name: await self._kernel.interface(path.interface) for path in self._config.paths}
         table = await self._kernel.routes()
         rules = await self._kernel.rules()
@@ -273,11 +287,11 @@ class Steering:
         return rules
 
     async def _vpn_moved(self) -> bool:
-        """Since the last look: a VPN starts in several steps."""
+        """Return whether a VPN changed its routing since our last read. A VPN starts in several steps."""
         return await rules_ahead(self._kernel, self._config, await self._kernel.rules()) != self._ahead
 
     async def _follow_vpn(self, rules: frozenset[Rule]) -> list[str]:
-        """Decide which rules go before a VPN's; returns the news."""
+        """Decide which of our rules must precede a VPN's rules, and return a message for each new one."""
         wanted = await rules_ahead(self._kernel, self._config, rules)
         if not wanted:
             self._overtakes = []
@@ -291,8 +305,11 @@ class Steering:
         return [f"a full-tunnel VPN put its rules before ours: added {rule}" for rule in added if not rule.destination]
 
     def _drift(self, ours: frozenset[Route], rules: Iterable[Rule], previously: Devices) -> list[str]:
-        """An interface that went or came back took its routes along, as did one whose address went (`tailscale down`):
-        that is no drift."""
+        """Describe the changes that other programs made to our routes and rules.
+
+        Routes that vanished because their interface went down, was recreated or lost its address (`tailscale down`) are
+        not reported.
+        """
         steady = {
             path.interface
             for path in self._config.paths
@@ -315,7 +332,7 @@ class Steering:
         return words
 
     def _wanted(self, overrides: Mapping[str, str], config: Config | None = None) -> Wanted:
-        """The ladder, without what this kernel cannot hold and without places that another protocol's route holds."""
+        """Return the routes to install, omitting unsupported families and conflicts with other protocols' routes."""
         if not self._config.steering.enabled:
             return Wanted(frozenset())
         goal = ladder.wanted(config or self._config, self.interfaces, overrides)
@@ -343,7 +360,7 @@ class Steering:
         return sorted(goal - ours, key=str), sorted(ours - goal, key=str)
 
     async def _set(self, routes: Iterable[Route]) -> dict[str, str]:
-        """Returns destination → failure in words."""
+        """Install the routes, and return an error message for each destination that failed."""
         failures: dict[str, str] = {}
         for route in routes:
             try:
@@ -354,7 +371,10 @@ class Steering:
         return failures
 
     async def _unset(self, routes: Iterable[Route], failed: Mapping[str, str]) -> dict[str, str]:
-        """Like `_set`. A destination that failed loses nothing: the replacement may not stand."""
+        """Remove the routes, and return an error message for each destination that failed.
+
+        Destinations in `failed` keep their routes, because the replacement may not be installed.
+        """
         failures: dict[str, str] = {}
         for route in routes:
             if route.destination in failed:
@@ -367,7 +387,7 @@ class Steering:
         return failures
 
     async def _sweep(self) -> list[str]:
-        """Remove the strays, once all that is wanted stands; returns failures in words."""
+        """Remove our routes from other tables and return any errors. Call this after all routes are installed."""
         failures = []
         for stray in sorted(self._strays, key=str):
             try:
@@ -380,9 +400,9 @@ class Steering:
     async def _verify(
         self, peers: Iterable[Peer], overrides: Mapping[str, str], goal: Wanted
     ) -> tuple[dict[str, str], list[str]]:
-        """Ask the kernel which way each peer's addresses and prefixes go: (peer → path, what is wrong in words).
+        """Look up the routes to each peer's addresses and prefixes. Return each peer's path and a list of problems.
 
-        The path is that of the service addresses: what becomes of a prefix must not keep them from moving.
+        Only service addresses determine the path, so that a problem with a prefix cannot block a move.
         """
         paths: dict[str, str] = {}
         wrong: list[str] = []
@@ -434,7 +454,7 @@ class Steering:
         return path, []
 
     def _tell(self, outcome: Outcome, reason: str) -> None:
-        """Log what is news."""
+        """Log drift, new failures and path changes."""
         for line in outcome.drift:
             self._log.warning("drift: %s", line)
         for line in outcome.missing:
@@ -452,7 +472,7 @@ def _news(outcome: Outcome) -> tuple[object, ...]:
 
 
 async def _each(call: Callable[[Rule], Awaitable[None]], rules: Iterable[Rule]) -> list[str]:
-    """Returns failures in words."""
+    """Apply `call` to each rule and return the error messages."""
     failures = []
     for rule in rules:
         try:
@@ -463,7 +483,7 @@ async def _each(call: Callable[[Rule], Awaitable[None]], rules: Iterable[Rule]) 
 
 
 def standing_overrides(config: Config, ours: Iterable[Route]) -> dict[str, str]:
-    """peer → path, of the override routes among `ours`."""
+    """Return the path of each peer that has an override route in `ours`."""
     overrides: dict[str, str] = {}
     for peer in config.peers:
         prefixes = {str(destination) for destination in ladder.destinations(peer)}
@@ -474,7 +494,7 @@ def standing_overrides(config: Config, ours: Iterable[Route]) -> dict[str, str]:
 
 
 async def rules_ahead(kernel: Kernel, config: Config, rules: frozenset[Rule]) -> frozenset[Rule]:
-    """As `ladder.ahead_of_vpn`, in every family."""
+    """Return the rules that must precede a full-tunnel VPN's rules, for all address families."""
     ahead: frozenset[Rule] = frozenset()
     if config.steering.enabled and config.steering.ahead_of_vpn:
         for own in ladder.wanted_rules(config, kernel.families):
@@ -485,7 +505,10 @@ async def rules_ahead(kernel: Kernel, config: Config, rules: frozenset[Rule]) ->
 
 
 def shadowing(config: Config, rules: Collection[Rule], family: int) -> list[Rule]:
-    """Other people's rules that are asked before ours, or in its place. Table local always is: left out."""
+    """Return other programs' rules that the kernel evaluates before ours or at the same priority.
+
+    The rule for table `local` always comes first and is omitted.
+    """
     own = ladder.our_rule(config.steering, family)
     first = min((r.priority for r in rules if replace(r, priority=own.priority) == own), default=own.priority)
     return sorted(
@@ -502,7 +525,10 @@ def shadowing(config: Config, rules: Collection[Rule], family: int) -> list[Rule
 
 
 async def clear(kernel: Kernel, config: Config, overrides_only: bool) -> list[str]:
-    """Remove the overrides, or every rule and route of ours; returns what was removed. Needs no state and no daemon."""
+    """Remove the overrides, or all our rules and routes, and return what was removed.
+
+    This works without saved state or a running agent.
+    """
     removed: list[str] = []
     if not overrides_only:
         for rule in sorted(await kernel.rules(), key=str):

@@ -1,10 +1,11 @@
-"""The probe sockets: pinned to a path by interface index, answered out of the interface a probe came in on.
+"""The UDP sockets that send and receive probes.
 
-Only the probes of verifications and route checks are not pinned: they go as traffic goes.
+Probes are pinned to a path by interface index, and replies leave through the interface that the probe arrived on. Only
+the probes of verifications and route checks are unpinned: they are routed like normal traffic.
 
-One socket an address family, bound to the node's own service address: probes meet the same addresses, routes,
-filters and AllowedIPs as traffic. Kernel receive timestamps (SO_TIMESTAMPNS) keep a late event loop from looking like a
-slow link; where the kernel gives none (under an emulator), probing goes on without.
+There is one socket per address family, bound to the node's service address, so probes meet the same addresses, routes,
+filters and AllowedIPs as real traffic. Kernel receive timestamps (SO_TIMESTAMPNS) keep a slow event loop from looking
+like a slow link. Probing also works without them, for example under an emulator.
 """
 
 from __future__ import annotations
@@ -30,21 +31,21 @@ from vagus_protocol.probe import MAX_WIDE, enclosed
 
 log = logging.getLogger("vagus")
 
-# Linux values; Python's socket module lacks the first two.
+# Linux socket options that Python's socket module does not define.
 _SO_TIMESTAMPNS: Final = 35
 _IP_PKTINFO: Final = 8
-# By the size of what came: a 32-bit program gets a timespec of two 32-bit numbers.
+# The layouts of struct timespec, by size in bytes. A 32-bit program receives two 32-bit numbers.
 _TIMESPECS: Final = {16: struct.Struct("@qq"), 8: struct.Struct("@ii")}
 _PKTINFO4: Final = struct.Struct("@i4s4s")
 _PKTINFO6: Final = struct.Struct("@16sI")
 _ANCILLARY: Final = socket.CMSG_SPACE(max(_TIMESPECS)) + socket.CMSG_SPACE(max(_PKTINFO4.size, _PKTINFO6.size))
-# Datagrams read in one go; the rest waits for the next turn of the loop.
+# Maximum datagrams to read at once. The rest wait for the next iteration of the event loop.
 _BATCH: Final = 256
 _SIOCGIFMTU: Final = 0x8921
 _IFREQ: Final = struct.Struct("@16si20x")
 # Bytes of the IPv6 and UDP headers. The prober adds the difference for a peer that is probed over IPv4.
 _HEADERS: Final = 48
-# A kernel timestamp further from now than this is a step of the wall clock, not a delay.
+# Maximum plausible age of a kernel timestamp, in seconds. An older one means that the wall clock has jumped.
 _CREDIBLE_HOLD_S: Final = 5.0
 _REFUSALS: Final = {
     errno.ENODEV: "interface {interface} is gone",
@@ -62,7 +63,7 @@ _REFUSALS: Final = {
 
 
 class ProbeSockets:
-    """Drives a `Prober` with real datagrams and the loop's clock, of which `now` is a reading."""
+    """Connects a `Prober` to real sockets and timers. `now` must return the event loop's time."""
 
     def __init__(
         self,
@@ -74,7 +75,7 @@ class ProbeSockets:
         on_gap: Callable[[Gap], None] = lambda _: None,
         on_wake: Callable[[float], None] = lambda _: None,
     ) -> None:
-        """`on_wake`: called with the time whenever probes are due, before they go out."""
+        """`on_wake` is called with the current time whenever probes are due, just before they are sent."""
         self._config = config
         self._prober = prober
         self._on_changes = on_changes
@@ -82,15 +83,15 @@ class ProbeSockets:
         self._on_gap = on_gap
         self._on_wake = on_wake
         self._now = now
-        # Called with peer, path and an authenticated message from the peer's `enclose`.
+        # Called with the peer, the path and the authenticated message that the peer sent with `enclose`.
         self.on_enclosed: Callable[[str, str, bytes], None] | None = None
-        # Called with a datagram that is JSON, as no probe is; True: it was a controller's redirect.
+        # Called with each JSON datagram (probes are never JSON). Returns True if it was a controller's redirect.
         self.on_redirect: Callable[[bytes], bool] = lambda _: False
         self._sockets: dict[int, socket.socket] = {}
-        # path → an IPv6 socket that only sends, tied to the path's interface
+        # A send-only IPv6 socket for each path, bound to the path's interface.
         self._tied: dict[str, socket.socket] = {}
         self._targets: dict[str, tuple[socket.socket, tuple[str, int], bytes]] = {}
-        # (peer, path) → socket, destination and what pins the path
+        # For each (peer, path): the socket, the destination, and the control message that pins a packet to the path.
         self._ways: dict[tuple[str, str], tuple[socket.socket, tuple[str, int], tuple[int, int, bytes]]] = {}
         self._peer_of: dict[str, str] = {}
         self._interface_of = {path.name: path.interface for path in config.paths}
@@ -100,8 +101,8 @@ class ProbeSockets:
         self._due = 0.0
 
     def open(self) -> None:
-        """Bind and start probing. Raises OSError when a service address is not on this machine."""
-        # Without a roster yet, a node may need a redirect to get one.
+        """Bind the sockets and start probing. Raises OSError if a service address is not on this machine."""
+        # A node that waits for a roster listens even without peers, because it may need a redirect to get the roster.
         if not self._config.peers and self._config.roster is None:
             return
         for address in self._config.addresses:
@@ -114,7 +115,10 @@ class ProbeSockets:
         self._poll()
 
     def reconfigure(self, config: Config) -> None:
-        """Other peers from now on, once the prober has them. Raises OSError when they are the first, as `open`."""
+        """Switch to a new set of peers. Call this after updating the prober.
+
+        If these are the first peers, this opens the sockets and may raise OSError like `open`.
+        """
         self._config = config
         if self._sockets:
             self._meet()
@@ -123,7 +127,7 @@ class ProbeSockets:
             self.open()
 
     def _meet(self) -> None:
-        """Where each peer is reached."""
+        """Rebuild the tables that map each peer to its socket and addresses."""
         self._peer_of.clear()
         self._targets.clear()
         own = {address.version: address for address in reversed(self._config.addresses)}
@@ -153,7 +157,7 @@ class ProbeSockets:
         self._tied.clear()
 
     def interfaces_changed(self, _: Mapping[str, int] | None = None) -> None:
-        """Look up the interfaces' indexes again: a tunnel that was made anew has another one."""
+        """Look up the interface indexes again, because a recreated tunnel gets a new index."""
         self._index_of.clear()
         self._ways.clear()
         self._untie()
@@ -183,23 +187,23 @@ class ProbeSockets:
         return max(0, min(mtu, limit or mtu) - _HEADERS)
 
     def set_pace(self, watched: Collection[str] | None, carriers: Mapping[str, str], busy: Collection[str]) -> None:
-        """As `Prober.set_pace`, at once."""
+        """Call `Prober.set_pace` and apply the new probe intervals immediately."""
         self._prober.set_pace(watched, carriers, self._now(), busy)
         if self._prober.stale and self._sockets:
             self._poll()
 
     def verify(self, peer: str, path: str) -> None:
-        """As `Prober.verify`, at once; the result goes to `on_proof`."""
+        """Start `Prober.verify` immediately. The result is passed to `on_proof`."""
         self._prober.verify(peer, path, self._now())
         self._poll()
 
     def measure(self, peer: str, path: str) -> None:
-        """As `Prober.measure`, at once; the result goes to `on_gap`."""
+        """Start `Prober.measure` immediately. The result is passed to `on_gap`."""
         self._prober.measure(peer, path, self._now())
         self._poll()
 
     def ask(self, peer: str, path: str) -> None:
-        """As `Prober.ask`, at once."""
+        """Call `Prober.ask` and send the resulting probes immediately."""
         self._prober.ask(peer, path, self._now())
         self._drain_all()
         self._poll()
@@ -209,7 +213,7 @@ class ProbeSockets:
             self._transmit(send)
 
     def check_routes(self, carriers: Mapping[str, Link]) -> None:
-        """As `Prober.check_routes`."""
+        """Send the probes that `Prober.check_routes` returns."""
         for send in self._prober.check_routes(carriers, self._now()):
             if send.pinned:
                 self._transmit(send)
@@ -220,7 +224,7 @@ class ProbeSockets:
         if self._now() < self._due:
             self._drain(version, sock)
             if not self._prober.stale:
-                # Most datagrams are the peers' own probes: answered, and nothing else is due for that.
+                # Most datagrams are probes from peers. They have been answered, and no timer needs updating.
                 return
         else:
             self._drain_all()
@@ -234,7 +238,7 @@ class ProbeSockets:
         self._poll()
 
     def _drain_all(self) -> None:
-        """Before time passes: late reading never counts as loss."""
+        """Read all queued datagrams. Call this before checking timeouts, so that a late read never counts as loss."""
         for version, sock in self._sockets.items():
             self._drain(version, sock)
 
@@ -274,7 +278,7 @@ class ProbeSockets:
             except BlockingIOError:
                 return
             except OSError:
-                # A pending error of an earlier send (an ICMP answer); the probe's own timeout tells the story.
+                # This is an ICMP error for an earlier send. The probe's timeout will register the loss.
                 continue
             if data[:1] == b"{" and self.on_redirect(data):
                 continue
@@ -301,8 +305,11 @@ class ProbeSockets:
                     self._transmit(news)
 
     def _transmit(self, send: Send) -> tuple[str, bool] | None:
-        """Send one datagram pinned to its path. If the kernel refuses: why, and whether WireGuard only lacks the peer's
-        key or endpoint."""
+        """Send one datagram pinned to its path.
+
+        If the kernel refuses, return the reason and whether WireGuard merely lacks the peer's key or endpoint.
+        Otherwise return None.
+        """
         way = self._ways.get((send.peer, send.path)) or self._way(send.peer, send.path)
         if isinstance(way, str):
             return way, False
@@ -311,8 +318,8 @@ class ProbeSockets:
             sock.sendmsg((send.data,), (control,), 0, where)
         except OSError as error:
             if error.errno in (errno.EAGAIN, errno.ENOBUFS, errno.ECONNREFUSED, errno.EMSGSIZE):
-                # A full queue, an ICMP answer to an earlier probe, or a wide one too large for what the kernel knows of
-                # the path: this one is lost, which its timeout will notice.
+                # The queue is full, an earlier probe caused an ICMP error, or a full-size probe exceeds the path MTU.
+                # This probe is lost, and its timeout will register that.
                 return None
             unconfigured = error.errno in (errno.ENOKEY, errno.EDESTADDRREQ)
             if not unconfigured:
@@ -322,7 +329,7 @@ class ProbeSockets:
         return None
 
     def _transmit_unpinned(self, send: Send) -> None:
-        """Send one datagram as traffic goes: from our service address, by the kernel's own route."""
+        """Send one datagram like normal traffic: from our service address, over the route that the kernel chooses."""
         target = self._targets.get(send.peer)
         if target is None:
             self._prober.unroutable(send.peer, f"{send.peer} has no service address in this node's address families")
@@ -340,7 +347,7 @@ class ProbeSockets:
                 self._prober.unroutable(send.peer, f"the kernel cannot send to {send.peer}: {text}")
 
     def _way(self, peer: str, path: str) -> tuple[socket.socket, tuple[str, int], tuple[int, int, bytes]] | str:
-        """How to send to `peer` over `path`, or why that cannot be, in words."""
+        """Return the socket, destination and control message for sending to `peer` over `path`, or an error message."""
         target = self._targets.get(peer)
         if target is None:
             return f"{peer} has no service address in this node's address families"
@@ -369,7 +376,7 @@ def _refusal(error: OSError, interface: str, peer: str) -> str:
 
 
 def _socket(address: Address, port: int) -> socket.socket:
-    """A non-blocking socket on `address` that tells each datagram's interface and kernel time."""
+    """Open a non-blocking socket on `address` that reports each datagram's interface and receive time."""
     family = socket.AF_INET if address.version == 4 else socket.AF_INET6
     sock = socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
     try:
@@ -401,11 +408,11 @@ def _ask_for_times(sock: socket.socket) -> None:
 
 
 def _tied(source: bytes, interface: str) -> socket.socket:
-    """An IPv6 socket that sends by `interface` alone. Raises OSError.
+    """Open an IPv6 socket that sends only through `interface`. Raises OSError.
 
-    For IPv6 the interface in IPV6_PKTINFO is only a wish once the source is chosen: a route of lower metric by another
-    interface wins (ip6_route_output). Only a socket that is bound to the interface is strict. Answers come to the probe
-    port, so this one's own port does not matter.
+    Once the source address is set, IPv6 treats the interface in IPV6_PKTINFO as a hint: a route with a lower metric
+    through another interface wins (ip6_route_output). Only binding the socket to the interface is strict. Replies go to
+    the probe port, so this socket's port does not matter.
     """
     sock = socket.socket(socket.AF_INET6, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
     try:
@@ -418,7 +425,7 @@ def _tied(source: bytes, interface: str) -> socket.socket:
 
 
 def _ancillary(version: int, ancillary: Sequence[tuple[int, int, bytes]]) -> tuple[int, float]:
-    """(interface index, seconds since the kernel received it) of a datagram; (0, 0.0) where the kernel did not say."""
+    """Return a datagram's interface index and the seconds since the kernel received it. Unknown values are 0."""
     index, hold = 0, 0.0
     for level, kind, data in ancillary:
         if level == socket.SOL_SOCKET and kind == _SO_TIMESTAMPNS and (timespec := _TIMESPECS.get(len(data))):

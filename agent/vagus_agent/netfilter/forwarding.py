@@ -27,7 +27,7 @@ def blocking_rule(
         if rule := _difference(on_primary, on_backup):
             return rule
         if _drops_everything(on_primary):
-            # Without a request there is no reply to check.
+            # The request is dropped on the primary path too, so there is no reply to check.
             return None
     return None
 

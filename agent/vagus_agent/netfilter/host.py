@@ -16,9 +16,9 @@ from vagus_agent.netfilter.trace import Interface
 
 
 class HostNetworks(NamedTuple):
-    """The host's interfaces, apart from its firewall rules."""
+    """The host's interfaces, local networks and forwarding settings."""
 
-    # Path name -> its interface.
+    # The interface of each path, by path name.
     paths: Mapping[str, Interface]
     # Networks on all other interfaces: LANs and container bridges. Empty if the host forwards nothing.
     local: Mapping[Network, Interface]

@@ -1,4 +1,4 @@
-"""Finds the source networks that the host masquerades on their way to a peer."""
+"""Finds the source networks whose traffic to a peer the host masquerades."""
 
 from __future__ import annotations
 
@@ -27,11 +27,11 @@ def find(
     local_networks: Mapping[Network, Interface],
     ignored: Sequence[Network] = (),
 ) -> list[Masquerade]:
-    """Return what the rules masquerade on the primary path. All networks must be of one IP version.
+    """Return the traffic that the rules masquerade on the primary path. All networks must have the same IP version.
 
     The search starts with all addresses, and halves the sources or the destinations wherever a rule matches only some
-    of them. Local networks are searched again with their interface, for rules that match on that. Traffic from and to
-    `ignored` networks is left out.
+    of them. Local networks are searched again with their interface, for rules that match on the interface. Traffic from
+    and to `ignored` networks is left out.
     """
     targets = tuple(sorted(each for each in destinations if not any(map(each.overlaps, ignored))))
     if not targets or not hooks:
@@ -65,7 +65,7 @@ def find(
 def _always_masquerades(hooks: tuple[Hook, ...], result: Trace) -> bool:
     """Return False if an earlier rule may exempt some connections, which must then keep their source address."""
     verdict = result.verdict
-    # A return from any other chain still leads on to the masquerading rule.
+    # A RETURN in any other chain does not skip the masquerading rule.
     bypassing = {(verdict.table, verdict.chain), *((hook.table, hook.chain) for hook in hooks)}
     return verdict.action is Action.MASQUERADE and all(
         each.action is Action.MASQUERADE or (each.action is Action.RETURN and (each.table, each.chain) not in bypassing)

@@ -26,11 +26,11 @@ _GET_CHAIN, _GET_SET_ELEMENTS = 4, 13
 _FORWARD, _POSTROUTING = 2, 4
 _FAMILY_NAMES: Final = {nft.INET: "inet", nft.IPV4: "ip", nft.IPV6: "ip6"}
 _OWN_TABLES: Final = "vagus-"
-# Larger sets are block lists. Reading one would cost more memory than the agent has, so it counts as unknown.
+# Larger sets are usually block lists. Reading one would exceed the agent's memory limit, so it is treated as unknown.
 _MAX_SET_BYTES: Final = 64 * 1024
 _INTERVAL_END: Final = 1
 
-# Meta key -> the field and its size in bytes.
+# Maps each nftables meta key to its field and its size in bytes.
 _META: Final = {
     3: (Field.MARK, 4),
     4: (Field.IN_INDEX, 4),
@@ -40,7 +40,7 @@ _META: Final = {
     15: (Field.FAMILY, 1),
     16: (Field.PROTOCOL, 1),
 }
-# IP version -> the field, its offset in the header and its size.
+# The IP header fields for each IP version, as (field, offset, size in bytes).
 _HEADER: Final = {
     4: ((Field.PROTOCOL, 9, 1), (Field.SOURCE, 12, 4), (Field.DESTINATION, 16, 4)),
     6: ((Field.PROTOCOL, 6, 1), (Field.SOURCE, 8, 16), (Field.DESTINATION, 24, 16)),
@@ -48,7 +48,7 @@ _HEADER: Final = {
 _VERDICTS: Final = {0: Action.DROP, 1: Action.ACCEPT, -3: Action.JUMP, -4: Action.GOTO, -5: Action.RETURN}
 _STATEMENTS: Final = {"masq": Action.MASQUERADE, "nat": Action.SNAT, "reject": Action.DROP}
 _IPTABLES_TARGETS: Final = {"MASQUERADE": Action.MASQUERADE, "SNAT": Action.SNAT, "REJECT": Action.DROP}
-# Expressions that end a rule for some packets, and that we cannot evaluate.
+# Expressions that match only some packets and that we cannot evaluate.
 _OTHER_MATCHES: Final = ("limit", "quota", "connlimit")
 _UNKNOWN: Final = Condition(Field.UNKNOWN)
 # struct xt_conntrack_mtinfo2 and 3: match flags, inverted flags and state mask.
@@ -66,7 +66,10 @@ class Ruleset(NamedTuple):
 
 
 class _Register(NamedTuple):
-    """A field that a rule has loaded. The loaded bytes start `offset` bytes into a field of `size` bytes."""
+    """A packet field that a rule has loaded into a register.
+
+    The loaded bytes start `offset` bytes into a field of `size` bytes.
+    """
 
     field: Field = Field.UNKNOWN
     size: int = 0
@@ -75,7 +78,7 @@ class _Register(NamedTuple):
     xor: int = 0
 
     def value(self, data: bytes) -> int:
-        """Return `data` at its position in the field."""
+        """Return `data` as an integer, shifted to its position in the field."""
         return int.from_bytes(data) << 8 * max(self.size - self.offset - len(data), 0)
 
     def condition(self, length: int, ranges: tuple[Range, ...], negated: bool) -> Condition:
@@ -86,7 +89,7 @@ class _Register(NamedTuple):
 
 
 def read(version: int) -> Ruleset:
-    """Read the rules of other programs."""
+    """Read the forward and source NAT chains for one IP version, skipping vagus's own tables."""
     found: dict[tuple[int, bytes], list[tuple[int, Hook]]] = {(_FORWARD, b"filter\0"): [], (_POSTROUTING, b"nat\0"): []}
     for family in (nft.INET, nft.IPV4 if version == 4 else nft.IPV6):
         for chain in nft.dump(family, _GET_CHAIN):
@@ -219,7 +222,7 @@ def _compare(register: _Register, operator: int, data: bytes) -> Condition:
 
 def _masked(register: _Register, data: _Attributes) -> _Register:
     if _number(data, 6) > 0 or 4 not in data or 5 not in data:
-        # A shift, or an operation on two registers.
+        # We cannot evaluate a shift or an operation on two registers.
         return _Register()
     mask, xor = register.value(_value(data[4])), register.value(_value(data[5]))
     return register._replace(mask=register.mask & mask, xor=register.xor & mask ^ xor)

@@ -19,7 +19,7 @@ Range = tuple[int, int]
 
 INTERFACE_NAME_BYTES: Final = 16
 TCP, UDP = 6, 17
-# IP version -> NFPROTO_IPV4 or NFPROTO_IPV6.
+# Maps an IP version to NFPROTO_IPV4 or NFPROTO_IPV6.
 _FAMILIES: Final = {4: 2, 6: 10}
 # Bits of the conntrack state.
 _ESTABLISHED, _NEW = 2, 8
@@ -91,7 +91,7 @@ class Packet(NamedTuple):
     source: Range
     destination: Range
     version: int
-    # None: any interface.
+    # None means any interface.
     in_interface: Interface | None
     out_interface: Interface
     protocol: int = TCP
@@ -99,13 +99,13 @@ class Packet(NamedTuple):
 
 
 class Verdict(NamedTuple):
-    """An action and the rule that takes it. Rule 0 is the chain's policy."""
+    """A firewall action and the rule that triggers it. Rule 0 is the chain's policy."""
 
     action: Action
     table: str = ""
     chain: str = ""
     rule: int = 0
-    # The rule applies to particular interfaces only.
+    # True if the rule applies only to particular interfaces.
     names_interface: bool = False
 
 
@@ -192,7 +192,7 @@ class _Tracer:
             self.result.exceptions.append(verdict)
 
     def _matches(self, rule: Rule) -> bool | None:
-        """Return None if the rule may match some of the packets."""
+        """Return whether the rule matches the packet, or None if it may match only some such packets."""
         undecided = set()
         for condition in rule.conditions:
             holds = _holds(condition, self._values.get(condition.field))

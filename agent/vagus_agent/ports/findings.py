@@ -1,4 +1,4 @@
-"""Blocked ports as text, with the command that opens the firewall."""
+"""Builds the messages about blocked ports, including the command that opens the firewall."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ class Block(NamedTuple):
     server: str
     path: str
     ports: Sequence[int]
-    # What the firewall has to admit: the other node's addresses.
+    # The other node's addresses, which the firewall must allow.
     addresses: Sequence[str]
     firewall: Firewall
-    # The firewall is the client's own.
+    # True if the client's own firewall blocks the outgoing connection.
     outgoing: bool = False
 
 
@@ -56,7 +56,11 @@ def command(block: Block) -> str:
 
 
 def _command(firewall: Firewall, address: str, outgoing: bool) -> str:
-    """Opens all of a tunnel, which also admits UDP and future ports; any other interface only for the peer."""
+    """Return the command that opens the firewall.
+
+    A tunnel is opened completely, which also allows UDP and future ports. Any other interface is opened only for the
+    peer.
+    """
     interface, six = firewall.interface, "6" if ":" in address else ""
     way, end = ("out", "d") if outgoing else ("in", "s")
     match firewall.kind:
@@ -70,7 +74,7 @@ def _command(firewall: Firewall, address: str, outgoing: bool) -> str:
             only = "" if firewall.tunnel else f" -{end} {address}"
             return f"ip{six}tables -I {way.upper()}PUT -{way[0]} {interface}{only} -j ACCEPT"
         case _:
-            # ufw does not prepend a rule that it has already, as it may for the whole interface.
+            # ufw refuses to prepend a rule that already exists, and a rule for the whole interface may exist.
             only = "" if firewall.tunnel and not firewall.explicit else f" {'to' if outgoing else 'from'} {address}"
             return f"ufw {'prepend ' if firewall.explicit else ''}allow {way} on {interface}{only}"
 

@@ -1,7 +1,7 @@
-"""Which of a node's firewalls blocks an interface, from the output of `nft list ruleset` and `iptables-save`.
+"""Identifies the firewall that blocks an interface, from the output of `nft list ruleset` and `iptables-save`.
 
-Packets have already shown that something does. This only picks the likeliest: a rule that names the interface or the
-port, else a firewall that denies by default and does not admit the interface.
+Probes have already shown that traffic is blocked. This module only picks the most likely cause: a rule that names the
+interface or the port, or else a firewall that denies by default and does not allow the interface.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from typing import Final
 from vagus_protocol.ports import Firewall
 
 _RELEVANT: Final = re.compile(r"^\s*(table |chain |type filter |:)|\b(accept|drop|reject|jump|goto)\b| -[jg] ", re.I)
-# Kubernetes has thousands of rules. Tailscale's drop has a finding of its own.
+# Rules to skip. Kubernetes has thousands of them, and Tailscale's drop rule is reported separately.
 _FOREIGN: Final = re.compile(r"KUBE-|cali-|\bts-")
 _NOISE: Final = re.compile(
     r'(-m comment --)?comment ("[^"]*"|\S+)|\bcounter\b|(--reject-)?\bwith\b.*|\blog( prefix "[^"]*")?'
@@ -43,7 +43,7 @@ def is_relevant(line: str) -> bool:
 def identify(
     nft: Iterable[str], iptables: Iterable[str], interface: str, ports: Collection[int], hook: str, *, ipv6: bool
 ) -> Firewall:
-    """`hook`: "input" or "output"."""
+    """Return the firewall that most likely blocks `ports` on `interface`. `hook` is "input" or "output"."""
     found = []
     for name, table in (("", _iptables(iptables)), *_nftables(nft).items()):
         if name.startswith("ip " if ipv6 else "ip6 "):
@@ -66,7 +66,7 @@ def identify(
 def _verdicts(
     table: _Table, chain: str, interface: str, ports: Collection[int], depth: int = 0
 ) -> Iterator[tuple[bool, bool]]:
-    """For each rule that matches: whether it blocks, and whether it names the interface or a port."""
+    """Yield two flags for each matching rule: whether it blocks, and whether it names the interface or a port."""
     for line in table.get(chain, _Chain()).rules:
         rule = _NOISE.sub("", line)
         on, to, verdict = _INTERFACE.search(rule), _PORTS.search(rule), _VERDICT.search(rule)

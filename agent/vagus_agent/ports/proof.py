@@ -1,16 +1,16 @@
-"""Which of a peer's ports to probe next, and when a port counts as blocked on a path.
+"""Decides which of a peer's ports to probe next, and when a port counts as blocked on a path.
 
-A SYN leaves by the path under test. Its reply returns by the peer's own route, so a failure says nothing unless both
-that path and the current one are alive. A failure starts an inquiry:
+A SYN leaves over the path under test, but the reply returns over the peer's current route. A failure is therefore
+meaningful only if both paths are alive. A failure starts an inquiry with these steps:
 
-    do both links still answer? ─► try the other paths ─► repeat the SYN ─► links and other paths again ─► one last SYN
+    check both links ─► try the other paths ─► repeat the SYN ─► check links and other paths again ─► last SYN
 
-| on the other paths the port is | result |
+| state of the port on the other paths | result |
 | --- | --- |
 | open | blocked |
-| closed: the service is stopped | unchanged |
-| failing too | unreachable everywhere, which counts against no path |
-| not testable: they are dead | blocked, if the service is known to exist and was not unreachable everywhere |
+| closed, because the service is stopped | unchanged |
+| also failing | unreachable everywhere; no path is blamed |
+| unknown, because the paths are dead | blocked, if the service exists and was not unreachable everywhere |
 
 One accepted SYN ends the inquiry and clears the finding.
 """
@@ -27,30 +27,31 @@ from typing import Final, NamedTuple
 from vagus_protocol.ports import Answer
 
 EVERY_S: Final = 60.0
-# On metered paths, and for ssh, which often has a strict rate limit.
+# Seconds between probes on metered paths and of the SSH port, which often has a strict rate limit.
 RARELY_S: Final = 300.0
 _SSH: Final = 22
-# A blocked port is probed this many times as often, so that a fix shows soon.
+# A blocked port is probed this many times more often, so that a firewall fix is noticed quickly.
 _SOONER: Final = 3
-# Between SYNs to one peer. `ufw limit` refuses the sixth connection in 30 s, counted over all limited ports.
+# Seconds between SYNs to one peer. `ufw limit` refuses the sixth connection in 30 s, counted over all limited ports.
 SPACING_S: Final = 10.0
-# Longer than a day, for nightly jobs.
+# Seconds to keep probing a port after its last use. This exceeds a day in order to cover nightly jobs.
 REMEMBER_S: Final = 25 * 3600.0
-# For a port on which nothing listens any more.
+# Seconds to keep probing a port after its service stopped listening.
 _REMEMBER_CLOSED_S: Final = 600.0
 MOST_PORTS: Final = 32
-# Failures in a row that are no accident. At 15 % loss, 8 unanswered SYNs happen once in 4 million tries; at 50 %, 24
-# once in 17 million.
+# Consecutive failures needed to declare a port blocked. At 15 % loss, 8 SYNs go unanswered by chance once in 4 million
+# tries. At 50 % loss, 24 do so once in 17 million.
 _UNANSWERED, _UNANSWERED_WITH_LOSS, _REFUSED = 8, 24, 3
 
 
 class Outcome(StrEnum):
     OPEN = "open"
-    # A stopped service, or REJECT with tcp-reset.
+    # The service is stopped, or a firewall uses REJECT with tcp-reset.
     RESET = "reset"
-    # DROP, loss, or REJECT with ICMP: the kernel rate-limits those messages, so they are not relied on.
+    # A firewall uses DROP or REJECT with ICMP, or the packet was lost. ICMP errors are ignored, because the kernel
+    # rate-limits them.
     UNANSWERED = "unanswered"
-    # By this node's own firewall.
+    # This node's own firewall refused to send the SYN.
     DENIED = "denied"
 
 
@@ -66,7 +67,7 @@ class Syn(NamedTuple):
 
 
 class Health(NamedTuple):
-    """A link, according to its UDP probes."""
+    """The health of a link, as measured by its UDP probes."""
 
     alive: bool
     last_reply: float
@@ -75,7 +76,7 @@ class Health(NamedTuple):
 
 
 class Paths(NamedTuple):
-    """All paths to the peer, and the one that carries its traffic."""
+    """The health of all paths to a peer. `current` is the path that carries the traffic."""
 
     health: Mapping[str, Health]
     current: str
@@ -88,7 +89,7 @@ class Paths(NamedTuple):
 
 
 class Remembered(NamedTuple):
-    """What survives a restart."""
+    """The state of a port that is saved across restarts."""
 
     target: Target
     was_open: bool
@@ -104,7 +105,7 @@ class _Port:
     blocked: dict[str, Outcome] = field(default_factory=dict)
     probed: dict[str, float] = field(default_factory=dict)
     closed_since: float = inf
-    # Unreachable beyond doubt, although the service listens.
+    # True once it is confirmed that no path reaches the port although the service is listening.
     filtered: bool = False
     active: bool = False
 
@@ -114,13 +115,16 @@ class _Inquiry:
     syn: Syn
     failures: Counter[Outcome] = field(default_factory=Counter)
     others: dict[str, Outcome] = field(default_factory=dict)
-    # It waits until both links have answered after this time.
+    # The inquiry pauses until both links have received a probe reply after this time.
     checkpoint: float = -inf
     listening: bool = False
 
 
 class PortProof:
-    """For one peer. Send what `next` returns, and pass the result to `record` before asking again."""
+    """Tracks which of one peer's ports are blocked on which paths.
+
+    Send the SYN that `next` returns, and pass the result to `record` before calling `next` again.
+    """
 
     def __init__(self, remembered: Iterable[Remembered], now: float) -> None:
         self._ports = {one.target: _Port(now, one.was_open, one.unreachable, dict(one.blocked)) for one in remembered}
@@ -139,11 +143,11 @@ class PortProof:
         return {target: port.blocked[path] for target, port in self._ports.items() if path in port.blocked}
 
     def filtered(self) -> list[Target]:
-        """In use now, and no path takes new connections."""
+        """Return the ports that are in use but accept new connections over no path."""
         return [target for target, port in self._ports.items() if port.filtered and port.active]
 
     def use(self, targets: Iterable[Target], current: str, now: float) -> None:
-        """`targets`: in use now, the most important first."""
+        """Update the ports to probe. `targets` lists the ports in use now, most important first."""
         in_use = {target: self._ports.get(target) or _Port(now) for target in targets}
         for port in self._ports.values():
             port.active = False
@@ -154,7 +158,7 @@ class PortProof:
             for target, port in self._ports.items()
             if target not in in_use
             and now - port.closed_since < _REMEMBER_CLOSED_S
-            # Where it is blocked on the current path, the lack of connections means nothing.
+            # Keep a port that is blocked on the current path: the block itself may be why it has no connections.
             and (now - port.used < REMEMBER_S or current in port.blocked)
         ]
         earlier.sort(key=lambda item: (not item[1].blocked, -item[1].used))
@@ -165,7 +169,7 @@ class PortProof:
             port.probed.pop(path, None)
 
     def awaits(self, paths: Paths) -> set[str]:
-        """The paths whose next UDP reply the inquiry waits for."""
+        """Return the paths that need a fresh UDP reply before the inquiry can continue."""
         inquiry = self._inquiry
         if inquiry is None or not paths.testable(inquiry.syn.path):
             return set()
@@ -190,7 +194,11 @@ class PortProof:
         return port.probed.get(syn.path, -inf) + (interval / _SOONER if syn.path in port.blocked else interval)
 
     def record(self, syn: Syn, outcome: Outcome | None, answer: Answer | None, paths: Paths, now: float) -> None:
-        """`outcome`: None if the SYN could not be sent. `answer`: what the peer said after a failure, if anything."""
+        """Record the result of a SYN.
+
+        `outcome` is None if the SYN could not be sent. `answer` is the peer agent's reply to our query after a failure,
+        or None.
+        """
         self._not_before = now + SPACING_S
         inquiry, self._inquiry = self._inquiry or _Inquiry(syn), None
         if (port := self._ports.get(syn.target)) is None:
@@ -216,7 +224,8 @@ class PortProof:
         elif outcome not in (Outcome.OPEN, port.blocked.get(syn.path)):
             self._count(inquiry, port, outcome, paths, now)
         if self._inquiry is not None and Outcome.RESET not in inquiry.failures and not port.unreachable:
-            # What one path drops counts towards no rate limit. What fails everywhere may have hit one.
+            # Continue without the usual pause, because SYNs that one path drops count towards no rate limit. A port
+            # that fails on all paths may have hit a rate limit, so it keeps the pause.
             self._not_before = now
 
     def _compare(self, inquiry: _Inquiry, port: _Port, paths: Paths, now: float) -> None:
@@ -227,7 +236,7 @@ class PortProof:
             port.closed_since = min(port.closed_since, now)
             port.blocked = {path: how for path, how in port.blocked.items() if how is not Outcome.RESET}
         elif port.blocked:
-            # Withdrawing a finding takes as much evidence as making one.
+            # Withdrawing a "blocked" finding needs as much evidence as making one.
             self._inquiry = inquiry
         else:
             port.unreachable = True
@@ -250,7 +259,7 @@ class PortProof:
             if inquiry.failures[outcome] in (1, needed - 2):
                 inquiry.checkpoint = now
             if inquiry.failures[outcome] == needed - 1:
-                # The service may have hung or stopped since the first comparison.
+                # Test the other paths again, because the service may have hung or stopped since the first comparison.
                 inquiry.others.clear()
         elif not inquiry.others or Outcome.OPEN in inquiry.others.values():
             port.blocked[path] = outcome

@@ -1,4 +1,4 @@
-"""Runs the proof of ports beside the probes, and answers the peers' queries. No move ever waits for it."""
+"""Tests TCP ports in the background and answers the peers' port queries. Path changes never wait for these tests."""
 
 from __future__ import annotations
 
@@ -33,31 +33,34 @@ log = logging.getLogger("vagus")
 _TICK_S: Final = 1.0
 _SCAN_S: Final = 5.0
 _SAVE_S: Final = 10.0
-# For a reply, on top of two round trips.
+# Seconds to wait for a reply, in addition to two round trips.
 _TIMEOUT_S: Final = 0.8
-# A peer may have to run nft before it answers.
+# Seconds to wait for the reply to a report of blocked ports. The peer may have to run nft first.
 _REPORT_TIMEOUT_S: Final = 2.0
 _REPORT_TRIES: Final = 3
-# Blocked ports are reported to their node this often. It forgets them after three missing reports.
+# Seconds between reports of blocked ports to the affected peer. The peer forgets them after three missed reports.
 _REPORT_S: Final = 60.0
 _RULES_S: Final = 50.0
 
 
 @dataclass(slots=True)
 class _Peer:
-    """The mappings are by path."""
+    """The port test state for one peer. All mappings are keyed by path."""
 
     settings: Peer
     proof: PortProof
-    # Our findings, and when the peer last got them.
+    # The blocked ports that we found, and when we last reported them to the peer.
     blocks: dict[str, list[Block]] = field(default_factory=dict)
     reported: dict[str, tuple[dict[Target, Outcome], float]] = field(default_factory=dict)
-    # The peer's findings about this node, and when they expire.
+    # The blocked ports that the peer found on this node, and when each finding expires.
     inbound: dict[str, tuple[Block, float]] = field(default_factory=dict)
 
 
 class Ports:
-    """`links`: peer → its links. `carriers()`: peer → the path that carries it."""
+    """Runs the port tests for all peers.
+
+    `links` maps each peer to its links. `carriers()` maps each peer to the path that carries its traffic.
+    """
 
     def __init__(
         self,
@@ -109,7 +112,7 @@ class Ports:
         return found
 
     def add_to(self, status: Status) -> Status:
-        """For the doctor: both directions."""
+        """Return `status` with the blocked ports in both directions added, for `vagus-agent doctor`."""
         blocked: list[tuple[str, str, Obstacle]] = []
         notes = [] if self._permitted else [findings.unprivileged()]
         for name, peer in self._peers.items():
@@ -119,10 +122,10 @@ class Ports:
                     blocked.append((name, link.path, findings.blocked(inbound[0])))
         return replace(status, blocked=tuple(blocked), port_notes=tuple(notes))
 
-    # --- loops -------------------------------------------------------------------------------------------------------
+    # --- background loops --------------------------------------------------------------------------------------------
 
     async def run(self, etcd: Callable[[], Etcd | None]) -> None:
-        """Until cancelled."""
+        """Run the port tests until cancelled."""
         self._permitted = syn.permitted()
         stored = await threads.run("ports", self._file.load) if self._permitted else {}
         self.reconfigure(self._config)
@@ -147,7 +150,7 @@ class Ports:
                 self._sockets.on_enclosed = None
 
     def _start(self, peer: str, job: str, work: Callable[[], Coroutine[None, None, None]]) -> None:
-        """Unless it is still running."""
+        """Start a background job for a peer, unless the same job is still running."""
         if (peer, job) not in self._tasks:
             task = self._tasks[peer, job] = self._group.create_task(work())
             task.add_done_callback(lambda _: self._tasks.pop((peer, job)))
@@ -162,14 +165,15 @@ class Ports:
             except OSError as error:
                 log.debug("cannot list TCP connections: %s", error)
             for name, current in self._carriers().items():
-                # An attempt that the primary's access rules deny must not move the pair around them.
+                # Ignore unanswered connection attempts on the primary path. Its access rules may deny them on purpose,
+                # and a failover must not bypass those rules.
                 attempts = sorted(tried) if current != self._links[name][0].path else []
                 peer = self._peers[name]
                 peer.proof.use(self._steered(peer, wanted + attempts), current, monotonic())
             await asyncio.sleep(_SCAN_S)
 
     def _steered(self, peer: _Peer, targets: Iterable[Target]) -> list[Target]:
-        """Only traffic between service addresses fails over."""
+        """Return the targets between our service addresses and the peer's, because only that traffic fails over."""
         ours, theirs = set(map(str, self._config.addresses)), set(map(str, peer.settings.addresses))
         return [one for one in targets if one.address in theirs and one.source in ours and 0 < one.port < 1 << 16]
 
@@ -177,7 +181,7 @@ class Ports:
         while True:
             await asyncio.sleep(_SAVE_S)
             content = {name: peer.proof.remembered() for name, peer in self._peers.items() if peer.proof.in_use}
-            # The saver of state.json reports a disk that takes no writes.
+            # Ignore write errors here. The code that saves state.json already reports an unwritable disk.
             with suppress(OSError):
                 await threads.run("ports", partial(self._file.save, content))
 
@@ -213,7 +217,10 @@ class Ports:
         return next(each.interface for each in self._config.paths if each.name == path)
 
     async def _report(self, peer: _Peer, path: str, blocked: dict[Target, Outcome], example: Target) -> None:
-        """To the peer first: its answer names the firewall, which the first notification should have."""
+        """Report blocked ports to the peer, then record and log them.
+
+        The peer comes first because its answer identifies the firewall, which the first notification should name.
+        """
         name, interface, before = peer.settings.name, self._interface(path), peer.blocks.get(path, [])
         here = [target for target, outcome in blocked.items() if outcome is Outcome.DENIED]
         there = [target for target in blocked if target not in here]
@@ -237,7 +244,7 @@ class Ports:
             del peer.reported[path]
             log.info("%s to %s: ports are no longer blocked", path, name)
 
-    # --- between agents ----------------------------------------------------------------------------------------------
+    # --- messages between agents -------------------------------------------------------------------------------------
 
     async def _query(self, peer: str, about: Syn, blocked: tuple[int, ...] | None, timeout_s: float) -> Answer | None:
         query = Query(id=secrets.randbits(48), address=about.target.address, port=about.target.port, blocked=blocked)
@@ -255,7 +262,7 @@ class Ports:
         try:
             message = msgspec.json.decode(payload, type=Query | Answer | TrafficQuery | TrafficAnswer)
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
-            return  # from a later release
+            return  # probably a message type from a newer release
         if isinstance(message, TrafficQuery | TrafficAnswer):
             self.on_traffic_message(peer, message)
         elif isinstance(message, Query):
@@ -273,7 +280,7 @@ class Ports:
         elif query.blocked is not None:
             peer.inbound.pop(path, None)
         with suppress(OSError):
-            # All peers may ask at once, and the unit limits threads.
+            # Scan one at a time: all peers may ask at once, and the systemd unit limits the number of threads.
             async with self._one_scan:
                 listeners = await threads.run("ports", partial(usage.listeners, query.address, query.port))
             answer = Answer(
@@ -287,7 +294,7 @@ class Ports:
 
 
 class _Firewalls:
-    """Reads this node's rules only while a port is blocked, and once for all peers."""
+    """Caches this node's firewall analysis. Rules are read only while a port is blocked, once for all peers."""
 
     def __init__(self) -> None:
         self._lock = asyncio.Lock()
@@ -305,7 +312,7 @@ class _Firewalls:
 
 
 def read_firewall(interface: str, ipv6: bool, ports: Collection[int], hook: str) -> Firewall:
-    """Blocks."""
+    """Read this node's firewall rules and identify the firewall that blocks `ports`. This call blocks."""
     nft = facts.output("nft", "-st", "list", "ruleset", keep=firewall.is_relevant)
     iptables = facts.output("ip6tables-save" if ipv6 else "iptables-save", "-t", "filter", keep=firewall.is_relevant)
     found = firewall.identify(nft or (), iptables or (), interface, ports, hook, ipv6=ipv6)

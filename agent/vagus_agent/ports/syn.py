@@ -1,7 +1,7 @@
-"""One half-open connection attempt over one path. The handshake is never completed, so the service sees nothing.
+"""Sends a single TCP SYN over one path. The handshake is never completed, so the service sees no connection.
 
-Raw sockets, because a TCP socket that is bound to the standby's interface ignores the reply, which arrives over the
-current path. The kernel answers that reply with a reset, which frees the peer's state.
+This needs raw sockets, because a TCP socket that is bound to the standby interface ignores the reply, which arrives
+over the current path. The kernel answers that reply with a reset, which frees the peer's state.
 """
 
 from __future__ import annotations
@@ -18,14 +18,14 @@ from vagus_agent.ports.proof import Outcome, Target
 
 _SO_ATTACH_FILTER: Final = 26
 _SYN, _RST, _ACK = 0x02, 0x04, 0x10
-# ports, sequence number, acknowledgement, header length, flags, window, checksum, urgent pointer
+# The TCP header: ports, sequence number, acknowledgement, header length, flags, window, checksum, urgent pointer.
 _TCP: Final = struct.Struct("!HHIIBBHHH")
-# Some firewalls drop a SYN without this option.
+# The TCP maximum segment size option. Some firewalls drop a SYN without it.
 _MSS: Final = struct.pack("!BBH", 2, 4, 1220)
 
 
 def permitted() -> bool:
-    """Whether this process has CAP_NET_RAW."""
+    """Return whether this process has CAP_NET_RAW."""
     try:
         _raw(socket.AF_INET).close()
     except PermissionError:
@@ -34,7 +34,7 @@ def permitted() -> bool:
 
 
 async def probe(target: Target, interface: str, timeout_s: float) -> Outcome:
-    """Raises OSError, for example when the interface is gone."""
+    """Send a SYN through `interface` and return the outcome. Raises OSError, for example if the interface is gone."""
     family = socket.AF_INET6 if ":" in target.address else socket.AF_INET
     with socket.socket(family) as reserved, _raw(family) as receiver:
         reserved.bind((target.source, 0))
@@ -48,7 +48,7 @@ async def probe(target: Target, interface: str, timeout_s: float) -> Outcome:
                 sender.sendto(_segment(family, target, own_port, sequence), (target.address, 0))
             except PermissionError as error:
                 if error.errno != errno.EPERM:
-                    raise  # a prohibit route
+                    raise  # EACCES comes from a prohibit route, not from the firewall
                 return Outcome.DENIED
         try:
             async with asyncio.timeout(timeout_s):
@@ -62,12 +62,12 @@ def _raw(family: int) -> socket.socket:
 
 
 def _only(receiver: socket.socket, from_port: int, to_port: int) -> None:
-    """Without a filter, a raw socket receives all of the node's TCP traffic."""
+    """Attach a BPF filter for these ports. Without one, a raw socket receives all of the node's TCP traffic."""
     instructions = (
-        (0xB1 if receiver.family == socket.AF_INET else 0x01, 0, 0, 0),  # X = IP header length; IPv6 delivers none
-        (0x40, 0, 0, 0),  # A = both ports
+        (0xB1 if receiver.family == socket.AF_INET else 0x01, 0, 0, 0),  # X = IP header length, or 0 for IPv6
+        (0x40, 0, 0, 0),  # A = source and destination port
         (0x15, 0, 1, from_port << 16 | to_port),
-        (0x06, 0, 0, 128),  # accept so many bytes
+        (0x06, 0, 0, 128),  # accept the first 128 bytes
         (0x06, 0, 0, 0),
     )
     program = array("B", b"".join(struct.pack("HBBI", *one) for one in instructions))
@@ -82,7 +82,7 @@ def _segment(family: int, target: Target, own_port: int, sequence: int) -> bytes
         return _TCP.pack(own_port, target.port, sequence, 0, length // 4 << 4, _SYN, 64240, checksum, 0) + _MSS
 
     addresses = socket.inet_pton(family, target.source) + socket.inet_pton(family, target.address)
-    # The ones' complement sum of 16-bit words is the remainder modulo 0xFFFF.
+    # The TCP checksum is a ones' complement sum of 16-bit words, which equals the remainder modulo 0xFFFF.
     return packed(-(int.from_bytes(addresses + packed(0)) + socket.IPPROTO_TCP + length) % 0xFFFF)
 
 
@@ -95,5 +95,5 @@ async def _reply(receiver: socket.socket, sequence: int) -> Outcome:
             _, _, _, acknowledged, _, flags, *_ = _TCP.unpack_from(data)
             if flags & _ACK and flags & (_SYN | _RST) and acknowledged == sequence + 1:
                 return Outcome.RESET if flags & _RST else Outcome.OPEN
-        # sock_recv does not yield while data waits.
+        # Let other tasks run, because sock_recv does not yield while data is queued.
         await asyncio.sleep(0)

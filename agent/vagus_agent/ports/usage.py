@@ -1,4 +1,4 @@
-"""Which TCP ports this node uses on other machines, and on which it listens itself."""
+"""Finds the TCP ports that this node connects to on other machines, and the ports that it listens on."""
 
 from __future__ import annotations
 
@@ -18,9 +18,10 @@ from vagus_agent.probes import traffic
 from vagus_protocol.messages import Etcd
 from vagus_runtime import names
 
-# linux/tcp_states.h. TIME_WAIT shows short connections for a minute.
+# States from linux/tcp_states.h. TIME_WAIT keeps a short connection visible for a minute.
 _ESTABLISHED, _SYN_SENT, _TIME_WAIT, _CLOSE_WAIT, _LISTEN = 1, 2, 6, 8, 10
-# linux/inet_diag.h: family, state, ports, addresses, a listener's queue and its limit. Attributes follow.
+# struct inet_diag_msg (linux/inet_diag.h): family, state, ports, addresses, and a listener's queue length and limit.
+# Netlink attributes follow it.
 _MESSAGE: Final = struct.Struct("=BB2x2s2s16s16s16xII8x")
 _V6ONLY: Final = struct.pack("=HHB", 5, 11, 1)
 _LOOK_UP_S: Final = 1.0
@@ -37,15 +38,15 @@ class Socket(NamedTuple):
 
 
 class Connections(NamedTuple):
-    # Open or recently closed.
+    # Connections that are open or were closed recently.
     made: set[Target]
-    # Still waiting for the handshake.
+    # Connections that are still waiting for the handshake.
     tried: set[Target]
     open: set[Target]
 
 
 async def configured(config: Config, etcd: Etcd | None) -> list[Target]:
-    """etcd's peer URLs and the service checks."""
+    """Return the targets named by etcd's peer URLs and by the configured service checks."""
     urls = [url for member in (etcd.members if etcd else ()) for url in member.peer_urls]
     urls += [check.http or f"tcp://{check.tcp}" for check in config.checks]
     return [target for target in await asyncio.gather(*(_target(config, url) for url in urls)) if target]
@@ -58,7 +59,7 @@ async def _target(config: Config, url: str) -> Target | None:
             if (source := own_address(config, address.version)) is not None:
                 return Target(str(source), str(address), parts.port or (443 if parts.scheme == "https" else 80))
     except (OSError, ValueError):
-        pass  # The check itself, or etcd, reports it.
+        pass  # The service check or etcd reports the failed lookup.
     return None
 
 
@@ -68,7 +69,7 @@ def connections() -> Connections:
     listening = {one.port for one in _sockets(_LISTEN)}
     found = Connections(set(), set(), set())
     for one in _sockets(_ESTABLISHED, _SYN_SENT, _TIME_WAIT, _CLOSE_WAIT):
-        # An accepted connection can outlive its listener.
+        # Also guess from the port range, because an accepted connection can outlive its listener.
         accepted = one.port in listening or (low <= one.remote_port <= high and not low <= one.port <= high)
         if not accepted:
             target = Target(one.address, one.remote, one.remote_port)
@@ -84,7 +85,7 @@ def public_ports() -> set[int]:
 
 
 def listeners(address: str, port: int) -> list[Socket]:
-    """The sockets that would accept a connection. Blocks. Raises OSError."""
+    """Return the listening sockets that would accept a connection to this address. Blocks and raises OSError."""
     six = ":" in address
     return [
         one

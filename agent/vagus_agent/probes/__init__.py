@@ -1,1 +1,1 @@
-"""What the agent reads of its own node: the machine, etcd, Tailscale, services. Each probe answers with messages."""
+"""Probes that monitor this node: the machine, etcd, Tailscale and services. They return protocol messages."""

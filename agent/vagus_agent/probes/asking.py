@@ -1,6 +1,7 @@
-"""Asks what may never answer: a network disk whose server is gone, a driver, a FUSE file system. Such a call blocks its
-thread in the kernel, for minutes or for ever, and nothing can end it. So the questions of one report are asked in a
-thread beside the event loop, and one that hangs costs its own answer alone: it is left out until it has answered.
+"""Runs system calls that may hang, such as reads from a dead network disk, a driver or a FUSE file system.
+
+Such a call blocks its thread in the kernel, possibly forever, and cannot be cancelled. The calls for one report
+therefore run in a worker thread. If one hangs, only its value is lost: that source is skipped until the call returns.
 """
 
 from __future__ import annotations
@@ -16,28 +17,36 @@ from vagus_runtime import threads
 
 T = TypeVar("T")
 
-# A disk that spins up takes longer, and is missing from one report; what it delays is that report, and nothing else.
+# Seconds before a call counts as hung. A disk that spins up takes longer, so it delays one report and is missing from
+# that report.
 _PATIENCE_S: Final = 0.5
 
 
 class _GivenUpError(Exception):
-    """Nobody waits for this thread any more: another one asks in its place."""
+    """Ends a worker thread that was abandoned and replaced because it hung."""
 
 
 class Asker:
-    """`hanging`: what does not answer, and since when on the monotonic clock."""
+    """Runs blocking calls in a thread and skips the sources that hang.
+
+    `hanging` maps each hung source to the monotonic time at which its call started.
+    """
 
     def __init__(self, patience_s: float = _PATIENCE_S) -> None:
         self.hanging: dict[str, float] = {}
         self._patience_s = patience_s
         self._lock = threading.Lock()
-        # Which thread counts, and what it is asking now.
+        # `_turn` identifies the active worker thread, and `_asking` is the call that it is making now.
         self._turn = 0
         self._mine = threading.local()
         self._asking: tuple[str, float] | None = None
 
     async def run(self, questions: Callable[[], T]) -> T:
-        """`questions()`, which asks by `ask`; begun anew, without what hangs, when one of them does not answer."""
+        """Run `questions` in a worker thread and return its result.
+
+        `questions` must make its blocking calls through `ask`. If one hangs, `questions` is restarted without that
+        source.
+        """
         while True:
             self._turn += 1
             answers = asyncio.ensure_future(threads.run("machine", partial(self._take_turn, self._turn, questions)))
@@ -50,7 +59,7 @@ class Asker:
                 answers.cancel()
 
     def ask(self, what: str, question: Callable[[], T]) -> T | None:
-        """`question()`, or None while `what` hangs."""
+        """Return `question()`, or None if an earlier call for the source `what` is still hanging."""
         turn = getattr(self._mine, "turn", None)
         with self._lock:
             if what in self.hanging:
@@ -72,7 +81,10 @@ class Asker:
         return questions()
 
     def _give_up(self) -> bool:
-        """Whether the thread hangs. One that is between two questions is only slow, as the whole machine may be."""
+        """Abandon the worker thread if its current call hangs, and return whether it was abandoned.
+
+        A thread that is between two calls is kept, because the whole machine may just be slow.
+        """
         with self._lock:
             if self._asking is None or monotonic() - self._asking[1] < self._patience_s:
                 return False

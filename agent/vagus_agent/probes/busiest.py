@@ -1,8 +1,8 @@
-"""Who takes the CPU, of all processes, while the machine is at load.
+"""Finds the processes that use the most CPU while the machine is under load.
 
-Named processes are watched always (`system.py`); who else it is would cost too much to ask all the time. So while tasks
-queue, a few processes are looked at after each other, many times a report; a round of all of them tells what each took
-since the round before.
+`system.py` always monitors the configured processes, but scanning all processes continuously would cost too much. While
+tasks are queuing for the CPU, this module reads a small batch of processes many times per report. Comparing two
+complete scans gives each process's CPU use.
 """
 
 from __future__ import annotations
@@ -13,15 +13,15 @@ from typing import Final, NamedTuple
 
 from vagus_protocol.messages import Process
 
-# Looked at in one call: more are sooner round, and make the event loop later.
+# Processes to read per call. A larger batch finishes a scan sooner but delays the event loop more.
 AT_ONCE: Final = 48
-# Of a core; who takes less explains nothing.
+# Processes that use less than this fraction of a core are not reported, because they do not explain the load.
 _LEAST_CORES: Final = 0.3
 _MOST_NAMED: Final = 3
 
 
 class Look(NamedTuple):
-    """One process: `started` tells a reused pid from the old one."""
+    """A sample of one process. `started` distinguishes processes that reuse a PID."""
 
     name: str
     started: int
@@ -36,10 +36,13 @@ class _Seen(NamedTuple):
 
 
 class Busiest:
-    """`found`: the busiest by name in the newest round; the same name's processes count as one."""
+    """Scans all processes in batches.
+
+    `found` holds the busiest processes of the latest scan. Processes with the same name are added together.
+    """
 
     def __init__(self, proc: str, look: Callable[[str], Look | None]) -> None:
-        """`look`: at a process by its number in `proc`."""
+        """`look` samples the process with a given PID. `proc` is the path of /proc."""
         self.found: tuple[Process, ...] = ()
         self._proc = proc
         self._look = look
@@ -48,7 +51,7 @@ class Busiest:
         self._round: dict[str, _Seen] = {}
 
     def step(self, now: float, busy: bool) -> None:
-        """Call often. When the machine is not `busy`, nothing is looked at, and nothing is known."""
+        """Sample the next batch of processes. Call this often. If the machine is not `busy`, discard all results."""
         if not busy:
             if self._before or self._round:
                 self.found, self._left, self._before, self._round = (), [], {}, {}
@@ -66,7 +69,7 @@ class Busiest:
             self._round[pid] = _Seen(look, now, cores)
 
     def _turn(self) -> None:
-        """A round is over, and another begins."""
+        """Compute the results of the finished scan and start the next one."""
         sums: dict[str, Process] = {}
         for seen in self._round.values():
             if seen.cores is None:

@@ -1,4 +1,4 @@
-"""Certificates as the agent reports them: when they expire, and whether they name our service address."""
+"""Builds the agent's certificate reports: the expiry time, and whether a certificate names our service address."""
 
 from __future__ import annotations
 
@@ -12,14 +12,19 @@ from vagus_runtime.certificates import Expiry
 
 
 def reported(expiry: Expiry, host: str = "", wanted: Sequence[str] = ()) -> Certificate:
-    """`wanted`: a server's certificate must name one of these addresses, or `host` when that is a name."""
+    """Build the report for one certificate.
+
+    A server certificate must name one of the addresses in `wanted`, or `host` if that is a DNS name.
+    """
     unnamed = missing(expiry.names, host, wanted) if expiry.role == "server" else ""
     return Certificate(role=expiry.role, where=expiry.where, expires_s=expiry.left_s, missing=unnamed)
 
 
 def missing(names: Iterable[Any], host: str, wanted: Sequence[str]) -> str:
-    """The first of `wanted` when the certificate's alternative `names`, as Python gives them, have none of these, nor
-    `host`; "" when they do."""
+    """Return the first address in `wanted` if a certificate names neither `host` nor any of them, otherwise "".
+
+    `names` holds the subject alternative names in the format of Python's `ssl` module.
+    """
     addresses: set[IPv4Address | IPv6Address] = set()
     for kind, name in names:
         if kind == "DNS" and name.lower() in (host.lower(), f"*.{host.lower().partition('.')[2]}"):

@@ -1,4 +1,4 @@
-"""The machine's clocks, for `core/clocks.py`."""
+"""Reads the machine's clocks for `core/clocks.py`."""
 
 from __future__ import annotations
 
@@ -6,5 +6,5 @@ import time
 
 
 def moment() -> tuple[float, float, float]:
-    """CLOCK_REALTIME, CLOCK_BOOTTIME and CLOCK_MONOTONIC, of one moment."""
+    """Return the current values of CLOCK_REALTIME, CLOCK_BOOTTIME and CLOCK_MONOTONIC."""
     return time.time(), time.clock_gettime(time.CLOCK_BOOTTIME), time.monotonic()

@@ -1,8 +1,8 @@
-"""The load of a container that shares its kernel with others (LXC, with lxcfs).
+"""Estimates the load of a container that shares its kernel with others (LXC with lxcfs).
 
-There /proc/stat has the container's own CPU time beside the tasks of the whole host, and /proc/loadavg is mostly the
-host's. While its cores have time left, as many tasks run as cores are busy. Only when they have none, its own tasks
-are counted one by one.
+In such a container, /proc/stat shows the container's CPU time but the host's task counts, and /proc/loadavg mostly
+shows the host. While the container has idle CPU time, its load is taken to be the number of busy cores. Its tasks are
+counted individually only when the CPU is saturated.
 """
 
 from __future__ import annotations
@@ -11,13 +11,13 @@ import os
 from math import exp
 from typing import Final
 
-# Share of the CPU below which tasks may be waiting for it.
+# When the idle share of the CPU falls below this value, tasks may be queuing.
 _SPARE: Final = 0.1
 _MINUTES: Final = (60.0, 300.0, 900.0)
 
 
 class ContainerLoad:
-    """`averages`: over 1, 5 and 15 minutes, as the load average of a machine of its own."""
+    """Tracks a container's load. `averages` holds its 1, 5 and 15 minute load averages."""
 
     def __init__(self, proc: str) -> None:
         self.averages = (0.0, 0.0, 0.0)
@@ -25,7 +25,10 @@ class ContainerLoad:
         self._known = False
 
     def take(self, cores: int, idle: float | None, elapsed: float) -> float:
-        """The tasks since the last call, `elapsed` seconds ago; `idle`: the CPU's share of that time without work."""
+        """Update the averages and return the number of active tasks.
+
+        `elapsed` is the number of seconds since the last call, and `idle` is the CPU's idle share during that time.
+        """
         tasks = (1.0 - idle) * cores if idle is not None and idle > _SPARE else float(self._count())
         if not self._known:
             self.averages, self._known = (tasks, tasks, tasks), True
@@ -37,7 +40,7 @@ class ContainerLoad:
         return tasks
 
     def _count(self) -> int:
-        """Threads that run or are blocked. The agent's own is not the container's work."""
+        """Count the threads that are running or blocked on I/O, excluding the agent's own."""
         found, own = 0, str(os.getpid())
         for pid in _entries(self._proc):
             if pid != own:

@@ -1,12 +1,13 @@
-"""The node's own etcd member, asked by etcd3 in a thread of its own.
+"""Monitors this node's etcd member with the etcd3 library, in a dedicated thread.
 
-etcd3 is synchronous and brings grpc (~18 MB): both are imported by the thread, so a node without etcd never has them.
-Every RPC has a deadline, and nobody waits for the thread: `latest` only picks up what it left last.
+etcd3 is synchronous and depends on grpc (about 18 MB). The thread imports both, so a node without etcd never loads
+them. Every RPC has a deadline, and no caller waits for the thread: `latest` returns its last result.
 
-`answering` means that the member's Status RPC came back, which needs no quorum; a linearizable read needs one: see
-`read_s`. Ids are hex, as etcdctl prints them; `leader_id` is "" while there is no leader. With `answering`, `reason`
-names what could not be asked: a refused user, a member list that needs more rights. A member that refuses its status to
-this user answers too: `term` is None then, and the read says whether there is a quorum.
+`answering` means that the Status RPC returned, which needs no quorum. A linearizable read does need a quorum; see
+`read_s`. IDs are hexadecimal, as etcdctl prints them, and `leader_id` is "" while there is no leader. If the member is
+answering, `reason` describes any request that failed, such as a rejected login or a member list that needs more
+privileges. A member that denies this user the status still counts as answering. `term` is then None, and the read shows
+whether there is a quorum.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ if TYPE_CHECKING:
 
 log = logging.getLogger(__name__)
 
-# An absent key that nobody uses: reading it costs etcd one read index and no data.
+# The key for test reads. It does not exist, so reading it costs etcd one ReadIndex request and no data.
 READ_KEY: Final = b"\0vagus"
 # Fields that etcd sends and etcd3 0.12's generated messages lack; protobuf keeps them as unknown fields.
 # Source: etcd's api/etcdserverpb/rpc.proto, StatusResponse and Member.
@@ -49,60 +50,64 @@ _STATUS_IS_LEARNER: Final = 10
 # Sent by etcd 3.6 and later.
 _STATUS_QUOTA: Final = 12
 _MEMBER_IS_LEARNER: Final = 5
-# As the status has an alarm among its errors: the text of an AlarmMember. Asking for the list of alarms would make an
-# entry in every member's log, each time.
+# Matches an alarm (the text of an AlarmMember) in the status's errors. Listing alarms with their own RPC would add an
+# entry to every member's log each time.
 _ALARM: Final = re.compile(rb"memberID:(\d+) alarm:(\w+)")
 _CHANNEL: Final = (
-    # No proxy stands between a node and its own member, whatever the environment says.
+    # Connect to the local member directly, even if the environment configures a proxy.
     ("grpc.enable_http_proxy", 0),
-    # Else a new channel may get the dead connection of the last one.
+    # Without this option, a new channel may reuse the previous channel's dead connection.
     ("grpc.use_local_subchannel_pool", 1),
-    # grpc's own backoff grows to 2 minutes; a member that is back must be seen at the next probe.
+    # grpc's default backoff grows to 2 minutes, but the next probe must notice a member that has recovered.
     ("grpc.initial_reconnect_backoff_ms", 100),
     ("grpc.max_reconnect_backoff_ms", 500),
-    # Despite its name, the time allowed for connecting. Our own deadline must come first: a member that started without
-    # a quorum accepts connections and says nothing, and that is "no answer", not a fault of the probe.
+    # Despite its name, this is the connection timeout, and our own deadline must expire first. A member that started
+    # without a quorum accepts connections but stays silent, which must be reported as "no answer" rather than as a
+    # probe error.
     ("grpc.min_reconnect_backoff_ms", 600_000),
 )
 _REASON_LENGTH: Final = 300
-# Members are asked for with each so many probes, and at once when the status gives a reason to: an RPC wakes grpc's
-# threads some ten times, and they change by hand.
+# Fetch the member list only once in this many probes, or immediately after an election. Each RPC wakes grpc's threads
+# about ten times, and membership changes only when an operator changes it.
 _THOROUGH_EVERY: Final = 5
-# A read is a round among all members, and the leader's proves the quorum for all. So a follower reads only with each so
-# many probes, unless anything was in doubt within so many.
+# A linearizable read involves all members, and the leader's read proves the quorum for everyone. A follower therefore
+# reads only once in `_READ_EVERY` probes, unless one of the last `_DOUBT_PROBES` probes raised doubt.
 _READ_EVERY, _DOUBT_PROBES = 5, 15
-# While something is wrong with a certificate, or one could not be read, a person may be working on it.
+# Seconds between certificate checks while one is faulty or unreadable, because an operator may be fixing it.
 _CERTIFICATES_AGAIN_S: Final = 60.0
 
 
 class _Unusable(Exception):
-    """The probe cannot even ask; the text says why, and what to do."""
+    """The probe cannot send any request. The message gives the cause and the fix."""
 
 
 class _Fault(Enum):
-    """How an RPC failed."""
+    """The ways in which an RPC can fail."""
 
     LATE = auto()
     REFUSED = auto()
     CERTIFICATE = auto()
     CLOSED = auto()
-    # etcd's own word
+    # Any other error, usually one that etcd itself returned.
     TOLD = auto()
 
 
 def unimportable() -> str:
-    """Why this installation cannot ask any member, and what to do; "" when it can."""
+    """Return why etcd3 cannot be imported and how to fix that, or "" if the import works."""
     try:
         import etcd3  # noqa: F401
     except Exception as error:
-        # Not only ImportError: with protobuf 4 or later its generated modules raise a TypeError, of many lines.
+        # Catch more than ImportError: with protobuf 4 or later, etcd3's generated modules raise a multi-line TypeError.
         return f"etcd3 cannot be imported ({str(error).partition(chr(10))[0][:80]}); {extras.remedy('etcd')}"
     return ""
 
 
 class EtcdProbe:
-    """`on_change` is called in the probe's thread when `answering`, the leader or the term changed. `addresses`: the
-    node's service addresses, which its peer certificate must name; `only_path`: see `net/facts.py`."""
+    """Polls the local etcd member in a background thread.
+
+    `on_change` is called in that thread when `answering`, the leader or the term changes. `addresses` are the node's
+    service addresses, which the member's peer certificate must name. `only_path` is the function from `net/facts.py`.
+    """
 
     def __init__(
         self,
@@ -115,37 +120,38 @@ class EtcdProbe:
         self._on_change = on_change
         self._addresses = addresses
         self._only_path = only_path
-        # host:port, or "" for our own → when they were read, and the certificates
+        # Maps host:port ("" for our client files) to the time of the last read and the certificates found.
         self._certificates: dict[str, tuple[float, list[Certificate]]] = {}
         self._certificates_due = 0.0
-        # where its peers dial it, as the member told last; None: it has not yet
+        # The member's TLS peer addresses from the latest member list, or None before the first list.
         self._peers: tuple[str, ...] | None = None
         self._stop = threading.Event()
         self._thread = threading.Thread(target=self._run, name="etcd-probe", daemon=True)
-        # Replaced whole, never changed: a reader sees the old observation or the new one.
+        # Always replaced as a whole, so that other threads never see a partial update.
         self._latest: tuple[float, Etcd] | None = None
         self._client: Etcd3Client | None = None
         self._until_thorough = 0
-        # Set by the owner: to how many other members this node has a working path and a connection that moves.
+        # Set by the caller: the number of other members to which this node has a working path and an active connection.
         self.reached = 0
         self._calm_probes = 0
-        # as its command line has them; None: it may have been started anew
+        # The member's heartbeat interval and election timeout. None means that they must be read again, because the
+        # member may have restarted.
         self._timers: tuple[float | None, float | None] | None = None
         self._quota_bytes: int | None = None
-        # When the first of the reads that have failed in a row began.
+        # The start time of the first read in the current series of failed reads.
         self._reads_failing_since: float | None = None
-        # The latest member list, and this member's id in it.
+        # The latest member list, and this member's ID.
         self._membership: tuple[Sequence[EtcdMember], str] = (), ""
-        # why members could not be asked for, in words
+        # The error message from the last request for the member list, or "".
         self._refusal = ""
-        # whether the endpoint is a member's: its silence tells something only then
+        # Whether the endpoint has ever answered. Silence indicates a failed member only if it has.
         self._answered = False
 
     def start(self) -> None:
         self._thread.start()
 
     def stop(self) -> None:
-        """Ends the thread and the RPC in flight; returns within a second."""
+        """Stop the thread and cancel any running RPC. Returns within a second."""
         self._stop.set()
         if self._client is not None:
             self._client.close()
@@ -153,14 +159,17 @@ class EtcdProbe:
             self._thread.join(1.0)
 
     def look(self) -> Etcd:
-        """One observation, in the caller's thread, which waits for it."""
+        """Probe the member once in the calling thread and return the result. This call blocks."""
         self._probe()
         self._close()
         assert self._latest is not None
         return self._latest[1]
 
     def latest(self, now: float) -> Etcd | None:
-        """The newest observation, with its age at `now` (time.monotonic); None before the first. Never blocks."""
+        """Return the latest observation without blocking, or None if there is none yet.
+
+        Its age is computed from `now`, a `time.monotonic` value.
+        """
         latest = self._latest
         if latest is None:
             return None
@@ -168,10 +177,10 @@ class EtcdProbe:
         return msgspec.structs.replace(etcd, age_s=max(0.0, now - at))
 
     def _run(self) -> None:
-        # grpc prints handshake errors to stderr; ours stand in `reason`.
+        # Stop grpc from printing handshake errors to stderr. We report them in `reason`.
         os.environ.setdefault("GRPC_VERBOSITY", "NONE")
-        # Its newer way to wait wakes four threads of its own seventeen times an RPC; the older one wakes the caller six
-        # times.
+        # Use grpc's older polling engine. The newer one wakes four extra threads 17 times per RPC, while the older one
+        # wakes only the caller, 6 times.
         os.environ.setdefault("GRPC_EXPERIMENTS", "-event_engine_client")
         while not self._stop.is_set():
             started = time.monotonic()
@@ -183,13 +192,18 @@ class EtcdProbe:
         self._close()
 
     def _probe(self) -> None:
-        """One observation, in two steps: the status at once, then what may take its whole deadline without quorum."""
+        """Probe the member and publish the result in two steps.
+
+        The status is published first, because the remaining requests may run until their deadline if there is no
+        quorum.
+        """
         try:
             client = self._client = self._client or self._open()
             trouble = self._authenticate(client)
             status, refusal = self._status(client)
         except Exception as error:
-            # A new channel at the next probe also reads renewed certificates, and leaves a dead TCP connection.
+            # Close the channel, so that the next probe loads renewed certificates and does not reuse a dead TCP
+            # connection.
             self._close()
             self._timers = self._reads_failing_since = None
             fault = None if isinstance(error, _Unusable) else _fault(error)
@@ -201,7 +215,7 @@ class EtcdProbe:
                 silent = Etcd(answering=False, reason=self._words(error), absence=absence, fault=how)
                 self._publish(silent)
                 if fault is not _Fault.REFUSED:
-                    # An expired certificate may be why.
+                    # An expired certificate may have caused the failure.
                     self._look_at_certificates()
                     self._publish(silent)
             return
@@ -256,7 +270,7 @@ class EtcdProbe:
             )
 
     def _look_at_certificates(self) -> None:
-        """Once an hour: what the member shows its clients and its peers, and what we show it."""
+        """Check the member's client and peer certificates and our own client certificate, normally once an hour."""
         now, settings = time.monotonic(), self._config
         if now < self._certificates_due or not (settings.ca_file or self._peers):
             return
@@ -276,13 +290,17 @@ class EtcdProbe:
         self._certificates_due = now + (certificates.CHECK_EVERY_S if well else _CERTIFICATES_AGAIN_S)
 
     def _known_certificates(self, now: float) -> tuple[Certificate, ...]:
-        """The member's own; its CA and ours only when they need attention, which keeps reports short."""
+        """Return the certificates to report.
+
+        The member's own are always included. To keep reports short, its CA and our client certificate are included only
+        if they need attention.
+        """
         aged = (_aged(each, now - at) for at, found in self._certificates.values() for each in found)
         kept = {(each.role, each.where): each for each in aged if each.role == "server" or _needs_attention(each)}
         return tuple(kept.values())
 
     def _named_by(self, host: str) -> Sequence[str]:
-        """Return the service addresses of which the certificate at the peer address `host` must name one."""
+        """Return the service addresses that the certificate at `host` should name. Naming one of them is enough."""
         try:
             dialled = ip_address(host)
         except ValueError:
@@ -303,13 +321,13 @@ class EtcdProbe:
         )
         self._latest = now, etcd
         if last is not None and (last.answering, last.fault) != (etcd.answering, etcd.fault):
-            # A restart brings other certificates.
+            # The member may have restarted with different certificates, so check them again.
             self._certificates_due = 0.0
         if last is None or (last.answering, last.leader_id, last.term) != (etcd.answering, etcd.leader_id, etcd.term):
             self._on_change(etcd)
 
     def _open(self) -> Etcd3Client:
-        """A client; no connection is made yet. Raises `_Unusable`."""
+        """Create an etcd3 client without connecting yet. Raises `_Unusable`."""
         its = self._config
         if (its.cert_file or its.key_file) and not its.ca_file:
             raise _Unusable("etcd.cert_file and etcd.key_file need etcd.ca_file: without it etcd3 does not use TLS")
@@ -347,9 +365,10 @@ class EtcdProbe:
             self._client = None
 
     def _authenticate(self, client: Etcd3Client) -> str:
-        """Gets a token unless there is one; what went wrong, in words. etcd answers most questions without it.
+        """Fetch an auth token if we have none. Return an error message, or "" on success.
 
-        Done here because etcd3's constructor fails whole without quorum, which a new token needs.
+        etcd answers most requests without a token. A new token needs a quorum, so logging in through etcd3's
+        constructor would make the whole client fail without one.
         """
         its = self._config
         if not its.username or client.metadata is not None:
@@ -366,15 +385,18 @@ class EtcdProbe:
             token = etcdrpc.AuthStub(client.channel).Authenticate(request, its.timeout_s).token
         except grpc.RpcError as error:
             if error.code() is grpc.StatusCode.FAILED_PRECONDITION:
-                # "authentication is not enabled": the user is not needed.
+                # etcd answered "authentication is not enabled", so no token is needed.
                 return ""
             return f"queried without etcd.username {its.username!r}: {self._words(error)}"
         client.metadata = (("token", token),)
         return ""
 
     def _status(self, client: Etcd3Client) -> tuple[Etcd, str]:
-        """The status, alarms by the member's id; and why it was refused, in words: the member answers all the same."""
-        # The stub, not client.status(): that one drops the member's own id, the applied index and the learner flag.
+        """Return the member's status, and an error message if etcd denied the request.
+
+        A member that denies the request still counts as answering. Alarms identify members by ID.
+        """
+        # Use the gRPC stub, because client.status() drops the member's own ID, the applied index and the learner flag.
         import grpc
         from etcd3 import etcdrpc
 
@@ -428,7 +450,7 @@ class EtcdProbe:
         )
 
     def _placed(self, members: Iterable[EtcdMember], before: Iterable[EtcdMember]) -> tuple[EtcdMember, ...]:
-        """With the path of each. That stays while the path's interface is away."""
+        """Return the members with `path` filled in. A member keeps its known path while that interface is missing."""
         known = {(member.id, member.peer_urls): member.path for member in before}
         return tuple(
             msgspec.structs.replace(
@@ -440,9 +462,10 @@ class EtcdProbe:
         )
 
     def _read(self, client: Etcd3Client) -> tuple[float | None, str]:
-        """(latency, "") of a linearizable read, or (None, why it failed).
+        """Perform a linearizable read. Return (latency, "") on success, or (None, error message).
 
-        etcd asks the quorum before it looks at the user (Range in etcd's server/v3_server.go): a refusal is an answer.
+        etcd contacts the quorum before it checks permissions (see Range in server/v3_server.go), so a denied read
+        counts as a success.
         """
         import grpc
 
@@ -457,13 +480,13 @@ class EtcdProbe:
                     self._reads_failing_since = started
                 return None, self._words(error)
             if code is not grpc.StatusCode.PERMISSION_DENIED:
-                # The token is too old, or from before a restart: get another at the next probe.
+                # The token has expired or predates a restart. Fetch a new one at the next probe.
                 client.metadata = None
         self._reads_failing_since = None
         return time.monotonic() - started, ""
 
     def _words(self, error: Exception) -> str:
-        """What happened, with the endpoint or file it happened to."""
+        """Return a readable error message that names the affected endpoint or file."""
         endpoint = self._config.endpoint
         if isinstance(error, _Unusable):
             return str(error)[:_REASON_LENGTH]
@@ -512,12 +535,12 @@ def _source_address(host: str) -> str:
 
 
 def _host(url: str) -> str:
-    """Of "https://10.99.0.1:2380"."""
+    """Return the host of a URL such as "https://10.99.0.1:2380"."""
     return url.partition("//")[2].rpartition(":")[0].strip("[]")
 
 
 def _fault(error: BaseException) -> _Fault:
-    """grpc has one code for all that keeps it from a server, and names what it was in the details only."""
+    """Classify an RPC error. grpc uses one code for all connection failures, so this inspects the details text."""
     rpc = _rpc_error(error)
     details = _details(rpc) if rpc is not None else ""
     if rpc is not None and rpc.code().name == "DEADLINE_EXCEEDED":
@@ -536,14 +559,14 @@ def _details(rpc: Any) -> str:
 
 
 def _refusals() -> tuple[Any, ...]:
-    """How etcd refuses a user: it may not ask; its token is unknown or over; there is none."""
+    """Return the gRPC codes with which etcd rejects a user: no permission, invalid or expired token, missing token."""
     from grpc import StatusCode
 
     return StatusCode.PERMISSION_DENIED, StatusCode.UNAUTHENTICATED, StatusCode.INVALID_ARGUMENT
 
 
 def _named(alarms: Sequence[str], members: Sequence[EtcdMember]) -> tuple[str, ...]:
-    """Alarms of the whole cluster, by the names of its members: "NOSPACE on pi-1"."""
+    """Replace the member IDs in alarms with member names, as in "NOSPACE on pi-1"."""
     names = {member.id: member.name for member in members}
     told = (alarm.rpartition(" ") for alarm in alarms)
     return tuple(sorted(f"{kind} {names.get(member) or member}" for kind, _, member in told))
@@ -554,14 +577,14 @@ def _needs_attention(certificate: Certificate) -> bool:
 
 
 def _aged(certificate: Certificate, seconds: float) -> Certificate:
-    """As it is so much later."""
+    """Return the certificate with its remaining lifetime reduced by `seconds`."""
     if certificate.expires_s is None:
         return certificate
     return msgspec.structs.replace(certificate, expires_s=certificate.expires_s - seconds)
 
 
 def _rpc_error(error: BaseException | None) -> Any:
-    """grpc's own error: etcd3 raises its own kind in the place of some, without their details."""
+    """Return the underlying grpc error, or None. etcd3 wraps some errors and drops their details."""
     import grpc
 
     while error is not None and not isinstance(error, grpc.RpcError):
@@ -570,7 +593,10 @@ def _rpc_error(error: BaseException | None) -> Any:
 
 
 def _unknown_integer(message: Any, number: int) -> int | None:
-    """Field `number` of a protobuf message whose class does not know it. proto3 leaves out a zero and a false."""
+    """Return an integer field that the protobuf message's class does not define, or None if it is absent.
+
+    proto3 omits fields that are zero or false.
+    """
     for field in message.UnknownFields():
         if field.field_number == number and isinstance(field.data, int):
             return field.data

@@ -21,7 +21,7 @@ _SETTING: Final = re.compile(
 )
 _VARIABLE: Final = re.compile(r"\bETCD_([A-Z_]+)=")
 _COMMENT: Final = re.compile(r"(?:^|[ \t])#.*", re.MULTILINE)
-# Longer numbers do not fit into a report.
+# Accept at most 15 digits, because longer numbers do not fit into a report.
 _NUMBER: Final = re.compile(r"[1-9][0-9]{0,14}")
 _MOST_CHARACTERS: Final = 256 * 1024
 _K3S_DEFAULTS: Final = {HEARTBEAT_MS: "500", ELECTION_MS: "5000"}

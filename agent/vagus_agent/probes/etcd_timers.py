@@ -1,4 +1,4 @@
-"""The timers of this machine's etcd member."""
+"""Reads the heartbeat interval and election timeout of this machine's etcd member."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""One HTTP/1.1 GET over a connection that is open already: all that the probes need, without an HTTP library's memory.
+"""A minimal HTTP/1.1 GET over an open connection, which saves the memory of an HTTP library.
 
-The caller sets the deadline. Raises `HttpError` in words; OSError stays what it is.
+The caller sets the timeout. Protocol errors raise `HttpError`, and OSError is passed through.
 """
 
 from __future__ import annotations
@@ -11,12 +11,12 @@ from contextlib import contextmanager
 
 
 class HttpError(Exception):
-    """The other end does not speak HTTP as we need it; the text continues "ADDRESS …"."""
+    """The server's response is unusable. The message is written to follow the server's address in a sentence."""
 
 
 @contextmanager
 def dropped_after(writer: asyncio.StreamWriter) -> Iterator[None]:
-    """Drops the connection in the end, also when cancelled. Nothing is left to send, so no goodbye is waited for."""
+    """Abort the connection on exit, even if cancelled. Nothing is left to send, so a graceful close is not needed."""
     try:
         yield
     finally:
@@ -26,12 +26,12 @@ def dropped_after(writer: asyncio.StreamWriter) -> Iterator[None]:
 async def get(
     reader: asyncio.StreamReader, writer: asyncio.StreamWriter, host: str, target: str, token: str = ""
 ) -> tuple[int, dict[str, str]]:
-    """Sends the request; the status and the headers (names in lower case) of the answer."""
+    """Send a GET request and return the response's status and headers. Header names are in lower case."""
     bearer = f"Authorization: Bearer {token}\r\n" if token else ""
     request = f"GET {target} HTTP/1.1\r\nHost: {host}\r\n{bearer}User-Agent: vagus-agent\r\nConnection: close\r\n\r\n"
     writer.write(request.encode("ascii"))
     status = 100
-    # 1xx answers precede the real one.
+    # Skip informational (1xx) responses, which precede the final one.
     while status < 200:
         try:
             head = (await reader.readuntil(b"\r\n\r\n")).decode("latin-1").split("\r\n")
@@ -51,7 +51,10 @@ async def get(
 
 
 async def body(reader: asyncio.StreamReader, headers: dict[str, str], limit: int) -> bytes:
-    """The body after `get`: of a known length, in chunks, or until the connection ends. At most `limit` bytes."""
+    """Read the response body after `get`. Raises HttpError if it exceeds `limit` bytes.
+
+    The body may have a Content-Length, be chunked, or end when the connection closes.
+    """
     try:
         if headers.get("transfer-encoding", "").lower() == "chunked":
             return await _chunks(reader, limit)
@@ -70,7 +73,7 @@ async def body(reader: asyncio.StreamReader, headers: dict[str, str], limit: int
 
 async def _chunks(reader: asyncio.StreamReader, limit: int) -> bytes:
     data = bytearray()
-    # After the last chunk only trailers follow, which the closing connection ends.
+    # Trailers after the last chunk are not read, because the connection is closed anyway.
     while size := _size((await reader.readuntil(b"\r\n")).partition(b";")[0].decode("latin-1"), 16, limit - len(data)):
         data += await reader.readexactly(size)
         await reader.readexactly(2)

@@ -1,6 +1,6 @@
-"""Reads a kubeconfig with one cluster and one user, as k3s, kubeadm and `kubectl config view --minify` write it.
+"""Reads a kubeconfig with one cluster and one user, as written by k3s, kubeadm or `kubectl config view --minify`.
 
-Such a file has each key once, so its lines are enough, and the agent needs no YAML library.
+Each key appears only once in such a file, so it can be parsed line by line without a YAML library.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ from vagus_runtime.text import Unusable
 _PEM: Final = ("certificate-authority", "client-certificate", "client-key")
 _KEYS: Final = "|".join(("server", "tls-server-name", "token", *_PEM, *(f"{key}-data" for key in _PEM)))
 _ENTRY: Final = re.compile(rf"""^[ \t-]*"?({_KEYS})"?:[ \t]+(?:"([^"\n]*)"|'([^'\n]*)'|(\S+))""", re.MULTILINE)
-# What examples/k3s.conf and kubeadm.conf pass in place of a file that does not exist.
+# The placeholder content that examples/k3s.conf and kubeadm.conf pass when the kubeconfig does not exist.
 _MISSING: Final = "missing"
 _MINIFY: Final = "`kubectl config view --minify --flatten` writes a suitable file"
 
 
 class Access(NamedTuple):
-    """`name`: what the server's certificate must be for."""
+    """Connection details for the API server. `name` is the host name that its certificate must match."""
 
     host: str
     port: int
@@ -36,8 +36,11 @@ class Access(NamedTuple):
 
 
 def load(file: Path) -> Access:
-    """A file that it names is looked for beside it first: systemd puts all credentials into one folder. Blocks. Raises
-    Unusable, which names the file."""
+    """Load a kubeconfig. This call blocks, and raises Unusable with the file's name.
+
+    Referenced files are first looked up next to the kubeconfig, because systemd puts all credentials into one
+    directory.
+    """
     try:
         return _access(file, _entries(text.decode(text.read(file)[0])))
     except Unusable as error:
@@ -79,7 +82,7 @@ def _access(file: Path, entries: dict[str, str]) -> Access:
             context = tls.context(authority, certificate, key)
         except Unusable as error:
             raise Unusable(f"has an unusable certificate or key: {error}") from None
-    # Python 3.13 turns these checks on. kubectl does not apply them, so a cluster's authority need not pass them.
+    # Python 3.13 enables strict X.509 checks. kubectl does not apply them, so a cluster's CA may not pass them.
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     return Access(host, port, entries.get("tls-server-name") or host, context, token)
 

@@ -1,7 +1,7 @@
-"""The cluster's Nodes, from its API server.
+"""Lists the cluster's Nodes from the Kubernetes API server.
 
-Nodes are listed in pages, so memory does not grow with the cluster. They are too many for every report: they go out
-when they change, and every `KUBERNETES_REPEAT_S`.
+Nodes are fetched in pages to bound memory use. The list is too large for every report, so it is sent only when it
+changes and every `KUBERNETES_REPEAT_S`.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from vagus_protocol.messages import KUBERNETES_REPEAT_S, MAX_KUBERNETES_NODES, K
 from vagus_runtime import threads, tls
 from vagus_runtime.text import Unusable
 
-# A Node with its list of images has 10 to 50 kB.
+# Nodes per page. One Node with its image list takes 10 to 50 kB.
 _PAGE_NODES: Final = 20
 _PAGE_BYTES: Final = 2 << 20
 _TIMEOUT_S: Final = 10.0
@@ -36,7 +36,7 @@ _REFUSALS: Final = {
 
 
 class _Entry(Struct):
-    """An address or a condition."""
+    """An entry in a Node's list of addresses or conditions."""
 
     type: str
     address: str = ""
@@ -70,7 +70,7 @@ class _Page(Struct):
 
 
 class KubernetesProbe:
-    """Idle unless a kubeconfig is configured, or systemd passes a credential of that name."""
+    """Polls the Node list, if a kubeconfig is configured or systemd passes a credential named `kubeconfig`."""
 
     def __init__(self, settings: config.Kubernetes) -> None:
         self._interval_s = settings.interval_s
@@ -87,7 +87,7 @@ class KubernetesProbe:
         await asyncio.Event().wait()
 
     def take(self, now: float) -> Kubernetes | None:
-        """What the next report carries."""
+        """Return the Node list for the next report, or None if it is unchanged and was sent recently."""
         if self._latest == self._sent and now - self._sent_at < KUBERNETES_REPEAT_S:
             return None
         self._sent, self._sent_at = self._latest, now
@@ -98,7 +98,7 @@ class KubernetesProbe:
             self._access = self._access or await threads.run("kubeconfig", partial(kubeconfig.load, file))
             return Kubernetes(nodes=await _list_nodes(self._access))
         except Unusable as trouble:
-            # Its files may have been renewed.
+            # Reload the kubeconfig next time, because its credentials may have been renewed.
             self._access = None
             return Kubernetes(error=str(trouble)[:1000])
 
@@ -109,7 +109,7 @@ def _credential() -> Path | None:
 
 
 async def _list_nodes(access: kubeconfig.Access) -> tuple[KubernetesNode, ...]:
-    """Raises Unusable."""
+    """Fetch all Nodes, page by page. Raises Unusable."""
     found: list[KubernetesNode] = []
     after = ""
     try:

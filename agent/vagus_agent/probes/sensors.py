@@ -1,4 +1,4 @@
-"""Heat and power: the CPU's sensors, what holds its clock back, and the sensors of the metric registry."""
+"""Reads the CPU temperature, throttling and undervoltage flags, and the sensors listed in the metric registry."""
 
 from __future__ import annotations
 
@@ -10,21 +10,25 @@ from typing import Final
 from vagus_protocol.messages import Throttling
 from vagus_protocol.metrics import SENSORS, Sensor
 
-# Thermal zones and hwmon chips that stand for the CPU; others (disks, batteries, Wi-Fi) say nothing about load.
+# Names of the thermal zones and hwmon chips that measure the CPU. Other sensors (disks, batteries, Wi-Fi) do not
+# reflect load.
 _X86_SENSORS: Final = ("x86_pkg", "coretemp", "k10temp", "zenpower")
 _CPU_SENSORS: Final = ("cpu", "soc", *_X86_SENSORS)
-# x86 CPUs boost until they reach about 95 °C, by design.
+# The temperature limit for x86 CPUs, which by design boost until they reach about 95 °C.
 _X86_LIMIT_C: Final = 100.0
-# Reading a drive's sensor sends it a command, which may wake it. History keeps one sample in this time anyway.
+# Seconds between sensor reads. Reading a drive's sensor may wake the drive, and the history keeps only one sample per
+# interval anyway.
 _READ_EVERY_S: Final = 10.0
 
 
 class Sensors:
-    """`text`: a file's content, None where there is none or it does not answer.
+    """Reads temperature and power sensors from sysfs.
 
-    Raspberry Pi kernels since 6.12.17 (March 2025) have no get_throttled. What remains is the voltage monitor's alarm,
-    and the cooling devices, by which the kernel lowers the CPU's clock at its trip point. The firmware's own cap, which
-    comes a little later, shows on older kernels alone.
+    `text` returns a file's content, or None if the file is missing or hangs.
+
+    Raspberry Pi kernels since 6.12.17 (March 2025) have no get_throttled. They only expose the voltage monitor's alarm
+    and the cooling devices, through which the kernel lowers the CPU clock at its trip point. The firmware's own
+    frequency cap, which starts a little later, is visible only on older kernels.
     """
 
     def __init__(self, sys: str, text: Callable[[str], str | None]) -> None:
@@ -38,11 +42,12 @@ class Sensors:
         self._readings: dict[str, float] = {}
         self._read_at = -math.inf
         self._undervoltage = ""
-        # The voltage monitor's driver clears the firmware's bits "since boot" whenever it looks: we remember.
+        # Track these flags here, because the voltage monitor's driver clears the firmware's "since boot" bits each time
+        # it polls.
         self._undervoltage_seen = self._throttled_seen = False
 
     def find(self) -> None:
-        """Search for the devices: some appear later."""
+        """Discover the sensor files. Call this periodically, because some devices appear after boot."""
         names = {
             zone: self._text(f"{zone}/type") or "" for zone in glob.glob(f"{self._sys}/class/thermal/thermal_zone*")
         }
@@ -64,16 +69,16 @@ class Sensors:
             for device in glob.glob(f"{self._sys}/class/thermal/cooling_device*")
             if (self._text(f"{device}/type") or "").startswith(("cpufreq", "thermal-cpufreq"))
         )
-        # soc/soc:firmware; on a Pi 5 the soc carries its address in its name.
+        # The path is usually soc/soc:firmware. On a Pi 5, the name of the soc directory includes its address.
         self._flags = next(iter(glob.glob(f"{self._sys}/devices/platform/soc*/*firmware/get_throttled")), "")
 
     def temperature(self) -> float | None:
-        """The hottest CPU sensor. Sensors count in thousandths of a degree."""
+        """Return the highest CPU temperature in °C, or None if there is no sensor. sysfs reports millidegrees."""
         values = [value / 1000 for path in self._temperatures if (value := integer(self._text(path))) is not None]
         return max(values, default=None)
 
     def readings(self, now: float) -> dict[str, float]:
-        """The sensors of the registry that this machine has, by name."""
+        """Return the values of the registered sensors that this machine has, by name."""
         if now - self._read_at >= _READ_EVERY_S:
             found: dict[str, float] = {}
             for sensor, file in self._files:
@@ -83,13 +88,14 @@ class Sensors:
         return self._readings
 
     def throttling(self) -> Throttling | None:
-        """None where nothing here tells anything of it."""
+        """Return the throttling and undervoltage state, or None if this machine exposes neither."""
         flags = integer(self._text(self._flags), 16) if self._flags else None
         alarm = integer(self._text(self._undervoltage)) if self._undervoltage else None
         steps = [step for path in self._coolers if (step := integer(self._text(path))) is not None]
         if flags is None and alarm is None and not steps:
             return None
-        # Bits of the firmware's GET_THROTTLED: 0-3 now, 16-19 the same since boot.
+        # In the firmware's GET_THROTTLED value, bits 0-3 are the current flags and bits 16-19 are the same flags since
+        # boot.
         told = flags or 0
         cooled = any(steps)
         undervoltage, throttled = bool(told & 1 << 0 or alarm), bool(told & 1 << 2 or cooled)

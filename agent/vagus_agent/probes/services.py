@@ -1,7 +1,7 @@
-"""Service checks: does a service answer on its own port, asked from our service address?
+"""Runs service checks, which test whether a service answers on its port when called from our service address.
 
-A link that is up says nothing of the service behind it. A check connects by TCP, or asks by HTTP(S) and compares the
-status; it is bound to the service address of the target's family, so it takes the path that traffic takes.
+A working link does not prove that the service behind it works. A check opens a TCP connection, or sends an HTTP(S)
+request and compares the status. It binds to our service address, so it takes the same path as real traffic.
 """
 
 from __future__ import annotations
@@ -26,12 +26,12 @@ from vagus_runtime import names, tls
 from vagus_runtime.text import Unusable
 
 _REASON_LENGTH: Final = 300
-# A verification has the controller's patience, 5 s: a check that takes longer than this has failed it.
+# Maximum seconds for a check that verifies a move. The controller waits only 5 s for the verification.
 _VERIFY_S: Final = 3.0
 
 
 class ServiceChecks:
-    """Runs every check on its own interval. `on_change(name, service)`: it began or ceased to fail."""
+    """Runs each check at its own interval. `on_change(name, service)` is called when a check fails or recovers."""
 
     def __init__(
         self,
@@ -44,16 +44,19 @@ class ServiceChecks:
         self._on_change = on_change
         self._latest: dict[str, Service] = {}
         self._other = asyncio.Event()
-        # peer → its checks that run at once
+        # The running verification task for each peer.
         self._verifying: dict[str, asyncio.Task[None]] = {}
 
     def latest(self) -> tuple[Service, ...]:
-        """The newest result of each check that has one, in the order of the configuration."""
+        """Return the latest result of each check that has run, in configuration order."""
         return tuple(self._latest[check.name] for check in self._checks if check.name in self._latest)
 
     def verify(self, peer: str, on_done: Callable[[tuple[str, ...]], None]) -> None:
-        """Run every check of `peer` at once. `on_done(names)`: those that fail now and were well the last time; it is
-        not called when there is none, or when another call for the same peer comes before the end."""
+        """Run all checks of `peer` immediately.
+
+        `on_done` receives the names of the checks that passed last time and fail now. It is not called if the peer has
+        no checks, or if another call for the same peer supersedes this one.
+        """
         if (running := self._verifying.pop(peer, None)) is not None:
             running.cancel()
         checks = [check for check in self._checks if check.peer == peer]
@@ -69,7 +72,7 @@ class ServiceChecks:
         on_done(tuple(service.name for service in services if not service.ok and service.name in before))
 
     def reconfigure(self, checks: Sequence[config.Check]) -> None:
-        """Other checks from now on. What is known of one that stays as it is stays known."""
+        """Replace the list of checks. Unchanged checks keep their latest result."""
         if checks == self._checks:
             return
         kept = {check.name for check in checks if check in self._checks}
@@ -78,11 +81,11 @@ class ServiceChecks:
         self._other.set()
 
     async def run(self) -> None:
-        """Until cancelled, also when there is nothing to check."""
+        """Run the checks until cancelled, even if none are configured."""
         while True:
             self._other.clear()
             async with asyncio.TaskGroup() as group:
-                # Spread over the interval, so that they do not all start at once.
+                # Stagger the checks over the interval, so that they do not all start at once.
                 tasks = [
                     group.create_task(self._repeat(check, check.interval_s * index / len(self._checks)))
                     for index, check in enumerate(self._checks)
@@ -107,11 +110,14 @@ class ServiceChecks:
 
 
 class _Failed(Exception):
-    """Why the check failed, in words."""
+    """A service check failed. The message gives the reason."""
 
 
 async def run_check(check: config.Check, source: Sequence[Address]) -> Service:
-    """One check from the address in `source` of the target's family. Never raises; takes at most its timeout."""
+    """Run one check from the address in `source` that matches the target's IP version.
+
+    This never raises and returns within the check's timeout.
+    """
     target = _Target(check)
     try:
         async with asyncio.timeout(check.timeout_s):
@@ -128,7 +134,7 @@ async def run_check(check: config.Check, source: Sequence[Address]) -> Service:
 
 
 class _Target:
-    """Where a check goes. Its text, "HOST:PORT", stands in reasons."""
+    """The destination of a check. It is formatted as "HOST:PORT" in error messages."""
 
     def __init__(self, check: config.Check) -> None:
         url = urlsplit(check.http or f"tcp://{check.tcp}")
@@ -143,9 +149,9 @@ class _Target:
 
 
 async def _ask(target: _Target, source: Sequence[Address], check: config.Check) -> float:
-    """Seconds until the connection stood, or until the status came."""
+    """Run the check and return the seconds until the connection was established or the HTTP status arrived."""
     clock = asyncio.get_running_loop().time
-    # Half of the time, so that the reason can be told.
+    # Give the DNS lookup only half the timeout, so that a slow lookup is reported as the cause.
     found = await names.look_up(target.host, check.timeout_s / 2)
     address, local = _pair([ip_address(each) for each in found], source, target)
     context = _context(check.ca_file) if target.tls else None
@@ -168,9 +174,9 @@ async def _ask(target: _Target, source: Sequence[Address], check: config.Check) 
 
 
 def _pair(targets: Sequence[Address], source: Sequence[Address], target: _Target) -> tuple[Address, Address | None]:
-    """The target's first address that we can ask, and the address to ask from; None: the kernel's choice.
+    """Return the first usable target address and the local address to connect from (None lets the kernel choose).
 
-    What listens on loopback is on this node: there is no path to choose.
+    A loopback target is on this node, so it needs no particular source address.
     """
     for address in targets:
         own = next((own for own in source if own.version == address.version), None)
@@ -183,7 +189,7 @@ def _pair(targets: Sequence[Address], source: Sequence[Address], target: _Target
 
 @functools.cache
 def _context(ca_file: str) -> ssl.SSLContext:
-    """Kept, because reading the system's authorities takes some 10 ms."""
+    """Return a TLS context. It is cached, because loading the system's CA certificates takes about 10 ms."""
     try:
         return tls.context(ca_file)
     except Unusable as error:

@@ -1,10 +1,11 @@
-"""The machine's load, memory, disks, temperature and named processes, by psutil and a few reads of /proc and /sys.
+"""Reads the machine's load, memory, disks, temperature and configured processes from psutil, /proc and /sys.
 
-It runs for every report, so it must be cheap: counters are read once and compared with the last read, and searches
-(which pids, which sensors) are spread over many reads. What the machine lacks is absent, never 0; so is every rate at
-the first read and after its counter went backwards. psutil's own reads follow `psutil.PROCFS_PATH`.
+This runs for every report, so it must be cheap. Counters are read once and compared with the previous read, and
+searches for PIDs and sensors are spread over many reads. A value that the machine does not provide is omitted, never
+reported as 0. Rates are also omitted on the first read and after a counter went backwards. psutil reads from
+`psutil.PROCFS_PATH`.
 
-What may hang is asked by an `Asker` (asking.py). Files of processes never do.
+Reads that may hang go through an `Asker` (asking.py). Per-process files never hang.
 """
 
 from __future__ import annotations
@@ -29,16 +30,16 @@ from vagus_agent.probes.container import ContainerLoad
 from vagus_agent.probes.sensors import Sensors, integer
 from vagus_protocol.messages import Disk, DiskIo, NetIo, Pressure, Process, System, Unread
 
-# A read looks at the names of one pid in so many: a new process is found within this many reads (16 s at the default
-# interval), and no read pays for all of them.
+# Each read checks the names of only 1 in this many PIDs, to spread the cost. A new process is therefore found within
+# this many reads (16 s at the default interval).
 PID_SLICES: Final = 8
-# Devices and sensors are searched for once in so many seconds.
+# Seconds between searches for new devices and sensors.
 RESCAN_S: Final = 60.0
-# Tasks per core, running or blocked, at which it is looked who takes the CPU.
+# Start searching for the busiest processes when this many tasks per core are running or blocked.
 _BUSY_PER_CORE: Final = 2
-# Counts of tasks in one report's interval: more say better what the machine had to do.
+# Task count samples per report interval. More samples give a more accurate average load.
 _SAMPLES: Final = 4
-# The kernel keeps 15 bytes of a process name (TASK_COMM_LEN less the zero).
+# The kernel truncates a process name to 15 bytes (TASK_COMM_LEN minus the terminating zero).
 COMM_LENGTH: Final = 15
 _OCTAL: Final = re.compile(r"\\([0-7]{3})")
 _OOM_KILL: Final = re.compile(r"oom_kill +([0-9]{1,15})\b")
@@ -49,18 +50,18 @@ T = TypeVar("T")
 
 
 def boot_id(proc: str = "/proc") -> str:
-    """The kernel's id of this boot; "" when it cannot be read."""
+    """Return the kernel's boot ID, or "" if it cannot be read."""
     return (_read(f"{proc}/sys/kernel/random/boot_id") or "").strip()
 
 
 def machine(path: str = "/etc/machine-id") -> str:
-    """A hash of the machine's id, since that itself is not for networks (machine-id(5)); "" when it has none."""
+    """Return a hash of the machine ID, or "" if there is none. machine-id(5) says not to expose the ID itself."""
     found = (_read(path) or "").strip()
     return hashlib.blake2b(found.encode(), key=b"vagus", digest_size=8).hexdigest() if found else ""
 
 
 class _Cpu(NamedTuple):
-    """/proc/stat's first line in ticks: iowait is known to run backwards now and then (proc(5))."""
+    """CPU times from the first line of /proc/stat, in ticks. iowait sometimes runs backwards; see proc(5)."""
 
     user: int
     system: int
@@ -70,7 +71,7 @@ class _Cpu(NamedTuple):
 
 
 class _Ticks(NamedTuple):
-    """One process: `started` tells a reused pid from the old one."""
+    """The counters of one process. `started` distinguishes processes that reuse a PID."""
 
     started: int
     cpu: int
@@ -86,14 +87,17 @@ class _Device(NamedTuple):
 
 
 class SystemProbe:
-    """Call `answers` once per report; rates are over the time since the last call. `sample` between, a few times: one
-    moment's count of tasks says little, their mean over the interval what the machine had to do. `expect` and `awake`
-    do that without a wake-up of their own, which costs ten times what a count does."""
+    """Collects this machine's metrics.
+
+    Call `answers` once per report. Rates cover the time since the previous call. A single count of tasks is noisy, so
+    call `sample` a few times between reports to get an average. `expect` and `awake` take those samples when the agent
+    is awake anyway, because an extra wake-up costs ten times as much as a sample.
+    """
 
     def __init__(
         self, report: config.Report, proc: str = "/proc", sys: str = "/sys", interfaces: Iterable[str] = ()
     ) -> None:
-        """`interfaces`: those whose traffic is reported beside the physical ones."""
+        """`interfaces` lists the interfaces whose traffic is reported in addition to the physical ones."""
         self._report = report
         self._paths = frozenset(interfaces)
         self._proc = proc
@@ -101,7 +105,7 @@ class SystemProbe:
         self._asker = Asker()
         self._sensors = Sensors(sys, self._text)
         self._container = ContainerLoad(proc)
-        # Whether the kernel's /proc/stat is this machine's; a container may have it from lxcfs, with the host's tasks.
+        # False in a container whose /proc/stat comes from lxcfs and shows the host's task counts.
         self._own_tasks = True
         self._wifi = ""
         self._names = {name[:COMM_LENGTH]: name for name in report.processes}
@@ -114,30 +118,30 @@ class SystemProbe:
         self._ticks: dict[int, _Ticks] = {}
         self._devices: dict[str, _Device] = {}
         self._disks: frozenset[str] = frozenset()
-        # interface → bytes that it received and sent
+        # The received and sent byte counters of each interface at the last read.
         self._traffic: dict[str, tuple[int, int]] = {}
         self._interfaces = self._paths
-        # `sample` counts in the event loop while `read` works beside it.
+        # Guards the task counts: `sample` runs in the event loop while `read` runs in a worker thread.
         self._counting = threading.Lock()
-        # tasks that ran or were blocked, since the last report
+        # The sum of all samples of running and blocked tasks since the last report.
         self._active = 0
         self._samples = 0
-        # when to count them until the next report, the soonest last
+        # The times at which to sample before the next report, earliest last.
         self._moments: list[float] = []
         self._busiest = Busiest(proc, self._look)
 
     def expect(self, due: float, interval: float) -> None:
-        """The next `read` will be at `due`, and counts too: the others are spread over the `interval` before it."""
+        """Spread samples evenly over the `interval` before `due`, when the next `read` takes the last sample."""
         self._moments = [due - left * interval / _SAMPLES for left in range(1, _SAMPLES)]
 
     def awake(self, now: float) -> None:
-        """Call whenever the agent is awake anyway: a `sample`, when it is time for one."""
+        """Take a sample if one is due. Call this whenever the agent is awake anyway."""
         if self._moments and now >= self._moments[-1]:
             self._moments.pop()
             self.sample(now)
 
     def sample(self, now: float) -> None:
-        """Count the tasks of this moment. Never raises."""
+        """Count the tasks that are running or blocked right now. Never raises."""
         if not self._own_tasks:
             return
         stat = _read(f"{self._proc}/stat") or ""
@@ -148,7 +152,7 @@ class SystemProbe:
     def _count(self, running: int | None, blocked: int | None, cores: int, now: float) -> None:
         if running is None:
             return
-        # The agent itself runs while it reads.
+        # Subtract the agent, which is itself running during this read.
         active = max(0, running - 1) + (blocked or 0)
         with self._counting:
             self._active += active
@@ -156,25 +160,25 @@ class SystemProbe:
             self._busiest.step(now, active >= _BUSY_PER_CORE * cores)
 
     def _mean(self) -> float | None:
-        """Of the counts since it was asked last."""
+        """Return the mean of the task samples since the last call, or None if there were none."""
         with self._counting:
             active = self._active / self._samples if self._samples else None
             self._active = self._samples = 0
             return active
 
     def reconfigure(self, report: config.Report) -> None:
-        """Other processes and mounts from now on."""
+        """Change which processes and mounts are monitored."""
         self._report = report
         self._names = {name[:COMM_LENGTH]: name for name in report.processes}
-        # All processes are looked at again, by the next read.
+        # Make the next read scan all processes again.
         self._pids, self._turn = {}, 0
 
     async def answers(self, now: float) -> System:
-        """`read`, beside the event loop."""
+        """Run `read` in a worker thread and return its result."""
         return await self._asker.run(partial(self.read, now))
 
     def read(self, now: float) -> System:
-        """The machine at `now` (monotonic seconds). Never raises: what cannot be read is absent."""
+        """Return the machine's metrics at `now` (monotonic seconds). Never raises; unreadable values are omitted."""
         if self._scanned_at is None or now - self._scanned_at >= RESCAN_S:
             self._find_devices()
             self._scanned_at = now
@@ -205,7 +209,7 @@ class SystemProbe:
             load5=load5,
             load15=load15,
             uptime_s=self._uptime(),
-            # The agent itself runs while it reads.
+            # Subtract the agent, which is itself running during this read.
             runnable=None if stat.running is None else max(0, stat.running - 1),
             blocked=stat.blocked,
             active_mean=active,
@@ -225,7 +229,7 @@ class SystemProbe:
             disks=disks,
             disk_io=self._disk_io(elapsed),
             net_io=self._net_io(net, elapsed),
-            # Since boot, both directions.
+            # These are totals since boot, for both directions.
             net_errors=sum(nic.errin + nic.errout for nic in wrong) if wrong else None,
             net_drops=sum(nic.dropin + nic.dropout for nic in wrong) if wrong else None,
             tcp_retransmits=segments.get("RetransSegs"),
@@ -266,11 +270,11 @@ class SystemProbe:
         if found is None:
             return _Memory(None, None, None, None)
         memory, swap = found
-        # A machine without swap has none, not one of 0 bytes.
+        # Report None rather than 0 bytes if the machine has no swap.
         return _Memory(memory.total, memory.available, swap.total or None, swap.used if swap.total else None)
 
     def _ask(self, file: str, question: Callable[[], T]) -> T | None:
-        """What psutil reads of a `file` in /proc; None where it cannot."""
+        """Run a psutil query that reads `file` in /proc. Return None if it fails or hangs."""
 
         def answer() -> T | None:
             try:
@@ -281,8 +285,10 @@ class SystemProbe:
         return self._asker.ask(f"{self._proc}/{file}", answer)
 
     def _usage(self) -> tuple[tuple[Disk, ...], tuple[Unread, ...]]:
-        """How full each mount is; and those of which that is not known. A directory where nothing is mounted has the
-        figures of another disk."""
+        """Return the usage of each configured mount, and the mounts whose usage is unknown.
+
+        A directory with nothing mounted on it counts as unknown, because it would show another disk's figures.
+        """
         disks, unread = [], []
         mounted = _mount_points(_read(f"{self._proc}/self/mountinfo"))
         for mount in self._report.mounts:
@@ -323,7 +329,7 @@ class SystemProbe:
         return tuple(rates)
 
     def _net(self) -> dict[str, Any]:
-        """Counters of each interface since it is there."""
+        """Return the cumulative counters of each network interface."""
         return self._ask("net/dev", lambda: psutil.net_io_counters(pernic=True, nowrap=False)) or {}
 
     def _net_io(self, counters: dict[str, Any], elapsed: float) -> tuple[NetIo, ...]:
@@ -332,7 +338,7 @@ class SystemProbe:
         for name in sorted(self._interfaces.intersection(counters)):
             received, sent = self._traffic[name] = counters[name].bytes_recv, counters[name].bytes_sent
             before = last.get(name)
-            # One that was made anew counts from 0.
+            # A recreated interface restarts its counters at 0, so skip this interval.
             if before is None or elapsed <= 0 or received < before[0] or sent < before[1]:
                 continue
             rates.append(
@@ -345,7 +351,10 @@ class SystemProbe:
         return tuple(rates)
 
     def _processes(self, elapsed: float) -> tuple[Process, ...]:
-        """Per configured name. A process counts from the second read that sees it: before, its CPU share is unknown."""
+        """Return the CPU and memory use for each configured process name.
+
+        A process is included from its second read onwards, because computing its CPU share needs two reads.
+        """
         self._find_pids()
         last = self._ticks
         self._ticks = {}
@@ -354,7 +363,7 @@ class SystemProbe:
             ticks = _parse_ticks(_read(f"{self._proc}/{pid}/stat") or "")
             before = last.get(pid)
             if ticks is None or (before is not None and before.started != ticks.started):
-                # Gone, or another process under its number: the next search will tell.
+                # The process has exited or its PID was reused. The next scan picks up any replacement.
                 self._pids.pop(pid, None)
                 continue
             self._ticks[pid] = ticks
@@ -393,13 +402,16 @@ class SystemProbe:
             pid = int(entry)
             if (first or pid % PID_SLICES == share) and pid not in self._pids:
                 comm = (_read(f"{self._proc}/{entry}/comm") or "").rstrip("\n")
-                # k3s calls itself k3s-server or k3s-agent.
+                # k3s renames its process to k3s-server or k3s-agent.
                 name = self._names.get(comm) or self._names.get(comm.removesuffix("-server").removesuffix("-agent"))
                 if name is not None:
                     self._pids[pid] = name
 
     def _find_devices(self) -> None:
-        """Physical disks and interfaces (loop, zram, dm, md, veth and bridges have no `device`), and sensors."""
+        """Discover physical disks, physical interfaces and sensors.
+
+        Virtual devices (loop, zram, dm, md, veth, bridges) are recognized by their lack of a `device` link in sysfs.
+        """
         self._disks = self._with_device("block")
         self._interfaces = self._paths | self._with_device("class/net")
         self._sensors.find()
@@ -431,7 +443,7 @@ class _Stat(NamedTuple):
 
     @classmethod
     def parse(cls, text: str) -> _Stat:
-        """/proc/stat; a part that is not there is None (cores: 0)."""
+        """Parse /proc/stat. Missing values are None, except `cores`, which is 0."""
         cpu, cores, running, blocked = None, 0, None, None
         for line in text.splitlines():
             if line.startswith("cpu "):
@@ -451,7 +463,10 @@ class _Stat(NamedTuple):
 
 
 def _shares(before: _Cpu | None, after: _Cpu | None) -> tuple[float | None, ...]:
-    """Share of each state of the time between, in the order of `_Cpu`; one that ran backwards is absent."""
+    """Return each CPU state's share of the time between two readings, in the order of `_Cpu`.
+
+    A state whose counter ran backwards is None.
+    """
     if before is None or after is None:
         return (None,) * len(_Cpu._fields)
     deltas = [new - old for new, old in zip(after, before, strict=True)]
@@ -460,7 +475,10 @@ def _shares(before: _Cpu | None, after: _Cpu | None) -> tuple[float | None, ...]
 
 
 def _pressure(text: str | None) -> Pressure | None:
-    """/proc/pressure/*: `some avg10=1.53 …`, in percent. `full` is absent for cpu before kernel 5.13."""
+    """Parse a file in /proc/pressure, which holds percentages such as `some avg10=1.53`.
+
+    The cpu file has no `full` line before kernel 5.13.
+    """
     shares: dict[str, float] = {}
     for line in (text or "").splitlines():
         fields = line.split()
@@ -472,13 +490,13 @@ def _pressure(text: str | None) -> Pressure | None:
 
 
 def _oom_kills(vmstat: str | None) -> int | None:
-    """Return the counter in /proc/vmstat. Kernels before 4.13 do not have it."""
+    """Return the `oom_kill` counter from /proc/vmstat, or None on kernels before 4.13."""
     found = _OOM_KILL.search(vmstat or "")
     return int(found[1]) if found else None
 
 
 def _tcp(text: str | None) -> dict[str, int]:
-    """TCP's counters since boot: /proc/net/snmp has a line of names and a line of values."""
+    """Parse the TCP counters in /proc/net/snmp, which has one line of names and one line of values."""
     rows = [line.split()[1:] for line in (text or "").splitlines() if line.startswith("Tcp:")]
     if len(rows) != 2:
         return {}
@@ -486,11 +504,14 @@ def _tcp(text: str | None) -> dict[str, int]:
 
 
 def _parse_ticks(stat: str) -> _Ticks | None:
-    """/proc/PID/stat; the name in parentheses may hold anything, so count from the last one. A zombie is gone."""
+    """Parse /proc/PID/stat. Return None for a zombie or dead process.
+
+    The process name may contain any character, so fields are counted from the last closing parenthesis.
+    """
     fields = stat.rpartition(")")[2].split()
     if len(fields) < 22 or fields[0] in "ZX":
         return None
-    # proc(5) counts from 1 with pid and comm first: utime 14, stime 15, starttime 22, rss 24.
+    # In proc(5), which counts from 1 and includes pid and comm: utime is field 14, stime 15, starttime 22, rss 24.
     return _Ticks(int(fields[19]), int(fields[11]) + int(fields[12]), int(fields[21]) * _PAGE)
 
 
@@ -502,19 +523,21 @@ def _same_device(file: str, directory: str) -> bool | None:
 
 
 def _mount_points(mountinfo: str | None) -> dict[str, str]:
-    """Mount point → the directory of its file system that is mounted there last. proc(5): the fifth and the fourth
-    field, with white space and backslashes in octal."""
+    """Map each mount point to the file system directory that was most recently mounted on it.
+
+    These are fields 5 and 4 of mountinfo; see proc(5). Whitespace and backslashes are escaped in octal.
+    """
     lines = (line.split(" ", 5) for line in (mountinfo or "").split("\n"))
     return {_OCTAL.sub(lambda found: chr(int(found[1], 8)), line[4]): line[3] for line in lines if len(line) > 4}
 
 
 def _usage(mount: str, mounted: dict[str, str]) -> Disk | str:
-    """How full it is, or why that is not known. It may never return."""
+    """Return a mount's usage, or the reason why it is unknown. This call may hang forever."""
     try:
         source = mounted.get(os.path.realpath(mount, strict=True), "")
         if mounted and not source:
             return "not-mounted"
-        # systemd hides a directory behind an empty one of /run, whose figures these would be.
+        # systemd's sandbox hides a directory by mounting an empty one from /run over it. We would get /run's figures.
         if source.endswith("/inaccessible/dir"):
             return "EACCES"
         usage = psutil.disk_usage(mount)
@@ -524,13 +547,13 @@ def _usage(mount: str, mounted: dict[str, str]) -> Disk | str:
 
 
 def _read(path: str) -> str | None:
-    """A whole file of /proc or /sys; None when there is none or the kernel refuses."""
+    """Return the content of a file in /proc or /sys, or None if it is missing or unreadable."""
     try:
         fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     except OSError:
         return None
     try:
-        # A short read is not the end: the kernel returns a page at a time.
+        # Read until EOF, because the kernel returns only one page at a time.
         return b"".join(iter(partial(os.read, fd, _PAGE), b"")).decode("utf-8", "replace")
     except OSError:
         return None

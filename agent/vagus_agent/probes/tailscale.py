@@ -1,7 +1,7 @@
-"""What Tailscale says of itself and of our peers, by its LocalAPI: HTTP on a unix socket.
+"""Reads Tailscale's status for this node and its peers from the LocalAPI (HTTP on a Unix socket).
 
-These are hints (TRAPS 5-8): `Online` is the control connection, and an empty `CurAddr` means relayed *or idle*. Whether
-packets pass, the link probes tell.
+The values are only hints: `Online` describes the control connection, and an empty `CurAddr` means relayed *or idle*.
+Only the link probes show whether packets get through.
 """
 
 from __future__ import annotations
@@ -24,9 +24,9 @@ from vagus_agent.core.tailscale import Connection, Own, Services
 from vagus_agent.probes import http
 from vagus_protocol.messages import Relay, Tailscale, Transport
 
-# A tailnet of thousands of nodes answers with some MB.
+# Maximum response size in bytes. The status of a tailnet with thousands of nodes takes several MB.
 MAX_ANSWER: Final = 8 << 20
-# WireGuard drops a session 180 s after its handshake (Reject-After-Time): with an older one nothing passes.
+# WireGuard drops a session 180 s after its handshake (Reject-After-Time), so an older session carries no traffic.
 SESSION_S: Final = 180.0
 _WEB_CLIENT_PORT: Final = 5252
 _MAX_HEALTH: Final = 16
@@ -38,12 +38,12 @@ _PRIVATE: Final = tuple(
 
 
 class _Peer(Struct, rename="pascal"):
-    """PeerStatus of Tailscale's ipn/ipnstate, as far as we read it. Go writes an empty list as null."""
+    """The fields that we use from PeerStatus in Tailscale's ipn/ipnstate. Go encodes an empty list as null."""
 
     tailscale_ips: list[str] | None = msgspec.field(name="TailscaleIPs", default=None)
     allowed_ips: list[str] | None = msgspec.field(name="AllowedIPs", default=None)
     primary_routes: list[str] | None = None
-    # Of this node only: its own endpoints.
+    # The node's own endpoints. Tailscale sets this only for the local node.
     addrs: list[str] | None = None
     cur_addr: str = ""
     # The peer's home DERP region, whether in use or not.
@@ -65,7 +65,7 @@ class _Status(Struct, rename="pascal"):
 
 
 class _Prefs(Struct, rename="pascal"):
-    """Prefs of Tailscale's ipn."""
+    """The fields that we use from Prefs in Tailscale's ipn package."""
 
     route_all: bool
     advertise_routes: list[str] | None = None
@@ -75,7 +75,7 @@ class _Prefs(Struct, rename="pascal"):
 
 
 class _ServeConfig(Struct, rename="pascal"):
-    """ServeConfig of Tailscale's ipn. `foreground` has those of running `tailscale serve` commands."""
+    """ServeConfig from Tailscale's ipn package. `foreground` has the configs of running `tailscale serve` commands."""
 
     tcp: dict[int, msgspec.Raw] | None = msgspec.field(name="TCP", default=None)
     foreground: dict[str, _ServeConfig] | None = None
@@ -85,7 +85,7 @@ _decoder = msgspec.json.Decoder(_Status)
 
 
 class TailscaleProbe:
-    """`other_networks`: path → its networks, of every path but Tailscale's own."""
+    """Queries tailscaled. `other_networks` maps every path except Tailscale's to its networks."""
 
     def __init__(self, tailscale: config.Tailscale, other_networks: Mapping[str, Sequence[Network]]) -> None:
         self._config = tailscale
@@ -94,10 +94,9 @@ class TailscaleProbe:
     async def read(
         self, peers: Mapping[str, Sequence[Address]], blocked: Sequence[Network] = ()
     ) -> tuple[Tailscale, dict[str, Connection], dict[str, int]]:
-        """The backend; how it carries each of `peers` (name → service addresses) that it knows, and how many bytes so
-        far.
+        """Return Tailscale's state, how it reaches each known peer, and the bytes exchanged with each.
 
-        Never raises: `error` says what is wrong, and then there is nothing else.
+        `peers` maps names to service addresses. This never raises: on failure, the result holds only `error`.
         """
         path = self._config.socket
         try:
@@ -115,7 +114,7 @@ class TailscaleProbe:
 
 
 async def own(tailscale: config.Tailscale) -> Own | None:
-    """What it says of this node; None when it does not answer, or not so that we understand."""
+    """Return Tailscale's view of this node, or None if tailscaled does not answer or the answer cannot be parsed."""
     try:
         async with asyncio.timeout(tailscale.timeout_s):
             status = _decoder.decode(await _get(tailscale.socket, "status?peers=false"))
@@ -133,12 +132,12 @@ async def own(tailscale: config.Tailscale) -> Own | None:
 
 
 async def services(tailscale: config.Tailscale) -> Services | None:
-    """Return what tailscaled serves itself, or None if it does not answer."""
+    """Return the services that tailscaled provides itself, such as SSH, or None if it does not answer."""
     try:
         async with asyncio.timeout(tailscale.timeout_s):
             prefs = msgspec.json.decode(await _get(tailscale.socket, "prefs"), type=_Prefs)
             serve = None
-            # A build without `tailscale serve` has no such route.
+            # This API endpoint is missing if Tailscale was built without `tailscale serve`.
             with suppress(http.HttpError):
                 serve = msgspec.json.decode(await _get(tailscale.socket, "serve-config"), type=_ServeConfig | None)
     except (OSError, http.HttpError, msgspec.MsgspecError, ValueError, RecursionError):
@@ -166,11 +165,11 @@ def interpret(
     wall: float,
     blocked: Sequence[Network] = (),
 ) -> tuple[Tailscale, dict[str, Connection], dict[str, int]]:
-    """Tailscale's status in our words, how it carries each of `peers` that it knows, and how many bytes so far.
+    """Parse Tailscale's status into its state, how it reaches each known peer, and the bytes exchanged with each.
 
-    `wall` (seconds since 1970) is of the clock that tailscaled on this node uses too: it makes its dates durations.
-    `blocked`: networks that Tailscale is kept out of. An endpoint there is left over, and was never a direct path.
-    A malformed answer gives `error`, never an exception.
+    `wall` is this node's Unix time, which converts tailscaled's dates into durations. `blocked` lists the networks that
+    Tailscale is kept out of: an endpoint there is stale and does not count as a direct path. A malformed status sets
+    `error` instead of raising.
     """
     try:
         status = _decoder.decode(status_json)
@@ -184,7 +183,7 @@ def interpret(
     )
     connections: dict[str, Connection] = {}
     carried: dict[str, int] = {}
-    # A backend that does not run still lists peers, with what they were.
+    # A backend that is not running still lists its peers, but with stale data.
     if status.backend_state == "Running" and status.peer:
         routes, lans = _Routes(status.peer.values()), _lans(status.self or _Peer())
         for name, addresses in peers.items():
@@ -204,7 +203,7 @@ def _failed(error: str) -> tuple[Tailscale, dict[str, Connection], dict[str, int
 
 
 def _left(peer: _Peer, wall: float) -> float | None:
-    """Seconds until its key expires; None: it never does."""
+    """Return the seconds until the node's key expires, or None if it never expires."""
     expiry = _seconds(peer.key_expiry or "")
     return None if expiry is None else expiry - wall
 
@@ -214,7 +213,10 @@ def _networks(texts: Iterable[str] | None) -> tuple[Network, ...]:
 
 
 def _lans(itself: _Peer) -> list[Network]:
-    """Private ranges, and this node's own IPv6 subnets: neighbours may use their global addresses."""
+    """Return the networks that count as LAN: the private ranges and this node's own IPv6 subnets.
+
+    The subnets are included because neighbours may use their global IPv6 addresses.
+    """
     addresses = filter(None, map(_address, itself.addrs or ()))
     return [*_PRIVATE, *(ip_network((each.packed, 64), strict=False) for each in addresses if each.version == 6)]
 
@@ -229,7 +231,7 @@ def _connection(peer: _Peer, other_networks: Sequence[Network], lans: Sequence[N
     if peer.peer_relay:
         address = _address(peer.peer_relay.partition(":vni:")[0])
         return Connection(Relay.PEER_RELAY, Transport.RELAYED, f"peer relay {address or ''}"[:_TEXT].strip())
-    # `Active` is only that we send; a live session shows that the peer answered.
+    # `Active` only means that we are sending. A recent handshake shows that the peer answered.
     handshake = _seconds(peer.last_handshake)
     answered = handshake is not None and wall - handshake < SESSION_S
     if peer.active and answered:
@@ -238,7 +240,10 @@ def _connection(peer: _Peer, other_networks: Sequence[Network], lans: Sequence[N
 
 
 class _Routes:
-    """Which Tailscale peer an address goes to. Host routes are found as text: parsing thousands takes too long."""
+    """Finds the Tailscale peer that handles an address.
+
+    Host routes are compared as text, because parsing thousands of them takes too long.
+    """
 
     def __init__(self, peers: Iterable[_Peer]) -> None:
         self._hosts: dict[str, _Peer] = {}
@@ -249,7 +254,7 @@ class _Routes:
                 if length in ("", "128" if ":" in text else "32"):
                     self._hosts.setdefault(address, peer)
                 elif length != "0":
-                    # A /0 is an exit node's, and no claim to an address.
+                    # Skip /0 routes: they mark an exit node and do not identify the owner of an address.
                     with suppress(ValueError):
                         self._networks.append((ip_network(text, strict=False), peer))
         self._networks.sort(key=lambda route: -route[0].prefixlen)
@@ -263,7 +268,7 @@ class _Routes:
 
 
 def _address(endpoint: str) -> Address | None:
-    """The address of "192.0.2.1:41641" or "[2001:db8::1]:41641"."""
+    """Return the address of an endpoint such as "192.0.2.1:41641" or "[2001:db8::1]:41641", or None if invalid."""
     try:
         return ip_address(endpoint.rpartition(":")[0].strip("[]"))
     except ValueError:
@@ -271,7 +276,7 @@ def _address(endpoint: str) -> Address | None:
 
 
 def _seconds(date: str) -> float | None:
-    """Seconds since 1970 of an RFC 3339 date; None when it is none, or Go's zero time."""
+    """Convert an RFC 3339 date to Unix time. Return None if it is invalid or is Go's zero time."""
     try:
         when = datetime.fromisoformat(date)
     except ValueError:

@@ -1,6 +1,6 @@
-"""To which addresses this machine has connections now, by the kernel's socket tables (sock_diag(7), as `ss` asks it).
+"""Lists the addresses that this machine has connections to, using sock_diag(7) like `ss` does.
 
-What is only forwarded through this machine, pods' packets or a site's, has no socket here.
+Forwarded traffic, such as that of pods or a site's LAN, has no local socket and is not listed.
 """
 
 from __future__ import annotations
@@ -13,25 +13,26 @@ from typing import Final
 
 from vagus_agent.probes import proc_sockets
 
-# linux/netlink.h, linux/sock_diag.h, linux/inet_diag.h
+# Constants from linux/netlink.h, linux/sock_diag.h and linux/inet_diag.h.
 _NETLINK_SOCK_DIAG: Final = 4
 _SOCK_DIAG_BY_FAMILY: Final = 20
 _NLMSG_ERROR, _NLMSG_DONE = 2, 3
 _REQUEST_DUMP: Final = 0x301
 _HEADER: Final = struct.Struct("=IHHII")
-# family, protocol, extensions, states, and a socket's id, which a dump leaves empty
+# struct inet_diag_req_v2: family, protocol, extensions, states, and a socket ID that stays empty for a dump.
 _REQUEST: Final = struct.Struct("=BBBxI48x")
-# Of a UDP socket, "established" is one that was connected.
+# Socket state bits. A UDP socket counts as established once it is connected.
 _ESTABLISHED, _SYN_SENT = 1 << 1, 1 << 2
-# Not half-open ones: a peer's probe of a port is no traffic.
+# Half-open incoming connections are excluded, so that a peer's port probe does not count as traffic.
 _TALKING: Final = _ESTABLISHED | _SYN_SENT
-# The far address in a socket's message, behind four bytes and two ports and our own address.
+# Offset of the remote address in inet_diag_msg. It follows four status bytes, two ports and the local address.
 _FAR: Final = 24
-# idiag_timer. Under the others, idiag_retrans counts keepalives and window probes, which are no sign of loss.
+# The idiag_timer value for retransmission. With other timers, idiag_retrans counts keepalives and window probes, which
+# do not indicate loss.
 _RETRANSMIT_TIMER: Final = 1
 _FAMILIES: Final[dict[int, int]] = {socket.AF_INET: 4, socket.AF_INET6: 16}
 _MAPPED: Final = bytes(10) + b"\xff\xff"
-# The kernel lacks the protocol's sock_diag module, or sock_diag altogether.
+# These errors mean that the kernel lacks the protocol's sock_diag module, or lacks sock_diag altogether.
 _UNSUPPORTED: Final = (errno.ENOENT, errno.EINVAL, errno.EOPNOTSUPP, errno.EPROTONOSUPPORT, errno.EAFNOSUPPORT)
 
 # Protocols that sock_diag cannot list. They are never queried again, because the kernel starts modprobe for every such
@@ -40,29 +41,33 @@ _unsupported_protocols: set[int] = set()
 
 
 def flows() -> dict[str, int]:
-    """How many bytes each interface has carried, both ways. Raises OSError, ValueError, IndexError where /proc does not
-    tell."""
+    """Return the total bytes that each interface has received and sent.
+
+    Raises OSError, ValueError or IndexError if /proc/net/dev is unreadable or malformed.
+    """
     with open("/proc/net/dev", encoding="ascii", errors="replace") as file:
         lines = [line.partition(":") for line in file][2:]
-    # Behind the name eight figures of what was received, then of what was sent: bytes come first.
+    # Each line has eight receive counters followed by the transmit counters. Both groups start with bytes.
     return {name.strip(): int(counts.split()[0]) + int(counts.split()[8]) for name, _, counts in lines}
 
 
 def connected() -> dict[bytes, bool]:
-    """The packed addresses of all far ends, and whether TCP is retransmitting to each. Raises OSError where the kernel
-    cannot tell."""
+    """Map the packed remote address of each connection to whether TCP is retransmitting to that address.
+
+    Raises OSError if the kernel cannot list sockets.
+    """
     found: dict[bytes, bool] = {}
     for protocol in (socket.IPPROTO_TCP, socket.IPPROTO_UDP):
         for message in sockets(protocol, _TALKING):
             family, _, timer, timeouts = message[:4]
-            # A server that listens on IPv6 for both has its IPv4 connections there.
+            # A dual-stack server's IPv4 connections appear as IPv4-mapped IPv6 addresses.
             far = message[_FAR : _FAR + _FAMILIES[family]].removeprefix(_MAPPED)
             found[far] = found.get(far, False) or (timer == _RETRANSMIT_TIMER and timeouts > 0)
     return found
 
 
 def sockets(protocol: int, states: int) -> Iterator[bytes]:
-    """An inet_diag_msg for each socket whose state's bit is in `states`. Raises OSError."""
+    """Yield an inet_diag_msg for each socket whose state's bit is in `states`. Raises OSError."""
     if protocol not in _unsupported_protocols:
         try:
             yield from _query(protocol, states)
@@ -90,7 +95,7 @@ def _answers(kernel: socket.socket) -> Iterator[bytes]:
         while len(data) >= _HEADER.size:
             length, kind, _, _, _ = _HEADER.unpack_from(data)
             if kind in (_NLMSG_DONE, _NLMSG_ERROR):
-                # A dump reports a missing module in its final message.
+                # If a kernel module is missing, the error arrives in the dump's final message.
                 if code := -struct.unpack_from("=i", data, _HEADER.size)[0]:
                     raise OSError(code, "the kernel lists no sockets")
                 return

@@ -1,4 +1,4 @@
-"""The doctor's text for traffic that would not survive a move."""
+"""Builds the `vagus-agent doctor` messages about traffic that would not survive a move."""
 
 from __future__ import annotations
 
@@ -10,7 +10,8 @@ from vagus_agent.core.obstacles import Obstacle
 from vagus_protocol.messages import FirewallRule, Unprotected
 from vagus_protocol.messages import UnprotectedCode as Code
 
-# These stop traffic that the user has asked vagus to move. The others are notes.
+# These findings count as problems, because they stop traffic that the user has asked vagus to move. All other findings
+# are only notes.
 PROBLEMS: Final = (Code.FORWARDING_BLOCKED, Code.FORWARDING_OFF)
 
 

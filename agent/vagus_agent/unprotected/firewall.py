@@ -25,18 +25,18 @@ from vagus_protocol.messages import MAX_UNPROTECTED_ITEMS, FirewallRule, Unprote
 
 
 class Context(NamedTuple):
-    """What the running agent knows, beside the kernel's state."""
+    """The inputs of the firewall check that come from the running agent rather than from the kernel."""
 
     config: Config
     pod_networks: tuple[Network, ...] = ()
-    # Peer -> the prefixes that it routes to this node.
+    # For each peer, the prefixes that it routes to this node.
     prefixes: Mapping[str, Sequence[Network]] = {}
-    # Tailscale translates the connections that it forwards into a LAN.
+    # True if Tailscale applies source NAT to the connections that it forwards into a LAN.
     tailscale_snat: bool = False
 
 
 class FirewallCheck:
-    """Reads the rules again only after they have changed, because a Kubernetes node has very many."""
+    """Runs the firewall checks. Rules are reread only after a change, because a Kubernetes node has thousands."""
 
     def __init__(self) -> None:
         # Why the SNAT table could not be written, or "".
@@ -80,7 +80,7 @@ class FirewallCheck:
             ip_network(each.source)
             for version, rules in self._rulesets.items()
             for each, redirected in snat.translated_connections(version)
-            # kube-proxy masquerades connections to services. Those are among the pod network's risks.
+            # kube-proxy masquerades connections to Services. Skip them here; they count among the pod network's risks.
             if not (redirected and context.pod_networks) and self._is_unexplained(each, context, networks, rules)
         )
         return _finding(UnprotectedCode.TRANSLATED, sources)
@@ -104,7 +104,7 @@ class FirewallCheck:
         result = trace(
             rules.source_nat, Packet((int(source),) * 2, (int(target),) * 2, source.version, interface, primary)
         )
-        # SNAT to the service address is the same on every path.
+        # SNAT to the service address is harmless, because it gives the same source address on every path.
         is_snat = any(each.action is Action.SNAT for each in (result.verdict, *result.exceptions))
         return not (is_snat and translated in config.addresses)
 
@@ -180,7 +180,7 @@ def _translates_into(rules: Ruleset, flow: Flow, path: Interface) -> bool:
 
 
 def _manager(rulesets: Mapping[int, Ruleset], rule: Verdict) -> str:
-    """Return the tool with which the rule is changed."""
+    """Return the name of the tool that manages the rule: firewalld, ufw, iptables or nftables."""
     hooks = [hook for rules in rulesets.values() for hook in rules.forward if hook.table == rule.table]
     if rule.table == "inet firewalld":
         return "firewalld"

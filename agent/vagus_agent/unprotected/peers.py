@@ -1,7 +1,7 @@
 """Decides when to ask a peer about its traffic, and remembers the queries and the answers.
 
-A node's prefixes are configured on its peers, so it learns them from their queries. In return it names the ports that
-end inside its tailscaled, because only the client's kernel has sockets for such connections.
+A node's prefixes are configured on its peers, so the node learns them from the peers' queries. Its answer lists the
+ports that its tailscaled serves, because only the client's kernel has sockets for connections to those ports.
 """
 
 from __future__ import annotations
@@ -19,15 +19,15 @@ from vagus_protocol.ports import MAX_PREFIXES, TrafficAnswer, TrafficQuery
 
 # Seconds between queries. A peer that restarts forgets its prefixes, so those are repeated more often.
 _REPEAT_PREFIXES_S, _REPEAT_PORTS_S = 60.0, 300.0
-# An unanswered query is sent this many times in a row. Release 0.3 never answers.
+# An unanswered query is sent at most this many times in a row. Agents of release 0.3 never answer.
 _ATTEMPTS: Final = 3
-# Prefixes are forgotten after this many seconds without a query, so that they outlast a dead link.
+# Prefixes are forgotten after this many seconds without a query. The delay is long enough to outlast a dead link.
 _FORGET_S: Final = 3600.0
 
 
 @dataclass(slots=True)
 class PeerExchange:
-    """The state of the exchange with one peer."""
+    """The state of the traffic queries exchanged with one peer."""
 
     # The last query: its prefixes, the ports that were in use, and when it was sent.
     _prefixes: tuple[Network, ...] = ()
@@ -35,12 +35,12 @@ class PeerExchange:
     _asked_at: float = -inf
     _unanswered: int = 0
     _answer: TrafficAnswer | None = None
-    # What the peer's last query named, and when it came.
+    # The prefixes in the peer's last query, and when that query arrived.
     _own_prefixes: tuple[Network, ...] = ()
     _queried_at: float = -inf
 
     def next_query(self, prefixes: Sequence[Network], ports: frozenset[int], now: float) -> TrafficQuery | None:
-        """Return the query that is due. `prefixes` lie behind the peer, and `ports` are in use on it."""
+        """Return the query to send now, or None. `prefixes` lie behind the peer, and `ports` are in use on it."""
         changed = tuple(prefixes) != self._prefixes or not ports <= self._ports
         interval = _REPEAT_PREFIXES_S if prefixes else _REPEAT_PORTS_S if ports else inf
         expired = interval < inf and now - self._asked_at >= interval

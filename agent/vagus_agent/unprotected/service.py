@@ -1,4 +1,4 @@
-"""Runs the checks for unprotected traffic in the agent. No move ever waits for them."""
+"""Runs the checks for unprotected traffic in the background. Path changes never wait for these checks."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from vagus_runtime import threads
 log = logging.getLogger("vagus")
 
 _CHECK_EVERY_S: Final = 5.0
-# Asking tailscaled and listing connections cost more, and their results rarely change.
+# Seconds between the expensive checks (querying tailscaled, listing connections), whose results rarely change.
 _SLOW_CHECK_EVERY_S: Final = 30.0
 
 
@@ -43,7 +43,7 @@ class UnprotectedTraffic:
         send: Callable[[str, bytes], None],
         on_error: Callable[[str], object],
     ) -> None:
-        """`reachable()` returns the peers whose path in use works. `send(peer, message)` sends over that path."""
+        """`reachable()` returns the peers whose current path works. `send(peer, message)` sends over that path."""
         self._config = config
         self._pod_networks = pod_networks
         self._open_connections = open_connections
@@ -52,7 +52,7 @@ class UnprotectedTraffic:
         self._on_error = on_error
         self._firewall = FirewallCheck()
         self._exchanges: defaultdict[str, PeerExchange] = defaultdict(PeerExchange)
-        # The last answer is kept while tailscaled is down, which is when it matters most.
+        # tailscaled's last answer. It is kept while tailscaled is down, which is when it matters most.
         self._services = Services()
         self._from_firewall: list[Unprotected] | None = None
         self._from_slow_check: list[Unprotected] = []

@@ -1,6 +1,6 @@
 """Finds the TCP ports that tailscaled serves itself, and whether the node has another way to log in.
 
-tailscaled takes these packets before they reach the kernel. No socket exists for such a connection, so the kernel
+tailscaled handles these packets before they reach the kernel. No socket exists for such a connection, so the kernel
 resets it when its packets arrive over the backup.
 """
 

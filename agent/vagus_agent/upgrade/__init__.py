@@ -1,8 +1,9 @@
-"""`vagus-agent upgrade` and `rollback`. They run as root, and never in the agent's own process.
+"""Implements `vagus-agent upgrade` and `rollback`, which run as root and never in the agent's own process.
 
-source.py asks the controller, installation.py runs install-release, remote.py follows the controller's orders.
+source.py talks to the controller, installation.py runs install-release, and remote.py carries out the controller's
+orders.
 """
 
 
 class UpgradeError(Exception):
-    """What failed, and what to do."""
+    """An upgrade or rollback failed. The message gives the cause and the fix."""

@@ -1,4 +1,4 @@
-"""The command lines: `vagus-agent upgrade` and `vagus-agent rollback`."""
+"""The `vagus-agent upgrade` and `vagus-agent rollback` commands."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _DROP_IN: Final = _UNIT.with_name(f"{_UNIT.name}.d") / "controller.conf"
 
 
 def run(options: argparse.Namespace) -> int:
-    """Raises ConfigError."""
+    """Run the command and return its exit status. Raises ConfigError."""
     try:
         _run(options)
     except UpgradeError as error:

@@ -1,7 +1,8 @@
-"""The releases in /opt/vagus: downloads one, and lets install-release switch, renew units and restart.
+"""Manages the releases in /opt/vagus.
 
-`download` keeps what was downloaded until it is installed, so an interrupted download continues. `trial` names a
-release that is active but not confirmed yet.
+This module downloads a release. install-release then activates it, updates the systemd units and restarts them. The
+`download` directory keeps files until they are installed, so an interrupted download can resume. The `trial` symlink
+points to a release that is active but not yet confirmed.
 """
 
 from __future__ import annotations
@@ -46,13 +47,13 @@ class Installation:
         return self._trial.is_symlink() and self._trial.readlink().name == self.active
 
     def keep(self) -> None:
-        """Ends a trial."""
+        """Confirm the active release by removing the `trial` marker."""
         if self._trial.is_symlink():
             self._trial.unlink(missing_ok=True)
             os.sync()
 
     def upgrade(self, source: Source, offer: Answer, *, trial: bool = False) -> None:
-        """To the offered release. Raises UpgradeError and OSError."""
+        """Download and install the offered release. Raises UpgradeError and OSError."""
         if not offer.digest:
             raise UpgradeError("the controller offers no release: see docs/maintenance.md#upgrade")
         if is_older(offer.version, self.active):
@@ -65,7 +66,7 @@ class Installation:
             if not trial or offer.version != self.active:
                 self.keep()
             if trial and offer.version != self.active:
-                # install-release syncs the disk before it switches.
+                # No sync is needed here, because install-release syncs the disk before it switches releases.
                 self._trial.symlink_to(f"releases/{offer.version}")
             self._install(folder / "install-release", "--release", folder, "--digest", offer.digest, "--upgrade")
             shutil.rmtree(folder.parent)
@@ -92,7 +93,7 @@ class Installation:
             if hashlib.sha256(file.read_bytes()).hexdigest() != sums.get(str(file.relative_to(folder))):
                 file.unlink()
         missing = ["install-release", "release.json"]
-        # These two, the locks, the wheels.
+        # Download in three rounds: the two files above, then the lock files, then the wheels.
         for _ in range(3):
             for number, name in enumerate(missing, 1):
                 if name.endswith(".whl") and number % 10 == 0:
@@ -104,8 +105,10 @@ class Installation:
         return folder
 
     def _install(self, program: Path, *arguments: str | Path) -> dict[str, Any]:
-        """Passes on its progress; its answer. By the Python that the active release was made from, which is no
-        environment."""
+        """Run install-release, relay its progress messages, and return its JSON result.
+
+        It runs under the system Python that the active release was built from, outside any virtual environment.
+        """
         command = [_system_python(self._root), "-I", program, "--root", self._root, *arguments]
         with subprocess.Popen(
             command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
@@ -140,6 +143,9 @@ class Installation:
 
 
 def _system_python(root: Path) -> Path:
-    """The link that leads out of the environment, unresolved: /usr/bin/python3 follows an upgrade of the system."""
+    """Return the system Python that the active virtual environment links to.
+
+    The path is not resolved further, so that /usr/bin/python3 stays valid after an OS upgrade.
+    """
     links = (each.readlink() for each in sorted((root / "current/bin").glob("python*")) if each.is_symlink())
     return next((each for each in links if each.is_absolute()), Path("/usr/bin/python3"))

@@ -1,7 +1,7 @@
-"""vagus-upgrade.service: asks the controller for orders, on a node whose owner has allowed that.
+"""Implements vagus-upgrade.service, which polls the controller for upgrade orders if the node's owner allows that.
 
-An ordered release is on trial until a second order keeps it. Without any order for TRIAL_S the node rolls back by
-itself, so a release that cuts the node off, or a rollout that was interrupted, needs nobody.
+A newly installed release stays on trial until a second order confirms it. If no order arrives for `TRIAL_S`, the node
+rolls back by itself. A release that disconnects the node, or an interrupted rollout, therefore needs no operator.
 """
 
 from __future__ import annotations
@@ -26,14 +26,21 @@ _EXPIRED: Final = Order(id="expired", action="rollback")
 
 
 def due(order: Order | None, done: str, *, on_trial: bool, silent_s: float) -> Order | None:
-    """What to carry out now. `done`: the id of the last one; `silent_s`: since an order was seen or finished."""
+    """Return the order to carry out now, or None.
+
+    `done` is the ID of the last finished order. `silent_s` is the number of seconds since an order was last seen or
+    finished.
+    """
     if order is not None:
         return order if order.id != done else None
     return _EXPIRED if on_trial and silent_s >= TRIAL_S else None
 
 
 class Follower:
-    """`connect` reads the settings anew: keys and brokers may have changed."""
+    """Polls the controller and carries out its orders.
+
+    `connect` must reload the settings, because keys and brokers may have changed.
+    """
 
     def __init__(
         self, connect: Callable[[], Source], node: Installation, log: Callable[[str], None], now: float
@@ -49,13 +56,15 @@ class Follower:
         self._ordered_at = now
 
     def run(self) -> None:
-        """Until another release is active and nothing is pending; systemd then starts that release's follower. So the
-        release that works is the one that supervises a trial."""
+        """Poll until another release is active and nothing is pending. systemd then restarts us from that release.
+
+        This way, a trial is always supervised by the release that is known to work.
+        """
         while (busy := self.turn(time.monotonic())) or self._node.active == __version__:
             time.sleep(_BUSY_S if busy else _IDLE_S)
 
     def turn(self, now: float) -> bool:
-        """Whether an order or a trial is pending."""
+        """Poll once and start any order that is due. Return whether an order or a trial is pending."""
         if self._work is not None and self._work[1].done():
             self._done, self._error, self._step = self._work[0].id, self._work[1].result(), ""
             self._work, self._ordered_at = None, now
@@ -65,7 +74,7 @@ class Follower:
             self._ordered_at = now
         on_trial = self._node.on_trial
         if self._work is None and not on_trial:
-            # Of a release that never became active, or that somebody has rolled back.
+            # Remove a stale trial marker, left by a release that never became active or was rolled back by hand.
             self._node.keep()
         if self._work is None and (todo := due(order, self._done, on_trial=on_trial, silent_s=now - self._ordered_at)):
             self._log("The release was not confirmed: rolling back" if todo is _EXPIRED else f"Ordered: {todo.action}")
@@ -94,7 +103,7 @@ class Follower:
         return answer
 
     def _carry_out(self, order: Order, source: Source | None, answer: Answer | None) -> str:
-        """Why it failed; "" when it did not."""
+        """Carry out an order. Return an error message, or "" on success."""
         try:
             if order.action == "upgrade":
                 assert source is not None

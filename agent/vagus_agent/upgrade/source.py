@@ -1,4 +1,4 @@
-"""The controller as a source of releases and orders. Nothing from it counts unless the node's key has signed it."""
+"""Fetches releases and upgrade orders from the controller. Only answers signed with the node's key are trusted."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _MAX_FILE: Final = 1 << 28
 
 
 def address_of(text: str) -> tuple[str, int]:
-    """Of HOST or HOST:PORT. Raises UpgradeError."""
+    """Parse HOST or HOST:PORT. Raises UpgradeError."""
     try:
         url = urlsplit(f"//{text}")
         if url.hostname and url.netloc == text and all(each.isalnum() or each in ".-_:[]" for each in text):
@@ -37,7 +37,10 @@ def address_of(text: str) -> tuple[str, int]:
 
 
 class Source:
-    """`controller`: its HOST[:PORT]; left out, the brokers' hosts are tried. Raises ConfigError and UpgradeError."""
+    """A client for the controller's upgrade API.
+
+    `controller` is HOST[:PORT]. If it is empty, the brokers' hosts are tried. Raises ConfigError and UpgradeError.
+    """
 
     def __init__(self, settings: Path, controller: str = "") -> None:
         config = load(settings)
@@ -48,7 +51,8 @@ class Source:
             self._tls = tls.context(config.mqtt.ca_file)
         except Unusable as error:
             raise UpgradeError(f"mqtt.ca_file: {error}") from None
-        # The certificate has only the public name, and a node may come through the backup. The signature identifies.
+        # The certificate has only the public name, but a node may connect over the backup. The signature on each answer
+        # authenticates the controller instead.
         self._tls.check_hostname = False
 
     def ask(self, state: State | None = None) -> Answer:
@@ -73,7 +77,7 @@ class Source:
         return answer
 
     def fetch(self, name: str, sha256: str) -> bytes:
-        """A file of the release, from the controller that answered last."""
+        """Download a release file from the controller that answered last, and verify its checksum."""
         path = f"/{upgrades.download_token(self._key)}/{quote(name)}"
         content = self._request(self._addresses[0], path, None, _MAX_FILE)
         if hashlib.sha256(content).hexdigest() != sha256:

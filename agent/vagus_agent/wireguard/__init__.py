@@ -1,5 +1,6 @@
-"""WireGuard: the interface, its peers, their endpoints, and the relay (docs/networks.md).
+"""Manages WireGuard: the interface, its peers, their endpoints, and the relay. See docs/networks.md.
 
-Pure: `peers` (who), `endpoints` (kinds of addresses), `mesh` (which endpoint each peer gets).
-Edges: `device`, `interface`, `relay`, `sockets`, `netlink`. `service` connects them in the running agent.
+`peers` decides which peers to configure, `endpoints` classifies addresses, and `mesh` chooses each peer's endpoint.
+These three do no I/O; `device`, `interface`, `relay`, `sockets` and `netlink` do. `service` connects them in the
+running agent.
 """

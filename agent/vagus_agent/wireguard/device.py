@@ -1,5 +1,7 @@
-"""Reads and changes a WireGuard interface: wireguard-go's by its socket, the kernel's by netlink. Every call blocks for
-a moment, and raises OSError."""
+"""Reads and configures a WireGuard interface, through wireguard-go's socket or the kernel's netlink API.
+
+Every call blocks briefly and may raise OSError.
+"""
 
 from __future__ import annotations
 
@@ -21,13 +23,16 @@ from vagus_agent.wireguard.peers import Change, PeerState
 from vagus_protocol.discovery import Endpoint
 
 _TIMEOUT_S: Final = 5.0
-# The kernel has no WireGuard, the interface is not there, or is of another kind.
+# These errors mean that the kernel has no WireGuard, or that the interface is missing or of another type.
 _NOT_WIREGUARD: Final = (errno.ENOENT, errno.ENODEV, errno.EOPNOTSUPP)
 _FAMILIES: Final = {4: socket.AF_INET, 6: socket.AF_INET6}
 
 
 class Device(NamedTuple):
-    """`key`: its public key; `mark`: of its own packets; `peers`: by public key."""
+    """The state of a WireGuard interface.
+
+    `key` is its public key, `mark` is the fwmark of its own packets, and `peers` is keyed by public key.
+    """
 
     key: str
     port: int
@@ -36,7 +41,7 @@ class Device(NamedTuple):
 
 
 def read(interface: str, timeout_s: float = _TIMEOUT_S) -> Device | None:
-    """None: there is no such interface, or it is not WireGuard's."""
+    """Return the interface's state, or None if it does not exist or is not a WireGuard interface."""
     try:
         if (answer := _uapi(interface, ["get=1"], timeout_s)) is not None:
             return parse_uapi(answer)
@@ -50,7 +55,7 @@ def read(interface: str, timeout_s: float = _TIMEOUT_S) -> Device | None:
 
 
 def private_key(interface: str) -> str:
-    """Empty if it has none."""
+    """Return the interface's private key in base64, or "" if it has none."""
     if (answer := _uapi(interface, ["get=1"])) is not None:
         key = bytes.fromhex(answer.partition("private_key=")[2][:64])
     else:
@@ -59,7 +64,7 @@ def private_key(interface: str) -> str:
 
 
 def configure(interface: str, private: str, port: int, mark: int) -> None:
-    """Its peers stay."""
+    """Set the interface's private key, listen port and fwmark. Its peers are not changed."""
     key = b64decode(private)
     if _uapi(interface, ["set=1", f"private_key={key.hex()}", f"listen_port={port}", f"fwmark={mark}"]) is None:
         _kernel(
@@ -72,7 +77,7 @@ def apply(interface: str, change: Change) -> None:
         _kernel(interface, _SET, netlink.ACK, nested(_PEERS, nested(0, *kernel_change(change))))
 
 
-# --- the kernel: linux/wireguard.h -----------------------------------------------------------------------------------
+# --- kernel WireGuard (linux/wireguard.h) ----------------------------------------------------------------------------
 
 _CONTROL, _GET_FAMILY, _FAMILY_ID, _FAMILY_NAME = 0x10, 3, 1, 2
 _GET, _SET = 0, 1
@@ -80,12 +85,15 @@ _IFNAME, _PRIVATE, _PUBLIC, _PORT, _MARK, _PEERS = 2, 3, 4, 6, 7, 8
 _KEY, _FLAGS, _ENDPOINT, _KEEPALIVE, _HANDSHAKE, _RX, _TX, _ALLOWED = 1, 3, 4, 5, 6, 7, 8, 9
 _REMOVE, _REPLACE_ALLOWED, _UPDATE_ONLY = 1, 2, 4
 _FAMILY, _ADDRESS, _MASK = 1, 2, 3
-# linux/rtnetlink.h, if_link.h
+# Constants from linux/rtnetlink.h and if_link.h.
 _GET_LINK, _LINK_HEAD_BYTES, _LINK_NAME, _LINK_INFO, _LINK_KIND = 18, 16, 3, 18, 1
 
 
 def _is_kernel_wireguard(interface: str) -> bool:
-    """Check the interface's kind. A kernel without WireGuard runs modprobe for each lookup of its netlink family."""
+    """Return whether this is a kernel WireGuard interface.
+
+    Check this first, because a kernel without WireGuard runs modprobe for each lookup of the netlink family.
+    """
     request = netlink.message(_GET_LINK, netlink.ACK, bytes(_LINK_HEAD_BYTES), attribute(_LINK_NAME, interface))
     [reply] = netlink.request(netlink.ROUTE, request)
     info = dict(attributes(reply[_LINK_HEAD_BYTES:])).get(_LINK_INFO, b"")
@@ -93,7 +101,7 @@ def _is_kernel_wireguard(interface: str) -> bool:
 
 
 def _kernel(interface: str, command: int, flags: int, *parts: bytes) -> list[bytes]:
-    """The attributes of each reply."""
+    """Send a WireGuard netlink request and return the attribute bytes of each reply."""
 
     def ask(family: int, command: int, flags: int, *parts: bytes) -> list[bytes]:
         message = netlink.message(family, flags, bytes([command, 1, 0, 0]), *parts)
@@ -112,7 +120,7 @@ def parse_kernel(messages: Iterable[bytes]) -> Device:
             its = dict(attributes(peer))
             key, allowed = b64encode(its[_KEY]).decode(), _kernel_networks(its.get(_ALLOWED, b""))
             if key in peers:
-                # A peer with many networks goes on in the next message.
+                # A peer with many allowed IPs is split across several messages.
                 peers[key] = peers[key]._replace(allowed=peers[key].allowed | allowed)
             else:
                 endpoint = _kernel_endpoint(its[_ENDPOINT]) if _ENDPOINT in its else None
@@ -162,7 +170,7 @@ def _int(found: dict[int, bytes], kind: int) -> int:
 
 
 def _uapi(interface: str, lines: Iterable[str], timeout_s: float = _TIMEOUT_S) -> str | None:
-    """None: no wireguard-go serves this interface."""
+    """Send a request to wireguard-go and return its answer, or None if wireguard-go does not serve this interface."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as control:
         control.settimeout(timeout_s)
         try:
@@ -218,7 +226,7 @@ def _uapi_networks(*lines: str) -> frozenset[Network]:
 
 @lru_cache(maxsize=256)
 def parse_endpoint(text: str) -> Endpoint:
-    """Of "192.0.2.1:5" or "[fe80::1%eth0]:5". Raises ValueError."""
+    """Parse an endpoint such as "192.0.2.1:5" or "[fe80::1%eth0]:5". Raises ValueError."""
     host, _, port = text.rpartition(":")
     if not 0 <= int(port) <= 0xFFFF:
         raise ValueError(f"{port} is not a port")
@@ -227,12 +235,16 @@ def parse_endpoint(text: str) -> Endpoint:
 
 @lru_cache(maxsize=8)
 def public_key(private: bytes) -> str:
-    """wireguard-go reports only its private key. Python has OpenSSL loaded, but does not offer its X25519."""
+    """Derive the public key, because wireguard-go reports only the private key.
+
+    Python loads OpenSSL but does not expose X25519, so this calls OpenSSL through ctypes.
+    """
     import _hashlib
     from ctypes import CDLL, byref, c_size_t, c_void_p, create_string_buffer
 
     x25519 = 1034
-    # Symbols are also looked up in what a module links to. A Python that has it built in needs the system's.
+    # Loading `_hashlib` also exposes the OpenSSL that it links to. If `_hashlib` is built into Python, use the system's
+    # libcrypto.
     openssl = CDLL(getattr(_hashlib, "__file__", "libcrypto.so.3"))
     if not hasattr(openssl, "EVP_PKEY_new_raw_private_key"):
         openssl = CDLL("libcrypto.so.3")

@@ -1,7 +1,8 @@
-"""What an endpoint's address says: how good it is, whether it may be used, and which relay it leads through.
+"""Classifies endpoint addresses: how good each is, whether it may be used, and which relay it leads through.
 
 A relay mirrors the tunnel's IPv4 network into an *alias* network inside the reserved 240.0.0.0/4. A packet to a
-member's alias is routed into the tunnel to the relay, which passes it on from the sender's alias (`relay.py`).
+member's alias is routed through the tunnel to the relay, which forwards it with the sender's alias as the source
+(`relay.py`).
 """
 
 from __future__ import annotations
@@ -17,18 +18,19 @@ from vagus_protocol.messages import Transport
 Interface = IPv4Interface | IPv6Interface
 
 _ALIASES: Final = IPv4Network("240.0.0.0/4")
-# One /16 for each relay, up to 254.255.0.0.
+# The number of alias networks. Each relay gets one /16, from 240.0.0.0 up to 254.255.0.0.
 _ALIAS_NETWORKS: Final = 15 * 256
 _PRIVATE: Final = tuple(map(ip_network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "fc00::/7")))
-# Interfaces of overlays and pod networks: what leaves by one depends on the network that the backup has to replace.
+# Name prefixes of overlay and pod network interfaces. Traffic through them depends on the network that the backup has
+# to replace.
 _OVERLAID: Final = ("tailscale", "cni", "flannel", "cali", "cilium", "kube-", "tunl", "vxlan.", "weave")
-# Interfaces whose addresses no neighbour on the LAN can reach.
+# Name prefixes of interfaces whose addresses cannot be reached from the LAN.
 _INTERNAL: Final = ("lo", "docker", "podman", "virbr", "lxcbr", "lxdbr", "wg", "tun", "zt", "nebula")
 _MAX_LOCAL: Final = 4
 
 
 class Rank(IntEnum):
-    """Lower is better."""
+    """The quality of an endpoint. Lower values are preferred."""
 
     LAN = 0
     IPV6 = 1
@@ -53,7 +55,7 @@ class Aliases(NamedTuple):
 
 
 def aliases(relay: IPv4Address) -> Aliases:
-    """A function of the relay's tunnel address alone, so that all nodes and all releases agree on it."""
+    """Return a relay's alias mapping. It depends only on the tunnel address, so all nodes and releases agree on it."""
     base = int(_ALIASES.network_address) + (int(relay) % _ALIAS_NETWORKS << 16)
     return Aliases(IPv4Network((relay, 16), strict=False), IPv4Network((base, 16)))
 
@@ -81,7 +83,7 @@ def rank(address: Address, local: Iterable[Interface]) -> Rank:
 
 
 def forbidden(config: Config, path: Path) -> tuple[Network, ...]:
-    """Where no endpoint may be: the tunnel would run through the overlay, or through itself."""
+    """Return the networks where no endpoint may be, because the tunnel would run through the overlay or itself."""
     overlay = config.tailscale.path if config.tailscale is not None else config.paths[0].name
     return (
         *(network for each in config.paths if each.name in (overlay, path.name) for network in each.networks),
@@ -92,7 +94,7 @@ def forbidden(config: Config, path: Path) -> tuple[Network, ...]:
 
 
 def is_usable(address: Address, forbidden: Iterable[Network]) -> bool:
-    """Whether a peer may be reached there directly."""
+    """Return whether `address` may be used as a peer's direct endpoint."""
     if address.version == 6 and (address.ipv4_mapped is not None or address.scope_id is not None):
         return False
     special = address.is_unspecified or address.is_loopback or address.is_multicast or address.is_link_local
@@ -100,13 +102,16 @@ def is_usable(address: Address, forbidden: Iterable[Network]) -> bool:
 
 
 def overlaid(path: Path, interfaces: Iterable[tuple[str, Interface]]) -> frozenset[Address]:
-    """Source addresses that show a route into an overlay, a pod network or the tunnel itself."""
+    """Return the source addresses that indicate a route into an overlay, a pod network or the tunnel itself."""
     return frozenset(own.ip for device, own in interfaces if device == path.interface or device.startswith(_OVERLAID))
 
 
 def local(config: Config, path: Path, interfaces: Iterable[tuple[str, Interface]], version: int) -> list[Interface]:
-    """This machine's addresses that peers may try. None for a metered tunnel or one of several: each is meant to stay
-    on its own uplink."""
+    """Return the local addresses that peers may try as endpoints.
+
+    The list is empty if the tunnel is metered or is one of several, because each such tunnel must stay on its own
+    uplink.
+    """
     if path.metered or sum(each.tunnel is not None or each.endpoint != "" for each in config.paths) > 1:
         return []
     paths, networks = {each.interface for each in config.paths}, forbidden(config, path)

@@ -1,5 +1,8 @@
-"""`vagus-agent tunnel up|down`: the WireGuard interfaces of the paths that have a table `tunnel`. Root runs it before
-the agent starts; the interface stays when the agent ends. The agent repairs it with the same steps."""
+"""Implements `vagus-agent tunnel up|down` for the paths that have a `tunnel` table in the settings.
+
+Root creates the WireGuard interfaces before the agent starts, and they remain after it stops. The agent uses the same
+steps to repair them.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +30,7 @@ _START_S: Final = 5.0
 
 
 def run(config: Config, action: str, say: Callable[[str], None]) -> None:
-    """Raises ConfigError, and OSError in words."""
+    """Run `tunnel up` or `tunnel down`. Raises ConfigError, or OSError with a readable message."""
     if action == "up":
         _up(config, say)
     else:
@@ -35,7 +38,7 @@ def run(config: Config, action: str, say: Callable[[str], None]) -> None:
 
 
 def _up(config: Config, say: Callable[[str], None]) -> None:
-    """Make what is missing; what is there is changed to what the settings say. Raises ConfigError and OSError."""
+    """Create missing interfaces and update existing ones to match the settings. Raises ConfigError and OSError."""
     for path, tunnel in _tunnels(config):
         with locked(path.interface):
             configure(path.interface, read_key(tunnel), tunnel.port, config.steering.mark)
@@ -48,7 +51,7 @@ def _up(config: Config, say: Callable[[str], None]) -> None:
 
 
 def _down(config: Config, say: Callable[[str], None]) -> None:
-    """Remove the interfaces, the rules and the relay. Removing what is already gone is no error."""
+    """Remove the interfaces, their keep-out rules and the relay. Anything that is already gone is ignored."""
     for path, tunnel in _tunnels(config):
         with locked(path.interface):
             for address in _addresses(path, tunnel):
@@ -61,7 +64,10 @@ def _down(config: Config, say: Callable[[str], None]) -> None:
 
 @contextmanager
 def locked(interface: str) -> Iterator[None]:
-    """Keeps the agent from repairing half a `tunnel down`. Any user can hold the name, so the wait is bounded."""
+    """Lock the interface, so that the agent does not repair it in the middle of a `tunnel down`.
+
+    The lock is an abstract socket name that any user could hold, so we continue without it after `_LOCK_S`.
+    """
     with socket.socket(socket.AF_UNIX) as lock:
         deadline = monotonic() + _LOCK_S
         while monotonic() < deadline:
@@ -73,7 +79,7 @@ def locked(interface: str) -> Iterator[None]:
 
 
 def was_deleted(path: Path, tunnel: Tunnel) -> bool:
-    """Whether the interface is gone, and not by `tunnel down`, which also removes its rules."""
+    """Return whether something other than `tunnel down` deleted the interface, leaving its keep-out rules behind."""
     return host.link(path.interface) is None and any(host.has_keep_out(a.network) for a in _addresses(path, tunnel))
 
 
@@ -85,14 +91,14 @@ def read_key(tunnel: Tunnel) -> str:
 
 
 def configure(interface: str, key: str, port: int, mark: int) -> None:
-    """Makes the interface if it is missing."""
+    """Set the interface's key, port and mark, creating the interface if it is missing."""
     if host.link(interface) is None:
         _make(interface)
     device.configure(interface, key, port, mark)
 
 
 def repairs(path: Path, tunnel: Tunnel) -> Iterator[Repair]:
-    """What an existing interface lacks, in the order to apply it."""
+    """Yield the repairs that an existing interface needs, in the order in which to apply them."""
     name = path.interface
     if (link := host.link(name)) is None:
         return
@@ -100,7 +106,8 @@ def repairs(path: Path, tunnel: Tunnel) -> Iterator[Repair]:
         yield Repair(f"MTU {tunnel.mtu} of {name}", partial(host.set_mtu, link.number, tunnel.mtu))
     present = host.addresses(link.number)
     for address in _addresses(path, tunnel):
-        # Before the address, which Tailscale would use at once: both networks would then fail together.
+        # Add the keep-out rule before the address. Otherwise Tailscale would start using the tunnel, and both networks
+        # would fail together.
         if not host.has_keep_out(address.network):
             yield Repair(f"rule {KEEP_OUT_PRIORITY} to {address.network}", partial(host.add_keep_out, address.network))
         # IPv6 cannot have one address with two prefix lengths.
@@ -124,7 +131,7 @@ def _addresses(path: Path, tunnel: Tunnel) -> Iterator[host.Assigned]:
 
 
 def _make(interface: str) -> None:
-    """The kernel's, or wireguard-go's where the kernel has none, as in many containers."""
+    """Create a kernel WireGuard interface, or start wireguard-go if the kernel lacks it, as in many containers."""
     try:
         host.add_link(interface, "wireguard")
         return
@@ -133,7 +140,7 @@ def _make(interface: str) -> None:
             raise OSError(error.errno, f"{interface}: {error.strerror}") from None
     if not File("/dev/net/tun").exists():
         raise OSError(errno.ENODEV, "this kernel has no WireGuard, and wireguard-go needs /dev/net/tun")
-    # It goes on in the background, and would hold our pipes open.
+    # Discard wireguard-go's output, because it keeps running in the background and would hold our pipes open.
     program, quiet = "wireguard-go", subprocess.DEVNULL
     try:
         failed = subprocess.call([program, interface], stdin=quiet, stdout=quiet, stderr=quiet, start_new_session=True)
@@ -141,7 +148,7 @@ def _make(interface: str) -> None:
         raise OSError(errno.EOPNOTSUPP, "this kernel has no WireGuard: apt-get install wireguard-go") from None
     if failed:
         raise OSError(errno.EIO, f"wireguard-go failed to start: run {program} -f {interface} to see why")
-    # Its socket must stay as it is: with another owner or mode it ends.
+    # Wait for wireguard-go's socket. Do not change the socket's owner or mode, because wireguard-go then exits.
     deadline = monotonic() + _START_S
     while device.read(interface) is None:
         if monotonic() > deadline:

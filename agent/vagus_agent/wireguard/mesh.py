@@ -1,21 +1,28 @@
-"""Which endpoint each WireGuard peer gets: LAN, IPv6, direct through both routers, or a relay.
+"""Chooses the endpoint of each WireGuard peer: LAN, IPv6, direct through both routers, or a relay.
 
-The store of truth is the device: WireGuard moves a peer's endpoint by itself to wherever its last packet came from.
-Pings leave from WireGuard's own port, so they meet the same NAT mappings and firewalls, and never touch the traffic.
+The device is the source of truth, because WireGuard itself moves a peer's endpoint to wherever the last packet came
+from. Discovery pings are sent from WireGuard's own port, so they meet the same NAT mappings and firewalls without
+affecting the traffic.
 
 Invariants:
-1. An endpoint that may carry traffic is replaced only by one that has just answered two pings.
-2. No two relays are reached through each other, which would wrap a packet for ever. A pair with a relay at one end is
-   never relayed on a guess, and its pings pass only a relay that has been direct for longer than a pong counts.
-3. Only a fresh ping (`replay.py`) changes what we know of a peer, and only the endpoint in use learns our candidates.
+
+  1. An endpoint that may carry traffic is replaced only by one that has just answered two pings.
+  2. Two relays are never reached through each other, which would encapsulate a packet forever. A pair with a
+     relay at one end is never relayed on a guess. Its pings only pass through a relay that has been direct
+     for longer than a pong stays valid.
+  3. Only a fresh ping (`replay.py`) changes our view of a peer, and we send our candidates only to the
+     endpoint in use.
+
+The endpoint in use moves through these states:
 
     answering ─ping unanswered─► suspect ─`_MISSES` in a row─► failed ─another endpoint answers─► answering
         │                        (fallbacks are pinged too)      │
-        │ at times, unless on the LAN: a round                   └─WireGuard is silent too─► guess the next one
+        │ periodic discovery round, unless on the LAN            └─WireGuard is silent too─► guess the next
         ▼
-    exchange candidates ─► open our own router (short TTL) ─► ping theirs ─a better one answers─► answering
+    exchange candidates ─► open our router (short TTL) ─► ping theirs ─a better one answers─► answering
 
-Call `configure`, `observe`, `receive`, and `poll` after each and at `deadline`; then take `sends`, `moves`, `resets`.
+Call `poll` after each `configure`, `observe` or `receive`, and at `deadline`. Then consume `sends`, `moves` and
+`resets`.
 """
 
 from __future__ import annotations
@@ -35,44 +42,52 @@ from vagus_protocol.discovery import Endpoint, Ping, counter_in, pack, unpack
 from vagus_protocol.messages import Transport
 from vagus_protocol.probe import name_hash
 
-# Between pings of the endpoint in use. Routers forget an idle UDP flow after 30 s.
+# Seconds between pings of the endpoint in use, for idle and busy peers. Routers forget an idle UDP flow after 30 s.
 _IDLE_S, _BUSY_S = 20.0, 1.0
-# One end pings for both: who hears a keepalive waits this many intervals.
+# A node that receives a keepalive ping waits this many intervals before sending its own, so that only one end pings.
 _YIELD: Final = 1.15
-# Unanswered pings after which an endpoint has failed, and the least time between them.
+# The number of unanswered pings after which an endpoint has failed, and the minimum seconds between those pings.
 _MISSES, _RETRY_S = 3, 0.3
-# After so many, no relay seems to help: public candidates are tried without a round. After so many, an idle peer is
-# probably off, and is tried this seldom.
+# After `_MISSES_WITHOUT_RELAY` unanswered pings, relays evidently do not help, so public candidates are tried outside a
+# discovery round. After `_MISSES_OFF`, an idle peer is probably powered off and is pinged only every `_OFF_S` seconds.
 _MISSES_WITHOUT_RELAY, _MISSES_OFF, _OFF_S = 8, 30, 10.0
 _PONG_WITHIN_S: Final = 5.0
-# Between rounds; the last repeats. A router that tracks unsolicited packets frees their port after 30 s of silence.
+# Seconds between discovery rounds; the last value repeats. A router that tracks unsolicited packets frees their port
+# after 30 s of silence.
 _ROUNDS_S: Final = (3.0, 8.0, 35.0, 35.0, 35.0, 35.0, 70.0, 130.0, 300.0)
-# TTL of the packet that opens our own router, round by round. It must die before the peer's router, which might give
-# the port away; 3 and 4 pass two NATs in a row.
+# The TTL of the packet that opens our own router's NAT, for each round. The packet must expire before it reaches the
+# peer's router, which might otherwise reassign the port. TTLs 3 and 4 get through double NAT.
 _TTLS: Final = (2, 2, 2, 2, 3, 4)
 _PUNCHES: Final = 2
-# A direct endpoint that failed sooner than this does not restart the rounds: each failure interrupts traffic.
+# A direct endpoint that fails within this many seconds does not restart discovery, because each failure interrupts
+# traffic.
 _STABLE_S: Final = 60.0
-# WireGuard acknowledges within 10 s, starts a new handshake after 15 s, and repeats that after 5 s.
+# A peer counts as stalled after this many seconds and unanswered sends. WireGuard acknowledges within 10 s, starts a
+# new handshake after 15 s, and retries it after 5 s.
 _STALLED_S, _STALLS = 25.0, 3
 _KEEPALIVE_BYTES: Final = 32
-# For an endpoint that passes pings and no WireGuard, as behind a filter that knows the protocol. So many
-# stalls in a row are not packet loss.
+# An endpoint that answers pings but passes no WireGuard traffic, as behind a protocol filter, is avoided for
+# `_BLOCKED_S`. This needs `_BLOCKING_STALLS` stalls in a row, which rules out packet loss.
 _BLOCKED_S, _BLOCKING_STALLS = 3600.0, 10
-# WireGuard's keys expire this long after a handshake. The pause between resets doubles, from and to:
+# WireGuard's keys expire `_SESSION_S` after a handshake. The pause between peer resets doubles from `_RESET_S` up to
+# `_RESET_MAX_S`.
 _SESSION_S, _RESET_S, _RESET_MAX_S = 180.0, 2.0, 300.0
 _MAX_RELAYS: Final = 3
 # Full-size probes lost in a row before relayed packets are fragmented, and before a pair gives up IPv6.
 _LOST_TO_FRAGMENT, _LOST_TO_AVOID_IPV6 = 2, 4
-# Another relay is nearer if it saves this share of the round trip, and this time.
+# Switch to another relay only if it shortens the round trip by both this fraction and this many seconds.
 _NEARER, _NEARER_S = 0.2, 0.005
-# Packets in flight move an endpoint back. So it is set again this often, for so many round trips.
+# Packets in flight make WireGuard revert to the old endpoint. A new endpoint is therefore set again every
+# `_PIN_EVERY_S`, for `_PIN_TRIPS` round trips and at most `_PIN_MAX_S`.
 _PIN_EVERY_S, _PIN_TRIPS, _PIN_MAX_S = 0.01, 3, 1.0
 
 
 class Member(NamedTuple):
-    """A peer. `inner`: its tunnel address; `port`: its listen port, 0 if it takes no part in discovery and relaying;
-    `configured`: its endpoint, resolved; `aliases`: if it relays."""
+    """The settings of one peer.
+
+    `inner` is its tunnel address. `port` is its listen port, or 0 if it takes no part in discovery and relaying.
+    `configured` holds the resolved addresses of its configured endpoint. `aliases` is set if the peer is a relay.
+    """
 
     name: str
     inner: IPv4Address | None
@@ -83,7 +98,7 @@ class Member(NamedTuple):
 
 
 class Host(NamedTuple):
-    """This node: its listen port, its addresses outside the tunnel, where no endpoint may be, whether it relays."""
+    """This node's listen port, its addresses outside the tunnel, the forbidden networks, and whether it relays."""
 
     port: int
     local: tuple[Interface, ...] = ()
@@ -92,7 +107,7 @@ class Host(NamedTuple):
 
 
 class Send(NamedTuple):
-    """`ttl` 0 and `source` None: the kernel's choice."""
+    """A datagram to send. The kernel chooses the TTL if `ttl` is 0, and the source address if `source` is None."""
 
     to: Endpoint
     data: bytes
@@ -113,26 +128,27 @@ class _Peer:
     member: Member
     current: Endpoint | None = None
     since: float = -inf
-    # Since when it has answered at direct endpoints without failing.
+    # The time since which the peer has answered at direct endpoints without failing.
     direct_since: float = inf
-    # Of `current`: pings since its last pong, and that pong's time and round trip.
+    # For the current endpoint: the pings sent since the last pong, and that pong's arrival time and round trip.
     unanswered: int = 0
     answered_at: float = -inf
     rtt: float = 0.0
     next_ping: float = -inf
-    # Its candidates: as it offered them, where its pings came from and when, and the last direct one that answered.
+    # Candidate endpoints: those that the peer offered, the sources of its pings with their times, and the last direct
+    # endpoint that answered.
     offered: tuple[Endpoint, ...] = ()
     heard: dict[Endpoint, float] = field(default_factory=dict)
     last_direct: Endpoint | None = None
     blocked_until: dict[Endpoint, float] = field(default_factory=dict)
-    # Its IPv6 endpoint has lost full-size packets.
+    # True if the peer's IPv6 endpoint has lost full-size packets.
     avoids_ipv6: bool = False
     pings: PingWindow = field(default_factory=PingWindow)
-    # Its pongs have no counter, as in release 0.3.
+    # True if the peer's pongs have no replay counter, as in release 0.3.
     lacks_counter: bool = False
     # When we last pinged the source of a ping that may be a replay.
     challenged_at: float = -inf
-    # Our own endpoint, as it sees it.
+    # Our own endpoint, as the peer sees it.
     observed: Endpoint | None = None
     rounds: int = 0
     round_at: float = -inf
@@ -141,14 +157,15 @@ class _Peer:
     punches: list[float] = field(default_factory=list)
     next_pin: float = inf
     pinned_until: float = -inf
-    # WireGuard's counters, when they last changed, and since when and how often it has sent without receiving.
+    # WireGuard's byte counters, when data last arrived, and since when and how often WireGuard has sent without
+    # receiving anything.
     sent: int = 0
     received: int = 0
     active_at: float = -inf
     stalled_since: float = inf
     stalls: int = 0
     busy: bool = False
-    # The device's stamp of its last handshake, and when a reset is due unless there is another.
+    # The device's timestamp of the last handshake, and when to reset the peer if no new handshake happens.
     handshake: int | None = None
     reset_at: float = inf
     reset_pause: float = _RESET_S
@@ -172,7 +189,7 @@ class _Peer:
         return min(self.next_ping, inf if self.unanswered else self.next_round, self.next_pin, *self.punches)
 
     def check(self, now: float) -> None:
-        """Ping now, unless pings are frequent already."""
+        """Schedule the next ping as soon as possible, unless the peer is already being pinged frequently."""
         if not self.unanswered:
             self.next_ping = min(self.next_ping, max(now, self.answered_at + _BUSY_S))
         elif self.unanswered > _MISSES_OFF:
@@ -184,13 +201,13 @@ class _Peer:
 
 class Mesh:
     def __init__(self, node: str, path: str, key: bytes, nonce: int, cached: Mapping[str, Endpoint]) -> None:
-        """`nonce`: 63 random bits; `cached`: `last_direct` of an earlier run."""
+        """`nonce` must be 63 random bits. `cached` is `last_direct` from an earlier run."""
         self.sends: list[Send] = []
-        # peer → the endpoint to give it
+        # The new endpoint to set on the device for each peer.
         self.moves: dict[str, Endpoint] = {}
-        # Peers of `moves` to remove and add again, which starts a handshake at once.
+        # The peers in `moves` that must be removed and added again, which starts a handshake immediately.
         self.resets: set[str] = set()
-        # Whether packets to relays must be fragmented, because a line is too narrow for two WireGuard headers.
+        # Whether packets to relays must be fragmented, because a path's MTU is too small for two WireGuard headers.
         self.fragments_relayed = False
         self._node, self._path, self._key, self._nonce, self._cached = node, path, key, nonce, cached
         self._host = Host(0)
@@ -213,7 +230,7 @@ class Mesh:
         return not any(peer.failed for peer in self._peers.values())
 
     def transport(self, name: str) -> tuple[Transport | None, str]:
-        """How the peer's packets go, and through which relay."""
+        """Return how the peer is reached, and the name of the relay ("" if there is none)."""
         peer = self._peers.get(name)
         if peer is None or peer.current is None:
             return None, ""
@@ -250,8 +267,11 @@ class Mesh:
             self._reconsider_all(now)
 
     def observe(self, states: Mapping[str, PeerState], busy: Collection[str], now: float) -> None:
-        """The device's peers by name, about once a second. `busy`: those whose traffic is on this path."""
-        # Relays first: the others' first guess needs their endpoints.
+        """Process the device's peer states, keyed by name. Call this about once a second.
+
+        `busy` lists the peers whose traffic uses this path.
+        """
+        # Process relays first, because guessing another peer's first endpoint needs the relays' endpoints.
         for peer in sorted(self._peers.values(), key=lambda each: each.member.aliases is None):
             name = peer.member.name
             state = states.get(name) or PeerState()
@@ -266,9 +286,9 @@ class Mesh:
             self._ensure_session(peer, state.handshake, now)
 
     def lost_full_size(self, name: str, count: int, now: float) -> bool:
-        """Make room for full-size packets, `count` of which the peer's endpoint has lost in a row.
+        """React to the loss of `count` full-size packets in a row, by fragmenting relayed packets or by avoiding IPv6.
 
-        Returns whether anything changed. IPv4 needs 20 bytes less than IPv6, and often takes another route.
+        Return whether anything changed. IPv4 needs 20 bytes less than IPv6, and often takes another route.
         """
         peer = self._peers.get(name)
         if peer is None or peer.current is None or not peer.member.port:
@@ -277,7 +297,7 @@ class Mesh:
             self.fragments_relayed = True
             return True
         if self._rank(peer.current) is Rank.IPV6 and count >= _LOST_TO_AVOID_IPV6 and not peer.avoids_ipv6:
-            # The peer's pings over IPv6 stay unanswered too, so it leaves as well, whichever release it runs.
+            # We also stop answering the peer's pings over IPv6, so the peer leaves IPv6 too, whichever release it runs.
             peer.avoids_ipv6 = True
             peer.check(now)
             peer.restart_rounds(now)
@@ -285,7 +305,7 @@ class Mesh:
         return False
 
     def receive(self, data: bytes, source: Endpoint, local: Address | None, now: float) -> None:
-        """A datagram that arrived at our address `local`."""
+        """Handle a discovery datagram that arrived at our address `local`."""
         ping = unpack(data, self._key, self._node, self._path)
         peer = self._by_hash.get(ping.sender) if ping is not None else None
         if ping is None or peer is None:
@@ -295,7 +315,7 @@ class Mesh:
             return
         freshness = peer.pings.classify(ping.nonce, now)
         if freshness is Freshness.UNKNOWN and peer.lacks_counter and source == peer.current and not peer.failed:
-            # An older peer cannot prove its count. Its address is the best evidence that we have.
+            # A peer on an older release cannot prove that its ping is fresh. Its source address is our best evidence.
             freshness = Freshness.FRESH
         if freshness is Freshness.FRESH:
             peer.pings.record(ping.nonce, now)
@@ -330,7 +350,8 @@ class Mesh:
         if peer.unanswered or peer.current is None:
             self._ping(peer, (each for each in self._fallbacks(peer) if each != peer.current), now)
         if peer.unanswered == 1:
-            # Our own public address may have changed, and the next round needs the new one.
+            # Ping the relays, because our public address may have changed and the next discovery round needs the new
+            # one.
             for relay in self._nearest_relays(peer):
                 relay.check(now)
         elif peer.unanswered == _MISSES_WITHOUT_RELAY:
@@ -344,7 +365,10 @@ class Mesh:
             peer.next_ping = now + (_OFF_S if peer.unanswered > _MISSES_OFF and not peer.busy else _BUSY_S)
 
     def _on_unproven_ping(self, peer: _Peer, ping: Ping, source: Endpoint, local: Address | None, now: float) -> None:
-        """Answer without our addresses, and ask for proof. While the peer answers elsewhere, stay silent."""
+        """Answer a ping that may be a replay, without revealing our addresses, and ping back to get proof.
+
+        The ping is ignored if the peer is still answering at another endpoint.
+        """
         if source != peer.current and not peer.failed:
             return
         self._pong(peer, ping, source, local, None)
@@ -354,7 +378,7 @@ class Mesh:
 
     def _on_ping(self, peer: _Peer, ping: Ping, source: Endpoint, local: Address | None, now: float) -> None:
         if ping.candidates is not None:
-            # Not before our pong has made the peer open its router.
+            # Delay our hole punching until our pong has made the peer open its router.
             self._on_candidates(peer, ping.candidates, now, punch_at=now + peer.rtt + _RETRY_S)
         asked = ping.candidates is not None and source == peer.current
         self._pong(peer, ping, source, local, self._own_candidates() if asked else None)
@@ -367,7 +391,8 @@ class Mesh:
         elif peer.unanswered:
             peer.check(now)
         elif ping.keepalive and not peer.member.configured:
-            # A reachable peer is pinged in any case: its pongs say what our public address is.
+            # Leave the keepalives to the peer. Peers with a configured endpoint are always pinged, because their pongs
+            # report our public address.
             peer.next_ping = now + _YIELD * peer.interval
 
     def _on_pong(self, peer: _Peer, pong: Ping, counter: int | None, source: Endpoint, now: float) -> None:
@@ -417,7 +442,8 @@ class Mesh:
     def _would_take(self, peer: _Peer, candidate: Endpoint, rtt: float) -> bool:
         if peer.current is None or peer.failed or self._rank(candidate) < self._rank(peer.current):
             return True
-        # One end chooses among relays, and the other roams after it: their measurements could disagree for ever.
+        # Only the node with the smaller name chooses among relays, and the other follows. Otherwise their measurements
+        # could disagree forever.
         return peer.relayed and self._node < peer.member.name and rtt < peer.rtt - max(_NEARER * peer.rtt, _NEARER_S)
 
     def _move(self, peer: _Peer, to: Endpoint, now: float) -> None:
@@ -428,7 +454,7 @@ class Mesh:
         left = None if peer.failed else peer.current
         self._now_at(peer, to, now)
         peer.unanswered, peer.next_ping = 0, now
-        # Either the peer found it dead, or a late packet moved us back.
+        # Ping the previous endpoint, to learn whether it is dead or a late packet made WireGuard leave it.
         self._ping(peer, [left], now)
 
     def _now_at(self, peer: _Peer, endpoint: Endpoint | None, now: float) -> None:
@@ -444,19 +470,23 @@ class Mesh:
             if peer.blocked_until and state.endpoint is not None:
                 peer.blocked_until.pop(state.endpoint, None)
             if peer.relayed and peer.next_ping > now + _BUSY_S and not peer.unanswered and len(self._relays()) == 1:
-                # An idle pair with no other relay to choose: the link's own probes keep it open, and pings add nothing.
+                # Postpone the ping. With only one relay there is nothing to choose, and the link probes keep the
+                # connection open.
                 peer.next_ping = now + _IDLE_S
         elif state.sent > peer.sent + _KEEPALIVE_BYTES:
             peer.stalls = 1 if peer.stalled_since == inf else peer.stalls + 1
             peer.stalled_since = min(peer.stalled_since, now)
-            # The first time, the reply may be on its way.
+            # Ignore the first stall, because the reply may still be on its way.
             if peer.stalls > 1 and not peer.unanswered:
                 peer.check(now)
         peer.sent, peer.received = state.sent, state.received
 
     def _ensure_session(self, peer: _Peer, handshake: int, now: float) -> None:
-        """Two handshakes that cross both fail. Under traffic both ends retry after exactly 5 s, and cross again,
-        for minutes. So when pings pass and there is no session, one end breaks the rhythm."""
+        """Reset a peer that answers pings but has no WireGuard session.
+
+        If both ends start a handshake at the same time, both fail. Under traffic, both retry after exactly 5 s and
+        collide again, for minutes. A reset by one end breaks this cycle.
+        """
         if handshake != peer.handshake:
             peer.handshake, peer.reset_pause = handshake, _RESET_S
             peer.reset_at = now + (_SESSION_S if handshake else _RESET_S)
@@ -468,17 +498,17 @@ class Mesh:
             peer.handshake = peer.sent = peer.received = 0
 
     def _unstall(self, peer: _Peer, now: float) -> None:
-        """WireGuard itself gets nothing through, so there is no traffic to lose."""
+        """Try another endpoint for a peer that gets no WireGuard traffic through, so has none to lose."""
         if peer.current is not None and peer.member.port and not peer.failed:
             if peer.relayed:
-                # The direct endpoint was not the cause.
+                # The relay stalls too, so the direct endpoints were not the cause. Unblock them.
                 peer.blocked_until.clear()
             elif peer.stalls >= _BLOCKING_STALLS and self._relayed(peer):
                 peer.blocked_until = {each: until for each, until in peer.blocked_until.items() if until > now}
                 peer.blocked_until[peer.current], peer.stalled_since = now + _BLOCKED_S, inf
                 peer.check(now)
             return
-        # Without pongs, as from a peer whose agent is stopped or older, guesses take turns.
+        # Without pongs, for example if the peer's agent is stopped or too old, try the possible endpoints in turn.
         guesses = [*peer.member.configured]
         if peer.member.aliases is None and not self._host.relays:
             guesses += sorted(self._relayed(peer))
@@ -491,18 +521,19 @@ class Mesh:
             peer.check(now)
             peer.restart_rounds(now)
 
-    # --- rounds: looking for a better endpoint ---------------------------------------------------------------------
+    # --- discovery rounds: searching for a better endpoint -----------------------------------------------------------
 
     def _start_round(self, peer: _Peer, now: float) -> None:
         self._count_round(peer, now)
         if peer.current is not None and self._rank(peer.current) is not Rank.LAN:
             self._ping(peer, [peer.current], now, candidates=self._own_candidates())
         if peer.member.configured and peer.current not in peer.member.configured:
-            # It is reached over IPv6 or the LAN, where it does not see our public IPv4 address.
+            # The peer is reached over IPv6 or the LAN. Ping its configured endpoint too, to learn our public IPv4
+            # address.
             self._ping(peer, peer.member.configured, now)
 
     def _count_round(self, peer: _Peer, now: float) -> None:
-        """Both ends count a round, whoever starts it, so that both are silent between rounds."""
+        """Count a discovery round and schedule the next. Both ends count each round, so they pause together."""
         if not peer.rounds or now - peer.round_at >= 2.0:
             peer.rounds += 1
         pause = _ROUNDS_S[min(peer.rounds, len(_ROUNDS_S)) - 1]
@@ -518,9 +549,12 @@ class Mesh:
     # --- candidates ------------------------------------------------------------------------------------------------
 
     def _public(self) -> list[Endpoint]:
-        """Where reachable nodes see us. A NAT that shows each another port cannot be punched: two are enough."""
+        """Return our public endpoints, as seen by peers that have a configured endpoint.
+
+        Two are enough, because a NAT that uses a different port for each peer cannot be punched anyway.
+        """
         seen = (peer.observed for peer in sorted(self._peers.values(), key=lambda peer: peer.failed))
-        # A reachable node in our own home does not see it, and has the same address.
+        # A publicly reachable peer on our own LAN does not see our public address, but it shares that address.
         shared = (
             Endpoint(each.address, self._host.port)
             for peer in self._peers.values()
@@ -531,12 +565,16 @@ class Mesh:
 
     def _own_candidates(self) -> tuple[Endpoint, ...]:
         public = self._public()
-        # Our own port too: a router keeps it where it is free, or forwards it.
+        # Also offer our listen port, because a router may preserve or forward it.
         addresses = [*(own.ip for own in self._host.local), *(each.address for each in public)]
         return tuple(dict.fromkeys([*public, *(Endpoint(address, self._host.port) for address in addresses)]))
 
     def _direct(self, peer: _Peer) -> list[Endpoint]:
-        """A private address is tried only where it may be a neighbour's: a VPS must not send there."""
+        """Return the peer's direct candidate endpoints.
+
+        A private address is included only if the peer may be on our LAN, because a VPS must not send to private
+        addresses.
+        """
         member, local = peer.member, self._host.local
         same_nat = not {each.address for each in self._public()}.isdisjoint(each.address for each in peer.offered)
         return [
@@ -557,7 +595,7 @@ class Mesh:
     def _fallbacks(self, peer: _Peer) -> list[Endpoint]:
         direct = [*self._direct(peer), *filter(None, [peer.last_direct])]
         if peer.unanswered < _MISSES_WITHOUT_RELAY:
-            # Outside a round, a packet to the peer's router could take the port that it needs.
+            # Outside a discovery round, a packet to the peer's router could occupy the port that the peer needs.
             direct = [each for each in direct if self._rank(each) is not Rank.DIRECT or each in peer.member.configured]
         return [*direct, *peer.heard, *self._relayed(peer)]
 
@@ -568,8 +606,11 @@ class Mesh:
         return next((r for r in self._relays() if r.member.aliases and alias.address in r.member.aliases.network), None)
 
     def _nearest_relays(self, peer: _Peer) -> list[_Peer]:
-        """Of those that we reach directly. With the first by name, so that both ends have one in common and open their
-        firewalls for it."""
+        """Return the nearest relays that we reach directly.
+
+        The first relay by name is always included, so that both ends have one in common and open their firewalls for
+        it.
+        """
         usable = [each for each in self._relays() if each is not peer and each.current is not None and not each.relayed]
         usable.sort(key=lambda each: (each.failed, each.member.name))
         return usable[:1] + sorted(usable[1:], key=lambda each: (each.failed, each.rtt))[: _MAX_RELAYS - 1]

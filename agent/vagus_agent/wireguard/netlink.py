@@ -1,4 +1,4 @@
-"""Netlink requests and attributes, for what is asked every second: pyroute2 takes many times the CPU to decode it."""
+"""Minimal netlink helpers for requests that run every second, where pyroute2 would use many times more CPU."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Which peers a WireGuard interface should have, and the changes that lead there.
+"""Computes which peers a WireGuard interface should have, and the changes needed to get there.
 
-The agent changes only the peers that it owns: those that it made, and those whose key its settings file names. Any
-other peer keeps its addresses: WireGuard gives a network to one peer, and the last to ask for it would win.
+The agent changes only the peers that it owns: those that it created, and those whose key is in its settings file. Other
+peers keep their allowed IPs. This needs care, because WireGuard assigns each network to whichever peer claimed it last.
 """
 
 from __future__ import annotations
@@ -15,12 +15,15 @@ from vagus_agent.config import Config, Network, Path, Peer
 from vagus_agent.wireguard.endpoints import is_alias
 from vagus_protocol.discovery import Endpoint
 
-# 32 bytes in base64, in the one spelling that WireGuard prints.
+# Matches 32 bytes in canonical base64, as WireGuard prints its keys.
 _KEY: Final = re.compile(r"[A-Za-z0-9+/]{42}[AEIMQUYcgkosw048]=")
 
 
 class PeerState(NamedTuple):
-    """A peer as the interface has it. `sent`, `received`: bytes; `handshake`: Unix time of the last, 0 for none."""
+    """A peer's state on the interface.
+
+    `sent` and `received` count bytes. `handshake` is the Unix time of the last handshake, or 0 if there was none.
+    """
 
     allowed: frozenset[Network] = frozenset()
     keepalive_s: int = 0
@@ -36,7 +39,7 @@ class Wanted(NamedTuple):
 
 
 class Change(NamedTuple):
-    """Add or change the peer with this key; None leaves a field as it is."""
+    """Adds, updates or removes the peer with this key. Fields that are None stay unchanged."""
 
     key: str
     allowed: frozenset[Network] | None = None
@@ -50,12 +53,12 @@ def is_key(text: str) -> bool:
 
 
 def paths(config: Config) -> list[Path]:
-    """Those that may be WireGuard's: Tailscale keeps its own peers."""
+    """Return the paths that may use WireGuard. Tailscale's path is excluded, because it manages its own peers."""
     return [path for path in config.paths if config.tailscale is None or path.name != config.tailscale.path]
 
 
 def relays(path: Path) -> bool:
-    """Whether this node offers to relay on the path."""
+    """Return whether this node offers to relay on the path."""
     return path.tunnel is not None and path.tunnel.relay and path.endpoint != "" and not path.metered
 
 
@@ -70,18 +73,23 @@ def owned(
     path: Path,
     there: Mapping[str, PeerState],
 ) -> set[str]:
-    """The keys that the agent may add, change and remove. `in_file`: the names of the settings file's own peers."""
+    """Return the keys of the peers that the agent may add, change and remove.
+
+    `in_file` holds the names of the peers that are defined in the settings file.
+    """
     named, manual = set[str](), set[Network]()
     for peer in peers:
         tunnel = peer.tunnels.get(path.name)
         if tunnel is None:
             if peer.name in in_file:
-                # Whoever moved it from the roster into the file has taken over its WireGuard peer.
+                # An operator who moves a peer from the roster into the settings file also takes over its WireGuard
+                # entry.
                 manual.update(map(ip_network, peer.addresses))
         elif peer.name in in_file or tunnel.key not in there:
             named.add(tunnel.key)
         elif path.tunnel is not None and _without_aliases(there[tunnel.key].allowed) == allowed(peer, path):
-            # On our interface and just as we make it: the record was lost, as on a disk that takes no writes.
+            # Adopt a peer that is on our interface and configured exactly as we would do it. Our record of creating it
+            # was lost, for example on a read-only disk.
             named.add(tunnel.key)
     return named | {key for key in before if key in there and manual.isdisjoint(there[key].allowed)}
 
@@ -100,5 +108,5 @@ def changes(there: Mapping[str, PeerState], wanted: Mapping[str, Wanted], owned:
         elif state is None or state.allowed != peer.allowed - taken:
             yield Change(key, peer.allowed - taken, peer.keepalive_s)
         elif state.keepalive_s != peer.keepalive_s:
-            # Without its networks: replacing them drops packets for a moment.
+            # Leave the allowed IPs alone, because replacing them drops packets for a moment.
             yield Change(key, keepalive_s=peer.keepalive_s)

@@ -1,12 +1,13 @@
-"""The relay, in the kernel: an nftables table on the tunnel's ingress hook, and on the other nodes a route to it.
+"""Implements the relay in the kernel: an nftables table on the tunnel's ingress hook, and a route on other nodes.
 
     from A to alias(B)   becomes   from alias(A) to B,   and goes back into the tunnel
 
-The payload is A's WireGuard packet for B, and the tunnel vouches for A. The hook comes before routing and the host's
-firewall, so no port, FORWARD rule or ip_forward is needed. Aliases differ from addresses by a constant, which one field
-gains and the other loses: checksums stay right, and fragments pass. The table outlives the agent.
+The payload is A's WireGuard packet for B, and the tunnel authenticates A. The hook runs before routing and before the
+host's firewall, so no open port, FORWARD rule or ip_forward is needed. An alias differs from its address by a constant,
+which is added to one header field and subtracted from the other. Checksums therefore stay valid, and fragments pass.
+The table remains when the agent stops.
 
-Every call blocks for a moment, and raises OSError.
+Every call blocks briefly and may raise OSError.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ from vagus_agent.wireguard.netlink import ACK, CREATE, attribute, nested
 _META_PROTOCOL: Final = 1
 # Offsets in the IPv4 header.
 _PROTOCOL, _SOURCE, _DESTINATION = 9, 12, 16
-# One in the base chain, and the last of each other chain.
+# The number of rules that do not depend on the members: one in the base chain, and the final drop in each other chain.
 _FIXED_RULES: Final = 3
 
 
@@ -36,7 +37,7 @@ def table(interface: str) -> str:
 
 
 def install(interface: str, aliases: Aliases, members: Sequence[IPv4Address]) -> None:
-    """Replaces the table in one transaction."""
+    """Install or replace the relay's nftables table in one transaction."""
     name = attribute(1, table(interface))
     hook = nested(4, nft.u32(1, 0), nft.u32(2, 0), attribute(3, interface))
     nft.commit(
@@ -56,7 +57,10 @@ def remove(interface: str) -> None:
 
 
 def counters(interface: str, members: int) -> list[int] | None:
-    """Bytes from each member, in the order of `install`. None: rules are missing, as after `nft flush ruleset`."""
+    """Return the bytes relayed from each member, in the order passed to `install`.
+
+    Return None if rules are missing, for example after `nft flush ruleset`.
+    """
     rules = nft.rules(nft.NETDEV, table(interface))
     found = [int.from_bytes(counter[1]) for rule in rules for counter in nft.parts(rule, "counter")]
     return found if (len(rules), len(found)) == (2 * members + _FIXED_RULES, members) else None
@@ -87,18 +91,21 @@ def _set(offset: int, value: bytes) -> bytes:
     return nft.load(value) + nft.expression("payload", *field, nft.u32(5, nft.REGISTER))
 
 
-# --- the route to a relay: linux/rtnetlink.h -------------------------------------------------------------------------
+# --- the route to a relay (linux/rtnetlink.h) ------------------------------------------------------------------------
 
 _NEW_ROUTE, _DELETE_ROUTE = 24, 25
 _MAIN, _STATIC, _LINK_SCOPE, _UNICAST = 254, 4, 253, 1
 _TO, _DEVICE, _PREFERRED_SOURCE, _METRICS, _MTU = 1, 4, 7, 8, 2
-# Bytes. With WireGuard's 80 bytes over IPv6, a fragment of this size fits the narrowest line that IPv6 allows.
+# The fragment size in bytes. Together with WireGuard's 80 bytes over IPv6, it fits the minimum IPv6 MTU of 1280.
 FRAGMENT_MTU: Final = 1200
 
 
 def add_route(interface: str, aliases: Network, source: IPv4Address, mtu: int = 0) -> bool:
-    """Whether it was missing. In the main table, like the interface's own network: WireGuard's marked packets skip
-    vagus' table. With `mtu` 0 the route has the interface's MTU."""
+    """Add or update the route to a relay's alias network, and return whether it was missing.
+
+    The route goes into the main table, because WireGuard's marked packets skip vagus's table. If `mtu` is 0, the route
+    uses the interface's MTU.
+    """
     options = [attribute(_PREFERRED_SOURCE, source.packed)]
     if mtu:
         options.append(attribute(_METRICS, attribute(_MTU, struct.pack("=I", mtu))))

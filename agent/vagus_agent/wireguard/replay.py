@@ -1,7 +1,7 @@
-"""Distinguishes a peer's new discovery pings from recorded ones, without a wall clock or a file.
+"""Distinguishes a peer's new discovery pings from replayed ones, without a wall clock or a file.
 
 Each run of an agent counts its nonces upwards from a random start. A pong cannot be replayed, because it repeats our
-own nonce, so the counter in a pong is the peer's present one. A ping is fresh if its nonce continues that count.
+own nonce, so the counter in a pong is the peer's current value. A ping is fresh if its nonce continues that count.
 """
 
 from __future__ import annotations
@@ -14,8 +14,8 @@ from typing import Final
 _RUN_LENGTH: Final = 2**40
 # Pings that take different routes can overtake each other by this many seconds.
 _REORDER_S: Final = 5.0
-# The count expires after this silence, so that a ping which was intercepted cannot be delivered later. The ends of
-# a direct pair hear each other every 23 s.
+# The peer's counter expires after this many seconds of silence, so that an intercepted ping cannot be delivered later.
+# Directly connected peers hear each other every 23 s.
 _EXPIRY_S: Final = 60.0
 
 
@@ -27,10 +27,10 @@ class Freshness(Enum):
 
 
 class PingWindow:
-    """The nonces that one peer has used in its present run."""
+    """Tracks the nonces that one peer has used in its current run."""
 
     def __init__(self) -> None:
-        # Nonces up to the floor are used. Those above it are kept with the time of their arrival.
+        # All nonces up to `_floor` count as used. Used nonces above it are stored with their arrival time.
         self._floor: int | None = None
         self._recent: dict[int, float] = {}
         self._heard_at = -inf

@@ -1,5 +1,8 @@
-"""WireGuard in the running agent: one reconciler for each path, which reads the device, asks `peers` and `mesh`, and
-writes what they say. An interface that is missing, or is not WireGuard's, is left alone."""
+"""Manages WireGuard in the running agent, with one reconciler per path.
+
+A reconciler reads the device, lets `peers` and `mesh` decide, and writes the resulting changes. An interface that is
+missing or is not WireGuard is left alone.
+"""
 
 from __future__ import annotations
 
@@ -31,17 +34,18 @@ from vagus_runtime import checks, names, threads
 log = logging.getLogger("vagus")
 
 _READ_EVERY_S: Final = 1.0
-# This machine's addresses and routes; and the same on a node that relays nothing, and whose peers all answer.
+# Seconds between checks of this machine's addresses and routes. The longer interval applies to a node that is not a
+# relay and whose peers all answer.
 _SURVEY_EVERY_S, _CALM_SURVEY_EVERY_S = 5.0, 15.0
-# The name of a peer that does not answer directly.
+# The interval and timeout, in seconds, for resolving the host name of a peer that does not answer directly.
 _RESOLVE_EVERY_S, _RESOLVE_TIMEOUT_S = 30.0, 20.0
-# Cached endpoints are not worth more writes to an SD card.
+# Seconds between saves of the endpoint cache. The interval is long to limit SD card wear.
 _SAVE_EVERY_S: Final = 30.0
-# A disk that hangs delays the start and a new peer by this much at most.
+# Timeouts in seconds for loading and saving, so that a hung disk cannot block startup or the addition of a peer.
 _LOAD_S, _SAVE_S = 10.0, 2.0
-# The pause after a failed install of the relay doubles up to this: each attempt makes the kernel run modprobe.
+# Maximum seconds between attempts to install the relay. Retries back off because each makes the kernel run modprobe.
 _MOST_BACKOFF_S: Final = 60.0
-# Never contacted: the route there shows our preferred IPv6 address.
+# This address is never contacted. Looking up the route to it reveals our preferred IPv6 source address.
 _ANY_IPV6: Final = ip_address("2000::1")
 
 _FAULTS: Final = {
@@ -62,7 +66,7 @@ class WireGuard:
         }
 
     def reconfigure(self, config: Config, in_file: Collection[str]) -> None:
-        """`config`: with all peers; `in_file`: the names of those that its file has."""
+        """Apply a new configuration. `config` has all peers, and `in_file` names those from the settings file."""
         for path in peers.paths(config):
             self._paths[path.name].reconfigure(config, path, frozenset(in_file))
 
@@ -71,14 +75,14 @@ class WireGuard:
             reconciler.survey_now()
 
     def set_traffic(self, carriers: Mapping[str, str]) -> None:
-        """Peer → the path that carries it, of those that have traffic."""
+        """Record which paths are busy. `carriers` maps each peer that has traffic to its current path."""
         for path, reconciler in self._paths.items():
             reconciler.busy = {peer for peer, carrier in carriers.items() if carrier == path}
 
     def fit_packets(self, links: Sequence[Link], now: float) -> bool:
-        """Have each new endpoint tested with a full-size probe, and make room where these probes are lost.
+        """Schedule a full-size probe for each new endpoint, and fragment or avoid IPv6 where such probes are lost.
 
-        Returns whether a link now wants to be probed sooner.
+        Return whether any link now needs to be probed sooner.
         """
         changed = False
         for link in links:
@@ -87,7 +91,7 @@ class WireGuard:
         return changed
 
     def transport(self, peer: str, path: str) -> tuple[Transport | None, str]:
-        """How the path reaches the peer, None if that is unknown; and through which relay."""
+        """Return how the path reaches the peer (None if unknown), and the name of the relay, if any."""
         return self._paths[path].transport(peer) if path in self._paths else (None, "")
 
     @property
@@ -96,7 +100,7 @@ class WireGuard:
 
     @property
     def faults(self) -> dict[str, dict[str, str]]:
-        """Path → what fails there, a key of `_FAULTS` → the system's error."""
+        """The current faults of each path, as a mapping from a key of `_FAULTS` to the system's error message."""
         return {path: reconciler.faults for path, reconciler in self._paths.items()}
 
     async def run(self) -> None:
@@ -108,7 +112,7 @@ class WireGuard:
 
 
 class _Files:
-    """By interface: the keys of the peers that the agent owns, and each peer's last direct endpoint."""
+    """Persists, for each interface, the keys of the peers that the agent owns and each peer's last direct endpoint."""
 
     def __init__(self, directory: str) -> None:
         self.owned: dict[str, list[str]] = {}
@@ -132,7 +136,7 @@ class _Files:
         while True:
             await _wait(self._due, _SAVE_EVERY_S)
             self._due.clear()
-            # The agent's saver reports a disk that takes no writes.
+            # Ignore write errors here. The code that saves state.json already reports an unwritable disk.
             with suppress(OSError):
                 await threads.run("wireguard", partial(self._owned.save, dict(self.owned)))
                 await threads.run("wireguard", partial(self._endpoints.save, dict(self.endpoints)))
@@ -140,19 +144,19 @@ class _Files:
 
 
 class _Relay:
-    """This node as a relay: keeps the table installed, and reads its counters. Blocks."""
+    """Keeps this node's relay table installed and reads its counters. The methods block."""
 
     def __init__(self, path: Path) -> None:
         self.carried: tuple[Relayed, ...] = ()
         self._path = path
-        # The interface's index, our address and the members that the table was made for; None: unknown.
+        # The interface index, our address and the members for which the table was installed, or None if unknown.
         self._installed: tuple[int, IPv4Address | None, Mapping[str, IPv4Address]] | None = None
         self._read_at = -inf
         self._error: OSError | None = None
         self._retry_at, self._backoff_s = -inf, _SURVEY_EVERY_S
 
     def reconcile(self, own: IPv4Address | None, members: Mapping[str, IPv4Address]) -> bool:
-        """Whether somebody had removed the table."""
+        """Install, update or remove the relay table. Return True if another program had removed it."""
         interface, now = self._path.interface, monotonic()
         wanted = socket.if_nametoindex(interface), own, members
         restored = False
@@ -189,7 +193,7 @@ class _Relay:
 
 
 class _Resolver:
-    """Peers' configured endpoints as addresses. They come from other nodes, and are checked here."""
+    """Validates and resolves the peers' configured endpoints, which are untrusted input from other nodes."""
 
     def __init__(self, on_change: Callable[[], None]) -> None:
         self._on_change = on_change
@@ -197,7 +201,10 @@ class _Resolver:
         self._asked_at: dict[str, float] = {}
 
     def get(self, endpoint: str, tasks: asyncio.TaskGroup, *, refresh: bool) -> tuple[Endpoint, ...]:
-        """What is known now; a name is looked up in the background. Raises ValueError in words."""
+        """Return the currently known addresses of `endpoint`. A host name is resolved in the background.
+
+        Raises ValueError with a readable message if the endpoint is malformed.
+        """
         checks.check_host_port(endpoint, "", _refuse)
         with suppress(ValueError):
             return (device.parse_endpoint(endpoint),)
@@ -213,10 +220,10 @@ class _Resolver:
         except OSError as error:
             if self._found.get(endpoint) != ():
                 log.warning("cannot resolve the WireGuard endpoint %s: %s", endpoint, error.strerror)
-            # At boot, the name servers may be only seconds away.
+            # Retry at the next opportunity, because at boot DNS may become available within seconds.
             self._found[endpoint], self._asked_at[endpoint] = (), -inf
             return
-        # The best of each family, IPv4 first: it is the one that people open in their firewalls.
+        # Keep the best address of each IP version. IPv4 comes first, because firewalls are more often open for it.
         best = {address.version: Endpoint(address, int(port)) for address in reversed([*addresses])}
         self._found[endpoint] = tuple(best[version] for version in sorted(best))
         self._on_change()
@@ -240,12 +247,13 @@ class _Reconciler:
         self._resolver = _Resolver(self.survey_now)
         self._device: Device | None = None
         self._sockets: PingSockets | None = None
-        # Of the last survey. By key: the managed peers and their networks. By name: how all others are reached.
+        # Results of the last survey. `_members` has the managed peers and their networks, by key. `_unmanaged` has the
+        # transport of every other peer, by name.
         self._members: dict[str, tuple[Member, frozenset[Network]]] = {}
         self._unmanaged: dict[str, Transport] = {}
         self._overlaid: frozenset[Address] = frozenset()
         self._routes: set[Network] = set()
-        # (peer, subject) → the last line in the log
+        # The last message logged for each (peer, subject).
         self._logged: dict[tuple[str, str], str] = {}
         self._next_read = self._surveyed_at = -inf
         self._wake = asyncio.Event()
@@ -279,7 +287,7 @@ class _Reconciler:
         try:
             while True:
                 self._wake.clear()
-                # Reads and writes take turns, so that the mesh never sees an endpoint from before its last move.
+                # Alternate reads and writes, so that the mesh never sees an endpoint from before its last move.
                 with self._noting("device"):
                     await self._write(await self._read(tasks) if monotonic() >= self._next_read else [])
                 await _wait(self._wake, self._next_read - monotonic())
@@ -299,13 +307,13 @@ class _Reconciler:
         self._next_read = monotonic() + (_READ_EVERY_S if self._manages else _RESOLVE_EVERY_S)
         found = self._device = await threads.run("wireguard", partial(device.read, interface))
         if found is None:
-            # A pong would promise a tunnel that is not there.
+            # Stop answering pings, because a pong would tell peers that the tunnel works.
             self._close()
             self.faults.clear()
             self.relay.carried = ()
             return []
         if (index := socket.if_nametoindex(interface)) != self._index:
-            # What a new interface lacks is no drift.
+            # The interface is new, so missing peers and routes must not be reported as drift.
             self._index, self._routes, self._present, before = index, set(), set(), None
         calm = self._mesh.all_answer and not self.faults and not peers.relays(self._path)
         due = monotonic() - self._surveyed_at >= (_CALM_SURVEY_EVERY_S if calm else _SURVEY_EVERY_S)
@@ -316,7 +324,7 @@ class _Reconciler:
         self._mesh.observe(states, self.busy, monotonic())
         self._step()
         keepalive_s = self._path.tunnel.keepalive_s if self._path.tunnel is not None else KEEPALIVE_S
-        # No router has to remember a relayed pair.
+        # A relayed peer needs no keepalive, because there is no NAT mapping to keep open.
         wanted = {
             key: Wanted(allowed, 0 if self._mesh.is_relayed(member.name) else keepalive_s)
             for key, (member, allowed) in self._members.items()
@@ -333,7 +341,8 @@ class _Reconciler:
             return
         by_key, removals = {change.key: change for change in changes}, []
         for key, (member, _) in self._members.items():
-            # On somebody else's interface a peer may have more than we could restore, such as a preshared key.
+            # Reset peers only on our own interface. On another, a peer may have settings that we cannot restore, such
+            # as a preshared key.
             if member.name in resets and self._path.tunnel is not None and key in self._device.peers:
                 removals.append(Change(key, remove=True))
                 by_key[key] = Change(key, self._device.peers[key].allowed, KEEPALIVE_S)
@@ -346,12 +355,13 @@ class _Reconciler:
                 log.info("%s: removed WireGuard peer %s", self._path.interface, change.key)
 
     async def _survey(self, found: Device, tasks: asyncio.TaskGroup) -> None:
-        """Everything that changes seldom: who the peers are, this machine's addresses, routes and the relay."""
+        """Refresh the state that rarely changes: the list of peers, this machine's addresses, routes and the relay."""
         config, path, in_file = self._config, self._path, self._in_file
         before = self._files.owned.get(path.interface, [])
         owned = peers.owned(before, config.peers, in_file, path, found.peers) - {found.key}
         if sorted(owned) != before:
-            # Saved before it is true: a peer that nobody knows to be ours would stay for ever.
+            # Record ownership before adding the peer. After a crash, a peer that is not recorded as ours would never be
+            # removed.
             self._files.owned[path.interface] = sorted(owned)
             await self._files.save()
         interfaces = await threads.run("wireguard", partial(facts.interfaces, ()))
@@ -448,7 +458,7 @@ class _Reconciler:
             return
         for send in sends:
             source = send.source or source_for(send.to.address, self._sockets.mark)
-            # To an alias only through the tunnel, to anything else only outside of all tunnels.
+            # Send to a relay alias only through the tunnel, and to any other address only outside all tunnels.
             if source is not None and (source in self._overlaid) == endpoints.is_alias(send.to.address):
                 self._sockets.send(send.data, source, send.to, send.ttl)
         if self._timer is not None:
@@ -456,7 +466,7 @@ class _Reconciler:
         due = self._mesh.deadline
         self._timer = asyncio.get_running_loop().call_at(due, self._step) if due < inf else None
 
-    # --- the log ---------------------------------------------------------------------------------------------------
+    # --- logging -----------------------------------------------------------------------------------------------------
 
     @contextmanager
     def _noting(self, fault: str) -> Iterator[None]:
@@ -471,14 +481,14 @@ class _Reconciler:
             self.faults.pop(fault, None)
 
     def _log(self, level: int, peer: str, subject: str, text: str) -> None:
-        """Only when it changes."""
+        """Log a message if it differs from the last one for this peer and subject."""
         if self._logged.get((peer, subject)) != text:
             self._logged[peer, subject] = text
             log.log(level, "%s to %s: %s %s", self._path.name, peer, subject, text)
 
 
 def _apply(interface: str, changes: Sequence[Change]) -> None:
-    """A peer that the device refuses keeps no other from its change."""
+    """Apply every change, even if the device rejects one. The last error is raised at the end."""
     failed = None
     for change in changes:
         try:
@@ -494,7 +504,7 @@ def _apply(interface: str, changes: Sequence[Change]) -> None:
 def _route(
     interface: str, source: IPv4Address, wanted: Collection[Network], stale: Collection[Network], mtu: int
 ) -> list[Network]:
-    """Returns those that were missing."""
+    """Add the `wanted` relay routes and remove the `stale` ones. Return the networks whose route was missing."""
     added = [network for network in wanted if relay.add_route(interface, network, source, mtu)]
     for network in stale:
         relay.remove_route(interface, network)

@@ -1,5 +1,8 @@
-"""Sends and receives discovery pings on WireGuard's UDP port. WireGuard has bound it, so these are raw sockets; a
-kernel filter keeps every other packet from them. They see only what the host's firewall lets in."""
+"""Sends and receives discovery pings on WireGuard's UDP port.
+
+WireGuard has already bound that port, so this uses raw sockets with a BPF filter that drops all other packets. The
+sockets receive only what the host's firewall allows in.
+"""
 
 from __future__ import annotations
 
@@ -20,12 +23,12 @@ _FAMILIES: Final = {4: socket.AF_INET, 6: socket.AF_INET6}
 _SO_ATTACH_FILTER, _IP_PKTINFO = 26, 8
 _UDP: Final = struct.Struct("!HHHH")
 _MAX_BYTES: Final = 60 + _UDP.size + MAX_PACKET
-# Datagrams in one turn of the event loop: a flood must not delay the probes.
+# Maximum datagrams to read per event loop iteration, so that a flood cannot delay the link probes.
 _BATCH: Final = 32
 
 
 def source_for(address: Address, mark: int) -> Address | None:
-    """Our address in packets with this mark to `address`; None without a route. Sends nothing."""
+    """Return our source address for packets to `address` with this fwmark, or None without a route. Sends nothing."""
     try:
         with socket.socket(_FAMILIES[address.version], socket.SOCK_DGRAM) as lookup:
             lookup.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, mark)
@@ -37,7 +40,10 @@ def source_for(address: Address, mark: int) -> Address | None:
 
 class PingSockets:
     def __init__(self, port: int, mark: int, on_datagram: Callable[[bytes, Endpoint, Address], None]) -> None:
-        """`on_datagram(payload, source, our address)`. Raises PermissionError without CAP_NET_RAW."""
+        """Open the raw sockets. Raises PermissionError without CAP_NET_RAW.
+
+        `on_datagram` is called with the payload, its source and the local address.
+        """
         self.port, self.mark = port, mark
         self._on_datagram = on_datagram
         self._sockets: dict[int, socket.socket] = {}
@@ -52,14 +58,14 @@ class PingSockets:
     def _open(self, version: int) -> None:
         raw = self._sockets[version] = socket.socket(_FAMILIES[version], socket.SOCK_RAW, socket.IPPROTO_UDP)
         steps = (
-            # X = the length of the IP header, which only IPv4 sockets see
+            # X = IP header length. IPv6 raw sockets receive no IP header, so it is 0 there.
             (0xB1 if version == 4 else 0x01, 0, 0, 0),
-            (0x48, 0, 0, 2),  # the destination port
+            (0x48, 0, 0, 2),  # load the destination port
             (0x15, 0, 3, self.port),
-            (0x40, 0, 0, _UDP.size),  # the payload's first four bytes
+            (0x40, 0, 0, _UDP.size),  # load the payload's first four bytes
             (0x15, 0, 1, int.from_bytes(MAGIC)),
-            (0x06, 0, 0, _MAX_BYTES),  # accept
-            (0x06, 0, 0, 0),  # ignore
+            (0x06, 0, 0, _MAX_BYTES),  # accept the packet
+            (0x06, 0, 0, 0),  # drop the packet
         )
         program = array("B", b"".join(struct.pack("HBBI", *step) for step in steps))
         raw.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_FILTER, struct.pack("HP", len(steps), program.buffer_info()[0]))
@@ -76,7 +82,7 @@ class PingSockets:
             raw.close()
 
     def send(self, data: bytes, source: Address, to: Endpoint, ttl: int) -> None:
-        """What the kernel refuses is lost, like any other datagram."""
+        """Send a UDP datagram from WireGuard's port. Send errors are ignored and count as packet loss."""
         length = _UDP.size + len(data)
         summed = source.packed + to.address.packed + _UDP.pack(self.port, to.port, length, 0) + data + bytes(length % 2)
         checksum = 0xFFFF - (int.from_bytes(summed) + socket.IPPROTO_UDP + length) % 0xFFFF
