@@ -1,5 +1,6 @@
-"""Sets machines up: a description (`machine`) → its files and units (`plans`, pure) → `apply`, or `remove`.
+"""Sets up machines. `plans` turns a description (`machine`) into files and units, and `apply` installs them.
 
-The join line, `vagus-agent setup`, `vagus-controller setup` and the Ansible roles all go through here. The modules that
-`bundle` lists use the standard library alone, so they run on a machine that has no release yet.
+`remove` uninstalls. The join command, `vagus-agent setup`, `vagus-controller setup` and the Ansible roles all use this
+package. The modules listed in `bundle` use only the standard library, so they can run on a machine that has no release
+yet.
 """

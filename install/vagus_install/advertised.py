@@ -16,7 +16,7 @@ from vagus_install.record import Record
 
 
 def restore(run: Run, agent_settings: settings.Table) -> list[str]:
-    """Advertise our missing routes again, and keep all others. Return what is left for a person to do."""
+    """Advertise our missing routes again, keeping all others. Return any manual steps for the user."""
     system = run.system
     routes = _our_routes(record.read(system.path(ETC)), agent_settings)
     state = survey.tailscale(system) if routes else None
@@ -31,7 +31,7 @@ def restore(run: Run, agent_settings: settings.Table) -> list[str]:
 
 
 def _our_routes(kept: Record, agent_settings: settings.Table) -> list[str]:
-    # A damaged record, or an agent.toml with a mistake, is no reason to change Tailscale.
+    # Leave Tailscale alone if the install record is damaged or agent.toml is invalid.
     with suppress(KeyError, TypeError, ValueError):
         if AGENT in kept.ansible:
             return outside.routes(kept.advertised)

@@ -1,5 +1,8 @@
-"""Makes a machine what a plan says, or only lists the differences. Safe to interrupt and to run again: restarts that
-are due go into the record before the files that cause them."""
+"""Applies a plan to a machine, or only lists the changes that it would make.
+
+It is safe to interrupt and rerun, because pending restarts are saved in the install record before the files that
+require them are written.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,7 @@ from vagus_install.record import Record, digest
 from vagus_install.system import System
 from vagus_runtime import durable
 
-# The units and mosquitto.conf of releases 0.1 and 0.2, which kept no record.
+# Digests of the units and mosquitto.conf shipped with releases 0.1 and 0.2, which kept no install record.
 _RELEASED: Final = frozenset(
     {
         *("371a2857f67cbae2", "eb72486945ba23e0", "291369bc3152f168", "8cf2caf88a292363", "c2e24b8e17739ea9"),
@@ -32,7 +35,11 @@ Kind = Literal[
 
 
 class Change(NamedTuple):
-    """`before`, `after`: a file's content, unless it is a secret. "keep" changes nothing: a user edited the file."""
+    """One change to the machine.
+
+    `before` and `after` hold a file's content, unless it is secret. The kind "keep" means that a file is left alone
+    because the user edited it.
+    """
 
     kind: Kind
     subject: str
@@ -44,7 +51,10 @@ class Change(NamedTuple):
 
 
 class Run:
-    """`check`: change nothing. `force`: the description has the last word over a user's edits."""
+    """One installer run, which applies plans and collects the changes.
+
+    With `check`, nothing is changed (a dry run). With `force`, files are overwritten even if the user edited them.
+    """
 
     def __init__(
         self, system: System, *, check: bool = False, force: bool = False, say: Callable[[str], object] = lambda _: None
@@ -56,14 +66,18 @@ class Run:
         self.changes: list[Change] = []
 
     def note(self, change: Change) -> bool:
-        """Whether to carry it out."""
+        """Record and print a change. Return whether to carry it out, which is False in a dry run."""
         if change not in self.changes:
             self.changes.append(change)
             self.say(f"  {change}")
         return not self.check
 
     def apply(self, plan: Plan, *, restart: Collection[str] = (), reload: Collection[str] = (), wait: str = "") -> None:
-        """`restart`, `reload`: units that need it whatever changes. `wait`: a unit to leave for a later call."""
+        """Create the plan's users and files, then start, restart or reload its units.
+
+        Units in `restart` and `reload` are restarted or reloaded even if no file changes. The unit `wait` is left for a
+        later call.
+        """
         system = self.system
         with nullcontext(records.read(system.path(ETC))) if self.check else records.changing(system) as record:
             record.ansible = sorted({*record.ansible, *(plan.users if self.force else ())})
@@ -101,7 +115,7 @@ class Run:
                 system.run("useradd", "--system", "--gid", user, *nobody, user)
 
     def stop(self, unit: str) -> None:
-        """And disables it."""
+        """Stop and disable a systemd unit."""
         if any(self._state(unit)) and self.note(Change("stop", unit)):
             self.system.run("systemctl", "stop", unit)
             self.system.call("systemctl", "disable", "--quiet", unit)
@@ -109,7 +123,7 @@ class Run:
             self.system.call("systemctl", "reset-failed", unit)
 
     def validate(self, program: str, path: str, settings: str) -> None:
-        """Asks the active release about new settings, before they replace any. Raises Failed."""
+        """Check new settings with the active release before they replace the current file. Raises Failed."""
         if self.check or settings == self.system.read(path):
             return
         with tempfile.TemporaryDirectory(prefix="vagus-") as folder:
@@ -120,7 +134,10 @@ class Run:
             raise Failed(f"{path} was not changed: {done.stderr.replace(f'{file}: ', '').strip()}")
 
     def is_edited(self, path: str, record: Record) -> bool:
-        """Of a file that exists. Upgrades and rollbacks put the units of any installed release in place."""
+        """Return whether the user has edited an existing file.
+
+        A unit shipped with any installed release counts as unedited, because upgrades and rollbacks install those.
+        """
         content, name = self.system.read(path) or "", os.path.basename(path)
         if self.force or digest(content) in (*_RELEASED, *record.written.get(path, ())):
             return False
@@ -171,7 +188,7 @@ class Run:
             durable.write(path, file.content.encode(errors="surrogateescape"), file.mode, owner)
 
     def _state(self, unit: str) -> tuple[bool, bool]:
-        """Whether it runs, and whether it is enabled."""
+        """Return whether a unit is running and whether it is enabled."""
         lines = self.system.call("systemctl", "show", "--property=ActiveState,UnitFileState", unit).stdout.splitlines()
         shown = {key: value for key, _, value in (line.partition("=") for line in lines)}
         runs = shown.get("ActiveState", "inactive") not in ("inactive", "failed")

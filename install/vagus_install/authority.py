@@ -1,7 +1,7 @@
-"""The fleet's certificate authority, by openssl. Keys and certificates are PEM texts.
+"""Creates the fleet's certificate authority and certificates with openssl. Keys and certificates are PEM strings.
 
-They are valid from long ago, since a Raspberry Pi has no clock battery and boots in the past, and for decades: nobody
-is there to renew them, and whoever holds the authority's key makes new ones at will.
+Certificates are valid from the year 2000, because a Raspberry Pi has no clock battery and boots with an old date. They
+stay valid for decades, because nobody would renew them and anyone with the CA key can issue new ones anyway.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from typing import Final
 from vagus_install.machine import Failed
 from vagus_install.names import is_address, is_host
 
-# "key" and "certificate".
+# A dict with the entries "key" and "certificate".
 Pair = dict[str, str]
 
 _VALID: Final = ("-startdate", "20000101000000Z", "-enddate", "20991231235959Z")
@@ -54,7 +54,7 @@ subjectAltName = {names}
 
 
 def require(hosts: Iterable[str] = ()) -> None:
-    """Raises Failed unless a certificate for `hosts` can be made."""
+    """Raise Failed unless openssl is installed and all `hosts` are valid certificate names."""
     for host in hosts:
         if not is_host(host.removeprefix("*.")):
             raise Failed(f"{host!r} is neither an address nor a host name")
@@ -67,12 +67,15 @@ def authority() -> Pair:
 
 
 def server(ca: Mapping[str, str], hosts: Iterable[str], key: str = "") -> Pair:
-    """`key`: the one to keep; otherwise a new one."""
+    """Issue a server certificate for `hosts`. It reuses `key` if given, and otherwise gets a new key."""
     return _issue("vagus broker", list(dict.fromkeys(map(canonical, hosts))), ca, key)
 
 
 def pinned(ca: Mapping[str, str], host: str, old: str = "") -> str:
-    """Certificate and key in one file, with the pin that lines carry. The `old` file's key, and so its pin, stay."""
+    """Return one PEM file with a certificate, its key, and the public key pin that join commands use.
+
+    The key from the `old` file is reused, so the pin stays the same.
+    """
     kept = re.search(r"-----BEGIN ([A-Z ]*PRIVATE KEY)-----.*?-----END \1-----\n", old, re.DOTALL)
     made = server(ca, [host], kept[0] if kept else "")
     pin = b64encode(hashlib.sha256(_openssl("pkey -pubout -outform DER", made["key"])).digest()).decode()
@@ -80,7 +83,7 @@ def pinned(ca: Mapping[str, str], host: str, old: str = "") -> str:
 
 
 def hosts_of(certificate: str) -> list[str]:
-    """The names and addresses that it is for; none when it is no certificate."""
+    """Return the host names and addresses in a certificate, or an empty list if it cannot be parsed."""
     try:
         shown = _openssl("x509 -noout -text", certificate).decode()
     except Failed:
@@ -101,7 +104,7 @@ def canonical(host: str) -> str:
 
 
 def _issue(subject: str, hosts: list[str], ca: Mapping[str, str] | None, key: str = "") -> Pair:
-    """No private key is written to a disk."""
+    """Issue a certificate, self-signed if `ca` is None. No private key is written to disk."""
     require(hosts)
     key = key or _openssl("genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256", "").decode()
     names = ", ".join(f"{'IP' if is_address(host) else 'DNS'}:{host}" for host in hosts)

@@ -1,4 +1,4 @@
-"""One program, for the system's own Python, of the modules that run on a machine before it has a release."""
+"""Bundles installer modules into one script that the system's Python can run before a release is installed."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import json
 from importlib.resources import files
 from typing import Final
 
-# In an order in which each imports only earlier ones.
+# The modules are ordered so that each imports only earlier ones.
 MODULES: Final = (
     "vagus_runtime.durable",
     *(
@@ -29,7 +29,7 @@ MODULES: Final = (
     ),
 )
 
-# Must parse on any Python 3, to say there that it is too old.
+# The loader must parse on any Python 3, so that it can report that the interpreter is too old.
 _LOADER: Final = """\
 import json, sys, types
 if sys.version_info < (3, 11):
@@ -43,7 +43,7 @@ for name, source in SOURCES:
 
 
 def program(entry: str, parameters: object) -> str:
-    """Calls `main(parameters)` of the module `entry`, and exits with its result. Pure ASCII."""
+    """Return an ASCII-only script that calls `main(parameters)` in the module `entry` and exits with its result."""
     sources = [
         (name, files(name.partition(".")[0]).joinpath(f"{name.partition('.')[2]}.py").read_text("utf-8"))
         for name in MODULES

@@ -1,5 +1,7 @@
-"""Finds this machine's etcd member with a client certificate, and kubeadm's credentials. Only root's files are
-believed: any user can start a process named etcd."""
+"""Finds this machine's etcd member, a client certificate for it, and kubeadm's credentials.
+
+Only root's files are trusted, because any user can start a process named etcd.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +24,7 @@ _ASSIGNMENT: Final = re.compile(r"""(?m)^[ \t]*(ETCD_\w+)=["']?([^"'\s]*)""")
 
 
 def etcd(system: System) -> Etcd | None:
-    """A member that is installed counts, whether or not it runs."""
+    """Return the etcd member installed on this machine, even if it is not running, or None."""
     found = k3s.find(system)
     server = f"{found.data_dir}/server" if found and found.server and not found.problem else ""
     if server and os.path.isdir(system.path(f"{server}/db/etcd/member")):
@@ -34,13 +36,13 @@ def etcd(system: System) -> Etcd | None:
     if system.glob(f"{UNITS}/*.wants/etcd.service") and (text := system.read(_DEBIAN)) is not None:
         return _debians(system, dict(_ASSIGNMENT.findall(text)))
     if found and found.server and found.problem:
-        # The disk may come back, and until then the member must be reported as down rather than forgotten.
+        # k3s's data disk is missing but may return. Keep monitoring the member, so that it is reported as down.
         return _with_pems(system, Etcd("k3s"), *map(ETCD_COPY.format, ("ca", "cert", "key")))
     return None
 
 
 def answers(port: int = 2379) -> bool:
-    """Whether an etcd without TLS listens on this machine."""
+    """Return whether an etcd without TLS is listening on this machine."""
     connection = HTTPConnection("127.0.0.1", port, timeout=2)
     try:
         connection.request("GET", "/version")
@@ -52,7 +54,10 @@ def answers(port: int = 2379) -> bool:
 
 
 def kubeadm_drop_in(system: System, kept: Record) -> Literal["keep", "remove", "restore"]:
-    """Decide what happens to kubeadm.conf, which only users install. A drop-in with other settings always stays."""
+    """Decide whether to keep, remove or restore the kubeadm.conf drop-in, which only users install.
+
+    A customized drop-in is always kept.
+    """
     text = system.read(KUBEADM_DROP_IN)
     if system.path(_SCHEDULER).exists():
         return "restore" if text is None and kept.kubeadm_drop_in_removed else "keep"
@@ -66,7 +71,7 @@ def _debians(system: System, options: dict[str, str]) -> Etcd | None:
     if plain := sorted((url for url in listens if url.startswith("http://")), key=lambda url: "//127." not in url):
         url = plain[0]
     else:
-        # The certificate is for the name that it advertises.
+        # Use the advertised URL, because etcd's certificate is issued for that name.
         url = (options.get("ETCD_ADVERTISE_CLIENT_URLS") or listens[0]).split(",")[0]
     with suppress(ValueError):
         parts = urlsplit(url)
@@ -76,7 +81,7 @@ def _debians(system: System, options: dict[str, str]) -> Etcd | None:
             if plain:
                 return found
             cert, key, ca = (options.get(f"ETCD_{name}_FILE", "") for name in ("CERT", "KEY", "TRUSTED_CA"))
-            # With a trusted CA, etcd asks clients for a certificate. Its own is the one that is known to be there.
+            # With a trusted CA, etcd requires a client certificate. Use etcd's own, the only one that is sure to exist.
             return _with_pems(system, found, ca, cert, key) if ca else _with_pems(system, found, cert)
     return None
 

@@ -1,4 +1,7 @@
-"""`vagus-agent setup`, `discover` and `uninstall`, and `vagus-controller uninstall`. Each raises Failed and OSError."""
+"""Implements `vagus-agent setup`, `discover` and `uninstall`, and `vagus-controller uninstall`.
+
+Each command may raise Failed or OSError.
+"""
 
 from __future__ import annotations
 

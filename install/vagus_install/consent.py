@@ -1,4 +1,7 @@
-"""Carries out changes outside vagus' own files: announced, by consent where they can hurt, and noted for uninstall."""
+"""Makes changes outside vagus's own files.
+
+Each change is announced and recorded for uninstall. Risky changes need the user's consent.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,10 @@ def asker(*, yes: bool) -> Ask:
 
 
 def _at_the_terminal(question: str) -> bool:
-    """Not on standard input, which carries the line's script. Without a person, the answer is no."""
+    """Ask a yes/no question on the terminal. Return False if there is no terminal.
+
+    This reads /dev/tty, because standard input carries the join command's script.
+    """
     if not sys.stdout.isatty():
         return False
     try:
@@ -31,7 +37,7 @@ def _at_the_terminal(question: str) -> bool:
 
 
 def carry_out(run: Run, steps: Iterable[Step], ask: Ask) -> Iterator[str]:
-    """Yields what is left for a person to do."""
+    """Run the steps that are safe or approved, and yield a manual instruction for each of the others."""
     for step in steps:
         if _is_in_force(run.system, step):
             continue
@@ -46,7 +52,7 @@ def carry_out(run: Run, steps: Iterable[Step], ask: Ask) -> Iterator[str]:
 
 
 def _is_in_force(system: System, step: Step) -> bool:
-    """A firewall rule that the user has already is not ours to undo."""
+    """Return whether the step's firewall rule already exists. Uninstall must not remove a rule that the user added."""
     command = step.commands[0]
     if command[0] == "ufw":
         return " ".join(command) in (line.partition(" comment ")[0] for line in _added(system))

@@ -1,4 +1,4 @@
-"""`vagus-controller setup`: a controller with its broker on this machine."""
+"""Implements `vagus-controller setup`, which installs a controller and its MQTT broker on this machine."""
 
 from __future__ import annotations
 
@@ -44,8 +44,11 @@ address = "{address}"
 
 
 class Fleet(NamedTuple):
-    """A new fleet whose nodes join by a line. `address`: where they reach this machine; `keep`: they keep their
-    Tailscale addresses; `backup_network`: "" for the first that is free here."""
+    """Options for a new fleet whose nodes are added with the join command.
+
+    `address` is where nodes reach this machine. With `keep`, nodes keep their Tailscale addresses. If `backup_network`
+    is "", the first network that is free on this machine is used.
+    """
 
     name: str
     address: str
@@ -56,9 +59,12 @@ class Fleet(NamedTuple):
 def set_up(
     fleet: Fleet | None, brokers: Sequence[str], release: Path, settings: Path, say: Say, ask: consent.Ask
 ) -> None:
-    """`fleet`: None for the one that `settings` describe. `brokers`: where nodes look for the broker, if not at
-    join.address. `release`: the folder that nodes install from. What an earlier run has left is used. Raises Failed,
-    ConfigError and OSError."""
+    """Install and start the controller and the broker, reusing whatever an earlier run has created.
+
+    If `fleet` is None, the fleet in the `settings` file is used. `brokers` lists the broker's addresses for nodes, if
+    they differ from `join.address`. `release` is the directory that nodes install from. Raises Failed, ConfigError and
+    OSError.
+    """
     system = System()
     _check(system, settings)
     run, shipped = Run(system, say=say), system.shipped()
@@ -90,20 +96,20 @@ def set_up(
     provision(config, settings.parent, brokers, say)
     run.apply(broker, reload=[BROKER])
     plan = plans.controller(Controller("", joins=join is not None), shipped, Found(survey.backs_off(system)))
-    # Its release or its settings may be newer than the process.
+    # Always restart the controller, because its release or settings may be newer than the running process.
     run.apply(plan, restart=[CONTROLLER])
     if firewall := survey.firewall(system):
         ports = {"the broker": port} | ({"the join line": join.port} if join is not None else {})
         steps = [outside.open_port(firewall, f"{number}/tcp", what) for what, number in ports.items()]
         for note in consent.carry_out(run, steps, ask):
             say(f"To do: {note}")
-    # The release must survive a power cut.
+    # Flush to disk, so that the copied release survives a power cut.
     os.sync()
     say("broker and controller are running")
 
 
 def new_settings(fleet: Fleet, used: Sequence[survey.Used], ports: set[int]) -> str:
-    """controller.toml, with networks and ports that are free on this machine."""
+    """Return the text of a new controller.toml, using networks and ports that are free on this machine."""
     if not is_name(fleet.name):
         raise Failed(f"nothing was changed: {fleet.name!r} is not a valid fleet name: {NAME_RULE}")
     authority.require([fleet.address])
@@ -122,7 +128,10 @@ def new_settings(fleet: Fleet, used: Sequence[survey.Used], ports: set[int]) -> 
 
 
 def _free(usual: int, used: Sequence[survey.Used]) -> list[str]:
-    """10.N.0.0/24 and fdN::/64, counting down from the usual N; then a corner of 172.16.0.0/12."""
+    """Return an unused IPv4 network and, if there is one, an unused IPv6 network.
+
+    This tries 10.N.0.0/24 and fdN::/64, counting N down from `usual`, and then 172.30.N.0/24.
+    """
     numbers = range(usual, usual - 8, -1)
     candidates = (
         [*(f"10.{n}.0.0/24" for n in numbers), *(f"172.30.{n}.0/24" for n in numbers)],
@@ -161,7 +170,7 @@ def _check_same(fleet: Fleet, config: Config, settings: Path) -> None:
 
 
 def _offer(release: Path, target: Path) -> None:
-    """All or nothing: a node may be reading there."""
+    """Copy the release to `target` through a temporary directory, so that nodes never download a partial copy."""
     partial = target.with_name(f".{target.name}.new")
     shutil.rmtree(partial, ignore_errors=True)
     shutil.copytree(release, partial)

@@ -1,7 +1,8 @@
-"""Finds k3s on this machine: its role, its data directory, and whether its files are there.
+"""Finds k3s on this machine: its role, its data directory, and whether its files exist.
 
-The data directory is the first of these that is set: the command line, the configuration files, K3S_DATA_DIR, and
-k3s' default. Only root's files and processes are trusted, because any user can start a process named k3s.
+The data directory is taken from the first of these that sets it: the command line, the configuration files,
+K3S_DATA_DIR, or the k3s default. Only root's files and processes are trusted, because any user can start a process
+named k3s.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ _DATA_DIR_OPTIONS: Final = ("data-dir", "d")
 _ROLES: Final = ("server", "agent")
 # k3s renames its process to k3s-server or k3s-agent.
 _PROGRAM: Final = re.compile(r"k3s(-\w+)?")
-# The value is in double quotes, in single quotes, or plain up to a comment. It may start on the next line.
+# Matches the data-dir entry in YAML. Its value may be quoted or plain, and may start on the next line.
 _YAML_ENTRY: Final = r"""(?m)^{indent}["']?(?:data-dir|d)["']?[ \t]*:(?:[ \t]*\n{indent}[ \t])?[ \t]*{value}"""
 _YAML_VALUE: Final = r"""(?:"([^"\n]*)"|'([^'\n]*)'|(.*?)(?:[ \t]*(?<=[ \t])#.*|[ \t]*)$)"""
 
@@ -45,7 +46,8 @@ def find(system: System) -> K3s | None:
         return None
     role = _role(launchers[0]) if launchers else roles[0]
     found = K3s(data_dir, server=role == "server")
-    # One reader of the Nodes is enough, so a k3s agent has the drop-in only if the user installed it.
+    # A k3s agent node gets the kubeconfig drop-in only if the user installed it, because one node listing the Nodes is
+    # enough.
     if not found.server and not system.path(K3S_DROP_IN).exists():
         return found
     if missing := _missing_path(system, f"{data_dir}/{role}"):
@@ -90,7 +92,7 @@ def _data_dir(system: System, launchers: Sequence[Service]) -> tuple[str, str]:
 
 
 def _arguments(launcher: Service) -> list[str]:
-    """Return k3s' arguments from `server` or `agent` on, or nothing if this is another command."""
+    """Return the k3s arguments starting at `server` or `agent`, or an empty list for any other command."""
     # The second attempt finds k3s inside the script of `sh -c`.
     for words in (launcher.command, [part for word in launcher.command for part in systemd_unit.split(word)]):
         for index, word in enumerate(words):

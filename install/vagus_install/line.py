@@ -1,7 +1,7 @@
-"""The join line's program. It runs on a machine that becomes a node, with the system's own Python.
+"""The script behind the join command. It runs on a new node with the system's Python.
 
-It downloads the release from the controller, installs it, makes this machine's WireGuard key, and only then uses up the
-line. So whatever fails before changes nothing that counts, and the same line can be run again.
+It downloads the release from the controller, installs it and generates the machine's WireGuard key. Only then does it
+use up the join token, so the same command can be run again after an earlier failure.
 """
 
 from __future__ import annotations
@@ -30,12 +30,12 @@ from vagus_install.apply import Run
 from vagus_install.machine import AGENT, AGENT_TOML, CURRENT, ETC, TUNNEL_KEY, Failed, File, Node, Plan
 from vagus_install.system import System
 
-# From the controller: url, ca, node, fleet, keep (addresses), networks, asked (settings that were given for this
-# line), and of the release version and digest
+# Set by the controller: url, ca, node, fleet, keep (whether to keep the Tailscale addresses), networks, asked (the
+# settings given for this join command), and the release's version and digest.
 PARAMETERS: dict[str, Any] = {}
 
 INTERFACE = "wg-vagus"
-# With etcd's client on every node, an etcd that is installed later can be watched.
+# Every node gets the etcd client, so that an etcd installed later can be monitored.
 PARTS = ("agent", "etcd")
 PATIENCE_S = 120
 
@@ -56,7 +56,7 @@ def main(parameters: Mapping[str, Any]) -> int:
         say("4/5  Starting the backup network and the agent")
         described, notes = keep_edits(run, described)
         notes += [*node.set_up(run, described, ask_person), *port_notes(described)]
-        # Before the wait, which may be for one of these.
+        # Print the manual steps before waiting, because the node may not connect until they are done.
         for note in notes:
             say(f"To do: {note}")
         say("5/5  Waiting up to 2 minutes for this node to report, and for its paths")
@@ -86,7 +86,7 @@ def main(parameters: Mapping[str, Any]) -> int:
 
 
 def look(system: System, ask_person: consent.Ask) -> None:
-    """Whether this machine can be a node, before anything is changed."""
+    """Check that this machine can become a node, before anything is changed. Raises Failed."""
     system.require_root_and_systemd()
     if PARAMETERS["keep"] and not survey.addresses(system).get(survey.TAILSCALE_INTERFACE):
         raise Failed(
@@ -94,7 +94,7 @@ def look(system: System, ask_person: consent.Ask) -> None:
             "Install Tailscale, run `tailscale up`, then run the same line again"
         )
     if (told := present_settings(system)) is not None:
-        # Only the same line again, or a newer one for the same node, goes on.
+        # This machine is already set up. Continue only if the join command is for the same node and fleet.
         same = (told.get("node"), told.get("fleet")) == (PARAMETERS["node"], PARAMETERS["fleet"])
         if not same or not system.path(TUNNEL_KEY).exists():
             raise Failed(
@@ -121,7 +121,10 @@ def present_settings(system: System) -> settings.Table | None:
 
 
 def is_installed(system: System) -> bool:
-    """As on the controller's own machine. One that has lost its Python is installed again."""
+    """Return whether this release is already installed and working, as on the controller's own machine.
+
+    A release whose Python is missing counts as not installed.
+    """
     if system.call(f"{CURRENT}/bin/{AGENT}", "--version").stdout.split()[-1:] != [PARAMETERS["version"]]:
         return False
     return set(PARTS) <= set(json.loads(system.read(f"{CURRENT}/vagus-release.json") or "{}").get("parts", ()))
@@ -136,7 +139,7 @@ def install(system: System) -> None:
 
 
 def download(folder: str) -> str:
-    """What this machine needs of the release; every file is checked. The installer's path."""
+    """Download and verify the release files that this machine needs. Return the installer's path."""
     sums_text = ask("release/SHA256SUMS")
     if hashlib.sha256(sums_text).hexdigest() != PARAMETERS["digest"]:
         raise Failed("the controller's release changed during the download: run the line again")
@@ -168,7 +171,7 @@ def download(folder: str) -> str:
                 for name in missing:
                     fetch(name)
         else:
-            # The installer of 0.2 cannot tell what it needs.
+            # The installer of release 0.2 cannot list the files that it needs, so download all of them.
             for name in sums:
                 fetch(name)
     except module.Refused as refused:
@@ -185,7 +188,10 @@ def keep(folder: str, name: str, content: bytes) -> str:
 
 
 def make_key(run: Run) -> str:
-    """This machine's WireGuard key never leaves it. Its hash says who uses the line."""
+    """Create this machine's WireGuard key and return its hash.
+
+    The key never leaves the machine. The hash tells the controller which machine is using the join token.
+    """
     key = node.tunnel_key(run.system)
     run.apply(
         Plan([File(f"{ETC}/agent", None, 0o750, AGENT), File(TUNNEL_KEY, key, 0o600, secret=True)], [AGENT]), wait=AGENT
@@ -194,7 +200,7 @@ def make_key(run: Run) -> str:
 
 
 def claim(system: System, claimant: str) -> Node:
-    """Uses up the line: keys, password and settings come back."""
+    """Redeem the join token, and return the node's settings, keys and password from the controller."""
     interfaces = survey.addresses(system)
     own = {settings.port(path) for path in settings.tunnels(present_settings(system) or {})}
     body = {
@@ -213,7 +219,10 @@ def claim(system: System, claimant: str) -> Node:
 
 
 def keep_edits(run: Run, offered: Node) -> tuple[Node, list[str]]:
-    """An agent.toml that a user edited gets only its addresses, and what was asked for with this line."""
+    """Merge the offered settings into an agent.toml that the user has edited. Also return any manual steps.
+
+    Only the addresses and the settings given for this join command are changed.
+    """
     system, present = run.system, run.system.read(AGENT_TOML)
     if present in (None, offered.settings) or not run.is_edited(AGENT_TOML, record.read(system.path(ETC))):
         return offered, []
@@ -235,7 +244,7 @@ def port_notes(described: Node) -> list[str]:
 
 
 def wait() -> dict[str, int]:
-    """Until every path to every other node is proven; what there is after two minutes is told as it is."""
+    """Wait until all paths to the other nodes are proven, or for two minutes. Return the latest state."""
     deadline, state = time.monotonic() + PATIENCE_S, {"heard": 0}
     while time.monotonic() < deadline:
         state = json.loads(ask("state"))

@@ -1,4 +1,4 @@
-"""What a machine shall be, what was found on it, and the files that follow."""
+"""Data types for the installer: a machine's desired state, what was found on it, and the resulting files."""
 
 from __future__ import annotations
 
@@ -10,40 +10,43 @@ UNITS: Final = "/etc/systemd/system"
 CURRENT: Final = "/opt/vagus/current"
 AGENT_TOML: Final = f"{ETC}/agent.toml"
 CONTROLLER_TOML: Final = f"{ETC}/controller.toml"
-# Read by an agent whose own settings have no [etcd].
+# The agent reads this file if its own settings have no [etcd] table.
 ETCD_TOML: Final = f"{ETC}/etcd.toml"
 MAINTENANCE_LOCK: Final = "/run/vagus-maintenance.lock"
 TUNNEL_KEY: Final = f"{ETC}/agent/wireguard.key"
-# The agent's copy of etcd's "ca", "cert" or "key".
+# Path template for the agent's copy of etcd's "ca", "cert" or "key" file.
 ETCD_COPY: Final = f"{ETC}/agent/found-etcd-{{}}.pem"
 K3S_DATA: Final = "/var/lib/rancher/k3s"
 K3S_DIGEST: Final = f"{ETC}/agent/found-k3s.sha256"
 K3S_DROP_IN: Final = f"{UNITS}/vagus-agent.service.d/k3s.conf"
-# Read by the doctor.
+# Describes a problem with the k3s installation, for `vagus-agent doctor` to show.
 K3S_PROBLEM: Final = f"{ETC}/k3s-problem.json"
 KUBEADM_DROP_IN: Final = f"{UNITS}/vagus-agent.service.d/kubeadm.conf"
 
-# Each is a user, a group and a service.
+# Each name is used for a system user, a group and a systemd service.
 AGENT: Final = "vagus-agent"
 BROKER: Final = "vagus-broker"
 CONTROLLER: Final = "vagus-controller"
 TUNNEL: Final = "vagus-tunnel"
 
-# Example files of a release, by name.
+# The contents of a release's example files, by file name.
 Shipped = Mapping[str, str]
 
 
 class Failed(Exception):
-    """What stopped the work, and what to do about it."""
+    """The installer cannot continue. The message gives the cause and the fix."""
 
 
-# --- descriptions: an empty text leaves that file as it is -----------------------------------------------------------
+# --- desired state: an empty string leaves the corresponding file unchanged ------------------------------------------
 
 
 class Node(NamedTuple):
-    """`reloads`: a reload is enough for the new settings. `discovers`: watch etcd and Kubernetes where they are
-    found. `edited`: the settings include a user's edits. `advertised`: the routes that Ansible may advertise in
-    Tailscale."""
+    """The desired state of a node.
+
+    `reloads` means that a reload is enough to apply the new settings. `discovers` enables automatic monitoring of etcd
+    and Kubernetes. `edited` means that the settings include the user's edits. `advertised` lists the routes that
+    Ansible may advertise in Tailscale.
+    """
 
     settings: str
     authority: str = ""
@@ -58,7 +61,7 @@ class Node(NamedTuple):
 
 
 class Controller(NamedTuple):
-    """`joins`: nodes can be added by a line."""
+    """The desired state of a controller. `joins` means that nodes can be added with the join command."""
 
     settings: str
     authority: str = ""
@@ -80,11 +83,11 @@ class Broker(NamedTuple):
     key: str = ""
 
 
-# --- findings --------------------------------------------------------------------------------------------------------
+# --- what was found on the machine -----------------------------------------------------------------------------------
 
 
 class Etcd(NamedTuple):
-    """A member on this machine. The last three are PEM, or empty without TLS."""
+    """An etcd member on this machine. `ca`, `cert` and `key` are PEM text, or empty without TLS."""
 
     source: Literal["k3s", "kubeadm", "debian", "port"]
     endpoint: str = "127.0.0.1:2379"
@@ -100,8 +103,11 @@ class Problem(NamedTuple):
 
 
 class K3s(NamedTuple):
-    """`credentials` is a digest that changes when k3s renews the files that k3s.conf passes to the agent. It is empty
-    if the agent gets none. `problem` is set while k3s is installed but its files are missing."""
+    """A k3s installation on this machine.
+
+    `credentials` is a digest that changes when k3s renews the files that k3s.conf passes to the agent. It is empty if
+    the agent gets no credentials. `problem` is set while k3s is installed but its files are missing.
+    """
 
     data_dir: str
     server: bool
@@ -110,8 +116,11 @@ class K3s(NamedTuple):
 
 
 class Found(NamedTuple):
-    """`backs_off`: systemd can lengthen the wait between restarts. `unmanaged`: service addresses that do not belong on
-    lo. `kubeadm_drop_in`: what to do with the kubeadm.conf that a user installed."""
+    """Facts about the machine that affect the plan.
+
+    `backs_off` is whether systemd supports increasing restart delays. `unmanaged` lists the service addresses that must
+    not be added to `lo`. `kubeadm_drop_in` says what to do with a kubeadm.conf that the user installed.
+    """
 
     backs_off: bool = False
     wireguard_go: bool = False
@@ -125,8 +134,11 @@ class Found(NamedTuple):
 
 
 class File(NamedTuple):
-    """`content`: None for a folder. `existing`: what happens to another content; "edits" keeps it if a user wrote it.
-    `restart`, `reload`: the unit that must take up a change."""
+    """A file to install, or a directory if `content` is None.
+
+    `existing` says what to do if the file exists with other content: "edits" replaces it unless the user has edited it.
+    `restart` and `reload` name the unit to restart or reload when the file changes.
+    """
 
     path: str
     content: str | None
@@ -140,7 +152,10 @@ class File(NamedTuple):
 
 
 class Plan(NamedTuple):
-    """`units`: enabled and started, in this order. `obsolete`: deleted, unless a user edited them."""
+    """The files, users and systemd units to install.
+
+    `units` are enabled and started in order. `obsolete` files are deleted, unless the user has edited them.
+    """
 
     files: Sequence[File]
     users: Sequence[str] = ()

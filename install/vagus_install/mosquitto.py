@@ -1,4 +1,4 @@
-"""The broker's own files, made from the examples: for `vagus-controller provision` and for the role vagus_broker."""
+"""Generates the broker's files from the examples, for `vagus-controller provision` and the vagus_broker role."""
 
 from __future__ import annotations
 
@@ -9,9 +9,10 @@ import re
 from importlib.resources import files
 from typing import Final
 
-# mosquitto's own `$7$` lines: PBKDF2 with SHA-512. Passwords here are 144 random bits or more: no guess is near.
+# PBKDF2-SHA512 rounds for mosquitto's `$7$` password format. Few rounds are enough, because these passwords have at
+# least 144 random bits.
 _ROUNDS: Final = 101
-# Files and sockets that mosquitto opens for itself.
+# File descriptors that mosquitto needs in addition to those of its client connections.
 _SPARE_FILES: Final = 256
 
 
@@ -26,7 +27,10 @@ def unit(*, memory: str, connections: int) -> str:
 
 
 def acl(fleet: str, *, controller: str = "controller", home_assistant: str = "") -> str:
-    """`home_assistant`: the prefix of its discovery topics; empty: it has no user."""
+    """Return the broker's ACL file.
+
+    `home_assistant` is the prefix of Home Assistant's discovery topics. If it is empty, Home Assistant gets no access.
+    """
     text = _changed("mosquitto.acl", "vagus/1/home/", f"vagus/1/{fleet}/")
     text = text.replace("user controller\n", f"user {controller}\n")
     if home_assistant:
@@ -36,7 +40,7 @@ def acl(fleet: str, *, controller: str = "controller", home_assistant: str = "")
 
 
 def password_line(user: str, password: str) -> str:
-    """The salt follows from the password, so that the same secrets make the same file."""
+    """Return a line for mosquitto's password file. The salt is derived from the password, so output is repeatable."""
     salt = hmac.digest(password.encode(), b"vagus/1/salt\0" + user.encode(), hashlib.sha256)[:12]
     digest = hashlib.pbkdf2_hmac("sha512", password.encode(), salt, _ROUNDS)
     return f"{user}:$7${_ROUNDS}${base64.b64encode(salt).decode()}${base64.b64encode(digest).decode()}"

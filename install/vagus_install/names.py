@@ -1,4 +1,4 @@
-"""What a node may be called and where a controller may be, for every way of installing. Pure."""
+"""Validates node names and controller addresses for all installation methods."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from typing import Final
 CONTROLLER: Final = "controller"
 HOME_ASSISTANT: Final = "homeassistant"
 
-# What ends in a number is no name (RFC 3696).
+# Matches a host name. Its last label must not be all digits (RFC 3696).
 _HOST_NAME: Final = re.compile(r"(?=.{1,253}$)([A-Za-z0-9_-]+\.)*(?![0-9]+\.?$)[A-Za-z0-9_-]+\.?")
 
 
 def is_reserved(node: str, users: Collection[str] = ()) -> bool:
-    """A node's name is its user at the broker, so it must not be one with other rights."""
+    """Return whether a node name is reserved. It doubles as the MQTT user, so it must not match a privileged user."""
     return node in (CONTROLLER, HOME_ASSISTANT, *users)
 
 
@@ -28,5 +28,5 @@ def is_address(text: str) -> bool:
 
 
 def is_host(text: str) -> bool:
-    """Whether a certificate can be for it."""
+    """Return whether `text` is an IP address or host name that can go into a certificate."""
     return is_address(text) or _HOST_NAME.fullmatch(text) is not None

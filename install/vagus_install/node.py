@@ -1,4 +1,4 @@
-"""Makes this machine the node that a description says."""
+"""Sets up this machine as a node, according to a `Node` description."""
 
 from __future__ import annotations
 
@@ -33,13 +33,13 @@ _ETCD_PART: Final = f"{CURRENT}/lib/python3*/site-packages/etcd3"
 
 
 def apply(run: Run, node: Node, shipped: Shipped, *, restart: bool = False) -> None:
-    """`restart`: the agent, even if no file changes."""
+    """Install the node's files and units. With `restart`, the agent is restarted even if no file changes."""
     system, old = run.system, run.system.read(AGENT_TOML) or ""
     told, found = tomllib.loads(node.settings), _found(run, node)
     run.validate(AGENT, AGENT_TOML, node.settings)
     change = settings.tunnel_change(old, node.settings)
     if change in ("recreate", "remove"):
-        # While the old settings still say what there is to remove.
+        # Stop the tunnel before replacing the settings, because `tunnel down` needs the old ones.
         run.stop(TUNNEL)
     addresses = plans.addresses(node, found)
     _withdraw_addresses(run, node, old, addresses)
@@ -57,7 +57,7 @@ def apply(run: Run, node: Node, shipped: Shipped, *, restart: bool = False) -> N
     reload = [TUNNEL] if tunnels and (change == "reload" or (restart and not run.force)) else []
     run.apply(plan(found), restart=[AGENT] * restart, reload=reload, wait=AGENT)
     lost = not run.check and not all(_stands(system, path) for path in tunnels)
-    # Whether wireguard-go stands in for the kernel shows only now.
+    # Only now that the tunnel has started can we see whether it uses wireguard-go instead of the kernel.
     found = found._replace(wireguard_go=_uses_wireguard_go(system, told))
     run.apply(plan(found), restart=[TUNNEL, AGENT] if lost else [AGENT] * (restart and run.check))
     if node.discovers:
@@ -65,7 +65,7 @@ def apply(run: Run, node: Node, shipped: Shipped, *, restart: bool = False) -> N
 
 
 def set_up(run: Run, node: Node, ask: consent.Ask) -> list[str]:
-    """`apply`, and what Tailscale and the firewall need. Returns what is left for a person to do."""
+    """Run `apply`, then configure Tailscale and the firewall. Return any manual steps for the user."""
     system, told = run.system, tomllib.loads(node.settings)
     if not run.check and cluster.etcd(system) is None and cluster.answers():
         with record.changing(system) as kept:
@@ -80,9 +80,9 @@ def set_up(run: Run, node: Node, ask: consent.Ask) -> list[str]:
 
 
 def discover(run: Run) -> list[str]:
-    """Follow an etcd or k3s that was installed, renewed or removed, and restore the routes that k3s withdrew.
+    """Adapt to an etcd or k3s that was installed, renewed or removed, and restore the routes that k3s withdrew.
 
-    Returns what is left for a person to do.
+    Return any manual steps for the user.
     """
     node = described(run.system)
     # The routes come first, because reading k3s' files can hang on a failing disk.
@@ -106,7 +106,7 @@ def _record_kubeadm_drop_in(run: Run, found: Found) -> None:
 
 
 def described(system: System) -> Node:
-    """By the agent.toml that is there."""
+    """Return the node description for the existing agent.toml. Raises Failed if there is none."""
     text = system.read(AGENT_TOML)
     if text is None:
         raise Failed(f"nothing was changed: {AGENT_TOML} does not exist; see docs/install.md#install-by-hand")
@@ -114,7 +114,10 @@ def described(system: System) -> Node:
 
 
 def tunnel_key(system: System) -> str:
-    """The one that is there, or a new one. A power cut or a full disk may have left the file empty, or zeroed."""
+    """Return the existing WireGuard key, or a new one if the file is missing or empty.
+
+    A power cut or a full disk may leave the file empty or filled with zero bytes.
+    """
     return (system.read(TUNNEL_KEY) or "").strip("\0") or b64encode(secrets.token_bytes(32)).decode() + "\n"
 
 
@@ -138,7 +141,10 @@ def _found(run: Run, node: Node) -> Found:
 
 
 def _may_share(interface: str) -> bool:
-    """Tailscale's addresses vanish with it, so lo holds a copy."""
+    """Return whether an address on this interface may also be put on `lo`.
+
+    Tailscale's addresses disappear when it stops, so `lo` holds a copy.
+    """
     return interface in ("lo", survey.TAILSCALE_INTERFACE)
 
 
@@ -163,7 +169,7 @@ def _stands(system: System, path: settings.Table) -> bool:
 
 
 def _withdraw_addresses(run: Run, node: Node, old: str, wanted: list[str]) -> None:
-    """Those that this node had before: Tailscale or the controller may give them to another."""
+    """Remove this node's former service addresses, because Tailscale or the controller may reassign them."""
     if not node.manages_addresses:
         return
     system = run.system
@@ -175,7 +181,7 @@ def _withdraw_addresses(run: Run, node: Node, old: str, wanted: list[str]) -> No
     gone = [each for each in dict.fromkeys((*record.read(system.path(ETC)).addresses, *before)) if each not in now]
     for address, unit in zip(gone, plans.address_units(gone), strict=True):
         run.stop(unit)
-        # The playbooks of 0.1 and 0.2 had no unit for each.
+        # Also delete the address directly, because the playbooks of releases 0.1 and 0.2 had no per-address unit.
         if address in survey.addresses(system).get("lo", ()) and run.note(Change("delete", f"{address} on lo")):
             system.call("ip", "address", "del", address, "dev", "lo")
     if gone and not run.force and (state := survey.tailscale(system)) is not None:

@@ -1,4 +1,4 @@
-"""Changes outside vagus' own files, to Tailscale and the firewall: which are due, and which need consent. Pure."""
+"""Plans the changes to Tailscale and the firewall, and which of them need the user's consent. Does no I/O."""
 
 from __future__ import annotations
 
@@ -15,8 +15,11 @@ _TAILSCALES: Final = (ip_network("100.64.0.0/10"), ip_network("fd7a:115c:a1e0::/
 
 
 class Step(NamedTuple):
-    """`risk`: why it needs consent; "": it cannot hurt. `harms`: it would hurt on this machine, so it is only
-    advised."""
+    """One change to Tailscale or the firewall.
+
+    `risk` explains why the step needs consent, or is "" if it is harmless. `harms` means that it would cause damage on
+    this machine, so it is only suggested and never run.
+    """
 
     purpose: str
     commands: Sequence[Command]
@@ -39,7 +42,7 @@ def overlaps(wanted: Iterable[Network], used: Sequence[Used]) -> list[tuple[Netw
 
 
 def routes(addresses: Iterable[str]) -> list[str]:
-    """What Tailscale must advertise: the service addresses that are not its own."""
+    """Return the routes that Tailscale must advertise: the service addresses outside Tailscale's own ranges."""
     return [str(host) for host in map(ip_network, addresses) if not any(host[0] in each for each in _TAILSCALES)]
 
 
@@ -66,8 +69,8 @@ def withdrawal(state: Tailscale, addresses: Iterable[str]) -> list[Command]:
 
 
 def restoration(state: Tailscale, ours: Iterable[str]) -> Command | None:
-    """Return the command that adds those of our routes that no advertised route covers, or None if there are none."""
-    # An exit node's /0 does not lead other nodes to an address.
+    """Return the command that re-advertises our missing routes, or None if advertised routes already cover them."""
+    # Ignore an exit node's /0, because other nodes do not use it to reach a service address.
     advertised = [network for network in map(ip_network, state.advertised) if network.prefixlen]
     missing = [
         str(route)
@@ -89,7 +92,7 @@ def open_interface(firewall: Firewall, interface: str) -> Step:
 
 
 def open_port(firewall: Firewall, port: str, what: str) -> Step:
-    """`port`: such as 8883/tcp."""
+    """Return the step that opens a firewall port, given in a form such as "8883/tcp"."""
     purpose, risk = f"let nodes reach {what}", f"This opens {port} to every address."
     return _ufw(purpose, risk, port) if firewall == "ufw" else _firewalld(purpose, risk, "port", port)
 
@@ -99,7 +102,7 @@ def _ufw(purpose: str, risk: str, *rule: str) -> Step:
 
 
 def _firewalld(purpose: str, risk: str, kind: str, value: str, *zone: str) -> Step:
-    # Not --reload, which drops the runtime rules of others.
+    # Change both the permanent and the runtime rules, because --reload would drop other programs' runtime rules.
     add, remove = (
         [("firewall-cmd", *when, *zone, f"--{verb}-{kind}={value}") for when in (("--permanent",), ())]
         for verb in ("add", "remove")

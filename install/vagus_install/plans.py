@@ -1,4 +1,4 @@
-"""A description of a machine → its users, files and units. Pure."""
+"""Turns the description of a machine into the users, files and units to install. Does no I/O."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ from vagus_install.machine import (
 )
 
 DISCOVER: Final = "vagus-discover"
-# The playbooks' name for all address units together.
+# The systemd unit that groups all address units on machines set up by Ansible.
 ADDRESSES: Final = "vagus-addresses"
 
 _WIREGUARD_GO: Final = """\
@@ -72,9 +72,9 @@ def node(node: Node, shipped: Shipped, found: Found) -> Plan:
     files = [
         *_home(AGENT, node.authority),
         _secret(AGENT, "keys.toml", node.keys)._replace(restart=AGENT),
-        # Read at each connection.
+        # A new password needs no restart, because the agent reads it on each connection.
         _secret(AGENT, "mqtt-password", node.password),
-        # Recorded as ours, the edits would be overwritten the next time.
+        # Do not record a user-edited file as ours, or the next run would overwrite the edits.
         own._replace(existing="replace") if node.edited else own,
         *_service(AGENT, shipped, found),
     ]
@@ -88,7 +88,7 @@ def node(node: Node, shipped: Shipped, found: Found) -> Plan:
         units.append(TUNNEL)
     if found.wireguard_go:
         files.append(_drop_in(AGENT, "wireguard-go.conf", _WIREGUARD_GO))
-    # Releases before 0.3 have no such timer.
+    # Releases before 0.3 do not ship the discovery timer.
     if node.discovers and f"{DISCOVER}.timer" in shipped:
         cluster = discovered(node.settings, shipped, found)
         files += [*cluster.files, _unit(f"{DISCOVER}.service", shipped), _unit(f"{DISCOVER}.timer", shipped)]
@@ -98,7 +98,7 @@ def node(node: Node, shipped: Shipped, found: Found) -> Plan:
 
 
 def addresses(node: Node, found: Found) -> list[str]:
-    """Those that vagus puts on lo."""
+    """Return the service addresses that vagus adds to `lo`."""
     own = tomllib.loads(node.settings)["addresses"] if node.manages_addresses else ()
     return [address for address in own if address not in found.unmanaged]
 
@@ -108,7 +108,7 @@ def address_units(addresses: Iterable[str]) -> list[str]:
 
 
 def with_addresses_unit(plan: Plan, addresses: Sequence[str]) -> Plan:
-    """Users' own units may be ordered after vagus-addresses.service."""
+    """Add vagus-addresses.service to the plan, because users' own units may be ordered after it."""
     if not addresses:
         return plan
     file = File(f"{UNITS}/{ADDRESSES}.service", _ADDRESSES.format(units=" ".join(address_units(addresses))))
@@ -116,8 +116,10 @@ def with_addresses_unit(plan: Plan, addresses: Sequence[str]) -> Plan:
 
 
 def discovered(agent_toml: str, shipped: Shipped, found: Found) -> Plan:
-    """What lets the agent watch the cluster on its machine. The certificates are copies: the agent cannot read the
-    originals, and it reads renewed copies without a restart."""
+    """Return the plan that lets the agent monitor the etcd and Kubernetes found on its machine.
+
+    Certificates are copied, because the agent cannot read the originals. It picks up renewed copies without a restart.
+    """
     etcd = None if "etcd" in tomllib.loads(agent_toml) else found.etcd
     pems = {"ca": etcd.ca, "cert": etcd.cert, "key": etcd.key} if etcd else dict.fromkeys(("ca", "cert", "key"), "")
     copies = {name: File(ETCD_COPY.format(name), pem, 0o640, AGENT, secret=True) for name, pem in pems.items()}
@@ -135,13 +137,14 @@ def discovered(agent_toml: str, shipped: Shipped, found: Found) -> Plan:
 def _k3s_files(k3s: K3s | None, shipped: Shipped) -> list[File]:
     """Return the files that depend on k3s. Those without content are to be deleted."""
     if k3s is not None and k3s.problem is not None:
-        # The other files stay as they are until k3s' files are back.
+        # Leave the other k3s-related files unchanged until the k3s data directory is available again.
         return [File(K3S_PROBLEM, json.dumps(k3s.problem._asdict()) + "\n")]
     credentials = drop_in = ""
     if k3s is not None and k3s.credentials:
         credentials = k3s.credentials
         drop_in = shipped["k3s.conf"].replace(K3S_DATA, k3s.data_dir.replace("%", "%%"))
-    # systemd passes credentials only at a start. The agent may also have started while they were missing.
+    # Each change restarts the agent, because systemd passes credentials only at startup. The agent may also have
+    # started while they were missing.
     return [
         File(K3S_DIGEST, credentials, 0o640, AGENT, secret=True, restart=AGENT),
         File(K3S_DROP_IN, drop_in, existing="edits", restart=AGENT),
@@ -160,7 +163,7 @@ def controller(controller: Controller, shipped: Shipped, found: Found) -> Plan:
     ]
     units = [CONTROLLER]
     if controller.joins:
-        # Lines carry its pin.
+        # Never replace an existing join certificate, because join commands contain its public key pin.
         pinned = _secret(CONTROLLER, "", controller.join_certificate)
         files.append(pinned._replace(path=controller.join_certificate_file, existing="keep"))
         files += [_unit(f"vagus-provision.{kind}", shipped) for kind in ("service", "path")]
@@ -170,7 +173,7 @@ def controller(controller: Controller, shipped: Shipped, found: Found) -> Plan:
 
 def broker(broker: Broker, folder: str = f"{ETC}/broker") -> Plan:
     readable = File("", "", 0o640, BROKER, reload=BROKER)
-    # mosquitto wants to be their owner.
+    # mosquitto requires that it owns its password and ACL files.
     owned = readable._replace(mode=0o400, owner=BROKER)
     files = [
         File(folder, None, 0o750, BROKER),

@@ -1,4 +1,4 @@
-"""What an Ansible task runs on a host: one role's description in, the changes out, as JSON."""
+"""The entry point that Ansible tasks run on a host. It applies one role's description and prints changes as JSON."""
 
 from __future__ import annotations
 
@@ -25,10 +25,10 @@ def main(task: Mapping[str, Any]) -> int:
 
 
 def carry_out(run: Run, task: Mapping[str, Any]) -> list[str]:
-    """Returns what is left for a person to do."""
+    """Install or remove the task's role, and return any manual steps for the user."""
     role = task["role"]
     if task["state"] == "absent":
-        # The roles change Tailscale themselves, by consent.
+        # Leave Tailscale's routes alone here. The Ansible roles change them, with the user's consent.
         return remove.remove(run, remove.ROLES if role == "all" else [role], rest=role == "all", withdraw=False)
     description, shipped = task["description"], task["shipped"]
     if role == "node":

@@ -1,11 +1,12 @@
-"""`vagus-controller provision`: the secrets of a fleet that is installed by hand, from its controller's settings.
+"""Implements `vagus-controller provision`, which generates the secrets of a manually installed fleet.
 
-DIR/broker            mosquitto's settings, users and ACL, its certificate and key, and the authority that signed it
-DIR/nodes/NODE.tar    what a node gets: `tar -x -C /` puts keys, password and authority into its /etc/vagus
-The controller's own (fleet key, password, authority) go where its settings name them.
+    DIR/broker          mosquitto's settings, users, ACL, certificate and key, and the CA that signed it
+    DIR/nodes/NODE.tar  a node's keys, password and CA certificate; `tar -x -C /` unpacks them to /etc/vagus
 
-Passwords follow from the fleet key, as the nodes' keys do: the same key makes the same files again, and a new one
-changes them all. The authority alone is random, and kept.
+The controller's own files (fleet key, password, CA certificate) are written to the paths in its settings.
+
+Passwords and node keys are derived from the fleet key, so the same key reproduces the same files and a new key changes
+them all. Only the CA is random, and it is kept between runs.
 """
 
 from __future__ import annotations
@@ -31,13 +32,16 @@ from vagus_runtime import durable
 Say = Callable[[str], None]
 Owners = Mapping[str, tuple[int, int]]
 
-# The controller is on the broker's machine.
+# The broker's certificate includes these addresses, because the controller runs on the same machine.
 _LOCAL: Final = ("127.0.0.1", "::1", "localhost")
 
 
 def provision(config: Config, directory: Path, addresses: Sequence[str], say: Say) -> None:
-    """Makes what is missing, and all that follows from it. `addresses`: where nodes look for the broker; none: those
-    that its certificate has, and join.address. Raises Failed before anything is written."""
+    """Create the missing secrets and regenerate the files derived from them.
+
+    `addresses` lists where nodes reach the broker. If it is empty, the addresses in the broker's current certificate
+    and `join.address` are used. Failed is raised before anything is written.
+    """
     broker, nodes = directory / "broker", directory / "nodes"
     join = config.join
     added = [entry.name for entry in book.read(config.http.accounts).nodes] if join is not None else []
@@ -55,14 +59,14 @@ def provision(config: Config, directory: Path, addresses: Sequence[str], say: Sa
     _write(plans.broker(Broker(), str(broker)).files, owners)
     if not (broker / "ca.key").exists():
         new = authority.authority()
-        # The key last: where it is, the authority is whole.
+        # Write the key last, so that its presence proves that the CA is complete.
         _write([File(f"{broker}/ca.pem", new["certificate"]), File(f"{broker}/ca.key", new["key"], 0o600)], owners)
         say(f"{broker / 'ca.pem'}: new CA, used only for the broker")
     ca = {"certificate": (broker / "ca.pem").read_text(), "key": (broker / "ca.key").read_text()}
     pair = {}
     if addresses:
         hosts = list(dict.fromkeys((*_LOCAL, *addresses)))
-        # With the same key, an interruption between the two files leaves a pair that fits.
+        # Reuse the key, so that key and certificate still match if we are interrupted between the two writes.
         pair = authority.server(ca, hosts, _text(broker / "key.pem"))
         say(f"{broker / 'certificate.pem'}: for {', '.join(hosts)}")
     guests = [HOME_ASSISTANT] if config.home_assistant.enabled else []
@@ -98,16 +102,19 @@ def provision(config: Config, directory: Path, addresses: Sequence[str], say: Sa
 
 
 def _new_addresses(config: Config, broker: Path) -> Sequence[str]:
-    """What the broker's certificate must be for; none if it is already."""
+    """Return the addresses for a new broker certificate, or nothing if the current certificate is sufficient."""
     join, certificate = config.join, _text(broker / "certificate.pem")
     if join is None or not _lacks(certificate, join.address, broker):
         return ()
-    # The last are the controller's own machine's, once it is a node.
+    # Include the first address of each backup network, which the controller's machine gets when it becomes a node.
     return *authority.hosts_of(certificate), join.address, *(str(network[1]) for network in join.backup_networks)
 
 
 def _lacks(certificate: str, host: str, broker: Path) -> bool:
-    """Whether it is missing, or ours and for another host. One that the user brought stays."""
+    """Return whether the certificate is missing, or was issued by our CA for another host.
+
+    A certificate that the user supplied is never replaced.
+    """
     if not certificate:
         return True
     authority.require()
@@ -116,8 +123,10 @@ def _lacks(certificate: str, host: str, broker: Path) -> bool:
 
 
 def _add_users(broker: Path, names: Sequence[str], key: bytes, say: Say) -> None:
-    """Ansible made the broker, with passwords of its own for the nodes of its inventory: these stay. `names`: of all
-    nodes."""
+    """Update the password file of a broker that Ansible set up. `names` lists all nodes.
+
+    The passwords that Ansible generated for the nodes in its inventory are kept.
+    """
     passwords = broker / "passwords"
     there = {line.partition(":")[0]: line for line in passwords.read_text().splitlines()}
     ours = {user: mosquitto.password_line(user, broker_password(key, user)) for user in (*there, *names)}
@@ -134,7 +143,7 @@ def keys_file(fleet_key: bytes, node: str) -> str:
     )
 
 
-# --- what is refused, before anything is written ----------------------------------------------------------------------
+# --- checks that run before anything is written ----------------------------------------------------------------------
 
 
 def _check(config: Config, directory: Path, addresses: Sequence[str]) -> None:
@@ -152,13 +161,16 @@ def _check(config: Config, directory: Path, addresses: Sequence[str]) -> None:
 
 
 def is_ansibles(directory: Path) -> bool:
-    """Whether the broker is. The playbooks of 0.1 and 0.2 kept no record, and signed its ACL instead."""
+    """Return whether Ansible manages the broker.
+
+    The playbooks of releases 0.1 and 0.2 kept no install record, but left a header in the ACL file.
+    """
     acl = _text(directory / "broker/acl")
     return bool(acl) and (BROKER in record.read(directory).ansible or acl.startswith("# Written by Ansible"))
 
 
 def _owners(*names: str) -> dict[str, tuple[int, int]]:
-    """Each service's user and group; who is not root makes files of its own."""
+    """Return each service's user and group ID. When not run as root, the current user owns all files."""
     if os.geteuid() != 0:
         return dict.fromkeys(names, (os.geteuid(), os.getegid()))
     there = {user.pw_name: (user.pw_uid, user.pw_gid) for user in pwd.getpwall()}
@@ -183,7 +195,7 @@ def _text(file: Path) -> str:
 
 
 def _write(files: Iterable[File], owners: Owners) -> None:
-    """Wherever the settings name them, and as any user. A folder that is there stays as it is."""
+    """Write files to any path that the settings name, with or without root. Existing directories are not changed."""
     for file in files:
         path, group = Path(file.path), owners.get(file.group, (0, 0))[1]
         folder = path if file.content is None else path.parent
@@ -197,8 +209,10 @@ def _write(files: Iterable[File], owners: Owners) -> None:
 
 
 def archive(own: Mapping[str, str], ca: str, made: int, settings: str = "") -> bytes:
-    """By names of owners, which tar looks up where it unpacks. `made`: the time of all its files; `settings`: the
-    agent's, where it has none yet."""
+    """Return a tar archive of a node's files. Owners are stored by name, and tar resolves them when unpacking.
+
+    `made` is the modification time of all files. `settings` is the agent.toml for a node that has none yet.
+    """
     members = [("etc/vagus", 0o755, "root", None), ("etc/vagus/ca.pem", 0o644, "root", ca)]
     members += [("etc/vagus/agent.toml", 0o644, "root", settings)] if settings else []
     members += [("etc/vagus/agent", 0o750, AGENT, None)]

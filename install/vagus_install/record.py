@@ -1,5 +1,8 @@
-"""installed.json: what vagus did to this machine. It tells a user's edits from our files, lets an interrupted run go
-on, and tells uninstall what to undo."""
+"""Reads and writes installed.json, the record of what vagus has done to this machine.
+
+The record distinguishes the user's edits from our files, lets an interrupted run resume, and lists what uninstall must
+undo.
+"""
 
 from __future__ import annotations
 
@@ -21,16 +24,16 @@ NAME: Final = "installed.json"
 
 @dataclass
 class Record:
-    # Path → digests of what vagus last wrote there.
+    # For each path, the digests of the content that vagus last wrote there.
     written: dict[str, list[str]] = field(default_factory=dict)
-    # Unit → "restart" or "reload": it has not taken up a changed file yet.
+    # Units that still need a "restart" or "reload" to pick up a changed file.
     pending: dict[str, str] = field(default_factory=dict)
     addresses: list[str] = field(default_factory=list)
     # Commands that undo changes outside vagus' own files.
     undo: list[list[str]] = field(default_factory=list)
-    # The services that an inventory describes.
+    # The services that Ansible manages on this machine.
     ansible: list[str] = field(default_factory=list)
-    # An etcd that no known installer made answered at setup.
+    # True if setup found an etcd only by its open port, without recognizing how it was installed.
     etcd_by_port: bool = False
     # The Tailscale routes that setup or Ansible advertised. vagus-discover restores them if they are withdrawn.
     advertised: list[str] = field(default_factory=list)
@@ -43,7 +46,7 @@ def digest(content: str) -> str:
 
 
 def read(folder: Path) -> Record:
-    """Without a usable record, every file counts as the user's."""
+    """Load the install record. If it is missing or damaged, return an empty one, so all files count as the user's."""
     try:
         stored, empty = json.loads((folder / NAME).read_bytes()), Record()
         known = [each.name for each in fields(Record)]
@@ -59,7 +62,7 @@ def save(folder: Path, record: Record) -> None:
 
 @contextmanager
 def changing(system: System) -> Iterator[Record]:
-    """One writer at a time. Saves the record at the end, also after a failure."""
+    """Lock and yield the install record. It is saved on exit, even after an exception."""
     folder = system.path(ETC)
     if not folder.exists():
         folder.mkdir(parents=True)

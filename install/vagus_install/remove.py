@@ -1,5 +1,7 @@
-"""Removes vagus from this machine, whichever release and installer put it there. The release goes last, so an
-interrupted run can be repeated."""
+"""Removes vagus from this machine, regardless of which release or installer put it there.
+
+The release itself is removed last, so that an interrupted run can be repeated.
+"""
 
 from __future__ import annotations
 
@@ -41,8 +43,11 @@ def installed(system: System) -> list[Role]:
 def remove(
     run: Run, roles: Collection[Role], *, rest: bool, keep_addresses: bool = False, withdraw: bool = True
 ) -> list[str]:
-    """`rest`: also what the roles share, such as releases. `withdraw`: the service addresses, from Tailscale. Returns
-    what is left for a person to do."""
+    """Uninstall the given roles and return any manual steps for the user.
+
+    `rest` also removes the files that all roles share, such as releases. `withdraw` stops advertising the service
+    addresses in Tailscale.
+    """
     notes = list(_node(run, keep_addresses=keep_addresses, withdraw=withdraw)) if "node" in roles else []
     if "controller" in roles:
         _units(run, "vagus-provision", CONTROLLER)
@@ -61,7 +66,7 @@ def remove(
 def _node(run: Run, *, keep_addresses: bool, withdraw: bool) -> Iterator[str]:
     system = run.system
     _units(run, "vagus-upgrade", plans.DISCOVER)
-    # Before its routes, which it would put back.
+    # Stop the agent before clearing its routes, or it would restore them.
     run.stop(AGENT)
     text = system.read(AGENT_TOML)
     if text is not None and run.note(Change("run", "vagus-agent routes clear")):
@@ -91,7 +96,7 @@ def _addresses(text: str) -> list[str]:
 def _undo(run: Run, *, everything: bool) -> Iterator[str]:
     system = run.system
     kept = record.read(system.path(ETC))
-    # The controller alone opens TCP ports.
+    # Keep the firewall rules for TCP ports unless everything is removed, because they belong to the controller.
     for command in [each for each in kept.undo if everything or not each[-1].endswith("/tcp")]:
         yield from _try(run, *command)
         if not run.check:

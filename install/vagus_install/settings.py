@@ -1,4 +1,4 @@
-"""agent.toml: what the line and Ansible put into it, questions about it, and changes that keep the rest. Pure."""
+"""Generates, inspects and amends the content of agent.toml for the join command and Ansible. Does no I/O."""
 
 from __future__ import annotations
 
@@ -30,7 +30,10 @@ def tables(
     cluster: bool,
     containers: bool,
 ) -> dict[str, Any]:
-    """`roster`: the networks of peers that come from the controller; None: there are no such peers."""
+    """Return the content of agent.toml as a dict.
+
+    `roster` lists the networks of the peers that the controller supplies, or is None if it supplies none.
+    """
     files = {"password_file": f"{ETC}/agent/mqtt-password", "ca_file": f"{ETC}/ca.pem"}
     host_changes = dict.fromkeys(_CLUSTER * cluster + ("snat_containers",) * containers, True)
     return {
@@ -48,12 +51,12 @@ def tables(
 
 
 def broker(host: object, port: int, peer: str = "", path: str = BACKUP) -> Table:
-    """`peer`: the node on the broker's machine, if `host` is its address on `path`."""
+    """Return a broker entry. If `host` is an address on `path`, `peer` names the node on the broker's machine."""
     return {"host": str(host), "port": port, "tls": True, **({"peer": peer, "path": path} if peer else {})}
 
 
 def tunnels(settings: Table) -> list[Table]:
-    """The paths whose interface vagus makes."""
+    """Return the paths whose interface vagus creates."""
     return [path for path in settings.get("paths", ()) if "tunnel" in path]
 
 
@@ -62,16 +65,16 @@ def port(path: Table) -> int:
 
 
 def interface_addresses(path: Table) -> list[str]:
-    """The tunnel's addresses with prefix lengths, as `ip address` shows them."""
+    """Return the tunnel's addresses with prefix lengths, as `ip address` shows them."""
     networks = [ip_network(text) for text in path["networks"]]
     addresses = map(ip_address, path["tunnel"]["addresses"])
     return [f"{a}/{next((n.prefixlen for n in networks if a in n), a.max_prefixlen)}" for a in addresses]
 
 
 def tunnel_change(old: str, new: str) -> Literal["none", "reload", "recreate", "remove"]:
-    """What vagus-tunnel.service needs when `new` replaces `old`.
+    """Return the action that vagus-tunnel.service needs when the settings change from `old` to `new`.
 
-    `tunnel up` adds and updates. Only `tunnel down` removes an interface, address or rule, and needs the old settings.
+    `tunnel up` only adds and updates. Removing an interface, address or rule takes `tunnel down` with the old settings.
     """
     try:
         before = _live(tomllib.loads(old))
@@ -86,7 +89,7 @@ def tunnel_change(old: str, new: str) -> Literal["none", "reload", "recreate", "
 
 
 def _live(settings: Table) -> dict[tuple[str, str], object]:
-    """(interface, address) → what can change in place."""
+    """Map each (interface, address) to the tunnel settings that can change without recreating the interface."""
     return {
         (path["interface"], address): (path["tunnel"], settings.get("steering", {}).get("mark"))
         for path in tunnels(settings)
@@ -95,8 +98,11 @@ def _live(settings: Table) -> dict[tuple[str, str], object]:
 
 
 def amended(edited: str, offered: str, asked: Collection[str]) -> str:
-    """A user's file with the addresses that the controller `offered`, and its "site" and "endpoint" if `asked` names
-    them. Raises ValueError where the user's layout leaves no safe place for a value."""
+    """Return the user's `edited` agent.toml, updated with the addresses that the controller `offered`.
+
+    "site" and "endpoint" are also updated if `asked` names them. Raises ValueError if the file's layout has no safe
+    place for a value.
+    """
     new, wanted, text = tomllib.loads(offered), tomllib.loads(edited), edited
     changes: list[tuple[Any, str, str, object]]
     changes = [(wanted, "", key, new[key]) for key in ("addresses", "site") if key == "addresses" or key in asked]

@@ -1,4 +1,4 @@
-"""Finds what is on a machine: ports and networks in use, IPv6, firewall, Tailscale. Changes nothing."""
+"""Inspects a machine without changing it: ports and networks in use, IPv6, the firewall and Tailscale."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ Network = IPv4Network | IPv6Network
 Firewall = Literal["", "ufw", "firewalld"]
 
 TAILSCALE_INTERFACE: Final = "tailscale0"
-# RestartSteps=
+# The first systemd version that supports RestartSteps=.
 _BACKS_OFF: Final = 254
-# Its bridge exists only while a container runs.
+# Podman's default network. It may be missing from the routes, because its bridge exists only while a container runs.
 _PODMAN: Final = ip_network("10.88.0.0/16")
 _LISTENING: Final = "0A"
 
@@ -27,8 +27,11 @@ class Used(NamedTuple):
 
 
 class Tailscale(NamedTuple):
-    """`offered`: subnets that other machines of the tailnet advertise. `up` is false after `tailscale down` or a
-    logout."""
+    """Tailscale's routing preferences on this machine.
+
+    `offered` lists the subnets that other machines in the tailnet advertise. `up` is false after `tailscale down` or a
+    logout.
+    """
 
     advertised: tuple[str, ...]
     accepts: bool
@@ -46,14 +49,14 @@ def has_ipv6(system: System) -> bool:
 
 
 def ports(system: System, protocol: Literal["tcp", "udp"]) -> set[int]:
-    """Those that something listens on; the kernel's WireGuard too."""
+    """Return the ports that are in use for listening, including those of kernel WireGuard."""
     tables = (system.read(f"/proc/net/{name}") or "" for name in (protocol, f"{protocol}6"))
     rows = [line.split() for table in tables for line in table.splitlines()[1:]]
     return {int(row[1].rpartition(":")[2], 16) for row in rows if protocol == "udp" or row[3] == _LISTENING}
 
 
 def addresses(system: System) -> dict[str, list[str]]:
-    """Interface → its addresses, without those of its link alone."""
+    """Map each interface to its addresses, excluding link-local ones."""
     return {
         device["ifname"]: [each["local"] for each in device.get("addr_info", ()) if each.get("scope") != "link"]
         for device in system.json("ip", "-json", "address", "show") or ()
@@ -61,14 +64,14 @@ def addresses(system: System) -> dict[str, list[str]]:
 
 
 def networks(system: System, ignored: Collection[str] = ()) -> list[Used]:
-    """What the main routing table leads to, except by the `ignored` interfaces, and Podman's default network."""
+    """Return the networks in the main routing table, except those on `ignored` interfaces, plus Podman's default."""
     routes = [route for family in ("-4", "-6") for route in system.json("ip", family, "-json", "route") or ()]
     used = [
         Used(network, route["dev"])
         for route in routes
         if route.get("dev") not in (None, "lo", TAILSCALE_INTERFACE, *ignored)
         for network in _parsed([route["dst"]])
-        # Shorter ones are default routes in halves, as VPNs set them.
+        # Shorter prefixes are the split default routes that VPNs install.
         if network.prefixlen >= 8
     ]
     return [*used, *([Used(_PODMAN, "Podman")] if system.has("podman") else [])]
@@ -81,7 +84,7 @@ def firewall(system: System) -> Firewall:
 
 
 def tailscale(system: System) -> Tailscale | None:
-    """None if it does not run."""
+    """Return Tailscale's state, or None if it is not running."""
     prefs = system.json("tailscale", "debug", "prefs")
     if not isinstance(prefs, dict):
         return None

@@ -1,4 +1,4 @@
-"""The machine that this runs on: its files and commands. Tests give it another root."""
+"""Gives access to the local machine's files and commands. Tests pass a different root directory."""
 
 from __future__ import annotations
 
@@ -48,14 +48,14 @@ class System:
             return subprocess.CompletedProcess(command, 127, "", str(error))
 
     def run(self, *command: str) -> str:
-        """Raises Failed."""
+        """Run a command and return its output. Raises Failed if the command fails."""
         done = self.call(*command)
         if done.returncode != 0:
             raise Failed(f"{' '.join(command)} failed: {(done.stderr or done.stdout).strip()}")
         return done.stdout
 
     def json(self, *command: str) -> Any:
-        """None if the command fails."""
+        """Run a command and return its parsed JSON output, or None if it prints no valid JSON."""
         try:
             return json.loads(self.call(*command).stdout)
         except ValueError:
@@ -74,7 +74,7 @@ class System:
             raise Failed("nothing was changed: this machine does not run systemd; see docs/install.md#install-by-hand")
 
     def shipped(self) -> Shipped:
-        """The examples of the active release."""
+        """Return the example files of the active release, by name."""
         files = self.glob(f"{CURRENT}/lib/python3*/site-packages/vagus_*/examples/*")
         if not files:
             raise Failed(f"nothing was changed: {CURRENT} has no release; see docs/install.md#install-a-release")

@@ -20,7 +20,7 @@ _DIRECTORIES: Final = (
 
 
 class Service(NamedTuple):
-    """`command` has its variables expanded. `directory` is the working directory."""
+    """A systemd service. `command` has its variables expanded, and `directory` is the working directory."""
 
     name: str
     command: list[str]

@@ -1,4 +1,4 @@
-"""TOML that people go on to edit: writes it with comments, and sets keys while the rest stays as they wrote it."""
+"""Writes commented TOML for users to edit, and changes single keys while preserving the rest of a file."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _HEADER: Final = re.compile(r"\s*\[")
 
 
 def written(tables: Mapping[str, Any], comments: Mapping[str, str] | None = None, prefix: str = "") -> str:
-    """`comments`: by the name of the table that they stand above."""
+    """Format `tables` as TOML. `comments` maps a table's name to the comment placed above it."""
     keys, below = "", ""
     for key, value in tables.items():
         name, is_list = prefix + key, isinstance(value, list) and any(isinstance(each, Mapping) for each in value)
@@ -28,12 +28,15 @@ def written(tables: Mapping[str, Any], comments: Mapping[str, str] | None = None
 
 
 def line(key: str, value: object) -> str:
-    """A JSON string, number or list is a TOML one."""
+    """Format one `key = value` line, or "" for None. JSON strings, numbers and lists are also valid TOML."""
     return "" if value is None else f"{key} = {json.dumps(value, ensure_ascii=False)}\n"
 
 
 def edited(text: str, table: str, values: Mapping[str, object]) -> str:
-    """`table`: "" for the top level. A value of None removes its key. Raises Failed."""
+    """Return `text` with `values` set in `table`, where "" means the top level.
+
+    A value of None removes its key. Raises Failed.
+    """
     for key, value in values.items():
         wanted = tomllib.loads(text)
         if value is None and key not in (wanted.get(table, {}) if table else wanted):
@@ -48,7 +51,7 @@ def edited(text: str, table: str, values: Mapping[str, object]) -> str:
 
 
 def with_value(text: str, table: str, key: str, value: object, wanted: Mapping[str, Any]) -> str | None:
-    """The first edit that parses as `wanted`; None if the text has no safe place for the key."""
+    """Return the first edit of `text` that parses as `wanted`, or None if there is no safe place for the key."""
     return next((each for each in _candidates(text, table, key, line(key, value)) if _parsed(each) == wanted), None)
 
 
@@ -62,7 +65,7 @@ def _candidates(text: str, table: str, key: str, new: str) -> Iterator[str]:
         end = next((number for number in range(start, len(lines)) if _HEADER.match(lines[number])), len(lines))
         for first in range(start, end):
             if re.match(rf"\s*{re.escape(key)}\s*=", lines[first]):
-                # A list may span lines.
+                # The old value may be a list that spans several lines, so try every possible last line.
                 yield from ("".join((*lines[:first], new, *lines[last:])) for last in range(first + 1, end + 1))
         while end > start and lines[end - 1].strip()[:1] in ("", "#"):
             end -= 1
