@@ -1,1 +1,1 @@
-"""`vagus-demo`: a real fleet on this machine, without root and without anything to set up."""
+"""`vagus-demo` runs a real fleet on this machine, without root or any setup."""

@@ -1,4 +1,4 @@
-"""The command `vagus-demo`: a real fleet on this machine, its page, and a prompt to break it with."""
+"""The `vagus-demo` command: runs a real fleet with its web page, and offers a prompt for injecting failures."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from vagus_demo.fleet import Failed, Fleet
 from vagus_protocol import __version__
 from vagus_runtime import extras
 
-# vagusctl looks for a controller there.
+# The port on which vagusctl expects a controller by default.
 USUAL_PORT: Final = 8118
 
 DESCRIPTION = f"""\
@@ -57,11 +57,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def run(*, port: int, once: bool, json_file: Path | None) -> int:
-    """The exit code. Everything that was started has ended then, and its files are gone."""
+    """Run the demo and return its exit code. All child processes and temporary files are cleaned up first."""
     if importlib.util.find_spec("amqtt") is None:
         return _fail(f"the demo component is not installed; {extras.remedy('demo')}")
     if isinstance(sys.stdout, io.TextIOWrapper):
-        # A terminal that cannot show an arrow shows a question mark.
+        # Print "?" instead of crashing if the terminal's encoding has no arrow characters.
         sys.stdout.reconfigure(errors="replace")
     _heed_signals()
     try:
@@ -74,7 +74,7 @@ def run(*, port: int, once: bool, json_file: Path | None) -> int:
                 return _fail(f"{error}; see the logs above")
             finally:
                 for number in _ENDS:
-                    # Whoever is impatient: what was started must end all the same.
+                    # Ignore further signals, so that a second Ctrl-C cannot interrupt the cleanup.
                     signal.signal(number, signal.SIG_IGN)
                 fleet.close()
     except OSError as error:
@@ -123,18 +123,18 @@ def _introduce(fleet: Fleet) -> None:
 
 
 def _is_asked_here() -> bool:
-    """Whether somebody can type: in the background, reading a terminal would stop us."""
+    """Return whether we can prompt on a terminal. Reading a terminal from the background would suspend us."""
     if not os.isatty(0):
         return False
     try:
         return os.tcgetpgrp(0) == os.getpgrp()
     except OSError:
-        # Not the terminal of our session, as under `su -c`: there is no background then.
+        # This is not our controlling terminal, as under `su -c`, so job control does not apply.
         return True
 
 
 def _door(port: int) -> socket.socket:
-    """Where the page will be. Raises OSError."""
+    """Open the listening socket for the web page. Raises OSError."""
     for candidate in (port,) if port else (USUAL_PORT, 0):
         try:
             return socket.create_server(("127.0.0.1", candidate))
@@ -150,8 +150,11 @@ _ENDS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
 def _heed_signals() -> None:
-    """Ctrl-C, SIGTERM and a terminal that goes away end us, and all that we started. What a script starts in the
-    background ignores SIGINT, and would stay for ever; that SIGHUP is ignored is somebody's wish (nohup)."""
+    """Make Ctrl-C, SIGTERM and SIGHUP stop the demo and all its child processes.
+
+    SIGINT is always re-enabled, because a script's background jobs inherit it as ignored and would never stop. Other
+    ignored signals stay ignored, for example SIGHUP under nohup.
+    """
     signal.signal(signal.SIGINT, signal.default_int_handler)
     for number in _ENDS[1:]:
         if signal.getsignal(number) is not signal.SIG_IGN:

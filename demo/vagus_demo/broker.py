@@ -1,4 +1,4 @@
-"""The demo's MQTT broker, at ARGV[1]:ARGV[2]: amqtt, which is pure Python, so that pip alone brings it."""
+"""The demo's MQTT broker, listening on ARGV[1]:ARGV[2]. It uses amqtt, which is pure Python and needs only pip."""
 
 from __future__ import annotations
 
@@ -10,8 +10,11 @@ from amqtt.broker import Broker
 
 
 class _Subscriptions(dict[str, object]):
-    """amqtt awaits while it iterates over them for a new client. If another client subscribes meanwhile, a plain dict
-    raises, and the new one stays connected and is never heard."""
+    """A dict that can be changed during iteration, to work around a bug in amqtt.
+
+    amqtt awaits while it iterates over the subscriptions for a new client. If another client subscribes meanwhile, a
+    plain dict raises, and the new client stays connected but its messages are never processed.
+    """
 
     def __iter__(self) -> Iterator[str]:
         return iter(list(self.keys()))

@@ -1,4 +1,4 @@
-"""Broker, controller and agents as processes of this machine, each with the settings file that a person would write."""
+"""Runs the demo's broker, controller and agents as local processes, each with an ordinary settings file."""
 
 from __future__ import annotations
 
@@ -23,24 +23,24 @@ from vagus_demo.networks import Networks
 from vagus_protocol import signing
 
 NODES: Final = ("austin", "berlin", "tokyo")
-# For a machine at load 25.
+# Seconds to wait for the fleet to start or fail over. This is enough for a machine with a load average of 25.
 PATIENCE_S: Final = 60.0
-_PDEATHSIG: Final = 1  # linux/prctl.h
+_PDEATHSIG: Final = 1  # PR_SET_PDEATHSIG from linux/prctl.h
 _libc = ctypes.CDLL(None)
 
 
 class Failed(Exception):
-    """Why there is no fleet, in words for whoever started it."""
+    """The demo fleet could not be started. The message is shown to the user."""
 
 
 class Fleet:
-    """`directory` holds all that it writes. `door`: where the page is, listening already."""
+    """The demo's processes. All files go into `directory`, and `door` is the web page's listening socket."""
 
     def __init__(self, directory: Path, door: socket.socket) -> None:
         self.directory = directory
         self.url = f"http://127.0.0.1:{door.getsockname()[1]}"
         self.token, self.password = secrets.token_urlsafe(16), secrets.token_urlsafe(9)
-        # Why there are no networks, and this machine is the only node.
+        # Why network namespaces are unavailable, or "". Without them, this machine is the only node.
         self.obstacle = networks.obstacle(NODES)
         self.networks: Networks | None = None
         self.nodes: Sequence[str] = (_own_name(),) if self.obstacle else NODES
@@ -48,13 +48,13 @@ class Fleet:
         self._processes: list[subprocess.Popen[bytes]] = []
 
     def start(self) -> None:
-        """Returns once the controller has heard every node, and every link is proven. Raises Failed."""
+        """Start the fleet and wait until every node reports and every link is proven. Raises Failed."""
         if not self.obstacle:
             self.networks = Networks(self.nodes)
         mqtt, http = _free_ports(2)
         self._api = f"http://127.0.0.1:{http}/api/v1"
         self._write_settings(mqtt, http)
-        # In the demo's own networks every node reaches it; else this machine alone.
+        # Listen on all addresses only inside the demo's own network namespace. Otherwise stay on loopback.
         self._start("broker", "vagus_demo.broker", "0.0.0.0" if self.networks else "127.0.0.1", str(mqtt))
         page = [str(self._door.fileno()), "127.0.0.1", str(http)]
         self._start("page", "vagus_demo.forward", *page, descriptors=[self._door.fileno()])
@@ -77,10 +77,10 @@ class Fleet:
                 process.wait()
 
     def ask(self, path: str) -> Any:
-        """What the controller's API answers."""
-        # Not by `url`: that is outside of the demo's networks, where we are.
+        """Send a GET request to the controller's API and return the decoded JSON."""
+        # Do not use `self.url`: it listens in the host's network namespace, and this process is in the demo's.
         request = urllib.request.Request(f"{self._api}/{path}", headers={"Authorization": f"Bearer {self.token}"})
-        # No proxy that the environment may name.
+        # Ignore any proxy set in the environment.
         with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=10) as answer:
             return json.loads(answer.read())
 
@@ -125,7 +125,10 @@ class Fleet:
         self.spawn(name, [sys.executable, "-m", module, *arguments], descriptors)
 
     def spawn(self, name: str, command: Sequence[str], descriptors: Sequence[int] = ()) -> None:
-        """A session of its own: Ctrl-C is for us alone. It ends with us, however we end."""
+        """Start a child process that is terminated when this process exits, however it exits.
+
+        The child gets its own session, so that Ctrl-C reaches only this process.
+        """
         with (self.directory / f"{name}.log").open("wb") as log:
             process = subprocess.Popen(
                 command,

@@ -1,7 +1,7 @@
 """Forwards TCP from a listening socket (file descriptor ARGV[1]) to ARGV[2]:ARGV[3].
 
-The socket was made in another network namespace: so a person's browser, or a test, reaches a page in this one at
-127.0.0.1, with no interface between the two.
+The socket was created in another network namespace. A browser or test there can thus reach a web page in this namespace
+at 127.0.0.1, without an interface between the two.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ async def pump(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> No
         writer.write_eof()
 
 
-# asyncio itself holds a task only weakly, once its client has gone.
+# Keeps running tasks alive, because asyncio holds only a weak reference to a task once its client has disconnected.
 _serving: set[asyncio.Task[None] | None] = set()
 
 

@@ -1,7 +1,7 @@
-"""Nodes and the two networks between them, inside this machine's kernel: no root, and nothing is left behind.
+"""Builds the demo's nodes and their two networks from Linux namespaces, without root.
 
-Linux lets everybody be root of a user namespace, and make network namespaces in it. A node is such a namespace; a
-network is a bridge with a wire to each node. All of it ends with the last process that is in it.
+Any user can be root in a user namespace and create network namespaces there. Each node is a network namespace, and each
+network is a bridge with a veth pair to every node. The kernel removes all of it when the last process inside exits.
 """
 
 from __future__ import annotations
@@ -14,9 +14,10 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
-# linux/sched.h
+# CLONE_NEWUSER and CLONE_NEWNET from linux/sched.h.
 _NEWUSER, _NEWNET = 0x10000000, 0x40000000
-# A network → its addresses, as node number N has them. In the middle, where broker and controller are, N is MIDDLE.
+# The address prefix of each network. Node number N has the host part N. The central namespace, where the broker and
+# controller run, has the host part `MIDDLE`.
 PREFIXES: Final = {"overlay": "100.64.0.", "backup": "10.88.0."}
 SERVICE_PREFIX: Final = "10.99.0."
 MIDDLE: Final = 254
@@ -28,21 +29,25 @@ class Wire(NamedTuple):
 
 
 class Networks:
-    """Made by moving this process into the middle of them. There is no way back: ask `obstacle` first."""
+    """The demo's networks. Creating an instance moves this process into their central namespace.
+
+    That cannot be undone, so call `obstacle` first to check that it will work.
+    """
 
     def __init__(self, nodes: Sequence[str]) -> None:
-        """Raises OSError."""
+        """Create the namespaces, bridges and veth pairs. Raises OSError."""
         from pyroute2 import IPRoute
 
         self._libc = ctypes.CDLL(None, use_errno=True)
         user, group = os.geteuid(), os.getegid()
-        # Root needs no namespace of users, and in one it could not read what belongs to others.
+        # Root needs no user namespace, and inside one it could not read other users' files.
         self._call("unshare", _NEWNET if user == 0 else _NEWNET | _NEWUSER)
         if user != 0:
             Path("/proc/self/setgroups").write_text("deny")
             Path("/proc/self/uid_map").write_text(f"0 {user} 1")
             Path("/proc/self/gid_map").write_text(f"0 {group} 1")
-            # What a capability alone had opened to us is closed in here, and the nodes' Python may be there.
+            # Fail early if Python was readable only through a capability, which does not apply inside the user
+            # namespace.
             os.stat(sys.executable)
         self._middle = os.open("/proc/thread-self/ns/net", os.O_RDONLY)
         self._nodes = {node: self._namespace() for node in nodes}
@@ -76,12 +81,12 @@ class Networks:
                 kernel.addr("add", index=wire, address=f"{prefix}{number}", prefixlen=24)
                 kernel.link("set", index=wire, state="up")
             with suppress(OSError):
-                # Where the system is strict, what comes over the backup would be dropped.
+                # Strict reverse path filtering would drop packets that arrive over the backup.
                 Path("/proc/sys/net/ipv4/conf/all/rp_filter").write_text("0")
 
     @contextmanager
     def inside(self, node: str) -> Iterator[None]:
-        """What is started here runs on `node`."""
+        """Enter the network namespace of `node`, so that processes started in this block run on that node."""
         self._call("setns", self._nodes[node], 0)
         try:
             yield
@@ -89,7 +94,7 @@ class Networks:
             self._call("setns", self._middle, 0)
 
     def connect(self, network: str, node: str, *, connected: bool) -> None:
-        """Cut a wire, or mend it. No interface goes down: packets just do not arrive any more."""
+        """Connect a node to a network, or disconnect it. The interfaces stay up, so packets are dropped silently."""
         from pyroute2 import IPRoute
 
         with _reasons(), IPRoute() as kernel:
@@ -112,7 +117,7 @@ class Networks:
 
 @contextmanager
 def _reasons() -> Iterator[None]:
-    """The kernel's refusals, as the standard library has them."""
+    """Convert pyroute2's NetlinkError to OSError."""
     from pyroute2 import NetlinkError
 
     try:
@@ -122,7 +127,7 @@ def _reasons() -> Iterator[None]:
 
 
 def obstacle(nodes: Sequence[str]) -> str:
-    """Why this system lets us build no networks; "" when it does. A child tries it."""
+    """Try to build the networks in a child process. Return the error message, or "" if it works."""
     reader, writer = os.pipe()
     child = os.fork()
     if child == 0:

@@ -1,4 +1,4 @@
-"""What can be done to the demo's fleet, by words at its prompt, with what vagus makes of it."""
+"""The demo's interactive prompt, whose commands break the fleet and show how vagus reacts."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def say(text: str) -> None:
 
 
 def listen(fleet: Fleet) -> None:
-    """Until `quit` or the end of input."""
+    """Read and run commands until `quit` or the end of input."""
     say(
         "Type cut and watch the page. Type help for more commands."
         if fleet.networks
@@ -71,13 +71,13 @@ def listen(fleet: Fleet) -> None:
 
 
 def rehearse(fleet: Fleet) -> Step:
-    """The story of --once."""
+    """Cut the overlay at all nodes and measure the failover, for `--once`."""
     took = cut(fleet, fleet.nodes)
     return Step("failover of every pair", took if took is not None else PATIENCE_S, took is not None)
 
 
 def cut(fleet: Fleet, nodes: Sequence[str]) -> float | None:
-    """How long it took until nothing went by the overlay of `nodes`; None: it still does."""
+    """Cut the overlay at `nodes`. Return the seconds until all their pairs have failed over, or None on timeout."""
     assert fleet.networks is not None
     for node in nodes:
         fleet.networks.connect("overlay", node, connected=False)
@@ -94,7 +94,7 @@ def mend(fleet: Fleet) -> float | None:
 
 
 def _follow(fleet: Fleet, path: str, nodes: Sequence[str]) -> float | None:
-    """Tell of each pair of `nodes` when its traffic is on `path`, at both ends."""
+    """Print each pair involving `nodes` once both its ends use `path`. Return the total time, or None on timeout."""
     began = time.monotonic()
     there: set[str] = set()
     while (took := time.monotonic() - began) < PATIENCE_S:
@@ -113,9 +113,9 @@ def _follow(fleet: Fleet, path: str, nodes: Sequence[str]) -> float | None:
 
 
 def _load(fleet: Fleet) -> None:
-    # A few at once are no spike, however few cores there are.
+    # Start at least 10 processes, because fewer do not count as a load spike, even on a single core.
     tasks = max(10, 3 * (os.cpu_count() or 1))
     for number in range(tasks):
-        # Their output goes nowhere: a log of it would fill the disk.
+        # Discard the output of `yes`, which would otherwise fill the disk through the log file.
         fleet.spawn(f"busy{number}", ["timeout", str(_BUSY_S), "sh", "-c", "exec yes >/dev/null"])
     say(f"Running {tasks} `yes` processes for {_BUSY_S} s; the page shows the spike within seconds.")

@@ -1,4 +1,4 @@
-"""The settings files that a person would write for this fleet."""
+"""Generates the settings files for the demo's agents and controller."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Final
 from vagus_demo.networks import MIDDLE, PREFIXES, SERVICE_PREFIX
 
 FLEET: Final = "demo"
-# The default is 60 s; here somebody watches and waits.
+# Seconds before failback. This is shorter than the default of 60 s, because the user is watching.
 FAILBACK_HOLD_S: Final = 6.0
 
 
@@ -19,11 +19,11 @@ def keys(node: str, probe: str) -> str:
 
 
 def member(directory: Path, node: str, nodes: Sequence[str], mqtt_port: int) -> str:
-    """agent.toml of one of `nodes`, between which there are two networks."""
+    """Return the agent.toml for one of `nodes`, which are connected by two networks."""
     numbers = {name: number for number, name in enumerate(nodes, 1)}
     brokers = [(f"{prefix}{MIDDLE}", mqtt_port) for prefix in reversed(PREFIXES.values())]
     text = _agent(directory, node, [f"{SERVICE_PREFIX}{numbers.pop(node)}"], brokers)
-    # These nodes have no traffic. Their paths are watched as if they had.
+    # The demo's nodes have no traffic, so probe their idle links as often as busy ones.
     text += "\n[probe]\nquiet_interval_s = 0.25\n"
     for network, prefix in PREFIXES.items():
         text += f'\n[[paths]]\nname = "{network}"\ninterface = "{network}0"\nnetworks = ["{prefix}0/24"]\n'
@@ -34,7 +34,7 @@ def member(directory: Path, node: str, nodes: Sequence[str], mqtt_port: int) -> 
 
 
 def alone(directory: Path, node: str, mqtt_port: int) -> str:
-    """agent.toml of this machine as the only node: it has nobody to probe, and no routes to change."""
+    """Return the agent.toml for a single-node demo, which has no peers to probe and changes no routes."""
     text = _agent(directory, node, (), [("127.0.0.1", mqtt_port)])
     return f'{text}\n[steering]\nenabled = false\n\n[[paths]]\nname = "overlay"\ninterface = "tailscale0"\n'
 
@@ -83,12 +83,12 @@ failback_hold_s = {FAILBACK_HOLD_S}
 
 
 def _text(value: object) -> str:
-    """As TOML has it: JSON's way, with every character as it is."""
+    """Format a value as a TOML string, which is a JSON string with non-ASCII characters left unescaped."""
     return json.dumps(str(value), ensure_ascii=False)
 
 
 def write(files: Mapping[Path, str]) -> None:
-    """Each for its owner alone."""
+    """Write the files so that only their owner can read them."""
     for path, text in files.items():
         path.parent.mkdir(parents=True, exist_ok=True)
         path.touch(mode=0o600)

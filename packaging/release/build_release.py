@@ -1,15 +1,16 @@
 """Builds dist/vagus-VERSION: everything that a node needs to install this version offline.
 
-  vagus-VERSION/install-release       what a node runs
-  vagus-VERSION/SHA256SUMS            of every file
-  vagus-VERSION/release.json          version, commit, what it was made for
+  vagus-VERSION/install-release       the installer that a node runs
+  vagus-VERSION/SHA256SUMS            checksums of all files
+  vagus-VERSION/release.json          version, commit and supported targets
   vagus-VERSION/locks/TARGET.txt      requirements with hashes, one file for each platform and Python
-  vagus-VERSION/wheels/any            vagus itself, and all that is for any machine
-  vagus-VERSION/wheels/PLATFORM       the rest
-  vagus-VERSION/systemd               the units
-  vagus-VERSION/examples              settings to start from
+  vagus-VERSION/wheels/any            vagus itself and other platform-independent wheels
+  vagus-VERSION/wheels/PLATFORM       platform-specific wheels
+  vagus-VERSION/systemd               systemd units
+  vagus-VERSION/examples              example settings
 
-The version is the one in protocol/vagus_protocol/__init__.py. The same commit and locks make the same bytes.
+The version comes from protocol/vagus_protocol/__init__.py. Builds are reproducible: the same commit and locks produce
+the same bytes.
 """
 
 from __future__ import annotations
@@ -45,9 +46,9 @@ SOURCE: Final = Path(__file__).parents[2]
 
 
 def build(house: Wheelhouse, source: Path, out: Path, wanted: Sequence[Target], *, may_compile: bool) -> Path:
-    """The finished release directory. What was there under its name is replaced at the end, whole."""
+    """Build the release and return its directory. An existing directory is replaced only after the build succeeds."""
     epoch = epoch_of(source)
-    # The oldest Python first: what is compiled for it may do for the others.
+    # Process the oldest Python first, because abi3 wheels compiled for it also work on newer ones.
     locks = {target: read(target.lock) for target in sorted(wanted, key=lambda one: PYTHONS.index(one.python))}
     files = {target: house.fetch(target, lock) for target, lock in locks.items()}
     wheels = {target: _wheels(house, target, found, may_compile=may_compile) for target, found in files.items()}
@@ -83,7 +84,7 @@ def build(house: Wheelhouse, source: Path, out: Path, wanted: Sequence[Target], 
 def _wheels(
     house: Wheelhouse, target: Target, files: dict[Requirement, Path], *, may_compile: bool
 ) -> dict[Requirement, Path]:
-    """The wheel of each requirement: as it came, or built here."""
+    """Return the wheel for each requirement, building those that are available only as source."""
     compiled = {each: path for each, path in files.items() if each.build == "compile"}
     missing = [each for each in compiled if compiled_wheel(house, each, target) is None]
     if missing and not (may_compile and target.platform == "armv7l"):
@@ -109,8 +110,10 @@ def _wheels(
 
 
 def compiled_wheel(house: Wheelhouse, each: Requirement, target: Target) -> Path | None:
-    """What was compiled here of a source for `target`, or for an older Python where that holds for newer ones too: a
-    release has one file of a name."""
+    """Return the cached wheel that was compiled for `target`, or None.
+
+    An abi3 wheel for an older Python is preferred, because a release can hold only one file with a given name.
+    """
     for python in PYTHONS[: PYTHONS.index(target.python) + 1]:
         wheel = house.built(f"{each.sha256}-{target._replace(python=python)}")
         if wheel is not None and (python == target.python or "-abi3-" in wheel.name):
@@ -140,7 +143,7 @@ def _lay_out(folder: Path, target: Target, version: str, wheels: dict[Requiremen
 
 
 def _seal(folder: Path, epoch: int) -> None:
-    """SHA256SUMS, and the same modes and times whoever built it."""
+    """Write SHA256SUMS, and normalize file modes and timestamps to make the build reproducible."""
     files = sorted(path.relative_to(folder) for path in folder.rglob("*") if path.is_file())
     (folder / "SHA256SUMS").write_text("".join(f"{sha256_of(folder / path)}  {path}\n" for path in files))
     for path in (*folder.rglob("*"), folder):
@@ -149,7 +152,7 @@ def _seal(folder: Path, epoch: int) -> None:
 
 
 def _commit(source: Path) -> str:
-    """The commit, with a + when the tree differs from it; "" outside of git."""
+    """Return the commit hash, with "+" appended if there are uncommitted changes, or "" outside a git repository."""
     try:
         commit = run(["git", "-C", source, "rev-parse", "HEAD"], "git rev-parse").strip()
         return commit + ("+" if run(["git", "-C", source, "status", "--porcelain"], "git status") else "")
@@ -158,7 +161,7 @@ def _commit(source: Path) -> str:
 
 
 def show(house: Wheelhouse, wanted: Sequence[Target]) -> str:
-    """What a release would hold, and what must be compiled first."""
+    """Return a listing of the packages that a release would contain, marking those that still need compiling."""
     lines = []
     for target in wanted:
         lock = read(target.lock)
@@ -176,7 +179,7 @@ def show(house: Wheelhouse, wanted: Sequence[Target]) -> str:
 
 def main(arguments: Sequence[str] | None = None) -> int:
     options = _parser().parse_args(arguments)
-    # What was registered with the kernel is taken back at SIGTERM too.
+    # Exit cleanly on SIGTERM, so that the binfmt_misc registration for qemu is removed.
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
     wanted = targets(options.platform or PLATFORMS, options.python or PYTHONS)
     house = Wheelhouse(options.cache, _say)

@@ -1,4 +1,7 @@
-"""Wheels for armv7l that nobody publishes, compiled by Debian's own gcc for armhf under qemu-user: minutes, once."""
+"""Compiles the armv7l wheels that nobody publishes, using Debian's armhf gcc under qemu-user.
+
+This takes a few minutes, and the results are cached.
+"""
 
 from __future__ import annotations
 

@@ -1,22 +1,22 @@
 #!/usr/bin/env python3
-"""Puts a release of vagus on this node, beside those that are there, and switches between them.
+"""Installs vagus releases side by side on this node, and switches between them.
 
-ROOT/releases/VERSION   a virtual environment each. RECORD in it is written last: without it a release is half-made, is
-                        never switched to, and is made anew
-ROOT/current            leads to the active one; replaced by rename, so at every moment it leads somewhere whole
-ROOT/previous           leads to the one that was active before: where --rollback goes
-ROOT/install-release    this program, for later
-ROOT/parts              the parts of the active release, for while it is made anew and has no RECORD
-/usr/local/bin          has links to the programs, where ROOT is the default one
+    ROOT/releases/VERSION   One virtual environment per release. Its RECORD file is written last. A release
+                            without it is incomplete: it is never activated, and gets rebuilt.
+    ROOT/current            Link to the active release. It is replaced atomically, so it is always valid.
+    ROOT/previous           Link to the previously active release, which --rollback returns to.
+    ROOT/install-release    A copy of this program, for later use.
+    ROOT/parts              The active release's parts, saved while it is being rebuilt and has no RECORD.
+    /usr/local/bin          Links to the programs, if ROOT is the default.
 
-An environment follows the system's python3. It has a site-packages for each newer Python too, with the packages that
-differ there and a path to all others. So it starts after an upgrade of the system, with no step in between.
+Each environment uses the system's python3. It also has a site-packages directory for each newer Python, holding the
+packages that differ and a .pth file for the rest. It therefore keeps working after an OS upgrade.
 
-Settings and units are no part of a release. Those that one ran with are kept in its folder when another is activated,
-and come back with it as far as it needs them.
+Settings and units are not part of a release. When another release is activated, the current ones are saved in the old
+release's directory, and they are restored as needed when that release is activated again.
 
-Python's standard library alone, and no network. All that a release needs is verified before anything is changed. It
-must parse on every Python 3.7 or newer, to say there that it is too old.
+This program uses only the standard library and no network. It verifies all required files before it changes anything.
+It must parse on Python 3.7 and newer, so that it can report an interpreter that is too old.
 """
 
 from __future__ import annotations
@@ -39,10 +39,10 @@ from typing import Any, NamedTuple
 
 OLDEST = (3, 11)
 DEFAULT_ROOT = "/opt/vagus"
-# Where every shell, and sudo, look for programs.
+# The directory for links to the programs. It is on the PATH of every shell and of sudo.
 COMMANDS = "/usr/local/bin"
 RECORD = "vagus-release.json"
-# Each part's packages, and what of them must load before a release counts as made.
+# For each installable part, the modules that must import successfully before a release counts as complete.
 PARTS = {
     "agent": "vagus_agent.daemon, pyroute2",
     "etcd": "etcd3",
@@ -51,20 +51,20 @@ PARTS = {
 }
 SETTINGS, UNITS, SYSTEMD = "/etc/vagus", "/etc/systemd/system", "/run/systemd/system"
 PROGRAMS = {"vagus-agent": "agent", "vagus-controller": "controller", "vagusctl": "controller"}
-# What of a lock is not installed, but installs.
+# The lock file entry that is not installed itself, but is used to install the others.
 TOOL = "pip"
 _VERSION = re.compile(r"[0-9][0-9A-Za-z.+!]*")
 _LOCK_LINE = re.compile(
     r"([A-Za-z0-9._-]+)==(\S+) --hash=sha256:([0-9a-f]{64})  # ([a-z]+(?: [a-z]+)*): (\S+)( \((?:pure|compile)\))?"
 )
 _SUMS_LINE = re.compile(r"([0-9a-f]{64})  (\S.*)")
-# Byte code beside the sources, and pip's own copies: of the size of what is unpacked.
+# Disk space needed, as a multiple of the unpacked wheels' size. It allows for bytecode and pip's temporary copies.
 _ROOM_FACTOR = 2.5
 _SLOW_S = 1800
 _EXAMPLES = "lib/python*/site-packages/vagus_*/examples"
-# Releases that --upgrade keeps.
+# The number of releases that --upgrade keeps.
 _KEPT = 3
-# SHA-256 of the units of release 0.1, whose wheel has none.
+# SHA-256 hashes of the systemd units of release 0.1, whose wheel does not include them.
 _FIRST_UNITS = (
     "eb72486945ba23e0d98bbcb71c03d68ac2156998f6ec22fcfc7441a7045b9764",
     "291369bc3152f1681ac5da580c321edeba86f7ea672e19b2a18e293c8459d354",
@@ -72,11 +72,15 @@ _FIRST_UNITS = (
 
 
 class Refused(Exception):
-    """Why nothing was done, or what failed, in words for the person at the node."""
+    """An operation was refused or has failed. The message is shown to the user."""
 
 
 class Requirement(NamedTuple):
-    """A line of a lock. `build`: how a wheel is made of a source file, in the locks that a release is built from."""
+    """One line of a lock file.
+
+    `build` is "pure" or "compile" if the wheel must be built from source. It is set only in the locks that a release is
+    built from.
+    """
 
     name: str
     version: str
@@ -90,11 +94,14 @@ class Requirement(NamedTuple):
         return f"{self.name}=={self.version} --hash=sha256:{self.sha256}"
 
 
-# --- what a release holds --------------------------------------------------------------------------------------------
+# --- release contents ------------------------------------------------------------------------------------------------
 
 
 def platform_of(machine: str, bits: int) -> str:
-    """The platform whose wheels fit. A 32-bit system on a 64-bit kernel, as on many Pis, calls its machine aarch64."""
+    """Return the wheel platform for this machine.
+
+    Many Pis run a 32-bit system on a 64-bit kernel, which reports the machine as aarch64.
+    """
     if bits == 64 and machine in ("x86_64", "aarch64"):
         return machine
     if bits == 32 and machine in ("armv7l", "armv8l", "aarch64"):
@@ -105,7 +112,7 @@ def platform_of(machine: str, bits: int) -> str:
 
 
 def read_sums(text: str) -> dict[str, str]:
-    """File → SHA-256, of SHA256SUMS."""
+    """Parse SHA256SUMS into a mapping from file name to hash."""
     sums = {}
     for number, line in enumerate(text.splitlines(), 1):
         match = _SUMS_LINE.fullmatch(line)
@@ -128,7 +135,10 @@ def read_lock(text: str, name: str) -> list[Requirement]:
 
 
 def versions_kept(serials: dict[str, int], needed: Sequence[str | None], keep: int) -> list[str]:
-    """Of the whole releases, by the order in which they were made: the `needed`, filled up to `keep` by the newest."""
+    """Return the versions to keep: all `needed` ones, plus the most recently installed until there are `keep`.
+
+    `serials` maps each complete release to its installation sequence number.
+    """
     kept = list(dict.fromkeys(version for version in needed if version is not None))
     for version in sorted(serials, key=lambda each: -serials[each]):
         if version not in kept and len(kept) < keep:
@@ -137,7 +147,7 @@ def versions_kept(serials: dict[str, int], needed: Sequence[str | None], keep: i
 
 
 class Release:
-    """A release directory. Whatever is read from it was verified against SHA256SUMS."""
+    """A release directory. Every file read from it is verified against SHA256SUMS."""
 
     def __init__(self, folder: Path, digest: str = "") -> None:
         self.folder = folder
@@ -156,7 +166,7 @@ class Release:
         _check_version(self.version)
 
     def wheels(self, target: str, parts: Sequence[str]) -> dict[Requirement, Path]:
-        """What `parts` need on `target`, and pip itself, each with its wheel: whole and unchanged."""
+        """Return the verified wheel for each requirement of `parts` on `target`, and for pip itself."""
         name = f"locks/{target}.txt"
         places = {sha256: path for path, sha256 in self.sums.items() if path.endswith(".whl")}
         found = {}
@@ -170,7 +180,7 @@ class Release:
         return found
 
     def newer_pythons(self, node: Node) -> dict[str, str]:
-        """Python → target, of those that `node` may be upgraded to."""
+        """Map each newer Python version that this release supports on `node` to its target name."""
         found = (node._replace(python=f"3.{minor}") for minor in range(_minor(node.python) + 1, 100))
         return {each.python: each.target for each in found if each.target in self.targets}
 
@@ -178,7 +188,10 @@ class Release:
         return (self.folder / name).is_file()
 
     def missing(self, node: Node, parts: Sequence[str]) -> list[str]:
-        """What `node` needs and the folder lacks. Locks name the wheels, so ask again until nothing is missing."""
+        """Return the files that `node` needs and that are not in the directory yet.
+
+        The wheels are known only once the lock files are present, so call this again until it returns nothing.
+        """
         locks = [f"locks/{target}.txt" for target in (node.target, *self.newer_pythons(node).values())]
         lines = [each for name in locks if self.has(name) for each in read_lock(_text(self._read(name), name), name)]
         wheels = {each.sha256 for each in lines if {TOOL, *parts} & set(each.parts)}
@@ -223,13 +236,13 @@ class Release:
             raise Refused(f"{self.folder / name} does not match SHA256SUMS: it is corrupt or was tampered with")
 
 
-# --- what this node is -----------------------------------------------------------------------------------------------
+# --- this node's platform --------------------------------------------------------------------------------------------
 
 
 class Node(NamedTuple):
     platform: str
     python: str
-    # () where it is another C library.
+    # The glibc version, or () if the system uses another C library.
     glibc: tuple[int, ...]
 
     @property
@@ -255,11 +268,11 @@ def this_node() -> Node:
     return Node(platform_of(os.uname().machine, bits), _dotted(sys.version_info[:2]), glibc)
 
 
-# --- what is installed -----------------------------------------------------------------------------------------------
+# --- installed releases ----------------------------------------------------------------------------------------------
 
 
 class Tree:
-    """ROOT: releases side by side, and the two links."""
+    """The ROOT directory, which holds the installed releases and the `current` and `previous` links."""
 
     def __init__(self, root: Path) -> None:
         self.root = root
@@ -286,13 +299,13 @@ class Tree:
         return self.root / "releases" / version
 
     def present(self) -> list[str]:
-        """Every release, half-made ones too."""
+        """Return the versions of all installed releases, including incomplete ones."""
         with contextlib.suppress(FileNotFoundError):
             return sorted(each.name for each in (self.root / "releases").iterdir() if each.is_dir())
         return []
 
     def record(self, version: str) -> dict[str, Any] | None:
-        """What was noted when the release was whole; None: it is not."""
+        """Return the record that was written when the release was completed, or None if it is incomplete."""
         try:
             record = json.loads((self.path(version) / RECORD).read_bytes())
             return record if isinstance(record["wheels"], dict) and isinstance(record["serial"], int) else None
@@ -300,7 +313,7 @@ class Tree:
             return None
 
     def parts(self, version: str, asked: Sequence[str]) -> list[str]:
-        """What `version` gets: no part that it has, or the active release has, is ever dropped."""
+        """Return the parts to install: the requested ones, plus all that `version` or the active release has."""
         found = {"agent", *asked}
         for record in (self.record(version), self.record(self.active or "")):
             found.update(record["parts"] if record is not None else ())
@@ -310,7 +323,7 @@ class Tree:
         return [part for part in PARTS if part in found]
 
     def shipped(self, version: str) -> dict[str, bytes]:
-        """The units and other examples that came with `version`, by name."""
+        """Return the units and other example files that came with `version`, by name."""
         files = self.path(version).glob(f"{_EXAMPLES}/*")
         return {file.name: file.read_bytes() for file in files if file.is_file()}
 
@@ -322,7 +335,7 @@ class Tree:
         wheels: dict[str, str],
         newer: dict[str, Any] | None = None,
     ) -> None:
-        """`newer`: the wheels of each newer Python that it is prepared for."""
+        """Mark a release as complete. `newer` has the wheel hashes for each newer Python that it is prepared for."""
         serials = [each["serial"] for each in map(self.record, self.present()) if each is not None]
         before = self.record(version)
         record = {
@@ -333,7 +346,7 @@ class Tree:
             "wheels": wheels,
             "newer": newer or {},
         }
-        # All else must be on the disk before the word that it is.
+        # Flush the release to disk before writing the record that declares it complete.
         os.sync()
         file = self.path(version) / (RECORD + ".new")
         with file.open("w") as stream:
@@ -344,13 +357,16 @@ class Tree:
         _sync_folder(self.path(version))
 
     def activate(self, version: str) -> None:
-        """The link `previous` goes first: wherever this ends, it leads to what was active before, or is."""
+        """Make `version` the active release.
+
+        `previous` is updated first, so that it points to the formerly active release even if we are interrupted.
+        """
         if self.active is not None:
             self._point("previous", self.active)
         self._point("current", version)
 
     def roll_back(self, version: str) -> None:
-        """`previous` stays as it is: a second time changes nothing."""
+        """Activate `version` without changing `previous`, so that a second rollback changes nothing."""
         self._point("current", version)
 
     def _point(self, link: str, version: str) -> None:
@@ -367,7 +383,7 @@ class Tree:
         self.clear(version)
 
     def clear(self, version: str) -> None:
-        """The record goes first: half removed is half-made."""
+        """Delete a release. The record is deleted first, so that a partly deleted release counts as incomplete."""
         with contextlib.suppress(FileNotFoundError):
             (self.path(version) / RECORD).unlink()
             _sync_folder(self.path(version))
@@ -375,7 +391,10 @@ class Tree:
 
 
 class Settings:
-    """Settings and units on this node: of `agent` and `controller`, where they are there. `folder`: of the settings."""
+    """Saves and restores the settings files and systemd units of this node's agent and controller.
+
+    `folder` is the directory that holds the settings.
+    """
 
     def __init__(self, tree: Tree, folder: Path, units: Path) -> None:
         self.tree = tree
@@ -389,13 +408,16 @@ class Settings:
                     yield program, file
 
     def keep(self, version: str) -> None:
-        """Beside `version`, which ran with them."""
+        """Save the current settings and units in the directory of `version`, the release that ran with them."""
         for _, file in self._files():
             _replace(self.tree.path(version) / file.name, file.read_bytes(), file.stat())
 
     def bring_back(self, version: str, other: str, *, units: bool, check: bool) -> list[str]:
-        """What `version` cannot start with is as it was; what is in its place, of `other`, is kept. In words. A file of
-        settings that `version` takes stays: it may have what somebody changed since."""
+        """Restore the saved files that `version` needs in order to start, and return notes for the user.
+
+        The files that they replace, from release `other`, are backed up. A settings file that `version` accepts is left
+        alone, because it may contain newer edits.
+        """
         notes, reload = [], False
         for program, file in self._files():
             kept, is_settings = self.tree.path(version) / file.name, file.parent == self.folder
@@ -428,7 +450,7 @@ class Settings:
         return notes
 
     def _refusal(self, version: str, program: str, file: Path) -> str:
-        """The first mistake that the program finds in its settings. "" also where it is not there to tell."""
+        """Return the first error that `check-config` finds in `file`, or "" if there is none or it cannot run."""
         command = [str(self.tree.path(version) / f"bin/vagus-{program}"), "check-config", "--no-files", "--config"]
         try:
             done = _run([*command, str(file)], self.tree.path(version))
@@ -438,7 +460,7 @@ class Settings:
         return words.replace(f"vagus-{program}: ", "").replace(f"{file}: ", "") if done.returncode == 2 else ""
 
     def _aside(self, name: str, version: str, content: bytes) -> Path:
-        """A name that nothing else has."""
+        """Return a path for a backup copy that does not overwrite a different file."""
         at = self.folder / f"{name}.of-{version}"
         number = 1
         while at.exists() and at.read_bytes() != content:
@@ -448,7 +470,10 @@ class Settings:
 
 
 class Services:
-    """The units on this machine, and what runs by them. No unit is added, enabled, or started if it was stopped."""
+    """Updates this machine's systemd units and restarts their services.
+
+    It never adds or enables a unit, and never starts one that was stopped.
+    """
 
     def __init__(self, tree: Tree, units: Path, say: Callable[[str], None]) -> None:
         self.tree = tree
@@ -458,7 +483,7 @@ class Services:
         self.notes: list[str] = []
 
     def follow(self, version: str) -> None:
-        """Renews the units, and restarts what does not run `version` yet."""
+        """Update the unit files, and restart the services that do not run `version` yet."""
         renewed = self._renew(version)
         self._systemctl("daemon-reload")
         if "vagus-broker.service" in renewed and self._state("vagus-broker")[0] == "active":
@@ -466,17 +491,20 @@ class Services:
         if self._is_outdated("vagus-controller", version):
             self._restart("vagus-controller")
         agent, tunnel = self._is_outdated("vagus-agent", version), self._state("vagus-tunnel")[0]
-        # A reload keeps the interface and its sessions.
+        # Reload a running tunnel instead of restarting it, which keeps the interface and its sessions.
         if tunnel == "failed" or (agent and tunnel == "active"):
             self._restart("vagus-tunnel", "restart" if tunnel == "failed" else "reload")
         if agent:
             self._restart("vagus-agent")
-        # One that runs may be our caller, and restarts itself.
+        # Restart vagus-upgrade only if it has failed. A running instance may be our caller, and restarts itself.
         if self._state("vagus-upgrade")[0] == "failed":
             self._systemctl("restart", "vagus-upgrade")
 
     def _renew(self, version: str) -> list[str]:
-        """Only a unit that is as some release shipped it: any other was edited."""
+        """Replace the unit files with those of `version`, and return the names of the replaced files.
+
+        A unit that matches no release's shipped copy was edited by the user and is left alone.
+        """
         shipped, renewed = self.tree.shipped(version), []
         others = [self.tree.shipped(each) for each in self.tree.present() if each != version]
         for file in sorted([*self.units.glob("vagus-*"), *self.units.glob("vagus-*.d/*.conf")]):
@@ -498,7 +526,7 @@ class Services:
         if state != "active":
             return state != "inactive"
         try:
-            # A process maps the compiled modules of its release.
+            # The paths of a process's mapped extension modules show which release it runs.
             maps = Path(f"/proc/{pid}/maps").read_text(errors="replace").splitlines()
         except OSError:
             return True
@@ -521,7 +549,7 @@ class Services:
 
 
 class Offer:
-    """The release that a controller on this machine offers to its nodes, and beside it the one before."""
+    """The release that a controller on this machine offers to its nodes. The previous one is kept next to it."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -537,7 +565,7 @@ class Offer:
             return None
 
     def put(self, release: Release) -> bool:
-        """Whether that changed anything."""
+        """Offer `release` to the nodes, and return whether that changed anything."""
         offered = _release_in(self.folder)
         if offered is not None and offered.sums == release.sums:
             return False
@@ -553,7 +581,7 @@ class Offer:
         return True
 
     def follow(self, version: str) -> bool:
-        """Offers `version` again, if it was the one before."""
+        """Offer `version` again if it is the previously offered release. Return whether that changed anything."""
         offered, before = _release_in(self.folder), _release_in(self.before)
         if before is None or before.version != version or (offered is not None and offered.version == version):
             return False
@@ -568,7 +596,7 @@ def _release_in(folder: Path) -> Release | None:
 
 
 def trouble_of(venv: Path, version: str, parts: Sequence[str]) -> str:
-    """Why a release does not start on this machine; "" when it does."""
+    """Return why a release fails to start on this machine, or "" if it starts."""
     loads = ", ".join(imports for part, imports in PARTS.items() if part in parts)
     try:
         done = _run([str(venv / "bin/python"), "-I", "-W", "ignore", "-c", f"import {loads}"], venv)
@@ -589,7 +617,7 @@ def trouble_of(venv: Path, version: str, parts: Sequence[str]) -> str:
 
 
 def make(tree: Tree, version: str, wheels: dict[Requirement, Path], parts: Sequence[str]) -> None:
-    """The environment of `version`; what an earlier run has left of it is gone."""
+    """Create the virtual environment for `version`, deleting anything that an earlier run left there."""
     import venv
 
     folder = tree.path(version)
@@ -610,10 +638,10 @@ def make(tree: Tree, version: str, wheels: dict[Requirement, Path], parts: Seque
 
 
 def fill(tree: Tree, version: str, wheels: dict[Requirement, Path], parts: Sequence[str]) -> None:
-    """Install `wheels` into the environment, and prove that it starts. What is there already stays as it is.
+    """Install `wheels` into the environment and check that the release starts. Installed packages are kept.
 
-    Without dependencies: the lock is all of them, and a marker that asks for the machine is wrong where a 32-bit system
-    runs on a 64-bit kernel.
+    pip runs with --no-deps, because the lock lists all dependencies and platform markers are wrong on a 32-bit system
+    with a 64-bit kernel.
     """
     folder = tree.path(version)
     tool = next(path for each, path in wheels.items() if TOOL in each.parts)
@@ -647,7 +675,10 @@ def fill(tree: Tree, version: str, wheels: dict[Requirement, Path], parts: Seque
 
 
 def prepare(venv: Path, python: str, newer: str, wheels: Sequence[Path]) -> None:
-    """The site-packages for Python `newer`: `wheels`, which differ from those for `python`, and a path to the rest."""
+    """Create the site-packages directory for the Python version `newer`.
+
+    It holds `wheels`, which differ from those for `python`, and a .pth file that points to all other packages.
+    """
     folder, fresh = venv / f"lib/python{newer}", venv / f"lib/.python{newer}.new"
     shutil.rmtree(fresh, ignore_errors=True)
     _check_room(venv, wheels, 1.0)
@@ -661,7 +692,7 @@ def prepare(venv: Path, python: str, newer: str, wheels: Sequence[Path]) -> None
 
 
 def _site_packages(venv: Path, python: str) -> list[Path]:
-    """Those that `python` may use, its own first."""
+    """Return the site-packages directories that `python` can use, starting with its own."""
     found = (venv / f"lib/python3.{minor}/site-packages" for minor in range(_minor(python), 0, -1))
     return [each for each in found if each.is_dir()]
 
@@ -670,11 +701,14 @@ def _hashes(wheels: Iterable[Requirement]) -> dict[str, str]:
     return {each.name: each.sha256 for each in wheels if TOOL not in each.parts}
 
 
-# --- what is asked for -----------------------------------------------------------------------------------------------
+# --- command line actions --------------------------------------------------------------------------------------------
 
 
 class Installer:
-    """Carries out one command line. `changed` tells whether anything was, or with `check` would be."""
+    """Carries out the actions of one invocation.
+
+    `changed` records whether anything was changed or, with `check`, would be.
+    """
 
     def __init__(
         self, tree: Tree, *, check: bool, settings: Settings | None = None, say: Callable[[str], None] = lambda _: None
@@ -684,11 +718,11 @@ class Installer:
         self.check = check
         self.settings = settings
         self.changed = False
-        # What became of settings.
+        # Messages for the user about settings and units.
         self.notes: list[str] = []
-        # Releases that were seen to start, by this very run.
+        # The releases that this run has already verified to start.
         self._proven: set[str] = set()
-        # As the links are, or with `check` would be.
+        # The targets of the two links. With `check`, these are the targets that they would have.
         self.active, self.previous = tree.active, tree.previous
 
     def install(self, release: Release, parts: Sequence[str]) -> None:
@@ -699,7 +733,7 @@ class Installer:
         parts = tree.parts(version, parts)
         wheels = release.wheels(node.target, parts)
         wanted = _hashes(wheels)
-        # Release 0.2 brings a node the lock of its own Python alone.
+        # Skip missing locks, because release 0.2 gives a node only the lock for its own Python version.
         newer = {
             python: release.wheels(target, parts)
             for python, target in release.newer_pythons(node).items()
@@ -709,7 +743,7 @@ class Installer:
         sound = record is not None and not trouble_of(tree.path(version), version, before["parts"])
         if sound:
             self._proven.add(version)
-        # The system was upgraded, and the release runs on the Python that it was prepared for.
+        # True if the OS was upgraded and the release now runs on a newer Python that it was prepared for.
         carried = sound and node.python in was_prepared and (tree.path(version) / "bin/python").samefile(sys.executable)
         if carried:
             before = {**before, "python": node.python, "wheels": was_prepared[node.python]}
@@ -753,7 +787,7 @@ class Installer:
         if self.settings is not None and self.active is not None:
             if not self.check:
                 self.settings.keep(self.active)
-            # A newer one's units come by --restart, or by rollout.yml.
+            # Do not restore units here. --restart or rollout.yml installs the newer release's units.
             self.notes = self.settings.bring_back(version, self.active, units=False, check=self.check)
         self.active, self.previous = version, self.active or self.previous
         if not self.check:
@@ -765,7 +799,7 @@ class Installer:
         self._must_be_whole(self.previous)
         if self.previous != self.active:
             self.changed = True
-            # Before the switch: the newer release can start with them too.
+            # Restore the old files before switching. This is safe, because the newer release can start with them too.
             if self.settings is not None and self.active is not None:
                 self.notes = self.settings.bring_back(self.previous, self.active, units=True, check=self.check)
             self.active = self.previous
@@ -774,7 +808,7 @@ class Installer:
         return self.previous
 
     def restart(self, services: Services, *, undo: bool) -> None:
-        """Makes the active release run. With `undo`, one that fails gives way to the one before."""
+        """Restart the services on the active release. With `undo`, roll back to the previous release if that fails."""
         failed = self.active
         if self.check or failed is None:
             return
@@ -809,7 +843,10 @@ class Installer:
                 self.remove(version)
 
     def make_reachable(self, commands: Path | None) -> None:
-        """Leaves this program in ROOT, and in `commands` links to the active release's; what is not ours stays."""
+        """Copy this program into ROOT, and add links to the active release's programs in `commands`.
+
+        Existing files in `commands` are not replaced.
+        """
         if self.check:
             return
         own = self.tree.root / "install-release"
@@ -822,7 +859,7 @@ class Installer:
         for name, part in PROGRAMS.items():
             if commands is None or record is None or part not in record["parts"]:
                 continue
-            # Without them the programs are where they are.
+            # The links are only a convenience, so ignore failures.
             with contextlib.suppress(OSError):
                 (commands / name).symlink_to(self.tree.root / "current/bin" / name)
 
@@ -919,7 +956,7 @@ def carry_out(options: argparse.Namespace) -> dict[str, Any]:
 
 @contextlib.contextmanager
 def _alone(root: Path, *, read_only: bool) -> Iterator[None]:
-    """Nobody else changes ROOT meanwhile. The lock is on the folder itself and ends with this process."""
+    """Lock ROOT against other installers. The lock is on the directory itself and ends with this process."""
     if read_only and not root.is_dir():
         yield
         return
@@ -958,7 +995,7 @@ def _check_room(folder: Path, wheels: Iterable[Path], factor: float) -> None:
 
 
 def _run(command: Sequence[str], folder: Path, **more: str) -> subprocess.CompletedProcess[str]:
-    """Without the caller's Python and pip settings: what they say is not for this environment."""
+    """Run a command in a clean environment, so that the caller's Python and pip settings do not affect it."""
     environment = {
         "PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
         "LC_ALL": "C.UTF-8",
@@ -972,7 +1009,7 @@ def _run(command: Sequence[str], folder: Path, **more: str) -> subprocess.Comple
 
 
 def _replace(file: Path, content: bytes, like: os.stat_result) -> None:
-    """All or nothing; also where `file` is a link to another. Owner and mode are those of `like`."""
+    """Replace a file atomically, following symlinks. The new file gets the owner and mode of `like`."""
     file = Path(os.path.realpath(file))
     fresh = file.with_name(f".{file.name}.new")
     with contextlib.suppress(FileNotFoundError):

@@ -1,8 +1,8 @@
-"""Chooses the versions that a release holds, and writes locks/: one for each platform and Python, and one of the tools.
+"""Resolves a release's dependency versions and writes locks/: one file per platform and Python, plus the tools.
 
-uv resolves once for all targets, with environment markers, so a fleet has one version of everything. (`pip download
---platform` asks the markers of the machine that it runs on, and would bring armv7l what only x86_64 needs.) pip then
-fetches the files, and so tells which packages have no wheel for a target.
+uv resolves once for all targets, using environment markers, so that a fleet has one version of each package. `pip
+download --platform` would not work, because it evaluates markers for the build machine and would give armv7l packages
+that only x86_64 needs. pip then downloads the files, which shows the packages that have no wheel for a target.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from install_release import PARTS, TOOL, Refused, Requirement
 from wheelhouse import LOCKS, PYTHONS, Target, Wheelhouse, run
 
 BUILD_TOOLS: Final = ("pip", "hatchling>=1.27", "setuptools", "wheel")
-# What a build backend asks for only while it builds, where the machine has none.
+# Extra requirements that a build backend requests only during the build, if the machine lacks those tools.
 _ASKED_LATER: Final = {"scikit_build_core.build": ("cmake", "ninja")}
 _HEADER: Final = (
     "# Written by scripts/build-release --lock: requirement, hash, parts: file (how a wheel is made of a source)."
@@ -29,7 +29,7 @@ _NO_WHEEL: Final = re.compile(r"No matching distribution found for ([A-Za-z0-9._
 
 
 class Pin(NamedTuple):
-    """One version of a package, where its marker holds, and the hashes of all its files."""
+    """A pinned package version, with its environment marker and the hashes of all its files."""
 
     name: str
     version: str
@@ -37,7 +37,7 @@ class Pin(NamedTuple):
     hashes: tuple[str, ...]
 
     def holds(self, target: Target) -> bool:
-        # Not at the top: a build from the locks needs the standard library alone.
+        # Import `packaging` lazily, so that building from existing locks needs only the standard library.
         from packaging.markers import Marker
 
         return not self.marker or Marker(self.marker).evaluate(environment(target))
@@ -48,7 +48,7 @@ class Pin(NamedTuple):
 
 
 def environment(target: Target) -> dict[str, str]:
-    """What markers ask, as Debian's Python answers it on `target`."""
+    """Return the environment marker values of Debian's Python on `target`."""
     return {
         "implementation_name": "cpython",
         "implementation_version": f"{target.python}.2",
@@ -65,7 +65,7 @@ def environment(target: Target) -> dict[str, str]:
 
 
 def read_pins(text: str) -> list[Pin]:
-    """What uv (or pip-compile) wrote."""
+    """Parse the output of `uv pip compile` or pip-compile."""
     pins = []
     for line in text.replace("\\\n", " ").splitlines():
         line = line.split(" #")[0].strip()
@@ -113,7 +113,7 @@ def write(house: Wheelhouse, source: Path, wanted: Sequence[Target]) -> None:
 
 
 def write_compile(house: Wheelhouse, sources: Iterable[Requirement]) -> None:
-    """What builds the sources that are compiled here, as wheels."""
+    """Write locks/compile.txt, which pins the build requirements of the packages that we compile."""
     with house.scratch() as folder:
         wishes = folder / "compile.in"
         wishes.write_text(
@@ -123,7 +123,7 @@ def write_compile(house: Wheelhouse, sources: Iterable[Requirement]) -> None:
 
 
 def build_requires(house: Wheelhouse, source: Requirement) -> list[str]:
-    """What a source package wants for being built."""
+    """Return the build requirements of a source package."""
     path = house.path(source.sha256)
     assert path is not None
     with tarfile.open(path) as archive:
@@ -148,7 +148,7 @@ def _resolve(project: Path, *options: object) -> str:
 
 
 def _one_each(parts: dict[Pin, tuple[str, ...]], target: Target) -> dict[Pin, tuple[str, ...]]:
-    """The same package may come by several parts, with another marker each."""
+    """Merge the pins of a package that several parts require with different markers."""
     merged: dict[tuple[str, str], tuple[Pin, tuple[str, ...]]] = {}
     for pin, names in parts.items():
         known = merged.get((pin.name, pin.version), (pin, ()))
@@ -160,7 +160,7 @@ def _one_each(parts: dict[Pin, tuple[str, ...]], target: Target) -> dict[Pin, tu
 
 
 def _files(house: Wheelhouse, target: Target, pins: dict[Pin, tuple[str, ...]]) -> list[Requirement]:
-    """The file of each package: its wheel, or where there is none, its source."""
+    """Return the file to use for each package: its wheel, or its source distribution if it has no wheel."""
     house.say(f"{target}: listing the available files")
     sources: list[Pin] = []
     with house.scratch() as folder:
@@ -190,7 +190,7 @@ def _files(house: Wheelhouse, target: Target, pins: dict[Pin, tuple[str, ...]]) 
 
 
 def _pure(locks: dict[Target, list[Requirement]]) -> set[str]:
-    """What has a wheel for no target at all has nothing to compile: such projects just publish none."""
+    """Return the packages that have no wheel for any target. We assume that they are pure Python."""
     return {
         each.name
         for each in next(iter(locks.values()))

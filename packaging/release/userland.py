@@ -1,8 +1,7 @@
-"""A Debian userland of another processor, run here by qemu-user.
+"""Runs a Debian userland for another CPU architecture under qemu-user.
 
-Needs root, mmdebstrap and qemu-user-static. Nothing of it stays but a cached tar: the programs run in namespaces of
-their own that end with them, and what was registered with the kernel (binfmt_misc concerns the whole machine) is taken
-back.
+This needs root, mmdebstrap and qemu-user-static. Only a cached tar file remains afterwards: programs run in temporary
+namespaces, and the machine-wide binfmt_misc registration is removed again.
 """
 
 from __future__ import annotations
@@ -21,23 +20,25 @@ from wheelhouse import run
 
 
 class Processor(NamedTuple):
-    """As qemu calls it, and the oldest core that the release is for: what a Pi cannot run does not run here either.
+    """qemu's name for an architecture, and the oldest CPU core that the release supports.
 
-    (qemu's own choice is a core that has everything, of which it takes ten times as long over what Debian 13 uses.)
+    Emulating that core catches code that a Pi cannot run. qemu's default core has every feature, which also makes
+    Debian 13 run ten times slower.
     """
 
     name: str
     core: str
 
 
-# By Debian's name: those of a Pi 4, and of a Pi 2.
+# The CPUs of a Pi 4 and a Pi 2, by Debian architecture name.
 PROCESSORS: Final = {"arm64": Processor("aarch64", "cortex-a72"), "armhf": Processor("arm", "cortex-a7")}
-# Debian's release with this Python.
+# The Debian release that ships each Python version.
 SUITES: Final = {"3.11": "bookworm", "3.13": "trixie"}
 _BINFMT: Final = Path("/proc/sys/fs/binfmt_misc")
-# The release alone, without its updates: nothing here is a system that runs, and one index less can be amiss.
+# Use only the main archive, without updates. This is just a build root, and each extra index is one more thing that can
+# fail.
 _MIRROR: Final = "http://deb.debian.org/debian"
-# Debian 13 keeps the links of its root, such as /lib, in there.
+# On Debian 13, base-files provides the top-level symlinks such as /lib.
 _ALWAYS: Final = ("base-files",)
 
 
@@ -51,7 +52,10 @@ def check_machine() -> None:
 
 
 def unpack(arch: str, suite: str, packages: Sequence[str], cache: Path, folder: Path) -> None:
-    """A root with `packages` into `folder`. Packages are unpacked, not set up: no service, no cache of libraries."""
+    """Extract a Debian root file system with `packages` into `folder`.
+
+    The packages are unpacked but not configured, so there are no services and no linker cache.
+    """
     names = sorted({*packages, *_ALWAYS})
     key = hashlib.sha256(" ".join(names).encode()).hexdigest()[:16]
     tar = cache / f"userland-{arch}-{suite}-{key}.tar"
@@ -76,7 +80,10 @@ def unpack(arch: str, suite: str, packages: Sequence[str], cache: Path, folder: 
 
 @contextmanager
 def emulated(arch: str) -> Iterator[None]:
-    """The kernel starts programs of `arch` by qemu-user. One at a time; the system's own registration stays."""
+    """Make the kernel run `arch` binaries through qemu-user for the duration of the block.
+
+    Only one caller can do this at a time. A registration that the system already has is left in place.
+    """
     processor = PROCESSORS[arch].name
     name = f"vagus-{processor}"
     with Path(f"/usr/bin/qemu-{processor}-static").open("rb") as qemu:
@@ -100,7 +107,7 @@ def emulated(arch: str) -> Iterator[None]:
 
 
 def _register(name: str, processor: str) -> None:
-    """F: the kernel opens qemu now, so that it is found from within a chroot."""
+    """Register qemu with binfmt_misc. The F flag makes the kernel open qemu now, so that it works in a chroot."""
     lines = Path(f"/usr/lib/binfmt.d/qemu-{processor}.conf").read_text().splitlines()
     line = next(each for each in lines if each.startswith(":"))
     _, _, rest = line[1:].partition(":")
@@ -111,13 +118,13 @@ def _register(name: str, processor: str) -> None:
 
 
 def _forget(name: str) -> None:
-    """What an earlier run that was killed has left, too."""
+    """Remove our binfmt_misc registration, including one left by an earlier run that was killed."""
     if (_BINFMT / name).exists():
         (_BINFMT / name).write_text("-1")
 
 
 def run_in(root: Path, arch: str, command: Sequence[object], what: str) -> str:
-    """What `command` printed inside `root`, with /proc, /sys and /dev, in namespaces that end with it."""
+    """Run `command` in a chroot at `root` and return its output. /proc, /sys and /dev are mounted temporarily."""
     core = f"QEMU_CPU={PROCESSORS[arch].core}"
     script = (
         'mount -t proc proc "$0/proc" && mount --rbind /sys "$0/sys" && mount --rbind /dev "$0/dev" && '

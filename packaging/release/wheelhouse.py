@@ -1,7 +1,7 @@
-"""Where a release's files come from: the locks, pip, a cache by hash, and wheels that are built here.
+"""Downloads, builds and caches the wheels for a release.
 
-A lock names each file by its hash, so the same locks make the same wheelhouse, whatever the index offers meanwhile.
-pip, and what builds wheels, are themselves locked (locks/build.txt) and run in an environment of their own.
+A lock identifies each file by its hash, so the same locks give the same files regardless of changes to the package
+index. pip and the build backends are locked too (locks/build.txt) and run in their own environment.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ from install_release import Refused, Requirement, read_lock
 LOCKS: Final = Path(__file__).parent / "locks"
 PLATFORMS: Final = ("x86_64", "aarch64", "armv7l")
 PYTHONS: Final = ("3.11", "3.12", "3.13", "3.14")
-# Debian 12's. Older wheels fit too; a newer one would not load there.
+# The glibc minor version of Debian 12. Wheels that need a newer glibc would not load there.
 NEWEST_GLIBC: Final = 36
 _OLDEST_GLIBC: Final = {"x86_64": 5, "aarch64": 17, "armv7l": 17}
 _MANYLINUX: Final = re.compile(r"manylinux(?:_2_(\d+)|(2014|2010|1))_")
-# Of the Debian that has this Python: what compiled wheels need.
+# The glibc minor version of the Debian release that ships each Python. Wheels that we compile there require it.
 _GLIBC_OF: Final = {"3.11": 36, "3.13": 41}
 _LEGACY: Final = {"2014": 17, "2010": 12, "1": 5}
 _EPOCH_OF_ZIP: Final = 315532800
@@ -45,7 +45,7 @@ class Target(NamedTuple):
         return LOCKS / f"{self}.txt"
 
     def pip_options(self) -> list[str]:
-        """What makes pip choose for this target and not for the machine that it runs on."""
+        """Return the options that make pip select wheels for this target instead of the build machine."""
         tags = [f"linux_{self.platform}"]
         tags += [f"manylinux_2_{n}_{self.platform}" for n in range(NEWEST_GLIBC, _OLDEST_GLIBC[self.platform] - 1, -1)]
         tags += [f"manylinux{name}_{self.platform}" for name in ("2014", "2010", "1")]
@@ -56,13 +56,16 @@ class Target(NamedTuple):
 
 
 def targets(platforms: Iterable[str], pythons: Iterable[str]) -> list[Target]:
-    """Wheels for armv7l are compiled in a Debian, so it has only the Pythons of Debian's releases."""
+    """Return all supported combinations of platform and Python.
+
+    armv7l wheels are compiled inside Debian, so that platform supports only the Pythons of Debian releases.
+    """
     found = (Target(platform, python) for platform in platforms for python in pythons)
     return [each for each in found if each.platform != "armv7l" or each.python in _GLIBC_OF]
 
 
 def needed_glibc(wheels: Iterable[str], python: str) -> tuple[int, int]:
-    """The oldest glibc under which all these wheels, which this Python gets, load."""
+    """Return the oldest glibc version that can load all these wheels for the given Python."""
     return (2, max((_glibc(wheel, python) for wheel in wheels), default=0))
 
 
@@ -82,7 +85,7 @@ def read(path: Path) -> list[Requirement]:
 
 
 def run(command: Sequence[object], what: str, **environment: str) -> str:
-    """What the command printed. A failure is told in its own last words."""
+    """Run a command and return its output. If it fails, raise Refused with the last lines that it printed."""
     done = subprocess.run(
         [str(each) for each in command],
         env={**os.environ, **environment},
@@ -102,7 +105,7 @@ def sha256_of(path: Path) -> str:
 
 
 class Wheelhouse:
-    """Files by their hash, in a cache that outlives the build."""
+    """A persistent cache of wheels and source packages, keyed by hash."""
 
     def __init__(self, cache: Path, say: Callable[[str], None]) -> None:
         self.cache = cache
@@ -111,7 +114,7 @@ class Wheelhouse:
 
     @property
     def tools(self) -> Path:
-        """The interpreter of the environment with the locked pip and build backends."""
+        """The Python interpreter of the environment that has the locked pip and build backends."""
         if self._tools is None:
             lock = LOCKS / "build.txt"
             version = ".".join(map(str, sys.version_info[:3]))
@@ -131,25 +134,25 @@ class Wheelhouse:
         return run([self.tools, "-m", "pip", *arguments, *quiet], what, **environment)
 
     def path(self, sha256: str) -> Path | None:
-        """The cached file with this hash; one that is damaged counts as not there."""
+        """Return the cached file with this hash, or None if it is missing or corrupt."""
         for path in (self.cache / "files" / sha256).glob("*"):
             if sha256_of(path) == sha256:
                 return path
         return None
 
     def keep(self, path: Path) -> str:
-        """Into the cache; the file's hash."""
+        """Copy a file into the cache and return its hash."""
         sha256 = sha256_of(path)
         folder = self.cache / "files" / sha256
         folder.mkdir(parents=True, exist_ok=True)
-        # Under another name first, and in another folder: a cache that was interrupted holds nothing half.
+        # Copy to a temporary name first, so that an interruption leaves no partial file in the cache.
         partial = self.cache / f"partial-{os.getpid()}"
         shutil.copyfile(path, partial)
         partial.replace(folder / path.name)
         return sha256
 
     def fetch(self, target: Target, wanted: Sequence[Requirement]) -> dict[Requirement, Path]:
-        """Every file of a lock, from the cache or by pip, which checks the hashes."""
+        """Return the path of every file in a lock. Files that are not cached are downloaded and verified by pip."""
         missing = [each for each in wanted if self.path(each.sha256) is None]
         if missing:
             self.say(f"{target}: fetching {len(missing)} files")
@@ -183,11 +186,14 @@ class Wheelhouse:
         )
 
     def download_source(self, line: str, name: str, folder: Path) -> None:
-        """pip asks a source package for its name, by what that wants for it: nothing of that gets into a wheel."""
+        """Download a source package.
+
+        pip installs unlocked build requirements to read its metadata, but none of them end up in a wheel.
+        """
         self.download([line], folder, f"--no-binary={name}", what=f"fetching the source of {name}")
 
     def build(self, source: Path, epoch: int) -> Path:
-        """A wheel of a source package or tree, by the locked tools. The same source makes the same bytes."""
+        """Build a reproducible wheel from a source package or directory, using the locked tools."""
         with self.scratch() as folder:
             self.pip(
                 *("wheel", "-q", "--no-deps", "--no-index", "--no-build-isolation", "--no-cache-dir"),
@@ -202,7 +208,7 @@ class Wheelhouse:
             return path
 
     def pure(self, requirement: Requirement, source: Path) -> Path:
-        """The wheel of a package that exists as source only, and has nothing to compile."""
+        """Return the wheel of a pure Python package that is published only as source, building it if necessary."""
         name = f"{requirement.sha256}-{sha256_of(LOCKS / 'build.txt')}"
         wheel = self.built(name)
         if wheel is None:
@@ -214,7 +220,7 @@ class Wheelhouse:
         return wheel
 
     def built(self, name: str) -> Path | None:
-        """A wheel that was made here before, by what it was made of."""
+        """Return a wheel that was built here earlier, or None. `name` identifies the inputs of that build."""
         note = self.cache / "built" / name
         return self.path(note.read_text()) if note.exists() else None
 
@@ -243,7 +249,7 @@ def default_cache() -> Path:
 
 
 def epoch_of(source: Path) -> int:
-    """The time that stands in the files: SOURCE_DATE_EPOCH, or when HEAD was committed."""
+    """Return the timestamp for the release's files: SOURCE_DATE_EPOCH, or else the commit time of HEAD."""
     given = os.environ.get("SOURCE_DATE_EPOCH", "")
     if given:
         if not given.isdigit():
