@@ -1,4 +1,4 @@
-"""Action `vagus_apply`: gives a host one role of its plan. The module of this name has its options."""
+"""The `vagus_apply` action, which installs or removes one role on a host. The module documents its options."""
 
 from __future__ import annotations
 

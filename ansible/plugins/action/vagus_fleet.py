@@ -1,12 +1,14 @@
-"""Action `vagus_fleet`, on the control machine: the edge of vagus_inventory, which does the thinking.
+"""The `vagus_fleet` action, which connects Ansible to `vagus_inventory` on the control machine.
 
-do: read      judge the inventory alone, and with `what: [secrets]` whether the secrets file can be read; shows none
-    names     what each node is called, whatever else is wrong with the inventory
-    check     judge inventory, release, secrets file and what the hosts said; every problem at once; changes nothing
-    secrets   make what is missing in the secrets file
-    stage     put the keys to come into the secrets file, beside those in force
-    promote   make `what` of the keys to come those in force
-    plan      what this host gets, with its secrets: the task needs no_log. `what`: as if promoted
+The `do` option selects the operation:
+
+    read      Validate the inventory. With `what: [secrets]`, also check that the secrets file is readable.
+    names     Return each node's name, even if the inventory has other errors.
+    check     Validate the inventory, release, secrets file and host facts. Report all problems; change nothing.
+    secrets   Generate the secrets that are missing from the secrets file.
+    stage     Add the next keys to the secrets file, alongside the current ones.
+    promote   Make the staged keys listed in `what` the current ones.
+    plan      Return this host's plan, as if `what` were promoted. It has secrets, so the task needs no_log.
 """
 
 from __future__ import annotations
@@ -46,7 +48,7 @@ finally:
 
 _BATCHES = "vagus_rollout_batches"
 _VARIABLES = ("group_vars", "host_vars")
-# In YAML, and in an INI file.
+# Matches the start of a host list in a YAML or INI inventory.
 _LISTS_HOSTS = re.compile(r"^\s*hosts\s*:|^\[[\w:.-]+\]\s*$", re.MULTILINE)
 
 
@@ -135,22 +137,25 @@ class ActionModule(ActionBase):  # type: ignore[misc]
             given[name] = {key: self._read(theirs, key) for key in keys}
         fleet, problems = read(groups, given, variables.declared(), Written(self._sources()))
         problems += self._unread(task_vars)
-        # The batches of a play are counted before any host's variables are known.
+        # Ansible computes a play's batches before it loads any host variables.
         if any(_BATCHES in theirs for theirs in given.values()) and _BATCHES not in load_extra_vars(self._loader):
             problems.append(f"{_BATCHES}: has no effect in the inventory: pass it on the command line with -e")
         return fleet, problems
 
     def _read(self, theirs: Mapping[str, Any], variable: str) -> Any:
-        """A variable of a host; where a template or a vaulted value fails, why."""
+        """Return a host variable, or `Unreadable` with the reason if its template or vault value fails."""
         try:
             value = native(theirs[variable])
         except AnsibleError as error:
             return Unreadable(str(error.message))
-        # ansible-core before 2.19 leaves a template as it is when something in it is not there.
+        # Before 2.19, ansible-core returns a template unrendered if it uses an undefined variable.
         return Unreadable(f"{value!r} uses an undefined variable") if self._templar.is_template(value) else value
 
     def _unread(self, task_vars: Mapping[str, Any]) -> list[str]:
-        """Ansible only warns of an inventory that it cannot read, and goes on with the hosts before the mistake."""
+        """Return a problem for each inventory file that Ansible could not parse completely.
+
+        Ansible itself only warns, and continues with the hosts that it read before the error.
+        """
         whole = native(task_vars["hostvars"]._inventory._inventory.processed_sources)
         return [
             f"{file}: Ansible cannot parse all of it, and would skip hosts: see its first warnings"
@@ -159,14 +164,14 @@ class ActionModule(ActionBase):  # type: ignore[misc]
         ]
 
     def _inventories(self) -> list[Path]:
-        """The files of hosts."""
+        """Return the inventory files, excluding group_vars and host_vars."""
         found = []
         for place in map(Path, context.CLIARGS.get("inventory") or ()):
             found += sorted(_below(place)) if place.is_dir() else [place]
         return [file for file in found if not set(_VARIABLES) & set(file.parts)]
 
     def _sources(self) -> Iterator[str]:
-        """The texts from which Ansible has the variables: inventories, what lies beside them and the playbooks, -e."""
+        """Yield the source text of all variables: inventories, group_vars and host_vars files, and -e arguments."""
         inventories = self._inventories()
         folders = [*(file.parent for file in inventories), Path(self._loader.get_basedir())]
         files = [*inventories, *(file for folder in folders for name in _VARIABLES for file in _below(folder / name))]
@@ -178,7 +183,7 @@ class ActionModule(ActionBase):  # type: ignore[misc]
         yield from map(self._text, dict.fromkeys(files))
 
     def _text(self, file: Path) -> str:
-        """What is in the file, decrypted; "" where that cannot be told."""
+        """Return a file's content, decrypted if necessary, or "" if it cannot be read."""
         try:
             text = file.read_text()
             return self._loader._vault.decrypt(text).decode() if is_encrypted(text) else text
@@ -186,7 +191,7 @@ class ActionModule(ActionBase):  # type: ignore[misc]
             return ""
 
     def _outside(self, fleet: Fleet, task_vars: Mapping[str, Any], *, rotates: bool) -> list[str]:
-        """Problems of the release, the secrets file and the hosts."""
+        """Return the problems with the release, the secrets file and the hosts."""
         seen = _seen(fleet, task_vars)
         for name in (name for name, said in seen.items() if "unreachable" in said):
             for variable in (key for key in task_vars["hostvars"][name] if key.startswith("ansible-")):
@@ -213,7 +218,7 @@ class ActionModule(ActionBase):  # type: ignore[misc]
         return problems
 
     def _kept(self, file: Path) -> tuple[dict[str, Any], Any]:
-        """The secrets in `file`, and the vault that it was encrypted with, if any."""
+        """Return the secrets in `file`, and the vault that it was encrypted with, if any."""
         text = secret_file.text(file)
         vault = None
         if is_encrypted(text):
@@ -228,7 +233,7 @@ class ActionModule(ActionBase):  # type: ignore[misc]
         return secret_file.parsed(file, text), vault
 
     def _given(self, fleet: Fleet) -> list[str]:
-        """What is wrong with a certificate that was given."""
+        """Return the problems with user-supplied broker certificates."""
         problems = []
         for host in fleet.brokers:
             texts = {}
@@ -251,23 +256,23 @@ class ActionModule(ActionBase):  # type: ignore[misc]
         return ""
 
     def _path(self, path: str) -> Path:
-        """Relative to the playbooks."""
+        """Resolve a path relative to the playbook directory."""
         return Path(self._loader.path_dwim(path))
 
     def _file(self, fleet: Fleet, task_vars: Mapping[str, Any]) -> Path:
-        """The secrets file: the same for all hosts, whichever of several inventories they are from."""
+        """Return the path of the secrets file, which is the same for all hosts even with several inventories."""
         folders = [native(task_vars["hostvars"][host].get("inventory_dir")) for host in fleet.hosts]
         bases = [Path(folder) for folder in folders if folder] or [Path(self._loader.get_basedir())]
         return secret_file.place(bases, fleet.shared("secrets_file"))
 
 
 def _seen(fleet: Fleet, task_vars: Mapping[str, Any]) -> dict[str, dict[str, str]]:
-    """Host → what it said of itself, of those that were asked."""
+    """Return the facts gathered from each host, for the hosts that were queried."""
     told = {name: task_vars["hostvars"][name] for name in task_vars["ansible_play_hosts_all"] if name in fleet.hosts}
     return {name: hosts.facts(own["_vagus_common_seen"]) for name, own in told.items() if "_vagus_common_seen" in own}
 
 
 def _below(folder: Path) -> list[Path]:
-    """All files that are not hidden."""
+    """Return all non-hidden files under `folder`."""
     files = [path for path in folder.rglob("*") if path.is_file()]
     return [file for file in files if not any(part.startswith(".") for part in file.relative_to(folder).parts)]

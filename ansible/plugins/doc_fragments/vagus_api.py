@@ -1,4 +1,4 @@
-"""Options of every module that asks the controller: module_utils/vagus_api.py has them for the modules themselves."""
+"""Documents the options shared by modules that call the controller. module_utils/vagus_api.py defines them."""
 
 from __future__ import annotations
 

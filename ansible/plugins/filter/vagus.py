@@ -1,4 +1,4 @@
-"""Filters of the roles."""
+"""Jinja filters used by the vagus roles."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ finally:
 
 
 def _json(result: Mapping[str, Any]) -> dict[str, Any]:
-    """What a command printed; nothing when it failed, as it does where there is no Tailscale."""
+    """Parse a command's output as a JSON object. Return {} if that fails, for example without Tailscale."""
     try:
         told = json.loads(result.get("stdout", ""))
     except ValueError:
@@ -33,14 +33,14 @@ def _tailscale(prefs: Mapping[str, Any], status: Mapping[str, Any], node: Mappin
 
 
 def _silent(result: Mapping[str, Any], wanted: list[str]) -> list[str]:
-    """As calm.silent, of the result of `vagusctl nodes --json`."""
+    """Return a message for each wanted node that is not reporting, given the result of `vagusctl nodes --json`."""
     if result.get("rc") != 0:
         return [str(result.get("stderr") or "no response from the controller").strip()]
     return calm.silent(json.loads(result["stdout"]), wanted)
 
 
 def _batches(given: Any) -> Any:
-    """vagus_rollout_batches as the preflight reads it."""
+    """Parse `vagus_rollout_batches` in the same way as the preflight check does."""
     return meant(native(given), tuple[str, ...], "vagus_rollout_batches", Written(), lambda *_: None)
 
 

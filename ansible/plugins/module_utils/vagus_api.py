@@ -1,4 +1,4 @@
-"""The controller's REST API, asked from its own host, with Python's standard library alone."""
+"""A client for the controller's REST API. It runs on the controller's host and needs only the standard library."""
 
 from __future__ import annotations
 
@@ -7,25 +7,25 @@ import urllib.error
 import urllib.request
 from typing import Any
 
-# Of every module that asks; in words in plugins/doc_fragments.
+# The options shared by all modules that call the API. They are documented in plugins/doc_fragments.
 OPTIONS = {
     "url": {"type": "str", "default": "http://127.0.0.1:8118"},
     "token_file": {"type": "path", "default": "/var/lib/vagus-controller/token", "no_log": False},
 }
-# As vagusctl has it.
+# The request timeout in seconds, the same as in vagusctl.
 _TIMEOUT_S = 10.0
 
 
 class ApiError(Exception):
-    """In words, with what to do."""
+    """An API request failed. The message gives the cause and the fix."""
 
 
 class Api:
     def __init__(self, url: str, token_file: str, who: str) -> None:
-        """Raises ApiError where there is no token."""
+        """Read the API token. Raises ApiError if it cannot be read."""
         self._url = url.rstrip("/")
         self._who = who
-        # The controller is a neighbour, never behind the proxy that the environment may name.
+        # Ignore any proxy set in the environment, because the controller is local.
         self._opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
         try:
             with open(token_file, encoding="ascii") as stream:
@@ -37,7 +37,7 @@ class Api:
             ) from None
 
     def ask(self, method: str, path: str, body: dict[str, Any] | None = None) -> Any:
-        """The answer. Raises ApiError."""
+        """Send a request and return the decoded JSON response. Raises ApiError."""
         request = urllib.request.Request(
             f"{self._url}/api/v1{path}",
             data=None if body is None else json.dumps(body).encode(),

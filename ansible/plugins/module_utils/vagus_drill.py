@@ -1,4 +1,4 @@
-"""What came of a drill, in words. Pure: a drill is what GET /drills answers."""
+"""Formats the result of a drill, given an entry from GET /drills. Does no I/O."""
 
 from __future__ import annotations
 
@@ -6,12 +6,12 @@ from typing import Any
 
 
 def told(drill: dict[str, Any]) -> list[str]:
-    """A line for each pair."""
+    """Return one result line for each pair in the drill."""
     return [f"{each['pair']}: {_words(each)}" for each in drill["pairs"]]
 
 
 def failure(drill: dict[str, Any]) -> str:
-    """Why the drill counts as failed; "" when every pair that it took went out and back."""
+    """Return why the drill failed, or "" if every drilled pair failed over and back."""
     if drill["state"] == "stopped":
         return f"the drill was {drill['outcome']}"
     bad = told({"pairs": [each for each in drill["pairs"] if each["state"] not in ("ok", "skipped")]})

@@ -1,4 +1,4 @@
-"""Module `vagus_apply`, on a host: runs the program that the action of this name has made."""
+"""The `vagus_apply` module, which runs the installer script that the `vagus_apply` action generated."""
 
 from __future__ import annotations
 
@@ -35,7 +35,8 @@ def main() -> None:
     spec = {
         "python": {"type": "str"},
         "program": {"type": "str", "no_log": True},
-        # The action's own, which ansible-lint checks here.
+        # These options belong to the action. They are declared here because ansible-lint checks them against the
+        # module.
         **{name: {"type": "raw"} for name in ("role", "state", "restart", "reloads")},
     }
     module = AnsibleModule(spec, supports_check_mode=True)

@@ -1,5 +1,5 @@
 #!/usr/bin/python
-"""Rehearses failover and failback over the controller's REST API, and tells what came of it."""
+"""Runs a failover drill through the controller's REST API and reports the result."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ def main() -> None:
     why = failure(drill)
     if why:
         module.fail_json(msg=why, told=told(drill), drill=drill)
-    # Traffic went out and came back: nothing is another than before.
+    # Report no change, because the traffic is back on its original path.
     module.exit_json(changed=False, told=told(drill), drill=drill)
 
 

@@ -84,7 +84,7 @@ from ansible.module_utils import vagus_rollout as rollout
 from ansible.module_utils.basic import AnsibleModule
 from ansible.module_utils.vagus_api import OPTIONS, Api, ApiError
 
-# The controller is asked so often; nodes report every 2 s.
+# Seconds between polls of the controller. Nodes also report every 2 s.
 _EVERY_S = 2.0
 
 

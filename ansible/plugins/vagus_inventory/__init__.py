@@ -1,5 +1,5 @@
-"""What an inventory means: its variables judged in words, the settings, keys and certificates that follow from it.
+"""Validates an Ansible inventory and derives the fleet's settings, keys and certificates from it.
 
-No Ansible in it, and no host is asked: the plugins beside it are its edges. It stands on the vagus package itself, so
-that what it accepts is what agent and controller accept.
+This package does not import Ansible or contact any host; the neighbouring plugins do that. It uses vagus's own
+validation, so it accepts exactly what the agent and the controller accept.
 """

@@ -1,4 +1,4 @@
-"""What the controller's answers mean for a playbook."""
+"""Interprets the controller's API responses to decide whether a playbook can proceed."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Any
 
 
 def silent(nodes: Sequence[Mapping[str, Any]], wanted: Sequence[str]) -> list[str]:
-    """Those of `wanted` that do not report, in words. `nodes`: GET /nodes."""
+    """Return a message for each node in `wanted` that is not reporting. `nodes` is the response of GET /nodes."""
     known = {node["name"]: node for node in nodes}
     found = []
     for name in wanted:
@@ -20,9 +20,10 @@ def silent(nodes: Sequence[Mapping[str, Any]], wanted: Sequence[str]) -> list[st
 
 
 def hindrances(fleet: Mapping[str, Any], plans: Sequence[Mapping[str, Any]]) -> list[str]:
-    """What a new fleet key would forget or disturb. `fleet`: GET /fleet; `plans`: GET /plans.
+    """Return the reasons why the fleet key should not be rotated now.
 
-    Pauses, plans and assignments are retained under the old key's signature, which nobody believes afterwards.
+    `fleet` and `plans` are the responses of GET /fleet and GET /plans. Retained pauses, plans and assignments are
+    signed with the old key, so they would be rejected after a rotation.
     """
     found = silent(fleet["nodes"], [node["name"] for node in fleet["nodes"]])
     found += [f"a pause is active ({pause['reason']}) and would be lost" for pause in fleet["pauses"]]

@@ -1,4 +1,4 @@
-"""Checks of the broker's certificate, by cryptography, which Ansible brings."""
+"""Checks the broker's certificate with the `cryptography` package, which Ansible depends on."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from vagus_install.authority import canonical
 
 
 def hosts_of(certificate: str) -> list[str]:
-    """The names and addresses that a certificate is for; none when it is no certificate."""
+    """Return the host names and addresses in a certificate, or an empty list if it cannot be parsed."""
     try:
         parsed = x509.load_pem_x509_certificate(certificate.encode())
         names = parsed.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
@@ -23,7 +23,7 @@ def hosts_of(certificate: str) -> list[str]:
 
 
 def mistakes(certificate: str, key: str, ca: str, hosts: Iterable[str], now: datetime) -> list[str]:
-    """What is wrong with a broker's certificate that was given, for `hosts`, in the words of its variables."""
+    """Return the problems with a user-supplied broker certificate for `hosts`. Each names the variable to fix."""
     found = []
     chain, authorities = _certificates(certificate), _certificates(ca)
     if not chain:
@@ -72,7 +72,7 @@ def _issued(certificate: x509.Certificate, issuer: x509.Certificate) -> bool:
 
 
 def _is_for(name: str, host: str) -> bool:
-    """A name in a certificate may begin with a star, for one label."""
+    """Return whether a certificate name matches `host`. A leading wildcard matches exactly one label."""
     return name == host or (name.startswith("*.") and host.partition(".")[2] == name[2:])
 
 
