@@ -20,20 +20,20 @@ __all__ = ["opened"]
 
 # Tests that concern files and disks run only in tests/unit.
 SUITE: tuple[Callable[..., None], ...] = (
-    suite.test_what_is_recorded_is_read_at_once_and_after_a_restart,
-    suite.test_rows_are_on_disk_without_a_stop,
-    suite.test_an_outcome_is_updated_before_and_after_its_row_is_on_disk,
-    suite.test_what_an_earlier_life_left_open_is_closed,
-    suite.test_paging_and_limits_over_disk_and_memory,
-    suite.test_a_subject_brings_what_belongs_to_it,
-    suite.test_any_text_is_kept,
-    suite.test_state_is_on_disk_soon_and_the_newest_counts,
-    suite.test_many_threads_at_once_lose_nothing,
-    suite.test_what_a_wrong_clock_wrote_moves_when_it_is_set,
-    suite.test_old_rows_go_at_start,
-    suite.test_rows_beyond_the_limit_go,
-    suite.test_a_newer_database_stays_as_it_is_and_another_is_kept_meanwhile,
-    suite.test_a_database_that_is_migrated_while_it_is_open_is_left_alone,
+    suite.test_recorded_entries_are_readable_immediately_and_after_restart,
+    suite.test_rows_are_written_to_disk_without_stopping_the_store,
+    suite.test_ledger_outcome_can_be_updated_before_and_after_flush,
+    suite.test_ledger_entries_left_open_by_previous_run_are_closed,
+    suite.test_event_paging_spans_rows_on_disk_and_in_memory,
+    suite.test_subject_filter_includes_related_pairs_and_links,
+    suite.test_store_keeps_any_text_and_replaces_nul_bytes,
+    suite.test_latest_saved_state_is_written_and_loaded_after_restart,
+    suite.test_concurrent_writes_from_many_threads_lose_no_events,
+    suite.test_timestamps_from_a_wrong_clock_are_shifted_when_corrected,
+    suite.test_expired_rows_are_pruned_at_startup,
+    suite.test_rows_beyond_the_row_limit_are_pruned,
+    suite.test_database_with_newer_schema_is_untouched_and_fallback_is_used,
+    suite.test_database_migrated_while_open_receives_no_more_writes,
 )
 globals().update({test.__name__: test for test in SUITE})
 
