@@ -1,11 +1,13 @@
-"""The nodes that were added without the settings file, and the lines that let them in. Pure: every change gives a new
-registry, or says why it cannot be.
+"""The registry of nodes that were added with a join line instead of the settings file.
 
-    invited ─► joined          somebody ran the line within its hour
-       └─► gone                nobody did, or another line for the same node was made
+A join line is the shell command that a user pastes on a new machine. This module is pure: every change returns a new
+registry, or raises `Refused` with the reason.
 
-A line works once. The machine that used it may run it again within the hour, and gets the same answer: what it was told
-may have been lost on the way, or one of the two may have died.
+    invited ─► joined          the line was run within an hour
+       └─► gone                the line expired, or a newer line for the same node replaced it
+
+Only one machine can use a line. That machine may run it again within the hour and gets the same answer, because the
+first answer may have been lost, or the machine or the controller may have crashed.
 """
 
 from __future__ import annotations
@@ -24,7 +26,7 @@ from vagus_controller.records import Refused
 
 VERSION: Final = 1
 VALID_S: Final = 3600.0
-# Lines that do not work any more, remembered to say why.
+# Maximum number of invalid join lines that are remembered, so that an error can explain why a line stopped working.
 _MOST_OVER: Final = 100
 _MOST_RETIRED: Final = 1000
 
@@ -34,8 +36,12 @@ Why = Literal["expired", "replaced", "removed"]
 
 
 class Line(Struct, frozen=True, kw_only=True):
-    """`secret`: SHA-256 of the line's. `claimant`: of the key of the machine that used it; "": nobody has. Times are
-    wall-clock epoch seconds. `asked`: settings that were given with it, for a node that has some already."""
+    """A join line: the one-time command that adds a machine to the fleet.
+
+    `secret` is the SHA-256 of the line's secret. `claimant` is the SHA-256 of the key of the machine that used the
+    line, or "" while it is unused. `ends_at` is a Unix timestamp. `asked` names the settings that were given with the
+    line, for a node that already has settings.
+    """
 
     secret: str
     ends_at: float
@@ -44,8 +50,11 @@ class Line(Struct, frozen=True, kw_only=True):
 
 
 class Entry(Struct, frozen=True, kw_only=True):
-    """`endpoint`: host:port of its WireGuard, "" unless somebody said. `addresses`, `inner`: its service addresses and
-    those in the backup network, from when it joined."""
+    """A node that was invited with a join line, or has joined with one.
+
+    `endpoint` is the host:port of its WireGuard, or "" if unknown. `addresses` are its service addresses and `inner`
+    its addresses in the backup network; both are assigned when it joins.
+    """
 
     name: str
     site: str = ""
@@ -55,22 +64,25 @@ class Entry(Struct, frozen=True, kw_only=True):
     joined_at: float | None = None
     addresses: tuple[str, ...] = ()
     inner: tuple[str, ...] = ()
-    # On the controller's own machine.
+    # Whether the node runs on the controller's own machine.
     here: bool = False
-    # The endpoint is the address that its machine came from. Release 0.2 did not note that.
+    # Whether `endpoint` was guessed from the source address of the join request. Release 0.2 does not record this.
     guessed: bool = False
 
 
 class Registry(Struct, frozen=True, kw_only=True):
-    """`over`: secrets of lines that do not work any more; `removed`: nodes whose last words are not believed;
-    `retired`: addresses of removed nodes, whose machines may still advertise them."""
+    """All nodes that were added with join lines.
+
+    `over` maps the hashed secrets of invalid lines to the reason. `removed` lists removed nodes, whose remaining
+    messages are ignored. `retired` lists the addresses of removed nodes, which their machines may still advertise.
+    """
 
     v: int = VERSION
     nodes: tuple[Entry, ...] = ()
     over: dict[str, Why] = {}
     removed: tuple[str, ...] = ()
     retired: tuple[str, ...] = ()
-    # Name → when it was last added, changed or removed, in epoch milliseconds: see replica.py.
+    # Maps a node name to the time it was last added, changed or removed, in Unix milliseconds. See replica.py.
     changed: dict[str, int] = {}
 
     def find(self, name: str) -> Entry | None:
@@ -82,8 +94,11 @@ def digest(secret: str) -> str:
 
 
 def invite(registry: Registry, entry: Entry, others: Collection[str], *, again: bool) -> Registry:
-    """`entry`: with its line. `others`: names that the settings or other nodes have. `again`: for a node that has
-    joined, whose machine or disk is a new one; it keeps its addresses."""
+    """Return the registry with an invitation for `entry`, which carries the new join line.
+
+    `others` are the names that the settings file or other nodes already use. `again` allows inviting a node that has
+    already joined, after its machine or disk was replaced; the node keeps its addresses.
+    """
     known = registry.find(entry.name)
     if known is None and entry.name in others:
         raise Refused(f"node {entry.name} already exists, and was not added with a join line: choose another name")
@@ -101,7 +116,7 @@ def invite(registry: Registry, entry: Entry, others: Collection[str], *, again: 
 
 
 def expire(registry: Registry, now: float) -> Registry:
-    """The same one while nothing has ended."""
+    """Drop expired join lines. Return the same registry object if none has expired."""
     for entry in registry.nodes:
         if entry.line is not None and entry.line.ends_at <= now:
             registry = _end_line(registry, entry, "expired")
@@ -123,7 +138,7 @@ def remove(registry: Registry, name: str) -> Registry:
 
 
 def by_secret(registry: Registry, secret: str, now: float) -> Entry:
-    """Whom the line is for."""
+    """Return the node whose join line has this secret. Raises `Refused` if the line is expired or unknown."""
     hashed = digest(secret)
     for entry in registry.nodes:
         if entry.line is not None and hmac.compare_digest(entry.line.secret, hashed):
@@ -150,9 +165,13 @@ def claim(
     own: Collection[str] = (),
     ipv6: bool = True,
 ) -> tuple[Registry, Entry]:
-    """`claimant`: SHA-256 of the machine's own key. `networks`: of service addresses, and of the backup; `taken`: what
-    others have there. `endpoint`: where its WireGuard seems to be reached, when nobody said. `kept`: the machine's own
-    addresses, in a fleet whose nodes keep them. `own`: all that it has now. `ipv6`: it can have such addresses."""
+    """Let a machine join with a line's secret, and return the new registry and the node's entry.
+
+    `claimant` is the SHA-256 of the machine's own key. `networks` holds the service networks and the backup networks,
+    and `taken` the addresses already used in them. `endpoint` is the guessed WireGuard endpoint, used if the operator
+    gave none. `kept` lists the machine's own addresses in a fleet whose nodes keep them. `own` lists all addresses that
+    the machine has now, and `ipv6` is whether it supports IPv6.
+    """
     entry = by_secret(registry, secret, now)
     assert entry.line is not None
     line = entry.line
@@ -180,7 +199,7 @@ def claim(
         addresses = _own(kept, networks[0], used - set(entry.addresses))
         entry = replace(entry, addresses=addresses, inner=entry.inner or _free(networks[1], used, 1 if here else 2))
     elif not entry.addresses:
-        # Only the controller's machine has the first number, and a removed machine may have its own back.
+        # Host number 1 is reserved for the controller's machine. A removed machine may get its old addresses back.
         retired = () if here else [each for each in registry.retired if each not in own]
         addresses = _free((*networks[0], *networks[1]), used, 1 if here else 2, retired)
         entry = replace(entry, addresses=addresses[: len(networks[0])], inner=addresses[len(networks[0]) :])
@@ -191,7 +210,7 @@ def claim(
 
 
 def _own(texts: Sequence[str], networks: Sequence[str], taken: Collection[str]) -> tuple[str, ...]:
-    """One of each family, IPv4 first."""
+    """Pick the machine's own address in `networks` for each address family, IPv4 first."""
     found: dict[int, str] = {}
     for text in texts:
         with suppress(ValueError):
@@ -210,7 +229,11 @@ def _own(texts: Sequence[str], networks: Sequence[str], taken: Collection[str]) 
 def _free(
     networks: Sequence[str], taken: Collection[str], first: int, retired: Collection[str] = ()
 ) -> tuple[str, ...]:
-    """The same number in each network. The first is the controller's own machine's, where all look for the broker."""
+    """Return a free address in each network, all with the same host number.
+
+    Host number 1 belongs to the controller's machine, because all nodes expect the broker there. `retired` addresses
+    are used only when no others are left.
+    """
     found = [ip_network(network) for network in networks]
     for number in range(first, min(network.num_addresses for network in found) - 1):
         addresses = tuple(str(network[number]) for network in found)

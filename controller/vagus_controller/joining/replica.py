@@ -1,7 +1,8 @@
-"""Keeps the list of nodes the same on all controllers, so that each can add and remove nodes while another is away.
+"""Replicates the node list among controllers, so that each can add and remove nodes while another is offline.
 
-Each retains its whole list, signed, and merges the others' name by name: the later change wins. The leader's word would
-not do, because a controller that returns to its own empty broker may lead with an old list.
+Each controller publishes its whole list as a signed, retained message, and merges the other lists node by node: the
+later change wins. Trusting the leader's list would be wrong, because a controller that returns to its own empty broker
+may lead with an outdated list.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ def has_standby(config: Config) -> bool:
 
 
 def with_standbys(config: Config) -> Mqtt:
-    """`mqtt`, with the other controllers' brokers, in the order that the nodes use."""
+    """Return the MQTT settings with the other controllers' brokers added, in the order that the nodes use."""
     join = config.join
     if join is None or not join.brokers:
         return config.mqtt
@@ -37,7 +38,10 @@ def with_standbys(config: Config) -> Mqtt:
 
 
 def stamped(before: Registry, after: Registry, now: float) -> Registry:
-    """`after`, with the time of each change. A change is later than the one that it replaces, whatever the clocks."""
+    """Return `after` with a timestamp for each node that changed.
+
+    A new timestamp is always later than the one it replaces, even if the controllers' clocks disagree.
+    """
     old, new = ({entry.name: entry for entry in each.nodes} for each in (before, after))
     names = sorted(name for name in {*old, *new} if old.get(name) != new.get(name))
     stamps = {name: max(int(now * 1000), before.changed.get(name, 0) + 1) for name in names}
@@ -45,7 +49,7 @@ def stamped(before: Registry, after: Registry, now: float) -> Registry:
 
 
 def merged(ours: Registry, theirs: Registry) -> Registry:
-    """`ours` itself when `theirs` has nothing later."""
+    """Merge two registries node by node. Return `ours` itself if `theirs` has no later change."""
     later = {name: stamp for name, stamp in theirs.changed.items() if stamp > ours.changed.get(name, 0)}
     if not later:
         return ours
@@ -63,7 +67,10 @@ def merged(ours: Registry, theirs: Registry) -> Registry:
 
 
 class Replica:
-    """`publish(topic, payload)`: retains it; False without a session."""
+    """Exchanges the node list with the other controllers over MQTT.
+
+    `publish(topic, payload)` sends a retained message, and returns False if the broker is not connected.
+    """
 
     def __init__(self, config: Config, fleet_key: bytes, publish: Callable[[str, bytes], bool]) -> None:
         self._fleet = config.fleet
@@ -71,7 +78,7 @@ class Replica:
         self._key = orders_key(fleet_key)
         self._publish = publish
         self._published: Registry | None = None
-        # By topic, until they are merged.
+        # Node lists received from other controllers and not yet merged, by topic.
         self._heard: dict[str, Registry] = {}
         self.subscriptions = ((topics.node_list(config.fleet, "+"), 1),) if has_standby(config) else ()
 
@@ -79,7 +86,7 @@ class Replica:
         self._published = None
 
     def hear(self, topic: str, payload: bytes) -> str:
-        """Why it is refused, or ""."""
+        """Store another controller's node list for merging. Return why it was rejected, or "" if it was not."""
         if not payload:
             return ""
         found = open_node_list(payload, self._key, self._fleet)
@@ -95,7 +102,10 @@ class Replica:
         return ""
 
     def tick(self, ours: Registry, save: Callable[[Registry], None]) -> Registry:
-        """What the list is now. `save` raises Refused, and then the next tick tries again."""
+        """Merge the received node lists, publish the result if it changed, and return it.
+
+        If `save` raises `Refused`, the list stays unchanged and the next tick tries again.
+        """
         if not self.subscriptions:
             return ours
         found = ours

@@ -1,4 +1,4 @@
-"""agent.toml of a node that joins by a line: what differs from the defaults, and nothing else."""
+"""Generates agent.toml for a node that joins with a join line. The file holds only non-default settings."""
 
 from __future__ import annotations
 
@@ -34,8 +34,11 @@ def agent_toml(
     port: int = TUNNEL_PORT,
     taken: Collection[int] = (),
 ) -> str:
-    """`here`: the node on the broker's own machine, when it has joined. `port`: where it listens if it has an
-    endpoint. `taken`: UDP ports that other programs have."""
+    """Return the text of agent.toml for the node `entry`.
+
+    `here` is the node on the broker's own machine, or None if that has not joined. `port` is the WireGuard listen port,
+    used if the node has an endpoint. `taken` lists UDP ports that other programs use.
+    """
     port = port if entry.endpoint else _free(own_port(entry.inner[0]), taken)
     overlay = {"name": settings.OVERLAY, "interface": "tailscale0", "networks": TAILSCALE}
     backup = {
@@ -65,7 +68,10 @@ def agent_toml(
 
 
 def tunnel_port(*, flannel_wireguard: bool, taken: Collection[int] = ()) -> int:
-    """The listen port of a node with an endpoint. flannel's wireguard-native has 51820 and 51821."""
+    """Return the WireGuard listen port for a node with an endpoint.
+
+    flannel's wireguard-native backend occupies ports 51820 and 51821.
+    """
     return _free(51822, taken) if flannel_wireguard or TUNNEL_PORT in taken else TUNNEL_PORT
 
 
@@ -74,6 +80,9 @@ def _free(first: int, taken: Collection[int]) -> int:
 
 
 def own_port(tunnel_address: str) -> int:
-    """The listen port of a node behind NAT: 52002 for 10.88.0.2. Nodes with the same port would compete for it at their
-    router. Clear of 51820 and 51821, which flannel uses."""
+    """Return the WireGuard listen port for a node behind NAT, such as 52002 for 10.88.0.2.
+
+    Each node gets its own port, because nodes with the same port would compete for it at a shared router. The range
+    avoids 51820 and 51821, which flannel uses.
+    """
     return 52000 + int(ip_address(tunnel_address)) % 1024

@@ -1,1 +1,1 @@
-"""Commands for a fleet that already runs: backup and restore, new keys, a standby, what agents report, bug reports."""
+"""Maintenance commands for a running fleet: backup, restore, key rotation, standbys, report settings, bug reports."""

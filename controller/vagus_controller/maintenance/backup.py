@@ -1,4 +1,4 @@
-"""`vagus-controller backup`: settings, keys, accounts and history in one file, while the controller runs."""
+"""`vagus-controller backup`: writes settings, keys, accounts and history to one file while the controller runs."""
 
 from __future__ import annotations
 
@@ -38,10 +38,13 @@ _TRIES: Final = 5
 
 
 def back_up(settings: Path, target: Path, say: Say, *, standby_settings: str = "") -> None:
-    """`standby_settings`: the file is for a standby, which gets these settings and no history. Raises Refused,
-    ConfigError and OSError."""
+    """Write a backup of this controller to `target`.
+
+    If `standby_settings` is given, the file is meant for a standby controller: it contains these settings and no
+    history. Raises `Refused`, `ConfigError` and `OSError`.
+    """
     config = load(settings)
-    # A backup that cannot bring the nodes back must not replace one that can.
+    # Fail early on a damaged fleet key or node list, so that a useless backup never replaces a good one.
     load_fleet_key(config)
     book.read(config.http.accounts)
     _check_target(target)
@@ -79,7 +82,7 @@ def back_up(settings: Path, target: Path, say: Say, *, standby_settings: str = "
 
 
 def state_files(config: Config) -> list[Path]:
-    """What the daemon keeps beside its databases."""
+    """Return the paths of the controller's state files, apart from its databases."""
     folder = config.http.accounts
     return sorted((*folder.glob("[!.]*.json"), *(folder / URLS).glob("[!.]*")))
 
@@ -97,7 +100,10 @@ def _is_gzip_or_empty(file: Path) -> bool:
 
 
 def _consistent(settings: Path, config: Config) -> dict[str, bytes]:
-    """Each file is replaced whole, so two equal readings are the state of one moment."""
+    """Read all files to back up as one consistent snapshot.
+
+    Every file is replaced atomically, so two identical readings in a row show the state of a single moment.
+    """
     before = None
     for _ in range(_TRIES):
         now: dict[str, bytes] = {}
@@ -142,7 +148,7 @@ def _snapshots(config: Config, work: Path, say: Say) -> dict[str, Path]:
                 target.execute("pragma journal_mode = off")
                 address = f"file:{quote(str(database))}?mode=ro"
                 with as_owner_of(database.parent), closing(sqlite3.connect(address, uri=True, timeout=30)) as source:
-                    # This fails on a lock, where `backup` would wait for ever.
+                    # A read fails if the database is locked, whereas `source.backup` would wait forever.
                     source.execute("begin")
                     source.execute("select count(*) from sqlite_master").fetchall()
                     source.backup(target)
@@ -156,7 +162,7 @@ def _snapshots(config: Config, work: Path, say: Say) -> dict[str, Path]:
 
 
 def _items(contents: Mapping[str, bytes | Path]) -> tuple[Item, ...]:
-    """Each folder before what is in it."""
+    """Return the manifest entries for `contents`, with each folder listed before the files in it."""
     folders = {parent for path in contents for parent in Path(path).parents[:-1]}
     items = [_item(folder) for folder in sorted(folders)]
     for path, content in contents.items():

@@ -1,4 +1,4 @@
-"""The backup's format: a gzipped tar archive of files under their own paths, after a manifest that lists them."""
+"""The backup format: a gzipped tar archive with a manifest, followed by the files under their original paths."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from vagus_protocol.json_text import from_json
 VERSION: Final = 1
 _MANIFEST: Final = "vagus-backup.json"
 _MAX_MANIFEST: Final = 4 << 20
-# Of all files together, without the databases: a restore holds them in memory.
+# Maximum total size of all backed-up files except the databases, because a restore holds them in memory.
 MAX_BYTES: Final = 128 << 20
 _BLOCK: Final = 1 << 20
 
@@ -33,7 +33,10 @@ _AbsolutePath = Annotated[str, Meta(max_length=4096, pattern=r"^(/(?!\.\.?(/|$))
 
 
 class Item(Struct, frozen=True, kw_only=True):
-    """A file, or without `sha256` a folder. Owners go by name, because their numbers differ between machines."""
+    """A file in the backup, or a folder if `sha256` is empty.
+
+    Owners are stored by name, because user and group IDs differ between machines.
+    """
 
     path: _AbsolutePath
     mode: Annotated[int, Meta(ge=0, le=0o777)]
@@ -50,8 +53,11 @@ class _Version(Struct, frozen=True, kw_only=True):
 
 
 class Manifest(_Version, frozen=True, kw_only=True):
-    """`settings`: the path of controller.toml. `standby`: made for a standby controller, without history.
-    `written`, `ansible`: from the installer's record of the machine."""
+    """The table of contents of a backup.
+
+    `settings` is the path of controller.toml. `standby` means that the backup was made for a standby controller and has
+    no history. `written` and `ansible` are copied from the installer's record of the machine.
+    """
 
     made_at: str
     settings: _AbsolutePath
@@ -62,7 +68,7 @@ class Manifest(_Version, frozen=True, kw_only=True):
 
 
 def write(stream: IO[bytes], manifest: Manifest, contents: Mapping[str, bytes | Path]) -> None:
-    """`contents`: of each file by its path, or where a copy lies."""
+    """Write a backup archive. `contents` maps each file's path to its bytes, or to the path of a copy."""
     members = {_MANIFEST: msgspec.json.format(msgspec.json.encode(manifest)), **contents}
     with tarfile.open(fileobj=stream, mode="w:gz", compresslevel=3) as tar:
         for path, content in members.items():
@@ -75,7 +81,10 @@ def write(stream: IO[bytes], manifest: Manifest, contents: Mapping[str, bytes | 
 
 
 def verify(stream: IO[bytes], name: Path) -> tuple[Manifest, dict[str, bytes]]:
-    """Reads all of it. The manifest, and the content of every file but the databases. Raises Refused."""
+    """Check a whole backup, and return its manifest and the content of every file except the databases.
+
+    Raises `Refused` if the file is damaged, too new or not a backup.
+    """
     manifest, contents = None, {}
     stream.seek(0)
     if not stream.read(1):
@@ -102,7 +111,7 @@ def verify(stream: IO[bytes], name: Path) -> tuple[Manifest, dict[str, bytes]]:
                     contents.setdefault(path, b"")
             if missing or manifest.settings not in contents:
                 raise ValueError(f"{next(iter(missing), manifest.settings)} is missing")
-            # gzip checks its own sum, which covers the manifest, at the end. Only tar's padding comes before.
+            # Read past tar's padding to the end, where gzip verifies its checksum, which also covers the manifest.
             if len(plain.read(_BLOCK)) == _BLOCK:
                 raise ValueError("data follows the last file")
     except (ValueError, EOFError, zlib.error, gzip.BadGzipFile, tarfile.TarError) as error:
@@ -115,7 +124,7 @@ def verify(stream: IO[bytes], name: Path) -> tuple[Manifest, dict[str, bytes]]:
 
 
 def files(stream: IO[bytes]) -> Iterator[tuple[str, Member]]:
-    """Path and content of each file in a backup that was verified."""
+    """Yield the path and content of each file in a backup that has passed `verify`."""
     stream.seek(0)
     with gzip.GzipFile(fileobj=stream, mode="rb") as plain:
         members = tar_reader.members(plain)

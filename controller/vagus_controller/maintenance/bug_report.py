@@ -1,4 +1,4 @@
-"""`vagus-controller bug-report`: what to collect on a controller."""
+"""`vagus-controller bug-report`: collects a controller's settings, state and logs."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from vagus_runtime import bug_report
 
 
 def collect(settings: Path, target: Path, say: Say) -> None:
-    """Also with broken settings, and while the controller is down."""
+    """Write a bug report to `target`. This also works with broken settings or a stopped controller."""
     http, options = Http(), []
     with suppress(ConfigError):
         config = load(settings)

@@ -1,4 +1,4 @@
-"""The maintenance commands of `vagus-controller`. Their modules load late: the daemon needs none of them."""
+"""The maintenance commands of `vagus-controller`. Their modules are imported lazily, as the daemon needs none."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ _REPORT_KEYS: Final = ("interval_s", "mounts", "processes")
 
 
 def add(commands: Any, shared: argparse.ArgumentParser) -> None:
-    """`commands`: the subparsers of `vagus-controller`; `shared`: has --config."""
+    """Add the maintenance commands to the subparsers `commands`. The parent parser `shared` provides --config."""
     backup = commands.add_parser("backup", parents=[shared], help="write settings, keys and history into one file")
     backup.add_argument("file", type=Path, metavar="FILE", help="such as vagus-backup.tar.gz")
 
@@ -49,7 +49,7 @@ def add(commands: Any, shared: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> bool:
-    """Whether it succeeded. Raises Refused, ConfigError and OSError."""
+    """Run a maintenance command and return whether it succeeded. Raises `Refused`, `ConfigError` and `OSError`."""
     from vagus_controller.maintenance import backup, bug_report, keys, machine, reporting, restore, standby
 
     if options.command == "restore":

@@ -1,7 +1,7 @@
-"""`vagus-controller rotate-keys`: a new fleet key and a new authority, and all that follows from them.
+"""`vagus-controller rotate-keys`: replaces the fleet key, the certificate authority and everything derived from them.
 
-Keys travel by ssh, never through the broker: whoever has the old ones could read them there. The new ones wait in a
-folder of their own until every machine has them, so that an interrupted change goes on with the same keys.
+Keys are sent over ssh, never through the broker, where anyone with the old keys could read them. The new keys stay in a
+separate folder until every machine has them, so that an interrupted rotation resumes with the same keys.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ from vagus_runtime import durable, text
 from vagus_runtime.settings import read_toml
 
 _AGENT_SETTINGS: Final = "/etc/vagus/agent.toml"
-# Where a node's archive puts them.
+# The paths to which a node's key archive unpacks its keys, MQTT password and CA certificate.
 _AGENT_FILES: Final = ("/etc/vagus/agent/keys.toml", "/etc/vagus/agent/mqtt-password", "/etc/vagus/ca.pem")
 _AT_ONCE: Final = 128
 
@@ -58,8 +58,10 @@ def pending_folder(settings: Path) -> Path:
 
 
 def rotate(settings: Path, say: Say, *, user: str | None, skip: Collection[str], force: bool) -> bool:
-    """Whether all nodes that were not skipped are back. `user`: for ssh; None: skip all other machines. Raises Refused,
-    ConfigError and OSError."""
+    """Rotate all keys, and return whether every node that was not skipped is reporting again.
+
+    `user` is the ssh login; None skips all other machines. Raises `Refused`, `ConfigError` and `OSError`.
+    """
     config, pending = _checked(settings), pending_folder(settings)
     added = book.read(config.http.accounts).nodes if config.join is not None else ()
     hosts = {name: [name] for name in config.nodes}
@@ -103,7 +105,7 @@ def rotate(settings: Path, say: Say, *, user: str | None, skip: Collection[str],
 
 
 def receive(settings: Path, data: bytes) -> None:
-    """On a standby: takes the keys that `rotate` sends, and leaves the controller stopped."""
+    """Install the keys that `rotate` sent to this standby, and leave its controller stopped."""
     config = _checked(settings)
     try:
         keys = from_json(data, Keys)
@@ -129,7 +131,7 @@ def _checked(settings: Path) -> Config:
 
 
 def _own_node(config: Config) -> str:
-    """The node on this machine, or ""."""
+    """Return the name of the fleet's node on this machine, or "" if there is none."""
     with suppress(ConfigError):
         own = read_toml(Path(_AGENT_SETTINGS))
         if own.get("fleet") == config.fleet:
@@ -149,7 +151,11 @@ def _check_calm(config: Config) -> None:
 
 
 def _connect(config: Config, shells: Mapping[str, Shell], standbys: Mapping[str, Shell], say: Say) -> dict[str, _Node]:
-    """One after the other, because ssh may ask questions. A name may lead to another machine, which must get no key."""
+    """Connect to every node and standby, and verify that each is the expected machine.
+
+    A host name may resolve to another machine, which must not get any key. Connections are opened one at a time,
+    because ssh may prompt the user.
+    """
     nodes, failed = {}, {}
     for name, shell in (*shells.items(), *standbys.items()):
         say(f"     {name}")
@@ -188,14 +194,14 @@ def _roster_file(shell: Shell, fleet: str, name: str) -> str:
 
 
 def _pending(config: Config, folder: Path) -> tuple[Keys, bytes]:
-    """The new keys, and the old fleet key."""
+    """Return the new keys and the old fleet key, creating the new keys unless an interrupted rotation left them."""
     if not (folder / "old.key").exists():
         shutil.rmtree(folder, ignore_errors=True)
         folder.mkdir(mode=0o700)
         for part, content in authority.authority().items():
             durable.write(folder / part, content.encode())
         durable.write(folder / "fleet.key", secrets.token_hex(KEY_BYTES).encode())
-        # Last: with it, the folder is whole.
+        # Write old.key last, because its presence marks the folder as complete.
         durable.write(folder / "old.key", load_fleet_key(config).hex().encode())
     made = ((folder / name).read_text() for name in ("fleet.key", "certificate", "key"))
     return Keys(config.fleet, *made), read_fleet_key(folder / "old.key")
@@ -204,7 +210,10 @@ def _pending(config: Config, folder: Path) -> tuple[Keys, bytes]:
 def _switch(
     settings: Path, config: Config, keys: Keys, old: bytes, nodes: Mapping[str, _Node], standbys: Mapping[str, Shell]
 ) -> dict[str, str]:
-    """The machines that failed, and why. No controller runs while some agents have the old keys and some the new."""
+    """Install the new keys on all machines, and return the error message for each machine that failed.
+
+    All controllers are stopped while some agents have the old keys and others the new ones.
+    """
     new = bytes.fromhex(keys.fleet_key)
 
     def to_standby(address: str) -> None:
@@ -215,7 +224,7 @@ def _switch(
     def to_node(name: str) -> None:
         shell, file = nodes[name].shell, shlex.quote(nodes[name].roster_file)
         shell.run("tar -x -m -C / && sync -f /etc/vagus", (settings.parent / f"nodes/{name}.tar").read_bytes())
-        # With its roster, the agent keeps its peers and routes over the restart.
+        # Re-sign the saved roster with the new key, so that the agent keeps its peers and routes across the restart.
         roster = open_roster(shell.run(f"cat {file} 2>/dev/null || true"), node_key(old, name), config.fleet, name)
         if isinstance(roster, Roster):
             shell.run(f"runuser -u vagus-agent -- tee {file} >/dev/null", seal_roster(roster, node_key(new, name)))
@@ -252,13 +261,13 @@ def _install(settings: Path, config: Config, keys: Keys) -> None:
     durable.write(broker / "ca.key", keys.authority_key.encode(), 0o600)
     key_file = Path(config.fleet_key_file)
     durable.write(key_file, f"{keys.fleet_key}\n".encode(), os.stat(key_file).st_mode & 0o777)
-    # provision makes these again.
+    # Delete the server keys that the old authority certified; `provision` creates new ones.
     (broker / "key.pem").unlink(missing_ok=True)
     if config.join is not None:
         Path(config.join.certificate_file).unlink(missing_ok=True)
     provision(config, settings.parent, names, lambda _: None)
     machine.stop(BROKER)
-    # What it retains is signed with the old key.
+    # Drop the broker's retained messages, which are signed with the old key.
     machine.BROKER_DATABASE.unlink(missing_ok=True)
     machine.systemctl("start", BROKER)
 

@@ -1,4 +1,4 @@
-"""The running controller, as its API shows it to root on the same machine."""
+"""Queries the running controller's API, as root on the same machine."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from vagus_controller.views import FleetView, LineView, NodeView
 from vagus_install.provision import Say
 from vagus_runtime.settings import ConfigError, read_line
 
-# A node whose password was refused tries again within a minute.
+# Seconds to wait for the controller or the nodes. A node whose password was refused retries within a minute.
 WAIT_S: Final = 90.0
 
 
 def fleet(config: Config) -> FleetView:
-    """Raises Refused."""
+    """Fetch the fleet's current state from the controller. Raises `Refused` on failure."""
     try:
         return decode(_client(config).ask("GET", "/fleet"), FleetView)
     except (CtlError, ConfigError) as error:
@@ -27,7 +27,7 @@ def fleet(config: Config) -> FleetView:
 
 
 def line_again(config: Config, node: str, endpoint: str) -> str:
-    """The line that makes a new machine this node. Raises Refused."""
+    """Request a join line with which a new machine replaces `node`. Raises `Refused` on failure."""
     try:
         return decode(
             _client(config).ask("POST", "/joining", {"name": node, "again": True, "endpoint": endpoint}), LineView
@@ -37,7 +37,7 @@ def line_again(config: Config, node: str, endpoint: str) -> str:
 
 
 def started(config: Config) -> FleetView:
-    """Waits until the controller answers. Raises Refused."""
+    """Wait until the controller answers, and return the fleet's state. Raises `Refused` on timeout."""
     deadline = time.monotonic() + WAIT_S
     while True:
         try:
@@ -55,7 +55,7 @@ def is_reporting(node: NodeView) -> bool:
 def wait_for(
     config: Config, names: Collection[str], say: Say, ready: Callable[[NodeView], bool] = is_reporting
 ) -> list[str]:
-    """Shows each node once it is ready; returns those that never were."""
+    """Wait for the named nodes, printing each as it becomes ready. Return the names that timed out."""
     missing, deadline = set(names), time.monotonic() + WAIT_S
     while missing and time.monotonic() < deadline:
         for node in started(config).nodes:

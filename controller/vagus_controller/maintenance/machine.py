@@ -1,4 +1,4 @@
-"""What the maintenance commands need of the controller's machine: settings, units, and one command at a time."""
+"""Host helpers for the maintenance commands: settings files, systemd units and the maintenance lock."""
 
 from __future__ import annotations
 
@@ -27,7 +27,10 @@ BROKER_DATABASE: Final = Path("/var/lib/vagus-broker/mosquitto.db")
 
 @contextmanager
 def exclusively() -> Iterator[None]:
-    """A backup in the middle of a key change would hold keys that no node has."""
+    """Hold the maintenance lock, so that only one maintenance command runs at a time.
+
+    For example, a backup made during a key rotation would contain keys that no node has.
+    """
     if os.geteuid() != 0:
         raise Refused("this needs root: run it with sudo")
     with os.fdopen(os.open(MAINTENANCE_LOCK, os.O_RDWR | os.O_CREAT, 0o600)) as lock:
@@ -39,17 +42,17 @@ def exclusively() -> Iterator[None]:
 
 
 def as_owner_of(folder: Path) -> AbstractContextManager[None]:
-    """In a service's own folder root acts as that service, so that a link there leads nowhere that it may not go."""
+    """Act as the service user who owns `folder`, so that a symlink there cannot exploit root's privileges."""
     name = ""
     with suppress(KeyError, OSError):
-        # The outermost counts: a folder below it may be a link too.
+        # Use the outermost folder that root does not own, because any folder below it may be a symlink too.
         owners = (each.stat().st_uid for each in (*reversed(folder.parents), folder))
         name = pwd.getpwuid(next(filter(None, owners), 0)).pw_name
     return acting_as("" if name == "root" else name)
 
 
 def parsed_settings(data: bytes, name: str) -> Config:
-    """`name`: what error messages call them. Raises ConfigError."""
+    """Parse controller settings from bytes. Errors call the file `name`. Raises `ConfigError`."""
     with tempfile.NamedTemporaryFile() as file:
         file.write(data)
         file.flush()
@@ -60,13 +63,16 @@ def parsed_settings(data: bytes, name: str) -> Config:
 
 
 def write_settings(settings: Path, text: str) -> None:
-    """Only sound ones."""
+    """Validate `text`, then write it to the settings file. Invalid settings leave the file unchanged."""
     parsed_settings(text.encode(), f"{settings} (not changed)")
     durable.write(settings.resolve(), text.encode(), stat.S_IMODE(settings.stat().st_mode))
 
 
 def checked_address(address: str, join: Join | None = None) -> str:
-    """In its usual spelling. With `join`, it must work while Tailscale is down. Raises Refused."""
+    """Validate a host name or address and return its canonical form.
+
+    If `join` is given, the address must also be reachable while Tailscale is down. Raises `Refused`.
+    """
     if not names.is_host(address):
         raise Refused(f"{address!r} is neither an address nor a host name")
     if join is not None and (fault := endpoints.fault(f"{url_host(address)}:{join.port}", join)):
@@ -83,7 +89,7 @@ def systemctl(*arguments: str) -> None:
 
 
 def stop(*units: str) -> None:
-    """Also units that are not installed."""
+    """Stop systemd units, skipping any that are not installed."""
     for unit in units:
         if System().call("systemctl", "cat", unit).returncode == 0:
             systemctl("stop", unit)

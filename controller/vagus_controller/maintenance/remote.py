@@ -1,4 +1,4 @@
-"""A root shell on another machine of the fleet, by ssh; or on this one."""
+"""Runs shell scripts as root, locally or over ssh on another machine of the fleet."""
 
 from __future__ import annotations
 
@@ -10,14 +10,17 @@ from typing import Final
 
 from vagus_controller.records import Refused
 
-# Enough to type a password.
+# Timeout for one command, in seconds. It leaves the user enough time to type an ssh password.
 _PATIENCE_S: Final = 120.0
 _SSH_FAILED: Final = 255
 
 
 class Shell:
-    """`hosts`: the machine's names, tried in order; none: this machine. `sockets`: a folder for the connection, which
-    stays open, so that ssh asks for a password or a host key only once."""
+    """A root shell on one machine.
+
+    `hosts` are the machine's names, tried in order; an empty list means this machine. `sockets` is a folder for ssh's
+    control socket. The connection stays open, so that ssh asks about a password or host key only once.
+    """
 
     def __init__(self, hosts: Sequence[str], user: str, sockets: Path) -> None:
         self._hosts = list(hosts)
@@ -26,7 +29,7 @@ class Shell:
         self._ssh = ["ssh", "-T", "-l", user, *(word for option in options for word in ("-o", option))]
 
     def run(self, script: str, given: bytes = b"") -> bytes:
-        """Its output. Raises Refused."""
+        """Run `script` with `given` on stdin and return its output. Raises `Refused` if it fails."""
         command = ["sh", "-ec", script]
         remote = shlex.join(command if self._user == "root" else ["sudo", "-n", *command])
         failures = []

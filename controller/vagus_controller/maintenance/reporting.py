@@ -1,4 +1,4 @@
-"""`vagus-controller report`: shows or changes `[report]`, which all agents follow."""
+"""`vagus-controller report`: shows or changes the `[report]` settings, which apply to all agents."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def show(settings: Path, say: Say) -> None:
 
 
 def change(settings: Path, values: Mapping[str, object], say: Say) -> None:
-    """A value of None leaves that key to the nodes again."""
+    """Change `[report]` settings and wait for the nodes to apply them. A value of None unsets its key."""
     before = load(settings)
     if is_ansibles(settings.parent):
         raise Refused("Ansible writes these settings: put `report` into vagus_controller_settings, and run site.yml")

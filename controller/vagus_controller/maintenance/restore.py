@@ -1,4 +1,4 @@
-"""`vagus-controller restore`: makes this machine the controller that a backup holds."""
+"""`vagus-controller restore`: sets this machine up as a controller from a backup."""
 
 from __future__ import annotations
 
@@ -31,7 +31,11 @@ _BACKUPS: Final = Path("/var/backups")
 
 
 class Plan(NamedTuple):
-    """`contents`: all files but the databases, as they will be written. `former`: the address that it leaves."""
+    """A verified backup, ready to be restored.
+
+    `contents` holds all files except the databases, as they will be written. `former` is the controller's previous
+    address, or "" if the address does not change.
+    """
 
     manifest: Manifest
     contents: Mapping[str, bytes]
@@ -48,7 +52,10 @@ class Plan(NamedTuple):
 
 
 def restore(file: Path, address: str, release: Path, say: Say, *, force: bool) -> bool:
-    """Whether all nodes are back. `address`: a new one, or "". Raises Refused, ConfigError and OSError."""
+    """Restore a backup, start the controller, and return whether all nodes are reporting again.
+
+    `address` is the controller's new address, or "" to keep it. Raises `Refused`, `ConfigError` and `OSError`.
+    """
     if not file.is_file():
         raise Refused(f"{file}: no such file. Name a file that `vagus-controller backup` made")
     with file.open("rb") as stream:
@@ -65,7 +72,7 @@ def restore(file: Path, address: str, release: Path, say: Say, *, force: bool) -
             Run(System()).add_user(user)
         machine.stop("vagus-provision.path", "vagus-provision.service", CONTROLLER, BROKER)
         if foreign:
-            # What it retains is signed with another key.
+            # Drop the broker's retained messages, which are signed with another key.
             machine.BROKER_DATABASE.unlink(missing_ok=True)
         unpack(stream, plan)
     say("3/4  Starting broker and controller")
@@ -77,7 +84,7 @@ def restore(file: Path, address: str, release: Path, say: Say, *, force: bool) -
 
 
 def read(stream: IO[bytes], file: Path, address: str) -> Plan:
-    """Changes nothing. Raises Refused and ConfigError."""
+    """Verify a backup and plan its restore without changing anything. Raises `Refused` and `ConfigError`."""
     manifest, contents = backup_file.verify(stream, file)
     where = f"{file}: {manifest.settings}"
     config = machine.parsed_settings(contents[manifest.settings], where)
@@ -109,7 +116,10 @@ def read(stream: IO[bytes], file: Path, address: str) -> Plan:
 
 
 def check_occupant(plan: Plan, *, force: bool) -> bool:
-    """Whether this machine is a controller with other keys or another name; without `force` that is refused."""
+    """Return whether this machine already is a controller with another fleet, key or name than the backup.
+
+    Without `force`, such a mismatch raises `Refused`.
+    """
     try:
         there = load(plan.settings)
         key = read_fleet_key(Path(there.fleet_key_file))
@@ -129,10 +139,13 @@ def check_occupant(plan: Plan, *, force: bool) -> bool:
 
 
 def unpack(stream: IO[bytes], plan: Plan) -> None:
-    """The daemon must be stopped. The settings come last: until then, an interrupted restore can simply be repeated."""
+    """Write the backup's files to disk. The controller must be stopped.
+
+    The settings file is written last, so that an interrupted restore can simply be repeated.
+    """
     items = {item.path: item for item in plan.manifest.items}
     for folder in (item for item in plan.manifest.items if not item.sha256 and not os.path.lexists(item.path)):
-        # Under its name it has its owner and mode, wherever we are interrupted.
+        # Create the folder under a temporary name, so that an interruption never leaves a wrong owner or mode.
         path = Path(folder.path)
         partial = path.with_name(f".{path.name}.partial")
         with machine.as_owner_of(path.parent):
@@ -141,7 +154,7 @@ def unpack(stream: IO[bytes], plan: Plan) -> None:
                 os.chown(partial, *_owner(folder))
             partial.chmod(folder.mode)
             partial.rename(path)
-    # SQLite would apply an old log to the restored database.
+    # Delete stale write-ahead logs, which SQLite would apply to the restored database.
     logs = [Path(f"{item.path}-{suffix}") for item in items.values() if item.database for suffix in ("wal", "shm")]
     for stale in (*logs, *(path for path in state_files(plan.config) if str(path) not in items)):
         with machine.as_owner_of(stale.parent):
@@ -164,7 +177,7 @@ def unpack(stream: IO[bytes], plan: Plan) -> None:
 
 
 def _owner(item: Item) -> tuple[int, int]:
-    """Root, for a name that this machine lacks."""
+    """Return the user and group IDs for a restored file, or root's if this machine lacks the names."""
     return System().ids(item.user, item.group) or (0, 0)
 
 
@@ -196,7 +209,7 @@ def _is_release(folder: Path) -> bool:
 
 
 def _keep_occupant(settings: Path, say: Say, *, force: bool) -> None:
-    """The wrong file may have been named."""
+    """Back up the existing controller before replacing it, in case the user named the wrong file."""
     if not settings.exists():
         return
     kept = _BACKUPS / f"vagus-before-restore-{time.strftime('%Y%m%d-%H%M%S', time.gmtime())}.tar.gz"
@@ -222,7 +235,7 @@ def _start(plan: Plan, release: Path, say: Say) -> None:
         names = [*known, plan.address] if plan.address else []
         set_up(None, names, release, plan.settings, say, consent.asker(yes=False))
         return
-    # Ansible's or the user's own broker: nothing but units is made.
+    # Ansible or the user manages this broker's keys, so only the systemd units are installed.
     run, shipped = Run(system, say=say), system.shipped()
     if plan.has("broker/mosquitto.conf"):
         run.apply(plans.broker(Broker(unit=shipped[f"{BROKER}.service"])))
@@ -230,7 +243,7 @@ def _start(plan: Plan, release: Path, say: Say) -> None:
 
 
 def _rejoin(plan: Plan, say: Say) -> None:
-    """The lost machine was a node too, and usually the relay of the others."""
+    """Join this machine as the node that ran on the lost controller machine, which usually relayed for the others."""
     if plan.config.join is None or (plan.settings.parent / "agent.toml").exists():
         return
     for entry in book.read(plan.config.http.accounts).nodes:

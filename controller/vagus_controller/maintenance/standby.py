@@ -1,7 +1,7 @@
-"""`vagus-controller standby`: a second controller with its own broker.
+"""`vagus-controller standby`: adds or removes a second controller with its own broker.
 
-`join.brokers` lists the controllers' addresses, in the same order on each. Nodes get the list with their roster, and
-all use the first broker that answers.
+`join.brokers` lists the controllers' addresses, in the same order on each controller. Nodes receive the list with their
+roster, and all use the first broker that answers.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ def remove(settings: Path, address: str, say: Say) -> None:
 
 
 def standby_name(address: str) -> str:
-    """Unique, because two controllers of one name cannot tell who leads."""
+    """Derive a unique controller name from `address`. Leader election fails if two controllers share a name."""
     parts = "".join(letter if letter.isalnum() else " " for letter in address).split()
     return "-".join(("standby", *parts))[:63].rstrip("-")
 

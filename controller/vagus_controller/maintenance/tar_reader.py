@@ -10,13 +10,13 @@ import tarfile
 from collections.abc import Iterator
 from typing import Final
 
-# Bytes. An extended header holds a path of at most 4096 bytes, and a few numbers.
+# Size limit of an extended tar header, in bytes. The header holds a path of up to 4096 bytes and a few numbers.
 _MAX_EXTENDED: Final = 8192
 _SKIP_BYTES: Final = 1 << 20
 
 
 class Member:
-    """A file in the archive. It can be read until the next one is requested."""
+    """A file in a tar archive. It can be read until the next file is requested."""
 
     def __init__(self, stream: io.BufferedIOBase, name: str, size: int) -> None:
         self.name, self.size = name, size

@@ -1,2 +1,1 @@
-"""Settings that change while the controller runs: a file that was read again, and what people set on the page or with
-`vagusctl`."""
+"""Settings that change while the controller runs, through a reload, the web page or `vagusctl`."""

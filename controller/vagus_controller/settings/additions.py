@@ -1,7 +1,9 @@
-"""Settings that people make on the page and with vagusctl. They add to those of the settings file, which wins: what the
-file has too is the file's.
+"""Settings that operators make on the web page or with vagusctl.
 
-Each change makes a version of all of them. Going back to an earlier one makes a new version too: nothing is lost.
+They add to the settings file. Where both define the same item, the file wins.
+
+Each change creates a new version of all these settings. Restoring an earlier version also creates a new one, so nothing
+is lost.
 """
 
 from __future__ import annotations
@@ -26,7 +28,10 @@ _MOST_CHANNELS: Final = 50
 
 
 class Additions(Struct, frozen=True, kw_only=True):
-    """`windows`: each by its id. `channels`, `heartbeat`: each with its URL in a file."""
+    """The settings made on the web page or with vagusctl.
+
+    `windows` maps IDs to maintenance windows. The URLs of `channels` and `heartbeat` are stored in separate files.
+    """
 
     windows: dict[int, Window] = {}
     channels: tuple[Channel, ...] = ()
@@ -34,12 +39,15 @@ class Additions(Struct, frozen=True, kw_only=True):
     heartbeat: Heartbeat | None = None
 
     def channel(self, name: str) -> Channel:
-        """Raises KeyError."""
+        """Return the notification channel with this name. Raises KeyError if there is none."""
         return {each.name: each for each in self.channels}[name]
 
 
 class Version(Struct, frozen=True, kw_only=True):
-    """`additions`, since `at` (epoch seconds); `what`: how they differ from those before, in words."""
+    """One version of the settings made on the web page or with vagusctl.
+
+    `at` is when it was created, as a Unix timestamp. `what` describes the change from the previous version.
+    """
 
     number: int
     at: float
@@ -49,7 +57,7 @@ class Version(Struct, frozen=True, kw_only=True):
 
 
 class Versions(Struct, frozen=True, kw_only=True):
-    """The last ones, oldest first. `v`: of the file that holds them."""
+    """The most recent settings versions, oldest first. `v` is the format version of the file that stores them."""
 
     v: int = 1
     kept: tuple[Version, ...] = ()
@@ -60,11 +68,11 @@ class Versions(Struct, frozen=True, kw_only=True):
 
     @property
     def number(self) -> int:
-        """Of the newest; 0: nothing was ever set."""
+        """The number of the newest version, or 0 if nothing was ever set."""
         return self.kept[-1].number if self.kept else 0
 
     def find(self, number: int) -> Additions:
-        """Raises KeyError; 0 is there always."""
+        """Return the settings of a version. Version 0 is always empty; any other unknown number raises KeyError."""
         if number == 0:
             return Additions()
         return {each.number: each.additions for each in self.kept}[number]
@@ -74,12 +82,13 @@ class Versions(Struct, frozen=True, kw_only=True):
         return replace(self, kept=(*self.kept, new)[-_MOST_VERSIONS:])
 
 
-# From what is set, and the number of the version that is made, to what is set then. Raises Refused, KeyError.
+# A function that takes the current settings and the new version's number, and returns the changed settings. It may
+# raise `Refused` or KeyError.
 Change = Callable[[Additions, int], Additions]
 
 
 def merged(filed: Config, additions: Additions) -> Config:
-    """What to run by. `filed`: what the settings file says."""
+    """Return the effective configuration: the settings file (`filed`) combined with `additions`."""
     of_file = filed.failover.windows
     windows = (*of_file, *(each for each in additions.windows.values() if each not in of_file))
     names = {each.name for each in filed.notify.channel}
@@ -107,7 +116,7 @@ def add_window(window: Window, filed: Config) -> Change:
             raise Refused(
                 f"limit of {_MOST_WINDOWS} windows reached: remove some, or use one window for a site or the fleet"
             )
-        # Those of another leader have its ids.
+        # Windows adopted from another leader keep that leader's IDs, which may exceed our version number.
         window_id = max(number, max(before.windows, default=0) + 1)
         return replace(before, windows=before.windows | {window_id: window})
 
@@ -115,7 +124,7 @@ def add_window(window: Window, filed: Config) -> Change:
 
 
 def as_orders(windows: dict[int, Window]) -> tuple[WindowOrder, ...]:
-    """For whoever leads next."""
+    """Convert maintenance windows to the form in which they are handed over to the next leader."""
     return tuple(
         WindowOrder(id=key, at=each.at, reason=each.reason, scope=each.scope, target=each.target)
         for key, each in windows.items()
@@ -123,7 +132,10 @@ def as_orders(windows: dict[int, Window]) -> tuple[WindowOrder, ...]:
 
 
 def of_another(orders: tuple[WindowOrder, ...]) -> Change:
-    """The windows of another leader in the place of ours, without those of a newer release that mean nothing here."""
+    """Return a change that replaces our maintenance windows with another leader's.
+
+    Windows whose schedule this release cannot parse are skipped.
+    """
     windows = {}
     for each in orders:
         with suppress(ValueError):
@@ -170,7 +182,7 @@ def remove_channel(name: str) -> Change:
 
 
 def set_threshold(threshold: Threshold) -> Change:
-    """In the place of the one that was there for its scope."""
+    """Return a change that sets a threshold, replacing any earlier one for the same scope and target."""
 
     def change(before: Additions, _number: int) -> Additions:
         others = tuple(each for each in before.thresholds if scope_of(each) != scope_of(threshold))

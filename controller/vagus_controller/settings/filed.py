@@ -1,4 +1,4 @@
-"""Settings as the settings file has them: tables that it takes as they are."""
+"""Renders the settings made on the web page as TOML tables that can be pasted into the settings file."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from vagus_controller.settings.additions import Additions
 
 
 def as_toml(additions: Additions) -> str:
-    """What is at its default is left out."""
+    """Return `additions` as TOML, omitting values that equal their defaults."""
     tables: list[tuple[str, Section | None]] = [
         *(("[[failover.windows]]", each) for each in additions.windows.values()),
         *(("[[notify.channel]]", each) for each in additions.channels),
@@ -30,5 +30,5 @@ def _value(value: object) -> str:
         return f"[{', '.join(map(_value, value))}]"
     if isinstance(value, bool):
         return "true" if value else "false"
-    # A JSON text is one of TOML, but for this letter.
+    # A JSON string is also a valid TOML string, except that TOML requires DEL to be escaped.
     return msgspec.json.encode(value).decode().replace("\x7f", "\\u007f")

@@ -1,7 +1,7 @@
-"""Keeps what people set on the page and with vagusctl, in `settings.json` beside the accounts.
+"""Stores the settings made on the web page or with vagusctl in `settings.json`, next to the accounts.
 
-A change is on disk before it counts. URLs of channels and the heartbeat are secrets: each lies in a file of its own,
-in the directory `channels`, until the first start at which no version names it.
+A change is written to disk before it takes effect. Channel and heartbeat URLs are secrets, so each is stored in its own
+file in the `channels` directory. At startup, URL files that no version refers to are deleted.
 """
 
 from __future__ import annotations
@@ -50,21 +50,25 @@ log = logging.getLogger("vagus")
 
 FILE: Final = "settings.json"
 URLS: Final = "channels"
-# Raise it when a table of `config.py` that is kept here gets another field: an older release would not know it.
+# Format version of settings.json. Increase it when a `config.py` table that is stored there gains a field, because
+# older releases would not know that field.
 VERSION: Final = 1
 
 WithUrl = TypeVar("WithUrl", Channel, Heartbeat)
 
 
 class Audit(Protocol):
-    """Writes a line of the ledger."""
+    """A callback that records an action in the ledger."""
 
     def __call__(self, who: str, action: str, subject: str, reason: str) -> object: ...
 
 
 class SettingsKeeper:
-    """`filed`: what the settings file says. `apply`: run by this from now on. `standing`: why this controller does not
-    lead, "" when it does. `read` before use."""
+    """Applies, versions and stores the settings made on the web page or with vagusctl.
+
+    `filed` is the content of the settings file. `apply` is called with each new effective configuration. `standing`
+    returns why this controller is not the leader, or "" if it is. Call `read` before use.
+    """
 
     def __init__(
         self,
@@ -87,7 +91,7 @@ class SettingsKeeper:
         self._trouble = f"{self._path}: the disk is not responding. Until it recovers, only the settings file applies"
 
     def read(self) -> None:
-        """What is there. Blocks."""
+        """Load the stored settings from disk. This call blocks."""
         path, versions, trouble = own(self._path, VERSION), Versions(), ""
         try:
             if path.exists():
@@ -105,7 +109,7 @@ class SettingsKeeper:
 
     @property
     def notes(self) -> list[str]:
-        """What counts after a rollback."""
+        """A notice of where settings are stored after a rollback to an older release; otherwise empty."""
         if self._path.name == FILE:
             return []
         newer = self._path.with_name(FILE)
@@ -116,11 +120,11 @@ class SettingsKeeper:
 
     @property
     def config(self) -> Config:
-        """What to run by."""
+        """The effective configuration: the settings file combined with the stored settings."""
         return merged(self.filed, self._versions.now)
 
     def reread(self, filed: Config) -> None:
-        """The settings file was read again."""
+        """Apply the content of a reloaded settings file."""
         self.filed = filed
         self._apply(self.config)
 
@@ -128,17 +132,20 @@ class SettingsKeeper:
 
     @property
     def toml(self) -> str:
-        """For the settings file."""
+        """The stored settings as TOML, ready to be pasted into the settings file."""
         return as_toml(self._versions.now)
 
     @property
     def versions(self) -> tuple[Version, ...]:
-        """Oldest first."""
+        """The stored settings versions, oldest first."""
         return self._versions.kept
 
     async def restore(self, number: int, *, who: str, authorize: Callable[[], object] = lambda: None) -> None:
-        """Raises KeyError for a version that is not kept. `authorize` raises unless `who` may change channels and the
-        heartbeat; it is called if they would change."""
+        """Restore an earlier settings version. Raises KeyError if that version is not stored.
+
+        If channels or the heartbeat would change, `authorize` is called first, and must raise unless `who` may change
+        them.
+        """
         found = self._versions.find(number)
 
         def change(before: Additions, _number: int) -> Additions:
@@ -153,7 +160,10 @@ class SettingsKeeper:
         await self._change(change, f"settings of version {number} restored", "fleet", who)
 
     async def _change(self, change: Change, what: str, subject: str, who: str) -> None:
-        """Raises KeyError, Refused, Unsaved."""
+        """Save a change as a new version, apply it and record it in the ledger.
+
+        Raises KeyError, `Refused` and `Unsaved`.
+        """
         async with self._changing:
             if self._trouble:
                 raise Unsaved(self._trouble)
@@ -174,7 +184,10 @@ class SettingsKeeper:
     # --- notification channels and the heartbeat -----------------------------------------------------------------
 
     def channel(self, name: str) -> Channel:
-        """One that was made here. Raises KeyError, and Refused for one of the settings file."""
+        """Return a channel that was created on the web page or with vagusctl.
+
+        Raises KeyError for an unknown name, and `Refused` for a channel from the settings file.
+        """
         if self.is_filed(name):
             raise Refused(f"channel {name} is in the settings file: change it there")
         return self._versions.now.channel(name)
@@ -183,14 +196,17 @@ class SettingsKeeper:
         return any(each.name == channel for each in self.filed.notify.channel)
 
     async def add_channel(self, channel: Channel, *, who: str) -> None:
-        """`channel`: with its URL."""
+        """Add a notification channel, storing its URL in a separate file."""
         if self.is_filed(channel.name):
             raise Refused(f"channel {channel.name} already exists in the settings file: choose another name")
         kept = await self._hide_url(channel.name, channel)
         await self._change(add_channel(kept), f"notification channel {channel.name} added", channel.name, who)
 
     async def change_channel(self, channel: Channel, *, who: str) -> None:
-        """`channel`: as `channel` gave it but for what changes; with a URL if that does. Raises KeyError."""
+        """Replace the notification channel of the same name. Raises KeyError if there is none.
+
+        Pass an edited copy of the result of `self.channel()`. Set its `url` only to change the URL.
+        """
         before = self.channel(channel.name)
         kept = await self._hide_url(channel.name, channel) if channel.url else channel
         changed = [each for each in Channel.__struct_fields__ if getattr(kept, each) != getattr(before, each)]
@@ -201,12 +217,12 @@ class SettingsKeeper:
         await self._change(change_channel(kept), what, channel.name, who)
 
     async def remove_channel(self, name: str, *, who: str) -> None:
-        """Raises KeyError."""
+        """Remove a notification channel. Raises KeyError if there is none with this name."""
         self.channel(name)
         await self._change(remove_channel(name), f"notification channel {name} removed", name, who)
 
     async def set_heartbeat(self, heartbeat: Heartbeat | None, *, who: str) -> None:
-        """None removes it."""
+        """Set the heartbeat, or remove it if `heartbeat` is None."""
         if self.filed.heartbeat is not None:
             raise Refused("the heartbeat is in the settings file: change it there")
         kept = await self._hide_url("heartbeat", heartbeat) if heartbeat and heartbeat.url else heartbeat
@@ -215,7 +231,7 @@ class SettingsKeeper:
             await self._change(lambda before, _number: replace(before, heartbeat=kept), what, self.filed.name, who)
 
     async def _hide_url(self, name: str, table: WithUrl) -> WithUrl:
-        # notify.py knows these files by their names, and lets their URLs open no others.
+        # notify.py recognizes these URL files by their names, and forbids the URLs in them to open local files.
         file = self._urls / f"{name}-{secrets.token_hex(4)}"
         try:
             self._urls.mkdir(mode=0o700, exist_ok=True)
@@ -225,7 +241,7 @@ class SettingsKeeper:
         return replace(table, url="", url_file=str(file))
 
     def _forget_urls(self) -> None:
-        """Those that no version names, and the settings file neither."""
+        """Delete the URL files that neither a stored version nor the settings file refers to."""
         kept = {each.url_file for version in self._versions.kept for each in version.additions.channels}
         kept |= {each.url_file for each in self.filed.notify.channel}
         heartbeats = (self.filed.heartbeat, *(version.additions.heartbeat for version in self._versions.kept))
@@ -261,15 +277,15 @@ class SettingsKeeper:
             of = f"{scope} {target}" if target else "the fleet"
             raise Refused(f"the thresholds for {of} are in the settings file: change them there")
 
-    # --- maintenance windows: those of the controller that leads, wherever it dies ----------------------------------
+    # --- maintenance windows: all controllers copy the leader's, so that they survive its failure --------------------
 
     @property
     def window_orders(self) -> tuple[WindowOrder, ...]:
         return as_orders(self._versions.now.windows)
 
     async def follow(self, controller: str, orders: tuple[WindowOrder, ...]) -> None:
-        """`controller` leads, or did last."""
-        # What an earlier life of ours said may be older than what it wrote.
+        """Adopt the maintenance windows of `controller`, the current or most recent leader."""
+        # Ignore the orders from our own previous run: they may be older than the settings that it saved to disk.
         if orders == self.window_orders or (controller == self.filed.name and self._versions.kept):
             return
         try:
@@ -284,7 +300,7 @@ class SettingsKeeper:
             raise Refused(f"this controller is not the leader ({why}): use the leading controller")
 
     def windows(self) -> tuple[WindowView, ...]:
-        """Those of the file first."""
+        """Return all maintenance windows, starting with those from the settings file."""
         of_file = self.filed.failover.windows
         ids = {window: number for number, window in self._versions.now.windows.items() if window not in of_file}
         wall = self._clock()
@@ -298,7 +314,7 @@ class SettingsKeeper:
         return _shown(window, made[window], self._clock())
 
     async def remove_window(self, window_id: int, *, who: str) -> None:
-        """Raises KeyError for one that was not made here."""
+        """Remove a maintenance window. Raises KeyError unless it was created on the web page or with vagusctl."""
         self._must_lead()
         window = self._versions.now.windows[window_id]
         words = f"maintenance window {with_zone(window.at)} for {covered(window)} removed"

@@ -1,4 +1,4 @@
-"""What of a configuration that was read again can count at once, and what must wait for a restart."""
+"""Splits a reloaded configuration into changes that apply at once and changes that need a restart."""
 
 from __future__ import annotations
 
@@ -9,16 +9,19 @@ from msgspec.structs import fields, replace
 
 from vagus_controller.config import Config
 
-# Thresholds, guards, times and channels. Everything else is what sessions, sockets and databases were opened by. Of
-# `failover`, what is learned of each path is judged by `quality` in many places, over minutes: it begins anew.
+# Settings that a reload applies at once. All others were used to open sessions, sockets and databases.
+# `failover.quality` also needs a restart, because minutes of path measurements in many places depend on it.
 _LIVE: Final = frozenset(
     {"liveness", "load", "thresholds", "failover", "drill", "report", "notify", "heartbeat", "log_level"}
 )
 
 
 class Reload(NamedTuple):
-    """`config`: what to run with from now on; `changed`: the settings that count now, by name; `waiting`: those that
-    were changed and need a restart."""
+    """The result of reloading the settings file.
+
+    `config` is the new effective configuration. `changed` names the settings that took effect, and `waiting` the
+    changed settings that need a restart.
+    """
 
     config: Config
     changed: tuple[str, ...]
@@ -26,7 +29,7 @@ class Reload(NamedTuple):
 
 
 def plan(running: Config, read: Config) -> Reload:
-    """`running`: what the controller runs with; `read`: the file as it is now, and sound."""
+    """Compare the `running` configuration with `read`, the validated new file, and decide what applies now."""
     quality = running.failover.quality
     live = {key: getattr(read, key) for key in _LIVE} | {"failover": replace(read.failover, quality=quality)}
     now = replace(running, **live)
@@ -34,7 +37,7 @@ def plan(running: Config, read: Config) -> Reload:
 
 
 def _names(running: object, read: object, key: str) -> list[str]:
-    """The settings that differ, down to single ones where both sides are the same table."""
+    """Return the dotted names of the settings that differ, descending into tables of the same type."""
     if running == read:
         return []
     if not isinstance(running, Struct) or type(running) is not type(read):

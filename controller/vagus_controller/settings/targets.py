@@ -1,4 +1,4 @@
-"""Settings that name a site or node which the fleet does not have. Warnings only: the node may come later."""
+"""Warns about settings that name an unknown site or node. These are not errors, as the node may join later."""
 
 from __future__ import annotations
 
@@ -10,7 +10,10 @@ from vagus_controller.settings.additions import scope_of
 
 
 def unmatched(config: Config, sites: Mapping[str, str]) -> list[str]:
-    """One warning for each, and for thresholds that another spelling overrides. `sites`: node → its site."""
+    """Return a warning for each unknown site or node, and for each threshold that a duplicate entry overrides.
+
+    `sites` maps each node to its site.
+    """
     known = {"node": set(sites), "site": set(map(name_key, sites.values()))}
     last = {scope_of(each): each for each in config.thresholds}
     overridden = [
