@@ -1,1 +1,1 @@
-"""The controller's sentences: pure functions from typed facts to plain English. Nothing here decides anything."""
+"""The controller's user-facing text: pure functions that turn typed facts into English and make no decisions."""

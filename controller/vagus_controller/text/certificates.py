@@ -1,4 +1,4 @@
-"""Certificates that expire, and how to renew them."""
+"""Text about expiring certificates and how to renew them."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from vagus_controller.text.phrases import count
 VALID: Final = "no MQTT certificate expires soon"
 
 _DAY_S: Final = 86_400.0
-# (service, role) → name and remedy
+# Maps (service, role) to text templates for the certificate's name and its remedy.
 _CERTIFICATES: Final = {
     ("broker", "server"): (
         "the certificate of the MQTT broker at {where}",
@@ -53,7 +53,7 @@ def describe(found: Expiring) -> str:
 
 
 def brief(found: Expiring) -> str:
-    """Stays true as time passes."""
+    """Return a short description of an expiring certificate, worded so that it stays true as time passes."""
     name, _ = _texts(found)
     if found.stage is Stage.EXPIRING:
         return f"{name} expires within {count(math.ceil(found.left_s / _DAY_S), 'day')}"

@@ -1,4 +1,4 @@
-"""Answers to an operator's commands: refusals with what to do instead, and dry runs."""
+"""Replies to an operator's commands: refusals that suggest an alternative, and the results of dry runs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Why a drill is refused or aborted, and how it went."""
+"""Text that explains why a drill was refused or aborted, and reports its result."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ CONTROLLER_ENDED: Final = "aborted: the controller stopped"
 
 
 def describe(facts: NoDrill | Unfit) -> str:
-    """What stands in the way, and what to do."""
+    """Describe what prevents a drill, and what the operator can do about it."""
     match facts:
         case OtherDrill(number, what):
             return f"drill {number} is running ({what}): try again when it has finished; see `vagusctl drills`"
@@ -84,12 +84,15 @@ def series(pairs: int, reason: str) -> str:
 
 
 def way_out(path: str, reason: str) -> tuple[str, str]:
-    """For the ledger, and for the assignment."""
+    """Return two reasons for a drill's move to the standby: one for the ledger, one for the path assignment."""
     return f"to {path} for {HOLD_S:.0f} s, and back: {reason}", f"a drill: {reason}"
 
 
 def leg(action: SendBack | Confirm | RollBack) -> str:
-    """How the way out or back ended. A good way back continues the sentence of the way out."""
+    """Describe how a drill's move to the standby, or its move back, ended.
+
+    The text for a successful move back is meant to be appended to the text for the first move.
+    """
     step, back = action.step, action.plan.drill == "back"
     match action:
         case SendBack():
@@ -104,7 +107,7 @@ def leg(action: SendBack | Confirm | RollBack) -> str:
 
 
 def sessions_reset(sessions: Sequence[UnprotectedAt]) -> str:
-    """Return the end of a result for a drill that moved a pair with open sessions."""
+    """Return the suffix for a drill's result that lists the open sessions it reset, or "" if there were none."""
     return f"; the move reset {unprotected.sessions(sessions)}" if sessions else ""
 
 

@@ -1,4 +1,4 @@
-"""The controller's events about itself, and its complaints about messages."""
+"""Text for the controller's events about itself, and for its warnings about rejected messages."""
 
 from __future__ import annotations
 

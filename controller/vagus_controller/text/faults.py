@@ -1,4 +1,4 @@
-"""The fleet's headline and advice: each fault's cause, what vagus did, what became of etcd, and what to do."""
+"""Text for the fleet's headline and advice: each fault's cause, vagus's response, etcd's state and the remedy."""
 
 from __future__ import annotations
 
@@ -14,7 +14,10 @@ from vagus_controller.text.quorum import OOM_KILLED, WRITES_REFUSED
 
 
 class Words(NamedTuple):
-    """`cause` starts a sentence, `outcome` continues it. `label`: the state of an affected node, in a word or two."""
+    """The text that describes one fault.
+
+    `cause` starts a sentence and `outcome` continues it. `label` is the state of an affected node in a word or two.
+    """
 
     cause: str
     advice: str
@@ -23,8 +26,11 @@ class Words(NamedTuple):
 
 
 class Traffic(NamedTuple):
-    """What became of the pairs of a link fault, in numbers of pairs. `moved`: by the path that they use now.
-    `blocker`: why the first stuck pair cannot move. `failback`: what returns the moved ones."""
+    """Counts of what happened to the pairs that a link fault affects.
+
+    `moved` counts pairs by the path that they use now. `blocker` explains why the first stuck pair cannot move.
+    `failback` is what returns the moved pairs to primary: vagus, an operator, or the end of a pause.
+    """
 
     moved: Mapping[str, int]
     moving: int
@@ -35,7 +41,11 @@ class Traffic(NamedTuple):
 
 
 class Etcd(NamedTuple):
-    """`leader`: "kept" since the fault began, "elected" since, or "" where it is too early to say."""
+    """etcd's state during a fault.
+
+    `leader` is "kept" if the leader is unchanged since the fault began, "elected" if a new one was chosen, or "" if it
+    is too early to know.
+    """
 
     state: str
     voters: int
@@ -54,7 +64,7 @@ _LINK: Final[dict[str, str]] = {
     Condition.BLOCKED: "blocks new connections",
     Condition.UNPROVEN: "is not proven",
 }
-# state → of one node, of several, label, advice
+# Maps a liveness state to (phrase for one node, phrase for several nodes, label, advice).
 _LIVENESS: Final[dict[str, tuple[str, str, str, str]]] = {
     State.DOWN: ("is down", "are down", "Down", "Check power and network of {}."),
     State.OFFLINE: (
@@ -109,7 +119,7 @@ def all_well(nodes: int, pairs: int, quorum: str) -> str:
 
 
 def sentence(words: Words, etcd: str) -> str:
-    """Cause, what vagus did, and what became of etcd."""
+    """Join a fault's cause, vagus's response and etcd's state into one sentence."""
     results = ", and ".join(filter(None, (words.outcome, etcd)))
     return f"{words.cause}; {results}" if results else words.cause
 
@@ -132,7 +142,10 @@ def certificate(verdict: Verdict) -> Words:
 
 
 def liveness(scope: FaultScope, targets: Sequence[str], verdicts: Sequence[Verdict], unprotected: int) -> Words:
-    """`unprotected`: other pairs whose path these nodes relayed."""
+    """Describe nodes that are down, silent or duplicated.
+
+    `unprotected` is the number of other pairs that lost a path which these nodes relayed.
+    """
     first, place = verdicts[0], _place(scope, targets)
     one, many, label, advice = _LIVENESS[first.state]
     cause = f"{_capital(place) if scope == 'site' else place} {_verb(len(targets), one, many)}"
@@ -149,7 +162,7 @@ def liveness(scope: FaultScope, targets: Sequence[str], verdicts: Sequence[Verdi
 def link(
     scope: FaultScope, targets: Sequence[str], path: str, state: str, pairs: int, traffic: Traffic, check: str
 ) -> Words:
-    """`path` "": every path. `check`: see `link_check`."""
+    """Describe a link fault. An empty `path` means all paths; `check` is the advice from `link_check`."""
     place = _place(scope, targets)
     if not path:
         outcome = "traffic is lost" if scope == "pair" else f"{pairs} pairs are cut off"
@@ -182,7 +195,10 @@ def link(
 
 
 def link_check(scope: FaultScope, targets: Sequence[str], path: str, obstacle: str, *, tailscale: bool) -> str:
-    """Where to look. `obstacle`: what an agent found in the way, with its remedy."""
+    """Return advice on where to look for the cause of a link fault.
+
+    `obstacle` is the problem that an agent found, with its remedy, or "" if it found none.
+    """
     place = _place(scope, targets)
     if obstacle:
         return f"Fix {obstacle}"
@@ -236,7 +252,7 @@ def drift(nodes: Sequence[str], first: str) -> Words:
 
 
 def paused(pauses: Sequence[tuple[str, str]], windows: Sequence[tuple[str, str]]) -> Words:
-    """Each as (scope, target)."""
+    """Describe where automatic failover is off. Pauses and windows are given as (scope, target) tuples."""
     places = [
         f"{'the fleet' if scope == 'fleet' else f'{scope} {target}'} ({why})"
         for why, held in (("paused", pauses), ("maintenance", windows))
@@ -247,7 +263,7 @@ def paused(pauses: Sequence[tuple[str, str]], windows: Sequence[tuple[str, str]]
 
 
 def incident(brief: IncidentBrief) -> Words:
-    # These titles start with a name.
+    # These titles start with a node's name or "etcd", so they must not be capitalized.
     named = brief.cause.kind == "quorum" or (brief.cause.kind, brief.cause.scope) == ("liveness", "node")
     advice = f"Open incident {brief.id} for the evidence."
     return Words(
@@ -256,7 +272,7 @@ def incident(brief: IncidentBrief) -> Words:
 
 
 def etcd_outcome(etcd: Etcd) -> str:
-    """What became of etcd, as part of another fault's sentence."""
+    """Return a clause about etcd's state, to be appended to the sentence about another fault."""
     match etcd.state, etcd.leader:
         case "lost", _:
             return "etcd lost quorum" + f" ({len(etcd.working)} of {etcd.voters} members left)" * bool(etcd.missing)

@@ -1,4 +1,4 @@
-"""History lines about nodes and sessions, and faults of nodes' cards."""
+"""Text for history entries about nodes and broker sessions, and for errors in the cards that nodes publish."""
 
 from __future__ import annotations
 

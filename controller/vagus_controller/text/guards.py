@@ -1,4 +1,4 @@
-"""Why a guard passes or blocks a move."""
+"""Text that explains why a failover guard allows or blocks a move."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def describe(guard: Guard) -> str:
 
 
 def brief(guard: Guard) -> str:
-    """Of a guard that blocks."""
+    """Return a short reason why `guard` blocks a move."""
     match guard.facts:
         case Verdict():
             return BLIND

@@ -1,8 +1,7 @@
-"""How an incident reads: its title, why it is as it is, and what its evidence does not decide.
+"""Text for an incident: its title, its chain of causes, and the questions that its evidence leaves open.
 
-The chain of "why" has the order of causes: the incident's own cause, then what it broke, in the order in which that
-depends on it (nodes, links, etcd's quorum, load, moves) and within that in the order of time. Each step is one group of
-troubles:
+The chain starts with the root cause. The consequences follow in order of dependency (nodes, links, etcd's quorum, load,
+moves), and then in order of time. Each step is one group of troubles:
 
     overlay austin ↔ tokyo relayed since 03:12:04 UTC, round trip 38 ms → 210 ms → 4 leader changes in 5 min
     → load 25 on tokyo-1, from etcd and tailscaled
@@ -26,7 +25,7 @@ _ORDER: Final = ("controller", "store", "certificate", "liveness", "machine", "l
 _RELAYS: Final = {Relay.DERP: "DERP relay", Relay.PEER_RELAY: "peer relay"}
 _NAMED: Final = 3
 _JUMP: Final = 1.5
-# Two troubles that began within this of each other are told by reports of one moment: which was first is not known.
+# If two troubles begin within this many seconds, the reports are too coarse to show which came first.
 _SAME_MOMENT_S: Final = 5.0
 
 # --- the title -------------------------------------------------------------------------------------------------------
@@ -67,8 +66,12 @@ _QUORUM_WORDS: Final = {
 
 
 def title(cause: Cause, called: str, most: int, bad: list[Trouble], causes: list[Trouble], *, whole: bool) -> str:
-    """What is lost first. `called`, `most`: the state that it is called by, and of how many troubles; `causes`: those
-    of all its troubles that are the cause; `whole`: as if nothing of the cause were over."""
+    """Return an incident's title, with the most serious loss first.
+
+    `called` is the state that the incident is named after, and `most` the number of troubles in that state. `bad` are
+    the active troubles, and `causes` all troubles that make up the root cause. With `whole`, the title describes the
+    cause as if no part of it had recovered.
+    """
     lasting = list(filter(set(bad).__contains__, causes))
     if whole:
         text = name(cause, called, most, next(iter(lasting or causes), None))
@@ -86,7 +89,7 @@ def title(cause: Cause, called: str, most: int, bad: list[Trouble], causes: list
         more = f" and {len(bad) - 1} more" if len(bad) > 1 else ""
         text += f"; remaining: {name(own_cause(worst.key), worst.state, 1, worst)}{more}"
     stuck = sum(trouble.key[0] == "stuck" and trouble.state == "stuck" for trouble in bad)
-    # Nothing can be moved to a node that is dead; and with every path of a pair all is said.
+    # Do not mention stuck pairs where that is obvious: a node is dead, or every path of the pair is down.
     if stuck and cause.kind not in ("stuck", "liveness") and (cause.scope, cause.path) != ("pair", ""):
         text += f", and {count(stuck, 'pair')} cannot fail over"
     cut_off = [trouble.key[1] for trouble in bad if trouble.state == "cut off"]
@@ -96,7 +99,7 @@ def title(cause: Cause, called: str, most: int, bad: list[Trouble], causes: list
 
 
 def _with_quorum(text: str, cause: Cause, quorum: Trouble) -> str:
-    """Return the title of another cause together with etcd's problem, the more serious of the two first."""
+    """Combine the title `text` with etcd's problem, putting the more serious of the two first."""
     words = quorum_name(quorum.state, quorum.facts) + _refused_writes(quorum.facts)
     critical = quorum.severity is Severity.CRITICAL
     if isinstance(quorum.facts, QuorumFacts) and quorum.facts.finding_leads:
@@ -117,7 +120,7 @@ def quorum_name(state: str, facts: Facts) -> str:
 
 
 def _present(cause: Cause, called: str, most: int, lasting: list[Trouble], causes: list[Trouble]) -> str:
-    """The cause as far as it is still true."""
+    """Describe the part of an incident's cause that is still active."""
     total = len(causes)
     same = [each for each in lasting if each.grade == grade(each.key[0], called)] or lasting
     others = [each for each in lasting if each.grade != same[0].grade]
@@ -138,7 +141,7 @@ def _present(cause: Cause, called: str, most: int, lasting: list[Trouble], cause
 
 
 def recovered(cause: Cause, called: str) -> str:
-    """The title while the cause is over and the incident is not closed yet."""
+    """Return the title for an incident whose cause has cleared but which is not closed yet."""
     place = {"node": cause.target, "site": f"site {cause.target}"}.get(cause.scope, "the fleet")
     match cause.kind:
         case "link":
@@ -169,7 +172,7 @@ def _where(cause: Cause) -> str:
 
 
 def between(cause: Cause) -> str:
-    """Of scope "sites" or "apart": between what, in words."""
+    """Return a phrase such as "between A and B" for a cause whose scope is "sites" or "apart"."""
     parts = cause.target.split("--")
     if cause.scope == "sites":
         return f"between sites {' and '.join(parts)}"
@@ -180,7 +183,10 @@ def between(cause: Cause) -> str:
 
 
 def name(cause: Cause, state: str, many: int, first: Trouble | None) -> str:
-    """The cause in a few words. `many`: of how many troubles; `first`: one of them, if any is known."""
+    """Describe an incident's cause in a few words.
+
+    `many` is the number of its troubles, and `first` is one of them, or None if none is known.
+    """
     if cause.kind == "link":
         return f"{_where(cause)} {_LINK_WORDS.get(state, 'had a problem')}{' everywhere' * (cause.scope == 'fleet')}"
     if cause == CERTIFICATES:
@@ -216,16 +222,20 @@ def _subject(key: Key, within: Cause) -> str:
     return path if within.scope == "pair" else " ↔ ".join(pair) if within.path else _link(key[1])
 
 
-# --- why -------------------------------------------------------------------------------------------------------------
+# --- the chain of causes ---------------------------------------------------------------------------------------------
 
 
 def why(
     cause: Cause, troubles: list[Trouble], is_cause: Callable[[Trouble], bool], clock: Callable[[float], str]
 ) -> str:
-    """The chain; `troubles`: those that last, or all when none does; `clock`: a monotonic moment as time of day."""
+    """Return an incident's chain of causes and consequences as one line.
+
+    `troubles` are the active troubles, or all troubles if none is active. `clock` formats a monotonic time as a time of
+    day.
+    """
     roots = [trouble for trouble in troubles if is_cause(trouble)]
     steps = [_root(cause, roots, clock)] if roots else []
-    # What a node was busy with before it died is no consequence of that, and that nothing fails over to it is no news.
+    # Omit a dead node's load and stuck pairs: the load came before it died, and the stuck pairs are obvious.
     down = {trouble.key[1] for trouble in troubles if trouble.key[0] == "liveness"}
     rest: dict[tuple[str, str], list[Trouble]] = {}
     for trouble in sorted(troubles, key=lambda each: (_ORDER.index(each.key[0]), each.began)):
@@ -239,12 +249,12 @@ def why(
 
 
 def after_tailscale_oom(nodes: list[str], chain: str) -> str:
-    """Return the chain of causes with the death of Tailscale in front."""
+    """Prefix the chain of causes with the out-of-memory kill of tailscaled on `nodes`."""
     return f"tailscaled on {some_of(nodes)} was {OOM_KILLED}{_ARROW}{chain}"
 
 
 def _since(cause: Cause, roots: list[Trouble]) -> float:
-    """When the first began; of every path: when the last one of them did."""
+    """Return when the cause began: at its first trouble or, if it covers all paths, when the last path failed."""
     first: dict[str, float] = {}
     for each in roots:
         path = link_of(each.key[1])[1] if (cause.kind, cause.path) == ("link", "") else ""
@@ -265,7 +275,7 @@ def _root(cause: Cause, roots: list[Trouble], clock: Callable[[float], str]) -> 
             of = {"node": f"of {cause.target}", "site": f"of site {cause.target}", "fleet": "of the fleet"}
             where = f"{path} {of.get(cause.scope) or between(cause)}"
         links = f" ({len(roots)} links)" if len(roots) > 1 else ""
-        # Of many links the first ones stand for all.
+        # When many links are affected, the first few represent all of them.
         links_of = [each.facts for each in roots[:_NAMED] if isinstance(each.facts, LinkFacts)]
         step = next((f"round trip {ms(jump[0])} → {ms(jump[1])}" for each in links_of if (jump := _jump(each))), "")
         how = " or ".join(state.replace("-", " ") for state in states)
@@ -335,7 +345,7 @@ def _load(group: list[Trouble]) -> str:
 
 
 def _jump(facts: LinkFacts) -> tuple[float, float] | None:
-    """The step of its round trip, unless that is nearly over."""
+    """Return a link's round-trip time before and after a jump, or None if the increase is small or absent."""
     step = facts.step
     return step if step is not None and step[1] >= _JUMP * step[0] else None
 
@@ -354,15 +364,18 @@ def _link(subject: str) -> str:
 
 
 def time_of_day(wall: float) -> str:
-    """Of seconds since 1970, in UTC."""
+    """Format a Unix timestamp as HH:MM:SS in UTC."""
     return f"{int(wall) // 3600 % 24:02}:{int(wall) // 60 % 60:02}:{int(wall) % 60:02}"
 
 
-# --- what is not known -----------------------------------------------------------------------------------------------
+# --- open questions --------------------------------------------------------------------------------------------------
 
 
 def doubts(fleet: Fleet, cause: Cause, troubles: list[Trouble], is_cause: Callable[[Trouble], bool]) -> tuple[str, ...]:
-    """What the evidence does not decide, and what would; `troubles`: those that last."""
+    """Return the questions that an incident's evidence leaves open, each with a way to answer it.
+
+    `troubles` are the incident's active troubles.
+    """
     roots = [trouble for trouble in troubles if is_cause(trouble)]
     if not roots:
         return ()
@@ -403,7 +416,10 @@ def doubts(fleet: Fleet, cause: Cause, troubles: list[Trouble], is_cause: Callab
 
 
 def _which_end(fleet: Fleet, cause: Cause) -> str:
-    """Where between two nodes the trouble is, by how each stands with third ones over the same path."""
+    """Return the open question of where a link fails, judging by whether each end reaches other nodes on that path.
+
+    Return "" if there is no such question to ask.
+    """
     pair, path = link_of(f"{cause.target}/{cause.path}")
     well = {node: _works(fleet, node, path, pair) for node in pair}
     known = [node for node in pair if well[node] is not None]
@@ -417,7 +433,7 @@ def _which_end(fleet: Fleet, cause: Cause) -> str:
 
 
 def _why_missing(facts: QuorumFacts) -> list[str]:
-    """Of members that are missing, and nothing else is wrong with their nodes."""
+    """Return the open questions about etcd members that are missing although their nodes look healthy."""
     found = [
         f"why etcd on {each} stopped. Check its log there" for each in facts.stopped if each not in facts.oom_killed
     ]
@@ -432,7 +448,7 @@ def _why_missing(facts: QuorumFacts) -> list[str]:
 
 
 def _works(fleet: Fleet, node: str, path: str, but: tuple[str, str]) -> bool | None:
-    """Whether the node reaches a third one over the path; None: it has none."""
+    """Return whether `node` reaches any peer outside the pair `but` over `path`, or None if it has no such peer."""
     state = fleet.nodes.get(node)
     if state is None:
         return None

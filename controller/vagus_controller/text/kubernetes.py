@@ -1,4 +1,4 @@
-"""Where Kubernetes and vagus differ, and what to do."""
+"""Text about disagreements between Kubernetes and vagus, and their remedies."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ NOT_READ: Final = (
     "No agent reads the cluster's Nodes. On a server, install the drop-in that `vagus-agent example k3s.conf` or "
     "`vagus-agent example kubeadm.conf` prints, and restart the agent."
 )
-# The difference, and its remedy.
+# Maps each kind of disagreement with Kubernetes to text templates for its description and its remedy.
 _WORDS: Final = {
     Kind.UNREACHABLE: (
         "{node} is Ready in Kubernetes, but {subjects} cannot reach it",
@@ -48,7 +48,8 @@ _DOWN: Final = (
     "{node} is Ready in Kubernetes, but no node can reach it",
     "Check its power and internet connection. Kubernetes needs about a minute to notice, and keeps sending it traffic.",
 )
-# A node's state, for the kinds that the fleet's headline shows. It has an unreachable node already.
+# Node labels for the disagreements that the fleet's headline shows. `UNREACHABLE` is omitted, because the headline
+# already reports unreachable nodes.
 LABEL: Final = {
     Kind.PODS_UNREACHABLE: "Pods cut off",
     Kind.MISSING_ROUTE: "Pods cut off",
@@ -94,6 +95,6 @@ def unreadable(nodes: int) -> str:
 
 
 def headline(same: Sequence[Difference]) -> str:
-    """Of differences of one kind."""
+    """Summarize several disagreements of the same kind: describe the first and count the rest."""
     more = f" (likewise {count(len(same) - 1, 'more node')})" if len(same) > 1 else ""
     return describe(same[0]) + more

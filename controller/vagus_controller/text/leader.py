@@ -1,4 +1,4 @@
-"""Who leads, and what became of the previous leader's pauses and plans."""
+"""Text about which controller leads, and what happened to the previous leader's pauses and plans."""
 
 from __future__ import annotations
 

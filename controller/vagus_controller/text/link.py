@@ -1,4 +1,4 @@
-"""A link's judgement in words."""
+"""Text that describes the controller's judgement of a link."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ _LACK: Final = {
     Lack.NO_REPLY: "{node} never had a reply from {peer} over {path}",
     Lack.OLD_REPLY: "{node} had its last reply over {path} {age} ago (limit {limit})",
 }
-# After the path's name.
+# Phrases that follow a path's name to explain why it is unusable, as in "overlay is dead".
 FAILURE: Final = {
     Usability.DEAD: "is dead",
     Usability.DIVERTED: "is bypassed by another route",
@@ -57,7 +57,7 @@ FAILURE: Final = {
 
 
 def describe(link: Judgement) -> tuple[str, str]:
-    """The reason for its condition, and that in brief."""
+    """Return the reason for a link's condition, in a long and a short form."""
     silent = [node for node, state in zip(link.pair, link.states, strict=True) if state is None]
     if link.outage is not None:
         reason, brief = _outage(link, link.outage)
@@ -82,7 +82,7 @@ def evidence(link: Judgement) -> tuple[str, ...]:
 
 
 def unproven(link: Judgement) -> str:
-    """Why the link is not proven. What an end knows to be in the way comes first."""
+    """Explain why the link is not proven, starting with any obstacle that an agent reported."""
     found = [_missing(link, each) for each in link.missing]
     if link.defect is not None:
         found.append(_defect(link, link.defect)[0])
@@ -91,7 +91,7 @@ def unproven(link: Judgement) -> str:
 
 
 def failure(link: Judgement) -> tuple[str, ...]:
-    """Of an unusable link: what is wrong, to follow the path's name, and then the evidence."""
+    """Describe an unusable link: first a phrase to follow the path's name, then lines of evidence."""
     if link.outage is None:
         return FAILURE[link.usability], unproven(link)
     end, witness = link.outage
@@ -103,7 +103,7 @@ def failure(link: Judgement) -> tuple[str, ...]:
 
 
 def first_sign(link: Judgement) -> str:
-    """Of a link that `is_failing`."""
+    """Describe the first sign of failure on a link for which `is_failing` is true."""
     for node, seen in zip(link.pair, link.ends, strict=True):
         if seen is None:
             return f"{node} is silent"
@@ -113,7 +113,7 @@ def first_sign(link: Judgement) -> str:
 
 
 def impairments(figures: Figures, kinds: Iterable[Impairment]) -> str:
-    """To follow the path's name."""
+    """Describe a path's impairments as a phrase to follow its name, such as "is relayed"."""
     if (now := figures.reading) is None:
         return "has not been measured"
     trip = f"has a round trip of {ms(now.rtt_s)}"
@@ -141,7 +141,7 @@ def reading(now: Reading | None) -> str:
 def _outage(link: Judgement, outage: Outage) -> tuple[str, str]:
     both = link.states == (LinkState.DOWN, LinkState.DOWN)
     if both:
-        # The end that has known it longer.
+        # Describe the outage from the end that saw it first.
         began = [seen.at - seen.link.since_s for _, _, seen in _heard(link)]
         outage = Outage(began.index(min(began)), Witness.AGREES)
     node, seen = link.pair[outage.end], link.ends[outage.end]
@@ -255,7 +255,7 @@ def _names(link: Judgement, end: int) -> tuple[str, str]:
 
 
 def _heard(link: Judgement) -> Iterator[tuple[str, str, LinkSeen]]:
-    """(node, peer, report) of each end that is not silent."""
+    """Yield (node, peer, report) for each end of the link that is reporting."""
     return ((*_names(link, end), seen) for end, seen in enumerate(link.ends) if seen is not None)
 
 
@@ -264,7 +264,7 @@ def _because(link: Link) -> str:
 
 
 def _report(node: str, seen: LinkSeen | None, now: float) -> str:
-    """One end's own words, as evidence."""
+    """Format one node's report of a link as a line of evidence."""
     if seen is None:
         return f"{node}: silent, or does not report it"
     link = seen.link

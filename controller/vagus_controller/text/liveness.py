@@ -1,4 +1,4 @@
-"""Reasons of the nodes' and the controller's own verdicts."""
+"""Text for the liveness verdicts of nodes, and for the controller's verdict on its own connection."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from vagus_controller.text.phrases import some
 
 
 def describe(state: State, detail: Detail, observer: Verdict) -> tuple[str, tuple[str, ...]]:
-    """A node's reason and evidence."""
+    """Return the reason and evidence for a node's liveness verdict."""
     match detail:
         case Duplicate(node, two_machines):
             return f"two agents report as {node}, {duplicates(two_machines)}: rename one of them", ()
@@ -71,7 +71,7 @@ def _sighting(seen: Sighting) -> str:
 
 
 def describe_observer(found: Observer) -> tuple[str, tuple[str, ...]]:
-    """The controller's reason and evidence."""
+    """Return the reason and evidence for the controller's verdict on its own contact with the fleet."""
     cause = certificates.with_remedy(found.expired) if found.expired is not None else found.session
     match found.contact:
         case Contact.NEVER_CONNECTED:

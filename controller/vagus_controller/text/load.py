@@ -1,4 +1,4 @@
-"""Reason and evidence of a node's load verdict."""
+"""Text for the reason and evidence of a node's load verdict."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def normal(level: float, usual: float) -> str:
 
 
 def spike(level: float, usual: float, cores: int, lasted_s: float, found: Iterable[Finding]) -> str:
-    # Not "load": that is the load average, which lags a minute behind and stands beside this text.
+    # Avoid the word "load": the load average is shown next to this text, and lags a minute behind.
     load = f"{level * cores:.0f} tasks running or waiting on {count(cores, 'core')} (usually {usual * cores:.1f})"
     return f"{load} for {seconds(lasted_s)}: {'; '.join(map(describe, found))}"
 

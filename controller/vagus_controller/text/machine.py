@@ -1,4 +1,4 @@
-"""A machine's problems, each with its remedy."""
+"""Text for a machine's problems (disk, power, heat, memory) and their remedies."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from vagus_controller.text.phrases import some, some_of
 from vagus_protocol.messages import Unread, Unwritten
 
 SAVED: Final = "history is on disk"
-# cause → in words, and what to do
+# Maps the cause of a failed disk write to its description and its remedy.
 _DISK: Final = {
     "EROFS": (
         "its file system is read-only",

@@ -1,4 +1,4 @@
-"""Notifications: what an incident means for whoever is woken by it, what has changed, and what to do."""
+"""Text for notifications: an incident's impact, what has changed, and what the person on call should do."""
 
 from __future__ import annotations
 
@@ -34,7 +34,10 @@ _SUBJECTS: Final = {
 def describe(
     view: IncidentReport, what: What, new: Sequence[Fault], recovered: Sequence[str], url: str
 ) -> tuple[str, str]:
-    """Title and body. `new`, `recovered`: since the last notification about the incident."""
+    """Return the title and body of a notification about an incident.
+
+    `new` and `recovered` list the faults that appeared or cleared since the previous notification.
+    """
     lasted = seconds(view.duration_s if view.lasted_s is None else view.lasted_s)
     if what == "over":
         how = f"resolved by {view.resolved_by}" if view.state == "resolved" else "over"
@@ -62,7 +65,7 @@ def describe(
 
 
 def summary(incidents: Sequence[IncidentReport], url: str) -> tuple[str, str]:
-    """Title and body of the list of all that is open."""
+    """Return the title and body of a notification that lists all open incidents."""
     lines = [
         "A notification may have been lost: the leading controller changed, or this channel's queue was full.",
         *some([f"Incident {each.id}: {each.title}" for each in incidents]),
@@ -73,7 +76,7 @@ def summary(incidents: Sequence[IncidentReport], url: str) -> tuple[str, str]:
 
 
 def _etcd(view: IncidentReport) -> QuorumFacts:
-    """Return the facts about etcd, which are empty if etcd is no part of the incident."""
+    """Return the incident's facts about etcd, which are empty if etcd is not involved."""
     return next((each.facts for each in view.faults.values() if isinstance(each.facts, QuorumFacts)), QuorumFacts())
 
 
@@ -93,7 +96,7 @@ def _subject(fault: str) -> str:
 
 
 def impact(view: IncidentReport) -> str:
-    """What does not work now, the worst first."""
+    """Describe what the incident currently breaks, the most serious effect first."""
     bad = list(view.faults.values())
     if not bad:
         return "already resolved"
@@ -163,7 +166,7 @@ def _impact_of_move(links: Sequence[Fault]) -> str:
 
 
 def remedy(view: IncidentReport) -> str:
-    """The first thing to do."""
+    """Return the first thing that an operator should do about the incident, or "" if there is nothing to do."""
     bad = [each for each in view.troubles if not each.over]
     cause = next((each for each in bad if each.is_cause), None)
     if not bad:
@@ -197,7 +200,7 @@ def remedy(view: IncidentReport) -> str:
         return "follow `vagusctl why quorum`, and leave working members running"
     if view.cause.kind == "load":
         return f"reduce load on {some_of(_subjects(bad, 'load', 'spike')) or target}"
-    # The reason ends with the remedy.
+    # For the remaining causes, the trouble's reason already ends with its remedy.
     return f"fix {cause.subject}: {cause.reason}" if cause is not None else ""
 
 

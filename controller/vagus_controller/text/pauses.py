@@ -1,4 +1,4 @@
-"""Pauses, and why one is refused."""
+"""Text about pauses of automatic failover, including the reasons for refusing one."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What plans do, and what became of them and their trials."""
+"""Text that describes move plans, and the outcomes of plans and their trials."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def describe(plan: PlanSummary | CoolDown) -> str:
 
 
 def outcome(step: Decision, facts: Outcome | None) -> str:
-    """None: the step was confirmed before its trial was over."""
+    """Describe how a step's trial ended. `facts` is None if the step was confirmed before its trial finished."""
     match facts:
         case Verified(nodes, after_s):
             after = f"after {after_s * 1000:.0f} ms"

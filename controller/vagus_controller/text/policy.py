@@ -1,4 +1,4 @@
-"""The reasons that the failover policy records. A move has (reason, evidence), a hold (reason, brief)."""
+"""The reasons that the failover policy records: (reason, evidence) for a move, (reason, brief) for a hold."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ Hold = tuple[str, str]
 
 
 def unproven(candidate: Candidate) -> str:
-    """Empty for one that is proven."""
+    """Explain why a candidate path is not proven, or return "" if it is."""
     if candidate.backs_off and (trial := candidate.trial) is not None:
         ago, left = seconds(trial.ago_s), seconds(trial.retry_s)
         return f"it failed its trial {ago} ago: {trial.reason}; retrying in {left}"

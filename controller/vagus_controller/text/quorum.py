@@ -1,4 +1,4 @@
-"""Reason and evidence of the quorum's verdict."""
+"""Text for the reason and evidence of the verdict on etcd's quorum."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ _WHY_MISSING: Final[dict[Status | Absence, str]] = {
 OOM_KILLED: Final = "probably killed for lack of memory"
 WRITES_REFUSED: Final = "writes are refused"
 _SHRINK: Final = "compact etcd's history and run `etcdctl defrag` on one member at a time, or raise quota-backend-bytes"
-# alarm → meaning and remedy
+# Maps each etcd alarm to its explanation and its remedy.
 _ALARMS: Final = {
     NOSPACE: (f" (its disk quota is full: {WRITES_REFUSED})", f"{_SHRINK}; then run `etcdctl alarm disarm`"),
     CORRUPT: (
@@ -123,7 +123,7 @@ def with_remedy(found: Attention) -> str:
 
 
 def state_summary(tally: Tally, voters: Sequence[Voter]) -> str:
-    """Return the state of the quorum, for a text that a more serious finding leads."""
+    """Describe only the state of the quorum, for use after a more serious finding."""
     return _headline(tally, voters)
 
 
@@ -140,7 +140,7 @@ def impact(found: Attention | None) -> str:
 
 
 def brief(tally: Tally, voters: Sequence[Voter], cause: Attention | None) -> str:
-    """`cause`: what comes before the count of members."""
+    """Return a short form of the quorum's reason. If `cause` is given, describe that instead of the members."""
     if cause is not None:
         return attention_brief(cause)
     return _trouble(voters) if tally.outcome in _HEALTHY else _headline(tally, voters)
@@ -258,7 +258,7 @@ def _names(voters: Sequence[Voter], standing: Standing) -> list[str]:
 
 
 def _trouble(voters: Sequence[Voter]) -> str:
-    """Who is no part of a quorum, and how."""
+    """List the etcd members that do not contribute to the quorum, grouped by reason."""
     reads, vacant = bool(_names(voters, "reads")), [each.name for each in voters if each.status is Status.VACANT]
     killed = [each.name for each in voters if each.oom_killed]
     vacant = [name for name in vacant if name not in killed]

@@ -1,4 +1,4 @@
-"""The answer to "would it survive?" in words: what would be lost, and what to do before it happens."""
+"""Text for the "would it survive?" forecast: what a failure would break, and how to prevent that."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ class Advice(NamedTuple):
 
 
 def subject(failure: Failure, *, tailscale: bool) -> str:
-    """What fails. `tailscale`: whether it carries the primary path."""
+    """Name the path, host or site that fails. `tailscale` is whether Tailscale carries the primary path."""
     if failure.kind == "path":
         return "Tailscale" if tailscale else f"path {failure.name}"
     return failure.name if failure.kind == "host" else f"site {failure.name}"
@@ -46,7 +46,7 @@ def title(failure: Failure, *, tailscale: bool) -> str:
 
 
 def summary(answer: Answer, subjects: Sequence[str]) -> str:
-    """`subjects`: what fails in the scenarios with that answer."""
+    """Return the forecast's overall answer. `subjects` names what fails in the scenarios with that answer."""
     names = (
         some_of(subjects, 4)
         if len(subjects) > 4
@@ -82,7 +82,11 @@ def _names(pairs: Sequence[Pair]) -> str:
 
 
 def loss(found: Loss, pairs: Sequence[Pair], detail: str, node: str) -> Advice:
-    """`detail`: why the first pair's path is not proven, or what holds it. `node`: where to look first."""
+    """Describe pairs that would be cut off, with a remedy.
+
+    `detail` explains why the first pair's path is not proven, or what blocks its move. `node` is the first node to
+    check.
+    """
     lost, pods = f"{_names(pairs)} would be cut off", f"The pods of {_names(pairs)} would be cut off"
     match found.cause:
         case Cause.NO_BACKUP:
@@ -148,7 +152,7 @@ def no_api_server() -> Advice:
 
 
 def uncontrolled(*, broker: bool) -> Advice:
-    """`broker`: whether that fails, not only the controllers."""
+    """Describe the loss of all controllers. `broker` is whether the MQTT broker would fail too."""
     text = "There would be no controller: no page, notifications or failback."
     heartbeat = "Set a heartbeat URL (`vagusctl heartbeat`), so that you are notified from outside."
     return Advice(text, heartbeat if broker else "Run a standby controller in another site.")

@@ -1,4 +1,4 @@
-"""The lines of an incident's timeline, and what vagus did about the incident."""
+"""Text for an incident's timeline, and for the summary of vagus's response to the incident."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def event(what: Event, who: str, detail: str, duration_s: float) -> str:
 
 
 def recovery(kind: str, how: Verdict | Ending) -> tuple[str, str]:
-    """The heading under which many are grouped, and the line."""
+    """Describe a recovery. Return the heading under which similar entries are grouped, and the entry's own text."""
     return f"{kind} recovered", _ENDINGS[how] if isinstance(how, Ending) else f"{how.state}: {how.reason}"
 
 

@@ -1,4 +1,4 @@
-"""Maintenance windows and quiet hours."""
+"""Text about maintenance windows and quiet hours."""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
-"""What the API, the page and vagusctl show: read-only pictures of the fleet, built by the daemon from its state.
+"""Read-only views of the fleet for the API, the web page and vagusctl, built by the daemon from its state.
 
-Times: `*_s` are ages or durations in seconds when the picture was taken; `at` is wall-clock epoch seconds, for display.
+Fields named `*_s` are ages or durations in seconds at the time the view was built. `at` is a Unix timestamp, used for
+display.
 """
 
 from __future__ import annotations
@@ -31,7 +32,10 @@ Pair = tuple[str, str]
 
 
 class VerdictView(View, frozen=True, kw_only=True):
-    """A detector's finding. `kind`: liveness, controller, link, quorum, load. `subject`: node, pair/path or fleet."""
+    """A detector's finding.
+
+    `kind` is liveness, controller, link, quorum or load. `subject` is a node, a link (pair/path) or the fleet.
+    """
 
     kind: str
     subject: str
@@ -43,8 +47,11 @@ class VerdictView(View, frozen=True, kw_only=True):
 
 
 class RelayView(View, frozen=True, kw_only=True):
-    """What a node relays on one path. `bytes` restarts at 0 when the relay's members change; `bps`: bytes a second.
-    Both are None while the node does not report them."""
+    """The traffic that a node relays on one path.
+
+    `bytes` restarts at 0 when the relay's members change. `bps` is in bytes per second. Both are None while the node
+    does not report them.
+    """
 
     path: str
     pairs: tuple[str, ...]
@@ -53,7 +60,11 @@ class RelayView(View, frozen=True, kw_only=True):
 
 
 class NodeView(View, frozen=True, kw_only=True):
-    """`drawn_s`: the age of this view, from which its own ages count; 0 except in the first message of a stream."""
+    """The current state of one node.
+
+    `drawn_s` is the age of this view in seconds; its other ages are as of that moment. It is 0 except in the first
+    message of a stream.
+    """
 
     name: str
     site: str
@@ -69,15 +80,15 @@ class NodeView(View, frozen=True, kw_only=True):
     reports_lost: int
     epoch: int
     generation: int
-    # peer → path that the node's kernel uses now (observed)
+    # Maps each peer to the path that the node's kernel currently uses.
     observed: dict[str, str]
     drift: tuple[str, ...]
-    # the last report as it came, None before the first
+    # The node's latest report, unmodified, or None before the first one.
     report: Report | None
-    # what is wrong with its disk, voltage or heat; None when it reports nothing of that kind
+    # The verdict on the node's disk, voltage and temperature, or None if it reports none of these.
     machine: VerdictView | None = None
     relaying: tuple[RelayView, ...] = ()
-    # the last: see api/snapshot_cache.py
+    # This field must stay last, because api/snapshot_cache.py patches it at the end of the encoded JSON.
     drawn_s: float = 0.0
 
     @property
@@ -86,7 +97,7 @@ class NodeView(View, frozen=True, kw_only=True):
 
 
 class PathSetting(View, frozen=True, kw_only=True):
-    """A path that a node offers. `idle_interval_s`: the probe interval of an idle link."""
+    """A path that a node offers. `idle_interval_s` is the number of seconds between probes of an idle link."""
 
     name: str
     metered: bool
@@ -96,14 +107,17 @@ class PathSetting(View, frozen=True, kw_only=True):
 class PeerSetting(View, frozen=True, kw_only=True):
     name: str
     addresses: tuple[str, ...]
-    # behind the peer, and moved with it
+    # Networks behind the peer, whose routes move together with the peer's.
     prefixes: tuple[str, ...]
     paths: tuple[str, ...]
 
 
 class Steering(View, frozen=True, kw_only=True):
-    """The result of a node's last assignments: applied, refused or failed, and why. `reflex`: peer → the path that the
-    agent chose on its own; `trials`: peer → its last trial."""
+    """The result of a node's latest path assignments.
+
+    `state` is applied, refused or failed, and `reason` explains why. `reflex` maps peers to the paths that the agent
+    chose on its own. `trials` maps each peer to its latest trial.
+    """
 
     state: str
     reason: str
@@ -112,8 +126,11 @@ class Steering(View, frozen=True, kw_only=True):
 
 
 class AgentView(View, frozen=True, kw_only=True):
-    """The settings that a node's agent announced; `steering` is None until it reports. `automatic`: vagus may move its
-    pairs automatically. `reflex`: when the agent moves them on its own: orphaned, always, off."""
+    """The settings that a node's agent announced.
+
+    `automatic` is whether vagus may move the node's pairs automatically. `reflex` sets when the agent moves them on its
+    own: orphaned, always or off. `steering` is None until the agent reports it.
+    """
 
     node: str
     boot_id: str
@@ -134,47 +151,56 @@ class LinkEnd(View, frozen=True, kw_only=True):
 
 
 class PathView(View, frozen=True, kw_only=True):
-    """`transport`: how the path's tunnel connects the pair; "": unknown, or the link is down. `relayed_by`: a node,
-    "DERP REGION" or "peer relay ADDRESS"; two of them, joined by ", ", if the ends send through different relays."""
+    """The state of one path between a pair of nodes.
+
+    `transport` is how the path's tunnel connects the pair, or "" if that is unknown or the link is down. `relayed_by`
+    is a node, "DERP REGION" or "peer relay ADDRESS". If the ends send through different relays, it lists both, joined
+    by ", ".
+    """
 
     path: str
     verdict: VerdictView
     ends: tuple[LinkEnd, LinkEnd]
-    # proven from both ends in the last seconds; `unproven` says why not, "" when it is
+    # Whether both ends proved the path in the last few seconds. If not, `unproven` gives the reason.
     proven: bool
     unproven: str
-    # of the slower end: a cut is found as much later at most; None: neither has told
+    # Idle probe interval of the slower end, in seconds: the longest extra delay before a cut is detected. None if
+    # neither end has reported it.
     idle_interval_s: float | None = None
     metered: bool = False
     transport: Literal["", "lan", "direct", "relayed"] = ""
     relayed_by: str = ""
-    # Some or all of the pair's traffic would not pass.
+    # Whether some or all of the pair's traffic would be lost on this path.
     unusable: bool = False
 
 
 class MoveWarning(View, frozen=True, kw_only=True):
-    """Traffic that would not survive a move. `code` is stable."""
+    """A warning about traffic that would not survive a move. `code` is a stable identifier for scripts."""
 
     code: str
     text: str
 
 
 class PairView(View, frozen=True, kw_only=True):
-    """`name` is "a--b", a < b. `assigned`: the path that the controller wants; `observed`: the paths that a and b
-    actually use. `drawn_s`: as in `NodeView`."""
+    """The current state of a pair of nodes.
+
+    `name` is "a--b", with the nodes in alphabetical order. `assigned` is the path that the controller wants, and
+    `observed` holds the paths that a and b actually use. `drawn_s` is the age of this view, as in `NodeView`.
+    """
 
     name: str
     nodes: tuple[str, str]
     assigned: str
     observed: tuple[str, str]
-    # settled, moving, waiting (wants to move, blocked by `reason`), recommended (a person must approve), held (by hand)
+    # One of: settled, moving, waiting (a move is blocked by `reason`), recommended (a move needs an operator's
+    # approval) or held (an operator chose the path).
     status: str
     origin: Literal["default", "auto", "operator", "reflex"]
     reason: str
     since_s: float
     paths: tuple[PathView, ...]
     drill: LastDrill | None = None
-    # What a drill, switchover or failback of this pair would interrupt.
+    # The traffic that a drill, switchover or failback of this pair would interrupt.
     move_warnings: tuple[MoveWarning, ...] = ()
     drawn_s: float = 0.0
 
@@ -191,16 +217,19 @@ class QuorumView(View, frozen=True, kw_only=True):
     term: int | None
     voters: int
     answering: int
-    # how many more members may fail before quorum is lost; None when unknown
+    # How many more etcd members can fail without losing quorum, or None if unknown.
     margin: int | None
     members: tuple[MemberView, ...]
     leader_changes_1h: int
 
 
 class WindowView(View, frozen=True, kw_only=True):
-    """A maintenance window. `at`: its days and hours; `open`: it is now; `id`: to remove it by, None: it is in the
-    settings file. `spans`: when it begins and ends, in minutes: `weekly` since Monday, else since 1970; both on the
-    clock of the time zone `zone`, "" for UTC."""
+    """A maintenance window.
+
+    `at` gives its days and hours, and `open` is whether it is active now. `id` identifies it for removal, and is None
+    for a window from the settings file. `spans` lists its start and end times in minutes: since Monday if `weekly` is
+    true, otherwise since 1970. The times are local to the time zone `zone`, where "" means UTC.
+    """
 
     scope: Literal["fleet", "site", "node"]
     target: str
@@ -214,10 +243,13 @@ class WindowView(View, frozen=True, kw_only=True):
 
 
 class ChannelView(View, frozen=True, kw_only=True):
-    """A notification channel, without its URL. `service`: Apprise's name for it. `state`: idle until something is sent.
-    `failure`: why the last attempt failed. `waiting`: queued notifications. `dropped`: those lost to a full queue.
-    `quiet`: the active quiet hours, or ""; `quiet_hours`: all of them. `in_file`: it can only be changed in the
-    settings file."""
+    """A notification channel, without its URL.
+
+    `service` is Apprise's name for the service. `state` is idle until something is sent, and `failure` explains why the
+    last attempt failed. `waiting` counts queued notifications, and `dropped` those lost to a full queue. `quiet_hours`
+    lists all quiet hours, and `quiet` is the active entry or "". `in_file` means that the channel can be changed only
+    in the settings file.
+    """
 
     name: str
     service: str
@@ -241,8 +273,11 @@ class ChannelView(View, frozen=True, kw_only=True):
 
 
 class HeartbeatView(View, frozen=True, kw_only=True):
-    """The heartbeat; never its URL. `state`: idle until the first attempt, withheld while the controller has no broker.
-    `failure`: why the last attempt failed. `in_file`: it can be changed only in the settings file."""
+    """The state of the heartbeat, without its URL.
+
+    `state` is idle until the first attempt, and withheld while the controller has no broker. `failure` explains why the
+    last attempt failed. `in_file` means that the heartbeat can be changed only in the settings file.
+    """
 
     state: Literal["off", "idle", "works", "fails", "withheld"] = "off"
     interval_s: float | None = None
@@ -279,11 +314,16 @@ FaultKind = Literal[
 
 
 class FaultView(View, frozen=True, kw_only=True):
-    """One cause with all that it explains. `title`: the cause; `text`: the cause, what vagus did, and what became of
-    etcd; `advice`: what to do, "" for nothing. `targets`: the nodes, sites or pairs of its `scope`, at most 200.
-    `nodes`: those that it is blamed on, and `label` their state in a word or two. `path`, `pairs`: of a fault of links,
-    the path ("": all) and how many pairs; of absent nodes, `pairs` counts those that they relayed. `incident`: the
-    number of its open incident, once there is one."""
+    """One current problem of the fleet: a cause together with all the symptoms that it explains.
+
+    `title` names the cause, and `text` adds vagus's response and etcd's state. `advice` is what to do, or "" if nothing
+    is needed. `targets` lists up to 200 nodes, sites or pairs, depending on `scope`. `nodes` are the nodes that the
+    fault is attributed to, and `label` is their state in a word or two.
+
+    For a link fault, `path` is the affected path ("" means all) and `pairs` counts the affected pairs. For absent
+    nodes, `pairs` counts the pairs that they relayed. `incident` is the number of the fault's open incident, once there
+    is one.
+    """
 
     kind: FaultKind
     severity: Severity
@@ -301,9 +341,12 @@ class FaultView(View, frozen=True, kw_only=True):
 
 
 class AvailabilitySlot(View, frozen=True, kw_only=True):
-    """The time from `at` on, of which the controller heard the fleet for `observed_s`. For so long at least one pair
-    had an unusable primary path (`overlay_down_s`), or its traffic on an unusable path (`traffic_down_s`). Offline
-    nodes count only in `nodes_down_s`. `pairs_moved`: automatic failovers."""
+    """The fleet's availability during a time slot that starts at `at`.
+
+    `observed_s` is how long the controller had contact with the fleet. `overlay_down_s` is how long at least one pair
+    had an unusable primary path, and `traffic_down_s` how long at least one pair's traffic was on an unusable path.
+    Offline nodes count only toward `nodes_down_s`. `pairs_moved` counts automatic failovers.
+    """
 
     at: int
     observed_s: float
@@ -314,7 +357,7 @@ class AvailabilitySlot(View, frozen=True, kw_only=True):
 
 
 class AvailabilityView(View, frozen=True, kw_only=True):
-    """`slots`: oldest first, each `step_s` long."""
+    """The fleet's availability over time. `slots` are ordered oldest first, and each lasts `step_s` seconds."""
 
     step_s: int
     total: AvailabilitySlot
@@ -322,18 +365,21 @@ class AvailabilityView(View, frozen=True, kw_only=True):
 
 
 class FleetView(View, frozen=True, kw_only=True):
-    """The state of the whole fleet: GET /api/v1/fleet, and the first SSE message. In the latter, node reports omit
-    their links, which are in `pairs`, and nodes and pairs are as last published, `drawn_s` ago."""
+    """The state of the whole fleet, as returned by GET /api/v1/fleet and sent in the first SSE message.
+
+    In the SSE message, node reports omit their links, which are in `pairs`. Its nodes and pairs are as last published,
+    `drawn_s` seconds ago.
+    """
 
     fleet: str
     controller: str
     version: str
     epoch: int
     mode: Literal["auto", "recommend"]
-    # one sentence that says how the fleet is
+    # A one-line summary of the fleet's health.
     summary: str
     severity: Severity
-    # the controller's own view of itself: its broker session and whether it is blind
+    # The controller's verdict on itself: whether it has a broker session and contact with the fleet.
     observer: VerdictView
     broker: str
     uptime_s: float
@@ -342,22 +388,25 @@ class FleetView(View, frozen=True, kw_only=True):
     pairs: tuple[PairView, ...]
     quorum: QuorumView
     pauses: tuple[PauseView, ...]
-    # those that are open, the worst first, at most 1000
+    # The open incidents, most severe first, limited to 1000.
     incidents: tuple[IncidentBrief, ...] = ()
-    # whether this controller decides, and why it does or does not: of several one leads, the others stand by
+    # Whether this controller is the leader, which makes the decisions, or a standby. `standing` explains why.
     leads: bool = True
     standing: str = ""
-    # maintenance windows that are open now: nothing moves by itself where they are
+    # The maintenance windows that are open now. They block automatic moves for the nodes that they cover.
     windows: tuple[WindowView, ...] = ()
-    # of the MQTT connections: valid, expiring or expired
+    # The verdict on the MQTT certificates: valid, expiring or expired.
     certificates: VerdictView | None = None
-    # what is wrong now, one for each cause, the worst first; `summary` has the first three
+    # The current problems, one per cause, most severe first. `summary` is built from the first three.
     faults: tuple[FaultView, ...] = ()
 
 
 class FleetChange(View, frozen=True, kw_only=True):
-    """The changes since the previous message. `head`: a FleetView without nodes and pairs; `nodes` and `pairs`: new or
-    changed ones; `gone_nodes` and `gone_pairs`: the names of removed ones."""
+    """The changes to the fleet since the previous message.
+
+    `head` is a FleetView without nodes and pairs. `nodes` and `pairs` hold the new or changed entries, and `gone_nodes`
+    and `gone_pairs` the names of removed ones.
+    """
 
     head: FleetView
     nodes: tuple[NodeView, ...] = ()
@@ -367,11 +416,11 @@ class FleetChange(View, frozen=True, kw_only=True):
 
 
 class Snapshot(Protocol):
-    """The fleet at one moment, drawn in parts. Names and pairs are sorted."""
+    """The fleet's state at one moment, with each part built on demand. `names` and `pairs` are sorted."""
 
     @property
     def head(self) -> FleetView:
-        """Without nodes and pairs."""
+        """The fleet view without its nodes and pairs."""
 
     @property
     def names(self) -> Sequence[str]: ...
@@ -380,11 +429,14 @@ class Snapshot(Protocol):
     def node(self, name: str) -> NodeView: ...
     def pair(self, pair: Pair) -> PairView: ...
     def stirred(self, since: int) -> tuple[Iterable[str], Iterable[Pair], int]:
-        """Nodes and pairs that may have changed in kind since an earlier call gave that number, and the next number."""
+        """Return the nodes and pairs whose state may have changed, and a new change counter.
+
+        `since` is the counter that an earlier call returned.
+        """
 
 
 class EventEntry(View, frozen=True, kw_only=True):
-    """A line of history: an agent's event or a change of verdict."""
+    """A history entry: an agent's event or a change of verdict."""
 
     id: int
     at: float
@@ -395,12 +447,12 @@ class EventEntry(View, frozen=True, kw_only=True):
     severity: Severity
 
 
-# Actions of the ledger that say nothing about the fleet: who came and went, and what became of users and tokens.
+# Ledger actions that concern accounts rather than the fleet: sign-ins, sign-outs, and user and token changes.
 ABOUT_PERSONS: Final = ("sign-in", "sign-out", "accounts")
 
 
 class CheckView(View, frozen=True, kw_only=True):
-    """One check of the failover policy; `info` neither passes nor blocks."""
+    """One check of the failover policy. The result `info` means that it neither allows nor blocks a move."""
 
     what: str
     result: Literal["pass", "block", "info"]
@@ -408,9 +460,11 @@ class CheckView(View, frozen=True, kw_only=True):
 
 
 class WhyView(View, frozen=True, kw_only=True):
-    """Everything that explains a subject: current findings, decisions and events, newest first. `checks`: for a pair,
-    the failover policy's checks, in order. `incidents`: the open incidents that include it. `at`: the time of this
-    answer, 0.0 from an older controller."""
+    """Everything that explains a subject's state: current findings, and decisions and events, newest first.
+
+    For a pair, `checks` lists the failover policy's checks in order. `incidents` are the open incidents that involve
+    the subject. `at` is the time of this response, or 0.0 from an older controller.
+    """
 
     subject: str
     at: float = 0.0
@@ -423,13 +477,19 @@ class WhyView(View, frozen=True, kw_only=True):
 
 
 def concerns(subject: str, wanted: str) -> bool:
-    """Whether a row about `subject` answers a question about `wanted`: with a node its pairs, with a pair its paths."""
+    """Return whether a history row about `subject` is relevant to `wanted`.
+
+    A node matches all its pairs, and a pair matches all its links.
+    """
     pair = subject.partition("/")[0]
     return wanted in (subject, pair) or pair.startswith(f"{wanted}--") or pair.endswith(f"--{wanted}")
 
 
 def is_about(entry: EventEntry | LedgerEntry | IncidentView, wanted: str) -> bool:
-    """Of an incident, with all that it consists of; one of the whole fleet is about everybody."""
+    """Return whether a history entry is relevant to the subject `wanted`.
+
+    An incident matches the subjects of all its troubles, and a fleet-wide incident matches every subject.
+    """
     if not isinstance(entry, IncidentView):
         return concerns(entry.subject, wanted)
     subjects = (entry.subject, *(trouble.subject for trouble in entry.troubles))
@@ -441,7 +501,7 @@ def is_about_accounts(entry: EventEntry | LedgerEntry | IncidentView) -> bool:
 
 
 class Operator(Protocol):
-    """What the API may ask of the daemon; all of it runs in the daemon's event loop and returns at once.
+    """The daemon's interface to the API. All methods run in the daemon's event loop and must not block.
 
     Commands raise `Refused`; unknown names raise `KeyError(name)`.
     """
@@ -471,8 +531,11 @@ class Operator(Protocol):
 
 
 class AddedView(View, frozen=True, kw_only=True):
-    """A node that was added with a join line. `joined_at`: a Unix timestamp; None until the line is used.
-    `line_ends_in_s`: None when there is no unused line."""
+    """A node that was added with a join line.
+
+    `joined_at` is a Unix timestamp, or None until the line is used. `line_ends_in_s` is the time until the line
+    expires, or None if there is no unused line.
+    """
 
     name: str
     site: str
@@ -481,19 +544,22 @@ class AddedView(View, frozen=True, kw_only=True):
     line_ends_in_s: float | None
     who: str
     backup_addresses: tuple[str, ...] = ()
-    # host:port of its WireGuard; "" behind NAT.
+    # The host:port of the node's WireGuard, or "" if the node is behind NAT.
     endpoint: str = ""
 
 
 class JoiningView(View, frozen=True, kw_only=True):
-    """`possible`: whether this controller can add nodes with a join line, which requires [join] in its settings."""
+    """The nodes that were added with join lines.
+
+    `possible` is whether this controller can add nodes that way, which requires [join] in its settings.
+    """
 
     possible: bool
     nodes: tuple[AddedView, ...] = ()
 
 
 class LineView(View, frozen=True, kw_only=True):
-    """`line`: the command to run once on the new node; it is shown only once."""
+    """A new join line. `line` is the command to run on the new node; it works once and is shown only once."""
 
     name: str
     line: str
@@ -501,8 +567,10 @@ class LineView(View, frozen=True, kw_only=True):
 
 
 class Gate(Protocol):
-    """Adding and removing nodes while the controller runs. Raises `Refused`, and KeyError for a node that was not added
-    here."""
+    """The interface for adding and removing nodes while the controller runs.
+
+    Methods raise `Refused`, or KeyError for a node that was not added with a join line.
+    """
 
     def joining(self) -> JoiningView: ...
     def add(self, name: str, site: str, endpoint: str, *, again: bool, who: str) -> LineView: ...
@@ -510,8 +578,11 @@ class Gate(Protocol):
 
 
 class Wanted(NamedTuple):
-    """Which entries of history, newest first: at most `limit`, with ids below `before`, about `subject` (see
-    `is_about`), not before `since` and before `until`, in epoch seconds. `accounts`: also `ABOUT_PERSONS`."""
+    """A query for history entries, newest first.
+
+    It selects at most `limit` entries with IDs below `before` that are relevant to `subject` (see `is_about`). `since`
+    (inclusive) and `until` (exclusive) are Unix timestamps. `accounts` also includes the actions in `ABOUT_PERSONS`.
+    """
 
     limit: int
     before: int | None = None
@@ -521,7 +592,7 @@ class Wanted(NamedTuple):
     accounts: bool = True
 
     def takes(self, entry: EventEntry | LedgerEntry | IncidentView) -> bool:
-        """Whether it is one of them, as far as it can tell without the others."""
+        """Return whether `entry` matches this query, ignoring `limit`."""
         return (
             (self.before is None or entry.id < self.before)
             and (self.subject is None or is_about(entry, self.subject))
@@ -532,7 +603,7 @@ class Wanted(NamedTuple):
 
 
 class History(Protocol):
-    """What the API reads from the store, newest first."""
+    """The API's read access to the history store. Lists are ordered newest first."""
 
     def events(self, wanted: Wanted) -> list[EventEntry]: ...
     def ledger(self, wanted: Wanted) -> list[LedgerEntry]: ...
@@ -541,7 +612,7 @@ class History(Protocol):
 
 
 class Change(Struct, frozen=True):
-    """A line of history for the SSE stream: `topic` is event, ledger or incident; `data` the matching view."""
+    """A history entry for the SSE stream. `topic` is event, ledger or incident, and `data` is the matching view."""
 
     id: int
     topic: Literal["event", "ledger", "incident"]

@@ -1,11 +1,12 @@
-"""What of the fleet's picture is worth telling again: all watchers have one picture, and this knows which.
+"""Decides which changes of the fleet's state are worth sending to subscribers, who all share one stream.
 
-Everything is compared with what was told last, so many small steps never add up to a lie. What changed in kind (a
-state, a path, a proof) is told at the next look. Figures and words that only moved are told when they moved by
-something that a person would see, and no sooner than `_CALM_S` after the last time.
+Each view is compared with the version that was last sent, so many small changes cannot add up unnoticed. A change of
+state, path or proof is sent at the next poll. A change of measurements or wording is sent only if a user would notice
+it, and no sooner than `_CALM_S` after the previous update.
 
-Drawing costs more than comparing, and a look draws a bounded number: those that stirred and those that are not as they
-should be, and of all a share, such that each has its turn within `_ROUND_S`. A small fleet is looked at whole.
+Building views costs more than comparing them, so each poll builds a bounded number: those marked as changed, those that
+are unhealthy, and a rotating share that covers all the rest within `_ROUND_S`. A small fleet is checked completely on
+every poll.
 """
 
 from __future__ import annotations
@@ -26,15 +27,15 @@ _T = TypeVar("_T")
 _CALM_S: Final = 2.0
 _ROUND_S: Final = 5.0
 _MOST: Final = 300
-# A fleet of so many pairs and nodes is looked at whole.
+# Up to this many nodes, and this many pairs, are all checked on every poll.
 _FEW: Final = 60
-# More than ever stirred.
+# A value higher than any real change counter, used to fetch the current counter without any changes.
 _ALL_ALONG: Final = 2**63
-# Steps of figures that a person would see.
+# The smallest changes of round-trip time (relative and absolute) and of loss that a user would notice.
 _RTT_SHARE: Final = 0.1
 _RTT_S: Final = 0.001
 _LOSS: Final = 0.01
-# Of the head: what changes by itself, or all the time.
+# Fields of the fleet view that change constantly, and are ignored when views are compared.
 _AGES: Final = frozenset(
     ("since_s", "age_s", "uptime_s", "at", "expires_s", "read_s", "db_bytes", "raft_index", "applied_index")
 )
@@ -51,44 +52,49 @@ class _ToldPair(NamedTuple):
 
 
 class Deltas:
-    """`look` and `rest` in any order; time is monotonic."""
+    """Tracks what subscribers have been sent, and computes the updates for them.
+
+    `look` and `rest` may be called in any order. All times are monotonic.
+    """
 
     def __init__(self) -> None:
         self._nodes: dict[str, _ToldNode] = {}
         self._pairs: dict[Pair, _ToldPair] = {}
-        # of those told, the ones that are not as they should be
+        # The nodes and pairs that were unhealthy when last sent. They are checked on every poll.
         self._uneasy_nodes: set[str] = set()
         self._uneasy_pairs: set[Pair] = set()
         self._head: FleetView | None = None
         self._head_at = 0.0
         self._stirs = 0
         self._looked_at = 0.0
-        # where the next round of looks goes on
+        # The positions at which the rotating check of all nodes and pairs continues.
         self._next_node = self._next_pair = 0
 
     def look(self, snapshot: Snapshot, now: float) -> FleetChange | None:
-        """What everyone who has the picture must be told; None: nothing."""
+        """Poll the snapshot, and return the update for subscribers, or None if nothing needs to be sent."""
         gone = self._take_leave(snapshot)
         share = min((now - self._looked_at) / _ROUND_S, 1.0)
         self._looked_at = now
         names, pairs, self._stirs = snapshot.stirred(self._stirs)
         some_names, self._next_node = _turn(snapshot.names, self._next_node, share)
         some_pairs, self._next_pair = _turn(snapshot.pairs, self._next_pair, share)
-        # What is beyond the bound has its turn in the round.
+        # Nodes and pairs beyond the `_MOST` limit are picked up later by the rotating check.
         nodes = dict.fromkeys((*islice((*names, *self._uneasy_nodes), _MOST), *some_names))
         links = dict.fromkeys((*islice((*pairs, *self._uneasy_pairs), _MOST), *some_pairs))
         return self._compare(snapshot, snapshot.head, nodes, links, gone, now)
 
     def rest(self, snapshot: Snapshot, now: float, most: int) -> FleetChange | None:
-        """The head, and of the nodes and of the pairs that nobody was told of yet at most so many: once there are none,
-        what was told makes the whole picture."""
+        """Return an update with the head and up to `most` nodes and `most` pairs that were never sent.
+
+        Once none are left, the views that were sent describe the whole fleet.
+        """
         names = tuple(islice((name for name in snapshot.names if name not in self._nodes), most))
         pairs = tuple(islice((pair for pair in snapshot.pairs if pair not in self._pairs), most))
         if self._head is None:
-            # All of it is drawn now: the next look begins a round, and need not draw it once more.
+            # Every view is being built now, so the next poll starts a new rotation and need not rebuild them.
             self._looked_at = now
             *_, self._stirs = snapshot.stirred(_ALL_ALONG)
-        # While more is to come, a head that was just told will do: a new one costs a look at every node.
+        # While more batches follow, reuse a recently sent head, because building one visits every node.
         just_told = self._head if now - self._head_at < _CALM_S and (names or pairs) else None
         head = just_told or snapshot.head
         return self._compare(snapshot, head, names, pairs, self._take_leave(snapshot), now)
@@ -114,7 +120,7 @@ class Deltas:
         )
 
     def _take_leave(self, snapshot: Snapshot) -> tuple[tuple[str, ...], tuple[str, ...]]:
-        """Forget what is not there any more."""
+        """Forget the nodes and pairs that have left the fleet, and return their names."""
         gone_nodes: set[str] = set()
         gone_pairs: set[Pair] = set()
         if len(self._nodes) > len(snapshot.names) or not self._nodes.keys() <= set(snapshot.names):
@@ -147,14 +153,14 @@ class Deltas:
 
 
 def lean(node: NodeView) -> NodeView:
-    """Without the links of its report, which are in the pairs."""
+    """Return the node's view without the links in its report, which the pair views already contain."""
     if node.report is None or not node.report.links:
         return node
     return replace(node, report=replace(node.report, links=()))
 
 
 def _turn(all_of: Sequence[_T], start: int, share: float) -> tuple[list[_T], int]:
-    """The next ones of a round, and where the one after goes on."""
+    """Return the next batch of a rotation through `all_of`, and the index at which the following batch starts."""
     count = len(all_of)
     if count <= _FEW:
         return list(all_of), 0
@@ -163,11 +169,11 @@ def _turn(all_of: Sequence[_T], start: int, share: float) -> tuple[list[_T], int
     return list(all_of[start:end]), end if end < count else 0
 
 
-# --- is it another? --------------------------------------------------------------------------------------------------
+# --- comparing a view with the one last sent -------------------------------------------------------------------------
 
 
 def _node_waits(told: _ToldNode, view: NodeView, passed: float) -> bool:
-    """Whether there is no need to tell it, or not yet."""
+    """Return whether a node's update can be skipped, because it is insignificant or not yet due."""
     return not _node_news(told.view, view) and (passed < _CALM_S or _node_same(told.view, view))
 
 
@@ -275,7 +281,7 @@ def _near(told: LinkEnd, end: LinkEnd) -> bool:
 
 
 def _alike(a: object, b: object) -> bool:
-    """Whether nothing but ages and the like differ."""
+    """Return whether two views are equal apart from the constantly changing fields in `_AGES`."""
     if isinstance(a, Struct) and type(a) is type(b):
         return all(_alike(getattr(a, name), getattr(b, name)) for name in a.__struct_fields__ if name not in _AGES)
     if isinstance(a, tuple) and isinstance(b, tuple):

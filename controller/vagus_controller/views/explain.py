@@ -1,4 +1,4 @@
-"""What the failover policy looks at for a pair, now, in words and in its order: the same predicates that decide."""
+"""Explains the failover policy's checks for a pair, in order, using the same predicates that make the decision."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from vagus_controller.views import CheckView
 
 
 def explain_pair(brain: Brain, name: str, now: float) -> tuple[CheckView, ...]:
-    """Of the pair "a--b". Raises KeyError for an unknown one."""
+    """Return the failover policy's checks for the pair named "a--b". Raises KeyError for an unknown pair."""
     pair = pair_named(name)
     if pair is None or not brain.fleet.has(pair):
         raise KeyError(name)
@@ -34,7 +34,7 @@ def explain_pair(brain: Brain, name: str, now: float) -> tuple[CheckView, ...]:
 
 
 def explain(failover: Failover, fleet: Fleet, situation: Situation, pair: Pair, now: float) -> tuple[CheckView, ...]:
-    """The intent, every path, what the pair wants, every guard. Changes nothing."""
+    """Return checks for a pair's assignment, each path, its next move and each guard, without changing any state."""
     paths = failover.candidates(fleet, pair, now)
     intent = failover.intent(fleet, pair)
     checks = [_assigned(intent, now)]
@@ -94,7 +94,7 @@ def _not_better(failover: Failover, link: Judgement, here: Judgement) -> str:
 
 
 def _failback(failover: Failover, paths: Paths, here: Judgement, intent: Intent) -> Iterator[str]:
-    """How far the pair is on its way to the first path, or to the next best."""
+    """Describe a pair's progress toward failing back to its primary path, or to the next best path."""
     if intent.origin == "operator" and intent.path != next(iter(paths)):
         yield f"an operator switched it to {intent.path}: fail it back manually"
     for path in preferred(list(paths), intent):
@@ -151,7 +151,7 @@ def _guard(guard: Guard) -> CheckView:
 
 
 def _told(seen: LinkSeen | None, now: float) -> str:
-    """One end's own words."""
+    """Format one node's report of a link as text."""
     if seen is None:
         return "does not report it"
     link = seen.link

@@ -1,7 +1,8 @@
-"""What is wrong with the fleet now, as one fault for each cause, the worst first.
+"""Lists the fleet's current problems as one fault per cause, most severe first.
 
-A fault absorbs what it explains: an offline node its links and its etcd member, a node's dead overlay all of its pairs.
-Incidents do the same with hindsight and delay; faults follow the verdicts at once.
+A fault absorbs the symptoms that it explains: an offline node covers its links and its etcd member, and a node's dead
+overlay covers all its pairs. Incidents group troubles in the same way but after a delay, whereas faults follow the
+verdicts immediately.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from vagus_controller.views import FaultKind, FaultView
 from vagus_controller.views.grouping import Group, Grouping, pair_by_pair
 from vagus_protocol.messages import LinkState
 
-# An election can show before the verdict on its cause does.
+# Seconds by which an etcd election may be seen before the verdict on the fault that caused it.
 _VERDICT_LAGS_S: Final = 15.0
 _MOST_TARGETS: Final = 200
 _MOST_INCIDENTS: Final = 20
@@ -32,7 +33,10 @@ _BAD: Final = (Severity.WARNING, Severity.CRITICAL)
 
 
 class _Fault(NamedTuple):
-    """`began`: monotonic. `dark`: pairs whose traffic is lost. `etcd`: what became of it, in words."""
+    """A fault while it is being assembled.
+
+    `began` is a monotonic time. `dark` lists the pairs whose traffic is lost. `etcd` is a clause about etcd's state.
+    """
 
     kind: FaultKind
     severity: Severity
@@ -50,7 +54,7 @@ class _Fault(NamedTuple):
 
 
 def faults(brain: Brain, now: float, at: float = 0.0, incidents: Sequence[IncidentBrief] = ()) -> tuple[FaultView, ...]:
-    """`at`: wall-clock epoch seconds, for maintenance windows."""
+    """Return the current faults, most severe first. `at` is a Unix timestamp, used for maintenance windows."""
     if brain.observer.state != "connected":
         words = text.controller(brain.observer, brain.certificates.verdict)
         return (_view(_Fault("controller", brain.observer.severity, words, began=brain.observer.since), now),)
@@ -64,7 +68,7 @@ def faults(brain: Brain, now: float, at: float = 0.0, incidents: Sequence[Incide
 
 
 def headline(brain: Brain, found: Sequence[FaultView]) -> tuple[str, Severity]:
-    """The fleet's health in a line, and its severity."""
+    """Return a one-line summary of the fleet's health, and its severity."""
     if found:
         return text.summary([each.text for each in found[:_IN_SUMMARY]]), found[0].severity
     if not brain.fleet.nodes:
@@ -73,7 +77,7 @@ def headline(brain: Brain, found: Sequence[FaultView]) -> tuple[str, Severity]:
 
 
 def gone_nodes(brain: Brain) -> set[str]:
-    """Nodes that answer no probes. Their links say nothing about the network."""
+    """Return the nodes that are down or offline. Their dead links are no evidence of a network problem."""
     return {name for name, each in brain.liveness.verdicts.items() if each.state in (State.DOWN, State.OFFLINE)}
 
 
@@ -184,16 +188,19 @@ def _settings(brain: Brain, at: float) -> Iterator[_Fault]:
 
 
 class _Links:
-    """`lost_relays`: offline node → how many other pairs lost the path that it relayed."""
+    """Groups the problems of the fleet's links into faults.
+
+    `lost_relays` maps each offline node to the number of other pairs that lost a path which it relayed.
+    """
 
     def __init__(self, brain: Brain, now: float, at: float) -> None:
         self._brain, self._now, self._at = brain, now, at
         self._gone = gone_nodes(brain)
         self._grouping = Grouping(self._present, brain.fleet.site_of)
         self.lost_relays: Counter[str] = Counter()
-        # (path, state) → pairs
+        # Maps (path, link state) to the affected pairs.
         self._troubles: dict[tuple[str, str], list[Pair]] = defaultdict(list)
-        # pairs without any usable path
+        # The pairs that have no usable path.
         self._lost: set[Pair] = set()
         self._explained: set[Pair] = set()
         for pair in dict.fromkeys((*brain.links.dead(), *brain.links.hindered())):
@@ -240,7 +247,11 @@ class _Links:
             yield self._fault("single-path", Severity.INFO, text.single_path(group.scope, group.targets), group)
 
     def _failures(self) -> Iterator[_Fault]:
-        """Pairs without any path share a cause among themselves, else perhaps with others whose primary is down."""
+        """Yield one fault for each group of failing links with a common cause.
+
+        Pairs without any usable path are first grouped with each other. The remaining ones may join a group of pairs
+        whose primary path is down.
+        """
         groups, lost = self._grouping.groups, set(self._lost)
         for group in groups(lost):
             if group.scope != "pair":
@@ -258,7 +269,10 @@ class _Links:
             yield self._trouble(pair_by_pair(sorted(lost)), "", Condition.DOWN)
 
     def _began(self, pair: Pair, paths: Sequence[str]) -> float:
-        """By the agents too: a verdict starts anew when "down" turns into "direct but dead"."""
+        """Return when a pair's links failed, preferring the times that the agents report.
+
+        A verdict's own start time resets when "down" turns into "direct but dead".
+        """
         brain = self._brain
         ends = [brain.fleet.link(node, peer, path) for node, peer in (pair, pair[::-1]) for path in paths]
         down = [end.at - end.link.since_s for end in ends if end is not None and end.link.state is LinkState.DOWN]
@@ -296,7 +310,7 @@ class _Links:
         return state is not None and state.report is not None and state.report.tailscale is not None
 
     def _traffic(self, pairs: list[Pair], path: str) -> text.Traffic:
-        """Of pairs that should not use `path`."""
+        """Count how many of `pairs` have left the failing `path`, are moving, or are stuck on it."""
         brain = self._brain
         intents = {pair: brain.failover.intent(brain.fleet, pair) for pair in pairs}
         still = {pair for pair, intent in intents.items() if intent.path == path or pair in self._lost}
@@ -325,7 +339,7 @@ class _Links:
 
 
 def _members(brain: Brain, scope: str, targets: tuple[str, ...]) -> tuple[str, ...]:
-    """The nodes that a fault is blamed on."""
+    """Return the nodes that a fault with this scope and these targets is attributed to."""
     if scope == "site":
         return tuple(sorted(node for node in brain.fleet.nodes if brain.fleet.site_of(node) in targets))
     return targets if scope == "node" else ()
@@ -335,7 +349,11 @@ def _members(brain: Brain, scope: str, targets: tuple[str, ...]) -> tuple[str, .
 
 
 def _with_etcd(brain: Brain, found: list[_Fault], now: float) -> list[_Fault]:
-    """etcd's trouble joins the fault that caused it, or is a fault of its own. A well etcd is named once."""
+    """Add etcd's state to the faults.
+
+    An etcd problem is merged into the fault that caused it, or becomes a fault of its own. A healthy etcd is mentioned
+    once, in the first fault that affected traffic.
+    """
     verdict, voters = brain.quorum_verdict, brain.quorum.findings.voters
     working = tuple(each.node or each.name for each in voters if each.etcd is not None)
     missing = tuple(each.node or each.name for each in voters if each.etcd is None and not each.excused)
@@ -384,7 +402,7 @@ def _election_would_show(brain: Brain, began: float, now: float) -> bool:
 
 
 def _with_incidents(brain: Brain, found: list[_Fault], incidents: Sequence[IncidentBrief], now: float) -> list[_Fault]:
-    """Faults get their incidents. An incident that no fault stands for, a lossy link say, becomes one."""
+    """Link faults to their incidents, and add a fault for each incident that has none, such as a lossy link."""
     found = list(found)
     for brief in [each for each in incidents if each.troubles][:_MOST_INCIDENTS]:
         cause = brief.cause

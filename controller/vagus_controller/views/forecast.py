@@ -1,4 +1,4 @@
-"""The answer to "would it survive?": `core/survival.py`'s outcomes with their words."""
+"""Builds the "would it survive?" forecast by adding text to the outcomes that `core/survival.py` predicts."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from vagus_controller.text import survival as text
 from vagus_controller.text.policy import unproven
 from vagus_controller.views.survival import RemainingView, RiskView, ScenarioView, SurvivalView
 
-# The worst first.
+# The severity of each answer. The order matters: the worst answer comes first.
 _SEVERITY: Final[dict[Answer, Severity]] = {
     "no": Severity.CRITICAL,
     "partly": Severity.WARNING,
@@ -27,7 +27,10 @@ _QUORUM: Final = {True: Severity.OK, False: Severity.CRITICAL, None: Severity.UN
 
 
 class Forecast:
-    """Takes all that it needs from the brain at once, so that `view` may run in another thread."""
+    """Predicts which single failures the fleet would survive.
+
+    The constructor copies everything it needs from the controller's core, so that `view` can run in another thread.
+    """
 
     def __init__(self, brain: Brain, now: float, broker: str = "") -> None:
         fleet, failover = brain.fleet, brain.failover

@@ -1,4 +1,4 @@
-"""What a set of troubled pairs has in common: a node, a site, the links between two sites, or the whole fleet."""
+"""Groups failing pairs by what they have in common: a node, a site, the links between two sites, or the fleet."""
 
 from __future__ import annotations
 
@@ -11,16 +11,19 @@ from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.core.incidents.scopes import SHARE
 from vagus_controller.records import FaultScope
 
-# Of scopes that explain the same pairs, the first is named.
+# If several scopes explain the same number of pairs, the one listed first is chosen.
 _NARROWEST_FIRST: Final[tuple[FaultScope, ...]] = ("node", "site", "sites", "fleet")
-# Each round counts all pairs again; what is left after so many is listed pair by pair.
+# Maximum number of grouping rounds, each of which recounts all pairs. Pairs left over are listed individually.
 _ROUNDS: Final = 12
 
 _Place = tuple[FaultScope, str]
 
 
 class Group(NamedTuple):
-    """`targets`: names of nodes or sites; "x--y" for two sites or a pair; none for the fleet."""
+    """Pairs that share a probable cause.
+
+    `targets` holds node or site names, or "x--y" for two sites or a pair. It is empty for the whole fleet.
+    """
 
     scope: FaultScope
     targets: tuple[str, ...]
@@ -32,7 +35,7 @@ def pair_by_pair(pairs: list[Pair]) -> Group:
 
 
 class Grouping:
-    """`every`: all pairs that could be in trouble."""
+    """Groups failing pairs by their common cause. `every` returns all pairs that could be affected."""
 
     def __init__(self, every: Callable[[], Iterable[Pair]], site_of: Callable[[str], str]) -> None:
         self._every = every
@@ -47,7 +50,7 @@ class Grouping:
         return any(self._site_of(a) != self._site_of(b) for a, b in self._every())
 
     def groups(self, pairs: Collection[Pair]) -> list[Group]:
-        """At most one group for each scope; every pair is in exactly one."""
+        """Partition `pairs` into groups, with at most one group per scope."""
         left = sorted(pairs)
         found: dict[FaultScope, tuple[list[str], list[Pair]]] = {}
         for _ in range(_ROUNDS):
@@ -68,7 +71,11 @@ class Grouping:
         return Counter(place for pair in pairs for place in self._places(pair))
 
     def _places(self, pair: Pair) -> list[_Place]:
-        """Only links that leave a site count for it and for the fleet: a LAN may work while the uplink is down."""
+        """Return the scopes that a pair belongs to.
+
+        Only pairs that span two sites count toward a site or the fleet, because a LAN may work while its uplink is
+        down.
+        """
         places: list[_Place] = [("node", node) for node in pair]
         x, y = sorted(map(self._site_of, pair))
         if x != y:

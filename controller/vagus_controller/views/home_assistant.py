@@ -1,8 +1,9 @@
-"""What Home Assistant is told: its MQTT discovery, and states. Everything that should be retained, topic by topic.
+"""Builds the retained MQTT messages for Home Assistant: discovery configuration and states.
 
-Discovery (Home Assistant's documentation, "MQTT discovery"): PREFIX/COMPONENT/vagus_FLEET/OBJECT/config. States are one
-JSON object of the fleet, of each node and of each pair, beside the fleet's other topics. All are unavailable unless the
-controller that wrote them is there and leads: its presence, which is its last will too, says so.
+Discovery topics are PREFIX/COMPONENT/vagus_FLEET/OBJECT/config (see "MQTT discovery" in Home Assistant's
+documentation). The fleet, each node and each pair have one JSON state object, published next to the fleet's other
+topics. Entities are available only while the controller that published them is online and leading, as shown by its
+presence message, which is also its last will.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from vagus_controller.views import FleetView, NodeView, PairView
 from vagus_protocol import topics
 from vagus_protocol.metrics import SENSORS
 
-# A home has no more; beyond it, pairs are left out.
+# Fleets with more pairs than this publish no pair entities. No home installation is that large.
 MAX_PAIRS: Final = 500
 _LEADS: Final = "{{ 'online' if value_json.online and value_json.leader else 'offline' }}"
 _SEVERITIES: Final = [each.value for each in Severity]
@@ -25,7 +26,7 @@ _QUORUM: Final = ["none", "healthy", "at-risk", "churning", "lost", "unknown"]
 
 
 def filters(fleet: str, prefix: str) -> tuple[tuple[str, int], ...]:
-    """The topics that are ours alone, as (filter, QoS)."""
+    """Return the (filter, QoS) subscriptions for the Home Assistant topics that only this fleet writes."""
     return ((f"{prefix}/+/{_own(fleet)}/+/config", 1), (topics.assistant(fleet, "#"), 1))
 
 
@@ -37,7 +38,7 @@ def owns(fleet: str, prefix: str, topic: str) -> bool:
 
 
 def retained(view: FleetView, prefix: str, known: Container[str] = ()) -> dict[str, bytes]:
-    """Topic → payload of everything that Home Assistant should find. `known`: the topics that are retained already."""
+    """Return the payload to retain for each Home Assistant topic. `known` holds the topics already retained."""
     return {topic: msgspec.json.encode(payload) for topic, payload in _messages(view, prefix, known)}
 
 
@@ -136,7 +137,10 @@ def _fleet_state(view: FleetView) -> dict[str, Any]:
 
 
 def _node_state(node: NodeView) -> dict[str, Any]:
-    """A load that has not changed by a tenth is no news. null: unknown."""
+    """Return a node's state for Home Assistant. The load is None if it is unknown.
+
+    The load is rounded to one decimal, so that tiny changes cause no update.
+    """
     system = node.report.system if node.report is not None and node.online else None
     if system is None:
         return {"online": node.online, "load": None}
@@ -145,7 +149,10 @@ def _node_state(node: NodeView) -> dict[str, Any]:
 
 
 def _pair_state(pair: PairView) -> dict[str, Any]:
-    """`path`: what the kernels of both ends do; until they agree, what is wanted."""
+    """Return a pair's state for Home Assistant.
+
+    `path` is the path that both kernels use, or the assigned path while they disagree.
+    """
     path = pair.observed[0] if pair.observed[0] == pair.observed[1] and pair.observed[0] else pair.assigned
     return {"path": path, "status": pair.status, "reason": pair.reason}
 
@@ -155,5 +162,5 @@ def _own(fleet: str) -> str:
 
 
 def _id(name: str) -> str:
-    """Home Assistant takes letters, digits, _ and - in a topic; two names never become one."""
+    """Escape a name without collisions for a Home Assistant topic, which allows only letters, digits, _ and -."""
     return name.replace("_", "__").replace(".", "_d")

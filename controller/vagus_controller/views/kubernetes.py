@@ -1,4 +1,4 @@
-"""The cluster's Nodes beside vagus' own view of them."""
+"""Builds the view that compares the Kubernetes Nodes with what vagus knows about the same machines."""
 
 from __future__ import annotations
 

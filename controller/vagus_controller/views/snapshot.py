@@ -1,4 +1,4 @@
-"""The fleet as views: what the page, the API and vagusctl show, and the one sentence that says how it is."""
+"""Builds the views of the fleet that the web page, the API and vagusctl show, including its one-line summary."""
 
 from __future__ import annotations
 
@@ -38,8 +38,11 @@ from vagus_controller.views.faults import faults, headline
 
 
 class Snapshot:
-    """views.Snapshot: the brain as it is now, drawn in parts; good until the brain is called again. `at`: wall-clock
-    epoch seconds; `broker`: the one that we are connected to; `incidents`: those that are open; all are only shown."""
+    """Implements `views.Snapshot` by building views on demand from the controller's core.
+
+    A snapshot is valid only until the core is called again. `at` (a Unix timestamp), `broker` (the connected broker)
+    and `incidents` (the open incidents) are used only for display.
+    """
 
     def __init__(
         self, brain: Brain, now: float, *, at: float = 0.0, broker: str = "", incidents: tuple[IncidentBrief, ...] = ()
@@ -114,7 +117,7 @@ def shown(verdict: Verdict, now: float) -> VerdictView:
 
 
 def quorum_view(quorum: Quorum, verdict: Verdict, fleet: Fleet, now: float) -> QuorumView:
-    """As of the last evaluation."""
+    """Return the view of etcd's quorum as of its last evaluation."""
     found = quorum.findings
     return QuorumView(
         verdict=shown(verdict, now),
@@ -139,7 +142,7 @@ def _member(fleet: Fleet, name: str, now: float) -> MemberView:
 def summary(
     brain: Brain, now: float, at: float = 0.0, incidents: tuple[IncidentBrief, ...] = ()
 ) -> tuple[str, Severity]:
-    """The fleet's health in one sentence, the worst first, and its severity."""
+    """Return a one-line summary of the fleet's health, worst fault first, and its severity."""
     return headline(brain, faults(brain, now, at, incidents))
 
 
@@ -193,7 +196,7 @@ def _relaying(brain: Brain, name: str, now: float) -> tuple[RelayView, ...]:
 
 
 def agent_view(fleet: Fleet, name: str) -> AgentView:
-    """Raises KeyError for an unknown node."""
+    """Return the settings that a node's agent announced. Raises KeyError for an unknown node."""
     state = fleet.nodes[name]
     presence, observed = state.presence, state.observed
     return AgentView(

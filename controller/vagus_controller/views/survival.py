@@ -1,4 +1,4 @@
-"""What GET /api/v1/survival and /api/v1/kubernetes return."""
+"""The response types of GET /api/v1/survival and GET /api/v1/kubernetes."""
 
 from __future__ import annotations
 
@@ -8,7 +8,10 @@ from vagus_controller.records import Severity, View
 
 
 class RiskView(View, frozen=True, kw_only=True):
-    """Something that would be lost or is wrong, and what to do. `code` is stable; `pairs`: those that it is about."""
+    """A current problem or a predicted loss, with its remedy.
+
+    `code` is a stable identifier for scripts. `pairs` lists the affected pairs.
+    """
 
     code: str
     severity: Severity
@@ -18,7 +21,7 @@ class RiskView(View, frozen=True, kw_only=True):
 
 
 class RemainingView(View, frozen=True, kw_only=True):
-    """`left` of `total` would remain. `text`: the same for people."""
+    """How much would keep working after a failure: `left` out of `total`. `text` is the same in readable form."""
 
     left: int
     total: int
@@ -27,9 +30,11 @@ class RemainingView(View, frozen=True, kw_only=True):
 
 
 class ScenarioView(View, frozen=True, kw_only=True):
-    """One failure: of a primary path everywhere, of a host, or of a site with all its `nodes`. `pairs` and `pods`
-    count the pairs of the other nodes, `quorum` counts etcd's voters. None: the fleet has no such thing that vagus
-    knows of. `controlled`: a controller and the broker would remain."""
+    """The predicted result of one failure: of a primary path everywhere, of a host, or of a site with all its `nodes`.
+
+    `pairs` and `pods` count pairs among the remaining nodes, and `quorum` counts etcd's voters. `pods` and `quorum` are
+    None if vagus knows of no pod network or no etcd. `controlled` is whether a controller and the broker would remain.
+    """
 
     kind: Literal["path", "host", "site"]
     name: str
@@ -49,7 +54,10 @@ class ScenarioView(View, frozen=True, kw_only=True):
 
 
 class SurvivalView(View, frozen=True, kw_only=True):
-    """`answer`: the worst of the scenarios'. `notes`: what the answer leaves out or assumes."""
+    """The forecast of which single failures the fleet would survive.
+
+    `answer` is the worst answer of all scenarios. `notes` lists what the forecast leaves out or assumes.
+    """
 
     answer: Literal["yes", "partly", "no", "unknown"]
     severity: Severity
@@ -59,13 +67,16 @@ class SurvivalView(View, frozen=True, kw_only=True):
 
 
 class KubernetesNodeView(View, frozen=True, kw_only=True):
-    """`node` and `liveness`: its agent's name and state; "" without an agent."""
+    """A Kubernetes Node as vagus sees it.
+
+    `node` and `liveness` are the name and state of its agent, or "" if it has no agent.
+    """
 
     name: str
     status: Literal["Ready", "NotReady", "Unknown"]
     node: str
     liveness: str
-    # `liveness` for people.
+    # The value of `liveness` in readable form.
     seen: str
     addresses: tuple[str, ...]
     pod_networks: tuple[str, ...]
@@ -74,8 +85,11 @@ class KubernetesNodeView(View, frozen=True, kw_only=True):
 
 
 class KubernetesView(View, frozen=True, kw_only=True):
-    """`current`: false while no agent can read the Nodes; `nodes` are then the last known. `errors`: why agents cannot
-    read them."""
+    """The cluster's Kubernetes Nodes, compared with what vagus knows about them.
+
+    `current` is false while no agent can read the Nodes; `nodes` then holds the last known list, and `errors` gives the
+    reasons.
+    """
 
     summary: str
     severity: Severity

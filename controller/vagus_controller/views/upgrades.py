@@ -1,4 +1,4 @@
-"""What the API shows of upgrades."""
+"""The API's response types for upgrades."""
 
 from __future__ import annotations
 
@@ -9,23 +9,26 @@ from vagus_protocol.upgrades import State
 
 
 class FollowerView(View, frozen=True, kw_only=True):
-    """A node that takes orders, by its own last report."""
+    """A node that accepts upgrade orders, with the upgrade state that it last reported."""
 
     name: str
     state: State
 
 
 class RolloutView(View, frozen=True, kw_only=True):
-    """`lines`: the last ones that `vagusctl upgrade` printed."""
+    """The progress of an upgrade rollout. `lines` holds the latest output of `vagusctl upgrade`."""
 
     state: Literal["running", "done", "failed"]
     lines: tuple[str, ...]
 
 
 class UpgradesView(View, frozen=True, kw_only=True):
-    """`version`: of the release that the controller offers; empty when there is none. `nodes`: those that allow remote
-    upgrades, and have asked for orders within the last minute. `complete_in_s`: after a start of the controller, some
-    may be missing for so long. `rollout`: the last one that this controller ran since its start."""
+    """The release on offer, and the nodes that can be upgraded to it.
+
+    `version` is the release that the controller offers, or "" if there is none. `nodes` are those that allow remote
+    upgrades and have asked for orders within the last minute. After the controller starts, that list may be incomplete
+    for another `complete_in_s` seconds. `rollout` is the latest rollout since this controller started.
+    """
 
     version: str
     nodes: tuple[FollowerView, ...]
