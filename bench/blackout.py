@@ -1,8 +1,9 @@
-"""How long a UDP stream (one datagram in 5 ms) is silent when Tailscale dies between two nodes.
+"""Measure how long a UDP stream (one datagram every 5 ms) is interrupted when Tailscale fails between two nodes.
 
-Five nodes of the reference fleet, with etcd: a1 sends to its neighbour on the LAN, to the VPS, to another home, and to
-one behind carrier-grade NAT. Each pair is cut by itself, silently and behind tailscaled, so that DERP is no way round.
-The yardstick is FRR (BGP, BFD 100 ms × 3) on the same tunnels. The first run builds Tailscale, with Go.
+The benchmark uses five nodes of the reference fleet, with etcd. Node a1 sends to its LAN neighbour, to the VPS, to
+another home, and to a home behind carrier-grade NAT. Each pair is cut separately and silently, behind tailscaled, so
+that DERP cannot bypass the cut. The baseline is FRR (BGP, BFD 100 ms × 3) on the same tunnels. The first run builds
+Tailscale, which needs Go.
 """
 
 from __future__ import annotations
@@ -31,21 +32,22 @@ from lab.harness.measure import UdpStream
 from tailscale.reference import HOMES, ReferenceLab
 
 SENDER: Final = "a1"
-# peer → its round trip from the sender, in ms
+# Maps each peer to its round-trip time from the sender, in milliseconds.
 PEERS: Final = {"a2": 0, "vps": 40, "b1": 160, "c1": 280}
 _HOMES: Final = {**HOMES, "b": replace(HOMES["b"], delay_s=0.065), "c": replace(HOMES["c"], delay_s=0.125)}
-# A short hold, and no damping of cut after cut, so that a run takes minutes. Nothing else differs from what is shipped.
+# Shorten the failback hold and disable flap damping, so that a run takes minutes. Other timers keep their defaults.
 _HOLD_S: Final = 2.0
 _DAMPING: Final = {"half_life_s": 1.0, "longest_hold_s": _HOLD_S}
 _CONTROLLER: Final = {
     **SHARED_KERNEL,
     "failover": {"failback_hold_s": _HOLD_S, "max_moves": 10**5, "damping": _DAMPING},
 }
-# BGP's own connect back-off can take two minutes.
+# Seconds to wait for the fleet to settle. BGP's connect back-off alone can take two minutes.
 _SETTLE_S: Final = 200.0
 _HOME: Final = "every pair is on the overlay"
 _CUT_S: Final = 1.8
-# Starting a fleet on two cores loses and holds probes, and a link remembers that for a minute.
+# Seconds to wait after startup. Starting a fleet on two cores drops and delays probes, and link statistics remember
+# that for a minute.
 _FLAWLESS_S: Final = 60.0
 ROWS: Final = ("vagus", "broker", "load", "frr", "frr-load")
 _TITLES: Final = {
@@ -56,7 +58,7 @@ _TITLES: Final = {
     "frr-load": "FRR, load 25 on the sender",
 }
 
-# peer → seconds of silence of each cut
+# Maps each peer to the length of the interruption after each cut, in seconds.
 Silences = dict[str, list[float]]
 During = Callable[[], AbstractContextManager[object]]
 
@@ -64,7 +66,11 @@ During = Callable[[], AbstractContextManager[object]]
 def measure(
     lab: Lab, cuts: int, rng: random.Random, home: Callable[[], bool], during: During = nullcontext
 ) -> Silences:
-    """A trickle keeps every pair in use. Four fast streams at once would starve the two cores that all hosts share."""
+    """Cut the overlay to each peer `cuts` times, and return the length of each interruption.
+
+    A slow background stream keeps every pair in use. Only one fast stream runs at a time, because four would starve the
+    two cores that all hosts share.
+    """
     found: Silences = {peer: [] for peer in PEERS}
     with ExitStack() as trickles:
         for peer in PEERS:

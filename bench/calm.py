@@ -1,6 +1,8 @@
-"""Counts automatic moves during weather that is no reason to move: 5 % random loss each way on both paths, a CPU hog at
-load 25 on one node, two broker restarts. Beside it: how often one end alone called a link down, and about how many
-single probes were missed, on which simpler rules would have acted.
+"""Count automatic moves under disturbances that should not cause any.
+
+The disturbances are 5 % random loss each way on both paths, a CPU hog at load 25 on one node, and two broker restarts.
+For comparison, the output shows how often a single end reported a link as down, and roughly how many single probes were
+missed. Simpler failover rules would have acted on those.
 """
 
 from __future__ import annotations
@@ -70,7 +72,7 @@ def _count(lab: Lab, wall: float, seconds: float, load1: float) -> dict[str, Any
     for event in _all(lab, "events", wall):
         if event["kind"] == "link" and event["source"] != "controller" and " is down" in event["text"]:
             downs[event["subject"]] += 1
-    # 5 probes a second at both ends; a probe or its echo is lost with 1 - 0.95²
+    # Both ends send 5 probes per second, and a probe or its echo is lost with probability 1 - 0.95².
     suspicions = round(len(links) * 2 * 5 * seconds * (1 - 0.95**2))
     return {
         "minutes": round(seconds / 60, 1),
@@ -84,7 +86,7 @@ def _count(lab: Lab, wall: float, seconds: float, load1: float) -> dict[str, Any
 
 
 def _all(lab: Lab, what: str, wall: float) -> list[Any]:
-    """Every entry since `wall`, page by page."""
+    """Fetch all ledger or event entries since the Unix time `wall`, following the API's pagination."""
     found: list[Any] = []
     before = ""
     while True:

@@ -1,9 +1,12 @@
-"""How soon load spikes are found, how often in vain, and whether the cause is right: the product's own detector on
-generated reports of eight kinds of machine (`load_traces.py`). Beside it, what others do on the same traces; then how
-soon a spike is reported when the controller restarts in the middle of it, or the machine has just booted.
-`--cost`: what a sample and a series cost instead. `--set`: what a constant of the detector is good for.
+"""Measure load spike detection: its delay, its false alerts, and whether it names the right cause.
 
-The detector was tuned on seeds below 100; figures are to be taken from others.
+vagus's detector runs on generated reports from eight kinds of machine (`load_traces.py`), and common alternative
+detectors run on the same traces. A last table shows the delay when the controller restarts during a spike, or when the
+machine has just booted.
+
+`--cost` measures CPU per report and memory per node instead. `--set` overrides a detector constant to show its effect.
+
+The detector was tuned on seeds below 100, so use other seeds for published figures.
 """
 
 from __future__ import annotations
@@ -39,21 +42,26 @@ from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.text.load import describe
 from vagus_protocol.messages import DiskIo, Link, LinkState, Process, Relay, Report, System, Throttling
 
-# An alert within this of a spike's end is still about it.
+# An alert up to this many seconds after a spike's end still counts as detecting that spike.
 _AFTER_S: Final = 15.0
 _MEMORY: Final = 4 << 30
 
 
-# What a machine may cost in false alerts a node-day.
+# The acceptable number of false alerts per node and day, for each kind of machine.
 AIMS: Final = dict(zip(MACHINES, (0.02, 0.05, 0.2, 0.2, 0.1, 1.0, 0.2, 1.0), strict=True))
-# A spike begins so long after a boot, where it is tried; the agent reports from so much before it.
+# In the boot scenario, the machine boots `_BOOTED_S` seconds before the spike, and its agent starts reporting
+# `_AGENT_S` seconds before the spike.
 _BOOTED_S: Final = 60.0
 _AGENT_S: Final = 40.0
 
 
 class Found(NamedTuple):
-    """Of one node: each spike with its delay (None: missed) and what was told first; alerts about nothing; how long
-    after a spike's end the one that told it was over; the same judgement of its notifications."""
+    """A detector's results for one node.
+
+    `spikes` holds each real spike with its detection delay (None if missed) and the first alert's text. `false` holds
+    the times of false alerts. `over` holds how long each alert outlasted its spike. `notified` has the same results for
+    the notifications that were sent.
+    """
 
     days: float
     spikes: list[tuple[Spike, float | None, str]]
@@ -63,7 +71,7 @@ class Found(NamedTuple):
 
 
 def reports(node: Node, *, counts: bool) -> Iterable[tuple[float, Report]]:
-    """As the node's agent would send them; not `counts`: from a kernel that tells load1 alone."""
+    """Yield (time, report) as the node's agent would send them. Without `counts`, reports have no task counts."""
     edges = sorted(
         (at for each in (*node.spikes, *node.episodes) for at in (each.at, each.at + each.lasts_s)), reverse=True
     )
@@ -119,8 +127,10 @@ def _parts(node: Node, at: float) -> _Parts:
 
 
 class Channel:
-    """The product's incidents and notifications, with one channel as shipped. `sent`: when it was notified, recoveries
-    aside. Links and etcd are well throughout."""
+    """Runs vagus's incident and notification logic with one default channel, and with healthy links and etcd.
+
+    `sent` records the time and title of each notification, except recoveries.
+    """
 
     def __init__(self) -> None:
         self._desk = Desk(world=IncidentWorld({"home": ("pi",)}))
@@ -131,7 +141,7 @@ class Channel:
         if verdict.state == "spike":
             self._spike_at = at
         elif at - self._spike_at > 120.0 and at - self._ticked_at < 60.0:
-            # Calm hours need few ticks.
+            # Long after a spike, one tick per minute is enough and keeps the benchmark fast.
             return
         self._ticked_at = at
         world = self._desk.world
@@ -142,7 +152,7 @@ class Channel:
 
 
 def lasting(node: Node, *, counts: bool, channel: Channel | None = None) -> list[tuple[float, str, float]]:
-    """Alerts, and until when they lasted."""
+    """Run the detector on a node's trace, and return (start, description, end) for each alert."""
     detector = LoadDetector(build.config())
     alerts: list[tuple[float, str, float]] = []
     began, words = None, ""
@@ -162,13 +172,13 @@ def lasting(node: Node, *, counts: bool, channel: Channel | None = None) -> list
 
 
 def ends(node: Node, alerts: Sequence[tuple[float, str, float]]) -> tuple[float, ...]:
-    """Of each alert that lasted until after its spike had ended: for how long."""
+    """Return the seconds by which each alert outlasted the end of its spike."""
     over = [spike.at + spike.lasts_s for spike in node.spikes]
     return tuple(until - end for end in over for began, _, until in alerts if began <= end < until)
 
 
 def judge(node: Node, alerts: Sequence[tuple[float, str]], days: float) -> Found:
-    """The first alert within a spike finds it; one that is within none is false."""
+    """Match alerts to real spikes. The first alert during a spike detects it; an alert outside any spike is false."""
     spikes: list[tuple[Spike, float | None, str]] = []
     left = list(alerts)
     for spike in node.spikes:
@@ -179,10 +189,12 @@ def judge(node: Node, alerts: Sequence[tuple[float, str]], days: float) -> Found
 
 
 def moments(node: Node) -> dict[str, list[float | None]]:
-    """Seconds until a spike is reported that lasts while its controller starts again, or that began after a boot; None:
-    it was not."""
+    """Measure detection delays when the controller restarts during a spike, or the machine has just booted.
+
+    Return the delays in seconds for each scenario, with None for a missed spike.
+    """
     found: dict[str, list[float | None]] = {name: [] for name in MOMENTS}
-    # each controller with the moment that counts, and the spike's end
+    # The scenarios in progress, as (name, detector, time from which the delay counts, end of the spike).
     tried: list[tuple[str, LoadDetector, float, float]] = []
     main, spikes = LoadDetector(build.config()), iter(node.spikes)
     spike = next(spikes, None)
@@ -230,7 +242,7 @@ def run_node(place: tuple[str, int], seed: int, days: float, only: str = "") -> 
     node = load_traces.node(place[0], seed, place[1], days)
     found = {}
     for name, counts in OURS.items():
-        # A kernel that tells load1 alone is a container's; one kind of machine shows what that costs.
+        # Only containers lack task counts, so one kind of machine is enough to show the effect of using load1 alone.
         if only in ("", name) and (counts or place[0] == next(iter(MACHINES))):
             channel = Channel()
             alerts = lasting(node, counts=counts, channel=channel)
@@ -282,7 +294,7 @@ def summary(found: list[Found]) -> dict[str, float]:
 
 
 def loads(nodes: int, seed: int, days: float, jobs: int, only: str = "") -> dict[str, dict[str, dict[str, float]]]:
-    """By machine and detector."""
+    """Run all detectors, and return their summary figures by kind of machine and by detector."""
     places = [(machine, number) for machine in MACHINES for number in range(nodes)]
     with ProcessPoolExecutor(jobs) as pool:
         results = list(pool.map(partial(run_node, seed=seed, days=days, only=only), places))
@@ -341,11 +353,11 @@ def show_moments(figures: dict[str, dict[str, float]]) -> None:
     table.show("Spikes at any moment", ["", "spikes", "reported", "after", "95 %"], rows)
 
 
-# --- the cost ------------------------------------------------------------------------------------------------------
+# --- CPU and memory cost ---------------------------------------------------------------------------------------------
 
 
 def cost() -> dict[str, float]:
-    """Microseconds of CPU a report, bytes a node."""
+    """Measure the detector's CPU time per report in microseconds, and its memory per node in bytes."""
     node = load_traces.node("Pi, 4 cores", 1, 0, 0.5)
     told = [(report, at) for at, report in reports(node, counts=True)]
     detector = LoadDetector(build.config())
@@ -372,7 +384,7 @@ def _heard(detector: LoadDetector, node: str, told: Sequence[tuple[Report, float
 
 
 def _bytes(make: Callable[[], object], count: int) -> float:
-    """What one more of it takes."""
+    """Return the average number of bytes that each further call of `make` keeps allocated."""
     gc.collect()
     tracemalloc.start()
     kept = [make()]

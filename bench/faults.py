@@ -1,20 +1,18 @@
-"""The fault matrix: what a real fleet says of each fault, on real tunnels, broker, etcd and controller.
+"""Inject faults into a fleet with real tunnels, broker, etcd and controller, and check what vagus reports.
 
-For each fault, on a fleet that is well and a controller that remembers nothing of the one before: the first verdict
-that is not well and how long after the fault, the incident's title and whether it names the right cause, and how many
-notices a real Apprise channel delivered to a web hook, until all was well again; the one that it is over is not
-counted. A fault is right when the first notice and the incident name its cause. One of which nothing should be said (a
-restart, an election) is right when nothing was.
+Each fault starts from a healthy fleet and a controller with an empty database. The table shows the first unhealthy
+verdict and its delay, the incident's title, and how many notifications a real Apprise channel delivered to a webhook,
+not counting the recovery. A fault passes if both the incident and the first notification name its cause. A harmless
+event, such as a restart or an election, passes if nothing is reported.
 
-Then the same on one controller that goes on: faults that come again within 15 minutes, two at once, and one inside
-another. Each must be notified of once, by its cause.
+Further scenarios keep one controller running: faults that recur within 15 minutes, two faults at once, and one fault
+during another. Each fault must cause exactly one notification, which names its cause.
 
-Settings are as shipped, but for the failback, which is soon, so that a run is minutes, and the load that is a spike,
-since all nodes are one machine.
+Settings are the defaults, with two exceptions. Failback is fast, so that a run takes minutes, and the load threshold is
+higher, because all nodes share one machine.
 
-`--json FILE` adds to what FILE has, fault by fault; `--missing` leaves out those that FILE has, and `--for S` begins
-none after so many seconds, so that it can be run in pieces. `--table` prints the table of what FILE has, and runs
-nothing.
+To run the matrix in parts: `--json FILE` adds each result to FILE, `--missing` skips the faults already in FILE, and
+`--for S` starts no new fault after S seconds. `--table` prints the results in FILE and runs nothing.
 """
 
 from __future__ import annotations
@@ -46,30 +44,34 @@ _VPS = HostSpec("vps", "frankfurt", frozenset({"broker", "controller"}))
 _PIS = (("pi1", "tokyo"), ("pi2", "austin"), ("pi3", "berlin"))
 _PLAIN = (_VPS, *(HostSpec(name, site) for name, site in _PIS))
 _ETCD = (_VPS, *(HostSpec(name, site, frozenset({"etcd"})) for name, site in _PIS))
-# A hog's name is what an operator would have in the settings for it.
+# Monitor the load generators by name, as an operator would do for known heavy processes.
 _AGENT = {"report": {"processes": ["tailscaled", "wireguard-go", "etcd", "hog", "writer"]}}
 _CHANNEL = {"name": "ops", "url": f"json://127.0.0.1:{_HOOK_PORT}/hook", "severities": ["critical", "warning"]}
 _CONTROLLER: dict[str, Any] = {
     "failover": {"failback_hold_s": 2.0, "max_moves": 100_000, "damping": {"half_life_s": 1.0, "longest_hold_s": 2.0}},
-    # One kernel: what all the lab's daemons do at one moment is the load of every node.
+    # All lab hosts share one kernel, so each node reports the load of all the lab's daemons together.
     "load": {"enter_per_core": 4.0},
     "http": {"url": "https://vagus.example"},
     "notify": {"channel": [_CHANNEL]},
 }
 _BAD = ("warning", "critical", "unknown")
-# So long after the incident is there, another notice of the same fault is waited for; and after all is well again.
+# Seconds to wait for duplicate notifications: after the incident appears, and again after the fleet recovers.
 _LISTEN_S = 15.0
 _AFTER_S = 6.0
 _BACK_S = 45.0
 _SETTLE_S = 120.0
-# Of a notice's title: fleet and severity.
+# Matches the fleet name and severity at the start of a notification's title.
 _PREFIX = re.compile(r"^\[[^]]*\] (?:(?:again|worse), |still )?(?:\w+: )?")
 
 
 @dataclasses.dataclass(frozen=True)
 class Case:
-    """`title`: what the incident's and the first notice's must match, "" when nothing may be said; `also`: what of its
-    consequences the incident's must name; `within_s`: how long that is waited for."""
+    """One fault, with functions to inject and undo it.
+
+    `title` is a pattern for the titles of the incident and the first notification, or "" if nothing may be reported.
+    `also` is a pattern for a consequence that the incident's title must mention. `within_s` is how long to wait for the
+    incident.
+    """
 
     name: str
     do: Callable[[Lab], object]
@@ -82,8 +84,11 @@ class Case:
 
 @dataclasses.dataclass(frozen=True)
 class Story:
-    """Faults on one controller. `steps`: what is done, and what the notifications of it must match, one each and in any
-    order; none when it only heals."""
+    """A sequence of faults that one controller sees without a restart.
+
+    Each step is an action plus one title pattern per expected notification, in any order. A step that only repairs
+    something has no patterns.
+    """
 
     name: str
     steps: tuple[tuple[Callable[[Lab], object], tuple[str, ...]], ...]
@@ -101,7 +106,7 @@ def _cut_both(lab: Lab, *names: str) -> None:
 
 
 def _part(lab: Lab, *groups: Sequence[str], both: bool = True) -> None:
-    """Nodes of two groups do not reach one another, over the overlay or over both paths."""
+    """Partition the fleet into `groups` by cutting the overlay between them, and with `both` also the backup."""
     for a, b in itertools.combinations(groups, 2):
         for pair in itertools.product(a, b):
             lab.cut("overlay", *pair)
@@ -130,11 +135,11 @@ def _restart_controller(lab: Lab) -> None:
 
 
 def _clone(lab: Lab) -> None:
-    """A second agent of pi2's name and key, on pi3's machine."""
+    """Start a second agent with pi2's name and key on pi3's machine."""
     settings = lab.agent_settings(lab["pi2"])
     settings["addresses"] = lab.agent_settings(lab["pi3"])["addresses"]
     settings["peers"] = [peer for peer in settings["peers"] if peer["name"] != "pi3"]
-    # On a machine of its own it would not meet pi3's agent, nor the routes that are in that one's name.
+    # Keep the clone clear of pi3's own agent and routes, as it would be on a separate machine.
     steering = {"enabled": False, "table": 5181, "priority": 5181, "protocol": 119}
     settings |= {"state_dir": "/run/clone", "probe": {"port": 5199}, "steering": steering}
     target = lab["pi3"].directory / "clone.toml"
@@ -149,7 +154,7 @@ def _writers(lab: Lab) -> None:
     busy.parent.mkdir(exist_ok=True)
     if not busy.exists():
         busy.symlink_to(shutil.which("dd") or "/bin/dd")
-    # In the foreground: in the group that is killed.
+    # --foreground keeps each writer in this process group, so that killing the group stops it.
     one = f"timeout --foreground 40 {busy} if=/dev/zero of={host.directory}/w$i bs=4k count=1000000 oflag=dsync"
     host.spawn(["sh", "-c", f"i=0; while [ $i -lt 24 ]; do i=$((i+1)); {one} & done; wait"], name="writers")
 
@@ -170,7 +175,7 @@ def _etcdctl(lab: Lab, host: str, *words: str, check: bool = True) -> str:
 
 
 def _elect(lab: Lab) -> None:
-    """One election, by hand: the leader hands over."""
+    """Cause one etcd election by making the leader hand over to another member."""
     members = lab.api("/api/v1/fleet")["quorum"]["members"]
     leader = _leader(lab)
     other = next(one["etcd"]["member_id"] for one in members if one["node"] != leader)
@@ -178,7 +183,7 @@ def _elect(lab: Lab) -> None:
 
 
 class _Stutter:
-    """A leader that stands still again and again, as with a disk that takes seconds for a write."""
+    """Freezes etcd's leader repeatedly, to imitate a disk that takes seconds per write."""
 
     def __init__(self) -> None:
         self._stop = threading.Event()
@@ -194,7 +199,7 @@ class _Stutter:
             try:
                 process = lab.process(_leader(lab) or "pi1", "etcd")
             except OSError:
-                # The controller is away for the moment.
+                # The controller is temporarily unreachable; try again shortly.
                 self._stop.wait(0.25)
                 continue
             process.freeze()
@@ -212,7 +217,7 @@ _stutter = _Stutter()
 
 
 def _fill(lab: Lab) -> None:
-    """Beyond the quota that the lab's members were started with."""
+    """Write enough data to etcd to exceed the quota that the lab's members were started with."""
     for number in range(40):
         lab["pi1"].run(
             [
@@ -345,7 +350,7 @@ CASES = (
         r"^load spike",
     ),
     Case("I/O hog: 24 synchronous writers", _writers, _stop_writers, r"^load spike"),
-    # --- with etcd
+    # --- Faults that need a fleet with etcd. -------------------------------------------------------------------------
     Case(
         "overlay dead under etcd",
         lambda lab: lab.cut("overlay"),
@@ -518,7 +523,7 @@ def run(cases: Sequence[Case | Story], quiet_s: float, end: float) -> Iterator[R
                     yield _one(lab, case) if isinstance(case, Case) else _story(lab, case)
                     _mended(lab, etcd, 1.0)
                 except TimeoutError as error:
-                    # What is left of one fault must not be taken for the next.
+                    # Stop using this lab, so that leftovers from one fault are not attributed to the next.
                     left = f"; {len(chosen) - number - 1} faults were not judged on this lab, --missing does them"
                     print(f"  {case.name}: {error}{left}", file=sys.stderr, flush=True)
                     break
@@ -563,7 +568,7 @@ def _one(lab: Lab, case: Case) -> Result:
 
 
 def _begun(lab: Lab, before: int) -> list[str]:
-    """The titles since the first `before`, but of what is over."""
+    """Return the notification titles after the first `before`, leaving out recoveries."""
     return [_PREFIX.sub("", one) for one in _told(lab)[before:] if "] over " not in one and "] resolved " not in one]
 
 
@@ -577,7 +582,7 @@ def _story(lab: Lab, story: Story) -> Result:
                 until(lambda before=before, wanted=wanted: len(_begun(lab, before)) >= len(wanted), "told", 45.0)
             time.sleep(_LISTEN_S)
         else:
-            # What is lost again within 30 s was not back.
+            # Wait longer than 30 s, because vagus treats a relapse within that time as the same outage.
             time.sleep(_BACK_S)
         begun = _begun(lab, before)
         told += begun
@@ -588,7 +593,7 @@ def _story(lab: Lab, story: Story) -> Result:
 
 
 def _matches(titles: Sequence[str], patterns: Sequence[str]) -> bool:
-    """Whether each pattern has a title of its own."""
+    """Return whether the titles match the patterns one to one, in any order."""
     return len(titles) == len(patterns) and any(
         all(re.search(pattern, title) for pattern, title in zip(patterns, order, strict=True))
         for order in itertools.permutations(titles)
@@ -609,7 +614,7 @@ def _quiet(lab: Lab, seconds: float) -> Result:
 
 
 def _forget(lab: Lab, etcd: bool) -> None:
-    """All well, and a controller that remembers nothing."""
+    """Wait until the fleet is healthy, then restart the controller with an empty database."""
     _mended(lab, etcd)
     lab.kill_controller()
     for file in (lab.the("controller").directory / "controller").glob("vagus*.db*"):
@@ -648,7 +653,7 @@ def _incidents(lab: Lab) -> list[dict[str, Any]]:
 
 
 def _first(lab: Lab, at: float) -> tuple[str, float | None]:
-    """The first verdict after the fault that is not well, and its delay."""
+    """Return the first unhealthy verdict after the fault at time `at`, and its delay in seconds."""
     try:
         events = lab.api("/api/v1/events?limit=1000")
     except OSError:

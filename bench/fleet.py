@@ -1,9 +1,10 @@
-"""What vagus costs a k3s-shaped fleet with shipped settings, and how soon it moves a pair there.
+"""Measure vagus's overhead and failover time in a k3s-like fleet with default settings.
 
-Three Pis are servers with etcd. Every other Pi keeps a connection to each, with a ping every 5 s, as k3s does. The
-yardsticks are the same cluster before vagus starts, and FRR (BGP, BFD 100 ms × 3) between one server and its peers.
-By default it is the reference fleet: Tailscale itself, home routers, distances. `--flat` has wireguard-go on one bridge
-instead, and no FRR.
+Three Pis are servers with etcd. Every other Pi keeps a connection to each server and pings it every 5 s, as k3s does.
+The baselines are the same cluster before vagus starts, and FRR (BGP, BFD 100 ms × 3) between one server and its peers.
+
+By default the benchmark uses the reference fleet, with real Tailscale, home routers and latencies. `--flat` uses
+wireguard-go on one bridge instead, and skips FRR.
 """
 
 from __future__ import annotations
@@ -36,13 +37,14 @@ from lab.harness import HostSpec, Lab, TcpStream, UdpStream
 from tailscale.reference import K3S_TIMERS, ReferenceLab
 
 MB = 1e6
-# A fleet that has just started is full of news, and reports it.
+# Seconds to wait before counting bytes, because a fleet that has just started sends many extra reports.
 SETTLE_S = 100.0
 PATIENCE_S = 180.0
 OUTAGE_S = 4.0
 CUT_S = 3.0
 FAILBACK_HOLD_S = 60.0
-# Tailscale's own pings, by their first bytes: it sends them to every peer that it has carried anything for of late.
+# nftables rules that count Tailscale's own pings, recognized by their first bytes. Tailscale pings every peer that it
+# recently carried traffic for.
 _HEARTBEATS = """table inet heartbeats {{
     counter seen {{}}
     chain in {{ type filter hook prerouting priority -400; iifname wan0 {0}; }}
@@ -61,7 +63,7 @@ for _ in range(720):
 
 
 class Bytes(NamedTuple):
-    """On a node's uplink, both ways; and Tailscale's heartbeats among them."""
+    """Bytes on a node's uplink in both directions: the total, and the part that is Tailscale's heartbeats."""
 
     all: float
     heartbeats: float
@@ -105,14 +107,17 @@ def mb_per_day(lab: Lab, names: Sequence[str], seconds: float) -> dict[str, Byte
 
 
 def nft(lab: Lab, commands: dict[str, str]) -> None:
-    """On all these hosts at once."""
+    """Run one nft command on each of the named hosts, all in parallel."""
     with ThreadPoolExecutor(len(commands)) as pool:
         list(pool.map(lambda name: lab[name].run(["nft", commands[name]]), commands))
 
 
 @contextmanager
 def overlay_cut(lab: Lab, *pair: str) -> Iterator[float]:
-    """Between two nodes, or everywhere; behind tailscaled, so that DERP is no way round. Gives the time."""
+    """Cut the overlay between two nodes, or everywhere if none are named, and yield the time of the cut.
+
+    Packets are dropped behind tailscaled, so that DERP cannot bypass the cut.
+    """
     sources = {
         name: f"ip saddr {{ {lab[peer].service}, {lab[peer].overlay} }}"
         for name, peer in itertools.permutations(pair, 2)
@@ -128,7 +133,10 @@ def overlay_cut(lab: Lab, *pair: str) -> Iterator[float]:
 
 
 def silence_s(lab: Lab, a: str, b: str, interval_s: float, rng: random.Random) -> float:
-    """The stream is as young as a user's may be. One that is still silent at the end counts as `CUT_S`."""
+    """Cut the overlay between two nodes, and return how many seconds a UDP stream is interrupted.
+
+    The stream starts only seconds before the cut, as a user's might. A stream that never resumes counts as `CUT_S`.
+    """
     with UdpStream(lab, a, b, interval_s=interval_s) as stream:
         time.sleep(rng.uniform(5.0, 6.0))
         with overlay_cut(lab, a, b) as at:
@@ -137,7 +145,10 @@ def silence_s(lab: Lab, a: str, b: str, interval_s: float, rng: random.Random) -
 
 
 def cuts(lab: Lab, members: Iterable[tuple[str, str]], server: str, workers: Sequence[str]) -> dict[str, list[float]]:
-    """Each pair once, so that none is damped. The server has more pairs with traffic than it watches."""
+    """Measure the interruption for pairs of etcd members, and for a busy server's pairs with workers.
+
+    Each pair is cut only once, to avoid flap damping. The server has more busy pairs than it probes at full rate.
+    """
     rng = random.Random()
 
     def each(pairs: Iterable[tuple[str, str]], interval_s: float) -> list[float]:
@@ -162,7 +173,10 @@ def show_cuts(title: str, silences: dict[str, list[float]]) -> None:
 def with_frr(
     lab: Lab, servers: Sequence[str], workers: Sequence[str], without: dict[str, Bytes], seconds: float
 ) -> dict[str, Any]:
-    """Two cores cannot carry sessions between all pairs, so only the last server has them."""
+    """Repeat the traffic and failover measurements with FRR instead of vagus.
+
+    Only the last server has BGP sessions, because two cores cannot sustain sessions between all pairs.
+    """
     *others, hub = servers
     frr.replace_vagus(lab, hub)
     until(partial(frr.is_ready, lab, hub), "FRR's sessions are up", PATIENCE_S)
@@ -178,7 +192,7 @@ def outage(lab: Lab) -> dict[str, Any]:
     with overlay_cut(lab) as at:
         time.sleep(OUTAGE_S)
     back_s = None
-    # No pair is back sooner, and asking would add to the load.
+    # No pair fails back before the hold time ends, and polling earlier would only add load.
     time.sleep(FAILBACK_HOLD_S)
     try:
         until(lambda: is_calm(lab), "all pairs are back on primary", PATIENCE_S - FAILBACK_HOLD_S)
@@ -200,7 +214,10 @@ def outage(lab: Lab) -> dict[str, Any]:
 
 
 def is_calm(lab: Lab) -> bool:
-    """Asks seldom: an answer about 153 pairs costs this machine more than an agent does."""
+    """Return whether every pair is on the overlay with all paths proven.
+
+    This sleeps first, because answering a query about 153 pairs costs more CPU than running an agent.
+    """
     time.sleep(4.0)
     pairs, nodes = fleet(lab)["pairs"], len(lab.hosts)
     return len(pairs) == nodes * (nodes - 1) // 2 and all(
@@ -209,7 +226,7 @@ def is_calm(lab: Lab) -> bool:
 
 
 def say(text: str) -> None:
-    """A virtual machine whose host takes its CPU holds packets, and every figure here suffers."""
+    """Print progress with the load and CPU steal, because steal delays packets and distorts every measurement."""
     stolen = psutil.cpu_times_percent().steal
     print(f"  {text} (load {os.getloadavg()[0]:.1f}, {stolen:.0f} % of the CPU stolen)", file=sys.stderr, flush=True)
 

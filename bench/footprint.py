@@ -1,10 +1,11 @@
-"""What an agent costs its node when nothing happens, and its four peers are all probed over two paths as if they had
-traffic: memory, CPU, bytes.
+"""Measure the memory, CPU and traffic of an agent in a steady state.
 
-Five hosts, TLS on, a report every 2 s; three run an etcd member that their agent probes. Agents are installed as on a
-node: vagus, or vagus[etcd], alone in an environment. Beside them, as the yardstick, prometheus-node-exporter, scraped
-every 2 s over loopback. Memory and CPU are the kernel's figures of the processes; bytes are counted by nftables in one
-host: packets with their IP headers, and the same inside the tunnels' own packets.
+The agent probes four peers over two paths, at the rate used for pairs with traffic. There are five hosts, with TLS and
+a report every 2 s; three also run an etcd member that their agent probes. Agents are installed as on a real node: vagus
+or vagus[etcd], alone in a virtual environment.
+
+The baseline is prometheus-node-exporter, scraped every 2 s over loopback. Memory and CPU are the kernel's figures for
+each process. nftables counts the bytes on one host, both as IP packets and as the tunnel packets that carry them.
 """
 
 from __future__ import annotations
@@ -44,7 +45,8 @@ HOSTS = (
 SCRAPE_S = 2.0
 EXPORTER_PORT = 9100
 DAY_S = 86400.0
-# What WireGuard adds to a packet over IPv4: IP 20, UDP 8, its own 32. Its padding to 16 bytes comes on top.
+# WireGuard's overhead per packet over IPv4, in bytes: 20 for IP, 8 for UDP, 32 for WireGuard. Padding to a multiple of
+# 16 bytes is not included.
 WIREGUARD_BYTES = 60
 MB = 2**20
 _SETTLE_S = 60.0
@@ -52,7 +54,7 @@ _WARM_UP_S = 20.0
 
 
 def install(directory: Path, what: str) -> Path:
-    """A virtual environment with `what` (a path, with extras) and what it needs, byte-compiled; its vagus-agent."""
+    """Install `what` (a path, with extras) into a new virtual environment, and return the path of its vagus-agent."""
     _say(f"installing {what}")
     subprocess.run([sys.executable, "-m", "venv", str(directory)], check=True)
     pip = [str(directory / "bin" / "pip"), "install", "--quiet", "--disable-pip-version-check"]
@@ -70,7 +72,10 @@ def start_agents(lab: Lab, directory: Path) -> None:
 
 @dataclass(frozen=True)
 class Usage:
-    """A process at a moment. Bytes; CPU seconds and context switches of all its threads since its start."""
+    """A process's resource usage at one moment.
+
+    Memory is in bytes. CPU seconds and context switches are totals over all threads since the process started.
+    """
 
     at: float
     rss: int
@@ -95,7 +100,8 @@ def usage(pid: int) -> Usage:
         pss=_kilobytes(memory["Pss"]),
         anonymous=_kilobytes(status["RssAnon"]),
         threads=int(status["Threads"]),
-        # The id of clock_getcpuclockid(3). It counts threads that have ended, and the agent starts several a second.
+        # This is the clock ID that clock_getcpuclockid(3) returns. It includes finished threads, which matters because
+        # the agent starts several threads per second.
         cpu_s=time.clock_gettime(~pid << 3 | 2),
         switches=switches,
     )
@@ -109,13 +115,15 @@ def _kilobytes(value: str) -> int:
     return int(value.removesuffix(" kB")) * 1024
 
 
-# Key → (packets, bytes)
+# Maps a counter's key to (packets, bytes).
 Counts = Mapping[tuple[str, ...], tuple[int, int]]
 
 
 class Counters:
-    """Packets and bytes in one host since the start, by nftables. Keys: ("mqtt", …), ("probe", peer, path, …),
-    ("tunnel", peer, path, …); the last part is "in" or "out"."""
+    """Counts packets and bytes on one host with nftables.
+
+    Keys are ("mqtt", way), or (kind, peer, path, way) with kind "probe", "idle" or "tunnel". `way` is "in" or "out".
+    """
 
     def __init__(self, host: Host, peers: Sequence[Host]) -> None:
         self._host = host
@@ -130,7 +138,8 @@ class Counters:
             for peer in peers:
                 for path, interface in INTERFACE.items():
                     probe = f'{device} "{interface}" {far} {peer.service} udp dport {port}'
-                    # The byte behind the four of the magic: 1 is a probe, 4 one that gets no echo.
+                    # The byte after the 4-byte magic is the packet type: 1 is a probe, and 4 is a probe that expects no
+                    # echo.
                     rules[way] += [
                         f"{probe} counter name {self._counter('probe', peer.name, path, way)}",
                         f"{probe} @th,96,8 {{ 1, 4 }} counter name {self._counter('idle', peer.name, path, way)}",
@@ -157,7 +166,7 @@ class Counters:
 
 
 class Rates:
-    """What was counted between two readings, per second."""
+    """Packet and byte rates per second, computed from two readings of the counters."""
 
     def __init__(self, before: Counts, after: Counts, seconds: float) -> None:
         self._rates = {
@@ -171,12 +180,12 @@ class Rates:
         return self._sum(key, 1)
 
     def _sum(self, key: tuple[str, ...], part: int) -> float:
-        """Over all keys that begin with `key`."""
+        """Sum the packet rates (`part` 0) or byte rates (`part` 1) of all keys that start with `key`."""
         return sum(rate[part] for each, rate in self._rates.items() if each[: len(key)] == key)
 
 
 def processes(samples: Mapping[str, Sequence[tuple[Usage, Usage]]]) -> dict[str, dict[str, dict[str, float]]]:
-    """Row → figure → spread, of (before, after) of one process over one window each."""
+    """Summarize resource usage by table row and metric. Each sample is a (before, after) pair for one process."""
     figures = {}
     for name, windows in samples.items():
         figures[name] = {
@@ -224,7 +233,7 @@ def measure(lab: Lab, seconds: float, count: int) -> dict[str, object]:
 
 
 def _bytes(lab: Lab, rates: Rates) -> dict[str, float]:
-    # The links to the etcd members carry nothing but probes; those to the broker's host, MQTT too.
+    # Measure the links to the etcd members, which carry only probes. The links to the broker's host also carry MQTT.
     links: list[tuple[str, PathName]] = [(name, path) for name in MEMBERS for path in INTERFACE]
     sent = table.spread([rates.packets("idle", *link, "out") for link in links])
     return {
@@ -240,7 +249,7 @@ def _bytes(lab: Lab, rates: Rates) -> dict[str, float]:
 
 
 def _report(lab: Lab) -> bytes:
-    """A report as it is published."""
+    """Capture one agent report from the broker, exactly as it was published."""
     broker = lab.the("broker")
     who = ["-u", "controller", "-P", lab.passwords["controller"]]
     argv = ["mosquitto_sub", "-h", "127.0.0.1", "-p", str(MQTT_PORT), *who, "-W", "10", "-C", "1"]

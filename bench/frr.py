@@ -1,7 +1,8 @@
-"""The yardstick: FRR's bgpd and bfdd over the lab's two tunnels, as a network engineer would set them up.
+"""The baseline for failover benchmarks: FRR's bgpd and bfdd over the lab's two tunnels, in a conventional setup.
 
-eBGP on both tunnels, the overlay preferred (local preference 200 against 100), BFD on every session (multihop on the
-overlay, whose addresses are host routes as Tailscale's are). Each host announces its own service address only.
+eBGP runs on both tunnels, and prefers the overlay (local preference 200 against 100). Every session uses BFD, which is
+multihop on the overlay because its addresses are host routes, like Tailscale's. Each host announces only its own
+service address.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ def _neighbors(lab: Lab, hub: str, host: Host) -> list[Host]:
 
 
 def replace_vagus(lab: Lab, hub: str) -> None:
-    """With BFD 100 ms × 3. The tunnels stay as the agents left them."""
+    """Stop vagus and let FRR route instead, with BFD at 100 ms × 3. The tunnels stay as the agents left them."""
     lab.kill_controller()
     for host in lab.hosts.values():
         lab.process(host.name, "agent").freeze()
@@ -39,7 +40,7 @@ def start(lab: Lab, hub: str, interval_ms: int, multiplier: int = 3) -> None:
         for other in others:
             # zebra resolves next hops in the main table; the lab, like Tailscale, keeps them in table 52.
             host.run(["ip", "route", "replace", f"{other.overlay}/32", "dev", "tailscale0"])
-            # Before Tailscale's own rules, whose table has the service address too.
+            # This rule must precede Tailscale's own rules, because Tailscale's table also contains the service address.
             host.run(["ip", "rule", "add", "priority", "5100", "to", other.service, "lookup", "main"])
         directory = host.directory / "frr"
         directory.mkdir(exist_ok=True)
@@ -48,7 +49,7 @@ def start(lab: Lab, hub: str, interval_ms: int, multiplier: int = 3) -> None:
         config.write_text(_config(host, others, interval_ms, multiplier))
         shutil.chown(config, "frr", "frr")
         host.run(["sh", "-c", "mkdir -p /run/frr && chown frr:frr /run/frr"])
-        # In this order, each after the socket of the one before: bgpd gives its BFD sessions up otherwise.
+        # Start the daemons in this order, waiting for each one's socket. Otherwise bgpd gives up its BFD sessions.
         for daemon, socket in (("zebra", "zserv.api"), ("bfdd", "bfdd.vty"), ("bgpd", "bgpd.vty")):
             host.spawn(
                 [
@@ -74,7 +75,7 @@ def start(lab: Lab, hub: str, interval_ms: int, multiplier: int = 3) -> None:
 
 
 def is_ready(lab: Lab, hub: str) -> bool:
-    """Whether every BFD session is up and every host reaches its neighbours over the overlay."""
+    """Return whether every BFD session is up and every host routes to its neighbours over the overlay."""
     for host in lab.hosts.values():
         others = _neighbors(lab, hub, host)
         done = host.run(["vtysh", "--vty_socket", "/run/frr", "-c", "show bfd peers json"], check=False)
@@ -95,7 +96,7 @@ def _config(host: Host, others: Sequence[Host], interval_ms: int, multiplier: in
     timers = f"{multiplier} {interval_ms} {interval_ms}"
     neighbors, policies = [], []
     for other in others:
-        # One end calls, the other is called: when both do so at one moment, again and again, it may take minutes.
+        # Make one end of each session passive. If both connect at once, repeated collisions can delay BGP for minutes.
         passive = [f" neighbor {each} passive" for each in (other.overlay, other.backup) if host.number > other.number]
         neighbors += [
             f" neighbor {other.overlay} remote-as {65000 + other.number}",

@@ -1,10 +1,12 @@
-"""How long a chart takes to be answered, and how many bytes history has: a controller with a month of a fleet on disk.
+"""Measure chart response times and disk usage for a controller with a month of history.
 
-The database is filled as a controller fills it: two hours as they came, seven days of minutes, thirty days of hours,
-made by the same code from a sample each ten seconds. The samples are made up: a daily wave, a slow walk and noise for
-each figure of a node with four peers over two paths. Of ten nodes a day is made; all other days and nodes are its
-copies, in rows of their own. Then a controller as it is installed (`vagus-controller run`), beside a real mosquitto, is
-asked by its API, while every node reports: each chart of another node each time, over a new connection.
+The database is filled by the controller's own code from one sample every ten seconds: two hours of raw samples, seven
+days of minutes and thirty days of hours. The samples are synthetic: a daily wave, a slow random walk and noise, for a
+node with four peers over two paths. One day is generated for ten nodes; all other days and nodes are copies, stored in
+their own rows.
+
+A real controller (`vagus-controller run`) and mosquitto then serve API requests while every node reports. Each request
+asks for a different node's chart, over a new connection.
 """
 
 from __future__ import annotations
@@ -50,7 +52,7 @@ _STILL: Final = ("etcd_term", "etcd_leads", "throttled", "undervoltage", "disk_u
 
 
 class Walk:
-    """Samples of one made-up node, each ten seconds later than the one before."""
+    """Generates the samples of one synthetic node, at ten-second intervals."""
 
     def __init__(self, number: int, seed: int) -> None:
         self._rng = random.Random(seed + number)
@@ -84,7 +86,7 @@ def _report(number: int, rng: random.Random) -> Report:
 
 
 def rows(number: int, seed: int, now: int) -> Iterator[tuple[Level, Chunk]]:
-    """Everything that a controller would have of one node at `now`."""
+    """Yield all history rows that a controller would have stored for one node at time `now`."""
     walk = Walk(number, seed)
     end = _end(HOUR, now)
     raw = [
@@ -102,7 +104,7 @@ def rows(number: int, seed: int, now: int) -> Iterator[tuple[Level, Chunk]]:
 
 
 def _end(level: Level, now: int) -> int:
-    """When the newest whole row of the level ends."""
+    """Return the end time of the level's newest complete row."""
     return now // level.row_s * level.row_s
 
 
@@ -116,7 +118,7 @@ def _rolled(finer: Sequence[Chunk], level: Level, end: int) -> list[Chunk]:
 
 
 def fill(folder: Path, nodes: int, seed: int) -> dict[str, Any]:
-    """A month of so many nodes beside `folder`/vagus.db; bytes of data per node and day, by level."""
+    """Write a month of history for `nodes` nodes into `folder`, and return size statistics by level."""
     made = archive.Archive(f"sqlite:///{folder}/vagus.db", History())
     made._open()
     engine = made._engine
@@ -145,7 +147,7 @@ def fill(folder: Path, nodes: int, seed: int) -> dict[str, Any]:
         connection.execute(sa.insert(archive._marks), until)
     engine.dispose()
     file = folder / "vagus-history.db"
-    # What waits in the WAL belongs to it.
+    # Checkpoint the write-ahead log, so that the file size includes all data.
     with sqlite3.connect(file) as connection:
         connection.execute("pragma wal_checkpoint(truncate)")
     connection.close()
@@ -157,7 +159,7 @@ def fill(folder: Path, nodes: int, seed: int) -> dict[str, Any]:
 
 
 def ask(brain: Controller, paths: Callable[[int], str], requests: int) -> dict[str, Any]:
-    """Milliseconds until the whole answer is there, those of CPU that the controller takes, and the answer's size."""
+    """Time repeated API requests. Return their latency and controller CPU time in ms, and the response size."""
     brain._get(paths(0))
     process = psutil.Process(brain.process.pid)
     cpu = process.cpu_times()
@@ -217,8 +219,10 @@ def measure(nodes: int, requests: int, seed: int) -> dict[str, Any]:
 
 
 def cost(folder: Path, nodes: int, seed: int) -> dict[str, float]:
-    """CPU microseconds of a sample, over 20 minutes of so many nodes that report: in the event loop, and in the writer,
-    with everything that becomes of it on disk."""
+    """Measure the CPU microseconds per sample, over 20 simulated minutes with `nodes` reporting nodes.
+
+    The event loop and the writer are measured separately. The writer's share includes all work on disk.
+    """
     made, fleet = archive.Archive(f"sqlite:///{folder}/cost.db", History()), Fleet(_CONFIG)
     made._open()
     rng = random.Random(seed)

@@ -41,14 +41,14 @@ from vagus_protocol.codec import decode
 from vagus_protocol.messages import Report
 
 ROWS = ("start", "idle", "busy", "upgrade", "relay", "large", "upkeep")
-# name → the home, and whether it gets a new address
+# Maps a scenario's name to the home whose router reboots, and whether the router gets a new address.
 REBOOTS = {"reboot": ("a", False), "new address": ("a", True), "new address, carrier-grade NAT": ("c", True)}
 IDLE_TARGET_S = 30.0
-# A longer silence of a stream counts as an interruption.
+# A gap in a stream that is longer than this many seconds counts as an interruption.
 SILENCE_S = 0.3
-# Discovery pings begin with these bytes.
+# An nft expression that matches discovery pings by their first four bytes.
 PING = f"@th,64,32 0x{b'vgd1'.hex()}"
-# Around a relayed packet: IPv4, UDP and WireGuard headers, and the mean padding.
+# Bytes of overhead around a relayed packet: IPv4, UDP and WireGuard headers, plus the average padding.
 WRAPPING_BYTES = 68
 NEBULA_PORT = 4242
 
@@ -68,13 +68,13 @@ class Results:
 
 
 def wait(ready: Callable[[], object], timeout_s: float) -> None:
-    """A timeout is no error: the caller reports how far the fleet came."""
+    """Wait until `ready()` is true, but ignore a timeout: the caller reports how far the fleet got."""
     with contextlib.suppress(AssertionError):
         until(ready, timeout_s=timeout_s, every_s=1.0)
 
 
 def count_packets(host: Host, matches: Mapping[str, Sequence[str]]) -> None:
-    """Starts a counter for each name. It sees incoming and outgoing packets that match one of its nft expressions."""
+    """Start an nftables counter per name, for packets in either direction that match any of its expressions."""
     lines = [f"counter {name} {{ }}" for name in matches]
     for hook in ("prerouting", "postrouting"):
         rules = [f"{match} counter name {name}" for name, each in matches.items() for match in each]
@@ -109,7 +109,7 @@ def start(lab: ReferenceLab, results: Results) -> None:
         seconds=time.monotonic() - began,
     )
     wait(lambda: not lab.detours(), 60)
-    # For Tailscale's own search, and for an incident to show.
+    # Give Tailscale time to find its own direct paths, and any incident time to appear.
     time.sleep(10)
     ways, transports = lab.ways(), lab.transports()
     theirs = {(a, b) for a, b in everyone if ways.get((a, b)) or ways.get((b, a))}
@@ -131,14 +131,17 @@ def start(lab: ReferenceLab, results: Results) -> None:
 
 
 def idle(lab: ReferenceLab, results: Results, down_s: float) -> None:
-    """Test traffic would speed up the recovery. So there is only one ping each way, when the time is up."""
+    """Reboot routers while the backup is idle, and count the pairs that recover in time.
+
+    Test traffic would speed up the recovery, so each pair gets only one ping in each direction, at the deadline.
+    """
     for name, (site, new_address) in REBOOTS.items():
         affected = [(lab[a], lab[b]) for a, b in pairs(lab) if (lab[a].site == site) != (lab[b].site == site)]
         lab.router(site).reboot(new_address=new_address, down_s=down_s)
         time.sleep(IDLE_TARGET_S)
 
         def answers(ends: tuple[Host, Host], site: str = site) -> bool:
-            # Inwards first: a packet from the home would open its router.
+            # Ping from outside first, because a packet from inside the home would open its router's NAT.
             outside, inside = sorted(ends, key=lambda host: host.site == site)
             both = ((outside, inside), (inside, outside))
             return all(a.ping(b.backup, count=1, timeout_s=1.0).answered for a, b in both)
@@ -152,7 +155,7 @@ def idle(lab: ReferenceLab, results: Results, down_s: float) -> None:
 
 @contextlib.contextmanager
 def traffic(lab: ReferenceLab, which: Sequence[tuple[str, str]], interval_s: float) -> Iterator[list[UdpStream]]:
-    """A TCP connection for each pair, and numbered datagrams both ways."""
+    """Run a TCP connection and numbered UDP streams in both directions for each pair, and yield the UDP streams."""
     with contextlib.ExitStack() as stack:
         for pair in which:
             stack.enter_context(TcpStream(lab, *pair))
@@ -168,7 +171,7 @@ def until_steady(streams: Sequence[UdpStream]) -> None:
 
 
 def resumed_at(stream: UdpStream) -> float:
-    """When its last interruption ended; now, if it is still silent."""
+    """Return when the stream's last interruption ended, or the current time if it is still interrupted."""
     now = time.monotonic()
     arrivals = stream.arrivals()
     if now - arrivals[-1].arrived > SILENCE_S:
@@ -188,7 +191,7 @@ def busy(lab: ReferenceLab, results: Results, down_s: float) -> None:
 
 
 def damage(streams: Sequence[UdpStream], since: float) -> dict[str, int]:
-    """Of the datagrams sent from `since` until now."""
+    """Count the datagrams that were sent, lost and reordered between `since` and now."""
     end = time.monotonic()
     time.sleep(1)
     sent = lost = reordered = 0
@@ -237,14 +240,14 @@ def upgrade(lab: ReferenceLab, results: Results) -> None:
 
 
 def start_nebula(lab: ReferenceLab) -> str:
-    """The VPS is lighthouse and relay for b1 and c1. Returns c1's address."""
+    """Start Nebula with the VPS as lighthouse and relay for b1 and c1. Return c1's Nebula address."""
     addresses = {name: f"10.61.0.{lab[name].number}" for name in ("vps", "b1", "c1")}
     subprocess.run(["nebula-cert", "ca", "-name", "lab"], cwd=lab.dir, check=True)
     lab["vps"].run(["nft", f"add rule inet firewall input udp dport {NEBULA_PORT} accept"])
     for name, address in addresses.items():
         subprocess.run(["nebula-cert", "sign", "-name", name, "-ip", f"{address}/24"], cwd=lab.dir, check=True)
         hubs = [] if name == "vps" else [addresses["vps"]]
-        # Or Nebula would find a "direct" path inside one of the other tunnels.
+        # Restrict Nebula to the uplink, or it would find a "direct" path inside one of the other tunnels.
         underlay_only = {"local_allow_list": {"interfaces": {"wan0": True}}}
         settings = {
             "pki": {"ca": f"{lab.dir}/ca.crt", "cert": f"{lab.dir}/{name}.crt", "key": f"{lab.dir}/{name}.key"},
@@ -259,14 +262,14 @@ def start_nebula(lab: ReferenceLab) -> str:
         file = lab[name].directory / "nebula.yml"
         file.write_text(json.dumps(settings))
         lab[name].run(["nft", "add rule inet firewall input iifname nebula0 accept"])
-        # One thread, as for wireguard-go.
+        # Limit Nebula to one thread, like wireguard-go, for a fair comparison.
         lab[name].spawn(["nebula", "-config", str(file)], name="nebula", env={"GOMAXPROCS": "1"})
     until(lambda: lab["b1"].ping(addresses["c1"], timeout_s=1.0).answered, lab.process("b1", "nebula").tail)
     return addresses["c1"]
 
 
 def throughput(lab: ReferenceLab, address: str) -> float:
-    """Mbit/s of one TCP connection from b1 to c1."""
+    """Measure the throughput of one TCP connection from b1 to c1, in Mbit/s."""
     server = lab["c1"].spawn(["iperf3", "--server", "--bind", address], name="iperf")
     until(lambda: lab["c1"].listens(5201), server.tail)
     report = json.loads(lab["b1"].run(["iperf3", "--json", "--time", "5", "--client", address]).stdout)
@@ -282,7 +285,7 @@ def relay(lab: ReferenceLab, results: Results) -> None:
     nebula = start_nebula(lab)
     until_settled(lab, "backup")
     speeds: dict[str, list[float]] = {"vagus": [], "Nebula": []}
-    # With a connection, the relay probes b1 at full rate, through the loaded tunnel.
+    # An open connection makes the relay probe b1 at full rate, through the loaded tunnel.
     with TcpStream(lab, "b1", "vps"), Wire(lab, "controller", topics.node(FLEET, "vps", "report")) as wire:
         time.sleep(6)
         heard = {"idle": wire.heard[-2:], "loaded": []}
@@ -304,7 +307,7 @@ def relay(lab: ReferenceLab, results: Results) -> None:
             f"the relay's own probes, {name}",
             "at most {late_ms:.0f} ms late, round trip {rtt_ms:.1f} ms, {loss:.0%} lost",
             "on time",
-            # The agent does not report less than 10 ms.
+            # The agent does not report a lag below 10 ms.
             late_ms=max(10.0, *(1000 * one.lag_s for one in reports)),
             rtt_ms=1000 * statistics.median(link.rtt_s or 0.0 for link in links),
             loss=max(link.loss_10s or 0.0 for link in links),
@@ -317,10 +320,14 @@ def relay(lab: ReferenceLab, results: Results) -> None:
 
 
 def upkeep(lab: ReferenceLab, results: Results, seconds: float) -> None:
-    """IP bytes in both directions, LAN included. Relayed packets are counted inside the tunnel, with their wrapping."""
+    """Measure the daily traffic that keeps a node's backup paths open.
+
+    The result counts IP bytes in both directions, including the LAN. Relayed packets are counted inside the tunnel,
+    with their overhead added.
+    """
     nodes = {"a2": "ordinary router", "c2": "carrier-grade NAT", "vps": "the relay"}
     tunnel = lab.interfaces["backup"]
-    # By WireGuard's message type: 1 and 2 are the handshake, 4 without a payload is a keepalive.
+    # Match on WireGuard's message type: 1 and 2 are the handshake, and 4 without a payload is a keepalive.
     kinds = {"pings": [PING], "wireguard": ["@th,64,8 1-2", "@th,64,8 4 udp length 40"], "everything": [""]}
     time.sleep(seconds)
     for name in nodes:
@@ -367,7 +374,7 @@ def measure(options: argparse.Namespace, results: Results) -> None:
             if "busy" in rows:
                 busy(lab, results, options.down)
     if "relay" in rows:
-        # The program that delays packets would be the bottleneck.
+        # Disable simulated latency, because the program that delays packets would be the bottleneck.
         with ReferenceLab(5, etcd=False, distances=False) as lab:
             relay(lab, results)
     if rows & {"large", "upkeep"}:

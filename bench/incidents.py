@@ -1,5 +1,7 @@
-"""What one tick of the incidents costs, in CPU time: a ring of nodes with four peers each over two paths, in virtual
-time, while all is well, while the overlay dies everywhere, and while it is dead; and the detectors of these ticks.
+"""Measure the CPU time of one tick of the detectors and the incident tracker.
+
+The fleet is a ring of nodes, each with four peers over two paths, running in virtual time. Ticks are measured while it
+is healthy, while the overlay fails everywhere, and while the overlay stays down.
 """
 
 from __future__ import annotations
@@ -46,7 +48,7 @@ class Ring:
         self.incidents = Incidents(self.fleet, failover, frozenset, lambda _above: next(ids), dict)
 
     def run(self, seconds: float, dead: str = "") -> dict[str, list[float]]:
-        """Milliseconds of each tick; `dead`: the path that is."""
+        """Simulate `seconds` with the path `dead` down, and return the CPU milliseconds of each tick."""
         taken: dict[str, list[float]] = {"detectors": [], "incidents": []}
         for _ in range(round(seconds / _TICK_S)):
             if self.ticks % _TICKS_PER_REPORT == 0:

@@ -1,14 +1,15 @@
-"""Reports per second that one controller process takes in from a real mosquitto, beside subscribers that only count.
+"""Measure how many reports per second one controller process can ingest from a real mosquitto.
 
-Three rows, taken in turn, each with a fresh mosquitto whose fleet has announced itself: a stock paho client that
-counts; the controller's own MQTT session (`BrokerSession`) that counts; and the whole controller, as `vagus-controller
-run` runs it: decoding, state, all detectors, failover, SQLite, HTTP. A flood of reports as fast as mosquitto takes
-them, with link events among them, stands between two marker events; the row's time is from when it handled the first
-marker to when it handled the second (the controller's stored events tell when). Afterwards the controller's API must
-show the last report of every node, and none lost.
+Three subscribers are measured in turn, each with a fresh mosquitto and an announced fleet: a stock paho client that
+only counts, the controller's MQTT session (`BrokerSession`) that only counts, and the full `vagus-controller run` with
+decoding, detectors, failover, SQLite and HTTP.
 
-Then a fleet at its own pace, and at twice that: what the controller costs there, and how long a link event takes to
-become the two orders that move a pair.
+Reports and occasional link events are published as fast as mosquitto accepts them, between two marker events. The
+measured time runs from the handling of the first marker to that of the second. Afterwards, the controller's API must
+show the last report of every node, with none lost.
+
+A second table uses a steady report rate. It shows the controller's CPU usage, and the delay from a link event to the
+two assignments that move the pair.
 """
 
 from __future__ import annotations
@@ -66,11 +67,11 @@ from vagus_protocol.messages import (
 FLEET: Final = "bench"
 MARKER: Final = "marker"
 INTERVAL_S: Final = 2.0
-# Sequence numbers of constant width, so that a report's length does not change.
+# Start high enough for all sequence numbers to have the same width, so that a report's length never changes.
 FIRST_SEQ: Final = 1_000_000
 _SEQ_SLOT: Final = b'"seq":%d' % FIRST_SEQ
 _EVENT_SEQ_SLOT: Final = b'"event_seq":%d' % FIRST_SEQ
-# Of all reports, those that come with a link's change of state: one way, and back in the next.
+# The fraction of reports that come with a link event. Each node's events alternate between degraded and up.
 EVENT_SHARE: Final = 1 / 500
 _CHUNK: Final = 50
 _READY_S: Final = 60.0
@@ -81,7 +82,7 @@ _ROWS: Final = ("paho, counts", "session, counts", "controller")
 
 
 class Node:
-    """A made-up node with four peers over two paths, as its agent would describe it. The first three run etcd."""
+    """A synthetic node with four peers over two paths, which builds its agent's messages. The first three run etcd."""
 
     def __init__(self, number: int, of: int, rng: random.Random) -> None:
         self.name = f"node-{number:05}"
@@ -115,13 +116,16 @@ class Node:
         return packet(0x31, text(topics.node(FLEET, self.name, "presence")) + encode(presence))
 
     def report(self) -> bytes:
-        """The next report, as a packet."""
+        """Return the node's next report as an MQTT packet."""
         self.seq += 1
         head, middle, tail = self._ill or self._well
         return b"%b%d%b%d%b" % (head, self.seq, middle, self.event_seq, tail)
 
     def turn(self) -> bytes:
-        """One overlay link degrades, or is well again: the event of it, as a packet. The next reports say the same."""
+        """Toggle one overlay link between degraded and up, and return the event as an MQTT packet.
+
+        Later reports show the link's new state.
+        """
         peer = self.peers[0]
         state = LinkState.DEGRADED if self._ill is None else LinkState.UP
         self._ill = self._template(peer) if self._ill is None else None
@@ -129,7 +133,7 @@ class Node:
         return self.event(links, f"overlay to {peer} is {state.value}")
 
     def goes_down(self) -> bytes:
-        """The overlay to the last peer goes down, at both ends: the event of it, as a packet."""
+        """Return an MQTT packet with the event that the overlay to the last peer is down at both ends."""
         peer = self.peers[-1]
         return self.event(
             (self._link(peer, "overlay", LinkState.DOWN, LinkState.DOWN), self._link(peer, "backup")),
@@ -173,7 +177,7 @@ class Node:
         )
 
     def _template(self, ill: str = "") -> tuple[bytes, bytes, bytes]:
-        """A report's packet around its two sequence numbers; the overlay to `ill` is degraded."""
+        """Return a report packet split at its two sequence numbers, with the overlay to the peer `ill` degraded."""
         roll = self._rng.random
         report = Report(
             v=1,
@@ -244,7 +248,7 @@ class Node:
 
 
 class Publisher:
-    """One raw MQTT session that speaks for the whole fleet."""
+    """Publishes the messages of all synthetic nodes over one raw MQTT connection."""
 
     def __init__(self, port: int, nodes: Sequence[Node], rng: random.Random) -> None:
         self.port = port
@@ -269,7 +273,7 @@ class Publisher:
         self.send(packet(0x30, text(topics.node(FLEET, event.node, "event")) + encode(event)))
 
     def flood(self, reports: int, rate: float = 0.0, *, events: bool = True) -> None:
-        """`reports`, node by node and from the first again; `rate` a second, 0 for as fast as the broker takes them."""
+        """Publish `reports` reports, cycling through the nodes, at `rate` per second. A rate of 0 means unlimited."""
         began, sent = time.monotonic(), 0
         while sent < reports:
             if rate:
@@ -287,7 +291,7 @@ class Publisher:
 
     @contextlib.contextmanager
     def pace(self) -> Iterator[None]:
-        """Meanwhile, and at least once, every node reports as often as it says."""
+        """Publish every node's reports at their normal interval while the context is open, and at least once."""
         over = threading.Event()
 
         def run() -> None:
@@ -308,16 +312,16 @@ class Publisher:
         self._sock.close()
 
 
-# --- who takes it in -----------------------------------------------------------------------------------------------
+# --- subscribers -----------------------------------------------------------------------------------------------------
 
 
 class Counter:
-    """A subscriber in its own process, that counts, and tells when a marker came."""
+    """A subscriber process that only counts reports, and records when each marker event arrives."""
 
     def __init__(self, port: int, kind: str) -> None:
         argv = [sys.executable, __file__, "--count", kind, "--port", str(port)]
         self.process = subprocess.Popen(argv, stdout=subprocess.PIPE, text=True)
-        # marker → (when, reports before it)
+        # Maps each marker to its arrival time and the number of reports received before it.
         self._marks: dict[str, tuple[float, int]] = {}
         self._news = threading.Condition()
         threading.Thread(target=self._read, daemon=True).start()
@@ -332,7 +336,7 @@ class Counter:
                 self._news.notify_all()
 
     def marked(self, name: str) -> float:
-        """When it came, in wall-clock seconds."""
+        """Wait for the named marker event, and return its arrival time as a Unix timestamp."""
         with self._news:
             if not self._news.wait_for(lambda: name in self._marks, timeout=_READY_S):
                 raise SystemExit(f"the counting subscriber did not see {name!r} within {_READY_S:.0f} s")
@@ -348,7 +352,7 @@ class Counter:
 
 
 def count(port: int, kind: str) -> None:
-    """The counting process: a line of JSON when it is connected, and at each marker."""
+    """Run the counting subscriber. It prints a JSON line once subscribed, and another at each marker event."""
     reports = 0
     event_leaf, report_leaf = "/event", "/report"
 
@@ -390,7 +394,7 @@ async def _count_by_session(port: int, take: Callable[[str, bytes], None], say: 
 
 
 class Brain:
-    """A controller as it is installed, in its own process; asked by its API only."""
+    """A real controller in its own process, queried only through its API."""
 
     def __init__(self, port: int, folder: Path) -> None:
         self._http = free_port()
@@ -418,7 +422,7 @@ class Brain:
         return self.happened("node-00000", name)
 
     def happened(self, subject: str, words: str) -> float:
-        """When the newest event about `subject` that begins with `words` was recorded, in wall-clock seconds."""
+        """Wait for an event about `subject` that starts with `words`, and return the Unix time of the newest one."""
         deadline = time.monotonic() + _READY_S
         while time.monotonic() < deadline:
             if self.process.poll() is not None:
@@ -427,7 +431,7 @@ class Brain:
                 for event in json.loads(self._get(f"/api/v1/events?limit=100&subject={subject}")):
                     if event["text"].startswith(words):
                         return float(event["at"])
-            # Seldom, since the asking costs the controller too; the event says by itself when it was.
+            # Poll slowly, because each request costs the controller CPU. The event carries its own timestamp anyway.
             time.sleep(1)
         raise SystemExit(
             f"the controller told no event {words!r} about {subject} within {_READY_S:.0f} s; the end of its log:\n"
@@ -435,7 +439,7 @@ class Brain:
         )
 
     def sees_all_well(self, nodes: int) -> None:
-        """Wait until it has judged every link, and trusts itself: not when it has only just connected."""
+        """Wait until the controller has finished settling after its connect, and reports every link as up."""
         wanted = {'vagus_controller_state{state="connected"} 1.0'}
         wanted |= {f'vagus_links{{path="{path}",state="up"}} {2.0 * nodes}' for path in ("overlay", "backup")}
         deadline = time.monotonic() + _READY_S
@@ -446,7 +450,7 @@ class Brain:
             time.sleep(2)
 
     def check(self, publisher: Publisher) -> None:
-        """Every node's newest report must be the last that it sent, and none be missed."""
+        """Check that the controller has the last report that each node sent, and has missed none."""
         nodes = {node["name"]: node for node in json.loads(self._get("/api/v1/nodes"))}
         for node in publisher._nodes:
             seen = nodes[node.name]
@@ -467,7 +471,7 @@ class Brain:
 
 
 class Orders:
-    """What is published for the nodes to do, and when it arrived."""
+    """Subscribes to the `Desired` messages for all nodes, and records when each arrives."""
 
     def __init__(self, port: int) -> None:
         self._came: dict[str, float] = {}
@@ -493,7 +497,7 @@ class Orders:
         return len(self._came)
 
     def both(self, nodes: tuple[str, str], since: float) -> float:
-        """When the later of the two orders that were sent after `since` came."""
+        """Wait until both nodes get a `Desired` message after `since`, and return the later arrival time."""
 
         def have() -> bool:
             return all(self._came.get(node, 0.0) > since for node in nodes)
@@ -509,7 +513,7 @@ class Orders:
                 raise SystemExit(f"orders for {len(self)} of {nodes} nodes after {_READY_S:.0f} s")
 
     def stop(self) -> None:
-        """May be called again."""
+        """Disconnect from the broker. It is safe to call this more than once."""
         self._client.disconnect()
         self._client.loop_stop()
 
@@ -518,7 +522,7 @@ class Orders:
 
 
 def take(row: str, size: int, reports: int, seed: int) -> dict[str, float]:
-    """One round of one row: reports a second, and CPU microseconds a report."""
+    """Run one round for one subscriber, and return reports per second and CPU microseconds per report."""
     rng = random.Random(seed)
     nodes = [Node(number, size, rng) for number in range(size)]
     with _setting(row, nodes, rng) as (who, publisher):
@@ -536,7 +540,10 @@ def take(row: str, size: int, reports: int, seed: int) -> dict[str, float]:
 
 
 def paced(size: int, rate: float, seconds: float, seed: int) -> dict[str, Any]:
-    """The whole controller at `rate` reports a second: CPU share, and milliseconds from link event to both orders."""
+    """Run the controller at `rate` reports per second, and measure its CPU share and its reaction time.
+
+    The reaction time is the milliseconds from a link event until both nodes have their new assignment.
+    """
     rng = random.Random(seed)
     nodes = [Node(number, size, rng) for number in range(size)]
     with _setting("controller", nodes, rng) as (who, publisher):
@@ -569,7 +576,7 @@ def paced(size: int, rate: float, seconds: float, seed: int) -> dict[str, Any]:
 
 @contextlib.contextmanager
 def _setting(row: str, nodes: Sequence[Node], rng: random.Random) -> Iterator[tuple[Counter | Brain, Publisher]]:
-    """A broker whose fleet has announced itself, and the row's subscriber that has had a first report of every node."""
+    """Set up a broker with an announced fleet, and a subscriber that has received one report from every node."""
     with contextlib.ExitStack() as stack:
         broker = stack.enter_context(Mosquitto(options=("max_queued_messages 0",)))
         publisher = Publisher(broker.port, nodes, rng)

@@ -1,7 +1,7 @@
-"""A machine on which work queues up when cores are short: a processor-sharing queue.
+"""Simulates a machine on which work queues up when CPU is scarce, as a processor-sharing queue.
 
-Each request needs an amount of CPU time, not of wall time. All runnable tasks share the cores that the host leaves, so
-requests take longer and pile up under steal or beside a build, and drain afterwards.
+Each request needs a fixed amount of CPU time, not of wall time. All runnable tasks share the cores that the hypervisor
+leaves them, so requests slow down and pile up under CPU steal or during a build, and drain afterwards.
 """
 
 from __future__ import annotations
@@ -11,13 +11,16 @@ import math
 from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
-# Services have a limited number of workers: more requests are refused.
+# Maximum number of concurrent requests. Like a real service with a worker pool, the queue refuses any more.
 _WORKERS: Final = 32
 
 
 class Episode(NamedTuple):
-    """Ordinary trouble. `steal`: the host's share of the CPU. `tasks`: of `process`, which wait for the disk for the
-    share `waits` of their time."""
+    """A period of harmless extra load, such as a build or CPU steal.
+
+    `steal` is the share of the CPU that the hypervisor takes. `tasks` is the number of extra tasks, which belong to
+    `process` and spend the fraction `waits` of their time waiting for the disk.
+    """
 
     at: float
     lasts_s: float
@@ -30,11 +33,15 @@ class Episode(NamedTuple):
 def serve(
     cores: int, requests: Iterable[tuple[float, float]], episodes: Sequence[Episode]
 ) -> list[tuple[float, float]]:
-    """Start and end of each request that is served. `requests`: arrival and CPU seconds; episodes do not overlap."""
+    """Simulate the queue, and return the start and end time of each request that is served.
+
+    Each request is (arrival time, CPU seconds). The episodes must not overlap.
+    """
     calm = Episode(0.0, 0.0)
     changes = [change for each in episodes for change in ((each.at, each), (each.at + each.lasts_s, calm))]
     events = sorted((*requests, *changes, (math.inf, calm)), key=lambda event: event[0])
-    # `given`: the CPU time of a task that was always runnable. A request ends when that has grown by what it needs.
+    # `given` is the CPU time that an always runnable task would have received so far. A request finishes once `given`
+    # has grown by the CPU time that the request needs.
     now, given, episode = 0.0, 0.0, calm
     queue: list[tuple[float, float]] = []
     served = []

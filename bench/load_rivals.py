@@ -1,7 +1,7 @@
-"""What others do about load, on the same traces: each tells when it would have alerted.
+"""Common load alerting rules, for comparison with vagus. Each returns the times at which it would alert.
 
-Every one is in the form in which it is used: on load1 over cores, with a dwell; the two statistical ones on the count
-of tasks, which is to their advantage.
+The static rules work as they are usually deployed: on load1 per core, with a minimum duration. The two statistical
+detectors get the task count instead, which works in their favour.
 """
 
 from __future__ import annotations
@@ -15,14 +15,16 @@ from load_traces import REPORT_S, Node
 from vagus_controller.core.detect.verdict import Hysteresis
 
 Array = Any
-# Beszel's shortest average is a minute; the node-exporter mixin's NodeSystemSaturation waits for 15.
+# Static rules as (load1 per core, minimum seconds). Beszel's shortest average is one minute, and the node-exporter
+# mixin's NodeSystemSaturation alert waits for 15 minutes.
 RULES: Final = {"load1 over the cores, 1 min": (1.0, 60.0), "load1 over 2 × cores, 15 min": (2.0, 900.0)}
 _LEAVE_S: Final = 20.0
-# EWMA of mean and variance over about an hour; three sigma, and three samples of it.
+# The EWMA detector averages mean and variance over about an hour, and alerts after three samples above three sigma.
 _EWMA_SHARE: Final = REPORT_S / 3600.0
 _SIGMAS: Final = 3.0
 _SIGMAS_DWELL_S: Final = 4.0
-# Iglewicz and Hoaglin, 1993: 3.5 of 1.4826 MAD, here of the last hour, renewed each minute.
+# The modified z-score of Iglewicz and Hoaglin (1993): alert above 3.5 × 1.4826 × MAD. The MAD covers the last hour and
+# is recomputed every minute.
 _MODIFIED_Z: Final = 3.5
 _WINDOW: Final = 1800
 _RENEW: Final = 30
@@ -53,13 +55,13 @@ def median_mad(node: Node) -> list[float]:
         if number % _RENEW == 0:
             values = np.array(window)
             median = float(np.median(values))
-            # A machine that is idle half of the time has no MAD at all: one task is its least.
+            # A machine that is idle half of the time has a MAD of zero, so use one task as the minimum spread.
             spread = max(1.4826 * float(np.median(np.abs(values - median))), 1 / node.cores)
     return _alerts(node.at, above, _SIGMAS_DWELL_S)
 
 
 def _alerts(at: Array, above: Any, dwell_s: float) -> list[float]:
-    """When the condition has lasted; it ends when it has been away for 20 s."""
+    """Return the times at which `above` has held for `dwell_s`. An alert ends after 20 s without the condition."""
     alert = Hysteresis(dwell_s, _LEAVE_S)
     found = []
     was = False

@@ -1,17 +1,17 @@
-"""Generated loads of eight kinds of machine, by seed: what their agents would report, and what was true.
+"""Generates reproducible load traces for eight kinds of machine: the agent's reports, and the ground truth.
 
-A node is tasks in continuous time, each with a beginning, an end, and whether it wants the CPU or waits for a disk. The
-counts that a report carries are taken when an agent takes them; the load averages are what the kernel makes of the same
-tasks at its own moments, in its own fixed point. So both lag and noise are as they are.
+A node is modelled as tasks in continuous time, each either runnable or waiting for a disk. Task counts are sampled when
+an agent would sample them, and load averages use the kernel's own timing and fixed-point arithmetic. Lag and noise are
+therefore realistic.
 
-    ordinary   background by the time of day, bursts of a second or two, hourly cron jobs of 30-90 s, boots with a storm
-               of 60-150 s, and what is particular to the machine (`MACHINES`)
-    spikes     8 to 30 tasks more than that (of more than four cores: as many more per core): at once, or growing within
-               20-60 s, for 1.5 to 10 minutes, each of a kind with the figures that go with it
+    ordinary   background load that follows the time of day, bursts of 1-2 s, hourly cron jobs of 30-90 s,
+               boot storms of 60-150 s, and each machine's own workload (`MACHINES`)
+    spikes     8 to 30 extra tasks (scaled up above four cores), starting at once or ramping up over 20-60 s,
+               and lasting 1.5 to 10 minutes; each has a cause, with matching metrics
 
-On five machines a task lasts as long whatever else runs. On three, work queues up (`load_queue.py`).
+On five machines, a task's duration does not depend on other load. On the other three, work queues up (`load_queue.py`).
 
-Ordinary loads are nothing to wake anybody for; an alert during one of them is false.
+Ordinary load should not wake anybody, so an alert outside a spike counts as false.
 """
 
 from __future__ import annotations
@@ -23,10 +23,11 @@ import numpy as np
 from load_queue import Episode, serve
 
 REPORT_S: Final = 2.0
-# An agent counts tasks so many times a report.
+# The number of times that an agent samples the task count per report.
 _COUNTS: Final = 4
 DAY_S: Final = 86400.0
-# The kernel's: every 5 s and one tick of 250 a second, 11 bits of fraction (include/linux/sched/loadavg.h).
+# The kernel's load average constants: an update every 5 s plus one tick at 250 Hz, and 11 fractional bits
+# (include/linux/sched/loadavg.h).
 LOAD_FREQ_S: Final = 5.004
 _FIXED: Final = 2048
 _EXP: Final = (1884, 2014, 2037)
@@ -37,7 +38,11 @@ Array = Any
 
 
 class Spike(NamedTuple):
-    """`rise_s`: 0 for a step. `lasts_s`: from the first task to the last."""
+    """A real load spike in a trace.
+
+    `rise_s` is the ramp-up time, or 0 for a sudden step. `lasts_s` runs from the first task's start to the last one's
+    end.
+    """
 
     at: float
     lasts_s: float
@@ -48,7 +53,7 @@ class Spike(NamedTuple):
 
 
 class Node(NamedTuple):
-    """A report each: its moment (seconds of a monotonic clock), counts, load averages and uptime."""
+    """One node's trace. The arrays have one entry per report: monotonic time, task counts, load averages and uptime."""
 
     cores: int
     at: Array
@@ -62,7 +67,7 @@ class Node(NamedTuple):
 
 
 class _Tasks:
-    """Intervals, gathered in pieces."""
+    """Collects the time intervals during which tasks are runnable or blocked."""
 
     def __init__(self) -> None:
         self._pieces: dict[bool, list[tuple[Array, Array]]] = {False: [], True: []}
@@ -72,7 +77,7 @@ class _Tasks:
         self._pieces[blocked].append((starts, starts + lengths))
 
     def work(self, rng: Any, starts: Array, ends: Array, waits: float) -> None:
-        """Tasks that are there from start to end: mostly one state for a second or two, then another."""
+        """Add tasks that live from `starts` to `ends`, switching between running and blocked every second or two."""
         for start, end in zip(starts, ends, strict=True):
             cuts = np.cumsum(rng.exponential(2.0, max(4, int((end - start) * 0.8) + 8)))
             edges = np.concatenate(([0.0], cuts[cuts < end - start], [end - start])) + start
@@ -81,11 +86,11 @@ class _Tasks:
                 self.add(edges[:-1][chosen], np.diff(edges)[chosen], blocked=blocked)
 
     def job(self, rng: Any, start: float, count: int, lasts_s: float, waits: float) -> None:
-        """Tasks that begin and end together."""
+        """Add `count` tasks that start and end together."""
         self.work(rng, np.full(count, start), np.full(count, start + lasts_s), waits)
 
     def counter(self, *, blocked: bool, but: list[tuple[float, float]]) -> tuple[Array, Array]:
-        """Sorted beginnings and ends, without what ran into a time at which the machine was off."""
+        """Return the sorted start and end times of tasks, leaving out any that overlap a downtime in `but`."""
         starts = np.concatenate([piece[0] for piece in self._pieces[blocked]] or [np.empty(0)])
         ends = np.concatenate([piece[1] for piece in self._pieces[blocked]] or [np.empty(0)])
         for off, on in but:
@@ -102,7 +107,7 @@ def _count(tasks: tuple[Array, Array], at: Array) -> Array:
 
 
 def _pi(rng: Any, tasks: _Tasks, span: float, number: int) -> None:
-    """Every fourth has legitimate work: always, in working hours, or each night."""
+    """Add a Pi's load. Every fourth Pi also has heavy legitimate work: constantly, in working hours, or nightly."""
     shape = str(rng.choice(("always", "working hours", "nights"))) if number % 4 == 3 else "none"
     means = {"always": (3.0, 6.0), "working hours": (1.5, 3.5)}.get(shape, (0.3, 1.2))
     _background(rng, tasks, span, means, hours=shape == "working hours")
@@ -114,7 +119,7 @@ def _pi(rng: Any, tasks: _Tasks, span: float, number: int) -> None:
 
 
 def _zero(rng: Any, tasks: _Tasks, span: float, number: int) -> None:
-    """Three tasks at once for some eight seconds, several times an hour, as a sensor's script or a package index."""
+    """Add a Pi Zero's load: three tasks for about 8 s several times an hour, like a sensor script."""
     _background(rng, tasks, span, (0.3, 0.6))
     _cron(rng, tasks, span, 2)
     for start, lasts in _turns(rng, span, 900.0, (5.0, 11.0)):
@@ -122,7 +127,7 @@ def _zero(rng: Any, tasks: _Tasks, span: float, number: int) -> None:
 
 
 def _vps(rng: Any, tasks: _Tasks, span: float, number: int) -> None:
-    """Its host takes CPU time away for up to a minute, and what there is to do piles up."""
+    """Add a VPS's load: its hypervisor steals CPU for up to a minute, and tasks pile up meanwhile."""
     _background(rng, tasks, span, (0.4, 1.0))
     _cron(rng, tasks, span, 3)
     for start, lasts in _turns(rng, span, 2400.0, (8.0, 60.0)):
@@ -130,7 +135,7 @@ def _vps(rng: Any, tasks: _Tasks, span: float, number: int) -> None:
 
 
 def _builds(rng: Any, tasks: _Tasks, span: float, number: int) -> None:
-    """One build after another, of as many jobs as cores or up to two more, for minutes."""
+    """Add a build server's load: repeated builds that last minutes, with one job per core or up to two more."""
     _background(rng, tasks, span, (0.5, 1.5))
     _cron(rng, tasks, span, 6)
     for start, lasts in _turns(rng, span, 9000.0, (30.0, 900.0)):
@@ -138,7 +143,7 @@ def _builds(rng: Any, tasks: _Tasks, span: float, number: int) -> None:
 
 
 def _k3s(rng: Any, tasks: _Tasks, span: float, number: int) -> None:
-    """Pods start, of which each unpacks, compiles or reads for a while, and stop."""
+    """Add a k3s node's load: pods that start, spend a while unpacking, compiling or reading, and stop."""
     _background(rng, tasks, span, (0.6, 1.6))
     _cron(rng, tasks, span, 4)
     for start, lasts in _turns(rng, span, 900.0, (5.0, 40.0)):
@@ -146,19 +151,19 @@ def _k3s(rng: Any, tasks: _Tasks, span: float, number: int) -> None:
 
 
 def _oversold(rng: Any, tasks: _Tasks, span: float, number: int) -> None:
-    """A dozen times a day its host takes 40 to 80 % of the CPU, for 10 to 600 s."""
+    """Add an oversold VPS's load: a dozen times a day, its hypervisor takes 40 to 80 % of the CPU for 10 to 600 s."""
     turns = _turns(rng, span, DAY_S / 12 - 305.0, (10.0, 600.0))
     _queue(rng, tasks, span, 2, (0.25, 0.45), [Episode(*turn, steal=rng.uniform(0.4, 0.8)) for turn in turns])
 
 
 def _make(rng: Any, tasks: _Tasks, span: float, number: int) -> None:
-    """`make -j12` six times a day, for up to a quarter of an hour."""
+    """Add the load of running `make -j12` six times a day, for up to 15 minutes each."""
     turns = _turns(rng, span, DAY_S / 6, (30.0, 900.0))
     _queue(rng, tasks, span, 8, (0.6, 1.3), [Episode(*turn, tasks=12, process="cc1", waits=0.03) for turn in turns])
 
 
 def _backup(rng: Any, tasks: _Tasks, span: float, number: int) -> None:
-    """Every night a backup saturates the disk for 10 to 40 minutes. By its size it is a spike."""
+    """Add a nightly backup that saturates the disk for 10 to 40 minutes. It is harmless, but as large as a spike."""
     hour, count = rng.uniform(1.0, 5.0), int(rng.integers(8, 13))
     starts = np.arange(hour * 3600.0, span, DAY_S).tolist()
     nights = [Episode(at, rng.uniform(600.0, 2400.0), tasks=count, process="restic", waits=0.7) for at in starts]
@@ -168,7 +173,7 @@ def _backup(rng: Any, tasks: _Tasks, span: float, number: int) -> None:
 def _queue(
     rng: Any, tasks: _Tasks, span: float, cores: int, busy: tuple[float, float], episodes: list[Episode]
 ) -> None:
-    """`busy`: cores that its requests need on average, a third of a second each."""
+    """Add queued requests that each need 1/3 s of CPU on average. `busy` is the range of cores they keep busy."""
     at = rng.uniform(0.0, span, rng.poisson(3 * rng.uniform(*busy) * span))
     requests = zip(at.tolist(), rng.exponential(1 / 3, len(at)).tolist(), strict=True)
     starts, ends = np.array(serve(cores, requests, episodes)).T
@@ -196,7 +201,7 @@ MACHINES: Final = {
 
 
 def node(machine: str, seed: int, number: int, days: float) -> Node:
-    """Node `number` of the machine's fleet of this seed."""
+    """Generate the trace of node `number` for this kind of machine and this seed."""
     cores, ordinary = MACHINES[machine]
     rng = np.random.default_rng((seed, number, list(MACHINES).index(machine)))
     span = days * DAY_S
@@ -222,7 +227,7 @@ def _often(rng: Any, span: float, every_s: float) -> Iterator[float]:
 
 
 def _turns(rng: Any, span: float, pause_s: float, lasts: tuple[float, float]) -> Iterator[tuple[float, float]]:
-    """Beginning and length of what comes again and again, one at a time."""
+    """Yield (start, duration) for a recurring activity whose runs never overlap."""
     at = float(rng.exponential(pause_s))
     while at < span:
         long = float(rng.uniform(*lasts))
@@ -231,13 +236,17 @@ def _turns(rng: Any, span: float, pause_s: float, lasts: tuple[float, float]) ->
 
 
 def _background(rng: Any, tasks: _Tasks, span: float, means: tuple[float, float], *, hours: bool = False) -> None:
-    """Arrivals whose rate follows the day, or working hours; most are short, a few last. `means`: tasks at a time."""
+    """Add background tasks, mostly short ones, at a rate that follows the time of day or working hours.
+
+    `means` is the range for the average number of concurrent tasks.
+    """
     mean, length = rng.uniform(*means), 2.5 if means[1] > 2.0 else 0.7
     swing, noon = rng.uniform(0.2, 0.7), rng.uniform(0.0, DAY_S)
     at = rng.uniform(0.0, span, rng.poisson(mean / length * (1 + swing) * span))
     day = 1 + swing * np.cos((at - noon) / DAY_S * 2 * np.pi)
     if hours:
-        # Less than what counts as a spike: nobody can tell more from one before it has come every day.
+        # Working-hours load stays below the size of a spike: no detector could tell a larger daily rise from a spike
+        # until it had seen it repeat.
         hour = (at / 3600.0) % 24
         day = day * (0.15 + 0.85 * np.clip(np.minimum(hour - 8.0, 17.0 - hour) * 6, 0.0, 1.0))
     at = at[rng.random(len(at)) * (1 + swing) < day]
@@ -245,7 +254,7 @@ def _background(rng: Any, tasks: _Tasks, span: float, means: tuple[float, float]
     waits = rng.random(len(at)) < 0.12
     tasks.add(at[~waits], lasts[~waits], blocked=False)
     tasks.add(at[waits], lasts[waits], blocked=True)
-    # A fork of many for a moment: kubelet's rounds, compactions, probes of containers.
+    # Add brief bursts of many tasks, like kubelet housekeeping, compactions and container probes.
     for start in _often(rng, span, 150.0):
         count = int(rng.integers(2, 9))
         tasks.add(start + rng.uniform(0.0, 0.4, count), rng.uniform(0.2, 2.5, count), blocked=False)
@@ -289,7 +298,7 @@ def _reports(
     restarts = set()
     for off, on in boots:
         uptime = np.where(at >= on, at - on, uptime)
-        # The agent is among the last to come up.
+        # Reports resume 8 s after a boot, because the agent is among the last services to start.
         kept &= (at < off) | (at >= on + 8.0)
         restarts.add(int(np.searchsorted(ticks, on)))
     loads = _averages(active, restarts)
@@ -304,7 +313,7 @@ def _reports(
 
 
 def _averages(active: Array, restarts: set[int]) -> list[Array]:
-    """The three of /proc/loadavg as it shows them after each of the kernel's updates (kernel/sched/loadavg.c)."""
+    """Return the three values of /proc/loadavg after each kernel update, computed as in kernel/sched/loadavg.c."""
     shown = []
     for exp in _EXP:
         load = int(active[:200].mean() * _FIXED) if 0 not in restarts else 0
@@ -320,7 +329,7 @@ def _averages(active: Array, restarts: set[int]) -> list[Array]:
 
 
 def figures(spike: Spike | None, episode: Episode | None, cores: int) -> dict[str, Any]:
-    """What else the reports carry, of a machine without PSI: the signs of the spike's kind, or of an ordinary time."""
+    """Return a report's other metrics, matching the current spike or episode, for a machine without PSI."""
     signs: dict[str, Any] = {
         "cpu_user": 0.15, "cpu_system": 0.04, "cpu_iowait": 0.01, "cpu_steal": 0.0, "cpu_idle": 0.8,
         "device": "mmcblk0", "disk_busy": 0.03, "await_s": 0.004, "memory_left": 0.5, "retransmits": 0.3,
@@ -353,7 +362,7 @@ def figures(spike: Spike | None, episode: Episode | None, cores: int) -> dict[st
     elif spike.kind == "steal":
         signs |= {"cpu_user": 0.3, "cpu_steal": 0.6, "cpu_idle": 0.02}
     elif spike.kind == "blocked":
-        # A server that does not answer: the tasks sleep, no disk of this machine works, the CPU is idle.
+        # Model an unresponsive file server: the tasks sleep while the local disk and the CPU are idle.
         signs |= {"cpu_iowait": 0.15, "cpu_idle": 0.7}
     elif spike.kind == "retransmits":
         signs |= {"cpu_user": 0.5, "cpu_system": 0.4, "cpu_idle": 0.05, "retransmits": 400.0, "relayed": True}

@@ -1,7 +1,9 @@
-"""Publishes QoS 0 reports from many made-up nodes over one raw socket, as fast as the broker takes them or paced.
+"""Publish QoS 0 reports from many synthetic nodes over one raw socket, at a fixed rate or at full speed.
 
-Packets are built by hand once per node, so that the publisher costs next to nothing beside what is measured.
-`python bench/mqtt_flood.py --port 1883 --messages 100000 --nodes 1000`; prints the seconds it took to hand them over.
+Each node's packet is built only once, so that the publisher uses almost no CPU compared with the system under test. The
+script prints how many seconds the publishing took. Usage:
+
+    python bench/mqtt_flood.py --port 1883 --messages 100000 --nodes 1000
 """
 
 from __future__ import annotations
@@ -19,7 +21,7 @@ from vagus_protocol.messages import Disk, Link, LinkState, Pressure, Process, Re
 
 
 def report(node: str, seq: int = 1) -> bytes:
-    """A report of about 800 bytes: four links and a Pi's system figures."""
+    """Return an encoded report of about 800 bytes, with four links and a Pi's system metrics."""
     links = tuple(
         Link(peer=f"peer-{peer}", path=path, state=LinkState.UP, rtt_s=0.0123, loss_60s=0.0, proven_s=0.1)
         for peer in (1, 2)
@@ -63,7 +65,7 @@ def text(value: str) -> bytes:
 
 
 def connect(host: str, port: int, user: str, password: str) -> socket.socket:
-    """An accepted MQTT 3.1.1 session without keepalive."""
+    """Open an MQTT 3.1.1 session without keepalive, and return its socket."""
     sock = socket.create_connection((host, port), timeout=10)
     flags = 0x02 | (0xC0 if user else 0)
     body = text("MQTT") + bytes((4, flags)) + struct.pack("!H", 0) + text(f"flood-{time.monotonic_ns()}")
@@ -75,7 +77,7 @@ def connect(host: str, port: int, user: str, password: str) -> socket.socket:
 
 
 def flood(sock: socket.socket, *, fleet: str, nodes: int, messages: int, rate: float) -> float:
-    """Seconds it took; `rate` messages a second, 0 for as fast as the broker takes them."""
+    """Publish `messages` reports at `rate` per second (0 means unlimited), and return the seconds that took."""
     packets = []
     for number in range(nodes):
         name = f"node-{number}"

@@ -1,13 +1,13 @@
-"""What a large fleet costs the page: 1,000 nodes report every 5 s to a whole controller, and every figure of every
-report is another than before.
+"""Measure the web page's performance with a large fleet.
 
-- server: the page's HTML, and the first message of a stream, which is the whole picture drawn, encoded and
-  compressed; from the request, on a connection that stands, to the last byte; what is done with it is not the server's;
-  when nobody looked for a while, when one page leads to another, and when somebody else looks already;
-- stream: 50 clients; from when a change was drawn until the last of them has it, and what it costs the controller;
-- browser: the fleet page in Chromium; the work of its main thread per message of the stream, from a trace of all
-  tasks, in the thread's own time, until what the message brought is drawn;
-- weight: what a first visit fetches, the stream aside, and the compressed size of the first picture.
+1,000 nodes report to a real controller every 5 s, and every value changes in every report.
+
+  server    time from request to last byte for the page's HTML, and for a stream's first message (the whole
+            fleet, built, encoded and compressed): after an idle period, when navigating between pages, and
+            while another client is connected; client-side processing is not counted
+  stream    with 50 clients, the time from building a change until the last client has it, and controller CPU
+  browser   main-thread CPU time in Chromium per stream message on the fleet page, including rendering
+  weight    bytes that a first visit downloads apart from the stream, and the compressed first message
 """
 
 from __future__ import annotations
@@ -40,18 +40,18 @@ from browser.chromium import chromium
 from vagus_controller.api.stream import LINGER_S
 
 REPORT_EVERY_S: Final = 5.0
-# Longer than the time for which clients that come together are given the same picture.
+# Seconds between requests; longer than the time for which simultaneous clients share one cached snapshot.
 _APART_S: Final = 2.3
-# Longer than the time for which a picture is kept up for nobody.
+# Seconds of idleness after which the controller has dropped its cached snapshot.
 _FORGOTTEN_S: Final = LINGER_S + 1.0
 _AT: Final = re.compile(rb'"at":([0-9.]+),"nodes"')
-# What a message brings is drawn by then: drawing waits for at most 250 ms.
+# Milliseconds within which the page has rendered a stream message. The page defers rendering by at most 250 ms.
 _DRAWN_MS: Final = 600.0
 _LONG_TASK_MS: Final = 50.0
 
 
 class Lively(ingest.Node):
-    """Every report has figures of its own."""
+    """A synthetic node that reports new random values every time."""
 
     def report(self) -> bytes:
         self._well = self._template()
@@ -66,7 +66,7 @@ def _request(path: str, token: str) -> bytes:
 
 
 def _answer(stream: BinaryIO) -> None:
-    """Reads the head of an answer that is no refusal."""
+    """Consume the headers of an HTTP response, and exit unless its status is 200."""
     if b" 200 " not in (first := stream.readline()):
         raise SystemExit(f"refused: {first!r}")
     while stream.readline().strip():
@@ -74,7 +74,7 @@ def _answer(stream: BinaryIO) -> None:
 
 
 def page_html(port: int, token: str, rounds: int) -> list[float]:
-    """Seconds from the request to the last byte of the page's HTML."""
+    """Request the page's HTML `rounds` times, and return the seconds that each request took."""
     took = []
     with httpx.Client(base_url=f"http://127.0.0.1:{port}", headers={"Authorization": f"Bearer {token}"}) as client:
         client.get("/").raise_for_status()
@@ -86,7 +86,7 @@ def page_html(port: int, token: str, rounds: int) -> list[float]:
 
 
 def first_picture(port: int, token: str) -> tuple[float, int]:
-    """Seconds from the request to the last byte of the first picture, and its bytes on the wire."""
+    """Open a stream, and return the seconds until its first fleet snapshot is complete, and the bytes received."""
     with socket.create_connection(("127.0.0.1", port), timeout=30) as wire, wire.makefile("rb") as stream:
         began = time.perf_counter()
         wire.sendall(_request("/api/v1/stream", token))
@@ -105,7 +105,7 @@ def first_picture(port: int, token: str) -> tuple[float, int]:
 def pictures(
     brain: ingest.Brain, token: str, rounds: int, apart_s: float
 ) -> tuple[list[tuple[float, int]], list[float]]:
-    """Of so many first pictures what `first_picture` says, and the controller's CPU seconds meanwhile."""
+    """Call `first_picture` `rounds` times, and return its results and the controller's CPU seconds for each call."""
     process = psutil.Process(brain.process.pid)
     found, costs = [], []
     for _ in range(rounds):
@@ -117,7 +117,7 @@ def pictures(
 
 
 class Client:
-    """One open stream: when each change came, by the moment at which it was drawn, and how many bytes in all."""
+    """One stream subscriber. It counts bytes, and records when each change arrives, keyed by its server timestamp."""
 
     def __init__(self) -> None:
         self.came: dict[bytes, float] = {}
@@ -134,7 +134,7 @@ class Client:
             packed = await reader.readexactly(size + 2)
             now = time.time()
             self.taken += size
-            # What the server writes in one go is one chunk.
+            # Each write by the server is one HTTP chunk, which may contain several changes.
             for change in inflate.decompress(packed[:-2]).split(b"event: change\n")[1:]:
                 found = _AT.search(change)
                 assert found is not None
@@ -156,7 +156,7 @@ async def _listen(port: int, token: str, clients: int, seconds: float) -> dict[s
     for result in await asyncio.gather(*tasks, return_exceptions=True):
         if isinstance(result, Exception):
             raise result
-    # The first and last of them may have been cut off by the beginning and the end.
+    # Count only changes that every client saw, because the start and end of the measurement may cut some off.
     whole = set.intersection(*(set(each.came) for each in listening))
     return {
         "last_s": [max(each.came[at] for each in listening) - float(at) for at in whole],
@@ -166,7 +166,10 @@ async def _listen(port: int, token: str, clients: int, seconds: float) -> dict[s
 
 
 def listeners(brain: ingest.Brain, token: str, clients: int, seconds: float) -> subprocess.Popen[str]:
-    """A process of so many clients, which have listened for a while, and do for so long."""
+    """Start a process with `clients` stream subscribers, and return it once they have warmed up.
+
+    They then keep listening for `seconds`.
+    """
     argv = [
         sys.executable,
         __file__,
@@ -203,7 +206,7 @@ def fan_out(brain: ingest.Brain, token: str, clients: int, seconds: float) -> di
 
 
 class Trace:
-    """All tasks of the page's main thread, in milliseconds of the trace's clock."""
+    """A Chromium trace of the tasks on the page's main thread. Times are milliseconds on the trace's clock."""
 
     def __init__(self, session: CDPSession) -> None:
         self._session = session
@@ -222,14 +225,13 @@ class Trace:
             page.wait_for_timeout(100)
 
     def tasks(self) -> list[tuple[float, float]]:
-        """(begin, CPU time) of each task of the thread that drew the page."""
+        """Return (start, CPU time) for each task on the thread that renders the page."""
         marks = [each for each in self._events if each.get("name") == "vagus message"]
         if not marks:
             raise SystemExit("the trace has no message of the stream")
         threads = {(each["pid"], each["tid"]) for each in marks}
         return sorted(
-            # Without what the trace itself costs, and in the thread's own time: how long the machine kept it waiting is
-            # not the page's doing.
+            # Use the thread's CPU time, which excludes tracing overhead and time spent waiting on a busy machine.
             (each["ts"] / 1000, each.get("tdur", each["dur"]) / 1000)
             for each in self._events
             if (each["pid"], each["tid"]) in threads
@@ -241,7 +243,7 @@ class Trace:
         return sorted(each["ts"] / 1000 for each in self._events if each.get("name") == "vagus message")
 
 
-# Marks each change in the trace, before the page's own listener sees it.
+# JavaScript that marks each change message in the trace, before the page's own listener receives it.
 _MARKS: Final = """
 const add = EventSource.prototype.addEventListener;
 EventSource.prototype.addEventListener = function (topic, listener, ...more) {
@@ -252,7 +254,7 @@ EventSource.prototype.addEventListener = function (topic, listener, ...more) {
 
 
 def browse(url: str, token: str, seconds: float) -> dict[str, Any]:
-    # As people have it.
+    # Use the windowed build of Chromium, as real users do.
     with chromium(windows=True) as browser:
         context = browser.new_context(
             viewport={"width": 1360, "height": 900}, extra_http_headers={"Authorization": f"Bearer {token}"}
@@ -287,7 +289,7 @@ def browse(url: str, token: str, seconds: float) -> dict[str, Any]:
     }
 
 
-# --- all of it -----------------------------------------------------------------------------------------------------
+# --- running all measurements ----------------------------------------------------------------------------------------
 
 
 def measure(size: int, clients: int, seconds: float, rounds: int) -> dict[str, Any]:

@@ -1,8 +1,8 @@
-"""Silence of UDP streams (10 ms) between two hosts and between their pods, under four failures of Tailscale.
+"""Measure how long UDP streams between two hosts, and between their pods, are interrupted by four Tailscale failures.
 
-On the five-node reference fleet with flannel's three kinds of pod network, from a1 to b1 (80 ms round trip), on
-Tailscale's own addresses. Only the failback hold is shorter than shipped. Each silence is the longest from the failure
-until the pair is back on Tailscale.
+The streams send every 10 ms from a1 to b1 (80 ms round trip) in the five-node reference fleet, which uses Tailscale's
+own addresses and flannel's three kinds of pod network. Settings are the defaults, except for a shorter failback hold.
+Each result is the longest gap between the failure and the pair's return to Tailscale.
 """
 
 from __future__ import annotations

@@ -1,12 +1,15 @@
-"""Random faults for an hour, one every 5 to 30 s, each mended by itself: is there silence that a proven path could have
-spared, and do the daemons grow?
+"""Inject random faults for an hour, and check for avoidable traffic gaps and for memory growth in the daemons.
 
-The lab knows what it broke, so it knows for every pair and moment which paths were sound. A silence counts as far as
-one path had been sound for so long that both ends must have proven it. It is led while controller, broker and both
-agents ran, alone while controller or broker was away (the agents' reflex is what is left), and headless while an agent
-of the pair was dead or frozen: nothing can save those, they are shown and not judged.
+A fault starts every 5 to 30 s and is repaired automatically. The lab knows what it broke, so it knows which paths
+worked for each pair at each moment. A gap counts only while some path had worked long enough for both ends to prove it.
+There are three kinds of gap:
 
-Agents and controller are killed in the first quarter only: who is restarted again and again shows no growth.
+  led        the controller, the broker and both agents were running
+  alone      the controller or the broker was down, so only the agents' reflex could act
+  headless   one of the pair's agents was dead or frozen; nothing can help, so these are shown but not judged
+
+Agents and the controller are killed only in the first quarter of the run, because frequent restarts would hide memory
+growth.
 """
 
 from __future__ import annotations
@@ -35,9 +38,9 @@ _NODES = ("vps", *_PIS)
 _HOSTS = (HostSpec("vps", "cloud", frozenset({"broker", "controller"})), *(HostSpec(name, name) for name in _PIS))
 _PAIRS = tuple(itertools.combinations(sorted(_NODES), 2))
 _STREAM_S = 0.02
-# A path that has been sound for so long has answered at both ends, and said so.
+# After a path has worked for this many seconds, both ends must have proven it and reported that.
 _PROVEN_AFTER_S = 8.0
-# What a fault does to those who lead lasts beyond its end: a restarted daemon has to find its place first.
+# Seconds for which a daemon's outage still counts after it ends, because a restarted daemon needs time to catch up.
 _AFTERMATH_S = 10.0
 _SETTLE_S = 30.0
 _WARM_UP_S = 600.0
@@ -72,7 +75,7 @@ def main() -> None:
     parser.add_argument("--json", type=Path, metavar="FILE")
     options = parser.parse_args()
     print(f"seed {options.seed}", file=sys.stderr, flush=True)
-    # Pairs go home within the hour, or the second cut of a pair would find it on the backup.
+    # Fail back quickly, or the second cut of a pair would find the pair still on the backup.
     calm = {"half_life_s": 30.0, "longest_hold_s": 10.0}
     settings = {"failover": {"failback_hold_s": 10.0, "max_moves": 100_000, "damping": calm}}
     with Lab(_HOSTS, controller=settings) as lab, ExitStack() as stack:
@@ -102,7 +105,7 @@ def main() -> None:
 
 
 def _told(lab: Lab, at: float) -> list[str]:
-    """What the controller has in its books around the wall-clock time `at`: enough to see why a silence was long."""
+    """Return the controller's events and ledger entries within 15 s of the Unix time `at`, to explain a long gap."""
     lines = []
     for book in ("events", "ledger"):
         query = f"since={at - 15:.3f}&until={at + 15:.3f}&limit=200"
@@ -112,13 +115,13 @@ def _told(lab: Lab, at: float) -> list[str]:
     return sorted(lines, key=lambda line: float(line.split()[0]))
 
 
-# --- the weather -----------------------------------------------------------------------------------------------------
+# --- fault injection -------------------------------------------------------------------------------------------------
 
 
 def _weather(
     lab: Lab, rng: random.Random, began: float, seconds: float, sizes: dict[str, list[tuple[float, int]]]
 ) -> list[Fault]:
-    """Breaks and mends until the time is over; everything is mended at the end."""
+    """Inject and repair random faults for `seconds`, and return them. All faults are repaired by the end."""
     faults: list[Fault] = []
     mending: list[tuple[float, int, Fault]] = []
     due, sample, end = began + rng.uniform(5, 15), began, began + seconds
@@ -132,7 +135,7 @@ def _weather(
             due = now + rng.uniform(5, 30)
             standing = {fault.words for _, _, fault in mending}
             fault = _some_fault(lab, rng, deadly=now - began < seconds * _DEADLY_SHARE)
-            # Two faults of one kind at one place would mend each other.
+            # Allow only one active fault of each kind, because repairing one could also repair the other.
             if not any(fault.words.split()[0] == other.split()[0] for other in standing):
                 fault.start = time.monotonic()
                 fault.do()
@@ -185,7 +188,7 @@ def _some_fault(lab: Lab, rng: random.Random, *, deadly: bool) -> Fault:
         lambda: Fault("controller-kill", lab.kill_controller, lab.start_controller, leaderless=True),
         lambda: Fault("broker-kill", lab.kill_broker, lab.start_broker, leaderless=True),
     )
-    # Cuts are what it is all about: half of all faults.
+    # Path cuts are the main subject of this test, so they make up about half of all faults.
     return rng.choices(makers, weights=(5, 1, 1, deadly, 1, deadly, 1))[0]()
 
 
@@ -196,7 +199,7 @@ def _pairs_of(where: Sequence[str]) -> list[tuple[str, str]]:
 
 
 def _weigh(lab: Lab, sizes: dict[str, list[tuple[float, int]]], now: float) -> None:
-    """Resident KiB of every daemon that runs, by who it is and in which life."""
+    """Record the resident memory in KiB of every running daemon, keyed by program, host and process ID."""
     for host in lab.hosts.values():
         for name in ("agent", "controller"):
             process = host.processes.get(name)
@@ -207,13 +210,13 @@ def _weigh(lab: Lab, sizes: dict[str, list[tuple[float, int]]], now: float) -> N
                     sizes.setdefault(f"{name} {host.name} {process.pid}", []).append((now, int(line.split()[1])))
 
 
-# --- what came of it -------------------------------------------------------------------------------------------------
+# --- results ---------------------------------------------------------------------------------------------------------
 
 
 def _silences(
     pair: tuple[str, str], stream: UdpStream, faults: Sequence[Fault], began: float, ended: float
 ) -> Iterator[tuple[str, float, float]]:
-    """(kind, seconds, start) of the silences of a pair as far as a path was proven, those above a quarter second."""
+    """Yield (kind, seconds, start) for each gap in a pair's stream that lasted 0.25 s or more despite a proven path."""
     bad = {path: [(f.start, f.end + _PROVEN_AFTER_S) for f in faults if (pair, path) in f.unsound] for path in _PATHS}
     leaderless = [(f.start, f.end + _AFTERMATH_S) for f in faults if f.leaderless]
     headless = [(f.start, f.end + _AFTERMATH_S) for f in faults if f.headless & set(pair)]
@@ -221,7 +224,7 @@ def _silences(
     for one, two in itertools.pairwise(arrivals):
         if two - one < 0.25:
             continue
-        # What is left of the silence without the moments at which no path was proven.
+        # Subtract the periods in which neither path was proven, because no failover could have helped then.
         for start, end in _without((one, two), _both(bad["overlay"], bad["backup"])):
             if end - start < 0.25:
                 continue
@@ -237,7 +240,7 @@ _PATHS = ("overlay", "backup")
 
 
 def _both(one: Sequence[Span], other: Sequence[Span]) -> list[Span]:
-    """Where a span of each overlaps."""
+    """Return the intersections of the spans in `one` with the spans in `other`."""
     return [(max(a, c), min(b, d)) for a, b in one for c, d in other if max(a, c) < min(b, d)]
 
 

@@ -1,4 +1,4 @@
-"""Tables and figures of the benchmarks: medians with spread, and the same numbers as JSON."""
+"""Output helpers for the benchmarks: summary statistics, text tables and JSON files."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Any
 
 
 def spread(values: Sequence[float]) -> dict[str, float]:
-    """Median, best, worst and interquartile range of some measurements."""
+    """Return the count, median, minimum, maximum and interquartile range of some measurements."""
     ordered = sorted(values)
     quarters = statistics.quantiles(ordered, n=4) if len(ordered) > 1 else [ordered[0]] * 3
     return {
@@ -23,7 +23,7 @@ def spread(values: Sequence[float]) -> dict[str, float]:
 
 
 def show(title: str, columns: Sequence[str], rows: Sequence[Sequence[object]]) -> None:
-    """Print a table with aligned columns; the first one to the left."""
+    """Print a table with the first column aligned left and the others aligned right."""
     cells = [[str(cell) for cell in row] for row in (columns, *rows)]
     widths = [max(len(row[index]) for row in cells) for index in range(len(columns))]
     print(f"\n{title}")

@@ -1,4 +1,4 @@
-"""Waiting for a lab."""
+"""A polling helper that lets benchmarks wait for a condition in the lab."""
 
 from __future__ import annotations
 
@@ -7,7 +7,10 @@ from collections.abc import Callable
 
 
 def until(ready: Callable[[], bool], what: str, within_s: float) -> None:
-    """Raises TimeoutError when it is not so in time; a controller that is away for the moment is no answer."""
+    """Poll until `ready()` is true, or raise TimeoutError after `within_s` seconds.
+
+    An OSError counts as "not yet", because the controller may be temporarily unreachable.
+    """
     deadline = time.monotonic() + within_s
     while time.monotonic() < deadline:
         try:
