@@ -1,4 +1,4 @@
-"""What holds for every tier: signals and umask as in a terminal of most people, and how long each tier took."""
+"""Setup shared by all test tiers: default signal handling and umask, random seeds, and timing of each tier."""
 
 from __future__ import annotations
 
@@ -16,26 +16,29 @@ import share
 
 
 def _unheard(_number: int, _frame: FrameType | None) -> None:
-    """As if the signal were ignored."""
+    """Ignore a signal. Unlike SIG_IGN, this handler is not inherited by child processes."""
 
 
 def _signals_as_in_a_terminal() -> None:
-    """nohup, and a shell that puts us into the background, have signals ignored. That is handed down to every program
-    that a test starts, and to which it sends them; a handler is not."""
+    """Replace ignored signals with handlers, so that child processes react to signals normally.
+
+    nohup and background shells set signals to SIG_IGN. Programs that a test starts would inherit that, and ignore the
+    signals that the test sends them.
+    """
     for number in signal.valid_signals() - {signal.SIGPIPE, signal.SIGXFSZ}:
         if signal.getsignal(number) is signal.SIG_IGN:
             signal.signal(number, signal.default_int_handler if number == signal.SIGINT else _unheard)
 
 
 _signals_as_in_a_terminal()
-# Root may keep its files to itself; what a test puts onto a host, or hands to another user, must be readable.
+# Root may have a strict umask, but files that tests copy to a host or share with another user must be readable.
 os.umask(0o022)
-# With Python's own 700, the collector takes up to a sixth of these processes' time.
+# With Python's default threshold of 700, garbage collection takes up to a sixth of the test run.
 gc.set_threshold(50_000)
 
 
 class _Times:
-    """From the first test of a tier to the end of its last, for scripts/test."""
+    """Records the duration of each test tier, from its first test's start to its last test's end, for scripts/test."""
 
     def __init__(self, file: Path) -> None:
         self._file = file
@@ -53,7 +56,7 @@ class _Times:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection(session: pytest.Session) -> Generator[None, object, object]:
-    """One worker at a time: in a fresh clone the first writes the byte code that each would otherwise compile."""
+    """Let one xdist worker collect at a time, so that in a fresh clone only the first has to compile byte code."""
     if not hasattr(session.config, "workerinput"):
         return (yield)
     with Path(session.config.option.basetemp).with_name("collecting").open("w") as turn:
@@ -62,7 +65,7 @@ def pytest_collection(session: pytest.Session) -> Generator[None, object, object
 
 
 def pytest_collection_finish() -> None:
-    """Modules and tests stay until the end: the collector need not walk them."""
+    """Exempt the collected modules and tests from garbage collection, since they live until the run ends."""
     gc.freeze()
 
 

@@ -1,4 +1,4 @@
-"""Accounts for an application under test: one operator and one viewer, and the operator's bearer token."""
+"""Sets up accounts for an application under test: an operator, a viewer, and the operator's bearer token."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def no_audit(*_who: Any, **_more: Any) -> None:
     pass
 
 
-# A hash takes its time, on purpose: once is enough.
+# Password hashing is deliberately slow, so hash each test password only once.
 _hashed = cache(hash_password)
 
 
@@ -43,7 +43,10 @@ def door(
     clock: Callable[[], float] = time.time,
     **http: Any,
 ) -> tuple[Access, Http]:
-    """With the users `operator` and `vera`, whose passwords are above; what is there already is kept."""
+    """Return started access control and HTTP settings with the users `operator` and `vera`.
+
+    An existing accounts file in `directory` is kept.
+    """
     settings = Http(token_file=str(directory / "token"), **http)
     file = AccountsFile(settings.accounts)
     if not file.exists():

@@ -1,4 +1,4 @@
-"""Waiting for what another thread or process does."""
+"""Polling helpers for tests that wait on another thread or process."""
 
 from __future__ import annotations
 
@@ -11,13 +11,16 @@ from typing import Final, TypeVar
 T = TypeVar("T")
 What = str | Callable[[], object]
 
-# How long anything may take on a machine that is busy with something else: a bound for what never comes, no yardstick
-# of speed. What comes is never waited for so long.
+# Default timeout in seconds, generous enough for a busy machine. It only ends waits that would never succeed, and is
+# not a performance requirement.
 PATIENCE_S: Final = 120.0
 
 
 def _pauses(what: What, timeout_s: float, every_s: float) -> Iterator[float]:
-    """They grow, since to ask takes the CPU that is needed to get there."""
+    """Yield growing pauses between polls, because polling takes CPU from the process being waited for.
+
+    Raises AssertionError after `timeout_s`.
+    """
     began = time.monotonic()
     while (waited := time.monotonic() - began) <= timeout_s:
         yield max(every_s, min(waited / 10, 0.25))
@@ -32,7 +35,7 @@ def until(
     every_s: float = 0.01,
     despite: tuple[type[Exception], ...] = (),
 ) -> T:
-    """Asks until the answer is true, and returns it. `despite`: errors that mean "not yet"."""
+    """Poll `ready` until it returns a true value, and return that. Exceptions in `despite` count as "not yet"."""
     pauses = _pauses(what, timeout_s, every_s)
     while True:
         with suppress(*despite):
@@ -42,7 +45,7 @@ def until(
 
 
 async def eventually(ready: Callable[[], T], what: What = "the condition", timeout_s: float = PATIENCE_S) -> T:
-    """`until` in an event loop."""
+    """Poll `ready` like `until`, but without blocking the event loop."""
     pauses = _pauses(what, timeout_s, 0.01)
     while not (answer := ready()):  # noqa: ASYNC110 (the condition is anything)
         await asyncio.sleep(next(pauses))

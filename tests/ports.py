@@ -1,4 +1,4 @@
-"""TCP ports on loopback."""
+"""Allocates and checks TCP ports on loopback for tests."""
 
 from __future__ import annotations
 
@@ -18,7 +18,10 @@ _BLOCK = 50
 
 
 def _unclaimed() -> Iterator[int]:
-    """Ports in blocks that belong to this process: an abstract socket's name is taken until its owner ends."""
+    """Yield ports from blocks that this process has reserved.
+
+    A block is reserved by binding an abstract Unix socket, whose name stays taken until the process exits.
+    """
     blocks = _PORTS[::_BLOCK][:-1]
     first = os.getpid() % len(blocks)
     for block in itertools.chain(blocks[first:], blocks[:first]):
@@ -37,8 +40,11 @@ _lock = threading.Lock()
 
 
 def free_port() -> int:
-    """A port that stays free until the test uses it. One that the kernel picks would not: it may become the source
-    port of any connection, or go to a test in another process."""
+    """Return a port that stays free until the test uses it.
+
+    A port chosen by the kernel is not safe: it could become any connection's source port, or go to a test in another
+    process.
+    """
     with _lock:
         for port in _ours:
             with socket.socket() as sock, contextlib.suppress(OSError):
@@ -48,7 +54,7 @@ def free_port() -> int:
 
 
 def answers(port: int) -> bool:
-    """Whether somebody listens there."""
+    """Return whether a server accepts connections on this loopback port."""
     try:
         socket.create_connection(("127.0.0.1", port), timeout=5).close()
     except ConnectionRefusedError:

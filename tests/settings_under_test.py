@@ -1,4 +1,4 @@
-"""What people set without the settings file, for an application under test."""
+"""Builds a `SettingsKeeper` (the settings made on the web page or with vagusctl) for an application under test."""
 
 from __future__ import annotations
 

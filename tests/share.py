@@ -1,6 +1,7 @@
-"""The commit chooses which random seeds a run tries. Tables of cases always run whole.
+"""Selects the share of random seeds that a test run tries, based on the current commit.
 
-VAGUS_PART=1, 2 or 3 chooses one; VAGUS_PART=all searches everything. A run shows in its first lines which it has.
+Table-driven tests always run in full. VAGUS_PART=1, 2 or 3 selects a share explicitly, and VAGUS_PART=all tries every
+seed. pytest's header shows which share is in use.
 """
 
 from __future__ import annotations
@@ -17,20 +18,20 @@ PARTS: Final = 3
 def _commit() -> int:
     git = ("git", "-C", str(Path(__file__).parent), "rev-parse", "HEAD")
     try:
-        # scripts/unprivileged names the commit: its copy has no history.
+        # scripts/unprivileged passes the commit in VAGUS_COMMIT, because its copy of the tree has no git history.
         commit = os.environ.get("VAGUS_COMMIT") or subprocess.check_output(git, stderr=subprocess.DEVNULL, text=True)
     except (OSError, subprocess.CalledProcessError):
-        # An unpacked archive.
+        # There is no git history, as in an unpacked source archive.
         return 0
     return int(commit[:8], 16)
 
 
-# Of property tests: the same commit draws the same examples.
+# The seed for property tests, so that the same commit always draws the same examples.
 SEED: Final = _commit()
 
 
 def _chosen() -> int | None:
-    """None: everything."""
+    """Return the number of the share of seeds to run, or None to run all seeds."""
     asked = os.environ.setdefault("VAGUS_PART", str(SEED % PARTS + 1))
     if asked == "all":
         return None
@@ -47,10 +48,10 @@ def share(seeds: range) -> range:
 
 
 def sixth(seeds: range) -> range:
-    """Of the costliest searches: the half of its third that the commit chooses."""
+    """Return half of this run's share of `seeds`, chosen by the commit, for the most expensive searches."""
     return seeds if PART is None else share(seeds)[SEED // PARTS % 2 :: 2]
 
 
 def examples(everything: int) -> int:
-    """For `max_examples` of Hypothesis, which draws others for every commit."""
+    """Scale Hypothesis's `max_examples` down to this run's share. Each commit draws different examples."""
     return everything if PART is None else math.ceil(everything / PARTS)

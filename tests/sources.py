@@ -1,4 +1,4 @@
-"""The product's sources, parsed once, for tests that hold them against rules and documents."""
+"""Parses vagus's source files once, for tests that check them against rules and documentation."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def parsed(file: Path) -> ast.Module:
 
 
 def strings(node: ast.AST) -> Iterator[str]:
-    """Every text of the code but its docstrings, as a person sees it; `…` stands for what is filled in."""
+    """Yield every string in the code except docstrings, with `…` in place of interpolated values."""
     docstrings = set()
     for each in ast.walk(node):
         if isinstance(each, ast.Expr):
@@ -31,7 +31,7 @@ def strings(node: ast.AST) -> Iterator[str]:
 
 @cache
 def texts() -> str:
-    """All that programs and playbooks can say, with NUL between two texts."""
+    """Return all text that the programs and playbooks can print, separated by NUL characters."""
     found: list[str] = []
     for root in _ROOTS:
         for file in (REPOSITORY / root).rglob("*.py"):

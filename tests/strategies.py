@@ -1,4 +1,4 @@
-"""Hypothesis strategies for the contract's messages, read off their types."""
+"""Hypothesis strategies for the protocol's messages, derived from their type annotations."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ json_values = st.recursive(
 
 @cache
 def messages(kind: type[P]) -> st.SearchStrategy[P]:
-    """Any valid message of this kind."""
+    """Return a strategy that generates any valid message of type `kind`."""
     return _of(inspect.type_info(kind))
 
 
@@ -65,7 +65,7 @@ def _struct(info: inspect.StructType) -> st.SearchStrategy[Any]:
 
 
 def as_json(message: msgspec.Struct) -> dict[str, Any]:
-    """The message as the JSON object that travels."""
+    """Return the JSON object that is sent on the wire for `message`."""
     decoded: dict[str, Any] = msgspec.json.decode(msgspec.json.encode(message))
     return decoded
 

@@ -1,4 +1,4 @@
-"""Writes TOML, for tests that start from a sound file and break one thing."""
+"""Writes TOML for tests that start from a valid settings file and break one thing."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import msgspec
 
 
 def uncommented(example: str) -> str:
-    """An example with all that it shows in comments: `# key = value`, `# [table]`."""
+    """Return an example file with its commented-out settings (`# key = value`, `# [table]`) enabled."""
     return re.sub(r"^# (?=\[|[a-z_]+ = )", "", example, flags=re.MULTILINE)
 
 
@@ -19,7 +19,7 @@ def to_toml(raw: dict[str, Any]) -> str:
 
 
 def change(raw: dict[str, Any], where: str, value: Any) -> None:
-    """Sets `where` ("peers.0.via.backup") to `value`, or removes it when `value` is None."""
+    """Set the dotted key `where`, such as "peers.0.via.backup", to `value`. A value of None removes the key."""
     *parents, last = where.split(".")
     table: Any = raw
     for step in parents:
@@ -33,7 +33,7 @@ def change(raw: dict[str, Any], where: str, value: Any) -> None:
 
 
 def numbers(kind: type[msgspec.Struct], within: str = "") -> Iterator[str]:
-    """Where the numbers of a configuration are, those in lists of tables left out."""
+    """Yield the dotted keys of all numeric settings in `kind`, except those inside lists of tables."""
     for field in msgspec.structs.fields(kind):
         parts = get_args(field.type) or (field.type,)
         for part in parts:

@@ -1,4 +1,4 @@
-"""A fleet's picture that is drawn already, where the controller draws one in parts."""
+"""A `Snapshot` for tests that wraps a complete `FleetView`, instead of building its parts on demand."""
 
 from __future__ import annotations
 

@@ -1,9 +1,10 @@
-"""Words of vagus that several files of tests look for, where there is no code or state to ask instead.
+"""Fragments of vagus's messages that several test files look for, where no code or state can be checked instead.
 
-Other wording stands in the one file that tests its message. To reword a message changes this file or that one.
+All other wording appears only in the one file that tests that message. Rewording a message therefore changes either
+this file or that one.
 """
 
-# Moves, and the ledger
+# Messages about moves and ledger entries.
 MOVE_DONE = "done at both ends"
 DOWN_AT_BOTH_ENDS = "down at both ends"
 NOT_PROVEN = "is not proven"
@@ -24,7 +25,7 @@ DRILL_ABORTED = "the controller stopped during the drill"
 ORPHANED = "no controller is reachable"
 PERMITTED = "the controller has permitted the move"
 
-# Controllers
+# Messages about controllers and leadership.
 LEADER = "is the leader in epoch"
 NOT_LEADER = "is not the leader"
 ASK_THE_LEADER = "use the leading controller"
@@ -32,7 +33,7 @@ WINDOWS_OF = "maintenance windows adopted from"
 SELF_DOUBT = "the controller lost contact with the fleet"
 SESSION_LOST = "broker session lost"
 
-# Links, nodes and quorum
+# Messages about links, nodes and etcd's quorum.
 LINK_UP = "both ends see it up"
 SEES_DOWN = "sees it down"
 BURST_LOST = "burst probes lost"
@@ -41,7 +42,7 @@ LEADER_CHANGES = "leader changes in"
 LOAD_SPIKE = "load spike on"
 TEST_NOTIFICATION = "If you can read this"
 
-# The kernel, and the doctor
+# Messages about the kernel's network state, and from `vagus-agent doctor`.
 CGNAT_DROPPED = "Tailscale's firewall drops"
 CGNAT_PASSES = "no firewall rule drops"
 RULE_BEFORE_OURS = "matches a rule before ours"
@@ -54,7 +55,7 @@ CONNTRACK_FAILED = "cannot be flushed"
 FIT = "ready to fail over"
 NO_TIMESTAMPS = "has no receive timestamps"
 
-# Settings, files and clocks
+# Messages about settings, files and clocks.
 RELOADED = "configuration reloaded"
 RELOAD_REFUSED = "reload failed, keeping the old configuration"
 NEEDS_RESTART = "restart required to apply"
@@ -68,7 +69,7 @@ MAKE_ROOM = "free some disk space"
 CLOCK_SET = "this machine's clock was set"
 TIMES_CORRECTED = "timestamps from the last"
 
-# Accounts
+# Messages about user accounts and tokens.
 UNKNOWN_TOKEN = "the token is invalid or has expired"
 NEEDS_OPERATOR = "this requires the operator role"
 TOKEN_FORBIDDEN = "cannot change accounts"
@@ -76,7 +77,7 @@ NEW_PASSWORD = "password changed; sessions ended"
 USER_REMOVED = "including sessions and tokens"
 FIRST_PASSWORD = "shown only once"
 
-# Rollouts
+# Messages from rollouts and playbooks.
 NO_ROLLOUT = "cannot start a rollout"
 FORCE_NEEDS_REASON = "it requires a reason"
 STANDBY_LOST = "lost its standby"
