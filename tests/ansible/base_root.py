@@ -1,7 +1,8 @@
-"""The Debian that hosts boot from: built by mmdebstrap once per machine, kept, and never changed.
+"""The Debian root file system that test hosts boot from. mmdebstrap builds it once per machine, and it is never
+changed.
 
-It lies under ${XDG_CACHE_HOME:-~/.cache}/vagus-tests, by what it is made of. Packages in `LATER` are there to be
-installed by whoever is tested (`apt-get install`, no network): their files and apt's lists are in apt's cache.
+It is cached under ${XDG_CACHE_HOME:-~/.cache}/vagus-tests, keyed by a hash of its build options. The packages in
+`LATER` are only downloaded into apt's cache, so that the code under test can `apt-get install` them without a network.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from typing import Final
 from lab.harness.namespaces import LabError
 from lab.harness.services import need
 
-# What a small installation of Debian or Raspberry Pi OS has, and wireguard-go in the place of the kernel's WireGuard.
+# The packages of a minimal Debian or Raspberry Pi OS installation, with wireguard-go instead of kernel WireGuard.
 BASE: Final = (
     *("systemd", "systemd-sysv", "dbus", "libpam-systemd", "openssh-server", "sudo", "ca-certificates"),
     *("python3", "python3-venv", "python3-apt", "iproute2", "procps", "nftables", "wireguard-go", "wireguard-tools"),
@@ -28,7 +29,7 @@ BASE: Final = (
 LATER: Final = ("mosquitto", "mosquitto-clients", "openssl", "acl", "rsync", "curl")
 SUITES: Final = ("bookworm", "trixie")
 
-# /dev/null: apt must not ask.
+# This hook downloads the `LATER` packages. Its stdin is /dev/null, so that apt cannot prompt.
 _LATER = (
     'chroot "$1" apt-get clean </dev/null && '
     f'chroot "$1" apt-get install --download-only --no-install-recommends -qq -y {" ".join(LATER)} </dev/null'
@@ -38,25 +39,28 @@ _OPTIONS: Final = (
     *("--skip=cleanup/apt/lists", "--skip=cleanup/apt/cache"),
 )
 
-# What it mounts into the root (/proc, /sys) goes with it, however it ends: who removes what is left of a root must not
-# find this machine's in it.
+# Run mmdebstrap in its own namespaces, so that its /proc and /sys mounts vanish however it ends. Otherwise, deleting a
+# half-built root could descend into this machine's own /proc and /sys.
 _ALONE: Final = ("unshare", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc")
 
 
 def own_suite() -> str:
-    """This machine's Debian, so that its Python is the hosts' too; the oldest that is supported where it is another."""
+    """Return this machine's Debian suite, so that the hosts get the same Python, or else the oldest supported suite."""
     lines = Path("/etc/os-release").read_text().splitlines()
     name = next((line.partition("=")[2].strip('"') for line in lines if line.startswith("VERSION_CODENAME=")), "")
     return name if name in SUITES else SUITES[0]
 
 
 def base_root(suite: str = "") -> Path:
-    """The root directory of `suite` (default: this machine's), made if need be: a minute and the network, once."""
+    """Return the root directory for `suite`, which defaults to this machine's.
+
+    The first call builds it, which takes a minute and needs the network.
+    """
     suite = suite or own_suite()
     cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "vagus-tests"
     cache.mkdir(parents=True, exist_ok=True)
     target = cache / f"{suite}-{hashlib.sha256(repr(_OPTIONS).encode()).hexdigest()[:12]}"
-    # Of two runs at once, one builds and the other waits.
+    # If two test runs start at once, one builds the root and the other waits.
     with (cache / f"{target.name}.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not target.exists():
@@ -75,7 +79,7 @@ def _build(suite: str, target: Path) -> None:
 
 
 def make(argv: Sequence[str | Path], what: str) -> None:
-    """Runs a program of this machine to its end; a failure is a LabError with its own last words."""
+    """Run a local program to completion. If it fails, raise `LabError` with the end of its error output."""
     done = subprocess.run(argv, check=False, stdin=subprocess.DEVNULL, capture_output=True, text=True)
     if done.returncode != 0:
         raise LabError(f"{what} failed:\n{done.stderr.strip()[-3000:]}")

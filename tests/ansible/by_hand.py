@@ -1,4 +1,4 @@
-"""Installs agents and a controller under their units without any role: what the units' own tests need."""
+"""Installs agents and a controller with their systemd units but without Ansible, for the tests of those units."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ WantedBy=multi-user.target
 
 
 def install(host: BootedHost, *programs: str) -> None:
-    """The programs (agent, controller) of this environment, their users and units; nothing is started."""
+    """Install the named programs (agent, controller) from this environment, with users and units, but start nothing."""
     extras = {"controller"} if "controller" in programs else set()
     archive = host.directory / "release.tar"
     with tarfile.open(archive, "w") as tar:
@@ -86,13 +86,13 @@ def install(host: BootedHost, *programs: str) -> None:
 
 
 def _files(extras: set[str]) -> Iterator[tuple[Path, str]]:
-    """The files of vagus and of all that it needs here, with their names below site-packages."""
+    """Yield each file of vagus and its dependencies, with its path relative to site-packages."""
     for package in ("vagus_protocol", "vagus_runtime", "vagus_agent", "vagus_controller", "vagus_install"):
         root = REPOSITORY / package.removeprefix("vagus_")
         for file in sorted((root / package).rglob("*")):
             if file.is_file() and "__pycache__" not in file.parts:
                 yield file, str(file.relative_to(root))
-    # The controller asks for its version by the distribution's name.
+    # Include vagus's own distribution metadata, from which the controller reads its version.
     for name in sorted(_closure("vagus", extras)):
         for entry in distribution(name).files or ():
             source = Path(str(entry.locate()))
@@ -118,7 +118,7 @@ def _closure(name: str, extras: set[str], seen: set[str] | None = None) -> set[s
 
 
 def network(hosts: Hosts) -> None:
-    """Service addresses and the backup network, as units of each host."""
+    """Set up the service addresses and the backup network on every host, as systemd units."""
 
     def endpoint(host: Host, peer: Host, path: PathName) -> str:
         return f"{peer.underlay}:{PORT[path]}"
@@ -133,14 +133,14 @@ def network(hosts: Hosts) -> None:
 
 
 def broker(host: BootedHost) -> None:
-    """mosquitto for everybody on the lab's internet; who may say what is another test's."""
+    """Run a mosquitto that is open to all lab hosts. Access control is tested elsewhere."""
     host.ssh("DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends mosquitto mosquitto-clients")
     host.write("/etc/mosquitto/conf.d/test.conf", "listener 1883\nallow_anonymous true\n")
     host.ssh("systemctl restart mosquitto")
 
 
 def configure_agent(hosts: Hosts, name: str, at: str, fleet_key: bytes, **over: Any) -> None:
-    """agent.toml of the host `name`, and what it names; the broker is on the host `at`."""
+    """Write agent.toml and its key files on the host `name`, using the broker on the host `at`."""
     host = hosts[name]
     peers = [peer for peer in hosts.values() if peer is not host]
     base = agent_settings(host, peers, hosts[at], ipv6=True, tls=False)
@@ -152,7 +152,7 @@ def configure_agent(hosts: Hosts, name: str, at: str, fleet_key: bytes, **over: 
             "mqtt": {"username": name, "password_file": "/run/credentials/vagus-agent.service/mqtt"},
         },
     )
-    # What only root may read comes by LoadCredential, as an etcd member's client key does.
+    # Pass a root-only secret through systemd's LoadCredential, as is done for an etcd member's client key.
     host.write("/etc/secret/mqtt", "secret\n", "0600")
     host.write(
         "/etc/systemd/system/vagus-agent.service.d/credentials.conf",

@@ -1,6 +1,7 @@
-"""Tests on booted hosts need root and the Debian packages: without them they fail, loudly; they are never skipped.
+"""Fixtures for tests on booted hosts.
 
-A test that fails shows the logs of its hosts, as in tests/lab.
+These tests need root and some Debian packages, and fail rather than skip without them. A failing test shows the logs of
+its hosts, as in tests/lab.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from lab.conftest import pytest_runtest_makereport
 
 @pytest.fixture(scope="module")
 def booted() -> Iterator[Callable[..., Hosts]]:
-    """`booted("vps", "tokyo")`: hosts that have booted, until the module's last test is over."""
+    """Provide a function that boots hosts, as in `booted("vps", "tokyo")`. They run until the module's tests end."""
     with ExitStack() as stack:
         yield lambda *names, **options: stack.enter_context(booted_hosts.booted(*names, **options))
 

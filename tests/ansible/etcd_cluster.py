@@ -12,7 +12,7 @@ from patience import until
 
 @contextmanager
 def running(*members: BootedHost) -> Iterator[None]:
-    """Starts it with etcd's default timers and waits for its quorum."""
+    """Start an etcd cluster with default timers on `members`, wait for quorum, and stop it on exit."""
     urls = {host.name: f"http://{host.service}:2380" for host in members}
     cluster = ",".join(f"{name}={url}" for name, url in urls.items())
     processes = []
@@ -30,7 +30,7 @@ def running(*members: BootedHost) -> Iterator[None]:
 
 
 def await_quorum(*members: BootedHost) -> None:
-    """Returns when every member has committed a write."""
+    """Wait until every member has committed a write."""
     put = [need("etcdctl", "etcd-client"), "put", "quorum", "yes"]
     until(
         lambda: all(host.run(put, check=False).returncode == 0 for host in members),

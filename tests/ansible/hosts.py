@@ -1,19 +1,20 @@
-"""Debian hosts with a really booted systemd as PID 1, reached by real ssh, for what is installed on hosts.
+"""Debian hosts for installation tests, with a real systemd as PID 1 and real ssh access.
 
     with booted("vps", "tokyo", "austin") as hosts:
         hosts["tokyo"].ssh("systemctl is-system-running")
         hosts.run(["ansible-playbook", "-i", str(inventory(hosts)), "site.yml"])
 
-The network is the lab's: every host has `wan0` on the internet's bridge, where `hosts.run` runs things (ssh, Ansible)
-as an operator would; no host reaches the real internet. Tailscale's place is taken by the lab's stand-in: a unit
-tailscaled.service with tailscale0 (wireguard-go), its rules, table 52, source filter and LocalAPI. The service
-addresses 10.118.0.N and fd76::N are in its peers' AllowedIPs; to have them on `lo` is up to who installs vagus.
-`real_tailscale=True` installs Tailscale itself instead. A host whose `Place` names a home is behind that home's router,
-which forwards ssh and the stand-in's port, and nothing of vagus.
+The hosts use the lab's network. Each has `wan0` on the simulated internet's bridge, where `hosts.run` runs ssh and
+Ansible as an operator would. No host can reach the real internet. A host whose `Place` names a home is behind that
+home's router, which forwards ssh and the Tailscale stand-in's port, but no port of vagus.
 
-A host is a lab's namespace in which systemd-nspawn boots: its network, mounts and processes belong to a PID namespace
-whose PID 1 ends when our end of a pipe closes. So however the maker dies, nothing runs on; `sweep` takes away what a
-killed run leaves on disk and of cgroups, before the next.
+By default, a stand-in replaces Tailscale: a tailscaled.service with tailscale0 (wireguard-go), Tailscale's rules, table
+52, source filter and LocalAPI. Its peers' AllowedIPs include the service addresses 10.118.0.N and fd76::N, but the
+installer under test must add those to `lo`. `real_tailscale=True` installs Tailscale itself instead.
+
+Each host is a lab namespace in which systemd-nspawn boots. Its network, mounts and processes belong to a PID namespace
+whose PID 1 exits when our end of a pipe closes, so nothing keeps running however the test process dies. Before the next
+run, `sweep` removes the files and cgroups that a killed run left behind.
 """
 
 from __future__ import annotations
@@ -55,7 +56,8 @@ _PREFIX = "vagus-hosts-"
 # systemd-nspawn's exit status when the host asked for a reboot.
 _REBOOT = 133
 
-# The lab's own /sys would hide the cgroups that nspawn needs; the host's is nspawn's to make.
+# Unlike other lab hosts, do not mount a new /sys: it would hide the cgroups that nspawn needs, and nspawn mounts the
+# host's /sys itself.
 _INIT = """
 set -e
 read -r pid _ < /proc/self/stat
@@ -67,18 +69,18 @@ echo "$pid"
 read -r _ || true
 """
 
-# In every cgroup hierarchy of its own, so that systemd in the host manages what is below.
+# Move nspawn into the host's own cgroup in every hierarchy, so that the host's systemd can manage the subtree.
 _BOOT = 'for cgroup in $1; do echo 0 > "$cgroup/cgroup.procs"; done; shift; exec "$@"'
 
 
 @dataclass(frozen=True)
 class Place:
-    """What a host has that its fleet's inventory tells; left out, the lab's own."""
+    """A host's addresses and location, to match an inventory. Hosts without a `Place` get the lab's defaults."""
 
     service: str
     service6: str
     prefixes: Sequence[str] = ()
-    # A key of `homes`; "": it has a public address.
+    # The home whose router the host is behind, as a key of `homes`, or "" for a host with a public address.
     home: str = ""
 
 
@@ -95,7 +97,7 @@ ip -6 route add default via {INTERNET6} dev wan0
 """
 
 
-# A network behind the host, with the host as its router.
+# A script that creates a LAN behind the host, with the host as its router.
 _LAN = """
 ip link add lan{number} type bridge
 ip addr add {address} dev lan{number}
@@ -104,8 +106,11 @@ ip link set lan{number} up
 
 
 class BootedHost(Host):
-    """A host that boots from its own copy of the base. Of `Host`: addresses, and `run` from outside, in its network
-    namespace but with this machine's files. `address`: its own or its router's, where ssh answers."""
+    """A host that boots from its own overlay of the base root.
+
+    It inherits its addresses and `run` from `Host`; `run` uses the host's network namespace but this machine's files.
+    `address` is where ssh answers: the host's own address, or its router's.
+    """
 
     init = _INIT
 
@@ -130,10 +135,10 @@ class BootedHost(Host):
             (self.directory / part).mkdir(mode=0o755)
         (self.directory / "base").symlink_to(fleet.base)
 
-    # --- life and death ----------------------------------------------------------------------------------------------
+    # --- power and boot ----------------------------------------------------------------------------------------------
 
     def boot(self) -> None:
-        """Power on, and wait until systemd has started what it starts."""
+        """Power the host on, and wait until systemd has finished booting."""
         self.power_on()
         self.await_boot()
 
@@ -162,7 +167,7 @@ class BootedHost(Host):
         self.spawn(argv, name="nspawn", env={"SYSTEMD_NSPAWN_API_VFS_WRITABLE": "network"})
 
     def await_boot(self) -> None:
-        """Waits until ssh answers and no job is left to do."""
+        """Wait until ssh answers and systemd has no startup jobs left."""
         deadline = time.monotonic() + PATIENCE_S
         while (done := self.ssh("systemctl is-system-running --wait", check=False)).returncode == 255:
             if not self.processes["nspawn"].alive or time.monotonic() > deadline:
@@ -172,7 +177,7 @@ class BootedHost(Host):
             raise LabError(f"{self.name} is {done.stdout.strip() or done.stderr.strip()} after its boot")
 
     def reboot(self) -> None:
-        """As a person would, by `systemctl reboot`; returns when it is up again, with nothing in its kernel."""
+        """Reboot with `systemctl reboot`, and return when the host is up again with fresh kernel state."""
         nspawn = self.processes["nspawn"]
         self.ssh("systemctl reboot", check=False)
         if (code := nspawn.wait(PATIENCE_S)) != _REBOOT:
@@ -181,12 +186,12 @@ class BootedHost(Host):
         self.boot()
 
     def power_cut(self) -> None:
-        """Everything in the host is gone, at once; its disk stays. `boot` powers it on again."""
+        """Kill everything on the host at once, but keep its disk. `boot` powers it on again."""
         self.close()
         for cgroup in self._cgroups:
             remove_cgroups(cgroup)
 
-    # --- what a person at a terminal could do ------------------------------------------------------------------------
+    # --- commands and files over ssh ---------------------------------------------------------------------------------
 
     def ssh(
         self,
@@ -196,30 +201,30 @@ class BootedHost(Host):
         input: str | None = None,
         timeout_s: float = PATIENCE_S,
     ) -> subprocess.CompletedProcess[str]:
-        """Runs a shell command, or argv, on the host as root."""
+        """Run a shell command or argument list on the host as root."""
         line = command if isinstance(command, str) else shlex.join(command)
-        # One connection for each life of the host: to log in costs more than most commands.
+        # Reuse one ssh connection per boot of the host, because logging in costs more than most commands.
         kept = ("-S", f"{self._fleet.dir}/ssh-{self.pid}", "-o", "ControlMaster=auto", "-o", "ControlPersist=yes")
         argv = ["ssh", *self._fleet.ssh_options, *kept, f"-p{self.ssh_port}", f"root@{self.address}", line]
         return self._fleet.internet.run(argv, check=check, input=input, timeout_s=timeout_s)
 
     def write(self, path: str, text: str, mode: str = "0644", owner: str = "root:root") -> None:
-        """A file on the host, with its directories."""
+        """Write a file on the host, creating its parent directories."""
         where, mine = shlex.quote(path), shlex.quote(owner)
         self.ssh(f"install -D -m {mode} /dev/stdin {where} && chown {mine} {where}", input=text)
 
     def copy(self, source: Path, target: str) -> None:
-        """A file of this machine to the host."""
+        """Copy a file from this machine to the host."""
         argv = ["scp", f"-qP{self.ssh_port}", *self._fleet.ssh_options, str(source), f"root@{self.address}:{target}"]
         self._fleet.internet.run(argv, timeout_s=PATIENCE_S)
 
     def snapshot(self) -> Snapshot:
-        """Files, users, rules, routes, units and more; `snapshot.differences` compares two."""
+        """Capture the host's files, users, rules, routes and units, for comparison with `snapshot.differences`."""
         done = self.ssh("python3 -I -", input=ASK)
         return told(done.stdout, self.directory / "up", self._fleet.base)
 
     def logs(self, lines: int = 60) -> str:
-        """The ends of console and journal, for a failure's report."""
+        """Return the last lines of the host's console and journal, for the report of a failed test."""
         console = self.processes["nspawn"].tail() if "nspawn" in self.processes else "powered off"
         journal = ""
         if self.alive:
@@ -227,17 +232,17 @@ class BootedHost(Host):
                 journal = self.ssh(f"journalctl -b -n {lines} -o short-monotonic --no-pager", timeout_s=20).stdout
         return f"--- {self.name}: console\n{console}\n--- {self.name}: journal\n{journal}"
 
-    # --- before its first boot ---------------------------------------------------------------------------------------
+    # --- setup before the first boot ---------------------------------------------------------------------------------
 
     def prepare(self) -> None:
-        """Puts what makes it this host onto its disk."""
+        """Write the host's identity, ssh key and Tailscale setup to its disk."""
         self._put("etc/hostname", self.name + "\n")
         self._put("etc/hosts", f"127.0.0.1 localhost\n::1 localhost\n127.0.1.1 {self.name}\n")
-        # systemd gives itself one at the first boot.
+        # With an empty file, systemd generates a machine ID at the first boot.
         self._put("etc/machine-id", "")
         self._put("root/.ssh/authorized_keys", (self._fleet.dir / "id.pub").read_text())
         (self.directory / "up/root").chmod(0o700)
-        # The base has this machine's name servers.
+        # Clear resolv.conf, because the base root has this machine's name servers.
         self._put("etc/resolv.conf", "")
         if self.router is not None:
             self.router.forward(self.ssh_port, self, 22, "tcp")
@@ -267,7 +272,7 @@ class BootedHost(Host):
 
 
 class Hosts(dict[str, BootedHost]):
-    """The hosts of one run, by name, and the internet between them. Made by `booted`."""
+    """The hosts of one test run, by name, and the simulated internet between them. Create it with `booted`."""
 
     def __init__(
         self,
@@ -322,18 +327,20 @@ class Hosts(dict[str, BootedHost]):
         env: Mapping[str, str] | None = None,
         timeout_s: float = 600.0,
     ) -> subprocess.CompletedProcess[str]:
-        """Runs a program of this machine on the internet, from where the hosts are reached. Ansible's own files, also
-        the sockets of its connections, which are named by address alone, are this run's."""
+        """Run a local program on the simulated internet, from where it can reach the hosts.
+
+        Each run has its own Ansible home and ssh control sockets, because those sockets are named only by address.
+        """
         own = {"ANSIBLE_HOME": str(self.dir / "ansible"), "ANSIBLE_SSH_CONTROL_PATH_DIR": str(self.dir / "cp")}
         return self.internet.run(argv, check=check, env=own | dict(env or {}), timeout_s=timeout_s)
 
     def cut(self, path: PathName, a: str, b: str) -> None:
-        """Drops the packets of the tunnel `path` between two hosts, silently; `mend` or their reboot ends it."""
+        """Silently drop the packets of the tunnel `path` between two hosts, until `mend` is called or they reboot."""
         for here, there in ((self[a], self[b]), (self[b], self[a])):
             here.run(["nft", _CUT.format(packets=f"ip saddr {there.address} udp dport {PORT[path]}")])
 
     def kill_overlay(self) -> None:
-        """Silently and everywhere, with Tailscale's servers."""
+        """Silently drop all overlay traffic on every host, including traffic from Tailscale's servers."""
         for packets in (f"ip saddr {INTERNET} tcp sport {{ 443, 8080 }}", f"udp dport {PORT['overlay']}"):
             for host in self.values():
                 host.run(["nft", _CUT.format(packets=packets)])
@@ -346,7 +353,7 @@ class Hosts(dict[str, BootedHost]):
         return "\n".join(host.logs() for host in self.values())
 
     def close(self) -> None:
-        """Everything goes, at once; idempotent."""
+        """Stop all hosts and routers, and delete their files. It is safe to call this more than once."""
         try:
             for host in self.values():
                 host.power_cut()
@@ -365,7 +372,7 @@ def booted(
     homes: Mapping[str, RouterSpec] | None = None,
     real_tailscale: bool = False,
 ) -> Iterator[Hosts]:
-    """Hosts that have booted; everything is gone at the end, however that comes about."""
+    """Boot the named hosts and yield them. Everything is removed on exit, including after SIGTERM."""
     if os.geteuid() != 0:
         raise LabError("hosts are booted in namespaces: run it as root")
     need("systemd-nspawn", "systemd-container")
@@ -391,7 +398,7 @@ def inventory(
     variables: Mapping[str, object] | None = None,
     host_variables: Mapping[str, Mapping[str, object]] | None = None,
 ) -> Path:
-    """Writes an Ansible inventory of `hosts`: how each is reached, the groups, and variables of all and of each."""
+    """Write an Ansible inventory for `hosts`, with connection settings, groups and variables, and return its path."""
     common = shlex.join(hosts.ssh_options)
     each = {
         name: {
@@ -413,22 +420,25 @@ def inventory(
 
 
 def _first(prefix: str) -> str:
-    """A network's first address, as an interface takes it: 192.168.30.1/24."""
+    """Return a network's first address with its prefix length, such as 192.168.30.1/24."""
     network = ip_network(prefix)
     return f"{network[1]}/{network.prefixlen}"
 
 
-# --- what could be left ----------------------------------------------------------------------------------------------
+# --- cleanup after killed runs ---------------------------------------------------------------------------------------
 
 
 def sweep() -> list[str]:
-    """Removes what killed runs left on disk and of cgroups (hosts die with their maker). Returns the names."""
+    """Remove the files and cgroups that killed test runs left behind, and return the names of those runs.
+
+    No processes need to be stopped, because hosts die with the process that booted them.
+    """
     swept = []
     for owner in Path(tempfile.gettempdir()).glob(f"{_PREFIX}*/owner"):
         try:
             who = json.loads(owner.read_text())
         except (OSError, ValueError):
-            continue  # another run is writing it, or gone just now
+            continue  # another run is writing or has just deleted this file
         if who["start"] != start_time(who["pid"]):
             _remove(owner.parent)
             swept.append(owner.parent.name)
@@ -442,7 +452,10 @@ def _remove(directory: Path) -> None:
 
 
 def cgroup_roots() -> list[Path]:
-    """Where a host needs a cgroup of its own: each hierarchy that systemd would manage; with version 2, the one."""
+    """Return the cgroup hierarchies in which a host needs its own cgroup.
+
+    With cgroup v2 there is only one. With v1, these are the hierarchies that systemd manages.
+    """
     top = Path("/sys/fs/cgroup")
     if (top / "cgroup.procs").exists():
         return [top]
@@ -450,7 +463,7 @@ def cgroup_roots() -> list[Path]:
 
 
 def remove_cgroups(cgroup: Path) -> None:
-    """Removes a tree of emptied cgroups; the kernel needs a moment after the last process."""
+    """Remove a tree of empty cgroups, retrying because the kernel needs a moment after the last process exits."""
     for _ in range(200):
         left = [Path(directory) for directory, _, _ in os.walk(cgroup, topdown=False)]
         for each in left:

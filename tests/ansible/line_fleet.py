@@ -1,4 +1,4 @@
-"""austin, a VPS with the controller, and tokyo in a home, on booted hosts; nodes join by a line."""
+"""A fleet of two booted hosts that join with join lines: austin, a VPS with the controller, and tokyo, in a home."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from lab.harness.routers import RouterSpec
 from patience import PATIENCE_S
 from site_fleet import REPOSITORY
 
-# The stand-in for Tailscale carries these addresses and no others.
+# The stand-in for Tailscale carries only these service addresses.
 PLACES = {"austin": Place("10.99.0.1", "fd99::1"), "tokyo": Place("10.99.0.2", "fd99::2", home="tokyo")}
 
 
@@ -26,7 +26,7 @@ class LineFleet:
         self.controller = "austin"
 
     def on(self, name: str, command: str, *, fails: bool = False) -> str:
-        """All that it printed."""
+        """Run a shell command on the named host, assert its expected success or failure, and return all its output."""
         done = self.hosts[name].ssh(f"exec 2>&1; set -e; {command}", check=False, timeout_s=400)
         print(f"{name}# {command}\n{done.stdout}")  # noqa: T201
         assert (done.returncode != 0) == fails, done.stdout
@@ -34,7 +34,7 @@ class LineFleet:
         return done.stdout
 
     def send(self, folder: Path, *names: str, to: str = "austin") -> None:
-        """What is in `folder`, to that host's /root."""
+        """Copy the named entries of `folder` to /root on the host `to`."""
         subprocess.run(["tar", "-C", folder, "-cf", self.dir / "sent.tar", *names], check=True)
         self.hosts[to].copy(self.dir / "sent.tar", "/root/sent.tar")
         self.on(to, "tar -xf sent.tar && rm sent.tar")
@@ -58,13 +58,13 @@ class LineFleet:
         return self.on(name, self.on(self.controller, f"vagusctl nodes add {name} {' '.join(options)}").strip())
 
     def upgrade_debian(self, name: str) -> None:
-        """Debian 13 replaces 12 under the host's own files, as after a dist-upgrade, an autoremove and a reboot."""
+        """Swap the host's base system from Debian 12 to 13, as if after a dist-upgrade, an autoremove and a reboot."""
         host = self.hosts[name]
         host.ssh("sync")
         host.power_cut()
         (host.directory / "base").unlink()
         (host.directory / "base").symlink_to(base_root("trixie"))
-        # What apt has installed comes anew, from Debian 13.
+        # Delete what apt installed under Debian 12; it is reinstalled from Debian 13 below.
         for folder in ("var/lib/dpkg", "var/lib/apt", "var/cache", "usr/lib/x86_64-linux-gnu", "etc/mosquitto"):
             shutil.rmtree(host.directory / "up" / folder, ignore_errors=True)
         (host.directory / "up/etc/ld.so.cache").unlink()
@@ -89,7 +89,7 @@ class LineFleet:
             time.sleep(2)
 
     def runs(self, **versions: str) -> None:
-        """Until the controller hears these versions, and the backup is proven."""
+        """Wait until the controller sees the nodes online with these versions, and a backup path is proven."""
 
         def ready() -> bool:
             heard = {node["name"]: node["version"] for node in self.ask("nodes") if node["online"]}

@@ -1,4 +1,4 @@
-"""The manual's pages as a person works through them: which commands, on which machine, with what replaced."""
+"""Extracts command blocks from the documentation, with the machine on which each must run."""
 
 from __future__ import annotations
 
@@ -8,25 +8,25 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 DOCS: Final = Path(__file__).parents[2] / "docs"
-# A block of commands has no language; settings and output name theirs.
+# Matches code blocks without a language tag, which hold commands. Settings and output blocks have a tag.
 _BLOCK: Final = re.compile(r"(?<=\n\n)```\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 
 
 class Step(NamedTuple):
-    """A block of commands. `where` is what the text before it says."""
+    """A block of commands from the documentation. `where` is the machine that the preceding text names."""
 
     where: str
     commands: str
 
 
 def sections(page: str) -> dict[str, str]:
-    """The text of each section that has commands, by its title."""
+    """Return the text of each section of `page` that contains commands, by section title."""
     parts = re.split(r"^##+ (.*)\n", (DOCS / page).read_text(), flags=re.MULTILINE)
     return {title: text for title, text in zip(parts[1::2], parts[2::2], strict=True) if _BLOCK.search(text)}
 
 
 def steps(page: str, title: str, places: Sequence[str]) -> list[Step]:
-    """The steps of a section, each with the last of `places` that the text since the step before it names."""
+    """Return a section's command blocks, each with the last of `places` that the text just before it mentions."""
     text = sections(page)[title]
     found, start = [], 0
     for block in _BLOCK.finditer(text):
@@ -39,5 +39,5 @@ def steps(page: str, title: str, places: Sequence[str]) -> list[Step]:
 
 
 def replaced(text: str, what: Mapping[str, str]) -> str:
-    """All of it at once, so that two names can change places."""
+    """Apply all replacements in a single pass, so that two names can be swapped."""
     return re.sub("|".join(map(re.escape, what)), lambda match: what[match[0]], text) if what else text

@@ -1,4 +1,4 @@
-"""The sources of another release."""
+"""Creates a modified copy of the source tree, from which tests build another release."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from vagus_protocol import __version__
 
 
 def source(directory: Path, version: str, *changes: tuple[str, str, str]) -> Path:
-    """This tree, as another version, with other words in some files: (file, what was there, what comes there)."""
+    """Copy this source tree to `directory` with a new version number, applying (file, old text, new text) changes."""
     listed = subprocess.run(
         ["git", "-C", REPOSITORY, "ls-files", "--cached", "--others", "--exclude-standard"],
         check=True,

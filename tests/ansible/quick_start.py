@@ -1,7 +1,7 @@
-"""A person at a computer who follows the quick start in docs/ansible.md: its commands, typed into one terminal.
+"""Simulates a user who types the quick start from docs/ansible.md into one terminal.
 
-The computer is this machine, with this tree as a clone of its own: what is written into it stays in an overlay. Its
-network is the real internet's while it gets packages, and the lab's, where the hosts are, from then on.
+The user's computer is this machine, and this tree is the user's clone; writes to it go to an overlay. The terminal uses
+the real internet while it downloads packages, and the lab's network with the hosts afterwards.
 """
 
 from __future__ import annotations
@@ -22,8 +22,9 @@ REPOSITORY: Final = Path(__file__).parents[2]
 PAGE: Final = REPOSITORY / "docs/ansible.md"
 EXAMPLE: Final = REPOSITORY / "ansible/inventory.example/hosts.yml"
 
-# $1: the computer's directory; $2: where ssh looks for its settings. The terminal goes on where it was, with what was
-# set in it. At first it is a clean clone: what the page's commands make may be there for this tree's owner.
+# The prelude of each terminal command. $1 is the computer's directory, and $2 is ssh's settings directory. The working
+# directory and exported variables carry over between commands. The first command starts from a clean clone, because a
+# developer's tree may already contain what the quick start creates.
 _TERMINAL: Final = """
 set -eo pipefail
 repository=$(readlink "$1/clone")
@@ -43,8 +44,8 @@ Dir::Cache::pkgcache "";
 Dir::Cache::srcpkgcache "";
 """
 
-# What nobody should read who did all as the page says. A recap has failed=0, whoever that is; Ansible
-# says FAILED - RETRYING while it waits for a node's first report.
+# Matches alarming output that a user who follows the page should never see. It allows a recap's failed=0, and Ansible's
+# FAILED - RETRYING while it waits for a node's first report.
 _TROUBLE: Final = re.compile(
     r"warning|deprecat|error|fatal|fail(?!ed=0|ed - retrying|over|back)|unreachable(?!=0)|traceback|ignoring|denied",
     re.I,
@@ -52,7 +53,7 @@ _TROUBLE: Final = re.compile(
 
 
 def blocks() -> dict[str, list[str]]:
-    """Heading → the commands below it, a text for each block of the quick start."""
+    """Return the quick start's command blocks, grouped by the heading that they are under."""
     found: dict[str, list[str]] = {}
     text = PAGE.read_text().split("\n## Quick start\n")[1].split("\n## ")[0]
     for part in re.split(r"^### ", "### Quick start\n" + text, flags=re.MULTILINE)[1:]:
@@ -61,12 +62,12 @@ def blocks() -> dict[str, list[str]]:
 
 
 def edited(inventory: str) -> str:
-    """The shipped one as the page has it edited by somebody who has nothing in Tokyo."""
+    """Return the example inventory without the tokyo host, edited as the quick start describes."""
     return re.sub(r"^    tokyo:\n(?: {6}.*\n)+", "", inventory, flags=re.MULTILINE)
 
 
 def places() -> dict[str, Place]:
-    """The hosts of the inventory: those without an endpoint are in a home of their name."""
+    """Return the example inventory's hosts. Each host without an endpoint is placed in a home named after it."""
     nodes = yaml.safe_load(edited(EXAMPLE.read_text()))["vagus_nodes"]["hosts"]
     return {
         name: Place(
@@ -79,7 +80,7 @@ def places() -> dict[str, Place]:
 
 
 class Computer:
-    """`follow` does what the page says below a heading; `type` runs any command, in the same terminal."""
+    """The user's computer. `follow` runs the commands under a heading, and `type` runs any command."""
 
     def __init__(self, hosts: Hosts) -> None:
         self._hosts = hosts
@@ -88,18 +89,20 @@ class Computer:
         for part in ("up", "work", "ssh", "lists/partial"):
             (self._dir / part).mkdir(parents=True)
         (self._dir / "clone").symlink_to(REPOSITORY)
-        # ssh asks the system for the home, not $HOME. Its owner has logged in to each host once, and said yes.
+        # ssh finds the home directory in the user database, not in $HOME. The user has already accepted each host's
+        # key.
         (self._dir / "ssh").chmod(0o700)
         shutil.copy(hosts.dir / "id", self._dir / "ssh/id_ed25519")
         self._ssh = Path(pwd.getpwuid(os.geteuid()).pw_dir) / ".ssh"
         self._ssh.mkdir(mode=0o700, exist_ok=True)
         keys = [f"{host.address} {host.ssh('cat /etc/ssh/ssh_host_ed25519_key.pub').stdout}" for host in hosts.values()]
         (self._dir / "ssh/known_hosts").write_text("".join(keys))
-        # What the page installs is there by scripts/lib: apt looks, without any source, and says so, or fails.
+        # scripts/lib has already installed the packages that the page names. apt only simulates, without sources, so it
+        # succeeds only if they are present.
         (self._dir / "apt.conf").write_text(_ONLY_LOOK.format(lists=self._dir / "lists"))
 
     def follow(self, heading: str, *, online: bool = False) -> str:
-        """What the terminal shows of it all. The addresses of the example are those of the hosts."""
+        """Run the commands under `heading` with the test hosts' addresses, and return the output."""
         shown = ""
         for commands in self._todo.pop(heading):
             shown += self.type(commands, online=online)
@@ -109,12 +112,14 @@ class Computer:
         return shown
 
     def left_out(self) -> list[str]:
-        """Commands of the page that were not followed."""
+        """Return the quick start's command blocks that have not been run."""
         return [commands for each in self._todo.values() for commands in each]
 
     def type(self, commands: str, *, online: bool = False) -> str:
-        """What the terminal shows; a LabError when that is anything like an error. `online`: with the real internet, in
-        the place of the hosts'."""
+        """Run commands in the terminal and return the output. Raise `LabError` if anything looks like an error.
+
+        With `online`, the commands use the real internet instead of the lab's network.
+        """
         script = _TERMINAL + self._addressed(commands)
         argv = ["unshare", "--mount", "bash", "-c", script, "bash", str(self._dir), str(self._ssh)]
         env = {

@@ -1,4 +1,4 @@
-"""A fleet on booted hosts: an inventory of it, playbooks run on it, and what its controller says."""
+"""A fleet on booted hosts, with helpers to write its inventory, run playbooks and query its controller."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _RECAP: Final = re.compile(r"^(\S+) +: ok=(\d+) +changed=(\d+) +unreachable=(\d+
 
 
 def source_of(commit: str, tree: Path) -> Path:
-    """Needs a clone with its history."""
+    """Extract the sources of `commit` into `tree`. This needs a clone with git history."""
     tree.mkdir(exist_ok=True)
     archive = subprocess.run(["git", "-C", REPOSITORY, "archive", commit], check=True, stdout=subprocess.PIPE)
     subprocess.run(["tar", "-x", "-C", tree], input=archive.stdout, check=True)
@@ -30,25 +30,29 @@ def source_of(commit: str, tree: Path) -> Path:
 
 
 def build_release(out: Path, source: Path = REPOSITORY, builder: Path = REPOSITORY) -> Path:
-    """The release of a tree, for the hosts' own machine and Python. `builder`: the tree whose program builds it."""
+    """Build a release of `source` for the hosts' architecture and Python, using the build script in `builder`."""
     options = ["--platform", "x86_64", "--python", _python(), "--out", out, "--source", source]
     make([sys.executable, builder / "packaging/release/build_release.py", *options], "scripts/build-release")
     return next(path for path in out.iterdir() if path.name.startswith("vagus-"))
 
 
 def _python() -> str:
-    """The Python of the hosts: this machine's Debian's."""
+    """Return the hosts' Python version, which is the same as this machine's system Python."""
     done = subprocess.run(["/usr/bin/python3", "-V"], check=True, capture_output=True, text=True)
     return ".".join(done.stdout.split()[1].split(".")[:2])
 
 
-# It is no dead path when all tunnels stand still while Ansible works on all hosts, which are one machine, at once.
+# Probe settings that tolerate stalls. All hosts share one machine, so every tunnel can pause while Ansible works on all
+# of them at once.
 PATIENT = {"confirm_floor_s": 0.5}
 
 
 class Fleet:
-    """Hosts with an inventory. `vps` has broker and controller; all others, and the vps with `whole`, are nodes.
-    `strangers`: hosts that the inventory does not have."""
+    """Booted hosts with an Ansible inventory.
+
+    `vps` runs the broker and the controller. All other hosts are nodes, and with `whole`, so is `vps`. `strangers`
+    names hosts that are left out of the inventory.
+    """
 
     def __init__(
         self, hosts: Hosts, release: Path, *, whole: bool = False, strangers: Collection[str] = frozenset()
@@ -58,7 +62,7 @@ class Fleet:
         self.release = release
         self.whole = whole
         self.said: list[str] = []
-        # Every secret that there ever was.
+        # Every secret that the fleet has had so far, including replaced ones.
         self.private: set[str] = set()
         self.write()
 
@@ -76,7 +80,7 @@ class Fleet:
         return self.hosts.dir
 
     def logs(self) -> str:
-        """For a failure's report."""
+        """Return the hosts' logs, for the report of a failed test."""
         return self.hosts.logs()
 
     @property
@@ -84,7 +88,7 @@ class Fleet:
         return self.dir / "inventory/.vagus/secrets.yml"
 
     def secrets(self) -> Any:
-        """What is in the file, unless it is encrypted."""
+        """Return the content of the secrets file, and remember its secrets unless it is encrypted."""
         found = yaml.safe_load(self.secrets_file.read_text())
         if isinstance(found, dict):
             keys = [line for name in ("ca", "broker") for line in found[name]["key"].splitlines()[1:-1]]
@@ -97,7 +101,7 @@ class Fleet:
         variables: Mapping[str, object] | None = None,
         host_variables: Mapping[str, Mapping[str, object]] | None = None,
     ) -> None:
-        """The inventory, with these variables on top."""
+        """Write the inventory, with the given variables overriding the defaults."""
         each: dict[str, dict[str, object]] = {
             host.name: {
                 "vagus_site": host.name.capitalize(),
@@ -114,7 +118,7 @@ class Fleet:
             "vagus_fleet": FLEET,
             "vagus_release_dir": str(self.release),
             "vagus_backup_networks": ["10.60.0.0/16", "fd60::/64"],
-            # One kernel: what a host sees of load is all that this machine does, and no incident of the fleet's.
+            # Disable load alerts: the hosts share one kernel, so each reports the load of this whole machine.
             "vagus_controller_settings": {"load": {"enter_per_core": 1000.0}},
             "vagus_agent_settings": {"probe": PATIENT},
         }
@@ -128,7 +132,7 @@ class Fleet:
     def play(
         self, playbook: str, *options: str, check: bool = True, source: Path = REPOSITORY
     ) -> subprocess.CompletedProcess[str]:
-        """Runs a playbook of the tree `source`, as an operator would."""
+        """Run a playbook from the tree `source`, as an operator would."""
         argv = [str(Path(sys.executable).with_name("ansible-playbook")), "-i", str(self.inventory), *options]
         done = self.hosts.run(
             [*argv, str(source / "ansible" / playbook)],
@@ -150,10 +154,10 @@ class Fleet:
             raise LabError(f"{playbook}: {done.stdout[-6000:]}\n{done.stderr[-2000:]}")
         return done
 
-    # --- what the controller says ------------------------------------------------------------------------------------
+    # --- querying the controller -------------------------------------------------------------------------------------
 
     def ask(self, path: str) -> Any:
-        """The controller's answer; None while it has none."""
+        """Return the controller's API response for `path`, or None if the request fails."""
         script = (
             "import json,sys,urllib.request as r\n"
             "token=open('/var/lib/vagus-controller/token').read().strip()\n"
@@ -164,7 +168,7 @@ class Fleet:
         return json.loads(done.stdout) if done.returncode == 0 else None
 
     def until(self, path: str, wanted: Any, timeout_s: float = 60.0) -> Any:
-        """The first answer that `wanted` takes."""
+        """Poll the API at `path` until `wanted` accepts the response, and return that response."""
         deadline = time.monotonic() + timeout_s
         while True:
             answer = self.ask(path)
@@ -177,18 +181,18 @@ class Fleet:
 
 
 def words(done: subprocess.CompletedProcess[str]) -> str:
-    """What a playbook said, in one line: as YAML its messages are folded, and their quotes doubled."""
+    """Return a playbook's output as one line, undoing YAML's line folding and doubled quotes."""
     return " ".join(done.stdout.split()).replace("''", "'")
 
 
 def changed(done: subprocess.CompletedProcess[str] | str) -> dict[str, int]:
-    """Host → how much a playbook changed; the machine that runs it is none."""
+    """Return the number of changed tasks for each host in a playbook's recap, except localhost."""
     shown = done if isinstance(done, str) else done.stdout
     return {host: int(count) for host, _, count, _, _ in _RECAP.findall(shown) if host != "localhost"}
 
 
 def transports(pairs: Sequence[Mapping[str, Any]]) -> dict[str, str]:
-    """Pair → how its backup connects it."""
+    """Return the transport of each pair's backup path, by pair name."""
     return {pair["name"]: path["transport"] for pair in pairs for path in pair["paths"] if path["path"] == "backup"}
 
 

@@ -1,4 +1,4 @@
-"""What there is on a host, so that two moments can be compared: what did an installation leave behind?"""
+"""Captures a host's state, so that tests can see what an installation left behind."""
 
 from __future__ import annotations
 
@@ -14,7 +14,10 @@ Section = Mapping[str, str]
 
 
 class Snapshot(NamedTuple):
-    """Each maps what there is to how it is. `files`: what differs from the root that the host was booted from."""
+    """A host's state at one moment. Each field maps the names of items to descriptions of them.
+
+    `files` holds only the files that differ from the base root.
+    """
 
     files: Section
     users: Section
@@ -31,7 +34,7 @@ class Snapshot(NamedTuple):
 
 
 def differences(before: Snapshot, after: Snapshot) -> list[str]:
-    """In words, a line each; none: nothing is left, and nothing is missing."""
+    """Describe each difference between two snapshots in one line. An empty list means that they are equal."""
     found = []
     for section, old, new in zip(Snapshot._fields, before, after, strict=True):
         for name in sorted(old.keys() | new.keys()):
@@ -45,7 +48,7 @@ def differences(before: Snapshot, after: Snapshot) -> list[str]:
     return found
 
 
-# What apt and adduser keep for themselves, whoever asked them.
+# Differences that apt and adduser always cause in their own files, regardless of what was installed.
 _DEBIANS_OWN = (
     *("files: /var/lib/dpkg/status-old ", "run: adduser ", "files: /etc/passwd ", "files: /etc/shadow "),
     *("files: /etc/group ", "files: /etc/gshadow "),
@@ -53,13 +56,13 @@ _DEBIANS_OWN = (
 
 
 def left_behind(before: Snapshot, after: Snapshot) -> list[str]:
-    """Differences that an installation made which has been taken away."""
+    """Return what remains of an installation after its removal, ignoring Debian's own bookkeeping."""
     return [line for line in differences(before, after) if not line.startswith(_DEBIANS_OWN)]
 
 
 # --- files ---------------------------------------------------------------------------------------------------------
 
-# What a running system writes by itself: logs, apt's and systemd's own notes, the backups of passwd and its like.
+# Paths that a running system writes by itself: logs, apt's and systemd's state, and backups of passwd and similar.
 _VOLATILE = (
     *("var/log", "var/cache", "var/tmp", "var/lib/apt", "var/lib/systemd", "var/lib/dbus", "root/.ansible", "tmp"),
     *("etc/passwd-", "etc/group-", "etc/shadow-", "etc/gshadow-", "etc/subuid-", "etc/subgid-", "etc/.pwd.lock"),
@@ -68,7 +71,7 @@ _VOLATILE = (
 
 
 def files(upper: Path, base: Path) -> dict[str, str]:
-    """What is in `upper`, an overlay's own layer, and not the same in `base` below it."""
+    """Describe the files in the overlay's `upper` layer that differ from those in `base`."""
     found = {}
     for name, entry in _walk(upper, ""):
         now = describe(entry)
@@ -88,13 +91,13 @@ def _walk(directory: Path, name: str) -> Iterator[tuple[str, Path]]:
 
 
 def describe(path: Path) -> str:
-    """Kind, mode, owner and content of a file; "" where there is none."""
+    """Return a file's type, mode, owner and content hash, or "" if it does not exist."""
     try:
         status = path.lstat()
     except (FileNotFoundError, NotADirectoryError):
         return ""
     if stat.S_ISCHR(status.st_mode) and status.st_rdev == 0:
-        return "deleted"  # an overlay's whiteout
+        return "deleted"  # overlayfs marks a deleted file with a 0:0 character device
     whose = f"{stat.filemode(status.st_mode)} {status.st_uid}:{status.st_gid}"
     if stat.S_ISLNK(status.st_mode):
         return f"link to {path.readlink()}"
@@ -104,9 +107,9 @@ def describe(path: Path) -> str:
     return whose
 
 
-# --- what the host itself tells --------------------------------------------------------------------------------------
+# --- state collected on the host -------------------------------------------------------------------------------------
 
-# Run on the host by its own Python: one connection, one answer.
+# This script runs on the host with its own Python, so that a snapshot needs only one ssh command.
 ASK = r"""
 import json, os, re, subprocess
 def out(*argv):
@@ -148,5 +151,5 @@ print(json.dumps({
 
 
 def told(answer: str, upper: Path, base: Path) -> Snapshot:
-    """`answer`: what `ASK` printed."""
+    """Build a snapshot from `answer`, the output of the `ASK` script, and from the host's overlay files."""
     return Snapshot(files=files(upper, base), **json.loads(answer))

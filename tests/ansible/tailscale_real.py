@@ -1,4 +1,4 @@
-"""Tailscale itself on booted hosts. Its coordination, DERP and STUN servers run in the lab's internet."""
+"""Runs the real Tailscale on booted hosts. Its coordination, DERP and STUN servers run on the lab's internet."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def serve(internet: Internet) -> None:
 
 
 def install(root: Path) -> None:
-    """Onto a host's disk, before its first boot."""
+    """Install Tailscale onto a host's disk, before its first boot."""
     wants = root / "etc/systemd/system/multi-user.target.wants"
     for folder in (wants, root / "usr/bin"):
         folder.mkdir(parents=True, exist_ok=True)

@@ -1,4 +1,4 @@
-"""STAND-IN for Tailscale on hosts that boot: tailscaled.service with wireguard-go behind it, and its LocalAPI."""
+"""A stand-in for Tailscale on booted hosts: a tailscaled.service that runs wireguard-go, and a fake LocalAPI."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ ExecStart=/usr/bin/python3 -I -S /usr/lib/vagus-tests/localapi_standin.py \
 WantedBy=tailscaled.service
 """
 
-# `tailscale`, as far as somebody needs it who leads routes through a tailnet whose policy approves them by itself.
+# A fake `tailscale` command, with just enough to advertise and accept routes in a tailnet that auto-approves them.
 _COMMAND = """\
 #!/usr/bin/python3 -IS
 import json, pathlib, socket, sys
@@ -87,7 +87,10 @@ LINKS: Mapping[str, str] = {
 
 
 def files(host: Host, peers: Sequence[Host], public: Mapping[str, str]) -> dict[str, str]:
-    """What makes it, by name from the root, beside `LINKS`. `public`: each peer's public address."""
+    """Return the stand-in's files by path relative to the root; its symlinks are in `LINKS`.
+
+    `public` maps each peer to its public address.
+    """
 
     def endpoint(host: Host, peer: Host, path: PathName) -> str:
         return f"{public[peer.name]}:{PORT[path]}"

@@ -1,4 +1,4 @@
-"""A fleet that the playbooks of release 0.1 installed goes straight to this release."""
+"""Tests a direct upgrade to this release from a fleet that the playbooks of release 0.1 installed."""
 
 from __future__ import annotations
 
@@ -26,9 +26,9 @@ def fleet(tmp_path):
         yield Fleet(hosts, build_release(tmp_path / "old", source, builder=source), whole=True)
 
 
-def test_it_keeps_its_keys_and_tunnels_and_can_be_removed(fleet, tmp_path):
+def test_upgrade_from_0_1_keeps_keys_and_tunnels_and_uninstalls_cleanly(fleet, tmp_path):
     before = {name: host.snapshot() for name, host in fleet.hosts.items()}
-    # Its playbooks cannot store names that Ansible has read as YAML.
+    # Convert the inventory to JSON, because the 0.1 playbooks cannot store names that Ansible has read from YAML.
     fleet.inventory.write_text(json.dumps(yaml.safe_load(fleet.inventory.read_text())))
     fleet.play("site.yml", source=tmp_path / "source")
     fleet.until("/links", proven, PATIENCE_S)

@@ -1,6 +1,7 @@
-"""The reference fleet's five nodes on booted hosts, with Tailscale itself and shipped settings, by both installers.
+"""Installs the five-node reference fleet on booted hosts, with join lines and with Ansible.
 
-A VPS, two nodes in home a, one in home b, and one behind carrier-grade NAT in home c.
+The fleet uses real Tailscale and default settings. It has a VPS, two nodes in home a, one in home b, and one behind
+carrier-grade NAT in home c.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ BEST = {
     **dict.fromkeys(("a1--b1", "a2--b1", "a1--vps", "a2--vps", "b1--vps", "c1--vps"), "direct"),
     **dict.fromkeys(("a1--c1", "a2--c1", "b1--c1"), "relayed"),
 }
-# Denies by default. Open: ssh, Tailscale, and what docs/networks.md lists.
+# A default-deny firewall that allows only ssh, Tailscale, and the ports listed in docs/networks.md.
 FIREWALL = """
 table inet firewall {
   chain forward { type filter hook forward priority 0; policy drop; }
@@ -57,7 +58,7 @@ def by_line(fleet: Fleet, option: str = "") -> None:
     for host in fleet.nodes:
         host.ssh("DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends curl")
         line = fleet.vps.ssh(["vagusctl", "nodes", "add", host.name]).stdout.strip()
-        # Service addresses need --accept-routes, and that needs consent.
+        # Service addresses need Tailscale's --accept-routes, which the installer enables only with --yes.
         host.ssh(line if option else f"{line} -s -- --yes", timeout_s=600)
 
 
@@ -92,11 +93,11 @@ def all_on_backup(pairs: list[Any]) -> bool:
     return [pair["observed"] for pair in pairs] == [["backup", "backup"]] * len(BEST)
 
 
-def test_all_ten_pairs_have_a_proven_backup_by_the_best_transport(fleet: Fleet) -> None:
+def test_all_ten_pairs_get_proven_backup_over_best_transport(fleet: Fleet) -> None:
     fleet.until("/links", lambda pairs: proven(pairs) and transports(pairs) == BEST, PATIENCE_S)
 
 
-def test_etcd_keeps_its_quorum_when_tailscale_dies(fleet: Fleet) -> None:
+def test_etcd_keeps_quorum_when_tailscale_fails(fleet: Fleet) -> None:
     members = [fleet.hosts[name] for name in ("a1", "b1", "c1")]
     with etcd_cluster.running(*members):
         fleet.hosts.kill_overlay()
@@ -105,7 +106,7 @@ def test_etcd_keeps_its_quorum_when_tailscale_dies(fleet: Fleet) -> None:
 
 
 @pytest.mark.parametrize("name", ["c1", "vps"])
-def test_the_backup_returns_after_a_boot_without_tailscale(fleet: Fleet, name: str) -> None:
+def test_backup_path_returns_after_reboot_without_tailscale(fleet: Fleet, name: str) -> None:
     fleet.hosts[name].ssh("systemctl disable -q tailscaled")
     fleet.hosts[name].reboot()
     a1, c1 = fleet.hosts["a1"], fleet.hosts["c1"]

@@ -1,4 +1,4 @@
-"""The hosts themselves: what they are, and that nothing of them stays, however the run ends."""
+"""Tests the booted test hosts themselves: how they behave, and that they leave nothing behind however a run ends."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def pair(booted: Callable[..., Hosts]) -> Hosts:
     return booted("tokyo", "austin")
 
 
-def test_a_host_boots_and_answers_ssh(pair: Hosts) -> None:
+def test_host_boots_systemd_and_answers_ssh(pair: Hosts) -> None:
     for name, host in pair.items():
         assert host.ssh("hostname; cat /proc/1/comm").stdout.split() == [name, "systemd"]
         assert host.ssh("systemctl --failed --plain --no-legend").stdout == ""
@@ -31,7 +31,7 @@ def test_a_host_boots_and_answers_ssh(pair: Hosts) -> None:
     assert pair["tokyo"].ssh("exit 3", check=False).returncode == 3
 
 
-def test_hosts_reach_each_other_by_internet_and_overlay_and_not_the_world(pair: Hosts) -> None:
+def test_hosts_reach_each_other_but_not_the_real_internet(pair: Hosts) -> None:
     tokyo, austin = pair["tokyo"], pair["austin"]
     assert tokyo.ping(austin.underlay).answered == 3
     assert tokyo.ping(austin.overlay, timeout_s=6).answered == 3
@@ -48,7 +48,7 @@ def test_packages_can_be_installed_without_the_internet(pair: Hosts) -> None:
     assert pair["austin"].ssh("systemctl is-active mosquitto").stdout.strip() == "active"
 
 
-def test_a_reboot_keeps_the_disk_and_loses_the_kernel(pair: Hosts) -> None:
+def test_host_reboot_keeps_disk_and_resets_kernel_state(pair: Hosts) -> None:
     host = pair["tokyo"]
     boot = host.ssh("cat /proc/sys/kernel/random/boot_id; ip addr add 10.118.0.1/32 dev lo; touch /root/kept").stdout
     host.reboot()
@@ -62,7 +62,7 @@ def test_a_reboot_keeps_the_disk_and_loses_the_kernel(pair: Hosts) -> None:
     assert host.ping(pair["austin"].overlay, timeout_s=10).answered == 3
 
 
-# What is done, what undoes it, and in which sections of the snapshot it must show.
+# Each case is (command, command that undoes it, snapshot sections in which the change must appear).
 TRACES = (
     ("echo x > /opt/left; mkdir -p /opt/dir", "rm -r /opt/left /opt/dir", {"files"}),
     ("cp -p /etc/issue /root/i; echo x >> /etc/issue", "cp -p /root/i /etc/issue; rm /root/i", {"files"}),
@@ -85,7 +85,7 @@ TRACES = (
 )
 
 
-def test_a_snapshot_sees_what_is_left_and_nothing_else(pair: Hosts) -> None:
+def test_host_snapshot_detects_each_change_and_nothing_else(pair: Hosts) -> None:
     host = pair["tokyo"]
     rp = host.ssh("sysctl -n net.ipv4.conf.all.rp_filter").stdout.strip()
     before = host.snapshot()
@@ -98,7 +98,7 @@ def test_a_snapshot_sees_what_is_left_and_nothing_else(pair: Hosts) -> None:
         assert differences(before, host.snapshot()) == [], undo
 
 
-def test_an_inventory_says_how_hosts_are_reached(pair: Hosts) -> None:
+def test_generated_inventory_has_host_addresses_groups_and_variables(pair: Hosts) -> None:
     path = inventory(pair, {"vagus_nodes": ["tokyo"]}, {"vagus_fleet": "x"}, {"tokyo": {"vagus_site": "y"}})
     written = yaml.safe_load(path.read_text())["all"]
     assert written["hosts"]["tokyo"]["ansible_host"] == pair["tokyo"].address
@@ -120,11 +120,11 @@ with booted("tokyo") as hosts:
 
 
 def processes_below(directory: Path) -> list[str]:
-    """Processes in cgroups of the run: PID 1 of a host and all that it started."""
+    """Return the processes in a run's cgroups: each host's PID 1 and everything that it started."""
     found: list[str] = []
     for root in cgroup_roots():
         for procs in (root / directory.name).glob("**/cgroup.procs"):
-            # A session may end at any moment.
+            # A login session's cgroup may disappear at any moment.
             with suppress(OSError):
                 found += procs.read_text().split()
     return found
@@ -140,7 +140,7 @@ def gone(check: Callable[[], object], timeout_s: float = 30.0) -> bool:
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL])
-def test_everything_is_gone_however_the_maker_dies(number: signal.Signals) -> None:
+def test_hosts_are_cleaned_up_when_test_process_is_killed(number: signal.Signals) -> None:
     mounts = Path("/proc/mounts").read_text()
     paths = [str(Path(__file__).parents[1]), str(Path(__file__).parent)]
     argv = [sys.executable, "-c", _VICTIM, *paths]

@@ -1,5 +1,9 @@
-"""The life of a fleet by the manual's commands. The line of release 0.2 makes it; it is upgraded and grows, etcd comes,
-Python changes, the VPS is lost and restored elsewhere, the keys change, and it is removed. The tests are one story."""
+"""Tests a fleet's whole life cycle with the commands from the documentation.
+
+Release 0.2 creates the fleet with join lines. It is then upgraded and extended, etcd is added, Python changes, the VPS
+is lost and restored elsewhere, the keys are rotated, and vagus is removed. The tests share the fleet and must run in
+order.
+"""
 
 from __future__ import annotations
 
@@ -57,7 +61,7 @@ def proven(fleet, pairs):
     fleet.until(ready)
 
 
-def test_release_0_2_makes_the_fleet(fleet):
+def test_release_0_2_sets_up_fleet_with_join_lines(fleet):
     install = "./install-release --release . --parts agent,controller --activate"
     fleet.on("austin", f"cd vagus-0.2.0; {install}; vagus-controller setup home austin.example.org")
     fleet.until(lambda: fleet.ask("status"))
@@ -65,7 +69,7 @@ def test_release_0_2_makes_the_fleet(fleet):
     assert "2 of 2" in fleet.join("tokyo")
 
 
-def test_it_upgrades_in_place_with_keys_tunnel_and_edits(fleet):
+def test_upgrade_in_place_keeps_keys_tunnel_and_user_edits(fleet):
     fleet.on("tokyo", "printf '# mine\\n[report]\\ninterval_s = 3.0\\n' >> /etc/vagus/agent.toml")
     keys = [fleet.on(name, KEYS) for name in ("austin", "tokyo")]
     follow(fleet, "austin", "Upgrade without Ansible")
@@ -87,7 +91,7 @@ def test_the_agent_cannot_read_the_fleet_key(fleet):
     assert fleet.on("austin", f"{inside} find /etc/vagus/controller /var/lib/vagus-controller -type f") == ""
 
 
-def test_the_line_finds_a_network_and_a_port_in_use_and_no_ipv6(fleet):
+def test_join_line_handles_network_overlap_port_conflict_and_missing_ipv6(fleet):
     fleet.on("berlin", "ip link add podman0 up type bridge; ip address add 10.88.200.1/16 dev podman0")
     fleet.on("berlin", "wireguard-go other >/dev/null 2>&1; wg set other listen-port 51820; ip link set other up")
     line = fleet.on("austin", "vagusctl nodes add berlin").strip()
@@ -103,9 +107,9 @@ def test_the_line_finds_a_network_and_a_port_in_use_and_no_ipv6(fleet):
     proven(fleet, 3)
 
 
-def test_an_etcd_that_comes_later_is_watched(fleet):
+def test_etcd_installed_after_the_agent_is_discovered_and_monitored(fleet):
     members = [fleet.hosts[name] for name in ("austin", "tokyo")]
-    # What Debian's package leaves; the members run from outside.
+    # Fake the files that Debian's etcd package installs; the members themselves run from outside the hosts.
     files = "/etc/default/etcd /etc/systemd/system/multi-user.target.wants/etcd.service"
     with etcd_cluster.running(*members):
         for host in members:
@@ -117,11 +121,11 @@ def test_an_etcd_that_comes_later_is_watched(fleet):
         fleet.on(host.name, f"rm {files}; systemctl start vagus-discover; test ! -e /etc/vagus/etcd.toml")
 
 
-def test_the_vps_runs_on_after_python_has_changed(fleet):
+def test_controller_host_keeps_working_after_python_upgrade(fleet):
     fleet.upgrade_debian("austin")
     proven(fleet, 3)
     fleet.on("austin", "/opt/vagus/current/bin/python -W ignore -c 'import etcd3'")
-    # The next upgrade compiles for the new Python, and restarts nothing.
+    # The next `vagus-agent upgrade` byte-compiles for the new Python, and restarts nothing.
     shown = fleet.on("austin", "vagus-agent upgrade")
     assert "for Python 3.13" in shown
     assert "Restarting" not in shown
@@ -129,13 +133,13 @@ def test_the_vps_runs_on_after_python_has_changed(fleet):
     assert "Installing" not in fleet.on("austin", "vagus-agent upgrade")
 
 
-def test_the_vps_is_lost_and_restored_elsewhere(fleet):
+def test_lost_controller_is_restored_on_another_host_with_its_history(fleet):
     austin, dallas, file = fleet.hosts["austin"], fleet.hosts["dallas"], "/root/vagus-backup.tar.gz"
     events = fleet.ask("events -n 1000")
     follow(fleet, "austin", "Back up")
     dallas.ssh(f"base64 -d > {file}", input=austin.ssh(f"base64 {file}").stdout)
     austin.power_cut()
-    # What approving the routes in Tailscale's console does.
+    # Imitate approving the service routes for dallas in Tailscale's admin console.
     routes = f"{dallas.overlay},{dallas.overlay6},{austin.service},{austin.service6}"
     for name in ("tokyo", "berlin"):
         fleet.on(name, f"wg set tailscale0 peer {dallas.key['overlay'].public} allowed-ips {routes}")
@@ -147,7 +151,7 @@ def test_the_vps_is_lost_and_restored_elsewhere(fleet):
     assert [event for event in events if event not in restored] == []
 
 
-def test_all_keys_change(fleet):
+def test_key_rotation_replaces_keys_on_every_node(fleet):
     def keys():
         files = "agent/keys.toml agent/mqtt-password ca.pem"
         return {line for name in ("dallas", "tokyo", "berlin") for line in digests(name, files).splitlines()}
@@ -162,14 +166,14 @@ def test_all_keys_change(fleet):
     proven(fleet, 3)
 
 
-def test_uninstall_leaves_nothing(fleet):
+def test_uninstall_leaves_nothing_behind_on_any_host(fleet):
     assert "nothing was changed" in fleet.on("tokyo", "vagus-agent uninstall", fails=True)
     for name in ("tokyo", "berlin"):
         follow(fleet, name, "2. Remove vagus from the machine")
     fleet.on("dallas", "vagus-controller uninstall --yes; rm vagus-backup.tar.gz .ssh/known_hosts*")
     for name in ("tokyo", "berlin", "dallas"):
         prefs = json.loads(fleet.on(name, "tailscale debug prefs"))
-        # Release 0.2 did not record that it turned RouteAll on.
+        # RouteAll stays on for tokyo, because release 0.2 did not record that it enabled the setting.
         assert (prefs["AdvertiseRoutes"], prefs["RouteAll"]) == (None, name == "tokyo")
         left = left_behind(fleet.before[name], fleet.hosts[name].snapshot())
         assert [line for line in left if not line.startswith("files: /var/lib/tailscale/prefs.json ")] == []

@@ -1,4 +1,4 @@
-"""Playbooks and roles are what ansible-lint asks of production, and parse with the example inventory."""
+"""Checks that playbooks and roles pass ansible-lint's production profile, and report errors in an inventory."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ BIN = Path(sys.executable).parent
 
 
 def said(*argv: str, home: Path) -> str:
-    """What a program of Ansible's said, and whether it was content."""
+    """Run an Ansible program, and return its exit status and output as text."""
     path = f"{BIN}:{os.environ['PATH']}"
     env = {**os.environ, "PATH": path, "ANSIBLE_HOME": str(home), "XDG_CACHE_HOME": str(home), "NO_COLOR": "1"}
     done = subprocess.run(argv, check=False, cwd=PLAYBOOKS, env=env, capture_output=True, text=True)
@@ -25,16 +25,16 @@ def said(*argv: str, home: Path) -> str:
 
 
 def run(*argv: str, home: Path) -> str:
-    """What it said, when it was not content."""
+    """Run an Ansible program, and return its output if it failed, or "" if it succeeded."""
     told = said(*argv, home=home)
     return "" if told.startswith("exit 0\n") else told
 
 
-def test_ansible_lint_is_content(tmp_path: Path) -> None:
+def test_playbooks_and_roles_pass_ansible_lint(tmp_path: Path) -> None:
     assert run(str(BIN / "ansible-lint"), "--offline", "-q", "--nocolor", home=tmp_path) == ""
 
 
-def test_all_playbooks_parse_with_the_example(tmp_path: Path) -> None:
+def test_all_playbooks_parse_with_the_example_inventory(tmp_path: Path) -> None:
     playbooks = sorted(path.name for path in PLAYBOOKS.glob("*.yml") if path.name != "variables.yml")
     argv = ["--syntax-check", "-i", "inventory.example", *playbooks]
     assert run(str(BIN / "ansible-playbook"), *argv, home=tmp_path) == ""
@@ -45,8 +45,8 @@ def judged(inventory: Path, home: Path, *more: str) -> str:
     return said(*argv, "-e", f"vagus_release_dir={home}/vagus-0.1.0", *more, home=home)
 
 
-def test_ansible_tells_what_is_wrong_with_an_inventory(tmp_path: Path) -> None:
-    """Ansible's own reading of it, by the plugin that every playbook begins with; no host is asked."""
+def test_inventory_check_reports_invalid_and_misplaced_variables(tmp_path: Path) -> None:
+    """Ansible runs the check plugin that starts every playbook, which contacts no host."""
     inventory = tmp_path / "inventory"
     shutil.copytree(PLAYBOOKS / "inventory.example", inventory)
     told = judged(inventory, tmp_path)
@@ -71,14 +71,14 @@ def test_ansible_tells_what_is_wrong_with_an_inventory(tmp_path: Path) -> None:
     ("playbook", "more"),
     [("drill.yml", "vagus_drill_piar=austin--tokyo"), ("uninstall.yml", "vagus_uninstall=home vagus_drill_piar=x")],
 )
-def test_a_playbook_that_asks_no_host_first_tells_of_a_typing_mistake(playbook: str, more: str, tmp_path: Path) -> None:
-    """Else the one would drill the whole fleet, and the other say only that its output is hidden."""
+def test_drill_and_uninstall_playbooks_report_misspelled_variable(playbook: str, more: str, tmp_path: Path) -> None:
+    """Without the check, drill.yml would drill the whole fleet, and uninstall.yml would hide its error message."""
     told = said(str(BIN / "ansible-playbook"), "-i", "inventory.example", playbook, "-e", more, home=tmp_path)
     assert f"vagus_drill_piar: {wording.UNKNOWN_VARIABLE}; {wording.SUGGESTION} vagus_drill_pair?" in told
     assert "has been hidden" not in told
 
 
-def test_uninstall_tells_of_a_secrets_file_that_cannot_be_read(tmp_path: Path) -> None:
+def test_uninstall_reports_secrets_file_with_unsafe_permissions(tmp_path: Path) -> None:
     inventory = tmp_path / "inventory"
     shutil.copytree(PLAYBOOKS / "inventory.example", inventory)
     (inventory / "vagus-secrets.yml").write_text("fleet_key: x\n")

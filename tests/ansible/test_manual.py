@@ -1,6 +1,7 @@
-"""The pages about installing by hand, releases, backups and removal: their commands, as written, on booted hosts.
+"""Runs the documented commands for manual installation, releases, backups and removal on booted hosts.
 
-The tests are one story and run in their order. What a user replaces, and what is not run, stands at the top.
+The tests share one fleet and must run in order. The constants below list what a user would replace, and which sections
+are not run here.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from snapshot import differences
 from vagus_protocol import __version__
 
 NODES = ("tokyo", "austin", "berlin")
-# Where a step runs, in the words of the pages.
+# Maps the documentation's phrases for where a step runs to the hosts; no hosts means the build machine.
 PLACES: Mapping[str, tuple[str, ...]] = {
     "on every node": NODES,
     "on austin": ("austin",),
@@ -35,7 +36,7 @@ PLACES: Mapping[str, tuple[str, ...]] = {
     "in a clone of the repository": (),
     "from the machine that built it": (),
 }
-# The hosts' Tailscale is a stand-in, which carries these service addresses and no others.
+# Replace the documented service addresses with the only ones that the hosts' Tailscale stand-in carries.
 REPLACED = {"10.99.0.": "10.118.0.", "fd99::": "fd76::"}
 SECTIONS_NOT_RUN = {
     ("install.md", "Set up the controller"): "tests/rollout/test_joining.py runs it",
@@ -56,16 +57,16 @@ SECTIONS_NOT_RUN = {
     ("maintenance.md", "From 0.2 to 0.3"): "it needs a fleet of release 0.2",
     ("maintenance.md", "History in PostgreSQL"): "it needs a PostgreSQL server",
 }
-# What a user changes in an editor.
+# The edits that a user makes when the documentation opens a file in an editor, as (old, new) text by file.
 EDITS: Mapping[str, tuple[tuple[str, str], ...]] = {
     "/etc/vagus/controller.toml": (('\nmode = "auto"', '\nmode = "recommend"'),),
 }
-# What the page says is different in austin's agent.toml.
+# The changes that the documentation prescribes for austin's agent.toml.
 ON_AUSTIN = {"# endpoint =": "endpoint =", "port = 52002": "port = 51820"}
 
 
 def as_on(name: str, text: str) -> str:
-    """What runs on every node is shown for tokyo."""
+    """Adapt commands for the node `name`. The documentation shows the commands for all nodes with tokyo's values."""
     if name == "tokyo":
         return text
     other = str(NODES.index(name) + 1)
@@ -76,7 +77,7 @@ def as_on(name: str, text: str) -> str:
 
 
 class Reader:
-    """Somebody who does what the pages say."""
+    """Simulates a user who follows the documentation."""
 
     def __init__(self, hosts: Hosts, out: Path) -> None:
         self.hosts = hosts
@@ -87,7 +88,7 @@ class Reader:
         return self.hosts.logs()
 
     def follow(self, page: str, title: str) -> list[str]:
-        """Every step of a section; what each printed."""
+        """Run every step of a documentation section, and return each step's output."""
         return [self.do(step) for step in manual.steps(page, title, tuple(PLACES))]
 
     def do(self, step: manual.Step) -> str:
@@ -97,7 +98,7 @@ class Reader:
             return "".join(pool.map(lambda name: self.on(name, step), PLACES[step.where]))
 
     def on(self, name: str, step: manual.Step) -> str:
-        """In a root shell there; an editor is whatever EDITS says."""
+        """Run a step in a root shell on the named host, applying `EDITS` wherever it opens an editor."""
         commands = as_on(name, step.commands) if step.where == "on every node" else step.commands
         host, said = self.hosts[name], ""
         for part in re.split(r"^(nano .*)\n", commands, flags=re.MULTILINE):
@@ -123,14 +124,14 @@ class Reader:
         host.ssh(["tee", file], input=manual.replaced(text, REPLACED))
 
     def at_home(self, commands: str) -> str:
-        """On the computer where releases are built, which reaches the hosts by address, with a key of its own."""
+        """Run commands on the machine that builds releases, which reaches the hosts by address with its own ssh key."""
         if "scp " in commands:
             for name in NODES:
                 target = {f"root@{name}": f"root@{self.hosts[name].address}", "dist/": f"{self.out}/", **REPLACED}
                 text = manual.replaced(as_on(name, commands), target)
                 self.hosts.run(["bash", "-ec", text.replace("scp ", f"scp -q {' '.join(self.hosts.ssh_options)} ")])
             return ""
-        # For these hosts alone, and not into this clone.
+        # Build only for the test hosts' platform, and write the release outside this clone.
         python = subprocess.run(["/usr/bin/python3", "-V"], check=True, capture_output=True, text=True).stdout.split()[
             1
         ]
@@ -148,26 +149,26 @@ class Reader:
         return answer
 
     def all_proven(self) -> bool:
-        """As `vagusctl links` must show it before anybody moves traffic."""
+        """Return whether `vagusctl links` shows every path as proven, which is required before moving traffic."""
         done = self.hosts["austin"].ssh("vagusctl links --json", check=False)
         pairs = json.loads(done.stdout) if done.returncode == 0 else []
         paths = [path for pair in pairs for path in pair["paths"]]
         return len(pairs) == 3 and len(paths) == 6 and all(path["proven"] for path in paths)
 
     def way(self, source: str, target: str) -> str:
-        """The interface by which traffic really goes."""
+        """Return the interface through which `source` actually routes traffic to `target`."""
         route = self.hosts[source].run(["ip", "route", "get", self.hosts[target].service]).stdout
         return route.split(" dev ")[1].split()[0]
 
 
-def test_every_section_with_commands_is_run_or_named() -> None:
+def test_every_doc_section_with_commands_is_run_or_listed_as_skipped() -> None:
     source = Path(__file__).read_text()
     for page in ("install.md", "maintenance.md"):
         for title in manual.sections(page):
             assert (page, title) in SECTIONS_NOT_RUN or f'"{page}", "{title}"' in source, (page, title)
 
 
-# The broker of the house, as Home Assistant's users have it, on the machine that becomes ours too.
+# Installs a user's own mosquitto, typical for Home Assistant, on the machine that will also run vagus's broker.
 HOUSE = """
 DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends mosquitto mosquitto-clients
 mosquitto_passwd -b -c /etc/mosquitto/passwd zigbee secret
@@ -197,13 +198,13 @@ def reader(booted: Callable[..., Hosts], tmp_path_factory: pytest.TempPathFactor
     return Reader(hosts, tmp_path_factory.mktemp("dist"))
 
 
-def test_a_release_is_built_and_installed(reader: Reader) -> None:
+def test_documented_commands_build_and_install_a_release(reader: Reader) -> None:
     reader.follow("install.md", "Build a release")
     *_, said = reader.follow("install.md", "Install a release")
     assert json.loads(said)["active"] == __version__
 
 
-def test_the_fleet_comes_up_by_hand(reader: Reader) -> None:
+def test_documented_manual_install_brings_up_a_healthy_fleet(reader: Reader) -> None:
     reader.follow("install.md", "1. Install the release")
     reader.follow("install.md", "2. Describe each node")
     *_, said = reader.follow("install.md", "3. Start broker and controller")
@@ -218,8 +219,8 @@ def test_the_fleet_comes_up_by_hand(reader: Reader) -> None:
         assert set(host.ssh(f"systemctl is-active {units}{more}").stdout.split()) == {"active"}
 
 
-def test_traffic_moves_and_comes_back(reader: Reader) -> None:
-    """Each step as a whole, and between them a look at where traffic goes."""
+def test_documented_failover_rehearsal_moves_traffic_and_fails_back(reader: Reader) -> None:
+    """After each documented step, check which interface the traffic actually uses."""
     seen = []
     for step in manual.steps("install.md", "5. Rehearse a failover", tuple(PLACES)):
         reader.do(step)
@@ -229,7 +230,7 @@ def test_traffic_moves_and_comes_back(reader: Reader) -> None:
     assert seen == ["wg-vagus", "tailscale0"]
 
 
-def test_a_backup_brings_the_history_back(reader: Reader) -> None:
+def test_documented_backup_and_restore_preserve_history(reader: Reader) -> None:
     austin = reader.hosts["austin"]
     before = json.loads(austin.ssh("vagusctl events --json -n 1000").stdout)
     reader.follow("maintenance.md", "Back up")
@@ -241,7 +242,7 @@ def test_a_backup_brings_the_history_back(reader: Reader) -> None:
     assert [event for event in before if event not in after] == []
 
 
-def test_keys_are_changed_and_nodes_added(reader: Reader) -> None:
+def test_documented_key_rotation_and_node_addition_keep_paths_proven(reader: Reader) -> None:
     key = reader.hosts["tokyo"].ssh("cat /etc/vagus/agent/keys.toml").stdout
     reader.follow("maintenance.md", "Change keys without Ansible")
     assert reader.hosts["tokyo"].ssh("cat /etc/vagus/agent/keys.toml").stdout != key
@@ -250,27 +251,27 @@ def test_keys_are_changed_and_nodes_added(reader: Reader) -> None:
     reader.until(reader.all_proven)
 
 
-def test_a_release_is_switched(reader: Reader) -> None:
+def test_documented_upgrade_without_ansible_keeps_paths_proven(reader: Reader) -> None:
     reader.follow("maintenance.md", "Upgrade without Ansible")
     reader.until(reader.all_proven)
 
 
-def test_the_broker_of_the_house_noticed_nothing(reader: Reader) -> None:
+def test_existing_mosquitto_on_controller_host_is_left_untouched(reader: Reader) -> None:
     austin = reader.hosts["austin"]
     assert austin.ssh("mosquitto_sub -u zigbee -P secret -t zigbee2mqtt/lamp -C 1 -W 10").stdout == "on\n"
     assert austin.ssh("ls /etc/mosquitto/conf.d").stdout.split() == ["README", "house.conf"]
     assert austin.ssh("systemctl show mosquitto -P NRestarts").stdout == "0\n"
 
 
-def test_after_a_boot_all_is_there_by_itself(reader: Reader) -> None:
+def test_fleet_recovers_by_itself_after_controller_host_reboots(reader: Reader) -> None:
     reader.hosts["austin"].reboot()
     reader.until(reader.all_proven)
 
 
-def test_a_node_is_removed_and_nothing_of_vagus_is_left(reader: Reader) -> None:
+def test_documented_node_removal_leaves_nothing_of_vagus(reader: Reader) -> None:
     tokyo, austin = reader.hosts["tokyo"], reader.hosts["austin"]
     reader.follow("maintenance.md", "2. Remove vagus from the machine")
-    # Its release directory is the user's own.
+    # Ignore the release directory in /root, which the user copied there.
     found = differences(reader.before, tokyo.snapshot())
     assert [line for line in found if "vagus" in line and "/root/vagus-" not in line] == []
     assert [line for line in found if line.startswith(("users", "groups", "rules", "routes", "links"))] == []

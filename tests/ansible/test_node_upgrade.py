@@ -1,4 +1,4 @@
-"""From a clone to a fleet, and through its upgrades without Ansible. One story."""
+"""Builds a fleet from a clone and upgrades it without Ansible. The tests share the fleet and must run in order."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from vagus_protocol import __version__ as NOW
 from wheelhouse import LOCKS, default_cache, read
 
 GOOD, BAD = "9.1", "9.2"
-# Its agent starts, and reports, but answers no probe.
+# A source change for a broken release, whose agent starts and reports but answers no probes.
 DEAF = ("protocol/vagus_protocol/probe.py", 'b"vgs1"', 'b"vgs9"')
 
 
@@ -29,8 +29,8 @@ def offer(fleet, folder, version, *changes):
     fleet.on("austin", f"cd vagus-{version} && ./install-release --release . --upgrade")
 
 
-def test_one_command_makes_the_controller_from_a_clone(fleet, tmp_path):
-    """Hosts reach no package index, so austin gets what a build on this machine has fetched."""
+def test_one_command_sets_up_controller_from_a_clone(fleet, tmp_path):
+    """The hosts cannot reach a package index, so austin gets the download cache of a build on this machine."""
     clone = other_version.source(tmp_path / "clone", NOW)
     fleet.send_release(clone, tmp_path / "dist")
     cache = default_cache()
@@ -51,7 +51,7 @@ def test_one_command_makes_the_controller_from_a_clone(fleet, tmp_path):
     fleet.runs(austin=NOW, tokyo=NOW)
 
 
-def test_a_node_upgrades_with_its_parts_and_rolls_back(fleet, tmp_path):
+def test_node_upgrade_keeps_installed_parts_and_can_be_rolled_back(fleet, tmp_path):
     fleet.hosts["austin"].ssh(f"tar -C clone/dist -cf /root/r.tar vagus-{NOW}")
     fleet.hosts.run(
         ["scp", "-3q", *fleet.hosts.ssh_options, *(f"root@{h.address}:r.tar" for h in fleet.hosts.values())]
@@ -73,11 +73,11 @@ def test_a_node_upgrades_with_its_parts_and_rolls_back(fleet, tmp_path):
 
 
 def rollout(fleet, *, fails=False):
-    """Load and disk are this machine's, and may have opened an incident."""
+    """Upgrade tokyo with --force, because this machine's own load or disk usage may have opened an incident."""
     return fleet.on("austin", "vagusctl upgrade tokyo --steady 6s --timeout 20s --force 'a test'", fails=fails)
 
 
-def test_the_controller_upgrades_a_node_that_allows_it(fleet):
+def test_controller_upgrades_node_that_allows_remote_upgrades(fleet):
     fleet.on("tokyo", "vagus-agent upgrade --allow-remote")
     fleet.until(lambda: fleet.hosts["austin"].ssh("vagusctl upgrade --dry-run --force x", check=False).returncode == 0)
     assert f"tokyo is healthy on {GOOD}" in rollout(fleet)
@@ -85,8 +85,8 @@ def test_the_controller_upgrades_a_node_that_allows_it(fleet):
     fleet.runs(austin=GOOD, tokyo=GOOD)
 
 
-def test_the_pages_buttons_roll_it_back_and_forward(fleet):
-    """They start vagusctl inside the controller's sandbox."""
+def test_rollout_api_rolls_node_back_and_forward(fleet):
+    """The web page's buttons use this API, which runs vagusctl inside the controller's systemd sandbox."""
     api = 'curl -fsS -H "Authorization: Bearer $(cat /var/lib/vagus-controller/token)" localhost:8118/api/v1/upgrades'
 
     def last():
@@ -99,8 +99,8 @@ def test_the_pages_buttons_roll_it_back_and_forward(fleet):
     assert last()["state"] == "done"
 
 
-def test_a_release_that_fails_the_gate_is_rolled_back(fleet, tmp_path):
-    # The controller's host stays a sound node: its agent goes on running the release before.
+def test_release_that_fails_health_check_is_rolled_back(fleet, tmp_path):
+    # Keep austin healthy as a node: its agent is not restarted, so it keeps running the previous release.
     source = other_version.source(tmp_path / "source", BAD, DEAF)
     fleet.send_release(source, tmp_path / "dist", fleet.on("austin", "python3 -V")[7:11])
     fleet.on("austin", f"cd vagus-{BAD} && ./install-release --release . --parts agent --activate")

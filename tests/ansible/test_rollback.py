@@ -1,4 +1,4 @@
-"""A rollback by hand, on a host that booted: the earlier release starts, though the later one's settings are there."""
+"""Tests a manual rollback on a booted host whose settings contain a key that only the newer release knows."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ SETTINGS = "/etc/vagus/agent.toml"
 
 
 def activate(host: BootedHost, release: Path) -> None:
-    """As docs/install.md says, with the agent alone."""
+    """Install and activate a release with only the agent, as docs/install.md describes."""
     packed = release.with_suffix(".tar")
     with tarfile.open(packed, "w") as tar:
         tar.add(release, release.name)
@@ -29,12 +29,12 @@ def activate(host: BootedHost, release: Path) -> None:
 
 
 def runs(host: BootedHost) -> str:
-    """The release that the agent was started from; `restart` waits until it has said that it is ready."""
+    """Restart the agent, wait until it reports that it is ready, and return the active release."""
     host.ssh("systemctl restart vagus-agent && systemctl is-active vagus-agent")
     return host.ssh("readlink /opt/vagus/current").stdout.strip()
 
 
-def test_the_agent_runs_by_the_earlier_release_and_its_settings(booted: Callable[..., Hosts], tmp_path: Path) -> None:
+def test_rollback_restores_earlier_release_and_its_settings(booted: Callable[..., Hosts], tmp_path: Path) -> None:
     known = ("agent/vagus_agent/config.py", '    site: str = ""\n', '    site: str = ""\n    colour: str = ""\n')
     releases = {
         OLD: build_release(tmp_path / OLD),
@@ -51,7 +51,7 @@ def test_the_agent_runs_by_the_earlier_release_and_its_settings(booted: Callable
     assert runs(host) == f"releases/{OLD}"
 
     activate(host, releases[NEW])
-    # As site.yml of the newer release would.
+    # Change the settings and the unit as the newer release's site.yml would.
     host.ssh(f"sed -i '1i colour = \"red\"' {SETTINGS}")
     host.ssh(f"sed -i 's/^Description=.*/& of {NEW}/' {unit} && systemctl daemon-reload")
     assert runs(host) == f"releases/{NEW}"

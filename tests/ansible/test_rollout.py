@@ -1,6 +1,6 @@
-"""The next release goes out; one that is broken stops at the canary and goes back, by itself.
+"""Tests rollout.yml: a good release reaches all nodes, and a broken one stops at the canary and is rolled back.
 
-The tests share one fleet and run in their order; each can run alone.
+The tests share one fleet and run in order, but each can also run alone.
 """
 
 from __future__ import annotations
@@ -21,10 +21,11 @@ from site_fleet import Fleet, build_release, changed, proven, words
 from vagus_protocol import __version__
 
 OLD, NEW = __version__, "9.3.0"
-# A batch must be well for 4 s, within a minute: an incident that a crash opened is over 30 s after all is well again.
+# A batch must be healthy for 4 s within a minute. The minute is needed because the incident that a crash opens closes
+# only 30 s after recovery.
 PATIENCE = {"vagus_rollout_steady_s": 4, "vagus_rollout_timeout_s": 60}
 DAEMON, PROBE = "agent/vagus_agent/daemon.py", "protocol/vagus_protocol/probe.py"
-# A setting that only a newer release knows.
+# A source change that adds a setting which only the newer release knows.
 SITE = '    site: str = ""\n'
 COLOUR = ("agent/vagus_agent/config.py", SITE, f'{SITE}    colour: str = ""\n')
 
@@ -50,19 +51,19 @@ def fleet(booted: Callable[..., Hosts], releases: Callable[..., Path]) -> Fleet:
 
 
 def crashing(releases: Callable[..., Path], version: str) -> Path:
-    """A release whose agent ends as soon as it has started."""
+    """Build a release whose agent crashes immediately after it starts."""
     start = "    async def run(self) -> int:\n        loop = "
     return releases(version, (DAEMON, start, start.replace("loop = ", "raise RuntimeError('broken')\n        loop = ")))
 
 
 def calm(fleet: Fleet) -> None:
-    """Waits until all is well, and no incident is open any more."""
+    """Wait until all paths are proven and no incident is open."""
     fleet.until("/links", proven, 120)
     fleet.until("/fleet", lambda view: not view["incidents"] and view["observer"]["state"] == "connected", 120)
 
 
 def versions(fleet: Fleet) -> dict[str, str]:
-    """What the controller says that each node runs, and what it runs itself."""
+    """Return the version of each node and of the controller, as the controller reports them."""
     view = fleet.ask("/fleet")
     return {node["name"]: node["version"] for node in view["nodes"]} | {"controller": view["version"]}
 
@@ -81,16 +82,14 @@ def moves(fleet: Fleet) -> list[dict[str, Any]]:
     return [entry for entry in fleet.ask("/ledger?limit=500") if entry["action"] in ("failover", "failback", "adopt")]
 
 
-def test_an_agent_that_crashes_at_its_start_stops_at_the_canary_and_goes_back(
-    fleet: Fleet, releases: Callable[..., Path]
-) -> None:
+def test_rollout_of_crashing_agent_stops_at_canary_and_rolls_back(fleet: Fleet, releases: Callable[..., Path]) -> None:
     broken = crashing(releases, "9.2.1")
     born = lives(fleet)
     done = roll_out(fleet, broken)
     assert done.returncode != 0
     assert "9.2.1 was not healthy on austin: austin is " in words(done)
     assert "Rolled back, and the fleet is as it was before." in words(done)
-    # The controller went first, was found healthy, and stays: it works with agents of the version before.
+    # The controller was upgraded first and passed its check. It stays upgraded, since it supports older agents.
     assert versions(fleet) == {"tokyo": OLD, "austin": OLD, "controller": "9.2.1"}
     assert lives(fleet)["tokyo"] == born["tokyo"], "no other node was touched"
     assert fleet.hosts["austin"].ssh("readlink /opt/vagus/current").stdout.strip() == f"releases/{OLD}"
@@ -98,9 +97,7 @@ def test_an_agent_that_crashes_at_its_start_stops_at_the_canary_and_goes_back(
     assert moves(fleet) == []
 
 
-def test_an_agent_that_runs_and_whose_links_are_down_stops_at_the_canary_and_goes_back(
-    fleet: Fleet, releases: Callable[..., Path]
-) -> None:
+def test_rollout_that_breaks_links_stops_at_canary_and_rolls_back(fleet: Fleet, releases: Callable[..., Path]) -> None:
     deaf = releases("9.2.2", (PROBE, 'MAGIC: Final = b"vgs1"', 'MAGIC: Final = b"vgs0"'))
     born = lives(fleet)
     done = roll_out(fleet, deaf)
@@ -116,7 +113,7 @@ def test_an_agent_that_runs_and_whose_links_are_down_stops_at_the_canary_and_goe
 
 @pytest.fixture(scope="module")
 def earlier(fleet: Fleet, releases: Callable[..., Path]) -> dict[str, str]:
-    """What ran before: a good release went to all."""
+    """Roll a good release out to all hosts, and return the versions that ran before."""
     release, before = releases(NEW, COLOUR), versions(fleet)
     done = roll_out(fleet, release, "--check")
     assert done.returncode == 0, done.stdout[-4000:]
@@ -127,7 +124,7 @@ def earlier(fleet: Fleet, releases: Callable[..., Path]) -> dict[str, str]:
     return before
 
 
-def test_a_good_one_goes_to_all_and_moves_nothing(fleet: Fleet, earlier: dict[str, str]) -> None:
+def test_good_release_reaches_all_hosts_without_moving_traffic(fleet: Fleet, earlier: dict[str, str]) -> None:
     assert versions(fleet) == dict.fromkeys(earlier, NEW)
     assert moves(fleet) == []
     for host in (*fleet.nodes, fleet.vps):
@@ -135,14 +132,14 @@ def test_a_good_one_goes_to_all_and_moves_nothing(fleet: Fleet, earlier: dict[st
 
 
 @pytest.mark.usefixtures("earlier")
-def test_again_it_has_nothing_to_do(fleet: Fleet) -> None:
+def test_repeated_rollout_changes_and_restarts_nothing(fleet: Fleet) -> None:
     born = lives(fleet)
     assert set(changed(fleet.play("rollout.yml")).values()) == {0}
     assert set(changed(fleet.play("site.yml")).values()) == {0}
     assert lives(fleet) == born
 
 
-def test_a_drill_is_told(fleet: Fleet) -> None:
+def test_drill_playbook_reports_result_and_rejects_unknown_site(fleet: Fleet) -> None:
     calm(fleet)
     done = fleet.play("drill.yml", "-e", "vagus_drill_pair=austin--tokyo", "-e", "vagus_drill_reason='a test'")
     assert "austin--tokyo: via backup and back; out " in words(done)
@@ -154,9 +151,9 @@ def test_a_drill_is_told(fleet: Fleet) -> None:
     assert "no site 'nowhere'" in words(done)
 
 
-def test_a_release_that_turns_out_bad_later_is_taken_back_everywhere(fleet: Fleet, earlier: dict[str, str]) -> None:
+def test_rollback_playbook_restores_previous_release_on_all_hosts(fleet: Fleet, earlier: dict[str, str]) -> None:
     calm(fleet)
-    # As site.yml of that release would.
+    # Add a setting that only the new release knows, as its site.yml would.
     fleet.hosts["tokyo"].ssh("sed -i '1i colour = \"red\"' /etc/vagus/agent.toml && systemctl restart vagus-agent")
     calm(fleet)
     done = fleet.play("rollback.yml", check=False)
@@ -171,7 +168,7 @@ def test_a_release_that_turns_out_bad_later_is_taken_back_everywhere(fleet: Flee
     assert set(changed(fleet.play("rollback.yml")).values()) == {0}, "a second time changes nothing"
 
 
-def test_it_refuses_while_a_node_is_away_and_changes_nothing(fleet: Fleet, releases: Callable[..., Path]) -> None:
+def test_rollout_refuses_to_start_while_a_node_is_offline(fleet: Fleet, releases: Callable[..., Path]) -> None:
     tokyo = fleet.hosts["tokyo"]
     tokyo.ssh("systemctl stop vagus-agent")
     fleet.until("/fleet", lambda view: view["incidents"], 60)
@@ -186,7 +183,9 @@ def test_it_refuses_while_a_node_is_away_and_changes_nothing(fleet: Fleet, relea
     tokyo.ssh("systemctl start vagus-agent")
 
 
-def test_a_host_with_controller_and_agent_goes_last_and_as_a_whole(fleet: Fleet, releases: Callable[..., Path]) -> None:
+def test_host_with_controller_and_agent_is_upgraded_and_rolled_back_as_one(
+    fleet: Fleet, releases: Callable[..., Path]
+) -> None:
     fleet.whole, fleet.release = True, releases("9.4.0")
     fleet.write(PATIENCE)
     fleet.play("site.yml", "-e", "vagus_activate=true")

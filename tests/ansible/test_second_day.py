@@ -1,4 +1,7 @@
-"""docs/maintenance.md on a fleet that joined by lines: its commands, as written, on booted hosts. One story."""
+"""Runs the commands of docs/maintenance.md on booted hosts that joined with join lines.
+
+The tests share one fleet and must run in order.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,7 @@ from hosts import Hosts, Place
 from patience import until
 from site_fleet import REPOSITORY
 
-# austin is the VPS, and is lost; dallas replaces it; paris becomes the standby.
+# austin is the VPS with the controller. It is lost and replaced by dallas, and paris later becomes the standby.
 NAMES = ("austin", "tokyo", "dallas", "paris")
 PLACES = {name: Place(f"100.64.0.{n}", f"fd7a:115c:a1e0::{n}") for n, name in enumerate(NAMES, 1)}
 WHERE = ("on austin", "on dallas", "on paris", "on the node", "on the controller", "on the same machine")
@@ -83,14 +86,14 @@ def admin(booted: Callable[..., Hosts], tmp_path_factory: pytest.TempPathFactory
     return admin
 
 
-def test_all_agents_report_what_the_controller_sets(admin: Admin) -> None:
+def test_report_settings_from_controller_reach_all_agents(admin: Admin) -> None:
     assert "2/2" in admin.follow("Change what agents report")
     until(lambda: all("/data" in json.dumps(node["report"]) for node in admin.ask("nodes")), every_s=2)
     assert "must be an absolute path" in admin.on("austin", "vagus-controller report --mounts data", status=2)
     assert "mounts: not set" in admin.on("austin", "vagus-controller report --reset")
 
 
-def test_bug_reports_have_no_secret(admin: Admin) -> None:
+def test_bug_reports_contain_no_secrets(admin: Admin) -> None:
     admin.follow("Collect a bug report")
     password = admin.on("austin", r"journalctl -u vagus-controller | grep -oP 'with the password \K[^ ,]+'").strip()
     for name, program in (("austin", "controller"), ("tokyo", "agent")):
@@ -103,7 +106,7 @@ def test_bug_reports_have_no_secret(admin: Admin) -> None:
         assert "session with broker" in report
 
 
-def test_a_lost_vps_is_restored_under_another_name(admin: Admin) -> None:
+def test_lost_controller_is_restored_under_another_host_name(admin: Admin) -> None:
     before = admin.ask("events -n 1000")
     admin.follow("Back up")
     admin.carry("/root/vagus-backup.tar.gz", "austin", "dallas")
@@ -121,14 +124,14 @@ def test_a_lost_vps_is_restored_under_another_name(admin: Admin) -> None:
     admin.until_proven("austin--tokyo")
 
 
-def test_a_standby_is_added(admin: Admin) -> None:
+def test_added_standby_controller_sees_all_nodes(admin: Admin) -> None:
     here, there = manual.steps("maintenance.md", "Add a standby controller", WHERE)
     admin.do(here)
     admin.carry("/root/standby.tar.gz", "dallas", "paris")
     assert "all 2 nodes report" in admin.do(there)
 
 
-def test_all_keys_are_changed_on_nodes_and_standby(admin: Admin) -> None:
+def test_key_rotation_changes_keys_on_nodes_and_standby(admin: Admin) -> None:
     def keys() -> list[str]:
         files = {"tokyo": "agent/keys.toml agent/mqtt-password ca.pem", "paris": "controller/fleet.key broker/key.pem"}
         found = (admin.hosts[name].ssh(f"cd /etc/vagus && sha256sum {each}").stdout for name, each in files.items())
@@ -144,7 +147,7 @@ def test_all_keys_are_changed_on_nodes_and_standby(admin: Admin) -> None:
     assert "other keys" in admin.on("dallas", "vagus-controller restore vagus-backup.tar.gz", status=1)
 
 
-def test_a_key_change_goes_on_after_a_kill_and_a_skipped_node_gets_its_file(admin: Admin) -> None:
+def test_killed_key_rotation_resumes_and_skipped_node_rejoins_with_key_file(admin: Admin) -> None:
     key = "/etc/vagus/controller/fleet.key"
     admin.on(
         "dallas",
@@ -160,11 +163,11 @@ def test_a_key_change_goes_on_after_a_kill_and_a_skipped_node_gets_its_file(admi
     admin.until_proven("austin--tokyo")
 
 
-def test_without_the_first_controller_the_standby_adds_and_removes_nodes(admin: Admin) -> None:
+def test_standby_adds_and_removes_nodes_while_first_controller_is_down(admin: Admin) -> None:
     admin.hosts["dallas"].power_cut()
     admin.controller = "paris"
     admin.on("paris", "vagusctl nodes remove austin")
-    # It restarts, and forgets the node.
+    # Removing a node restarts the controller, which then forgets the node.
     until(lambda: [(node["name"], node["online"]) for node in admin.ask("nodes")] == [("tokyo", True)], every_s=2)
     admin.join("paris")
     admin.until_proven("paris--tokyo")
@@ -177,7 +180,7 @@ def test_without_the_first_controller_the_standby_adds_and_removes_nodes(admin: 
     admin.until_proven("paris--tokyo")
 
 
-def test_the_standby_goes_on_alone(admin: Admin) -> None:
+def test_standby_removes_dead_controller_and_keeps_the_fleet_running(admin: Admin) -> None:
     admin.hosts["dallas"].power_cut()
     admin.on("paris", "vagus-controller standby remove dallas.example.org")
     roster = "cat /var/lib/vagus-agent/roster.json"

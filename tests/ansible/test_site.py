@@ -1,6 +1,6 @@
-"""The life of a fleet by playbooks: from nothing, again, changed, with new keys, and gone without a trace.
+"""Tests a fleet's life cycle with the playbooks: installation, reruns, changes, key rotation and removal.
 
-The tests are one story and run in their order; each looks at what the playbook before it did.
+The tests share one fleet and must run in order, because each builds on the previous playbook run.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ def release(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module")
 def fleet(booted: Callable[..., Hosts], release: Path) -> Fleet:
-    """As in the example: broker and controller are on a VPS, and the other nodes behind routers."""
+    """Boot hosts like the example inventory's: a VPS with broker and controller, and other nodes behind routers."""
     homes = {"tokyo": RouterSpec(), "austin": CARRIER_GRADE, "osaka": RouterSpec()}
     places = {name: Place(f"10.118.0.{n}", f"fd76::{n}", home=name) for n, name in enumerate(homes, 2)}
     hosts = booted("vps", *homes, places=places, homes=homes)
@@ -42,7 +42,7 @@ def before(fleet: Fleet) -> dict[str, Snapshot]:
     return {name: host.snapshot() for name, host in fleet.hosts.items()}
 
 
-def test_a_mistake_changes_nothing_anywhere(fleet: Fleet, before: dict[str, Snapshot]) -> None:
+def test_inventory_error_stops_site_playbook_before_any_host_changes(fleet: Fleet, before: dict[str, Snapshot]) -> None:
     tokyo = fleet.hosts["tokyo"]
     fleet.write(host_variables={"austin": {"vagus_service_addresses": [tokyo.service], "vagus_sit": "Austin"}})
     done = fleet.play("site.yml", check=False)
@@ -57,7 +57,9 @@ def test_a_mistake_changes_nothing_anywhere(fleet: Fleet, before: dict[str, Snap
         assert differences(before[name], host.snapshot()) == []
 
 
-def test_an_unreachable_host_changes_nothing_anywhere(fleet: Fleet, before: dict[str, Snapshot]) -> None:
+def test_unreachable_host_stops_site_playbook_before_any_host_changes(
+    fleet: Fleet, before: dict[str, Snapshot]
+) -> None:
     fleet.write(host_variables={"tokyo": {"ansible_host": "198.18.77.77", "ansible_ssh_timeout": 2}})
     done = fleet.play("site.yml", check=False)
     fleet.write()
@@ -68,14 +70,14 @@ def test_an_unreachable_host_changes_nothing_anywhere(fleet: Fleet, before: dict
     assert differences(before["austin"], fleet.hosts["austin"].snapshot()) == []
 
 
-def test_a_rehearsal_from_nothing_changes_nothing(fleet: Fleet, before: dict[str, Snapshot]) -> None:
+def test_check_mode_on_fresh_hosts_changes_nothing(fleet: Fleet, before: dict[str, Snapshot]) -> None:
     fleet.play("site.yml", "--check", "--diff")
     assert not fleet.secrets_file.exists()
     for name, host in fleet.hosts.items():
         assert differences(before[name], host.snapshot()) == []
 
 
-def test_site_brings_up_everything_from_nothing(fleet: Fleet, before: dict[str, Snapshot]) -> None:
+def test_site_playbook_installs_working_fleet_on_fresh_hosts(fleet: Fleet, before: dict[str, Snapshot]) -> None:
     fleet.play("site.yml")
     assert fleet.secrets_file.stat().st_mode & 0o777 == 0o600
     for host in fleet.nodes:
@@ -85,29 +87,29 @@ def test_site_brings_up_everything_from_nothing(fleet: Fleet, before: dict[str, 
     assert fleet.vps.ssh("systemctl is-active vagus-broker vagus-controller").stdout.split() == ["active"] * 2
     nodes = fleet.until("/nodes", lambda nodes: len(nodes) == 3 and all(node["online"] for node in nodes))
     assert {node["name"] for node in nodes} == {"vps", "tokyo", "austin"}
-    # Overlay and backup carry the service addresses, from both ends.
+    # Both the overlay and the backup must carry the service addresses, as seen from both ends.
     fleet.until("/links", proven)
 
 
-def test_a_second_run_changes_nothing(fleet: Fleet) -> None:
+def test_second_run_of_site_playbook_changes_nothing(fleet: Fleet) -> None:
     assert changed(fleet.play("site.yml")) == {"vps": 0, "tokyo": 0, "austin": 0}
     assert set(changed(fleet.play("site.yml", "--check")).values()) == {0}
 
 
-def test_all_of_it_is_there_after_a_boot(fleet: Fleet) -> None:
+def test_node_reports_and_proves_its_paths_again_after_reboot(fleet: Fleet) -> None:
     fleet.hosts["tokyo"].reboot()
     fleet.until("/nodes", lambda nodes: all(node["online"] and (node["report_age_s"] or 99) < 5 for node in nodes))
     fleet.until("/links", proven)
 
 
 def authority(fleet: Fleet) -> Path:
-    """The broker's CA, in a file."""
+    """Write the broker's CA certificate to a file, and return its path."""
     file = fleet.hosts.dir / "ca.pem"
     file.write_text(fleet.secrets()["ca"]["certificate"])
     return file
 
 
-def test_the_broker_lets_nobody_in_by_a_wrong_password_or_without_tls(fleet: Fleet) -> None:
+def test_broker_rejects_wrong_password_anonymous_and_plaintext_clients(fleet: Fleet) -> None:
     secrets, address = fleet.secrets(), fleet.vps.underlay
     base = ["mosquitto_pub", "-h", address, "-p", "8883", "-t", "vagus/1/proving/nodes/tokyo/report", "-m", "x"]
     tls = ["--cafile", str(authority(fleet))]
@@ -121,7 +123,7 @@ def test_the_broker_lets_nobody_in_by_a_wrong_password_or_without_tls(fleet: Fle
     assert publish("-u", "tokyo", "-P", secrets["passwords"]["tokyo"]) != 0
 
 
-def test_a_node_hears_nothing_of_what_another_is_told(fleet: Fleet) -> None:
+def test_node_cannot_read_another_nodes_mqtt_topics(fleet: Fleet) -> None:
     secrets = fleet.secrets()
     listen = ["mosquitto_sub", "-h", fleet.vps.underlay, "-p", "8883", "--cafile", str(authority(fleet))]
     listen += ["-W", "3", "-v"]
@@ -131,7 +133,7 @@ def test_a_node_hears_nothing_of_what_another_is_told(fleet: Fleet) -> None:
     assert not [topic for topic in topics if "/nodes/" in topic and "/austin/" not in topic]
 
 
-def test_a_threshold_is_taken_up_without_a_restart(fleet: Fleet) -> None:
+def test_changed_agent_setting_is_applied_by_reload_without_restart(fleet: Fleet) -> None:
     def lives() -> list[str]:
         units = "vagus-agent vagus-controller vagus-broker"
         return [host.ssh(f"systemctl show -P MainPID {units}").stdout for host in fleet.nodes]
@@ -149,7 +151,7 @@ def test_a_threshold_is_taken_up_without_a_restart(fleet: Fleet) -> None:
     assert lives() == born
 
 
-def test_the_tunnel_follows_the_inventory(fleet: Fleet) -> None:
+def test_tunnel_is_reconfigured_when_inventory_changes(fleet: Fleet) -> None:
     tokyo, austin = fleet.hosts["tokyo"], fleet.hosts["austin"]
     index = austin.ssh("cat /sys/class/net/wg-vagus/ifindex").stdout
     secrets = fleet.secrets()
@@ -176,7 +178,7 @@ def test_the_tunnel_follows_the_inventory(fleet: Fleet) -> None:
 
 
 class Reports:
-    """When the controller last heard each node, looked at all the time from beside it."""
+    """Polls the controller in a background thread, and records when it last received each node's report."""
 
     def __init__(self, fleet: Fleet) -> None:
         self._fleet = fleet
@@ -202,11 +204,11 @@ class Reports:
                     self.heard.setdefault(node["name"], []).append(self.looked - node["report_age_s"])
 
     def longest_gap(self, name: str) -> float:
-        """Until the last look: also one that has not ended."""
+        """Return the longest time between a node's reports, including a gap that was still open at the last poll."""
         return max(b - a for a, b in pairwise([*self.heard[name], self.looked]))
 
 
-def test_new_keys_lose_no_report_for_longer_than_ten_seconds(
+def test_key_rotation_interrupts_reports_for_under_ten_seconds(
     fleet: Fleet, record_property: Callable[[str, object], None]
 ) -> None:
     old = fleet.secrets()
@@ -227,18 +229,18 @@ def test_new_keys_lose_no_report_for_longer_than_ten_seconds(
     fleet.until("/links", proven)
     for host in fleet.nodes:
         assert old["passwords"][host.name] not in host.ssh("cat /etc/vagus/agent/mqtt-password").stdout
-    # What the new controller signs, the nodes accept.
+    # The nodes must accept messages that the controller signs with the new key.
     nodes = fleet.until("/nodes", lambda nodes: all(node["epoch"] > 0 for node in nodes))
     assert all(not node["drift"] for node in nodes)
 
 
-def test_after_new_keys_a_run_changes_nothing(fleet: Fleet) -> None:
+def test_site_playbook_changes_nothing_after_key_rotation(fleet: Fleet) -> None:
     assert changed(fleet.play("site.yml")) == {"vps": 0, "tokyo": 0, "austin": 0}
 
 
-def test_a_change_of_keys_that_was_interrupted_is_carried_to_its_end(fleet: Fleet) -> None:
+def test_interrupted_key_rotation_is_completed_by_running_it_again(fleet: Fleet) -> None:
     tokyo, file = fleet.hosts["tokyo"], "/etc/vagus/agent/keys.toml"
-    # Nobody can put another in its place.
+    # Bind-mount the key file onto itself, so that replacing it fails and interrupts the rotation.
     tokyo.ssh(f"mount --bind {file} {file}")
     assert fleet.play("rotate-keys.yml", check=False).returncode != 0
     tokyo.ssh(f"umount {file}")
@@ -255,7 +257,7 @@ def test_a_change_of_keys_that_was_interrupted_is_carried_to_its_end(fleet: Flee
     assert changed(fleet.play("site.yml")) == {"vps": 0, "tokyo": 0, "austin": 0}
 
 
-def test_keys_are_not_changed_while_a_pause_is_in_force(fleet: Fleet) -> None:
+def test_key_rotation_is_refused_while_failover_is_paused(fleet: Fleet) -> None:
     ctl = "/opt/vagus/current/bin/vagusctl"
     fleet.vps.ssh(f"{ctl} pause --fleet --for 10m --reason 'somebody works'")
     secrets = fleet.secrets_file.read_text()
@@ -266,7 +268,7 @@ def test_keys_are_not_changed_while_a_pause_is_in_force(fleet: Fleet) -> None:
     fleet.vps.ssh(f"{ctl} resume --all")
 
 
-def test_a_lost_secrets_file_locks_nobody_out(fleet: Fleet) -> None:
+def test_site_playbook_refuses_to_run_when_secrets_file_is_lost(fleet: Fleet) -> None:
     kept = fleet.secrets_file.with_suffix(".kept")
     fleet.secrets_file.rename(kept)
     done = fleet.play("site.yml", check=False)
@@ -276,7 +278,7 @@ def test_a_lost_secrets_file_locks_nobody_out(fleet: Fleet) -> None:
     kept.rename(fleet.secrets_file)
 
 
-def test_an_encrypted_secrets_file_stays_encrypted(fleet: Fleet) -> None:
+def test_vault_encrypted_secrets_file_stays_encrypted(fleet: Fleet) -> None:
     plain, password = fleet.secrets_file.read_bytes(), fleet.hosts.dir / "vault-password"
     password.write_text("between us\n")
     vault = [str(Path(sys.executable).with_name("ansible-vault")), "encrypt", "--vault-password-file", str(password)]
@@ -286,7 +288,7 @@ def test_an_encrypted_secrets_file_stays_encrypted(fleet: Fleet) -> None:
     assert "cannot be decrypted: run with --ask-vault-pass or --vault-password-file" in words(done)
     unlocked = ("--vault-password-file", str(password))
     assert changed(fleet.play("site.yml", *unlocked)) == {"vps": 0, "tokyo": 0, "austin": 0}
-    # A new user of the broker: the file is written anew, by the same password.
+    # Adding a broker user rewrites the secrets file, which must be encrypted with the same vault password.
     fleet.write(host_variables={"vps": {"vagus_broker_home_assistant": True}})
     fleet.play("site.yml", *unlocked)
     assert fleet.secrets_file.read_bytes().startswith(b"$ANSIBLE_VAULT;")
@@ -297,7 +299,7 @@ def test_an_encrypted_secrets_file_stays_encrypted(fleet: Fleet) -> None:
     fleet.play("site.yml")
 
 
-def test_a_node_joins_by_a_line_and_the_inventory_learns_of_it(fleet: Fleet) -> None:
+def test_node_added_with_join_line_can_be_exported_to_the_inventory(fleet: Fleet) -> None:
     join = {"address": fleet.vps.underlay, "service_networks": ["10.118.0.0/24", "fd76::/64"]}
     controller = {"vps": {"vagus_controller_settings": {"join": join, "load": {"enter_per_core": 1000.0}}}}
     fleet.write(host_variables=controller)
@@ -310,7 +312,7 @@ def test_a_node_joins_by_a_line_and_the_inventory_learns_of_it(fleet: Fleet) -> 
     def whole(pairs: list[dict[str, object]]) -> bool:
         return len(pairs) == 6 and proven(pairs)
 
-    # A playbook leaves it as it is.
+    # The playbook must leave alone a node that joined with a join line.
     assert f"osaka: {wording.JOINED}" in words(fleet.play("site.yml"))
     assert changed(fleet.play("site.yml")) == {"vps": 0, "tokyo": 0, "austin": 0}
     fleet.until("/links", whole)
@@ -325,21 +327,23 @@ def test_a_node_joins_by_a_line_and_the_inventory_learns_of_it(fleet: Fleet) -> 
     fleet.until("/links", whole)
 
 
-def test_no_secret_was_ever_told(fleet: Fleet) -> None:
+def test_no_playbook_output_ever_contains_a_secret(fleet: Fleet) -> None:
     fleet.play("site.yml", "-vvv", "--diff")
     assert len(fleet.private) > 10
     for said in fleet.said:
         assert not [secret for secret in fleet.private if secret in said]
 
 
-def test_uninstall_leaves_nothing(fleet: Fleet, before: dict[str, Snapshot]) -> None:
+def test_uninstall_playbook_requires_fleet_name_and_leaves_nothing_behind(
+    fleet: Fleet, before: dict[str, Snapshot]
+) -> None:
     done = fleet.play("uninstall.yml", "-e", "vagus_uninstall=another", check=False)
     assert "another is not the fleet's name: nothing was removed" in words(done)
     assert fleet.hosts["tokyo"].ssh("systemctl is-active vagus-agent").stdout.strip() == "active"
     fleet.play("uninstall.yml", "-e", "vagus_uninstall=proving")
     for name, host in fleet.hosts.items():
-        # The line let Tailscale accept the routes of others: that may have become somebody's.
+        # Ignore Tailscale's prefs: the join line enabled accepting routes, which other software may now rely on.
         left = left_behind(before[name], host.snapshot())
         assert [line for line in left if not line.startswith("files: /var/lib/tailscale/prefs.json ")] == []
-    # And once more, with nothing there.
+    # A second uninstall finds nothing to remove.
     assert set(changed(fleet.play("uninstall.yml", "-e", "vagus_uninstall=proving")).values()) == {0}

@@ -1,4 +1,7 @@
-"""A fleet that the line of release 0.2 installed on Debian 12 goes to this release, and to Debian 13. One story."""
+"""Upgrades a fleet from release 0.2, installed with join lines, to this release, and from Debian 12 to 13.
+
+The tests share one fleet and must run in order.
+"""
 
 from __future__ import annotations
 
@@ -42,7 +45,7 @@ def fails_over(fleet):
     goes_by("overlay")
 
 
-def test_one_command_upgrades_the_controllers_host(fleet):
+def test_one_command_upgrades_the_controller_host(fleet):
     tunnel = fleet.on("austin", "cat /sys/class/net/wg-vagus/ifindex")
     command = f"cd vagus-{NOW} && ./install-release --release . --upgrade"
     assert "Restarting vagus-controller" in fleet.on("austin", command)
@@ -57,11 +60,11 @@ def test_one_command_upgrades_the_controllers_host(fleet):
     assert '"changed": false' in fleet.on("austin", command)
 
 
-def test_an_agent_of_0_2_fails_over_under_this_controller(fleet):
+def test_agent_of_release_0_2_fails_over_with_current_controller(fleet):
     fails_over(fleet)
 
 
-def test_it_rolls_back_to_0_2_and_forward_again(fleet):
+def test_controller_host_rolls_back_to_0_2_and_upgrades_again(fleet):
     assert "0.2.0" in fleet.on("austin", "vagus-agent rollback")
     fleet.on("austin", "diff -r vagus-0.2.0 /opt/vagus/offered")
     fleet.runs(austin="0.2.0", tokyo="0.2.0")
@@ -69,14 +72,14 @@ def test_it_rolls_back_to_0_2_and_forward_again(fleet):
     fleet.runs(austin=NOW, tokyo="0.2.0")
 
 
-def test_the_line_repairs_a_node_of_0_2_that_has_lost_its_python(fleet):
+def test_join_line_repairs_0_2_node_broken_by_python_upgrade(fleet):
     fleet.upgrade_debian("tokyo")
     fleet.on("tokyo", "systemctl is-active vagus-tunnel", fails=True)
     fleet.join("tokyo", "--again")
     fleet.runs(austin=NOW, tokyo=NOW)
 
 
-def test_this_agent_fails_over_under_a_controller_of_0_2(fleet):
+def test_current_agent_fails_over_with_controller_of_release_0_2(fleet):
     fleet.on("austin", "vagus-agent rollback")
     fleet.runs(austin="0.2.0", tokyo=NOW)
     fails_over(fleet)

@@ -1,4 +1,4 @@
-"""The units on hosts that booted: all that agent and controller do works under them, and systemd does what they say."""
+"""Tests the systemd units on booted hosts: sandboxing, reloads and automatic restarts."""
 
 from __future__ import annotations
 
@@ -22,7 +22,8 @@ from vagus_protocol.messages import Report
 
 KEY = secrets.token_bytes(32)
 NAMES = ("vps", "tokyo")
-# The peers' IPv6 addresses first, so that probes go by IPv6 and need sockets that are bound to an interface.
+# Agent settings for these tests. `configure` lists each peer's IPv6 address first, so that probes use IPv6 and need
+# sockets bound to an interface.
 AGENT: dict[str, Any] = {
     "reflex": "always",
     "report": {"interval_s": 1.0, "processes": ["wireguard-go", "sshd"]},
@@ -41,7 +42,7 @@ def until_well(host: BootedHost) -> None:
 
 @pytest.fixture(scope="module")
 def fleet(booted: Callable[..., Hosts]) -> Hosts:
-    """Two hosts with agents; the first has the broker and the controller, too."""
+    """Boot two hosts with agents. The first also runs the broker and the controller."""
     hosts = booted(*NAMES)
     by_hand.network(hosts)
     by_hand.broker(hosts["vps"])
@@ -77,7 +78,7 @@ def journal(host: BootedHost, unit: str = "vagus-agent") -> str:
 
 
 def report(hosts: Hosts, name: str) -> Report:
-    """The next report of a node, as the broker has it."""
+    """Wait for a node's next report at the broker, and return it."""
     topic = topics.node(FLEET, name, "report")
     told = hosts["vps"].ssh(f"mosquitto_sub -h 127.0.0.1 -t {topic} -C 1 -W 30").stdout
     found = decode(told.encode(), Report)
@@ -87,7 +88,7 @@ def report(hosts: Hosts, name: str) -> Report:
 
 @contextmanager
 def onlooker(host: BootedHost) -> Iterator[Callable[[], str]]:
-    """What happens to routes and rules of the host's kernel meanwhile."""
+    """Monitor the host's routes and rules, and yield a function that returns the changes seen so far."""
     out = host.directory / "seen"
     touch = "ip route add 10.1.2.3/32 dev lo; ip route del 10.1.2.3/32 dev lo"
     with out.open("w") as file:
@@ -100,7 +101,7 @@ def onlooker(host: BootedHost) -> Iterator[Callable[[], str]]:
             child.wait(10)
 
 
-def test_the_agent_has_two_capabilities_and_no_way_to_more(fleet: Hosts) -> None:
+def test_units_limit_agent_to_two_capabilities_and_controller_to_none(fleet: Hosts) -> None:
     pid = shown(fleet["tokyo"], "MainPID")
     text = fleet["tokyo"].ssh(f"cat /proc/{pid}/status").stdout
     found = dict(line.split(":\t", 1) for line in text.splitlines() if ":\t" in line)
@@ -115,9 +116,9 @@ def test_the_agent_has_two_capabilities_and_no_way_to_more(fleet: Hosts) -> None
     assert fleet["tokyo"].ssh("stat -c '%U %a' /var/lib/vagus-agent").stdout.strip() == "vagus-agent 700"
 
 
-def test_the_agent_sees_the_machine_and_its_networks(fleet: Hosts) -> None:
+def test_sandboxed_agent_reports_system_metrics_tailscale_and_links(fleet: Hosts) -> None:
     def whole() -> Report | None:
-        # Rates come with the second look, Tailscale with its own interval.
+        # Process figures need a second sample, and Tailscale is polled on its own interval, so wait for both.
         found = report(fleet, "tokyo")
         assert found.system is not None
         told = {each.name for each in found.system.processes}
@@ -134,7 +135,7 @@ def test_the_agent_sees_the_machine_and_its_networks(fleet: Hosts) -> None:
     assert {link.path: link.state for link in found.links} == {"overlay": "up", "backup": "up"}
 
 
-def test_full_disks_show_through_the_sandbox(fleet: Hosts) -> None:
+def test_sandboxed_agent_reports_full_disks_on_all_mounts(fleet: Hosts) -> None:
     tokyo, mounts = fleet["tokyo"], ["/home", "/home/ssd", "/var/tmp", "/mnt/late"]
 
     def mount_full(place: str) -> None:
@@ -158,7 +159,7 @@ def test_full_disks_show_through_the_sandbox(fleet: Hosts) -> None:
         until_well(host)
 
 
-def test_a_dead_path_is_left_and_translated_connections_can_be_forgotten(fleet: Hosts) -> None:
+def test_sandboxed_agent_fails_over_and_flushes_conntrack(fleet: Hosts) -> None:
     tokyo, vps = fleet["tokyo"], fleet["vps"]
     fleet.cut("overlay", "tokyo", "vps")
     try:
@@ -172,7 +173,7 @@ def test_a_dead_path_is_left_and_translated_connections_can_be_forgotten(fleet: 
     assert "not permitted" not in journal(tokyo)
 
 
-def test_reload_takes_a_good_file_and_refuses_a_broken_one(fleet: Hosts) -> None:
+def test_agent_reload_applies_valid_file_and_rejects_broken_one(fleet: Hosts) -> None:
     tokyo = fleet["tokyo"]
     pid = shown(tokyo, "MainPID")
     with onlooker(tokyo) as seen:
@@ -200,7 +201,7 @@ print(urllib.request.urlopen(request, timeout=10).read().decode())
 """
 
 
-def test_the_controller_works_and_reloads(fleet: Hosts) -> None:
+def test_controller_reload_applies_valid_file_and_rejects_broken_one(fleet: Hosts) -> None:
     vps = fleet["vps"]
 
     def view() -> dict[str, Any]:
@@ -220,7 +221,7 @@ def test_the_controller_works_and_reloads(fleet: Hosts) -> None:
     assert shown(vps, "ActiveState", "vagus-controller") == "active"
 
 
-def test_a_frozen_agent_is_started_again_and_adopts_its_routes_without_a_gap(fleet: Hosts) -> None:
+def test_watchdog_restarts_frozen_agent_without_losing_packets(fleet: Hosts) -> None:
     tokyo, vps = fleet["tokyo"], fleet["vps"]
     dropin = "/etc/systemd/system/vagus-agent.service.d/patience.conf"
     tokyo.write(dropin, "[Service]\nWatchdogSec=3s\n")
@@ -228,7 +229,7 @@ def test_a_frozen_agent_is_started_again_and_adopts_its_routes_without_a_gap(fle
     until_well(tokyo)
     fleet.cut("overlay", "tokyo", "vps")
     try:
-        # There is something to adopt: the peer goes by the backup.
+        # Wait for the failover to the backup, so that the restarted agent has a route to adopt.
         until(tokyo, lambda: "on another path: vps" in status(tokyo))
         until(vps, lambda: "on another path: tokyo" in status(vps))
         before, routes = shown(tokyo, "MainPID"), tokyo.run(["ip", "route", "show", "table", "5180"]).stdout
@@ -245,7 +246,7 @@ def test_a_frozen_agent_is_started_again_and_adopts_its_routes_without_a_gap(fle
         assert pings.answered == 400, pings.errors
         assert int(shown(tokyo, "NRestarts")) == restarts + 1
         assert "Watchdog timeout" in tokyo.ssh("journalctl -u vagus-agent --no-pager").stdout
-        # Where it hung is in the journal.
+        # The journal must contain a traceback that shows where the agent hung.
         assert "Fatal Python error: Aborted" in journal(tokyo)
         assert tokyo.run(["ip", "route", "show", "table", "5180"]).stdout == routes
         assert "on another path: vps" in status(tokyo)
@@ -256,7 +257,7 @@ def test_a_frozen_agent_is_started_again_and_adopts_its_routes_without_a_gap(fle
         until_well(host)
 
 
-def test_a_crash_is_mended_and_a_wrong_configuration_is_not_tried_again(fleet: Hosts) -> None:
+def test_systemd_restarts_crashed_agent_but_not_after_config_error(fleet: Hosts) -> None:
     tokyo = fleet["tokyo"]
     before = shown(tokyo, "MainPID")
     tokyo.ssh("systemctl kill --kill-whom=main -s SEGV vagus-agent")
@@ -271,9 +272,9 @@ def test_a_crash_is_mended_and_a_wrong_configuration_is_not_tried_again(fleet: H
     until_well(tokyo)
 
 
-def test_after_a_reboot_it_is_there_by_itself(fleet: Hosts) -> None:
+def test_agent_starts_by_itself_after_reboot(fleet: Hosts) -> None:
     tokyo = fleet["tokyo"]
     tokyo.reboot()
     until_well(tokyo)
-    # An earlier test may have left the pair on its backup, until the failback's hold is over.
+    # An earlier test may have left the pair on its backup, so wait for the failback.
     until(tokyo, lambda: "dev tailscale0" in tokyo.run(["ip", "route", "get", fleet["vps"].service]).stdout)

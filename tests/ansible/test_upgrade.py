@@ -1,4 +1,7 @@
-"""The upgrade of a fleet that the playbooks of release 0.2 installed with wg-quick. The tests are one story."""
+"""Upgrades a fleet that the playbooks of release 0.2 installed with wg-quick.
+
+The tests share one fleet and must run in order.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +29,7 @@ def old_source(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module")
 def fleet(old_source: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Fleet]:
-    """Release 0.2 allowed one node behind a router."""
+    """Boot three hosts with only one behind a router, because release 0.2 supported no more than that."""
     release = build_release(tmp_path_factory.mktemp("old"), old_source)
     places = {"tokyo": Place("10.118.0.2", "fd76::2", home="tokyo")}
     with booted("vps", "tokyo", "austin", places=places, homes={"tokyo": RouterSpec()}) as hosts:
@@ -55,7 +58,7 @@ def interfaces(fleet: Fleet) -> list[str]:
     return [host.ssh("cat /sys/class/net/wg-vagus/ifindex").stdout for host in fleet.nodes]
 
 
-def test_site_refuses_the_old_release_and_changes_nothing(fleet: Fleet, old_source: Path) -> None:
+def test_site_playbook_refuses_fleet_on_old_release_and_changes_nothing(fleet: Fleet, old_source: Path) -> None:
     fleet.play("site.yml", source=old_source)
     backup_works(fleet)
     done = fleet.play("site.yml", check=False)
@@ -64,7 +67,9 @@ def test_site_refuses_the_old_release_and_changes_nothing(fleet: Fleet, old_sour
     assert set(changed(done).values()) == {0}
 
 
-def test_the_new_agent_runs_on_wg_quick(fleet: Fleet, tmp_path_factory: pytest.TempPathFactory) -> None:
+def test_upgraded_agent_works_with_existing_wg_quick_tunnel(
+    fleet: Fleet, tmp_path_factory: pytest.TempPathFactory
+) -> None:
     fleet.release = build_release(tmp_path_factory.mktemp("new"))
     fleet.write({"vagus_rollout_steady_s": 4})
     fleet.until("/fleet", lambda view: not view["incidents"], PATIENCE_S)
@@ -74,7 +79,9 @@ def test_the_new_agent_runs_on_wg_quick(fleet: Fleet, tmp_path_factory: pytest.T
     backup_works(fleet)
 
 
-def test_site_adopts_the_interface_node_by_node(fleet: Fleet, record_property: Callable[[str, object], None]) -> None:
+def test_site_playbook_takes_over_wg_quick_interface_node_by_node(
+    fleet: Fleet, record_property: Callable[[str, object], None]
+) -> None:
     old = interfaces(fleet)
     migrated = threading.Event()
 
@@ -102,7 +109,7 @@ def test_site_adopts_the_interface_node_by_node(fleet: Fleet, record_property: C
     backup_works(fleet)
 
 
-def test_a_rollback_restores_wg_quick(fleet: Fleet) -> None:
+def test_rollback_to_0_2_restores_wg_quick_tunnel(fleet: Fleet) -> None:
     for limit in ("tokyo", "all"):
         fleet.play("rollback.yml", "--limit", limit)
         backup_works(fleet)
@@ -111,7 +118,7 @@ def test_a_rollback_restores_wg_quick(fleet: Fleet) -> None:
     backup_works(fleet)
 
 
-def test_an_upgrade_at_once_may_drop_a_node(fleet: Fleet) -> None:
+def test_upgrade_with_site_playbook_can_also_drop_a_node(fleet: Fleet) -> None:
     fleet.strangers = {"austin"}
     fleet.write()
     fleet.play("site.yml", "-e", "vagus_activate=true")
@@ -120,7 +127,7 @@ def test_an_upgrade_at_once_may_drop_a_node(fleet: Fleet) -> None:
     backup_works(fleet)
 
 
-def test_uninstall_removes_both_kinds_of_tunnel(fleet: Fleet, before: dict[str, Snapshot]) -> None:
+def test_uninstall_removes_both_wg_quick_and_vagus_tunnels(fleet: Fleet, before: dict[str, Snapshot]) -> None:
     fleet.strangers = ()
     fleet.write()
     fleet.play("uninstall.yml", "-e", "vagus_uninstall=proving")

@@ -1,4 +1,4 @@
-"""A failure shows the logs of its lab, as in tests/lab."""
+"""Shows the lab's logs when a test fails, as in tests/lab."""
 
 from lab.conftest import logs_of_closed_labs, pytest_runtest_makereport
 

@@ -1,8 +1,8 @@
-"""The agent on ARM: in Debian's arm64 userland under qemu-user, installed from the release's wheels, beside real hosts.
+"""Runs the agent on emulated ARM next to native hosts, installed from the release's wheels in Debian's arm64 userland.
 
-What runs is arm64's Python, its wheels and its C library; the kernel is this machine's. Routes, rules, TUN interfaces,
-UDP and TCP are real. qemu-user has no packet times, marks, nfnetlink or generic netlink: the agent says so and goes on.
-It refuses rules too, though the kernel has them: netlink is led past it (inside/sitecustomize.py).
+Python, the wheels and the C library are arm64 under qemu-user, and the kernel is this machine's. Routes, rules, TUN
+interfaces, UDP and TCP are real. qemu-user lacks packet timestamps, marks, nfnetlink and generic netlink; the agent
+logs that and continues. qemu-user also rejects routing rules, so inside/sitecustomize.py makes netlink bypass it.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from userland import PROCESSORS, SUITES
 from wheelhouse import Target
 
 PI = HostSpec("pi", "tokyo")
-# An emulated interpreter takes its time to load what the agent needs.
+# Seconds allowed for the agent to start, because imports are slow under emulation.
 START_S = 180.0
 
 
@@ -48,7 +48,7 @@ def root(request: pytest.FixtureRequest, release: Path, tmp_path_factory: pytest
 
 
 def enter(host: Host, root: Path, lab: Lab) -> None:
-    """The host's own /proc, /sys, /dev, /run and the lab's files within `root`; the mounts go with the host."""
+    """Bind-mount the host's /proc, /sys, /dev, /run and the lab's files into `root`, for as long as the host lives."""
     for place in (lab.dir, *map(Path, ("/proc", "/sys", "/dev", "/run"))):
         inside = root / place.relative_to("/")
         inside.mkdir(parents=True, exist_ok=True)
@@ -56,7 +56,7 @@ def enter(host: Host, root: Path, lab: Lab) -> None:
 
 
 def vagus_agent(lab: Lab, root: Path, *arguments: str) -> list[str]:
-    """The command line of the emulated Pi's own program."""
+    """Return the command line that runs vagus-agent on the emulated Pi."""
     config = str(lab[PI.name].directory / "agent.toml")
     environment = [f"QEMU_CPU={PROCESSORS['arm64'].core}", PYTHONPATH]
     return [
@@ -79,14 +79,14 @@ def start_agent(lab: Lab, root: Path) -> None:
 
 
 def runs(lab: Lab) -> int:
-    """How often the emulated agent has said that it runs."""
+    """Return how many times the emulated agent has logged that it is running."""
     log = lab[PI.name].directory / "agent.log"
     return log.read_text().count("is running: 2 peers") if log.exists() else 0
 
 
 @pytest.fixture(scope="module")
 def shared(root: Path) -> Iterator[Lab]:
-    """A VPS with broker and controller, a Pi on this machine's own processor, and the one that is emulated."""
+    """Start a lab with a VPS for broker and controller, one native node, and one emulated ARM node."""
     with Lab((VPS, PI, HostSpec("pi2", "austin")), controller=CONTROLLER) as lab:
         enter(lab[PI.name], root, lab)
         lab.start_broker()
@@ -103,7 +103,7 @@ def lab(shared: Lab) -> Iterator[Lab]:
         yield lab
 
 
-def test_it_reports_probes_and_moves_traffic(lab: Lab, root: Path) -> None:
+def test_arm_agent_reports_metrics_and_fails_over_and_back(lab: Lab, root: Path) -> None:
     agent = lab.process(PI.name, "agent")
     assert Path(f"/proc/{agent.pid}/exe").resolve().name.startswith("qemu-aarch64")
     system = node(lab, PI.name)["report"]["system"]
@@ -128,14 +128,14 @@ def test_it_reports_probes_and_moves_traffic(lab: Lab, root: Path) -> None:
     assert lab["pi2"].service in shown.stdout
 
 
-def test_its_doctor_says_what_it_cannot_see_and_does_not_crash(lab: Lab, root: Path) -> None:
+def test_doctor_does_not_crash_under_arm_emulation(lab: Lab, root: Path) -> None:
     done = lab[PI.name].run(vagus_agent(lab, root, "doctor"), check=False, timeout_s=START_S)
     assert done.returncode in (0, 1)
     assert "Traceback" not in done.stdout + done.stderr
     assert "service address" in done.stdout
 
 
-def test_it_stops_and_adopts_its_routes(lab: Lab, root: Path) -> None:
+def test_arm_agent_keeps_its_routes_across_a_restart(lab: Lab, root: Path) -> None:
     lab.cut("overlay", PI.name, "pi2")
     until_settled(lab, "backup", [(PI.name, "pi2")])
     before = table(lab, PI.name, "pi2")

@@ -1,7 +1,7 @@
-"""A whole release starts where it is for: on Debian's arm64 and armhf, of both Pythons, on the oldest core it is for.
+"""Tests that a release starts on Debian's arm64 and armhf, with both Python versions, on the oldest supported CPU.
 
-What `install-release` asks before a release counts is asked here of each: that agent, controller, etcd's client and
-OpenID Connect load with all that they need, and that the agent says its version.
+Each target must pass the checks that `install-release` runs before activating a release: the agent, the controller, the
+etcd client and OpenID Connect import with all their dependencies, and the agent prints its version.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ def release(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
 
 
 @pytest.mark.parametrize("python", SUITES)
-def test_all_of_it_is_installed_and_starts(release: Path, python: str, tmp_path: Path) -> None:
+def test_every_release_part_installs_and_starts_on_arm(release: Path, python: str, tmp_path: Path) -> None:
     targets = json.loads((release / "release.json").read_text())["targets"]
     target = Target(next(iter(targets)).partition("-")[0], python)
     assert str(target) in targets

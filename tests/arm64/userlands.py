@@ -1,4 +1,4 @@
-"""Debian's userland of another processor, with a release installed in it as a node does it."""
+"""Builds Debian userlands for ARM processors, and installs a release in them the way a node does."""
 
 from __future__ import annotations
 
@@ -16,12 +16,15 @@ REPOSITORY = Path(__file__).parents[2]
 INSIDE = Path(__file__).parent / "inside"
 PYTHONPATH = f"PYTHONPATH=/{INSIDE.name}"
 ARCHITECTURE = {"aarch64": "arm64", "armv7l": "armhf"}
-# Not python3-venv: a release brings its own pip.
+# python3-venv is left out on purpose, because a release includes its own pip.
 PACKAGES = ("python3", "coreutils", "dash", "libstdc++6", "zlib1g")
 
 
 def built(platform: str, folder: Path) -> Path:
-    """A release for this platform and every Python; what nobody publishes is compiled, once, which takes minutes."""
+    """Build a release for `platform` and every supported Python.
+
+    Dependencies without published wheels are compiled once, which takes minutes.
+    """
     check_machine()
     house = Wheelhouse(default_cache(), print)
     return build(house, REPOSITORY, folder, [Target(platform, python) for python in SUITES], may_compile=True)
@@ -29,7 +32,7 @@ def built(platform: str, folder: Path) -> Path:
 
 @contextmanager
 def installed(release: Path, target: Target, parts: str, folder: Path) -> Iterator[Path]:
-    """The root; programs in it run while this lasts."""
+    """Install the release in an ARM root and yield its path. Its programs can run until the context exits."""
     check_machine()
     arch = ARCHITECTURE[target.platform]
     unpack(arch, SUITES[target.python], PACKAGES, default_cache(), folder)

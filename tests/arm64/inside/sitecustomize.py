@@ -1,11 +1,11 @@
-"""What Python does inside the emulator and nowhere else.
+"""Workarounds that Python applies only inside qemu-user.
 
-Netlink passes the emulator unread. qemu-user takes messages to the kernel apart, knows those about links, addresses and
-routes, and refuses rules. Both processors are little-endian and 64 bits wide, so the kernel understands what is not
-taken apart. qemu watches the file descriptor that socket() returned; of a copy made by fcntl() it does not know.
+Netlink sockets bypass the emulator. qemu-user translates netlink messages about links, addresses and routes, but
+rejects rules. No translation is needed, because both processors are little-endian and 64-bit. qemu tracks only the file
+descriptor that socket() returned, so a copy made with fcntl() escapes it.
 
-Programs run on the same core as who started them, also with an environment of their own, as install-release has it for
-pip: on the core that is qemu's own choice, Debian 13 takes ten times as long.
+Child processes inherit QEMU_CPU even when they get their own environment, as pip does from install-release. On qemu's
+default CPU model, Debian 13 runs ten times slower.
 """
 
 import fcntl
