@@ -1,4 +1,4 @@
-"""What axe-core finds wrong with a page for people who do not see, hear or point as its author does."""
+"""Runs the axe-core accessibility checker on a page."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ _SOURCE = (Path(__file__).parent / "vendor" / "axe.min.js").read_text(encoding="
 
 
 def serious(page: Page, *rules: str) -> list[str]:
-    """Its serious and critical findings, in words; `rules`: only those."""
+    """Return axe's serious and critical findings as text. If `rules` are given, check only those."""
     if not page.evaluate("'axe' in window"):
         page.evaluate(_SOURCE)
     options = {"resultTypes": ["violations"]} | ({"runOnly": list(rules)} if rules else {})

@@ -1,4 +1,4 @@
-"""The controller's side of the page, in memory: an Operator and History whose fleet a test sets, and its web server."""
+"""An in-memory controller for browser tests: a fake `Operator` and `History` behind the real web application."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ if TYPE_CHECKING:
 
 TOKEN = "a-token-for-the-browser-tests"
 
-# As a tab in the background; Playwright's pages are all in front.
+# JavaScript that makes the page believe it is in a background tab. Playwright's pages are always visible.
 HIDE = """hidden => {
   Object.defineProperty(document, 'hidden', { configurable: true, get: () => hidden });
   document.dispatchEvent(new Event('visibilitychange'));
@@ -66,8 +66,11 @@ HIDE = """hidden => {
 
 
 class Board:
-    """views.Operator. `asked`: what a person asked for; `refusal`: why every request is refused. Channels that
-    a test sets up are real ones, beside those of the samples."""
+    """A fake `views.Operator` whose fleet the test sets.
+
+    `asked` records the commands that it received. If `refusal` is set, every command is refused with that text.
+    Notification channels that a test adds are real, and are listed after the sample channels.
+    """
 
     def __init__(self) -> None:
         self.messenger = Messenger((), lambda: None, lambda _notice: None, timeout_s=5.0)
@@ -78,7 +81,7 @@ class Board:
         self.ledger_entries = samples.ledger()
         self.plan_views: tuple[PlanView, ...] = ()
         self.drill_views: tuple[DrillView, ...] = ()
-        # newest first
+        # The sample incidents, newest first.
         self.incident_views = [incident_samples.overlay_of_osaka(), incident_samples.spike_of_last_week()]
         self.asked: list[tuple[Any, ...]] = []
         self.refusal = ""
@@ -181,7 +184,7 @@ class Board:
 
 
 class Past:
-    """views.History of a board."""
+    """A fake `views.History` that reads from a `Board`."""
 
     def __init__(self, board: Board) -> None:
         self._board = board
@@ -200,13 +203,13 @@ class Past:
 
 
 class Site:
-    """The real application on a port of its own, in a thread; it can be stopped and started again on that port."""
+    """Runs the real web application in a thread. It can be stopped and restarted on the same port."""
 
     def __init__(self, board: Board, directory: Path, port: int = 0) -> None:
         self._directory = directory
         self.gate: Gate | None = None
         self.upgrades: Upgrades | None = None
-        # More of `[http]`.
+        # Extra `[http]` settings, applied at the next start.
         self.http: dict[str, Any] = {}
         self.board = board
         self.port = port or free_port()
@@ -217,7 +220,7 @@ class Site:
         self.waves = Waves(lambda: board.view)
 
     def start(self) -> None:
-        """It is there when its port answers."""
+        """Start the application, and wait until its port accepts connections."""
         self._thread = threading.Thread(target=lambda: asyncio.run(self._run()), daemon=True)
         self._thread.start()
         deadline = time.monotonic() + PATIENCE_S
@@ -264,7 +267,7 @@ class Site:
         self._heartbeat.reconfigure(config.heartbeat)
 
     async def _tick(self) -> None:
-        """As the daemon does: the picture again and again, changed or not."""
+        """Publish the fleet view periodically, whether or not it has changed, as the daemon does."""
         while True:
             self._show()
             self._heartbeat.tick(time.monotonic(), working=True)
@@ -272,7 +275,7 @@ class Site:
 
     @property
     def streams(self) -> int:
-        """Those that are open."""
+        """The number of open SSE streams."""
         return self._feed.subscribers
 
     def stop(self) -> None:
@@ -290,7 +293,7 @@ class Site:
         topic: Literal["fleet", "event", "ledger", "incident"],
         data: FleetView | EventEntry | LedgerEntry | IncidentView,
     ) -> None:
-        """Publish a change, as the daemon does; a fleet also becomes what the API answers."""
+        """Publish a change, as the daemon does. A `FleetView` also becomes the fleet that the API returns."""
         if isinstance(data, FleetView):
             self.board.view, self._told_at = data, time.monotonic()
             self._loop.call_soon_threadsafe(self._show)
@@ -298,7 +301,7 @@ class Site:
             self._loop.call_soon_threadsafe(self._feed.publish, Change(next(self._ids), topic, data))
 
     def play(self, fleet: SimulatedFleet) -> None:
-        """Shows what the controller of a simulated fleet knows, in place of the samples."""
+        """Replace the sample data with the state of a simulated fleet's controller."""
         board = self.board
         board.ledger_entries = sorted(fleet.ledger.values(), key=lambda entry: -entry.id)
         board.incident_views = sorted(fleet.incidents(), key=lambda incident: -incident.id)
@@ -307,7 +310,7 @@ class Site:
         self.tell("fleet", replace(fleet.view(), fleet="homelab"))
 
     def let_in(self, context: BrowserContext) -> None:
-        """Signs in as the form does, without drawing it; the browser has the cookies then."""
+        """Sign the browser context in as the operator by posting the login form, without loading the page."""
         form = {"user": "operator", "password": PASSWORD}
         answer = context.request.post(self.url + "/login", form=form, max_redirects=0)
         assert answer.status == 303, answer.text()
@@ -320,6 +323,6 @@ class Site:
         page.wait_for_selector("#content:not([hidden])")
 
     def open(self, page: Page, path: str) -> None:
-        """Of a page that is signed in."""
+        """Open `path` in a signed-in page, and wait for its content to appear."""
         page.goto(self.url + path)
         page.wait_for_selector("#content:not([hidden])")

@@ -1,7 +1,7 @@
-"""Debian's Chromium, driven by Playwright.
+"""Launches Debian's Chromium with Playwright.
 
-Tests use its headless shell where the system has one: the same engine without the windows and tabs around it, which
-took more than half of the CPU time of a test.
+Tests use the headless shell if it is installed. It has the same engine, but no windows and tabs, which take more than
+half of a test's CPU time.
 """
 
 from __future__ import annotations
@@ -32,8 +32,11 @@ _FLAGS = (
 
 @contextmanager
 def chromium(*, windows: bool = False, network_of: int = 0) -> Iterator[Browser]:
-    """While it runs, nothing else in this thread can run an event loop. `network_of`: a process in whose network
-    namespace it runs."""
+    """Launch Chromium and yield the browser. No other event loop can run in this thread meanwhile.
+
+    `windows` selects the full browser instead of the headless shell. `network_of` is the ID of a process whose network
+    namespace the browser joins.
+    """
     program = (None if windows else shutil.which("chromium-headless-shell")) or "/usr/bin/chromium"
     with sync_playwright() as playwright, TemporaryDirectory(prefix="vagus-chromium-") as directory:
         if network_of:
@@ -47,7 +50,7 @@ def chromium(*, windows: bool = False, network_of: int = 0) -> Iterator[Browser]
 
 
 def place_of(locator: Locator) -> FloatRect:
-    """Where it is shown. What the page draws anew at that moment is nowhere."""
+    """Return an element's bounding box, retrying because the element has none while the page is redrawing it."""
     until = time.monotonic() + PATIENCE_S
     while (place := locator.bounding_box()) is None:
         assert time.monotonic() < until, locator

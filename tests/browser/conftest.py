@@ -1,4 +1,4 @@
-"""A real Chromium on the real application, over a fleet that lives in memory and that the test changes as it likes."""
+"""Fixtures that run a real Chromium against the real web application, with an in-memory fleet that tests control."""
 
 from __future__ import annotations
 
@@ -15,24 +15,25 @@ from browser.chromium import chromium
 from patience import PATIENCE_S
 from vagus_controller.accounts import passwords
 
-# A busy machine draws a large fleet slowly; what must not happen is asked for with a time of its own.
+# Playwright's default timeout, generous because a busy machine renders large fleets slowly. Checks that something does
+# not happen use their own timeout.
 PATIENCE_MS = PATIENCE_S * 1000
 expect.set_options(timeout=PATIENCE_MS)
 WINDOW = {"width": 1280, "height": 900}
-# A check takes its time, on purpose: once is enough.
+# Password checks are deliberately slow, so cache their results.
 _is_password = cache(passwords.is_password)
 
 
 @pytest.fixture(scope="package")
 def browser() -> Iterator[Browser]:
-    """Of this directory, not of the session: while Playwright runs, no other test could run an event loop."""
+    """Run one browser for this package only, because Playwright blocks other tests' event loops while it runs."""
     with chromium() as browser:
         yield browser
 
 
 @pytest.fixture
 def board(request: pytest.FixtureRequest) -> Board:
-    """Its parameter, if any, makes the fleet that is there from the start."""
+    """Return the fake controller. An indirect parameter, if given, is a function that builds the initial fleet."""
     board = Board()
     if hasattr(request, "param"):
         board.view = request.param()
@@ -41,7 +42,7 @@ def board(request: pytest.FixtureRequest) -> Board:
 
 @pytest.fixture(scope="package")
 def port() -> Iterator[int]:
-    """Of every test's site, so that the browser keeps the static files. Bound, so that nobody else gets it."""
+    """Reserve one port for every test's site, so that the browser's cache of static files stays valid."""
     with socket.socket() as held:
         held.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         held.bind(("127.0.0.1", 0))
@@ -58,7 +59,7 @@ def site(board: Board, tmp_path: Path, port: int, monkeypatch: pytest.MonkeyPatc
 
 
 def _profile(browser: Browser) -> BrowserContext:
-    # The heartbeat in the header is 60 frames a second, which a machine without a GPU draws by CPU.
+    # Reduce motion, because the header's heartbeat animation runs at 60 frames per second on the CPU without a GPU.
     context = browser.new_context(viewport=WINDOW, reduced_motion="reduce")
     context.set_default_timeout(PATIENCE_MS)
     return context
@@ -66,27 +67,30 @@ def _profile(browser: Browser) -> BrowserContext:
 
 @pytest.fixture
 def context(browser: Browser) -> Iterator[BrowserContext]:
-    """A browser that has never been here."""
+    """Provide a fresh browser context, without cookies or cache."""
     with _profile(browser) as context:
         yield context
 
 
 @pytest.fixture(scope="package")
 def regular(browser: Browser) -> Iterator[BrowserContext]:
-    """A browser that comes back, with its cache and its tab: new ones would cost as much again as most tests."""
+    """Provide a shared browser context, because a new cache and tab would double the time of most tests."""
     with _profile(browser) as context:
         yield context
 
 
 @pytest.fixture
 def tab(regular: BrowserContext, site: Site) -> Iterator[Page]:
-    """What a test did to it is undone; a test that adds a listener or an init script closes it."""
+    """Provide the shared tab, and reset it after the test.
+
+    A test that adds a listener or an init script must close the tab, because those cannot be reset.
+    """
     page = regular.pages[0] if regular.pages else regular.new_page()
     tools = regular.new_cdp_session(page)
     tools.send("Storage.clearDataForOrigin", {"origin": site.url, "storageTypes": "cookies,local_storage"})
     tools.detach()
     yield page
-    # Before its site: a page that lost its controller has much to do.
+    # Leave the page before its site stops, because a page that has lost its controller is busy reconnecting.
     for other in regular.pages:
         if other is not page:
             other.close()
@@ -101,7 +105,7 @@ def tab(regular: BrowserContext, site: Site) -> Iterator[Page]:
 
 @pytest.fixture
 def complaints(site: Site) -> Iterator[list[str]]:
-    """What the browser complained of; a test that provokes some clears them."""
+    """Collect browser errors, and fail the test if any remain. A test that provokes errors must clear the list."""
     found: list[str] = []
     yield found
     assert found == []
@@ -109,7 +113,7 @@ def complaints(site: Site) -> Iterator[list[str]]:
 
 @pytest.fixture
 def stranger(tab: Page, site: Site, complaints: list[str]) -> Iterator[Page]:
-    """A page of nobody yet; it fails the test on any console error and any request to another host."""
+    """Provide a signed-out page. Any console error or request to another host fails the test."""
     listeners = {
         "console": lambda message: complaints.append(message.text) if message.type in ("error", "warning") else None,
         "pageerror": lambda error: complaints.append(str(error)),
@@ -119,7 +123,7 @@ def stranger(tab: Page, site: Site, complaints: list[str]) -> Iterator[Page]:
         tab.on(event, listener)
     yield tab
     if not tab.is_closed():
-        # Events arrive only while Playwright is asked something.
+        # Flush pending events, which Playwright delivers only during a call.
         tab.title()
     for event, listener in listeners.items():
         tab.remove_listener(event, listener)
@@ -127,6 +131,6 @@ def stranger(tab: Page, site: Site, complaints: list[str]) -> Iterator[Page]:
 
 @pytest.fixture
 def page(stranger: Page, site: Site) -> Page:
-    """The same, signed in; it shows nothing yet."""
+    """Provide a signed-in page that has not opened any URL yet."""
     site.let_in(stranger.context)
     return stranger

@@ -1,4 +1,4 @@
-"""Pictures of incidents, for the API's and the page's tests."""
+"""Sample incident and channel views for the tests of the API and the web page."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from vagus_controller.views import ChannelView
 
 
 def overlay_of_osaka(incident_id: int = 12) -> IncidentView:
-    """Three pairs whose overlay died at one moment, and quorum at risk by it."""
+    """Return an incident in which the overlay of three pairs failed at once, putting etcd's quorum at risk."""
     return overlay_of(OSAKA, (f"{BERLIN}--{OSAKA}", f"{LISBON}--{OSAKA}", f"{OSAKA}--{VPS}"), incident_id)
 
 
@@ -110,7 +110,7 @@ def brief(incident: IncidentView) -> IncidentBrief:
 
 
 def channels() -> tuple[ChannelView, ...]:
-    """One that works, one that does not."""
+    """Return two sample notification channels: one that works and one that fails."""
     ops = ChannelView(
         name="ops",
         service="Telegram",

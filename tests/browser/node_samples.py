@@ -1,4 +1,4 @@
-"""A picture of a fleet with one node that tells everything that a node can tell."""
+"""Sample fleet views for the tests of the node page."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from vagus_protocol.messages import DiskIo, Etcd, EtcdMember, Process, Service, 
 
 
 def talkative() -> FleetView:
-    """The bad hour, with Osaka telling all."""
+    """Return the `bad_hour` fleet with a detailed report from Osaka: CPU, disks, processes, etcd and services."""
     fleet = samples.bad_hour()
     node = next(each for each in fleet.nodes if each.name == OSAKA)
     assert node.report is not None
@@ -61,7 +61,7 @@ def talkative() -> FleetView:
 
 
 def worn() -> FleetView:
-    """The calm fleet; Osaka's SD card turned read-only, and its power supply is too weak."""
+    """Return the healthy fleet, except that Osaka's SD card is read-only and its power supply is too weak."""
     fleet, machines = samples.calm(), Machines()
     node = next(each for each in fleet.nodes if each.name == OSAKA)
     assert node.report is not None

@@ -1,7 +1,7 @@
-"""The real controller and real agents' logic over a simulated fleet, with shipped settings, in virtual time.
+"""Runs the real controller and agent logic on a simulated fleet, with default settings and in virtual time.
 
-The simulation has no machines, so each report gets the figures of a Pi or a VPS on its way to the controller. Every
-verdict, sentence and outage figure is the controller's own.
+The simulation has no machines, so the metrics of a Pi or a VPS are added to each report before it reaches the
+controller. All verdicts, texts and outage figures come from the real controller code.
 """
 
 from __future__ import annotations
@@ -48,9 +48,9 @@ REFERENCE: Sites = {"cloud": ("vps",), **homes(austin=5, berlin=4, lima=4, tokyo
 THREE: Sites = homes(austin=1, berlin=1, tokyo=1)
 HUNDRED: Sites = {"cloud": ("vps",), **homes(austin=20, berlin=20, lima=19, oslo=20, tokyo=20)}
 MEMBERS = ("austin-1", "berlin-1", "tokyo-1")
-# Behind carrier-grade NAT: its pairs with other homes are relayed.
+# The site behind carrier-grade NAT, whose pairs with other homes are relayed.
 CGNAT = "lima"
-# Positions in milliseconds of round trip.
+# Site coordinates, chosen so that the distance between two sites is their round-trip time in milliseconds.
 _WHERE = {
     "cloud": (0, 0),
     "austin": (-52, 5),
@@ -59,20 +59,23 @@ _WHERE = {
     "oslo": (40, 48),
     "tokyo": (5, 92),
 }
-# An agent has at most 80 peers: a larger fleet is no full mesh.
+# The largest fleet that is a full mesh, because an agent supports at most 80 peers.
 _FULL_MESH_UP_TO = 81
 _GIB = 2**30
 
 
 class _Unwatched:
-    """The simulation's witness, where no invariant is checked."""
+    """A stand-in for the simulation's invariant checker that ignores every call."""
 
     def __getattr__(self, name: str) -> Callable[..., None]:
         return lambda *arguments: None
 
 
 class _Controller(Chief):
-    """`tasks`: node → how many run there, where that is not the usual."""
+    """A simulated controller that adds machine metrics to incoming reports.
+
+    `tasks` overrides the number of running tasks for individual nodes.
+    """
 
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
@@ -107,7 +110,10 @@ def _machine(node: str, now: float, tasks: int | None) -> System:
 
 
 class SimulatedFleet(Faults):
-    """Starts well. Break it with the methods of `Faults`, then `run`. `history_s`: it starts so long ago."""
+    """A simulated fleet that starts healthy. Break it with the methods of `Faults`, then call `run`.
+
+    Its wall clock starts `history_s` seconds in the past.
+    """
 
     def __init__(self, sites: Sites = REFERENCE, *, history_s: float = 0.0, **failover: Any) -> None:
         super().__init__()
@@ -134,7 +140,7 @@ class SimulatedFleet(Faults):
             mqtt=controller.Mqtt(brokers=(controller.Broker(host="broker"),)),
             fleet_key_file="",
             failover=controller.Failover(**failover),
-            # The simulation needs a schedule; this one is due once in four years.
+            # The simulation requires a drill schedule, so use one that is due only on 29 February.
             drill=controller.Drill(schedule="0 4 29 2 *"),
         )
         self.controller = _Controller("controller", self.engine, self.broker, config, rng, nobody, self.trace)
@@ -150,7 +156,10 @@ class SimulatedFleet(Faults):
         self.run(20)
 
     def _peers(self, node: str) -> list[str]:
-        """In a large fleet: the first nodes of every site, and for these all of their own site too."""
+        """Return a node's peers, which in a small fleet are all other nodes.
+
+        In a large fleet, the first two nodes of each site are hubs, which peer with all hubs and with their own site.
+        """
         site_of = self._site_of
         hubs = {node for nodes in self.sites.values() for node in nodes[:2]}
         return [
@@ -225,7 +234,7 @@ class SimulatedFleet(Faults):
             self.availability.add(self.at, self._last)
 
     def hold(self, seconds: float) -> None:
-        """Lets time pass on the wall clock while nothing changes: the last sample repeats."""
+        """Advance the wall clock without simulating anything, by repeating the last availability sample."""
         minute = Sample(*(60 / TICK_S * each for each in self._last[:-1]))
         for _ in range(round(seconds / 60)):
             self._wall_ahead += 60
@@ -233,7 +242,7 @@ class SimulatedFleet(Faults):
         self._set_clock()
 
     def set_path(self, path: str, nodes: Iterable[str], *, cut: bool) -> None:
-        """The path of every pair with one of these nodes."""
+        """Cut or restore `path` for every pair that includes one of `nodes`."""
         for wire in self.network.wires:
             if wire[2] == path and not set(nodes).isdisjoint(wire[:2]):
                 self.network.change(wire, cut=cut)

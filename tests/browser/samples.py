@@ -1,4 +1,4 @@
-"""Pictures of fleets for the page: a small one in a bad hour, a calm one, and large ones."""
+"""Sample fleet views for the web page's tests: healthy, failing in various ways, and very large."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ from vagus_protocol.messages import (
     Verification,
 )
 
-# The moment of the pictures, for display only.
+# The Unix time at which the sample views were taken. It is used only for display.
 AT = time.time()
 HOSTILE = "<img src=x onerror=\"document.title='owned'\"><script>document.title='owned'</script>"
 
@@ -73,7 +73,7 @@ def verdict(
 
 
 def pi(load1: float, *, temperature_c: float = 52.4, psi: bool = True, memory_used: float = 0.41) -> System:
-    """A Raspberry Pi 4 with 4 GiB."""
+    """Return the system metrics of a Raspberry Pi 4 with 4 GiB of memory."""
     total = 3_970_000_000
     return System(
         cores=4,
@@ -189,7 +189,7 @@ def path_view(
 
 
 def pair(a: str, b: str, overlay_s: float, backup_s: float) -> PairView:
-    """A pair at home on the overlay, all well."""
+    """Return a healthy pair whose traffic is on the overlay."""
     return PairView(
         name=f"{a}--{b}",
         nodes=(a, b),
@@ -205,7 +205,7 @@ def pair(a: str, b: str, overlay_s: float, backup_s: float) -> PairView:
 
 
 def moved_pair(a: str, b: str, overlay_s: float, backup_s: float) -> PairView:
-    """A pair whose overlay is dead and whose traffic is on the backup."""
+    """Return a pair whose overlay is dead and whose traffic is on the backup."""
     dead = verdict(
         "link",
         f"{a}--{b}/overlay",
@@ -234,7 +234,7 @@ def moved_pair(a: str, b: str, overlay_s: float, backup_s: float) -> PairView:
 
 
 def relayed_pair(a: str, b: str) -> PairView:
-    """A pair whose overlay goes by a relay, still carrying."""
+    """Return a pair whose overlay goes through a DERP relay, but still carries its traffic."""
     found = verdict(
         "link",
         f"{a}--{b}/overlay",
@@ -316,7 +316,7 @@ def fleet_view(
 
 
 def aged(fleet: FleetView, by_s: float) -> FleetView:
-    """The same, so much later: what a pair is, it is for longer."""
+    """Return the same fleet `by_s` seconds later, with each pair's `since_s` increased."""
     return replace(fleet, pairs=tuple(replace(pair, since_s=pair.since_s + by_s) for pair in fleet.pairs))
 
 
@@ -324,7 +324,7 @@ BERLIN, LISBON, OSAKA, VPS = "pi-berlin", "pi-lisbon", "pi-osaka", "vps-fra"
 
 
 def calm() -> FleetView:
-    """Four nodes, six pairs, all well."""
+    """Return a healthy fleet of four nodes and six pairs."""
     nodes = (
         node(BERLIN, "berlin", pi(0.9)),
         node(LISBON, "lisbon", pi(0.4, psi=False)),
@@ -349,7 +349,7 @@ def calm() -> FleetView:
 
 
 def vps() -> System:
-    """A rented machine: no temperature, no firmware flags."""
+    """Return the system metrics of a VPS, which has no temperature sensor or firmware flags."""
     return System(
         cores=2,
         load1=0.11,
@@ -366,7 +366,7 @@ def vps() -> System:
 
 
 def with_sensors(name: str, **sensors: float) -> FleetView:
-    """The calm fleet, in which one node has these."""
+    """Return the healthy fleet with the given sensor readings on the node `name`."""
     still = calm()
     nodes = tuple(
         replace(each, report=replace(each.report, system=replace(each.report.system, sensors=sensors)))
@@ -378,7 +378,7 @@ def with_sensors(name: str, **sensors: float) -> FleetView:
 
 
 def bad_hour() -> FleetView:
-    """The calm fleet with Osaka's overlay dead (its traffic moved), a relayed pair and a load spike."""
+    """Return a fleet with three problems: Osaka's overlay is dead, one pair is relayed, and Osaka has a load spike."""
     still = calm()
     spike = verdict(
         "load",
@@ -429,7 +429,7 @@ def bad_hour() -> FleetView:
 
 
 def blind() -> FleetView:
-    """The calm fleet, as a controller that lost its broker 40 s ago remembers it."""
+    """Return the healthy fleet as shown by a controller that lost its broker 40 s ago."""
     seen = verdict(
         "controller", "brain-1", "blind", Severity.CRITICAL, "no broker session for 40 s: connection lost", since_s=40.0
     )
@@ -438,12 +438,12 @@ def blind() -> FleetView:
 
 
 def standby() -> FleetView:
-    """The bad hour, as a controller sees it that stands by."""
+    """Return the `bad_hour` fleet as shown by a standby controller."""
     return replace(bad_hour(), controller="brain-2", epoch=0, leads=False, standing="brain-1 is the leader in epoch 3")
 
 
 def empty() -> FleetView:
-    """A controller that nobody has spoken to yet."""
+    """Return the view of a controller to which no node has reported yet."""
     nothing = QuorumView(
         verdict=verdict("quorum", "fleet", "none", Severity.UNKNOWN, "no node runs etcd"),
         leader="",
@@ -458,7 +458,7 @@ def empty() -> FleetView:
 
 
 def one_from_loss() -> FleetView:
-    """The calm fleet with Osaka's member gone, and Lisbon's disk busy."""
+    """Return a fleet whose quorum is at risk: Osaka's etcd member is down, and Lisbon's disk is busy."""
     still = calm()
     members = tuple(
         replace(member, etcd=Etcd(answering=False, reason="connection refused")) if member.node == OSAKA else member
@@ -481,7 +481,7 @@ def one_from_loss() -> FleetView:
 
 
 def recommended() -> FleetView:
-    """The calm fleet, with a move that waits for a person."""
+    """Return a fleet with one move that waits for an operator's approval."""
     still = calm()
     asked = replace(
         relayed_pair(LISBON, VPS),
@@ -493,7 +493,7 @@ def recommended() -> FleetView:
 
 
 def stuck() -> FleetView:
-    """The calm fleet with a pair whose paths are both dead."""
+    """Return a fleet in which both paths of one pair are dead."""
     still = calm()
     gone = moved_pair(BERLIN, OSAKA, 0.231, 0.244)
     backup = path_view(
@@ -518,7 +518,7 @@ def stuck() -> FleetView:
 
 
 def wide(count: int = 1000, sites: int = 50) -> FleetView:
-    """`count` nodes in `sites` sites, each linked to its two neighbours on either side."""
+    """Return a ring of `count` nodes in `sites` sites, each linked to two neighbours on either side."""
     names = [f"node-{number:04}" for number in range(count)]
     ends = sorted({(min(a, b), max(a, b)) for a in range(count) for b in ((a + 1) % count, (a + 2) % count)})
     return fleet_view(
@@ -531,19 +531,19 @@ def wide(count: int = 1000, sites: int = 50) -> FleetView:
 
 
 def one_site(count: int = 100) -> FleetView:
-    """`count` nodes that name no site, every pair of them."""
+    """Return a full mesh of `count` nodes that have no site."""
     fleet = large(count, 1, dead=1)
     return replace(fleet, nodes=tuple(replace(node, site="") for node in fleet.nodes))
 
 
 def as_many_sites(count: int = 100) -> FleetView:
-    """`count` nodes, each at a site of its own."""
+    """Return a full mesh of `count` nodes, each at its own site."""
     fleet = large(count, 1, dead=1)
     return replace(fleet, nodes=tuple(replace(node, site=f"home of {node.name}") for node in fleet.nodes))
 
 
 def large(count: int = 100, sites: int = 6, *, dead: int = 3) -> FleetView:
-    """`count` nodes in `sites` sites, every pair of them, the overlay of the last `dead` nodes down."""
+    """Return a full mesh of `count` nodes in `sites` sites, with the overlay of the last `dead` nodes down."""
     cities = ("austin", "berlin", "lisbon", "osaka", "quito", "tallinn", "zagreb")[:sites]
     names = [f"{cities[number % sites]}-{number // sites:02}" for number in range(count)]
     lost = set(names[-dead:]) if dead else set()
@@ -557,7 +557,7 @@ def large(count: int = 100, sites: int = 6, *, dead: int = 3) -> FleetView:
 
 
 def backup_dead() -> FleetView:
-    """The calm fleet with the backup of Osaka dead: its traffic is at home."""
+    """Return a fleet in which Osaka's backup is dead, while its traffic stays on the primary path."""
     still = calm()
 
     def without(each: PairView) -> PairView:
@@ -572,7 +572,7 @@ def backup_dead() -> FleetView:
 
 
 def silent_node() -> FleetView:
-    """The calm fleet with the rented machine gone from all of its peers."""
+    """Return a fleet in which the VPS is down and unreachable from all its peers."""
     still = calm()
     gone = verdict("liveness", VPS, "node down", Severity.CRITICAL, "silent, and no peer reaches it on any path")
     nodes = tuple(replace(each, liveness=gone) if each.name == VPS else each for each in still.nodes)
@@ -588,7 +588,7 @@ def silent_node() -> FleetView:
 
 
 def degraded() -> FleetView:
-    """The calm fleet with an overlay that loses packets, and still carries."""
+    """Return a fleet in which one overlay link loses packets, but still carries traffic."""
     still = calm()
     found = verdict("link", "x", "degraded", Severity.WARNING, "loses 12 % of packets towards pi-lisbon", since_s=41.0)
     ill = path_view(BERLIN, LISBON, "overlay", 0.046, found=found, loss=0.12)
@@ -599,7 +599,7 @@ def degraded() -> FleetView:
 
 
 def hostile() -> FleetView:
-    """Names and reasons that would be markup, if anyone let them."""
+    """Return a fleet whose names and reasons contain HTML, to test that the page escapes them."""
     a, b = HOSTILE, "constructor"
     bad = verdict("link", HOSTILE, "constructor", Severity.WARNING, HOSTILE, HOSTILE)
     base = pair(a, b, 0.01, 0.02)
@@ -654,7 +654,7 @@ def event(
 
 
 def events() -> list[EventEntry]:
-    """Newest first."""
+    """Return sample events, newest first."""
     return [
         event(9, OSAKA, "load spike: 6.3 tasks per core, and they wait for the disk", Severity.WARNING, kind="load"),
         event(8, f"{OSAKA}--{VPS}", "traffic is on the backup at both ends, 0.31 s after the cut", Severity.INFO),
@@ -684,7 +684,7 @@ def entry(number: int, action: str, subject: str, reason: str, outcome: str, *, 
 
 
 def checks(pair: str) -> tuple[CheckView, ...]:
-    """What the failover policy looks at for a pair on its backup."""
+    """Return sample failover policy checks for a pair that is on its backup."""
     return (
         CheckView(what="assigned", result="info", text=f"backup (auto, for 40 s): {pair} lost its overlay"),
         CheckView(what="overlay proven", result="block", text="a sees overlay down"),
@@ -693,7 +693,7 @@ def checks(pair: str) -> tuple[CheckView, ...]:
 
 
 def plan(path: str, canary: str, other: str) -> PlanView:
-    """Two pairs in two stages, the first of them on trial."""
+    """Return a sample plan that moves two pairs in two stages, with the first pair on trial."""
     steps = [StepView(pair=canary, was="overlay", path=path, state="on trial", reason="")]
     rest = [StepView(pair=other, was="overlay", path=path, state="waits", reason="")]
     return PlanView(
@@ -711,7 +711,7 @@ def plan(path: str, canary: str, other: str) -> PlanView:
 
 
 def drill(name: str) -> DrillView:
-    """Of one pair, done."""
+    """Return a sample drill of one pair that finished successfully."""
     done = DrillPairView(
         pair=name, path="backup", state="ok", reason="backup: done at both ends", gap_s=0.04, gap_back_s=0.0
     )
@@ -729,7 +729,7 @@ def drill(name: str) -> DrillView:
 
 
 def ledger() -> list[LedgerEntry]:
-    """Newest first."""
+    """Return sample ledger entries, newest first."""
     down = "the overlay is down from both ends and the backup is proven"
     return [
         entry(6, "failover", f"{OSAKA}--{VPS}", down, "both ends applied generation 12"),
@@ -741,7 +741,7 @@ def ledger() -> list[LedgerEntry]:
 
 
 def agent(fleet: FleetView, name: str) -> AgentView:
-    """What the agent of one of the fleet's nodes is set to do. Raises KeyError."""
+    """Return sample agent settings for the node `name`. Raises KeyError if the fleet has no such node."""
     node = {each.name: each for each in fleet.nodes}[name]
     peers = sorted(peer for pair in fleet.pairs if name in pair.nodes for peer in pair.nodes if peer != name)
     return AgentView(

@@ -1,4 +1,4 @@
-"""Days in the life of a simulated fleet, for tests and screenshots. Each ends about now."""
+"""Scenarios for a simulated fleet, used by tests and screenshots. Each ends at about the current time."""
 
 from __future__ import annotations
 
@@ -11,7 +11,10 @@ _HOUR_S = 3600
 
 
 def _after_a_day(sites: Sites, then_s: float) -> SimulatedFleet:
-    """Nine hours ago Berlin lost Tailscale for 40 minutes. `then_s`: how long the scene goes on."""
+    """Return a fleet with a day of history, in which Berlin lost Tailscale for 40 minutes, nine hours ago.
+
+    `then_s` is how many seconds the caller will simulate afterwards.
+    """
     fleet = SimulatedFleet(sites, history_s=24 * _HOUR_S + 40 * 60 + then_s + 170)
     fleet.hold(15 * _HOUR_S)
     fleet.set_path("overlay", sites["berlin"], cut=True)
@@ -51,7 +54,7 @@ def home_offline(past: Past = _quiet_day, then_s: float = 0) -> SimulatedFleet:
 
 
 def quorum_lost(past: Past = _quiet_day) -> SimulatedFleet:
-    """With Tokyo offline, etcd stops in Berlin."""
+    """Simulate the loss of quorum: Tokyo is offline, and then etcd stops in Berlin."""
     fleet = home_offline(past, 20)
     fleet.etcd_stops("berlin-1")
     fleet.run(20)
@@ -59,7 +62,7 @@ def quorum_lost(past: Past = _quiet_day) -> SimulatedFleet:
 
 
 def bad_day(past: Past = _quiet_day) -> SimulatedFleet:
-    """Unrelated faults at once."""
+    """Simulate several unrelated faults at the same time."""
     fleet = past(REFERENCE, 60)
     fleet.power_off("vps")
     fleet.set_path("overlay", ["austin-2"], cut=True)
@@ -82,5 +85,5 @@ SCENES: dict[str, Callable[[], SimulatedFleet]] = {
 
 @cache
 def played(scene: Callable[[], SimulatedFleet]) -> SimulatedFleet:
-    """Shared between tests, which must not change it."""
+    """Run a scenario once and cache the result. Tests share it, so they must not modify it."""
     return scene()

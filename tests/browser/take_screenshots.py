@@ -1,9 +1,9 @@
-"""Pictures of the page, with the real controller over a simulated fleet (scenes.py).
+"""Take screenshots of the web page, using the real controller on a simulated fleet (scenes.py).
 
-    PYTHONPATH=tests python -m browser.take_screenshots                          # those of the manual, docs/images/
-    PYTHONPATH=tests python -m browser.take_screenshots --into DIRECTORY [SCENE…]  # light, dark and phone, to look at
+    PYTHONPATH=tests python -m browser.take_screenshots                            # update docs/images/
+    PYTHONPATH=tests python -m browser.take_screenshots --into DIRECTORY [SCENE…]  # light, dark and phone
 
-Needs the Debian packages fonts-inter and pngquant.
+This needs the Debian packages fonts-inter and pngquant.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from browser.scenes import SCENES, played
 IMAGES = Path(__file__).resolve().parents[2] / "docs" / "images"
 LARGEST = 150_000
 DESK, PHONE = ViewportSize(width=1440, height=900), ViewportSize(width=390, height=844)
-# The page uses the system's font, and a server has none that a desktop would show.
+# Make Inter the system font. The page uses the system font, and a server lacks the fonts that a desktop has.
 FONTS = """<fontconfig><include>/etc/fonts/fonts.conf</include>{}</fontconfig>""".format(
     "".join(
         f'<match><test name="family"><string>{family}</string></test>'
@@ -56,7 +56,7 @@ MANUAL = (
 
 
 def set_up(page: Page, site: Site) -> None:
-    """What the picture of the settings shows."""
+    """Add the notification channel and maintenance window that the screenshot of the settings page shows."""
     channel = {"name": "phone", "url": "json://127.0.0.1:9", "quiet": ["* 23:00-07:00 Europe/Berlin"]}
     window = {"at": "sun 02:00-05:00 Europe/Berlin", "reason": "router firmware", "scope": "site", "target": "berlin"}
     for path, data in (("notifications", channel), ("windows", window)):

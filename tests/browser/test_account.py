@@ -1,4 +1,4 @@
-"""The account page in Chromium: one's password, API tokens, and for operators the users."""
+"""Browser tests of the account page: passwords, API tokens and user management."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from contract.oidc_standin import Standin, settings
 from door import VIEWER, VIEWER_PASSWORD
 
 
-def test_a_token_is_made_shown_once_used_and_revoked(page: Page, site: Site) -> None:
+def test_api_token_is_shown_once_and_works_until_revoked(page: Page, site: Site) -> None:
     site.open(page, "/account")
     expect(page.get_by_role("heading", level=1)).to_have_text("Account of operator operator")
     expect(page.locator("#token-list")).to_contain_text("None yet")
@@ -33,7 +33,7 @@ def test_a_token_is_made_shown_once_used_and_revoked(page: Page, site: Site) -> 
     assert httpx.get(f"{site.url}/metrics", headers=bearer).status_code == 401
 
 
-def test_a_user_is_made_promoted_and_removed(page: Page, site: Site, complaints: list[str]) -> None:
+def test_operator_can_add_promote_and_remove_users(page: Page, site: Site, complaints: list[str]) -> None:
     site.open(page, "/account")
     users = page.locator("#users")
     users.get_by_label("Name").fill("bob")
@@ -49,11 +49,11 @@ def test_a_user_is_made_promoted_and_removed(page: Page, site: Site, complaints:
     page.get_by_role("button", name="Remove: operator").click()
     page.get_by_role("dialog").get_by_role("button", name="Remove").click()
     expect(page).to_have_url(re.compile("/login"))
-    # The answers that say so.
+    # Ignore the console errors from the requests that were rejected on purpose.
     complaints.clear()
 
 
-def test_a_viewer_has_no_users_and_makes_tokens_to_read(context: BrowserContext, site: Site) -> None:
+def test_viewer_can_change_password_but_not_manage_users(context: BrowserContext, site: Site) -> None:
     page = context.new_page()
     page.goto(site.url + "/account")
     expect(page).to_have_url(re.compile(r"/login\?next=%2Faccount$"))
@@ -73,10 +73,10 @@ def test_a_viewer_has_no_users_and_makes_tokens_to_read(context: BrowserContext,
     expect(password.get_by_role("status")).to_contain_text("Changed")
 
 
-def test_the_way_back_from_a_provider_on_another_site_finds_the_session(
+def test_session_survives_cross_site_redirect_from_identity_provider(
     context: BrowserContext, board: Board, tmp_path: Path
 ) -> None:
-    """What a cookie's SameSite means, only a browser knows."""
+    """This needs a real browser, because only a browser enforces a cookie's SameSite attribute."""
     site = Site(board, tmp_path)
     with Standin() as standin:
         site.url = f"http://vagus.test:{site.port}"
@@ -91,7 +91,7 @@ def test_the_way_back_from_a_provider_on_another_site_finds_the_session(
             page.get_by_role("link", name="Account and API tokens").click()
             expect(page.get_by_role("heading", level=1)).to_have_text("Account of ines@example.org operator")
             expect(page.locator("#password")).to_be_hidden()
-            # A link in a chat: from another site, and signed in all the same.
+            # A user who follows a link from another site, such as a chat, must still be signed in.
             page.goto(standin.issuer + "/a-chat")
             page.evaluate("url => location.assign(url)", site.url + "/events")
             expect(page.get_by_role("heading", level=1)).to_have_text("Events and decisions")
@@ -99,7 +99,7 @@ def test_the_way_back_from_a_provider_on_another_site_finds_the_session(
             site.stop()
 
 
-def test_nothing_serious_is_found_by_axe(page: Page, site: Site) -> None:
+def test_account_and_login_pages_have_no_serious_accessibility_violations(page: Page, site: Site) -> None:
     site.open(page, "/account")
     expect(page.locator("#user-list tbody tr")).to_have_count(2)
     assert serious(page) == []

@@ -1,4 +1,4 @@
-"""Adding a node on the fleet page: a name, and the line to paste."""
+"""Browser tests of adding a node with a join line, and of removing it."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ LINE = (
 
 
 class Open:
-    """views.Gate."""
+    """A fake `views.Gate` that records which nodes are added and removed."""
 
     def __init__(self) -> None:
         self.asked: list[tuple[str | bool, ...]] = []
@@ -38,14 +38,16 @@ class Open:
 
 @pytest.fixture
 def gate(site: Site) -> Open:
-    """The site's, whose controller adds nodes."""
+    """Restart the site with a fake `Gate`, so that its controller can add nodes."""
     site.stop()
     found = site.gate = Open()
     site.start()
     return found
 
 
-def test_a_line_is_made_and_shown_once(page: Page, gate: Open, site: Site, complaints: list[str]) -> None:
+def test_add_node_dialog_creates_and_copies_join_line(
+    page: Page, gate: Open, site: Site, complaints: list[str]
+) -> None:
     page.context.grant_permissions(["clipboard-read", "clipboard-write"])
     site.tell("fleet", samples.empty())
     site.open(page, "/")
@@ -55,7 +57,7 @@ def test_a_line_is_made_and_shown_once(page: Page, gate: Open, site: Site, compl
     dialog.get_by_label("Name").fill("berlin")
     dialog.get_by_role("button", name="Create line").click()
     expect(dialog.get_by_role("alert")).to_have_text("berlin already exists")
-    # The answer that says so.
+    # Ignore the console error from the request that was refused on purpose.
     complaints.clear()
     dialog.get_by_label("Name").fill("tokyo")
     dialog.get_by_label("Site").fill("Tokyo")
@@ -72,7 +74,7 @@ def test_a_line_is_made_and_shown_once(page: Page, gate: Open, site: Site, compl
     assert page.evaluate("navigator.clipboard.readText()") == LINE
 
 
-def test_a_node_that_was_added_by_a_line_can_be_removed(page: Page, gate: Open, site: Site) -> None:
+def test_only_nodes_added_with_join_line_can_be_removed(page: Page, gate: Open, site: Site) -> None:
     site.open(page, "/nodes/vps-fra")
     expect(page.get_by_role("button", name="Remove node")).to_be_hidden()
     site.open(page, "/nodes/pi-lisbon")
@@ -82,7 +84,7 @@ def test_a_node_that_was_added_by_a_line_can_be_removed(page: Page, gate: Open, 
     assert gate.asked == [("pi-lisbon", "removed")]
 
 
-def test_who_has_all_nodes_in_the_settings_sees_no_button(page: Page, site: Site) -> None:
+def test_add_node_button_is_hidden_when_joining_is_not_configured(page: Page, site: Site) -> None:
     site.open(page, "/")
     expect(page.get_by_role("heading", name="Nodes", exact=True)).to_be_visible()
     expect(page.get_by_role("button", name="Add node")).to_be_hidden()

@@ -1,4 +1,4 @@
-"""The page of events and decisions."""
+"""Browser tests of the page that lists events and decisions."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from browser.board import Board, Site
 from browser.samples import BERLIN, HOSTILE, LISBON, OSAKA, VPS
 
 
-def test_events_and_decisions_come_as_they_happen(page: Page, site: Site) -> None:
+def test_new_events_and_decisions_appear_without_reload(page: Page, site: Site) -> None:
     site.open(page, "/events")
     events, decisions = page.locator("#events li"), page.locator("#ledger .history > li")
     expect(events).to_have_count(len(samples.events()))
@@ -23,7 +23,7 @@ def test_events_and_decisions_come_as_they_happen(page: Page, site: Site) -> Non
     expect(decisions).to_have_count(len(samples.ledger()) + 1)
 
 
-def test_older_ones_are_fetched(page: Page, site: Site, board: Board) -> None:
+def test_older_events_button_loads_the_next_page(page: Page, site: Site, board: Board) -> None:
     board.event_entries = [
         samples.event(number, OSAKA, f"event {number}", samples.Severity.INFO) for number in range(120, 0, -1)
     ]
@@ -38,7 +38,7 @@ def test_older_ones_are_fetched(page: Page, site: Site, board: Board) -> None:
     expect(events.last).to_contain_text("event 1.")
 
 
-def test_a_subject_narrows_them_and_stays_in_the_address(page: Page, site: Site) -> None:
+def test_subject_filter_narrows_events_and_is_kept_in_url(page: Page, site: Site) -> None:
     site.open(page, "/events")
     expect(page.locator("#events")).to_contain_text(VPS)
     page.get_by_label("Node or pair").fill(LISBON)
@@ -57,14 +57,14 @@ def test_a_subject_narrows_them_and_stays_in_the_address(page: Page, site: Site)
     expect(page.locator("#ledger")).to_have_text("No decision about nobody.")
 
 
-def test_one_kind_can_be_shown_alone(page: Page, site: Site) -> None:
+def test_events_page_can_show_only_decisions(page: Page, site: Site) -> None:
     site.open(page, "/events")
     page.get_by_text("Decisions", exact=True).first.click()
     expect(page.get_by_role("region", name="Events")).to_be_hidden()
     expect(page.get_by_role("region", name="Decisions")).to_be_visible()
 
 
-def test_hostile_lines_are_text(page: Page, site: Site) -> None:
+def test_html_in_events_and_decisions_is_escaped(page: Page, site: Site) -> None:
     site.open(page, "/events")
     site.tell("event", samples.event(90, HOSTILE, HOSTILE, samples.Severity.WARNING, source=HOSTILE))
     site.tell("ledger", samples.entry(91, HOSTILE, HOSTILE, HOSTILE, HOSTILE, who=HOSTILE))

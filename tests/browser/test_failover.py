@@ -1,4 +1,4 @@
-"""The failover console."""
+"""Browser tests of the Failover page."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from door import VIEWER, VIEWER_PASSWORD
 from vagus_controller.records import PlanAsk
 
 
-def test_what_waits_for_a_person_is_first_and_is_approved(page: Page, site: Site, board: Board) -> None:
+def test_recommended_move_is_listed_and_can_be_approved(page: Page, site: Site, board: Board) -> None:
     site.open(page, "/")
     site.tell("fleet", samples.recommended())
     link = page.get_by_role("navigation", name="Pages").get_by_role("link", name="Failover 1")
@@ -30,7 +30,7 @@ def test_what_waits_for_a_person_is_first_and_is_approved(page: Page, site: Site
     expect(waits).to_be_hidden()
 
 
-def test_assignments_show_what_is_not_at_home_and_on_demand_the_rest(page: Page, site: Site, board: Board) -> None:
+def test_assignments_table_hides_pairs_on_primary_until_requested(page: Page, site: Site, board: Board) -> None:
     site.open(page, "/failover")
     expect(page.locator("#on-primary")).to_have_text("All 6 pairs on primary.")
     site.tell("fleet", samples.bad_hour())
@@ -49,7 +49,7 @@ def test_assignments_show_what_is_not_at_home_and_on_demand_the_rest(page: Page,
     assert board.asked == [("failback", f"{OSAKA}--{VPS}", "requested on the page")]
 
 
-def test_many_pairs_move_after_a_rehearsal(page: Page, site: Site, board: Board) -> None:
+def test_moving_many_pairs_shows_dry_run_before_confirmation(page: Page, site: Site, board: Board) -> None:
     site.open(page, "/failover")
     form = page.get_by_role("region", name="Move many pairs")
     form.get_by_label("Scope").select_option("site")
@@ -71,17 +71,18 @@ def test_many_pairs_move_after_a_rehearsal(page: Page, site: Site, board: Board)
     expect(form).not_to_contain_text("nothing was moved")
 
 
-def test_a_plan_that_is_refused_says_why(page: Page, site: Site, board: Board, complaints: list[str]) -> None:
+def test_refused_plan_shows_the_reason(page: Page, site: Site, board: Board, complaints: list[str]) -> None:
     board.refusal = "an incident is open; wait until it is over"
     site.open(page, "/failover")
     form = page.get_by_role("region", name="Move many pairs")
     form.get_by_role("button", name="Dry run").click()
     expect(form.get_by_role("alert")).to_have_text(board.refusal)
-    assert all("Failed to load resource" in line for line in complaints)  # the browser logs every 4xx
+    # the browser logs every 4xx response as an error
+    assert all("Failed to load resource" in line for line in complaints)
     complaints.clear()
 
 
-def test_stages_are_seen_as_they_go(page: Page, site: Site, board: Board) -> None:
+def test_plan_progress_updates_as_stages_complete(page: Page, site: Site, board: Board) -> None:
     plan = samples.plan("backup", f"{BERLIN}--{LISBON}", f"{BERLIN}--{VPS}")
     board.plan_views = (plan,)
     site.open(page, "/failover")
@@ -98,7 +99,7 @@ def test_stages_are_seen_as_they_go(page: Page, site: Site, board: Board) -> Non
     expect(progress).to_contain_text("rolled back No answer over backup.")
 
 
-def test_drills_are_told_with_their_gaps(page: Page, site: Site, board: Board) -> None:
+def test_drill_results_show_traffic_gaps_and_new_drill_can_start(page: Page, site: Site, board: Board) -> None:
     board.drill_views = (samples.drill(f"{BERLIN}--{OSAKA}"),)
     site.open(page, "/failover")
     page.locator("#progress summary").click()
@@ -114,7 +115,7 @@ def test_drills_are_told_with_their_gaps(page: Page, site: Site, board: Board) -
     assert board.asked == [("drill", "site", "lisbon", "requested on the page")]
 
 
-def test_pause_and_resume(page: Page, site: Site, board: Board) -> None:
+def test_operator_can_pause_and_resume_automatic_failover(page: Page, site: Site, board: Board) -> None:
     site.open(page, "/failover")
     form = page.get_by_role("region", name="Pauses")
     form.get_by_label("Scope").select_option("node")
@@ -135,7 +136,7 @@ def test_pause_and_resume(page: Page, site: Site, board: Board) -> None:
     assert board.asked == [("pause", "node", OSAKA, "a new disk", 14_400.0), ("resume", 4)]
 
 
-def test_a_viewer_sees_everything_and_is_offered_no_command(page: Page, site: Site) -> None:
+def test_viewer_sees_failover_state_but_no_action_buttons(page: Page, site: Site) -> None:
     site.open(page, "/")
     page.get_by_label("Account and appearance").click()
     expect(page.locator("#me")).to_have_text("operator, operator")

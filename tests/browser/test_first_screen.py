@@ -1,4 +1,4 @@
-"""The fleet page's first screen, with the real controller over the simulated reference fleet."""
+"""Browser tests of the top of the fleet page, using the real controller on the simulated reference fleet."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def show(page: Page, site: Site, scene) -> None:
         (scenes.quorum_lost, ["etcd down", *["Down"] * 4], {"dead": 4, "direct": 4, "relayed": 2}),
     ],
 )
-def test_the_whole_fleet_and_what_happened_fit_on_one_screen(page: Page, site: Site, scene, states, links) -> None:
+def test_headline_map_and_all_nodes_fit_on_one_screen(page: Page, site: Site, scene, states, links) -> None:
     show(page, site, scene)
     expect(page.locator("#nodes tbody")).to_have_count(18)
     expect(page.locator("#nodes tbody").last).to_be_in_viewport(ratio=0.9)
@@ -45,7 +45,7 @@ def test_the_whole_fleet_and_what_happened_fit_on_one_screen(page: Page, site: S
     expect(page.locator("#links-pairs tbody tr")).to_have_count(0)
 
 
-def test_a_cut_node_is_one_row_and_one_colour_everywhere(page: Page, site: Site) -> None:
+def test_node_with_dead_overlay_appears_as_one_warning_on_every_page(page: Page, site: Site) -> None:
     show(page, site, scenes.node_cut)
     expect(page.locator("#headline")).to_contain_text("What to do: Not urgent. Check Tailscale on tokyo-1.")
     expect(page.locator("#links-faults p")).to_have_count(1)
@@ -68,7 +68,7 @@ def test_a_cut_node_is_one_row_and_one_colour_everywhere(page: Page, site: Site)
         expect(page.locator("main .icon.critical")).to_have_count(0)
 
 
-def test_the_strip_says_how_long_tailscale_was_down_and_how_long_traffic_was(page: Page, site: Site) -> None:
+def test_availability_strip_shows_tailscale_and_traffic_downtime(page: Page, site: Site) -> None:
     show(page, site, scenes.node_cut)
     strip = page.get_by_role("region", name="What vagus did")
     expect(strip.locator(".strip-total")).to_have_text([re.compile(r"^4[01] s$"), re.compile(r"^\d{3} ms$"), "0 s"])
@@ -80,7 +80,7 @@ def test_the_strip_says_how_long_tailscale_was_down_and_how_long_traffic_was(pag
     expect(beats.locator(".is-unknown").first).to_be_attached()
 
 
-def test_several_faults_on_a_dark_phone(page: Page, site: Site) -> None:
+def test_several_faults_fit_a_phone_screen_in_dark_mode(page: Page, site: Site) -> None:
     show(page, site, scenes.bad_day)
     page.set_viewport_size({"width": 360, "height": 740})
     page.emulate_media(color_scheme="dark")

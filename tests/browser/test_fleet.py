@@ -1,4 +1,4 @@
-"""The fleet page."""
+"""Browser tests of the fleet page."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ BERLIN_OSAKA = f"{BERLIN}--{OSAKA}"
 
 @pytest.fixture
 def page(page: Page, site: Site) -> Page:
-    """At the fleet."""
+    """Provide a signed-in page that shows the fleet page."""
     site.open(page, "/")
     return page
 
@@ -30,7 +30,7 @@ def cell(page: Page, pair: str, path: str) -> Locator:
     return page.locator(f'#links tr[data-key="{pair}"] td[data-path="{path}"]')
 
 
-def test_the_page_shows_the_whole_fleet(page: Page) -> None:
+def test_fleet_page_shows_summary_quorum_links_nodes_and_ledger(page: Page) -> None:
     expect(page.get_by_role("heading", level=1)).to_have_text(samples.calm().summary)
     vitals = page.locator("#vitals")
     expect(vitals).to_contain_text("4 of 4 nodes reporting")
@@ -50,7 +50,7 @@ def test_the_page_shows_the_whole_fleet(page: Page) -> None:
         expect(page.get_by_role(landmark)).to_be_visible()  # type: ignore[arg-type]
 
 
-def test_what_a_machine_lacks_is_a_dash_and_no_zero(page: Page) -> None:
+def test_missing_metric_is_shown_as_dash_not_zero(page: Page) -> None:
     page.get_by_label("All columns").check()
     row = page.locator("tr", has=page.get_by_role("rowheader", name=VPS))
     expect(row.locator('[data-label="Temperature"]')).to_have_text("—")
@@ -60,7 +60,7 @@ def test_what_a_machine_lacks_is_a_dash_and_no_zero(page: Page) -> None:
     expect(lisbon.locator('[data-label="Power"]')).to_have_text("Fine")
 
 
-def test_a_change_shows_without_reload(page: Page, site: Site) -> None:
+def test_fleet_changes_appear_without_page_reload(page: Page, site: Site) -> None:
     page.evaluate("window.sameDocument = true")
     site.tell("fleet", samples.bad_hour())
     expect(page.get_by_role("heading", level=1)).to_have_text(samples.bad_hour().summary)
@@ -81,7 +81,7 @@ def test_a_change_shows_without_reload(page: Page, site: Site) -> None:
     assert page.evaluate("window.sameDocument") is True
 
 
-def test_the_first_screen_of_a_phone_answers_what_it_is_and_what_to_do(page: Page, site: Site) -> None:
+def test_phone_shows_fleet_status_and_advice_without_scrolling(page: Page, site: Site) -> None:
     page.set_viewport_size({"width": 390, "height": 844})
     expect(page.locator("#headline")).to_contain_text("What to do: nothing.")
     site.tell("fleet", samples.bad_hour())
@@ -95,14 +95,14 @@ def test_the_first_screen_of_a_phone_answers_what_it_is_and_what_to_do(page: Pag
     expect(page.locator('#nodes [data-label="State"]')).to_have_text(["Unknown"] * 4)
 
 
-def test_the_quorum_card_shows_the_margin_and_a_slow_disk(page: Page, site: Site) -> None:
+def test_quorum_card_shows_failure_margin_and_slow_disk(page: Page, site: Site) -> None:
     site.tell("fleet", samples.one_from_loss())
     quorum = page.get_by_role("region", name="Quorum")
     expect(quorum).to_contain_text("One more failure loses quorum.")
     expect(quorum).to_contain_text(f"Slow disk? {LISBON}: mmcblk0 is busy 97 % of the time")
 
 
-def test_what_a_standby_did_not_decide_is_not_told_as_nothing_done(page: Page, site: Site, board: Board) -> None:
+def test_standby_controller_names_leader_instead_of_claiming_no_moves(page: Page, site: Site, board: Board) -> None:
     board.ledger_entries = []
     site.tell("fleet", samples.standby())
     expect(page.locator("#vitals")).to_contain_text("On standby")
@@ -110,7 +110,7 @@ def test_what_a_standby_did_not_decide_is_not_told_as_nothing_done(page: Page, s
     expect(page.locator("#vitals")).not_to_contain_text("No recent move")
 
 
-def test_an_empty_fleet_says_what_will_come(page: Page, site: Site) -> None:
+def test_empty_fleet_page_explains_how_to_get_started(page: Page, site: Site) -> None:
     site.tell("fleet", samples.empty())
     expect(page.get_by_role("heading", level=1)).to_have_text("No node has reported yet.")
     expect(page.locator("#headline")).to_contain_text("Set up an agent on a node")
@@ -121,26 +121,26 @@ def test_an_empty_fleet_says_what_will_come(page: Page, site: Site) -> None:
     expect(page.locator("#nodes tbody")).to_have_count(4)
 
 
-def test_open_incidents_are_listed(page: Page, site: Site) -> None:
+def test_fleet_page_lists_open_incidents(page: Page, site: Site) -> None:
     found = brief(overlay_of_osaka())
     expect(page.get_by_role("region", name="Open incidents")).to_be_hidden()
     site.tell("fleet", replace(samples.bad_hour(), incidents=(found,)))
     incidents = page.get_by_role("region", name="Open incidents")
     expect(incidents.get_by_role("link", name=found.title)).to_have_attribute("href", f"/incidents/{found.id}")
     expect(incidents).to_contain_text(found.did, ignore_case=True)
-    # All that is bad in it now is its cause.
+    # All active troubles of this incident are part of its cause, so there are no related problems to show.
     expect(incidents).not_to_contain_text("related")
     site.tell("fleet", replace(samples.bad_hour(), incidents=(replace(found, troubles=found.causes + 7),)))
     expect(incidents).to_contain_text("7 related problems.")
 
 
-def test_the_load_of_the_last_hour_is_a_line(page: Page) -> None:
+def test_node_table_shows_load_as_a_sparkline(page: Page) -> None:
     page.get_by_label("All columns").check()
     line = page.locator("#nodes tbody", has_text=BERLIN).locator("svg.spark path")
     expect(line).to_have_attribute("d", re.compile(r"^M[\d.]+ [\d.]+(L[\d.]+ [\d.]+){10,}$"))
 
 
-def test_nodes_sort_by_their_columns(page: Page, site: Site) -> None:
+def test_node_table_can_be_sorted_by_column(page: Page, site: Site) -> None:
     site.tell("fleet", samples.bad_hour())
     nodes = page.get_by_role("table", name="Nodes")
     names = nodes.locator("tbody .node-name")
@@ -153,7 +153,7 @@ def test_nodes_sort_by_their_columns(page: Page, site: Site) -> None:
     expect(names).to_have_text([VPS, LISBON, BERLIN, OSAKA])
     temperature = nodes.get_by_role("button", name="Temperature")
     temperature.click()
-    expect(names.last).to_have_text(VPS)  # what has no temperature is last either way
+    expect(names.last).to_have_text(VPS)  # a node without a temperature sorts last in both directions
     temperature.click()
     expect(names.last).to_have_text(VPS)
     page.get_by_label("All columns").check()
@@ -162,7 +162,7 @@ def test_nodes_sort_by_their_columns(page: Page, site: Site) -> None:
         expect(names.first).to_have_text(OSAKA)
 
 
-def test_a_row_that_moves_keeps_the_keyboard(page: Page, site: Site) -> None:
+def test_node_row_keeps_keyboard_focus_when_reordered(page: Page, site: Site) -> None:
     calm = samples.wide(30)
     site.tell("fleet", calm)
     names = page.locator("#nodes tbody .node-name")
@@ -175,7 +175,7 @@ def test_a_row_that_moves_keeps_the_keyboard(page: Page, site: Site) -> None:
     expect(link).to_be_focused()
 
 
-def test_a_thousand_nodes_are_built_only_as_far_as_one_looks(page: Page, site: Site) -> None:
+def test_table_of_thousand_nodes_renders_rows_on_scroll(page: Page, site: Site) -> None:
     site.tell("fleet", samples.wide())
     expect(page.get_by_role("heading", level=1)).to_contain_text("1000 nodes")
     rows = page.locator("#nodes tbody")
@@ -187,7 +187,7 @@ def test_a_thousand_nodes_are_built_only_as_far_as_one_looks(page: Page, site: S
     expect(rows).to_have_count(1)
 
 
-def test_resuming_a_pause_asks_first(page: Page, site: Site, board: Board) -> None:
+def test_resume_button_asks_for_confirmation(page: Page, site: Site, board: Board) -> None:
     site.tell("fleet", samples.bad_hour())
     expect(page.locator("#pauses")).to_contain_text("Site lisbon is paused. Router swap. By ines; ends in 4")
     page.get_by_role("button", name="Resume").click()
@@ -196,7 +196,7 @@ def test_resuming_a_pause_asks_first(page: Page, site: Site, board: Board) -> No
     assert board.asked == [("resume", 4)]
 
 
-def test_the_network_is_never_called_proven_while_it_is_not(page: Page, site: Site) -> None:
+def test_network_summary_says_proven_only_when_all_standbys_are(page: Page, site: Site) -> None:
     network = page.locator("#vitals li[data-key=network]")
     expect(network).to_contain_text("All on primary, standbys proven.")
     site.tell("fleet", samples.stuck())
@@ -210,7 +210,7 @@ def test_the_network_is_never_called_proven_while_it_is_not(page: Page, site: Si
     expect(network).to_contain_text("3 without a proven standby")
 
 
-def test_a_blocked_move_stands_at_the_top_with_its_buttons(page: Page, site: Site, board: Board) -> None:
+def test_blocked_move_is_shown_at_top_with_action_buttons(page: Page, site: Site, board: Board) -> None:
     blocked = page.locator("#pauses li")
     site.tell("fleet", samples.stuck())
     expect(blocked).to_contain_text(f"Failover blocked: {BERLIN} ↔ {OSAKA}. Overlay and backup are dead.")
@@ -223,7 +223,7 @@ def test_a_blocked_move_stands_at_the_top_with_its_buttons(page: Page, site: Sit
     assert board.asked == [("approve", f"{LISBON}--{VPS}", "requested on the page")]
 
 
-def test_a_maintenance_window_stands_at_the_top(page: Page, site: Site) -> None:
+def test_open_maintenance_window_is_shown_at_top_of_page(page: Page, site: Site) -> None:
     expect(page.locator("#pauses")).to_be_hidden()
     expect(page.get_by_role("banner")).to_contain_text("automatic")
     window = WindowView(scope="fleet", target="", at="sun 02:00-04:00", reason="router firmware")
@@ -233,7 +233,7 @@ def test_a_maintenance_window_stands_at_the_top(page: Page, site: Site) -> None:
     expect(page.locator("#vitals li[data-key=deeds]")).to_contain_text("Paused")
 
 
-def test_a_tab_in_the_background_says_what_is_wrong(page: Page, site: Site) -> None:
+def test_background_tab_shows_severity_in_icon_and_title(page: Page, site: Site) -> None:
     icon = page.locator("link[rel=icon]")
     expect(icon).to_have_attribute("href", re.compile(r"/mark\.svg$"))
     page.evaluate(HIDE, True)
@@ -245,7 +245,7 @@ def test_a_tab_in_the_background_says_what_is_wrong(page: Page, site: Site) -> N
     expect(page).to_have_title(re.compile("^Fleet"))
 
 
-def test_hostile_names_and_reasons_are_text(page: Page, site: Site) -> None:
+def test_html_in_node_names_and_reasons_is_escaped(page: Page, site: Site) -> None:
     site.tell("fleet", samples.hostile())
     site.tell("ledger", samples.entry(91, HOSTILE, HOSTILE, HOSTILE, HOSTILE, who=HOSTILE))
     expect(page.get_by_role("heading", level=1)).to_contain_text("<img src=x")
@@ -256,7 +256,7 @@ def test_hostile_names_and_reasons_are_text(page: Page, site: Site) -> None:
 
 
 @pytest.mark.parametrize("view", [samples.hostile, samples.large, samples.wide])
-def test_odd_and_large_fleets_fit_a_phone(page: Page, site: Site, view: Callable[[], FleetView]) -> None:
+def test_long_names_and_large_fleets_fit_phone_width(page: Page, site: Site, view: Callable[[], FleetView]) -> None:
     picture = view()
     page.set_viewport_size({"width": 360, "height": 740})
     site.tell("fleet", picture)
@@ -265,12 +265,12 @@ def test_odd_and_large_fleets_fit_a_phone(page: Page, site: Site, view: Callable
 
 
 def matrix(page: Page, name: str) -> Locator:
-    """Not `get_by_role`, which computes the role of each of 15,000 elements whenever it is asked."""
+    """Locate a matrix by CSS, because `get_by_role` would compute the roles of 15,000 elements on every call."""
     return page.locator(f'[role="region"][aria-label="{name}"]')
 
 
 @pytest.mark.parametrize("board", [samples.one_site], indirect=True)
-def test_a_hundred_nodes_of_no_site_are_read_by_node_at_once(page: Page, site: Site) -> None:
+def test_hundred_nodes_without_sites_are_shown_as_node_matrix(page: Page, site: Site) -> None:
     expect(page.locator("#links .count")).to_contain_text("4950 pairs · 99 need attention")
     nodes = matrix(page, "Nodes by nodes")
     expect(nodes.locator("a.cell")).to_have_count(4950)
@@ -278,7 +278,7 @@ def test_a_hundred_nodes_of_no_site_are_read_by_node_at_once(page: Page, site: S
     expect(one).to_have_attribute("aria-label", "austin-00 ↔ austin-99: overlay down; backup up, direct, traffic")
     expect(matrix(page, "Sites by sites")).to_have_count(0)
     expect(page.locator("#links")).to_contain_text("69 more pairs not shown: filter by node or site.")
-    # A figure that changes draws none of it anew.
+    # A changed measurement must not rebuild the matrix, so this element has to stay in the document.
     one.evaluate("link => { window.stays = link; }")
     slower = samples.one_site()
     [first, *others] = slower.pairs
@@ -293,7 +293,7 @@ def test_a_hundred_nodes_of_no_site_are_read_by_node_at_once(page: Page, site: S
 
 
 @pytest.mark.parametrize("board", [samples.as_many_sites], indirect=True)
-def test_a_hundred_sites_of_one_node_are_read_by_site(page: Page, site: Site) -> None:
+def test_hundred_single_node_sites_are_shown_as_site_matrix(page: Page, site: Site) -> None:
     sites = matrix(page, "Sites by sites")
     expect(sites.locator("button.cell")).to_have_count(4950)
     sites.locator('[data-a="home of austin-00"][data-b="home of austin-99"]').click()
@@ -302,7 +302,7 @@ def test_a_hundred_sites_of_one_node_are_read_by_site(page: Page, site: Site) ->
 
 
 @pytest.mark.parametrize("board", [samples.large], indirect=True)
-def test_a_hundred_nodes_are_read_by_site_and_then_by_node(page: Page, site: Site) -> None:
+def test_site_matrix_of_large_fleet_drills_down_to_node_matrix(page: Page, site: Site) -> None:
     expect(page.locator("#links .count")).to_contain_text("4950 pairs · 294 need attention")
     rows = page.get_by_role("table", name="Pairs and their paths").locator("tbody tr")
     expect(rows).to_have_count(30)

@@ -1,4 +1,4 @@
-"""Incidents: the list, one of them, and what a person says of it."""
+"""Browser tests of the incident list, the incident page, and an operator's actions on an incident."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from browser.samples import BERLIN, HOSTILE, OSAKA, VPS
 from vagus_controller.records import NoteView
 
 
-def test_open_ones_come_first_then_those_that_are_past(page: Page, site: Site) -> None:
+def test_incident_list_separates_open_and_past_incidents(page: Page, site: Site) -> None:
     site.open(page, "/")
     open_now = overlay_of_osaka()
     site.tell("fleet", replace(samples.bad_hour(), incidents=(brief(open_now),)))
@@ -29,7 +29,7 @@ def test_open_ones_come_first_then_those_that_are_past(page: Page, site: Site) -
     expect(past).to_contain_text("over after 5 min")
 
 
-def test_one_that_begins_or_ends_is_seen_without_a_reload(page: Page, site: Site) -> None:
+def test_incident_list_updates_without_reload(page: Page, site: Site) -> None:
     site.board.incident_views = []
     site.open(page, "/incidents")
     expect(page.locator("#open")).to_contain_text("No open incidents.")
@@ -44,7 +44,7 @@ def test_one_that_begins_or_ends_is_seen_without_a_reload(page: Page, site: Site
     expect(page.locator("#past")).to_contain_text("Overlay of pi-osaka is dead.")
 
 
-def test_they_are_filtered_and_paged(page: Page, site: Site) -> None:
+def test_incident_list_can_be_paged_and_filtered_by_subject(page: Page, site: Site) -> None:
     old = [replace(spike_of_last_week(number), title=f"load spike {number}") for number in range(70, 0, -1)]
     site.board.incident_views = [overlay_of_osaka(100), *old]
     site.open(page, "/incidents")
@@ -62,7 +62,7 @@ def test_they_are_filtered_and_paged(page: Page, site: Site) -> None:
     expect(page).to_have_url(f"{site.url}/incidents?subject={OSAKA}")
 
 
-def test_one_shows_its_cause_and_its_consequences_inside(page: Page, site: Site) -> None:
+def test_incident_page_shows_cause_with_collapsed_consequences(page: Page, site: Site) -> None:
     site.open(page, "/incidents")
     page.get_by_role("link", name="Overlay of pi-osaka is dead.").click()
     expect(page.get_by_role("heading", level=1)).to_have_text("Overlay of pi-osaka is dead")
@@ -75,14 +75,14 @@ def test_one_shows_its_cause_and_its_consequences_inside(page: Page, site: Site)
     expect(cause.get_by_text("One more failure loses it.")).to_be_hidden()
     cause.get_by_text("1 consequence").click()
     expect(cause.get_by_text("One more failure loses it.")).to_be_visible()
-    # Opened, it stays open when news come.
+    # The expanded list must stay open when the incident is updated.
     site.tell("incident", replace(overlay_of_osaka(), did="moved 3 pairs to backup and home again"))
     expect(page.locator("#standing")).to_contain_text("home again")
     expect(cause.get_by_text("One more failure loses it.")).to_be_visible()
     expect(page.get_by_role("region", name="What happened").get_by_role("listitem").first).to_contain_text("failover")
 
 
-def test_a_person_acknowledges_writes_a_note_and_resolves(page: Page, site: Site) -> None:
+def test_operator_can_acknowledge_annotate_and_resolve_incident(page: Page, site: Site) -> None:
     site.open(page, "/incidents/12")
     page.get_by_role("button", name="Acknowledge").click()
     expect(page.get_by_role("dialog")).to_contain_text("This shows others that you are working on the incident")
@@ -98,7 +98,7 @@ def test_a_person_acknowledges_writes_a_note_and_resolves(page: Page, site: Site
     page.get_by_role("button", name="Resolve").click()
     dialog = page.get_by_role("dialog")
     dialog.get_by_role("button", name="Resolve").click()
-    expect(dialog).to_be_visible()  # it needs a reason
+    expect(dialog).to_be_visible()  # the dialog stays open because a reason is required
     dialog.get_by_label("Reason").fill("known work on the line")
     dialog.get_by_role("button", name="Resolve").click()
     expect(page.locator("#standing")).to_contain_text("Resolved: Known work on the line.")
@@ -110,7 +110,7 @@ def test_a_person_acknowledges_writes_a_note_and_resolves(page: Page, site: Site
     ]
 
 
-def test_a_refusal_is_shown_in_the_dialog(page: Page, site: Site, complaints: list[str]) -> None:
+def test_refused_acknowledgement_shows_reason_in_dialog(page: Page, site: Site, complaints: list[str]) -> None:
     site.board.refusal = "this controller stands by; ask brain-2, which leads"
     site.open(page, "/incidents/12")
     page.get_by_role("button", name="Acknowledge").click()
@@ -119,7 +119,7 @@ def test_a_refusal_is_shown_in_the_dialog(page: Page, site: Site, complaints: li
     complaints.clear()
 
 
-def test_a_viewer_reads_and_cannot_act(page: Page, site: Site) -> None:
+def test_viewer_can_read_incident_but_not_act_on_it(page: Page, site: Site) -> None:
     page.route("**/api/v1/me", lambda route: route.fulfill(json={"name": "vera", "role": "viewer"}))
     site.open(page, "/incidents/12")
     expect(page.locator("body")).to_have_attribute("data-role", "viewer")
@@ -129,14 +129,14 @@ def test_a_viewer_reads_and_cannot_act(page: Page, site: Site) -> None:
     expect(page.get_by_role("button", name="Copy the link")).to_be_visible()
 
 
-def test_one_that_is_not_there_is_said(page: Page, site: Site, complaints: list[str]) -> None:
+def test_unknown_incident_shows_not_found_message(page: Page, site: Site, complaints: list[str]) -> None:
     site.board.incident_views = []
     site.open(page, "/incidents/4711")
     expect(page.get_by_role("alert")).to_contain_text("No open or recent incident 4711")
     complaints.clear()
 
 
-def test_hostile_incidents_are_text(page: Page, site: Site) -> None:
+def test_html_in_incident_text_is_escaped(page: Page, site: Site) -> None:
     bad = overlay_of_osaka()
     troubles = tuple(replace(each, subject=HOSTILE, reason=HOSTILE, state="constructor") for each in bad.troubles)
     steps = tuple(replace(each, subject=HOSTILE, text=HOSTILE) for each in bad.timeline)
@@ -150,7 +150,7 @@ def test_hostile_incidents_are_text(page: Page, site: Site) -> None:
         assert page.locator("body img:not(.mark), body script").count() == 0
 
 
-def test_incidents_of_a_node_are_drawn_into_its_charts(page: Page, site: Site) -> None:
+def test_node_charts_mark_that_nodes_incidents(page: Page, site: Site) -> None:
     site.open(page, f"/nodes/{OSAKA}")
     expect(page.locator("#incidents")).to_contain_text("Overlay of pi-osaka is dead.")
     plot = page.get_by_role("region", name="Load per core", exact=True).locator(".u-over")

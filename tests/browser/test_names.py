@@ -1,4 +1,4 @@
-"""Nodes that are called by an address or a full name, as many inventories have them, on every page."""
+"""Browser tests with nodes that are named by IP address or domain name, as in many inventories."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ def fleet(site: Site) -> Site:
     return site
 
 
-def test_a_node_and_its_pairs_are_found_by_their_links(page: Page, fleet: Site) -> None:
+def test_page_links_work_for_nodes_named_by_address(page: Page, fleet: Site) -> None:
     fleet.open(page, f"/nodes/{ADDRESS}")
     expect(page.get_by_role("heading", level=1)).to_contain_text(ADDRESS)
-    # What comes later moves the links below it away from the mouse.
+    # Wait for late content, which would move the link away from the mouse.
     expect(page.locator("#charts canvas").first).to_be_visible()
     expect(page.locator("#known")).not_to_contain_text("Loading…")
     page.locator(f'a[href="/pairs/{PAIR}"]').first.click()
@@ -34,7 +34,7 @@ def test_a_node_and_its_pairs_are_found_by_their_links(page: Page, fleet: Site) 
         expect(page.get_by_role("table", name=f"{PAIR} over {path}, both ends")).to_be_visible()
 
 
-def test_a_pair_is_moved(page: Page, fleet: Site) -> None:
+def test_switchover_works_for_nodes_named_by_address(page: Page, fleet: Site) -> None:
     fleet.open(page, f"/pairs/{PAIR}")
     page.get_by_role("button", name="Switch over to backup").click()
     dialog = page.get_by_role("dialog", name=f"Switch over {ADDRESS} ↔ {NAME} to backup")

@@ -1,4 +1,4 @@
-"""The page of a node: how it is, its figures over time, and what its agent is set to do."""
+"""Browser tests of the node page: its status, charts and agent settings."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ CHARTS = (
     "Loss, by link",
 )
 
-# How many of a chart's pixels between two shares of its plot's width have the colour of its first series.
+# JavaScript that counts the pixels in the colour of a chart's first series, between two fractions of the plot's width.
 INKED = """(element, [from, until]) => {
   const colour = getComputedStyle(element.querySelector('.swatch')).color.match(/\\d+/g).map(Number);
   const canvas = element.querySelector('canvas');
@@ -65,7 +65,7 @@ def asked(url: str) -> dict[str, str]:
     return {name: values[0] for name, values in parse_qs(urlsplit(url).query).items()}
 
 
-def test_it_says_how_the_node_is_and_what_to_do(osaka: Page, site: Site) -> None:
+def test_node_page_shows_status_and_advice(osaka: Page, site: Site) -> None:
     standing = osaka.locator("#standing")
     expect(standing).to_contain_text("Needs attention: load spike, traffic to 3 of 3 peers is on backup.")
     expect(standing).to_contain_text("What to do: Not urgent. Check Tailscale on pi-osaka.")
@@ -77,7 +77,7 @@ def test_it_says_how_the_node_is_and_what_to_do(osaka: Page, site: Site) -> None
     expect(standing).to_contain_text("What to do: nothing.")
 
 
-def test_it_says_that_its_disk_takes_no_writes_and_its_voltage_is_low(osaka: Page, site: Site) -> None:
+def test_node_page_reports_read_only_disk_and_undervoltage(osaka: Page, site: Site) -> None:
     site.tell("fleet", node_samples.worn())
     standing = osaka.locator("#standing")
     expect(standing).to_contain_text("Needs attention: unwritable disk")
@@ -88,7 +88,7 @@ def test_it_says_that_its_disk_takes_no_writes_and_its_voltage_is_low(osaka: Pag
     expect(machine).to_contain_text("Undervoltage")
 
 
-def test_each_figure_has_a_chart_and_its_numbers_are_those_of_the_api(osaka: Page, site: Site) -> None:
+def test_node_charts_are_drawn_and_match_api_values(osaka: Page, site: Site) -> None:
     for title in CHARTS:
         expect(chart(osaka, title).locator("canvas")).to_be_visible()
     with osaka.expect_response(lambda answer: "/history?" in answer.url) as found:
@@ -100,19 +100,19 @@ def test_each_figure_has_a_chart_and_its_numbers_are_those_of_the_api(osaka: Pag
     expect(row.get_by_role("cell").last).to_have_text(f"{highest:.2f}")
 
 
-def test_the_time_shown_is_chosen_and_stays_in_the_address(osaka: Page) -> None:
+def test_chosen_chart_range_is_requested_and_kept_in_url(osaka: Page) -> None:
     for range_s, words in ((3600, "1 h"), (86_400, "24 h"), (604_800, "7 d"), (2_592_000, "30 d")):
         with osaka.expect_request(lambda request: "/history?" in request.url) as found:
             osaka.get_by_text(words, exact=True).click()
         wanted = asked(found.value.url)
-        # By the controller's clock, not by the browser's.
+        # The range must be based on the controller's clock, not the browser's.
         assert samples.AT - float(wanted["since"]) == pytest.approx(range_s, abs=30)
         assert 100 < range_s / int(wanted["step"]) <= 720
     osaka.reload()
     expect(osaka.get_by_role("radio", name=words)).to_be_checked()
 
 
-def test_a_new_fleet_opens_at_the_time_that_has_data(page: Page, site: Site) -> None:
+def test_charts_of_new_fleet_default_to_one_hour_range(page: Page, site: Site) -> None:
     site.waves.began = time.time() - 1200
     site.open(page, f"/nodes/{OSAKA}")
     expect(page.get_by_role("radio", name="1 h")).to_be_checked()
@@ -124,7 +124,7 @@ def test_a_new_fleet_opens_at_the_time_that_has_data(page: Page, site: Site) -> 
     expect(page.get_by_role("radio", name="24 h")).to_be_checked()
 
 
-def test_the_figures_are_there_as_a_table(osaka: Page) -> None:
+def test_chart_data_can_be_downloaded_as_csv(osaka: Page) -> None:
     with osaka.expect_download() as found:
         osaka.get_by_role("link", name="CSV").click()
     lines = found.value.path().read_text().splitlines()
@@ -132,15 +132,15 @@ def test_the_figures_are_there_as_a_table(osaka: Page) -> None:
     assert len(lines) > 100
 
 
-def test_a_time_in_which_nothing_is_known_is_a_gap_and_no_line_at_zero(osaka: Page) -> None:
-    """The samples have nothing in the second sixth of the time."""
+def test_missing_data_is_drawn_as_gap_not_as_zero(osaka: Page) -> None:
+    """The sample data has a gap in the second sixth of the time range."""
     load = chart(osaka, "Load per core")
     assert load.evaluate(INKED, [0.02, 0.15]) > 50
     assert load.evaluate(INKED, [0.19, 0.31]) == 0
     assert load.evaluate(INKED, [0.36, 0.9]) > 50
 
 
-def test_what_a_machine_has_not_is_said_to_be_absent(page: Page, site: Site) -> None:
+def test_node_page_explains_metrics_that_machine_does_not_report(page: Page, site: Site) -> None:
     site.open(page, f"/nodes/{VPS}")
     expect(chart(page, "Temperature")).to_contain_text("This machine reports no temperature.")
     expect(chart(page, "Temperature").locator("canvas")).to_have_count(0)
@@ -150,12 +150,12 @@ def test_what_a_machine_has_not_is_said_to_be_absent(page: Page, site: Site) -> 
     expect(page.locator("#machine")).to_contain_text("not reported: this kernel measures no pressure")
 
 
-def test_throttling_is_marked_beside_the_temperature(osaka: Page) -> None:
+def test_temperature_chart_shows_throttling_and_undervoltage(osaka: Page) -> None:
     expect(chart(osaka, "Temperature")).to_contain_text(re.compile(r"throttled\s*\d+ % of this period"))
     expect(chart(osaka, "Temperature")).to_contain_text(re.compile(r"undervoltage\s*\d+ % of this period"))
 
 
-def test_the_keyboard_tells_each_moment_in_all_charts(osaka: Page) -> None:
+def test_keyboard_moves_cursor_in_all_charts_together(osaka: Page) -> None:
     load = chart(osaka, "Load per core")
     load.get_by_role("group").focus()
     osaka.keyboard.press("Home")
@@ -168,13 +168,13 @@ def test_the_keyboard_tells_each_moment_in_all_charts(osaka: Page) -> None:
     expect(load.locator("thead th").first).to_have_text("last")
 
 
-def test_failovers_are_drawn_in_and_told_under_the_cursor(osaka: Page, site: Site) -> None:
+def test_failovers_are_marked_in_charts_and_described_on_hover(osaka: Page, site: Site) -> None:
     expect(osaka.locator("#past")).to_contain_text("failover")
     plot = chart(osaka, "Load per core").locator(".u-over")
     box = place_of(plot)
     plot.hover(position={"x": box["width"] - 2, "y": box["height"] / 2})
     expect(chart(osaka, "Load per core").locator(".chart-told")).to_contain_text("failover: ")
-    # Long words do not widen it.
+    # A long description must not make the plot wider.
     after = place_of(plot)
     assert after["width"] == box["width"]
     made = samples.entry(60, "failback", f"{OSAKA}--{VPS}", "the overlay held", "both ends are home")
@@ -183,7 +183,7 @@ def test_failovers_are_drawn_in_and_told_under_the_cursor(osaka: Page, site: Sit
     expect(osaka.locator("#past")).to_contain_text("both ends are home", ignore_case=True)
 
 
-def test_a_part_of_the_time_can_be_looked_at_closely(osaka: Page) -> None:
+def test_dragging_across_chart_zooms_into_that_period(osaka: Page) -> None:
     plot = chart(osaka, "Load per core").locator(".u-over")
     plot.scroll_into_view_if_needed()
     box = place_of(plot)
@@ -199,7 +199,7 @@ def test_a_part_of_the_time_can_be_looked_at_closely(osaka: Page) -> None:
     expect(osaka.get_by_role("radio", name="24 h")).to_be_checked()
 
 
-def test_a_series_can_be_left_out(osaka: Page) -> None:
+def test_clicking_legend_entry_hides_its_series(osaka: Page) -> None:
     name = chart(osaka, "Memory").get_by_role("button", name="memory in use")
     expect(name).to_have_attribute("aria-pressed", "true")
     before = chart(osaka, "Memory").evaluate(INKED, [0.36, 0.9])
@@ -208,18 +208,18 @@ def test_a_series_can_be_left_out(osaka: Page) -> None:
     assert chart(osaka, "Memory").evaluate(INKED, [0.36, 0.9]) < before / 4
 
 
-def test_charts_follow_the_appearance(osaka: Page) -> None:
+def test_charts_are_redrawn_when_color_scheme_changes(osaka: Page) -> None:
     osaka.emulate_media(color_scheme="light")
     expect(chart(osaka, "Load per core").locator("canvas")).to_be_visible()
     osaka.emulate_media(color_scheme="dark")
-    # In the new colour of the swatch: the line was drawn anew.
+    # Finding pixels in the legend's new colour proves that the line was redrawn.
     osaka.wait_for_function(
         f"element => ({INKED})(element, [0.36, 0.9]) > 50", arg=chart(osaka, "Load per core").element_handle()
     )
 
 
-def test_what_comes_later_is_appended(page: Page, site: Site) -> None:
-    """`joined`: old slots, then new ones, with nulls where one of them has no such column."""
+def test_new_chart_data_is_appended_to_existing_data(page: Page, site: Site) -> None:
+    """`joined` returns the old time slots followed by the new ones, with nulls where either lacks a column."""
     site.open(page, "/")
     found = page.evaluate(
         """async () => {
@@ -248,7 +248,7 @@ def test_what_comes_later_is_appended(page: Page, site: Site) -> None:
     ]
 
 
-def test_history_that_fails_is_said_and_asked_for_again(page: Page, site: Site, complaints: list[str]) -> None:
+def test_failed_history_request_shows_error_and_recovers(page: Page, site: Site, complaints: list[str]) -> None:
     broken = True
 
     def answer(route: Route) -> None:
@@ -269,7 +269,7 @@ def test_history_that_fails_is_said_and_asked_for_again(page: Page, site: Site, 
     complaints.clear()
 
 
-def test_a_time_before_the_node_was_known_is_said_to_be_empty(page: Page, site: Site) -> None:
+def test_period_without_history_shows_no_data_message(page: Page, site: Site) -> None:
     def nothing(route: Route) -> None:
         route.fulfill(json={"node": OSAKA, "step_s": 60, "at": [], "columns": [], "links": []})
 
@@ -278,7 +278,7 @@ def test_a_time_before_the_node_was_known_is_said_to_be_empty(page: Page, site: 
     expect(page.locator("#charts-words")).to_contain_text("No data for this period")
 
 
-def test_what_the_agent_is_set_to_do_and_what_it_does(osaka: Page) -> None:
+def test_node_page_shows_agent_settings_links_and_services(osaka: Page) -> None:
     agent = osaka.get_by_role("region", name="Agent settings")
     for words in (
         "Reflex orphaned. Without a leading controller, the agent itself moves traffic",
@@ -301,7 +301,7 @@ def test_what_the_agent_is_set_to_do_and_what_it_does(osaka: Page) -> None:
         expect(osaka.locator("#overlay")).to_contain_text(words)
 
 
-def test_drift_and_a_route_that_is_none_of_ours_are_said(page: Page, site: Site) -> None:
+def test_node_page_reports_route_drift_and_missing_route(page: Page, site: Site) -> None:
     calm = samples.calm()
     drifted = tuple(
         replace(each, drift=("10.70.0.3 goes by eth0, not by tailscale0",)) if each.name == OSAKA else each
@@ -316,13 +316,13 @@ def test_drift_and_a_route_that_is_none_of_ours_are_said(page: Page, site: Site)
     expect(page.locator("#links")).to_contain_text("no vagus route")
 
 
-def test_of_many_peers_the_worst_are_drawn_until_one_is_chosen(page: Page, site: Site) -> None:
+def test_link_charts_show_worst_peers_until_one_is_selected(page: Page, site: Site) -> None:
     site.tell("fleet", samples.large(20))
     name = site.board.view.nodes[3].name
     worst = {site.board.view.nodes[number].name for number in (17, 18, 19)}
     with page.expect_request("**/history?*") as request:
         site.open(page, f"/nodes/{name}")
-    # Of so many, no more than what is drawn is fetched.
+    # With many peers, the page fetches history only for the peers that it draws.
     peers = parse_qs(urlsplit(request.value.url).query)["peer"]
     assert len(peers) == 4
     assert worst < set(peers)
@@ -334,7 +334,7 @@ def test_of_many_peers_the_worst_are_drawn_until_one_is_chosen(page: Page, site:
     expect(rows.first).to_contain_text(f"{peer} by overlay")
 
 
-def test_nodes_are_compared_in_one_chart(osaka: Page) -> None:
+def test_other_nodes_can_be_added_to_charts_for_comparison(osaka: Page) -> None:
     load = chart(osaka, "Load per core").locator("tbody tr")
     expect(load).to_have_count(1)
     osaka.get_by_label("Compare with").select_option(BERLIN)
@@ -342,9 +342,9 @@ def test_nodes_are_compared_in_one_chart(osaka: Page) -> None:
     expect(load.last).to_contain_text(f"{BERLIN} load, 1 min")
     osaka.get_by_label("Compare with").select_option(VPS)
     expect(load).to_have_count(3)
-    # Two interfaces of each.
+    # The chart has two network interfaces for each of the three nodes.
     expect(chart(osaka, "Network traffic per second").locator("tbody tr")).to_have_count(6)
-    # The VPS has no sensor.
+    # The VPS has no temperature sensor, so only two nodes appear.
     expect(chart(osaka, "Temperature").locator("tbody tr")).to_have_count(2)
     osaka.get_by_role("button", name=f"Stop comparing with {BERLIN}").click()
     expect(load).to_have_count(2)
@@ -353,16 +353,14 @@ def test_nodes_are_compared_in_one_chart(osaka: Page) -> None:
     expect(chart(osaka, "CPU by state").locator("tbody tr")).to_have_count(3)
 
 
-def test_a_peer_of_a_cut_node_is_well_itself_and_names_the_fault(page: Page, site: Site) -> None:
+def test_peer_of_failing_node_is_shown_healthy_with_the_fault_named(page: Page, site: Site) -> None:
     site.tell("fleet", samples.bad_hour())
     site.open(page, f"/nodes/{VPS}")
     expect(page.locator("#standing")).to_contain_text("All well: traffic to 1 of 3 peers is on backup.")
     expect(page.locator("#standing")).to_contain_text(f"The overlay of {OSAKA} is down. Not urgent.")
 
 
-def test_a_pause_of_the_node_asks_for_how_long_and_why_and_stands_there_until_it_is_ended(
-    page: Page, site: Site, board: Board
-) -> None:
+def test_node_pause_requires_reason_and_is_shown_until_resumed(page: Page, site: Site, board: Board) -> None:
     calm = samples.calm()
     site.open(page, f"/nodes/{OSAKA}")
     page.get_by_role("button", name="Pause").click()
@@ -370,7 +368,7 @@ def test_a_pause_of_the_node_asks_for_how_long_and_why_and_stands_there_until_it
     expect(dialog).to_contain_text(f"automatic failover is off for node {OSAKA}, even for traffic on a dead path.")
     expect(dialog.get_by_label("For")).to_have_value("3600")
     dialog.get_by_role("button", name="Pause").click()
-    assert board.asked == []  # not without a reason
+    assert board.asked == []  # the dialog does not submit without a reason
     dialog.get_by_label("For").select_option("4 hours")
     dialog.get_by_label("Reason").fill("a new disk")
     dialog.get_by_role("button", name="Pause").click()
@@ -396,7 +394,7 @@ def test_a_pause_of_the_node_asks_for_how_long_and_why_and_stands_there_until_it
     expect(page.get_by_role("button", name="Pause")).to_be_visible()
 
 
-def test_a_node_with_many_peers_shows_those_that_need_attention_first(page: Page, site: Site) -> None:
+def test_long_peer_list_shows_failing_peers_first(page: Page, site: Site) -> None:
     site.tell("fleet", samples.large(40, dead=2))
     names = [node.name for node in site.board.view.nodes]
     site.open(page, f"/nodes/{names[0]}")
@@ -411,13 +409,13 @@ def test_a_node_with_many_peers_shows_those_that_need_attention_first(page: Page
     expect(rows).to_have_count(39)
 
 
-def test_a_node_that_is_not_there_is_said(page: Page, site: Site) -> None:
+def test_unknown_node_shows_not_found_message(page: Page, site: Site) -> None:
     site.open(page, "/nodes/pi-nowhere")
     expect(page.locator("#missing")).to_contain_text("There is no node pi-nowhere.")
     expect(page.locator("#known")).to_be_hidden()
 
 
-def test_a_silent_node_is_told_as_such(page: Page, site: Site) -> None:
+def test_silent_node_page_shows_that_it_has_not_reported(page: Page, site: Site) -> None:
     calm = samples.calm()
     silent: Any = samples.verdict("liveness", OSAKA, "silent", Severity.WARNING, "no report for 40 s", since_s=40)
     nodes = tuple(
@@ -431,7 +429,7 @@ def test_a_silent_node_is_told_as_such(page: Page, site: Site) -> None:
     expect(page.locator("#who")).to_contain_text("none yet")
 
 
-def test_a_hostile_node_is_text(page: Page, site: Site) -> None:
+def test_html_in_node_details_is_escaped(page: Page, site: Site) -> None:
     site.tell("fleet", samples.hostile())
     site.open(page, "/nodes/constructor")
     expect(page.locator("#links")).to_contain_text("<script>")
