@@ -1,7 +1,8 @@
-"""The contract between agents and controllers: messages, topics, codec, signing and the probe packet.
+"""The protocol between agents and controllers: messages, topics, codec, signing and the probe packet.
 
-No I/O and no clock: everything here is a function of its arguments.
+This package does no I/O and reads no clock, so every result depends only on the arguments.
 """
 
-# The distribution's version: its build reads it here, and so do we; importlib.metadata costs a megabyte.
+# The version of the whole distribution. Both the build and the programs read it here, because importing
+# `importlib.metadata` costs a megabyte of memory.
 __version__ = "0.4.0"

@@ -1,17 +1,17 @@
-"""Which broker next, when to give one up, what to say about it: the policy that agents and controllers share.
+"""The MQTT broker failover policy that agents and controllers share.
 
-The bound it keeps: when the current broker goes silent (packets vanish, process frozen), a session with a working one
-stands within 5 s, also when the next broker in the order is a black hole too. Worst case, in seconds:
+If the current broker goes silent (packets vanish, or its process freezes), the client has a session with a working
+broker within 5 s, even if the next broker in the list is silent too. The worst case, in seconds:
 
-    PING_AFTER_S 1.5  the last byte came just before the silence; then we ask
-  + PING_WAIT_S  1.7  no answer                                         → 3.2: silent
-  + SPREAD_S     0.3  so that a fleet does not arrive in one instant    → 3.5
-  + CONNECT_S    1.2  the next broker in the order answers nothing either → 4.7
-  + 0.3               connect and CONNACK of the one after it           → 5.0
+    PING_AFTER_S 1.5  the last byte arrived just before the silence; send a ping
+  + PING_WAIT_S  1.7  the ping gets no reply                                → 3.2: silent
+  + SPREAD_S     0.3  random delay, so that nodes do not reconnect at once  → 3.5
+  + CONNECT_S    1.2  the next broker does not answer either                → 4.7
+  + 0.3               connect to the third broker and get its CONNACK       → 5.0
 
-It holds for numeric addresses. Where no name server answers, a name costs 0.3 s more, or CONNECT_S when it was never
-known. TLS on a broker that accepts and then freezes costs up to CONNECT_S more. A hint that the path is down skips the
-first three lines.
+This bound holds for numeric addresses. If DNS is down, a host name adds 0.3 s, or `CONNECT_S` if it has never been
+resolved. A TLS broker that accepts the connection and then freezes adds up to `CONNECT_S`. If the client already knows
+that the path to the broker is down, it skips the first three steps.
 """
 
 from __future__ import annotations
@@ -19,32 +19,37 @@ from __future__ import annotations
 from typing import Final, Literal
 
 PING_AFTER_S: Final = 1.5
-# Three TCP retransmissions fit (0.2 + 0.4 + 0.8 s); shorter gives up healthy brokers on lossy links.
+# Seconds to wait for a ping reply. This allows three TCP retransmissions (0.2 + 0.4 + 0.8 s). A shorter wait would
+# abandon healthy brokers on lossy links.
 PING_WAIT_S: Final = 1.7
 SPREAD_S: Final = 0.3
 CONNECT_S: Final = 1.2
-# Told to the broker, which publishes the last will after 1.5 times this. Longer than our own patience: a node that is
-# slow for a few seconds is not gone. It bounds nothing of the above.
+# The MQTT keepalive. The broker publishes the last will after 1.5 times this. It is longer than the client's own
+# timeout, so that a node that stalls for a few seconds is not declared offline. It does not affect broker failover
+# time.
 KEEPALIVE_S: Final = 5
-# When no broker works: 0.5, 1, 2, 4, 5, 5 … seconds between rounds, half of it random.
+# When no broker works, wait 0.5, 1, 2, 4, 5, 5 … seconds between rounds. Half of each wait is random.
 BACKOFF_FIRST_S: Final = 0.5
 BACKOFF_CAP_S: Final = 5.0
-# A refusal (password, rights) heals only by a person: 15, 30, 60, 60 … seconds, half of it random.
+# A refused login (wrong password or permissions) needs an operator, so retry slowly: after 15, 30, 60, 60 … seconds.
+# Half of each wait is random.
 REFUSED_FIRST_S: Final = 15.0
 REFUSED_CAP_S: Final = 60.0
-# A session that lived less than this was no success: backoff goes on where it was.
+# A session that lasts fewer seconds than this counts as a failure and does not reset the backoff.
 STABLE_S: Final = 10.0
-# Between attempts to go back to an earlier broker; doubles while they fail.
+# Seconds between attempts to return to a preferred broker. The wait doubles while the attempts fail.
 RETURN_S: Final = 60.0
 RETURN_CAP_S: Final = 600.0
-# With a standby's broker: the controller looks this often, and agents follow once they find no controller.
+# Seconds between a controller's attempts to return from a standby's broker to a preferred broker. Agents follow when
+# they see no controller on their broker.
 RETURN_SOON_S: Final = 3.0
 
 
 class Rotation:
-    """Chooses among `count` brokers, in their order. `now`: monotonic seconds; `roll`: a fresh random number in 0..1.
+    """Chooses which of `count` brokers to try next. Lower indexes are preferred.
 
-    A round tries every broker once; after a stable session on broker i the round is i+1 … i, otherwise 0 … count-1.
+    A round tries every broker once. After a stable session on broker i the order is i+1 … i, otherwise 0 … count-1. In
+    all methods, `now` is in monotonic seconds and `roll` is a fresh random number from 0 to 1.
     """
 
     def __init__(self, count: int) -> None:
@@ -64,7 +69,7 @@ class Rotation:
         self._return_to = 0
 
     def next(self, now: float) -> tuple[int, float]:
-        """The broker to try, and how many seconds to wait first."""
+        """Return the broker to try next and the seconds to wait before trying it."""
         start = max(now, self._not_before)
         if not self._round:
             self._round = [broker for broker in range(self._count) if self._blocked_until[broker] <= start]
@@ -74,7 +79,7 @@ class Rotation:
         return self._round[0], start - now
 
     def connected(self, now: float, broker: int, roll: float) -> None:
-        """A session with `broker` stands: the one that `next` named, or an earlier one that `earlier` named."""
+        """Record a new session with `broker`, which `next` or `earlier` proposed."""
         self._returned = self.current is not None
         self.current = broker
         self._since = now
@@ -85,7 +90,7 @@ class Rotation:
         self._plan_return(now, roll)
 
     def failed(self, now: float, broker: int, roll: float, *, refused: bool = False) -> None:
-        """`broker` did not become a session."""
+        """Record a failed attempt to connect to `broker`."""
         if refused:
             wait = min(REFUSED_FIRST_S * 2 ** min(self._refusals[broker], 8), REFUSED_CAP_S)
             self._refusals[broker] += 1
@@ -98,7 +103,11 @@ class Rotation:
             self._not_before = now + wait * (0.5 + 0.5 * roll)
 
     def lost(self, now: float, roll: float, *, hinted: bool = False) -> None:
-        """The session ended. `hinted`: we left it because its path is down, so the next may be tried at once."""
+        """Record that the session ended.
+
+        `hinted` means that the client left because the path to the broker is down, so it may try the next broker at
+        once.
+        """
         broker, lived = self.current, now - self._since
         if broker is None:
             return
@@ -116,17 +125,17 @@ class Rotation:
         self._not_before = now if hinted else now + SPREAD_S * roll
 
     def earlier(self, now: float) -> int | None:
-        """An earlier broker that is worth a look now, while the current session goes on."""
+        """Return a preferred broker to try while the current session continues, or None if no attempt is due."""
         if self.current is None or self.current == 0 or now < self._return_at:
             return None
         return self._return_to
 
     def hurry(self, now: float, within_s: float) -> None:
-        """Look for an earlier broker this soon: the rest of the fleet may be there."""
+        """Try a preferred broker within `within_s` seconds, because the rest of the fleet may be connected there."""
         self._return_at = min(self._return_at, now + within_s)
 
     def stayed(self, now: float, roll: float) -> None:
-        """The earlier broker did not answer."""
+        """Record that the preferred broker did not answer, and schedule the next attempt."""
         if self.current is None:
             return
         self._return_to += 1
@@ -140,10 +149,10 @@ class Rotation:
 
 
 class Silence:
-    """Whether a session's broker still talks.
+    """Detects a broker that has stopped responding.
 
-    Silence counts from our question, not from the last byte: a process that was itself not scheduled for seconds asks
-    first, and blames the broker only when the question stays open.
+    The timeout starts when a ping is sent, not at the last byte received. A client that was itself stalled for seconds
+    therefore pings first, and gives up on the broker only if the ping gets no reply.
     """
 
     def __init__(self, now: float) -> None:
@@ -155,7 +164,10 @@ class Silence:
         self._asked = None
 
     def check(self, now: float) -> Literal["ping", "silent"] | None:
-        """What to do now: send a ping, give the session up, or nothing. To be called after reading what is there."""
+        """Return "ping" to send a ping, "silent" to abandon the session, or None to do nothing.
+
+        Read all pending input before calling this.
+        """
         if self._asked is not None:
             return "silent" if now - self._asked >= PING_WAIT_S else None
         if now - self._heard >= PING_AFTER_S:
@@ -164,12 +176,12 @@ class Silence:
         return None
 
     def deadline(self) -> float:
-        """When `check` has its next answer."""
+        """Return the time at which `check` must be called next."""
         return self._heard + PING_AFTER_S if self._asked is None else self._asked + PING_WAIT_S
 
 
 class Said:
-    """Rate limit for log lines: a line about `key` is due when its text is new or `every_s` have passed."""
+    """Rate-limits log lines: a line for a key is due if its text has changed or `every_s` seconds have passed."""
 
     def __init__(self, every_s: float = 60.0) -> None:
         self._every_s = every_s

@@ -1,4 +1,4 @@
-"""Bytes ↔ messages. Decoding never raises: what is wrong comes back as one `Rejected` value in words."""
+"""Encodes and decodes messages. Decoding never raises: it returns a `Rejected` value that describes the error."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ import msgspec
 from vagus_protocol.messages import Payload
 
 MAX_PAYLOAD: Final = 64 * 1024
-# As many of them as a report has room for, with their names and figures.
+# The maximum number of links that fit into one report.
 MAX_LINKS: Final = 160
-# Of a controller's orders, which may name every pair of a fleet, and of a roster.
+# The maximum size in bytes of a roster or of a controller's orders, which may list every pair of the fleet.
 MAX_ORDERS: Final = 1024 * 1024
 
 P = TypeVar("P", bound=Payload)
@@ -20,7 +20,7 @@ _decoders: dict[type[Payload], msgspec.json.Decoder[Payload]] = {}
 
 
 class Rejected(msgspec.Struct, frozen=True):
-    """Why a payload was not taken, in words that name the field."""
+    """The reason why a payload was rejected, as text that names the invalid field."""
 
     reason: str
 
@@ -30,7 +30,10 @@ def encode(message: msgspec.Struct) -> bytes:
 
 
 def decode(payload: bytes, kind: type[P], most: int = MAX_PAYLOAD) -> P | Rejected:
-    """The message in `payload`, or why there is none: too large, not JSON, a wrong type, another version."""
+    """Decode `payload` as `kind`.
+
+    Return `Rejected` if the payload exceeds `most` bytes, is not JSON, has a wrong type or has another version.
+    """
     if len(payload) > most:
         return Rejected(f"{kind.__name__}: {len(payload)} bytes, more than the {most} allowed")
     decoder = _decoders.get(kind)

@@ -1,6 +1,7 @@
-"""A large report on its way from a node to the controller: deflated, in JSON like every other payload.
+"""Compresses large reports from a node to the controller. The deflated data is wrapped in JSON like any payload.
 
-The leading controller publishes it again as it was, so programs and older controllers find every report on `report`.
+The leading controller republishes each report uncompressed, so that other programs and older controllers find every
+report on the `report` topic.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ def compress(payload: bytes) -> bytes:
 
 
 def expand(payload: bytes) -> bytes | Rejected:
-    """What was compressed. Never raises, and never makes more than `MAX_PAYLOAD` bytes."""
+    """Decompress a payload. This never raises, and never produces more than `MAX_PAYLOAD` bytes."""
     message = decode(payload, Compressed)
     if isinstance(message, Rejected):
         return message

@@ -1,14 +1,16 @@
-"""The ping with which agents test WireGuard endpoints. It travels between their WireGuard ports, beside WireGuard's own
-packets, which begin with a type from 1 to 4: WireGuard ignores it.
+"""The ping packet with which agents test WireGuard endpoints.
+
+The ping is sent between the agents' WireGuard ports. WireGuard ignores it, because its own packets begin with a type
+from 1 to 4.
 
     magic 4 | flags 1 | sender 8 | nonce 8 | n × (length 1, address 4 or 16, port 2) | tag 12
 
-The tag is a BLAKE2b under the probe key, and also covers the receiver and the path. So the node that has the same
-192.168.1.10 in another home does not answer.
+The tag is a BLAKE2b hash keyed with the probe key. It also covers the receiver's name and the path, so a node that has
+the same private address (such as 192.168.1.10) on another LAN does not answer.
 
-The entries are the observed endpoint, and then either the candidates or the sender's counter, as the flags indicate.
-The counter is the sender's present nonce, which separates its new pings from recorded ones. It has the form of an IPv6
-entry with port 0. Release 0.3 ignores its flag and its entry.
+The entries are the observed endpoint, followed by either the candidates or the sender's counter, as the flags indicate.
+The counter is the sender's current nonce, which distinguishes new pings from replayed ones. It is encoded as an IPv6
+entry with port 0. Release 0.3 ignores the counter's flag and entry.
 """
 
 from __future__ import annotations
@@ -39,18 +41,18 @@ class Ping(NamedTuple):
     # The `name_hash` of the node that sends this packet.
     sender: int
     nonce: int
-    # The reply to the ping with this nonce.
+    # True if this packet is the reply to the ping with the same nonce.
     pong: bool = False
-    # The sender uses this endpoint, and its previous ping there was answered.
+    # True if the sender uses this endpoint and its previous ping to the endpoint was answered.
     keepalive: bool = False
-    # In a pong: where the ping came from.
+    # In a pong, the source address and port of the ping.
     observed: Endpoint | None = None
-    # Where the sender may be reachable. A ping that has them asks for the receiver's.
+    # Endpoints where the sender may be reachable. A ping that includes candidates also requests the receiver's.
     candidates: tuple[Endpoint, ...] | None = None
 
 
 def pack(ping: Ping, key: bytes, receiver: str, path: str, counter: int | None = None) -> bytes:
-    """Return the packet. It includes `counter` only if the ping has no candidates."""
+    """Encode `ping` as a packet. `counter` is included only if the ping has no candidates."""
     observed = () if ping.observed is None else (ping.observed,)
     flags = _PONG * ping.pong | _KEEPALIVE * ping.keepalive | _OBSERVED * len(observed)
     entries: tuple[Endpoint, ...] = ()
@@ -65,7 +67,7 @@ def pack(ping: Ping, key: bytes, receiver: str, path: str, counter: int | None =
 
 
 def unpack(data: bytes, key: bytes, receiver: str, path: str) -> Ping | None:
-    """None: malformed, forged, or meant for another node or path."""
+    """Decode a packet. Return None if it is malformed, forged, or meant for another node or path."""
     body = data[:-_TAG]
     if len(body) < _HEAD.size or not hmac.compare_digest(_tag(body, key, receiver, path), data[-_TAG:]):
         return None

@@ -1,4 +1,4 @@
-"""Decodes JSON that comes from outside the process, with one kind of error for everything that can be wrong with it."""
+"""Decodes JSON from outside the process, and raises a single exception type for all invalid input."""
 
 from __future__ import annotations
 

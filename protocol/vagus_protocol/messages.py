@@ -1,7 +1,8 @@
-"""Every MQTT payload, as a struct.
+"""Defines every MQTT payload as a struct.
 
-Conventions: durations are seconds (`_s`), sizes bytes, shares 0..1; absent is None, never 0. Only durations travel:
-a node's wall clock is not trusted. Every payload carries `v`; unknown fields are ignored, so N and N-1 talk.
+Durations are in seconds (suffix `_s`), sizes are in bytes, and shares range from 0 to 1. A missing value is None, never
+0. Messages carry durations instead of timestamps, because a node's wall clock is not trusted. Every payload has a
+version field `v`. Unknown fields are ignored, so consecutive releases are compatible.
 """
 
 from __future__ import annotations
@@ -13,25 +14,28 @@ from msgspec import Meta, Struct
 
 VERSION = 1
 
-# A name must be one MQTT topic level and a file or unit name on disk, and no part of it may look like the "--" between
-# the names of a pair. `$` alone also matches before a final newline. Written so that matching is quick: a report has a
-# dozen names.
+# A name must be valid as an MQTT topic level, a file name and a systemd unit name. It must not contain "--", which
+# separates the two names of a pair. The final lookahead is needed because `$` also matches before a trailing newline.
+# The pattern is written for speed, since a report contains a dozen names.
 NAME_PATTERN = r"^(?!.*--)[a-z0-9][a-z0-9._-]{0,62}(?<![._-])$(?!\n)"
 Name = Annotated[str, Meta(pattern=NAME_PATTERN)]
 Text = Annotated[str, Meta(max_length=1024)]
 Count = Annotated[int, Meta(ge=0, le=2**63 - 1)]
-# Numbers are bounded so that whoever computes with a stranger's report can neither overflow nor meet an infinity.
+# Numbers are bounded so that calculations on an untrusted report cannot overflow or produce infinity.
 Number = Annotated[float, Meta(ge=-1e12, le=1e12)]
 Seconds = Annotated[float, Meta(ge=0, le=1e12)]
 Share = Annotated[float, Meta(ge=0, le=1)]
 
 
 class Message(Struct, frozen=True, kw_only=True, omit_defaults=True, repr_omit_defaults=True, gc=False):
-    """A part of a payload. Not traced by the garbage collector: it has no cycles, and a controller keeps very many."""
+    """Base class for the parts of a payload.
+
+    The garbage collector does not track messages, because they have no cycles and a controller keeps very many.
+    """
 
 
 class Payload(Message, frozen=True, kw_only=True):
-    """A whole payload of one topic."""
+    """Base class for the complete payload of an MQTT topic."""
 
     v: Literal[1]
 
@@ -40,17 +44,17 @@ class Payload(Message, frozen=True, kw_only=True):
 
 
 class PathOffer(Message, frozen=True, kw_only=True):
-    """A path that this node has, in the order of its rungs (the first is the default)."""
+    """A path that this node has. A node lists its paths in order of preference, with the primary path first."""
 
     name: Name
     metered: bool = False
     idle_interval_s: Seconds = 0.2
-    # Whether it relays between other nodes on this path.
+    # True if this node relays traffic between other nodes on this path.
     relay: bool = False
 
 
 class PeerOffer(Message, frozen=True, kw_only=True):
-    """A peer in this node's configuration: what the controller may assign, nothing else."""
+    """A peer in this node's configuration. The controller may assign only the paths listed here."""
 
     name: Name
     addresses: tuple[str, ...]
@@ -58,12 +62,16 @@ class PeerOffer(Message, frozen=True, kw_only=True):
     prefixes: tuple[str, ...] = ()
 
 
-# The reason in every agent's last will, which tells it from a goodbye: a code, never to be reworded.
+# The reason in every agent's last will, which distinguishes it from a clean shutdown. Programs compare this text, so
+# never reword it.
 LAST_WILL: Final = "connection lost"
 
 
 class Presence(Payload, frozen=True, kw_only=True):
-    """Birth, clean goodbye, or the last will (`online=False, reason=LAST_WILL`)."""
+    """Announces that a node is online, has shut down cleanly, or has lost its connection.
+
+    The last case is the MQTT last will, with `online=False` and `reason=LAST_WILL`.
+    """
 
     node: Name
     session: Text
@@ -75,15 +83,15 @@ class Presence(Payload, frozen=True, kw_only=True):
     paths: tuple[PathOffer, ...] = ()
     peers: tuple[PeerOffer, ...] = ()
     reflex: Literal["orphaned", "always", "off"] = "orphaned"
-    # Whether the controller may move this node's pairs by itself.
+    # Whether the controller may move this node's pairs automatically.
     automatic: bool = True
     etcd_member: bool = False
     reason: Text = ""
     # A hash of /etc/machine-id, which two machines share when one's disk was copied from the other's.
     machine: Text = ""
-    # A `Card`, sealed with the node's key; of a node that takes peers from the fleet's roster.
+    # A `Card` signed with the node's key. Only nodes that get their peers from the fleet's roster send it.
     card: Annotated[str, Meta(max_length=8192)] = ""
-    # The peer on which the broker runs, if its settings name one.
+    # The peer that runs the broker, or "" if the node's settings name none.
     broker_peer: Text = ""
 
     @property
@@ -103,7 +111,10 @@ class LinkState(StrEnum):
 
 
 class Relay(StrEnum):
-    """How Tailscale carries a peer. `idle` says nothing about the path (see TRAPS: empty CurAddr = DERP or idle)."""
+    """How Tailscale reaches a peer.
+
+    `idle` gives no information about the path: Tailscale reports an empty `CurAddr` for both DERP and idle peers.
+    """
 
     DIRECT = "direct"
     PEER_RELAY = "peer-relay"
@@ -113,7 +124,7 @@ class Relay(StrEnum):
 
 
 class Transport(StrEnum):
-    """How a path's tunnel reaches a peer. It travels as text: a value that the reader does not know means unknown."""
+    """How a path's tunnel reaches a peer. It is sent as text, and readers treat unrecognized values as unknown."""
 
     LAN = "lan"
     DIRECT = "direct"
@@ -121,7 +132,7 @@ class Transport(StrEnum):
 
 
 class Link(Message, frozen=True, kw_only=True):
-    """One peer over one path, as the sender sees it."""
+    """The state of the link to one peer over one path, as the sender measures it."""
 
     peer: Name
     path: Name
@@ -130,42 +141,45 @@ class Link(Message, frozen=True, kw_only=True):
     reason: Text = ""
     rtt_s: Seconds | None = None
     jitter_s: Seconds | None = None
-    # Of idle probes; of a link that carries, since it came up: an outage that is over is not loss.
+    # The share of idle probes that were lost. For a working link, only probes since it came up count, so a past outage
+    # does not appear as loss.
     loss_10s: Share | None = None
     loss_60s: Share | None = None
-    # Age of the newest reply: the standby's proof.
+    # Seconds since the newest reply, which proves that a standby link works.
     proven_s: Seconds | None = None
-    # The peer's own view of this link, from its probes; None: never heard.
+    # The link's state as the peer reports it in its probes. None if no probe from the peer has arrived.
     peer_state: LinkState | None = None
     relay: Relay | None = None
     current: bool = False
-    # What on this node keeps the path from carrying traffic, with the remedy; "" when nothing is known to.
+    # Describes the local problem that keeps the path from carrying traffic, and its remedy. "" if none is known.
     obstacle: Text = ""
-    # The same as codes, the most likely first: docs/interfaces.md. None of an agent of release 0.1.
+    # The obstacles as codes (see docs/interfaces.md), the most likely first. Agents of release 0.1 send none.
     obstacles: tuple[Text, ...] = ()
-    # Probes since the agent's start: sent to the peer, heard from it, and of these those that came after a later one.
-    # Together both ends' tell which direction loses.
+    # Probe counters since the agent started: sent to the peer, received from the peer, and received out of order.
+    # Comparing the counters of both ends shows which direction loses packets.
     sent: Count = 0
     heard: Count = 0
     reordered: Count = 0
-    # For so long none of our packets as large as traffic's was answered, while small ones are; None: they are.
+    # Seconds for which full-size probes have gone unanswered while small probes pass. None if full-size probes pass.
     large_lost_s: Seconds | None = None
-    # From one probe to the next, now; None: as the path's offer says.
+    # The current probe interval in seconds. None means the interval in the path's `PathOffer`.
     every_s: Seconds | None = None
-    # A `Transport`; "": unknown.
+    # A `Transport` value, or "" if unknown.
     transport: Text = ""
-    # Who relays: a node's name, or one of Tailscale's relays.
+    # The name of the node or Tailscale relay that relays this link.
     relayed_by: Text = ""
-    # TCP ports of the peer that the pair uses, and that new connections do not reach over this path.
+    # The peer's TCP ports that the pair uses but that new connections cannot reach over this path.
     blocked_ports: Annotated[tuple[Annotated[int, Meta(ge=1, le=65535)], ...], Meta(max_length=64)] = ()
-    # Of the current path: its probes pass, but the kernel sends the pair's traffic elsewhere, where it is lost. The
-    # interface that takes it, or "unreachable".
+    # Set on the current path if its probes pass but the kernel routes the pair's traffic elsewhere, where it is lost.
+    # The value is the interface that gets the traffic, or "unreachable".
     diverted_to: Text = ""
 
 
 class Relayed(Message, frozen=True, kw_only=True):
-    """What this node passed on from `peer` to other members. `bytes` starts again when the relay's members change;
-    `bps`: bytes a second, now."""
+    """The traffic that this node relayed from `peer` to other members.
+
+    `bytes` restarts from 0 when the relay's members change. `bps` is the current rate in bytes per second.
+    """
 
     path: Name
     peer: Name
@@ -174,7 +188,10 @@ class Relayed(Message, frozen=True, kw_only=True):
 
 
 class Pressure(Message, frozen=True, kw_only=True):
-    """PSI averages over 10 s, shares 0..1. None where the kernel has PSI off (Raspberry Pi: `psi=1`)."""
+    """Pressure stall (PSI) averages over 10 s, as shares from 0 to 1.
+
+    A report has None instead if PSI is off in the kernel. A Raspberry Pi needs the boot option `psi=1`.
+    """
 
     some: Share
     full: Share | None = None
@@ -195,7 +212,7 @@ class DiskIo(Message, frozen=True, kw_only=True):
 
 
 class NetIo(Message, frozen=True, kw_only=True):
-    """What an interface received and sent, in bytes a second."""
+    """The receive and send rates of an interface, in bytes per second."""
 
     interface: Text
     received_bps: Number
@@ -203,8 +220,11 @@ class NetIo(Message, frozen=True, kw_only=True):
 
 
 class Throttling(Message, frozen=True, kw_only=True):
-    """What limits the CPU's clock, now and since boot. `heat_known`, `voltage_known`: whether this machine can report
-    it; if not, a flag that is off means nothing."""
+    """The conditions that limit the CPU's clock, now and since boot.
+
+    `heat_known` and `voltage_known` indicate whether the machine can report those conditions. If it cannot, the
+    corresponding flags are meaningless.
+    """
 
     undervoltage: bool = False
     frequency_capped: bool = False
@@ -217,16 +237,22 @@ class Throttling(Message, frozen=True, kw_only=True):
 
 
 class Unread(Message, frozen=True, kw_only=True):
-    """A missing metric. `what`: a mount or a file. `cause`: "hangs", "not-mounted", or an errno's name."""
+    """A metric that the agent could not read.
+
+    `what` is a mount point or a file. `cause` is "hangs", "not-mounted", or the name of an errno.
+    """
 
     what: Text
     cause: Text
-    # For how long it has not answered, of one that hangs.
+    # Seconds for which the read has been hanging, if the cause is "hangs".
     since_s: Seconds | None = None
 
 
 class Unwritten(Message, frozen=True, kw_only=True):
-    """A file that cannot be written. `cause`: "hangs", or an errno's name; `since_s`: for how long."""
+    """A file that the agent cannot write.
+
+    `cause` is "hangs" or the name of an errno. `since_s` is how long the problem has lasted.
+    """
 
     what: Text
     cause: Text
@@ -234,7 +260,7 @@ class Unwritten(Message, frozen=True, kw_only=True):
 
 
 class Stalls(Message, frozen=True, kw_only=True):
-    """Packets to a peer that were briefly delayed on all paths at once, without loss, in the last minute."""
+    """Counts the times in the last minute that packets to a peer were delayed on all paths at once, without loss."""
 
     peer: Name
     count: Count
@@ -242,7 +268,7 @@ class Stalls(Message, frozen=True, kw_only=True):
 
 
 class Process(Message, frozen=True, kw_only=True):
-    """Share of one core and resident bytes of all processes of one name."""
+    """The CPU usage (as a share of one core) and resident memory of all processes with the same name."""
 
     name: Text
     count: Count
@@ -251,8 +277,11 @@ class Process(Message, frozen=True, kw_only=True):
 
 
 class System(Message, frozen=True, kw_only=True):
-    """The machine. CPU shares cover all cores together. `active_mean`: the mean number of running or blocked tasks
-    since the last report. `busiest`: the top CPU consumers among all processes, while the machine is under load."""
+    """The machine's system metrics. CPU shares cover all cores together.
+
+    `active_mean` is the mean number of running or blocked tasks since the last report. `busiest` lists the top CPU
+    consumers among all processes while the machine is under load.
+    """
 
     cores: Annotated[int, Meta(ge=1, le=2**16)]
     load1: Seconds
@@ -281,25 +310,28 @@ class System(Message, frozen=True, kw_only=True):
     net_io: tuple[NetIo, ...] = ()
     net_errors: Count | None = None
     net_drops: Count | None = None
-    # Since boot; `tcp_segments`: all that were sent.
+    # TCP segments since boot: `tcp_retransmits` counts the retransmitted ones and `tcp_segments` all that were sent.
     tcp_retransmits: Count | None = None
     tcp_segments: Count | None = None
     temperature_c: Number | None = None
-    # Of a CPU that is built to run hotter than a Raspberry Pi's.
+    # The CPU's temperature limit, set only if the CPU is built to run hotter than a Raspberry Pi's.
     temperature_limit_c: Number | None = None
     throttling: Throttling | None = None
-    # By their names in `metrics.SENSORS`; a controller ignores those that it does not know.
+    # Sensor readings, keyed by their names in `metrics.SENSORS`. A controller ignores names that it does not know.
     sensors: dict[Text, Number] = {}
     processes: tuple[Process, ...] = ()
     busiest: tuple[Process, ...] = ()
-    # The Wi-Fi interface of the default route; "" for a cable, or where there is no such route.
+    # The Wi-Fi interface of the default route. "" if that route is wired or does not exist.
     wifi: Text = ""
     unread: tuple[Unread, ...] = ()
 
 
 class EtcdMember(Message, frozen=True, kw_only=True):
-    """`path`: the only one that carries its peer address, as seen from the node; "" when failover moves it, or when no
-    path is involved."""
+    """A member of the etcd cluster.
+
+    `path` is set if the reporting node reaches the member's peer address over that one path only. It is "" if failover
+    covers the address, or if the address uses none of the paths.
+    """
 
     id: Text
     name: Text
@@ -309,8 +341,12 @@ class EtcdMember(Message, frozen=True, kw_only=True):
 
 
 class Certificate(Message, frozen=True, kw_only=True):
-    """`role`: "server", presented at `where` (host:port); "ca" or "client": `where` may be a file. `expires_s`: by the
-    node's own clock, negative once expired; None: unknown. `missing`: a service address that it does not cover."""
+    """The expiry of a TLS certificate.
+
+    `role` is "server", "ca" or "client". `where` is the server's host:port, or possibly a file for the other two roles.
+    `expires_s` is the time left by the node's own clock: negative once expired, None if unknown. `missing` is a service
+    address that the certificate does not cover.
+    """
 
     where: Text
     expires_s: Number | None = None
@@ -319,21 +355,25 @@ class Certificate(Message, frozen=True, kw_only=True):
 
 
 class Etcd(Message, frozen=True, kw_only=True):
-    """The node's own member. `answering=False`: reason says why; the rest is absent."""
+    """The state of the node's own etcd member.
+
+    If `answering` is False, `reason` explains why and the member's own data is absent.
+    """
 
     answering: bool
     reason: Text = ""
-    # What its not answering means: "gone", it answered this agent before; "never", nothing has there yet, and it may be
-    # elsewhere; "unasked", the agent has no way to ask, and knows nothing of it. "": release 0.1 does not say.
+    # Classifies a member that does not answer. "gone": it has answered this agent before. "never": it has never
+    # answered at this address and may run elsewhere. "unasked": the agent has no way to query it. Release 0.1 sends "".
     absence: Text = ""
-    # How it does not answer: "refused" the connection; "late", it took it or not, and said nothing. "": in another way,
-    # or release 0.1 does not say.
+    # How the query failed. "refused": the member refused the connection. "late": the connection or the reply timed out.
+    # "" means another failure, or an agent of release 0.1.
     fault: Text = ""
-    # Age of this observation: a frozen member's last answer gets old, it does not vanish.
+    # The age of this observation in seconds. If the member freezes, its last answer is kept and grows older.
     age_s: Seconds = 0.0
-    # How old it may get while all is well: by how often the member is asked, and how long its answers are waited for.
+    # The maximum normal value of `age_s`, derived from the polling interval and the query timeout.
     patience_s: Seconds = 8.0
-    # What its data belong to: members of two clusters are no quorum, whatever their ids.
+    # Identifies the cluster that the member's data belongs to. Members of different clusters do not form a quorum,
+    # whatever their member ids.
     cluster_id: Text = ""
     version: Text = ""
     member_id: Text = ""
@@ -345,16 +385,16 @@ class Etcd(Message, frozen=True, kw_only=True):
     learner: bool = False
     alarms: tuple[Text, ...] = ()
     members: tuple[EtcdMember, ...] = ()
-    # Latency of a linearizable read; None: it failed, `read_error` says how.
+    # The latency of a linearizable read. None if the read failed; `read_error` then has the error.
     read_s: Seconds | None = None
     read_error: Text = ""
     certificates: tuple[Certificate, ...] = ()
-    # The member's own timers, where the agent can find them.
+    # The member's heartbeat interval and election timeout, or None if the agent cannot find them.
     heartbeat_s: Seconds | None = None
     election_s: Seconds | None = None
-    # How long every read has failed. None: the last read worked, or the agent is older than release 0.4.
+    # Seconds for which all reads have failed. None if the last read worked or the agent is older than release 0.4.
     reads_failing_s: Seconds | None = None
-    # The limit for `db_bytes`. None: the agent found none, so etcd's default probably applies.
+    # The limit for `db_bytes`. None if the agent found no limit, in which case etcd's default probably applies.
     quota_bytes: Count | None = None
 
 
@@ -363,7 +403,7 @@ class Tailscale(Message, frozen=True, kw_only=True):
     health: tuple[Text, ...] = ()
     key_expires_s: Number | None = None
     error: Text = ""
-    # All that has no other route goes through another node.
+    # True if this node uses a Tailscale exit node, so that its default route goes through another node.
     exit_node: bool = False
 
 
@@ -376,25 +416,30 @@ class Service(Message, frozen=True, kw_only=True):
 
 
 class PodLink(Message, frozen=True, kw_only=True):
-    """A peer's pod subnet, pinged from this node's own by the route that pods take. `state`: "up"; "down": it answered
-    before; "no-route": this node has lost its route there; "unknown": it never answered, or may ignore pings."""
+    """The result of pinging a peer's pod subnet from this node's pod subnet, over the route that pods use.
+
+    `state` is "up", "down" (the subnet answered earlier), "no-route" (this node has lost its route to the subnet) or
+    "unknown" (the subnet has never answered, or may ignore pings).
+    """
 
     peer: Name
     subnet: Text
     state: Text
-    # Age of the newest reply.
+    # Seconds since the newest ping reply.
     proven_s: Seconds | None = None
 
 
 class PodNetwork(Message, frozen=True, kw_only=True):
-    """The cluster's pod `network` of one address family, and this node's `subnet` of it. `backend`: "vxlan",
-    "wireguard", "tailscale" (k3s' --vpn-auth) or "unknown". `risks`: why pods would not survive the overlay's failure:
+    """The cluster's pod `network` for one address family, and this node's `subnet` in it.
 
-    vxlan-bound         flannel's device is deleted together with the overlay's interface
-    pods-masqueraded    connections from pods to other nodes are reset by every move
-    pods-not-routed     only Tailscale routes the other nodes' subnets
-    pods-not-steered    flannel sends between addresses that vagus does not move
-    tailscale-in-pods   Tailscale may send its own packets through the pod network, and pairs do not fail back
+    `backend` is "vxlan", "wireguard", "tailscale" (k3s' --vpn-auth) or "unknown". `risks` lists the reasons why pod
+    traffic would not survive a failure of the overlay:
+
+      vxlan-bound         flannel's device is deleted together with the overlay's interface
+      pods-masqueraded    connections from pods to other nodes are reset by every move
+      pods-not-routed     only Tailscale routes the other nodes' subnets
+      pods-not-steered    flannel sends between addresses that vagus does not move
+      tailscale-in-pods   Tailscale may send its own packets through the pod network, and pairs do not fail back
     """
 
     network: Text
@@ -406,13 +451,17 @@ class PodNetwork(Message, frozen=True, kw_only=True):
     other_subnets: tuple[Text, ...] = ()
 
 
-# The most Nodes that a report lists, and how often it repeats a list that has not changed.
+# The maximum number of Kubernetes Nodes in a report, and the seconds after which an unchanged list is sent again.
 MAX_KUBERNETES_NODES: Final = 100
 KUBERNETES_REPEAT_S: Final = 30.0
 
 
 class KubernetesNode(Message, frozen=True, kw_only=True):
-    """`ready` None: Kubernetes calls it Unknown. `addresses`: its InternalIPs. `etcd`: k3s runs a member there."""
+    """A Kubernetes Node.
+
+    `ready` is None if Kubernetes reports Unknown. `addresses` are the Node's InternalIPs. `etcd` is True if k3s runs an
+    etcd member on it.
+    """
 
     name: Text
     ready: bool | None = None
@@ -423,14 +472,14 @@ class KubernetesNode(Message, frozen=True, kw_only=True):
 
 
 class Kubernetes(Message, frozen=True, kw_only=True):
-    """The cluster's Nodes, or why the agent cannot read them."""
+    """The cluster's Kubernetes Nodes, or the error that keeps the agent from reading them."""
 
     nodes: Annotated[tuple[KubernetesNode, ...], Meta(max_length=MAX_KUBERNETES_NODES)] = ()
     error: Text = ""
 
 
 class UnprotectedCode(StrEnum):
-    """Why some traffic would not survive a move. It travels as text, because later releases may add codes."""
+    """Why some traffic would not survive a move. Codes are sent as text, because later releases may add more."""
 
     # The host masquerades connections from `networks`, and `cluster.snat_containers` is off.
     MASQUERADED = "masqueraded"
@@ -444,7 +493,7 @@ class UnprotectedCode(StrEnum):
     FORWARDING_RETURN_ROUTE = "forwarding-return-route"
     # `peer` has not checked its `networks`. Without a peer: this node cannot read its own firewall.
     FORWARDING_UNCHECKED = "forwarding-unchecked"
-    # Tailscale SSH is on, beside another SSH server or as the only one.
+    # Tailscale SSH is enabled, either alongside another SSH server or as the only SSH server.
     TAILSCALE_SSH = "tailscale-ssh"
     TAILSCALE_SSH_ONLY = "tailscale-ssh-only"
     # tailscaled serves `ports` itself.
@@ -454,8 +503,10 @@ class UnprotectedCode(StrEnum):
 
 
 class FirewallRule(Message, frozen=True, kw_only=True):
-    """An nftables rule by its position in a chain. Number 0 is the chain's policy. `manager` is the tool that
-    maintains it: "ufw", "firewalld", "iptables" or "nftables"."""
+    """Identifies an nftables rule by its position in a chain. Number 0 is the chain's policy.
+
+    `manager` is the tool that maintains the rule: "ufw", "firewalld", "iptables" or "nftables".
+    """
 
     table: Text
     chain: Text
@@ -467,13 +518,16 @@ class FirewallRule(Message, frozen=True, kw_only=True):
         return f"{which} of chain {self.chain} in table {self.table}"
 
 
-# The most findings in one report, and the most networks or ports in one finding.
+# The maximum number of findings in one report, and of networks or ports in one finding.
 MAX_UNPROTECTED, MAX_UNPROTECTED_ITEMS = 32, 8
 
 
 class Unprotected(Message, frozen=True, kw_only=True):
-    """Traffic of this node that would not survive a move. `code` is an `UnprotectedCode`, which explains the other
-    fields. A finding without a `peer` concerns all of the node's pairs."""
+    """Traffic of this node that would not survive a move to another path.
+
+    `code` is an `UnprotectedCode`, whose comments explain the other fields. A finding without a `peer` applies to all
+    of the node's pairs.
+    """
 
     code: Text
     peer: Text = ""
@@ -489,7 +543,7 @@ class Report(Payload, frozen=True, kw_only=True):
     seq: Count
     boot_id: Text
     interval_s: Seconds
-    # How late the agent's own event loop ran, worst of this interval.
+    # The longest delay of the agent's event loop during this report interval.
     lag_s: Seconds = 0.0
     system: System | None = None
     links: tuple[Link, ...] = ()
@@ -498,26 +552,26 @@ class Report(Payload, frozen=True, kw_only=True):
     services: tuple[Service, ...] = ()
     epoch: Count = 0
     generation: Count = 0
-    # `seq` of the newest event at that time: what comes with a lower one is older than this report.
+    # The `seq` of the newest event when this report was made. Events with a lower `seq` are older than the report.
     event_seq: Count = 0
     dropped_events: Count = 0
     broker: Text = ""
-    # The agent's state: after a restart an old decision could be accepted.
+    # Set if the agent cannot write its state file. After a restart, the agent could then accept an outdated decision.
     unwritten: Unwritten | None = None
     stalls: tuple[Stalls, ...] = ()
     relayed: tuple[Relayed, ...] = ()
-    # Those of its MQTT connections that expire soon, or have expired.
+    # The certificates of the agent's MQTT connections that expire soon or have expired.
     certificates: tuple[Certificate, ...] = ()
-    # Empty on a node without flannel.
+    # The node's pod networks. Empty on a node without flannel.
     pods: tuple[PodNetwork, ...] = ()
-    # Only in some reports: when it has changed, and every `KUBERNETES_REPEAT_S`.
+    # The Kubernetes Node list is included only when it has changed, and every `KUBERNETES_REPEAT_S` seconds.
     kubernetes: Kubernetes | None = None
-    # None: not checked, as by releases before 0.4.
+    # Traffic that would not survive a move. None if the agent has not checked, as in releases before 0.4.
     unprotected: Annotated[tuple[Unprotected, ...], Meta(max_length=MAX_UNPROTECTED)] | None = None
 
 
 class Compressed(Payload, frozen=True, kw_only=True):
-    """A report's JSON as a zlib stream (RFC 1950), in base64."""
+    """A compressed report: its JSON as a zlib stream (RFC 1950), encoded in base64."""
 
     zlib: bytes
 
@@ -545,12 +599,12 @@ class Event(Payload, frozen=True, kw_only=True):
     seq: Count
     kind: EventKind
     text: Text
-    # Somebody should look.
+    # True if the event needs an operator's attention.
     warning: bool = False
     age_s: Seconds = 0.0
     peer: Text = ""
     path: Text = ""
-    # For kind=link: every link to that peer at this moment, so that one event is enough to decide on.
+    # A link event includes the current state of every link to the peer, so the controller can decide from one event.
     links: tuple[Link, ...] = ()
 
 
@@ -561,10 +615,13 @@ Origin = Literal["default", "auto", "operator", "reflex"]
 
 
 class Assignment(Message, frozen=True, kw_only=True):
-    """The path to a peer. `trial`: apply and verify it, and go back to the last confirmed path unless the same path
-    comes without `trial` within the desired's `confirm_within_s`. `drill`: a trial that is a rehearsal; the agent
-    measures the gap that traffic sees. `origin`: who wanted it, for a controller that takes over. `permit`: if the path
-    dies, the agent may move to a proven one without waiting for the next desired."""
+    """The path that the controller assigns for traffic to one peer.
+
+    With `trial`, the agent applies and verifies the path. It reverts to the last confirmed path unless the same path
+    arrives without `trial` within `Desired.confirm_within_s`. `drill` marks a trial as a rehearsal, in which the agent
+    measures the interruption of traffic. `origin` records what caused the assignment, for a controller that takes over.
+    With `permit`, the agent may move from a dead path to a proven one without waiting for the next `Desired` message.
+    """
 
     path: Name
     reason: Text = ""
@@ -575,7 +632,7 @@ class Assignment(Message, frozen=True, kw_only=True):
 
 
 class ReportSettings(Message, frozen=True, kw_only=True):
-    """What the fleet's agents report, unless a node's own file has the key. None: the agent's default."""
+    """Fleet-wide report settings. A key in a node's own file takes precedence, and None means the agent's default."""
 
     interval_s: Annotated[float, Meta(ge=0.5, le=3600)] | None = None
     processes: Annotated[tuple[Text, ...], Meta(max_length=32)] | None = None
@@ -583,9 +640,12 @@ class ReportSettings(Message, frozen=True, kw_only=True):
 
 
 class Desired(Payload, frozen=True, kw_only=True):
-    """The body that is signed. `assignments`: peer → path; a peer that is not named takes its first path. `session`:
-    the controller's, of this life. `orders`: the generation of its standing orders then, so that whoever takes over
-    knows older ones."""
+    """The controller's path assignments for one node. This is the body that gets signed.
+
+    `assignments` is keyed by peer; a peer that is not listed uses its primary path. `session` identifies the current
+    run of the controller. `orders` is the generation of the controller's `Orders` at the time of sending, so that a
+    controller that takes over can recognize older orders.
+    """
 
     fleet: Name
     node: Name
@@ -606,12 +666,14 @@ class ObservedState(StrEnum):
 
 
 class Verification(Message, frozen=True, kw_only=True):
-    """What became of a trial of (epoch, generation): packets over the kernel's own route came back on `path`.
+    """The result of the trial with this epoch and generation.
 
-    `reverted`: it was not confirmed in time, and the last confirmed path carries the peer again. `failed_checks`: the
-    service checks with this peer that fail over the new path, and did not before. `gap_s`: of a drill, the longest that
-    a packet by the kernel's own route, sent again every 20 ms, waited for its answer beyond the usual round trip; 0:
-    less than these 20 ms; None: not known (yet).
+    `verified` means that packets sent over the kernel's own route were answered on `path`. `reverted` means that the
+    trial was not confirmed in time, so the peer is back on the last confirmed path. `failed_checks` lists the service
+    checks with this peer that passed before the move and fail over the new path.
+
+    `gap_s` is measured in drills, by sending a packet over the kernel's route every 20 ms. It is the longest wait for
+    an answer beyond the usual round trip. 0 means less than 20 ms, and None means not known yet.
     """
 
     path: Name
@@ -624,22 +686,22 @@ class Verification(Message, frozen=True, kw_only=True):
 
 
 class Observed(Payload, frozen=True, kw_only=True):
-    """What the kernel does now, and the last (epoch, generation) that was accepted."""
+    """The paths that the node's kernel currently uses, and the last epoch and generation that the agent accepted."""
 
     node: Name
     session: Text
     epoch: Count
     generation: Count
     state: ObservedState
-    # peer → path that the kernel's own route lookup answers with, or "" when it answers with none of ours
+    # Maps each peer to the path that a kernel route lookup returns, or to "" if the route is not one of vagus's paths.
     paths: dict[Name, str] = {}
-    # peer → the path that the agent put it on by itself
+    # Maps each peer that the agent moved on its own to the path that it chose.
     reflex: dict[Name, str] = {}
-    # peer → its last trial, until another decision replaces it
+    # Maps each peer to the result of its last trial, until another decision replaces the trial.
     verifications: dict[Name, Verification] = {}
     reason: Text = ""
     drift: tuple[Text, ...] = ()
-    # the (epoch, generation) that was refused, when state is "refused"
+    # The epoch and generation that the agent refused, if `state` is "refused".
     refused_epoch: Count = 0
     refused_generation: Count = 0
 
@@ -652,9 +714,9 @@ class ControllerPresence(Payload, frozen=True, kw_only=True):
     epoch: Count = 0
     version: Text = ""
     mode: Text = ""
-    # It reads `Link.every_s`: to others, a link that is seldom probed looks unproven.
+    # True if the controller understands `Link.every_s`. Older controllers regard a rarely probed link as unproven.
     paced: bool = False
-    # It takes `Compressed` reports.
+    # True if the controller accepts `Compressed` reports.
     expands: bool = False
 
 
@@ -662,21 +724,25 @@ class ControllerPresence(Payload, frozen=True, kw_only=True):
 
 
 class Tunnel(Message, frozen=True, kw_only=True):
-    """WireGuard's public key of a node on one path, and host:port where it is reached, "" behind NAT."""
+    """A node's WireGuard public key on one path, and its endpoint as host:port ("" if the node is behind NAT)."""
 
     key: Text
     endpoint: Text = ""
-    # Its listen port; 0: an agent of release 0.2, which neither discovers endpoints nor uses relays.
+    # The node's WireGuard listen port. 0 means an agent of release 0.2, which supports neither endpoint discovery nor
+    # relays.
     port: Annotated[int, Meta(ge=0, le=65535)] = 0
-    # Whether it relays between other members.
+    # True if the node relays traffic between other members.
     relay: bool = False
-    # Its private IPv4 addresses, for members on the same LAN.
+    # The node's private IPv4 addresses, for members on the same LAN.
     lan: Annotated[tuple[Text, ...], Meta(max_length=8)] = ()
 
 
 class Member(Message, frozen=True, kw_only=True):
-    """What others need to have this node as a peer. `paths`: each of its paths → its own addresses there, which may be
-    none; `tunnels`: those paths that are WireGuard's."""
+    """The data that other nodes need to add this node as a peer.
+
+    `paths` maps each of the node's paths to its addresses on that path, which may be empty. `tunnels` has an entry for
+    each WireGuard path.
+    """
 
     name: Name
     addresses: tuple[str, ...]
@@ -685,8 +751,10 @@ class Member(Message, frozen=True, kw_only=True):
 
 
 class Card(Payload, frozen=True, kw_only=True):
-    """A node's word on itself, signed with its key: nobody else can have its addresses routed elsewhere. `epoch`: of
-    the newest roster that it has taken, for a controller that remembers none."""
+    """A node's description of itself, signed with its key so that nobody else can reroute its addresses.
+
+    `epoch` is the epoch of the newest roster that the node has accepted, for a controller that has no stored epoch.
+    """
 
     fleet: Name
     member: Member
@@ -694,29 +762,36 @@ class Card(Payload, frozen=True, kw_only=True):
 
 
 class BrokerAddress(Message, frozen=True, kw_only=True):
-    """A broker with TLS."""
+    """The address of an MQTT broker that uses TLS."""
 
     host: Annotated[str, Meta(max_length=253)]
     port: Annotated[int, Meta(ge=1, le=65535)]
 
 
 class Roster(Payload, frozen=True, kw_only=True):
-    """The fleet's members, `node` itself too; signed with the key of `node`, and ordered by (epoch, generation) with
-    generations of its own."""
+    """The list of the fleet's members, including the receiving `node`.
+
+    A roster is signed with the key of `node`. Rosters are ordered by (epoch, generation) and have their own generation
+    counter.
+    """
 
     fleet: Name
     node: Name
     epoch: Count
     generation: Count
     members: tuple[Member, ...]
-    # To use after those of the node's own file, in this order; and hosts that are no brokers any more.
+    # `brokers` are tried in this order after the brokers in the node's own file. `former_brokers` are hosts that have
+    # stopped being brokers.
     brokers: tuple[BrokerAddress, ...] = ()
     former_brokers: tuple[Text, ...] = ()
 
 
 class Redirect(Payload, frozen=True, kw_only=True):
-    """A broker to try, for a node that has none: a signed datagram to its probe port. It needs no order, because TLS
-    proves the broker, and the node forgets it with the next roster."""
+    """Suggests a broker to a node that cannot reach any. It is sent as a signed datagram to the node's probe port.
+
+    Redirects need no ordering, because TLS authenticates the broker and the node forgets the redirect with the next
+    roster.
+    """
 
     fleet: Name
     node: Name
@@ -724,7 +799,7 @@ class Redirect(Payload, frozen=True, kw_only=True):
 
 
 class NodeList(Payload, frozen=True, kw_only=True):
-    """A controller's `nodes.json`, for the other controllers; signed."""
+    """A signed copy of a controller's `nodes.json`, for the other controllers."""
 
     fleet: Name
     content: str
@@ -734,7 +809,7 @@ class NodeList(Payload, frozen=True, kw_only=True):
 
 
 class PauseOrder(Message, frozen=True, kw_only=True):
-    """`left_s`: how long it still lasted when this was said."""
+    """A pause of automatic moves. `left_s` is its remaining duration at the time when the orders were published."""
 
     id: Count
     scope: Literal["fleet", "site", "node"]
@@ -745,7 +820,7 @@ class PauseOrder(Message, frozen=True, kw_only=True):
 
 
 class WindowOrder(Message, frozen=True, kw_only=True):
-    """A maintenance window that an operator set without the settings file. `at`: its days and hours."""
+    """A maintenance window that an operator set outside the settings file. `at` gives its days and hours."""
 
     id: Count
     at: Text
@@ -755,7 +830,7 @@ class WindowOrder(Message, frozen=True, kw_only=True):
 
 
 class StepOrder(Struct, frozen=True, array_like=True, gc=False):
-    """A pair and the path that it shall take; an array, since there may be thousands."""
+    """A pair and its target path. It is encoded as an array to save space, since a plan may have thousands of steps."""
 
     a: Name
     b: Name
@@ -764,8 +839,11 @@ class StepOrder(Struct, frozen=True, array_like=True, gc=False):
 
 
 class PlanOrder(Message, frozen=True, kw_only=True):
-    """A plan of many pairs that is under way. `steps`: the pairs that are not known to have arrived, on trial or not;
-    `done` of `count` have. `what` in words. No steps: there were too many to be told."""
+    """A running plan that moves many pairs.
+
+    `steps` lists the pairs whose move is not known to be complete, including those on trial. It is empty if there were
+    too many to publish. `done` of `count` pairs have moved. `what` describes the plan for people.
+    """
 
     who: Text
     what: Text
@@ -778,7 +856,7 @@ class PlanOrder(Message, frozen=True, kw_only=True):
 
 
 class DrillOrder(Message, frozen=True, kw_only=True):
-    """A drill that is under way. `pair`: the one that is drilled, "" between two."""
+    """A running drill. `pair` is the pair being drilled, or "" between two pairs."""
 
     who: Text
     what: Text
@@ -789,8 +867,11 @@ class DrillOrder(Message, frozen=True, kw_only=True):
 
 
 class Orders(Payload, frozen=True, kw_only=True):
-    """What stands for the whole fleet, for a controller that takes over; signed, and retained by the one that leads.
-    Ordered by (epoch, generation), with generations of its own."""
+    """The fleet-wide state that a controller needs when it takes over.
+
+    The leader signs the orders and publishes them as a retained message. Orders are ordered by (epoch, generation) and
+    have their own generation counter.
+    """
 
     fleet: Name
     controller: Name
@@ -801,5 +882,5 @@ class Orders(Payload, frozen=True, kw_only=True):
     plan: PlanOrder | None = None
     drill: DrillOrder | None = None
     members: tuple[Member, ...] = ()
-    # None: a release that has none.
+    # The maintenance windows, or None if the sender's release does not support them.
     windows: tuple[WindowOrder, ...] | None = None

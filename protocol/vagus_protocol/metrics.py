@@ -14,10 +14,11 @@ from vagus_protocol.messages import Report, System
 
 
 class Unit(NamedTuple):
-    """History stores a value times `scale`, as an integer. The other fields are for sensors.
+    """The unit of a metric. History stores each value multiplied by `scale`, as an integer.
 
-    `suffix` ends the name of a threshold, `long` the name in Prometheus. `step` is the smallest change that is shown.
-    `highest` bounds a threshold. `device_class` is Home Assistant's.
+    The remaining fields are for sensors. `suffix` ends the name of a threshold, and `long` ends the name in Prometheus.
+    `step` is the smallest change that is shown. `highest` is the maximum threshold. `device_class` is the device class
+    in Home Assistant.
     """
 
     symbol: str
@@ -40,7 +41,10 @@ RPM: Final = Unit("rpm", 1, "rpm", "rpm", step=100)
 
 
 class Hwmon(NamedTuple):
-    """`file` (a glob) of each chip in /sys/class/hwmon named `chip`. The highest value counts, divided by `per`."""
+    """Locates a sensor: the files that match the glob `file` in each /sys/class/hwmon chip named `chip`.
+
+    The reading is the highest value found, divided by `per`.
+    """
 
     chip: str
     file: str
@@ -48,7 +52,11 @@ class Hwmon(NamedTuple):
 
 
 class Sensor(NamedTuple):
-    """A value above the threshold for a minute is a warning, with `remedy`. `threshold` is the default, if any."""
+    """A hardware sensor.
+
+    A value above the threshold for a minute raises a warning that suggests `remedy`. `threshold` is the default
+    threshold, or None if there is no default.
+    """
 
     name: str
     title: str
@@ -59,12 +67,12 @@ class Sensor(NamedTuple):
 
     @property
     def key(self) -> str:
-        """Its threshold in the settings."""
+        """Return the settings key of this sensor's threshold."""
         return f"{self.name}_{self.unit.suffix}"
 
     @property
     def state(self) -> str:
-        """The state of a machine that is above the threshold."""
+        """Return the name of the state that a machine has while this sensor is above its threshold."""
         return "high-" + self.name.replace("_", "-")
 
     def rounded(self, value: float) -> float:
@@ -82,14 +90,18 @@ SENSORS: Final[tuple[Sensor, ...]] = (
 )
 
 
-# --- what history stores, and Prometheus scrapes -------------------------------------------------------------------
+# --- metrics for history and Prometheus ------------------------------------------------------------------------------
 
-# One value, or one per mount, device, interface or process. None: the machine does not have it.
+# A single value, or one value per mount, device, interface or process. None if the machine lacks the metric.
 Value = float | Mapping[str, float] | None
 
 
 class Metric(NamedTuple):
-    """`source`: None for the metrics of links. `gauge`: its name in Prometheus, with `help` if `title` does not fit."""
+    """A metric that history stores.
+
+    `source` extracts the value from a report, and is None for link metrics. `gauge` is the name in Prometheus, and
+    `help` replaces `title` there if it is set.
+    """
 
     title: str
     unit: Unit
@@ -103,7 +115,7 @@ def _system(read: Callable[[System], Value]) -> Callable[[Report], Value]:
 
 
 def _field(path: str) -> Callable[[Report], Value]:
-    """A field of the report, by its dotted path."""
+    """Return a function that reads the report field with this dotted path."""
 
     def read(report: Report) -> Value:
         found: Any = report
@@ -218,25 +230,25 @@ METRICS: Final = {
         "Sent by each physical interface and each path", BYTES_PER_S, _each("net_io", "interface", "sent_bps")
     ),
     "process": Metric("CPU usage of each configured process", CORES, _each("processes", "name", "cpu")),
-    # per PEER:PATH
+    # These metrics have one series per PEER:PATH.
     "rtt": Metric("Round-trip time", SECONDS),
     "jitter": Metric("Jitter", SECONDS),
     "loss": Metric("Loss over 10 s", SHARE),
-    # per PEER
+    # These metrics have one series per PEER.
     "direct": Metric("Time that traffic used the primary path, with a direct connection", SHARE),
     "relayed": Metric("Time that traffic used the primary path, through a relay", SHARE),
     "backup": Metric("Time that traffic used a backup network", SHARE),
 }
 
 
-# --- what an operator can set a threshold for ----------------------------------------------------------------------
+# --- thresholds that an operator can set -----------------------------------------------------------------------------
 
 
 class Limit(NamedTuple):
-    """A key of `[[thresholds]]`, from `lowest` to `highest`. vagusctl's option and the tables' column are `name`.
+    """A key of the `[[thresholds]]` settings, with values from `lowest` to `highest`.
 
-    People type and read the value times `factor`, in `symbol`; `units` has what else may follow the number, as
-    multiples of `symbol`.
+    `name` is used for the vagusctl option and for table columns. Users type and see the value multiplied by `factor`,
+    in the unit `symbol`. `units` lists other accepted unit suffixes, as multiples of `symbol`.
     """
 
     key: str

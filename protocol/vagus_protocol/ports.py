@@ -1,6 +1,7 @@
-"""Queries between two agents about what only the receiving node knows: its listeners and its firewall.
+"""Queries with which an agent asks a peer about the peer's listening ports and firewall.
 
-JSON, enclosed in a wide probe (`probe.py`), which authenticates it. Release 0.2 takes it for padding.
+Each message is JSON enclosed in a wide (padded) probe, which authenticates it; see `probe.py`. Release 0.2 treats the
+message as padding.
 """
 
 from __future__ import annotations
@@ -14,42 +15,42 @@ MAX_PREFIXES: Final = 24
 MAX_PORTS: Final = 64
 
 Port = Annotated[int, Meta(ge=1, le=65535)]
-# Becomes part of a command that a person pastes into a shell.
+# The characters are restricted, because this text becomes part of a command that an operator pastes into a shell.
 _Words = Annotated[str, Meta(pattern=r"\A[\w./ -]{0,100}\Z")]
 
 
 class Firewall(Struct, frozen=True, kw_only=True):
-    """What filters a path's interface."""
+    """Describes the firewall that filters a path's interface."""
 
-    # "ufw", "firewalld", "nftables" or "iptables"; anything else: unknown.
+    # "ufw", "firewalld", "nftables" or "iptables". Any other value means that the firewall is unknown.
     kind: _Words = ""
     interface: _Words
-    # Only the fleet can send on a tunnel, so all of it may be opened.
+    # True if the interface is a tunnel. Only the fleet can send on a tunnel, so it is safe to open all of its ports.
     tunnel: bool = True
-    # For nftables: family, table and chain.
+    # The family, table and chain, if the firewall is nftables.
     chain: _Words = ""
-    # A rule denies the traffic, and not just the default policy.
+    # True if an explicit rule denies the traffic, rather than the default policy.
     explicit: bool = False
 
 
 class Query(Struct, frozen=True, kw_only=True, tag="query"):
-    """About one of the receiver's ports, and the path that this message takes."""
+    """Asks about one of the receiver's ports on the path that this message arrives on."""
 
     id: int
     address: str
     port: Port
-    # All of the receiver's ports that the sender finds blocked on this path; None: no news.
+    # All of the receiver's ports that the sender finds blocked on this path. None means that there is no update.
     blocked: Annotated[tuple[Port, ...], Meta(max_length=64)] | None = None
 
 
 class Answer(Struct, frozen=True, kw_only=True, tag="answer"):
     id: int = 0
     listening: bool
-    # The listener's accept queue is full, so the kernel itself drops new connections.
+    # True if the listener's accept queue is full, so that the kernel itself drops new connections.
     overloaded: bool = False
-    # The path that the sender's TCP replies take; "": none of vagus's.
+    # The path that the sender's TCP replies use, or "" if they use none of vagus's paths.
     route: str
-    # Only if the query lists blocked ports.
+    # The firewall is described only if the query lists blocked ports.
     firewall: Firewall | None = None
 
 

@@ -1,22 +1,25 @@
-"""The UDP probe and its echo between agents: fixed layout, big-endian, tagged by keyed BLAKE2b.
+"""The UDP probe and echo packets between agents: fixed layout, big-endian, authenticated by keyed BLAKE2b.
 
     magic 4 | kind 1 | sender 8 | receiver 8 | boot 8 | seq 4 | sent_us 8 | hold_us 4 | lag_ms 2 | interval_ms 2
     | n 1 | n × (path 4, state 1) | tag 16
 
-`sender`, `receiver` and `path` are hashes of names (`name_hash`), so the layout is fixed and a packet for another node
-is dropped. `views` is what the sender now thinks of its links to the receiver, over all paths: the end that sees a
-failure first tells the other over a path that lives. An echo repeats the probe's seq and sent_us; `hold_us` is how long
-the responder kept it, which the prober subtracts, so a busy responder does not look like a slow path. Probe and echo
-have the same shape and views are cut to the probe's, so a reply is never larger than the request.
+`sender`, `receiver` and `path` are hashes of names, which keeps the layout fixed. A packet for another node is dropped.
+`views` holds the sender's current state of each of its links to the receiver, so the end that detects a failure first
+informs the other end over a working path.
 
-`interval_ms` is a probe's distance from the next; in an echo, the distance that the responder wants.
+An echo repeats the probe's `seq` and `sent_us`. Its `hold_us` is how long the responder held the probe. The prober
+subtracts this, so that a busy responder is not mistaken for a slow path. An echo has at most as many views as its
+probe, so a reply is never larger than the request.
 
-A wide probe is one that is padded before its tag, and answered by an ordinary echo: whether packets as large as
-traffic's pass, one way. Who answers them says so by `ANSWERS_WIDE` in its own probes' `hold_us`.
-One without views may enclose a message in place of its padding (`ports.py`).
+In a probe, `interval_ms` is the time until the next probe. In an echo, it is the interval that the responder requests.
 
-A beat is a probe that is not answered: its receiver misses it instead. For that, the probe or beat before it promises
-in `hold_us` how soon the next one leaves. Beats and promises go only to a node whose `boot` says that it knows them.
+A wide probe is padded before its tag and gets an ordinary echo. It tests whether full-size packets pass in one
+direction. A node that answers wide probes sets `ANSWERS_WIDE` in the `hold_us` of its own probes. A wide probe without
+views may enclose a message instead of padding (see `ports.py`).
+
+A beat is a probe that gets no echo; the receiver detects a missing beat instead. To allow that, the preceding probe or
+beat announces in `hold_us` how soon the next one will be sent. Beats and these announcements are sent only to nodes
+whose `boot` value shows that they support beats.
 """
 
 from __future__ import annotations
@@ -37,10 +40,10 @@ MAX_VIEWS: Final = 8
 _HEAD: Final = struct.Struct("!4sBQQQIQIHHB")
 _VIEW: Final = struct.Struct("!IB")
 MAX_PACKET: Final = _HEAD.size + MAX_VIEWS * _VIEW.size + TAG
-# What fits into an Ethernet frame.
+# The largest UDP payload that fits into an Ethernet frame, in bytes.
 MAX_WIDE: Final = 1472
 ANSWERS_WIDE: Final = 1
-# The first 24 bits of such a `boot`; before 0.3 all are random.
+# A node that supports beats starts its `boot` value with these 24 bits. Before release 0.3, all bits are random.
 _KNOWS_BEATS, _RANDOM_BITS = 0xBEA703, 40
 _STATES: Final = (LinkState.UNKNOWN, LinkState.UP, LinkState.DEGRADED, LinkState.SUSPECT, LinkState.DOWN)
 _CODES: Final = {state: code for code, state in enumerate(_STATES)}
@@ -53,11 +56,11 @@ class Kind(IntEnum):
     BEAT = 4
 
 
-# By number: calling the enum costs as much as the rest of the header.
+# A dict lookup is used because calling the enum costs as much as parsing the rest of the header.
 _KINDS: Final = {1: Kind.PROBE, 2: Kind.ECHO, 3: Kind.WIDE, 4: Kind.BEAT}
 
 
-# Path by its hash, and the state of the link over it.
+# Pairs of a path's hash and the state of the link over that path.
 Views = tuple[tuple[int, LinkState], ...]
 
 
@@ -75,12 +78,12 @@ class Packet(NamedTuple):
 
 
 def name_hash(name: str) -> int:
-    """64-bit hash of a node's name (or boot id) as it stands in packets."""
+    """Return the 64-bit hash that represents a node's name (or boot id) in packets."""
     return int.from_bytes(hashlib.blake2b(name.encode(), digest_size=8).digest())
 
 
 def path_hash(name: str) -> int:
-    """32-bit hash of a path's name as it stands in packets."""
+    """Return the 32-bit hash that represents a path's name in packets."""
     return int.from_bytes(hashlib.blake2b(name.encode(), digest_size=4).digest())
 
 
@@ -93,8 +96,11 @@ def knows_beats(boot: int | None) -> bool:
 
 
 def pack(packet: Packet, key: bytes, size: int = 0) -> bytes:
-    """The packet on the wire. Fields must fit their width; durations are clamped by the caller. `size`: what a wide one
-    is padded to, at most MAX_WIDE."""
+    """Encode and sign `packet`.
+
+    All fields must fit their width, so the caller must clamp durations. `size` is the length to which a wide probe is
+    padded, at most `MAX_WIDE`.
+    """
     count, views = _pack_views(packet[-1])
     body = _HEAD.pack(MAGIC, *packet[:-1], count) + views
     if size:
@@ -103,18 +109,18 @@ def pack(packet: Packet, key: bytes, size: int = 0) -> bytes:
 
 
 def enclose(sender: int, receiver: int, message: bytes, key: bytes) -> bytes:
-    """A wide probe that carries `message`. Its echo matches no probe."""
+    """Return a wide probe that carries `message`. The echo to this packet does not match any pending probe."""
     body = _HEAD.pack(MAGIC, Kind.WIDE, sender, receiver, 0, 0, 0, 0, 0, 0, 0) + message
     return body + _tag(body, key)
 
 
 def enclosed(data: bytes) -> bytes:
-    """The message in a packet that `unpack` has accepted; empty if it has none."""
+    """Return the message enclosed in a packet that `unpack` has accepted, or empty bytes if there is none."""
     return data[_HEAD.size : -TAG].rstrip(b"\0") if data[4] == 3 and not data[_HEAD.size - 1] else b""
 
 
 def unpack(data: bytes, key: bytes) -> Packet | Rejected:
-    """The packet in `data`, or why it is none. The tag is checked before anything else is believed."""
+    """Decode `data`, or return why it is not a valid packet. The tag is verified before any field is trusted."""
     if len(data) < _HEAD.size + TAG or data[:4] != MAGIC:
         return Rejected("not a vagus probe")
     wide = data[4] == 3
@@ -135,7 +141,8 @@ def unpack(data: bytes, key: bytes) -> Packet | Rejected:
     return Packet(_KINDS[kind], sender, receiver, boot, seq, sent_us, hold_us, lag_ms, interval_ms, views)
 
 
-# A node packs and unpacks the same few keys and views, some hundred times a second: remembered, as many as it may have.
+# A node uses the same few keys and views several hundred times per second, so these functions are cached. Each cache is
+# large enough for all values that a node can have.
 
 
 @lru_cache(maxsize=4)
@@ -151,7 +158,7 @@ def _tag(body: bytes, key: bytes) -> bytes:
 
 @lru_cache(maxsize=256)
 def _pack_views(views: Views) -> tuple[int, bytes]:
-    """How many are sent, and their bytes."""
+    """Return the number of views that fit into a packet, and their encoded bytes."""
     views = views[:MAX_VIEWS]
     return len(views), b"".join(_VIEW.pack(path, _CODES[state]) for path, state in views)
 

@@ -1,10 +1,10 @@
-"""Keys, and the signatures of `desired`, of rosters and what they are made of, and of a controller's standing orders.
+"""Derives keys, and signs and verifies `Desired` messages, rosters, cards and a controller's orders.
 
-One fleet key (32 bytes) is held by controllers only. Each agent gets its own node key and the probe key, both derived,
-so that a stolen node cannot sign for another one; the key of the orders stays with the controllers. Derivation is
-HMAC-SHA256(fleet key, label), a one-block HKDF-Expand (RFC 5869) over an already uniform key.
+Only controllers hold the fleet key (32 bytes). Each agent gets its own node key and the probe key, both derived from
+the fleet key, so a stolen node cannot sign for another node. The key for orders stays with the controllers. Derivation
+is HMAC-SHA256(fleet key, label), which is a one-block HKDF-Expand (RFC 5869) over an already uniform key.
 
-The signature covers the body's bytes as they were sent, never a re-encoding: no canonical form is needed.
+A signature covers the body's bytes exactly as they were sent, so no canonical encoding is needed.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from vagus_protocol.codec import MAX_ORDERS, MAX_PAYLOAD, Rejected, decode, enco
 from vagus_protocol.messages import Card, Desired, NodeList, Orders, Payload, Redirect, Roster
 
 KEY_BYTES: Final = 32
-# What a signature is for stands before what it signs.
+# The signed data is prefixed with its purpose, so that a signature is valid for only one message type.
 _DESIRED: Final = b"vagus/1/desired\0"
 _ORDERS: Final = b"vagus/1/orders\0"
 _CARD: Final = b"vagus/1/card\0"
@@ -52,12 +52,12 @@ def orders_key(fleet_key: bytes) -> bytes:
 
 
 def broker_password(fleet_key: bytes, user: str) -> str:
-    """For a broker whose users `vagus-controller provision` makes."""
+    """Derive the password of a broker user that `vagus-controller provision` creates."""
     return hmac.digest(fleet_key, b"vagus/1/broker-password\0" + user.encode(), hashlib.sha256).hex()
 
 
 def parse_key(text: str) -> bytes | Rejected:
-    """A key from its 64 hex digits."""
+    """Parse a key from 64 hex digits, or return why the text is invalid."""
     try:
         key = bytes.fromhex(text.strip())
     except ValueError:
@@ -68,12 +68,12 @@ def parse_key(text: str) -> bytes | Rejected:
 
 
 def seal(desired: Desired, key: bytes) -> bytes:
-    """The signed payload of `desired`; `key` is the addressed node's key."""
+    """Return `desired` as a signed payload. `key` is the key of the receiving node."""
     return _seal(desired, key, _DESIRED)
 
 
 def open_sealed(payload: bytes, key: bytes, fleet: str, node: str) -> Desired | Rejected:
-    """The desired in `payload` when it was signed for this node with `key`, else why not."""
+    """Return the `Desired` message in `payload` if it was signed for this node with `key`, otherwise `Rejected`."""
     desired = _open(payload, Desired, key, _DESIRED, MAX_PAYLOAD, "this node's key")
     if isinstance(desired, Desired) and (desired.fleet, desired.node) != (fleet, node):
         return Rejected(f"Desired: signed for {desired.fleet}/{desired.node}, this is {fleet}/{node}")
@@ -81,12 +81,12 @@ def open_sealed(payload: bytes, key: bytes, fleet: str, node: str) -> Desired | 
 
 
 def seal_orders(orders: Orders, key: bytes) -> bytes:
-    """The signed payload of `orders`; `key` is `orders_key`."""
+    """Return `orders` as a signed payload. `key` comes from `orders_key`."""
     return _seal(orders, key, _ORDERS)
 
 
 def open_orders(payload: bytes, key: bytes, fleet: str) -> Orders | Rejected:
-    """The orders in `payload` when a controller of this fleet signed them, else why not."""
+    """Return the orders in `payload` if a controller of this fleet signed them, otherwise `Rejected`."""
     orders = _open(payload, Orders, key, _ORDERS, MAX_ORDERS, "the fleet's key")
     if isinstance(orders, Orders) and orders.fleet != fleet:
         return Rejected(f"Orders: signed for {orders.fleet}, this is {fleet}")
@@ -94,12 +94,12 @@ def open_orders(payload: bytes, key: bytes, fleet: str) -> Orders | Rejected:
 
 
 def seal_card(card: Card, key: bytes) -> str:
-    """For `Presence.card`; `key` is the node's own."""
+    """Return `card` signed with the node's own `key`, as text for `Presence.card`."""
     return _seal(card, key, _CARD).decode()
 
 
 def open_card(text: str, key: bytes, fleet: str, node: str) -> Card | Rejected:
-    """The card in `text` when `node` signed it, else why not."""
+    """Return the card in `text` if `node` signed it, otherwise `Rejected`."""
     card = _open(text.encode(), Card, key, _CARD, MAX_PAYLOAD, "that node's key")
     if isinstance(card, Card) and (card.fleet, card.member.name) != (fleet, node):
         return Rejected(f"Card: signed for {card.fleet}/{card.member.name}, expected {fleet}/{node}")
@@ -107,12 +107,12 @@ def open_card(text: str, key: bytes, fleet: str, node: str) -> Card | Rejected:
 
 
 def seal_roster(roster: Roster, key: bytes) -> bytes:
-    """The signed payload of `roster`; `key` is the addressed node's key."""
+    """Return `roster` as a signed payload. `key` is the key of the receiving node."""
     return _seal(roster, key, _ROSTER)
 
 
 def open_roster(payload: bytes, key: bytes, fleet: str, node: str) -> Roster | Rejected:
-    """The roster in `payload` when it was signed for this node with `key`, else why not."""
+    """Return the roster in `payload` if it was signed for this node with `key`, otherwise `Rejected`."""
     roster = _open(payload, Roster, key, _ROSTER, MAX_ORDERS, "this node's key")
     if isinstance(roster, Roster) and (roster.fleet, roster.node) != (fleet, node):
         return Rejected(f"Roster: signed for {roster.fleet}/{roster.node}, this is {fleet}/{node}")
@@ -120,7 +120,7 @@ def open_roster(payload: bytes, key: bytes, fleet: str, node: str) -> Roster | R
 
 
 def seal_redirect(redirect: Redirect, key: bytes) -> bytes:
-    """`key` is the addressed node's key."""
+    """Return `redirect` as a signed datagram. `key` is the key of the receiving node."""
     return _seal(redirect, key, _REDIRECT)
 
 
@@ -132,7 +132,7 @@ def open_redirect(datagram: bytes, key: bytes, fleet: str, node: str) -> Redirec
 
 
 def seal_node_list(nodes: NodeList, key: bytes) -> bytes:
-    """`key` is `orders_key`."""
+    """Return `nodes` as a signed payload. `key` comes from `orders_key`."""
     return _seal(nodes, key, _NODE_LIST)
 
 

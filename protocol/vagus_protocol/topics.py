@@ -1,6 +1,9 @@
-"""Topics: `vagus/1/<fleet>/nodes/<node>/<leaf>`, `…/roster` and `…/compressed`; `vagus/1/<fleet>/controllers/<id>` and
-that with `/orders` or `/nodes`. Built and parsed only here. `vagus/1/<fleet>/assistant/…` is for Home Assistant, and
-only written."""
+"""Builds and parses all MQTT topics.
+
+A node's topics are `vagus/1/<fleet>/nodes/<node>/<leaf>`, `…/roster` and `…/compressed`. A controller's topics are
+`vagus/1/<fleet>/controllers/<id>`, `…/orders` and `…/nodes`. vagus publishes `vagus/1/<fleet>/assistant/…` for Home
+Assistant and never reads it.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +37,7 @@ class OrdersTopic(NamedTuple):
 
 
 def is_name(text: str) -> bool:
-    """Whether `text` can name a node, fleet, path or controller: one MQTT level, one file name."""
+    """Return whether `text` is a valid name for a node, fleet, path or controller."""
     return _NAME.fullmatch(text) is not None
 
 
@@ -43,7 +46,7 @@ def node(fleet: str, name: str, leaf: NodeLeaf) -> str:
 
 
 def roster(fleet: str, name: str) -> str:
-    """For one node, and read by nobody else."""
+    """Return the topic of a node's roster, which only that node reads."""
     return f"{ROOT}/{fleet}/nodes/{name}/roster"
 
 
@@ -52,7 +55,7 @@ def compressed(fleet: str, name: str) -> str:
 
 
 def parse_compressed(topic: str) -> NodeTopic | None:
-    """The topic of the reports that `topic` carries compressed, if it does."""
+    """Return the report topic that corresponds to a `compressed` topic, or None for any other topic."""
     where = parse(topic.removesuffix("compressed") + "report") if topic.endswith("/compressed") else None
     return where if isinstance(where, NodeTopic) else None
 
@@ -78,20 +81,20 @@ def assistant(fleet: str, what: str) -> str:
 
 
 def controller_subscriptions(fleet: str) -> tuple[tuple[str, int], ...]:
-    """What a controller subscribes to: (filter, QoS)."""
+    """Return a controller's subscriptions as (filter, QoS) pairs."""
     qos = {"report": 0}
     nodes = tuple((f"{ROOT}/{fleet}/nodes/+/{leaf}", qos.get(leaf, 1)) for leaf in NODE_LEAVES)
     return (*nodes, (f"{ROOT}/{fleet}/controllers/+", 1), (f"{ROOT}/{fleet}/controllers/+/orders", 1))
 
 
 def agent_subscriptions(fleet: str, name: str) -> tuple[tuple[str, int], ...]:
-    """What an agent subscribes to: its own desired, and which controllers there are."""
+    """Return an agent's subscriptions: its own `desired` topic and the presence of all controllers."""
     return ((node(fleet, name, "desired"), 1), (f"{ROOT}/{fleet}/controllers/+", 1))
 
 
 @lru_cache(maxsize=32768)
 def parse(topic: str) -> NodeTopic | ControllerTopic | OrdersTopic | None:
-    """The parts of a topic, or None when it is none of ours."""
+    """Split a topic into its parts. Return None if it is not a recognized vagus topic."""
     parts = topic.split("/")
     if len(parts) < 5 or parts[0] != "vagus" or parts[1] != "1" or not (is_name(parts[2]) and is_name(parts[4])):
         return None

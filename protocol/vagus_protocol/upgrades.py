@@ -1,10 +1,10 @@
-"""What a node and its controller exchange about releases, by HTTPS on the port where nodes join.
+"""The upgrade messages between a node and its controller, sent by HTTPS to the port where nodes join.
 
-POST /upgrade/NODE              the node's Status; the answer is the controller's Answer
-GET  /upgrade/NODE/TOKEN/FILE   a file of the release
+  POST /upgrade/NODE              sends the node's Status and returns the controller's Answer
+  GET  /upgrade/NODE/TOKEN/FILE   downloads a file of the release
 
-Both messages are signed with the node's key. An Answer repeats the nonce of its Status, which the node draws anew for
-each request, so a recorded Answer is valid for no other request.
+Both messages are signed with the node's key. An `Answer` repeats the nonce of its `Status`. The node generates a new
+nonce for each request, so an `Answer` cannot be replayed.
 """
 
 from __future__ import annotations
@@ -25,20 +25,25 @@ MAX_TEXT: Final = 1000
 
 Word = Annotated[str, Meta(max_length=64, pattern=r"^[0-9A-Za-z.+!]*\Z")]
 Text = Annotated[str, Meta(max_length=MAX_TEXT)]
-# upgrade: to the offered release, on trial. keep: ends the trial. rollback: to the release before.
+# "upgrade" installs the offered release on trial, "keep" ends the trial, and "rollback" returns to the previous
+# release.
 Action = Literal["upgrade", "keep", "rollback"]
 
 
 class Order(Struct, frozen=True, kw_only=True):
-    """A node carries out each `id` once."""
+    """An upgrade order from the controller. A node carries out each `id` only once."""
 
     id: Word
     action: Action
 
 
 class State(Struct, frozen=True, kw_only=True):
-    """`active`, `previous`: releases. `done`: the id of the last order that it has finished, and `error` why that
-    failed. `step`: what it is doing. `controller`: the machine runs one."""
+    """A node's upgrade state.
+
+    `active` and `previous` are release versions. `step` is the node's current activity. `done` is the id of the last
+    finished order, and `error` explains why that order failed. `controller` is True if the machine also runs a
+    controller.
+    """
 
     active: Word = ""
     previous: Word = ""
@@ -50,14 +55,18 @@ class State(Struct, frozen=True, kw_only=True):
 
 
 class Status(Struct, frozen=True, kw_only=True):
-    """`state`: None unless the node takes orders."""
+    """A node's request to the controller. `state` is None unless the node accepts upgrade orders."""
 
     nonce: Word
     state: State | None = None
 
 
 class Answer(Struct, frozen=True, kw_only=True):
-    """`version`, `digest`: the offered release, and the SHA-256 of its SHA256SUMS; empty when there is none."""
+    """The controller's reply to a `Status`.
+
+    `version` is the offered release and `digest` is the SHA-256 of its SHA256SUMS file. Both are empty if no release is
+    offered.
+    """
 
     nonce: Word
     version: Word = ""
@@ -88,7 +97,7 @@ def download_token(key: bytes) -> str:
 
 
 def is_older(version: str, other: str) -> bool:
-    """By their leading numbers: 0.3.1 is older than 0.10.0."""
+    """Return whether `version` is older than `other`, comparing numerically: 0.3.1 is older than 0.10.0."""
     return _numbers(version) < _numbers(other)
 
 

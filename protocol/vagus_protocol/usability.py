@@ -1,4 +1,4 @@
-"""How much of a pair's real traffic a link carries: the one scale by which agents and controllers compare paths."""
+"""Rates how much of a pair's real traffic a link carries. Agents and controllers compare paths on this scale."""
 
 from __future__ import annotations
 
@@ -8,25 +8,29 @@ from typing import Final
 
 from vagus_protocol.messages import LinkState
 
-# States in which an end gets replies.
+# The link states in which a node receives replies to its probes.
 ALIVE: Final = (LinkState.UP, LinkState.DEGRADED)
 
-# Where small packets are lost too, a few large ones in a row may be lost by chance, but not all for a minute.
+# Loss limits for detecting an MTU black hole. On a lossy link, a few large probes in a row may be lost by chance, but
+# not all of them for a minute.
 _SOME_LOSS, _HEAVY_LOSS = 0.1, 0.5
 _LONG_S: Final = 60.0
 
 
 class Usability(IntEnum):
-    """From worst to best. Traffic leaves an `unusable` path for the best one that answers, if that is better."""
+    """How usable a link is, from worst to best.
+
+    Traffic leaves an `unusable` path for the best path that answers, if that path rates higher.
+    """
 
     DEAD = 0
-    # No recent reply: no reason to leave it, and none to go there.
+    # There is no recent reply. Traffic neither leaves the path nor moves to it.
     UNPROVEN = 1
-    # Only probes pass: the kernel sends traffic elsewhere, whichever path is chosen.
+    # Only probes pass, because the kernel routes traffic elsewhere whichever path is chosen.
     DIVERTED = 2
     # Only small packets pass.
     BLACK_HOLE = 3
-    # Established connections pass; new ones to some ports do not.
+    # Established connections pass, but new connections to some ports do not.
     BLOCKED = 4
     PROVEN = 5
 
@@ -36,12 +40,12 @@ class Usability(IntEnum):
 
 
 def is_black_hole(large_lost_s: float | None, loss_10s: float | None) -> bool:
-    """Whether large probes are lost because of their size."""
+    """Return whether large probes are lost because of their size rather than general packet loss."""
     return large_lost_s is not None and (loss_10s or 0.0) <= (_SOME_LOSS if large_lost_s < _LONG_S else _HEAVY_LOSS)
 
 
 def ceiling(black_hole: bool, blocked_ports: Sequence[int]) -> Usability:
-    """The most that a link can be, by what one end knows beyond its ordinary probes."""
+    """Return the best rating that a link can have, given the results of its large probes and port checks."""
     if black_hole:
         return Usability.BLACK_HOLE
     return Usability.BLOCKED if blocked_ports else Usability.PROVEN
