@@ -1,4 +1,4 @@
-"""What both daemons need of the machine they run on: the settings file, key files, systemd, the log.
+"""Operating system support for both daemons: the settings file, key files, systemd and logging.
 
-No knowledge of vagus' domain: nothing here imports the agent, the controller or the contract's messages.
+This package knows nothing about the fleet, and never imports the agent, the controller or the protocol's messages.
 """

@@ -1,8 +1,8 @@
-"""A bug report: settings, the output of commands, and the journal, as one text file without secrets.
+"""Writes a bug report: the settings, the output of commands and the journal, in one text file without secrets.
 
-The settings pass the allow-list of `redaction.py`. Logs and the output of commands are free text, so they are filtered
-instead: every setting that the allow-list hides and the content of every secret file is removed wherever it appears,
-and so is anything that looks like a key, a password or a URL.
+The settings are filtered by the allow-list in `redaction.py`. Logs and command output are free text, so secrets are
+removed from them by value: every hidden setting, the content of every secret file, and anything that looks like a key,
+a password or a URL.
 """
 
 from __future__ import annotations
@@ -26,13 +26,13 @@ from vagus_runtime.settings import ConfigError, parse_toml, read_text
 _COMMAND_S: Final = 30.0
 _MAX_OUTPUT: Final = 1 << 20
 _JOURNAL_LINES: Final = 2000
-# Shorter values would match ordinary words.
+# The minimum length of a secret that is redacted. Shorter values would match ordinary words.
 _SHORTEST: Final = 4
 # Error messages quote this many characters of a value.
 _QUOTED_LENGTH: Final = 60
 _PRIVATE_KEY: Final = re.compile(r"(?s)-----BEGIN [A-Z ]*PRIVATE KEY-----.*?(?:-----END [A-Z ]*PRIVATE KEY-----|\Z)")
 _PATTERNS: Final = (
-    # Path() reduces the two slashes of a URL to one.
+    # Match URLs with a single slash too, because `Path()` collapses the two slashes.
     re.compile(r"(://|(?<=\w):/)\S+"),
     re.compile(r"(with the password )\S+"),
     re.compile(r"(Bearer )\S+"),
@@ -61,7 +61,8 @@ def write(
     listed = ["systemctl", "list-units", "--all", "--no-pager", "vagus*"]
     everything = [*machine, *commands, listed, *([*journal, unit] for unit in units)]
     try:
-        # First, so that a place that cannot be written fails at once. Without a name until it is whole.
+        # Create a temporary file first, so that an unwritable directory fails at once. The report gets its name only
+        # when it is complete.
         with tempfile.TemporaryFile(dir=target.parent):
             sections = [f"### {settings}\n{shown}\n"]
         for number, command in enumerate(everything, 1):
@@ -88,7 +89,7 @@ def write(
 
 def redacted(text: str, secrets: Iterable[str]) -> str:
     text = _PRIVATE_KEY.sub(REMOVED, text)
-    # Known secrets go before the other patterns, which end at a space and would leave the rest of such a secret.
+    # Remove known secrets first. The patterns stop at a space, and would leave part of a secret that contains one.
     for secret in sorted(secrets, key=len, reverse=True):
         if len(secret) >= _SHORTEST:
             text = text.replace(secret, REMOVED)
@@ -98,7 +99,7 @@ def redacted(text: str, secrets: Iterable[str]) -> str:
 
 
 def _settings(file: Path, schema: type, secrets: set[str]) -> str:
-    """Return the printable settings, or why they cannot be read. Add everything that is hidden to `secrets`."""
+    """Return the printable settings, or the error if they cannot be read. Add all hidden values to `secrets`."""
     content = ""
     hidden: list[tuple[str, str]] = []
     try:
@@ -111,7 +112,8 @@ def _settings(file: Path, schema: type, secrets: set[str]) -> str:
     for path in re.findall(r"""_file\s*=\s*["'](/[^"'\n]+)""", content):
         secrets.update(_secrets_in(Path(path)))
     for _, value in hidden:
-        # A misspelt key may repeat a name that is printed anyway, and that the logs are useless without.
+        # Do not redact a value that is printed anyway. A misspelt key may repeat a name without which the logs are
+        # useless.
         if f'"{value}"' not in shown:
             forms = (value, str(Path(value)), json.dumps(value, ensure_ascii=False)[1:-1], *value.splitlines())
             secrets.update(*((form.strip(), form[:_QUOTED_LENGTH].strip()) for form in forms))
@@ -151,7 +153,7 @@ def _secrets_in(file: Path) -> list[str]:
 
 
 def _output(command: Sequence[str]) -> str:
-    # Nothing of the caller's environment: it may name another controller, or make `wg` show private keys.
+    # Do not inherit the caller's environment, which may select another controller or make `wg` show private keys.
     path = f"{os.environ.get('PATH', os.defpath)}:/usr/sbin:/sbin"
     environment = {"PATH": path, "LC_ALL": "C.UTF-8", "COLUMNS": "200", "NO_COLOR": "1"}
     try:
@@ -170,6 +172,6 @@ def _output(command: Sequence[str]) -> str:
         return f"(cannot be run: {error.strerror})"
     text = done.stdout.decode(errors="replace")
     if len(text) > _MAX_OUTPUT:
-        # From the start of a line: half of a secret would not be recognised.
+        # Cut at the start of a line, because a partial secret would not be recognized and redacted.
         text = "(shortened)\n" + text[-_MAX_OUTPUT:].partition("\n")[2]
     return text + (f"(exit status {done.returncode})" if done.returncode else "")

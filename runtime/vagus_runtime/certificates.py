@@ -1,7 +1,8 @@
-"""When the certificates of a TLS connection expire: the server's, its CA's, and the client's.
+"""Finds out when the server, CA and client certificates of a TLS connection expire.
 
-Nothing is verified here, and nothing is sent after the handshake: an expired certificate must be readable too. Python
-decodes only certificates that it trusts, so the few fields are read from the DER encoding (RFC 5280, section 4.1).
+Certificates are not verified, because expired ones must be readable too, and nothing is sent after the handshake.
+Python decodes only certificates that it trusts, so this module reads the few fields it needs from the DER encoding (RFC
+5280, section 4.1).
 """
 
 from __future__ import annotations
@@ -19,10 +20,11 @@ from typing import Any, Final, Literal, NamedTuple, Protocol
 from vagus_runtime import names, threads, tls
 from vagus_runtime.text import Unusable
 
-# A day more than the controller's warning period, so that no warning is late.
+# A certificate expires "soon" within this many seconds. This is a day more than the controller's warning period, so
+# that no warning is late.
 SOON_S: Final = 15 * 86_400.0
 CHECK_EVERY_S: Final = 3600.0
-# Between two checks, however often sessions come and go.
+# The minimum number of seconds between two checks, however often sessions start and end.
 _PAUSE_S: Final = 10.0
 _TIMEOUT_S: Final = 5.0
 _PEM: Final = re.compile("-----BEGIN CERTIFICATE-----.*?-----END CERTIFICATE-----", re.DOTALL)
@@ -31,7 +33,7 @@ _UTC_TIME_TAG: Final = 0x17
 
 
 class Files(Protocol):
-    """A client's TLS settings; "" where there is no such file."""
+    """The paths of a client's TLS files. A path is "" if that file is not configured."""
 
     @property
     def ca_file(self) -> str: ...
@@ -42,7 +44,10 @@ class Files(Protocol):
 
 
 class Expiry(NamedTuple):
-    """`where`: HOST:PORT, or a file. `at`: epoch seconds. `names`: a server's subject alternative names."""
+    """The expiry of one certificate.
+
+    `where` is HOST:PORT or a file. `at` is a Unix timestamp. `names` are a server's subject alternative names.
+    """
 
     role: Literal["server", "ca", "client"]
     where: str
@@ -61,7 +66,10 @@ class _Fields(NamedTuple):
 
 
 def of_server(host: str, port: int, files: Files, timeout_s: float) -> list[Expiry]:
-    """The server's certificate, then the CA of its chain that expires first; empty if it shows none. Blocks."""
+    """Return the expiry of the server's certificate and of the CA in its chain that expires first.
+
+    The list is empty if the server presents no certificate. This call blocks.
+    """
     where = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
     try:
         chain = _chain(host, port, files, timeout_s)
@@ -83,9 +91,10 @@ def of_client(files: Files) -> list[Expiry]:
 
 
 class Watch:
-    """Checks a client's and its servers' certificates every hour, and every `recheck_s` while one expires soon.
+    """Checks the client's and its servers' certificates every hour, or every `recheck_s` while one expires soon.
 
-    It makes connections of its own: a session can outlive both the expiry and the renewal of its certificate.
+    The checks use separate connections, because a session can outlive both the expiry and the renewal of its
+    certificate.
     """
 
     def __init__(self, servers: Iterable[tuple[str, int]], files: Files, recheck_s: float) -> None:
@@ -97,11 +106,11 @@ class Watch:
         self._due = asyncio.Event()
 
     def expiring(self) -> list[Expiry]:
-        """Those that expire soon, or have expired."""
+        """Return the certificates that expire soon or have expired."""
         return [each for each in self._found if each.left_s < SOON_S]
 
     def check_soon(self) -> None:
-        """A session began or ended: the server may have another certificate."""
+        """Request a check. Call this when a session starts or ends, since the server's certificate may have changed."""
         self._due.set()
 
     async def run(self) -> None:
@@ -116,7 +125,7 @@ class Watch:
 
     def _check(self) -> list[Expiry]:
         served = [each for host, port in self._servers for each in of_server(host, port, self._files, _TIMEOUT_S)]
-        # Several addresses may be one server: what a dead address showed counts only while none answers.
+        # Several addresses may belong to one server, so keep the previous results only while no address answers.
         self._served = served or self._served
         return list(dict.fromkeys((*self._served, *of_client(self._files))))
 
@@ -126,7 +135,7 @@ def _chain(host: str, port: int, files: Files, timeout_s: float) -> list[Any]:
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
     if files.cert_file:
-        # It only keeps a refusal out of the server's log.
+        # The client certificate is loaded only to keep a refused handshake out of the server's log.
         with (
             suppress(OSError, Unusable),
             tls.pem(files.cert_file) as certificate,
@@ -137,15 +146,18 @@ def _chain(host: str, port: int, files: Files, timeout_s: float) -> list[Any]:
         names.connect(host, port, timeout_s) as plain,
         context.wrap_socket(plain, server_hostname=host, do_handshake_on_connect=False) as connection,
     ):
-        # A server that refuses our certificate has shown its own by then.
+        # Ignore handshake errors: a server that refuses the client certificate has already presented its own.
         with suppress(OSError):
             connection.do_handshake()
-        # Public from Python 3.13 on.
+        # `get_unverified_chain` is public only in Python 3.13 and later.
         return list(connection._sslobj.get_unverified_chain() or ())  # type: ignore[attr-defined]
 
 
 def _issuers(served: list[_Fields], trusted: list[_Fields]) -> list[_Fields]:
-    """The CAs above the server's certificate. A bundle's other CAs do not count, nor does one that was renewed."""
+    """Return the chain of CAs that issued the server's certificate.
+
+    Unrelated CAs in a bundle are left out. If a CA was renewed, only its newest certificate counts.
+    """
     chain = served[:1]
     while chain[-1].issuer != chain[-1].subject:
         name = chain[-1].issuer
@@ -159,7 +171,7 @@ def _issuers(served: list[_Fields], trusted: list[_Fields]) -> list[_Fields]:
 
 
 def _read(file: str) -> list[_Fields]:
-    """Empty for an unusable file: whoever connects with it reports that."""
+    """Return the certificates in `file`. An unusable file gives an empty list; the code that connects reports it."""
     if file:
         with suppress(OSError, Unusable), tls.pem(file) as clean:
             return _decode(Path(clean).read_text(errors="replace"))
@@ -178,7 +190,7 @@ def _decode(pem: str) -> list[_Fields]:
 
 
 def _elements(der: bytes) -> list[tuple[int, bytes]]:
-    """Tag and value of each element at the top level."""
+    """Return the tag and value of each top-level DER element."""
     found, at = [], 0
     while at < len(der):
         tag, length = der[at], der[at + 1]

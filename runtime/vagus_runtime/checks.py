@@ -1,4 +1,4 @@
-"""Checks of what both configurations have: names, hosts, ports, absolute paths, the `[mqtt]` table."""
+"""Validates settings that agent and controller share: names, hosts, ports, absolute paths and `[mqtt]`."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def check_name(name: str, key: str, say: Say) -> None:
 
 
 def check_absolute(path: str, key: str, say: Say) -> None:
-    """A file named in the settings: absolute, since a service's working directory is nobody's expectation."""
+    """Check that a path in the settings is absolute, since users cannot predict a service's working directory."""
     if not path or is_absolute(path):
         return
     if redaction.is_file_key(key) and not redaction.is_path(path):
@@ -63,7 +63,10 @@ def check_absolute(path: str, key: str, say: Say) -> None:
 
 
 def is_absolute(path: str) -> bool:
-    """Return whether `check_absolute` accepts `path`. Nothing else may be opened: the error would quote it."""
+    """Return whether `check_absolute` accepts `path`.
+
+    Never open a path that fails this check: the error message would quote it, and it may be a secret.
+    """
     return path.startswith("/") and "://" not in path
 
 
@@ -73,13 +76,16 @@ def check_readable(path: str, key: str, say: Say) -> None:
     try:
         read(path, MAX_BUNDLE_BYTES)
     except Unusable as error:
-        # Quotation marks reveal blanks around a path.
+        # Quote a path that has surrounding whitespace, so that the user can see the whitespace.
         padded = trimmed(path) != path and redaction.is_path(trimmed(path))
         say(key, f"{show(path) if padded else redaction.file_name(path)}: {error}")
 
 
 def check_contents(table: Files, say: Say) -> None:
-    """Whether the files that a table names hold what they should. For check-config: a daemon goes on without them."""
+    """Check that the password and TLS files named in a settings table have valid contents.
+
+    Only `check-config` calls this. A daemon keeps running with invalid files.
+    """
     from vagus_runtime import tls
 
     if table.password_file:
@@ -108,7 +114,10 @@ def check_host_port(text: str, key: str, say: Say) -> None:
 
 
 def _is_host(text: str) -> bool:
-    """An address, or what may be a name: what ends in a number is no name, but an IPv4 address (RFC 3696)."""
+    """Return whether `text` is an IP address or a plausible host name.
+
+    A host name cannot end in a numeric label (RFC 3696), so such text must be a valid IPv4 address.
+    """
     try:
         ip_address(text)
     except ValueError:
@@ -152,5 +161,5 @@ def check_certificate_pair(cert_file: str, key_file: str, say: Say) -> None:
 
 
 def twice(items: Iterable[T]) -> Iterator[T]:
-    """What is there more than once."""
+    """Yield the items that occur more than once."""
     return (item for item, count in Counter(items).items() if count > 1)

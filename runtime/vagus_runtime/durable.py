@@ -1,4 +1,4 @@
-"""Writes a file so that a power cut leaves the old content or the new."""
+"""Writes files atomically, so that a power cut leaves either the old content or the new content."""
 
 from __future__ import annotations
 
@@ -10,15 +10,17 @@ from typing import IO
 
 
 def write(path: Path, data: bytes, mode: int = 0o600, owner: tuple[int, int] | None = None) -> None:
-    """On disk when this returns. A link at `path` is replaced, never followed. `owner`: user and group, when root
-    writes. Raises OSError."""
+    """Write `data` to `path` atomically and sync it to disk. Raises OSError.
+
+    A symlink at `path` is replaced, never followed. `owner` is the uid and gid to set when running as root.
+    """
     with replacing(path, mode, owner) as stream:
         stream.write(data)
 
 
 @contextlib.contextmanager
 def replacing(path: Path, mode: int = 0o600, owner: tuple[int, int] | None = None) -> Iterator[IO[bytes]]:
-    """As `write`, for content of any size. An exception leaves the old content."""
+    """Yield a stream that atomically replaces `path`, like `write`. An exception leaves the old content in place."""
     partial = path.with_name(f".{path.name}.{os.getpid()}")
     try:
         partial.unlink(missing_ok=True)
@@ -41,7 +43,10 @@ def replacing(path: Path, mode: int = 0o600, owner: tuple[int, int] | None = Non
 
 
 def _owner(path: Path) -> tuple[int, int]:
-    """What root writes must stay readable to the daemon, which runs as the owner of the file or its directory."""
+    """Return the owner of `path`, or of its directory if the file is new.
+
+    The daemon runs as that user, and must be able to read the files that root writes.
+    """
     found = path.lstat() if os.path.lexists(path) else path.parent.stat()
     return found.st_uid, found.st_gid
 

@@ -1,4 +1,4 @@
-"""The example settings and units that a program carries, for its command `example`."""
+"""Provides the bundled example settings and systemd units for each program's `example` command."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from vagus_runtime.settings import ConfigError
 
 
 def text(folder: Path, name: str | None) -> str:
-    """The example `name`; without a name the list of all, each with its own first line. Raises ConfigError."""
+    """Return the example called `name`, or a list of all examples if `name` is None. Raises ConfigError."""
     files = {file.name: file for file in sorted(folder.iterdir())}
     if name is None:
         width = max(map(len, files))

@@ -1,4 +1,4 @@
-"""What to do where an optional part of vagus is not installed, in a command that works in this very installation."""
+"""Builds the command that installs a missing optional component, to suit the way vagus was installed."""
 
 from __future__ import annotations
 
@@ -7,16 +7,16 @@ import sys
 from pathlib import Path
 from typing import Final, NoReturn
 
-# install-release writes it into the environment that it makes.
+# `install-release` writes this file into the virtual environment that it creates.
 _RELEASE: Final = "vagus-release.json"
-# Extras that a release has, by the name of the part there.
+# The extras that a release includes, named as in the `--parts` option of `install-release`.
 _PARTS: Final = frozenset({"etcd", "controller", "oidc"})
 
 
 def remedy(extra: str) -> str:
-    """How to install `extra`, as the end of a sentence."""
+    """Return instructions for installing `extra`, worded as the end of a sentence."""
     if not Path(sys.prefix, _RELEASE).exists():
-        # vagus itself is there, so pip asks no package index for it.
+        # vagus itself is already installed, so pip does not look it up in a package index.
         return f"install it: {shlex.quote(sys.executable)} -m pip install 'vagus[{extra}]'"
     if extra in _PARTS:
         return f"to install it, run as root in the release directory: ./install-release --release . --parts {extra}"
@@ -24,7 +24,7 @@ def remedy(extra: str) -> str:
 
 
 def missing(program: str, extra: str, error: ModuleNotFoundError) -> NoReturn:
-    """End `program`, which cannot start without `extra`. A module of vagus itself is never an extra's."""
+    """Exit with a message that `program` needs `extra`. Re-raise `error` if the missing module is part of vagus."""
     if error.name is None or error.name.startswith("vagus_"):
         raise error
     sys.exit(f"{program}: the {extra} component is not installed (missing {error.name}); {remedy(extra)}")

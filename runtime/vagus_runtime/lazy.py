@@ -1,6 +1,6 @@
-"""Lazy imports of what libraries import at their top and we never use, by the standard library's own `LazyLoader`.
+"""Defers the loading of modules that libraries import but vagus never uses, with `importlib.util.LazyLoader`.
 
-The library is not changed: the module is there under its name, and loads at the first use of anything in it.
+The libraries are not modified. Each module is importable as usual, and loads on its first attribute access.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from types import ModuleType
 
 
 class _Postponed:
-    """A finder for `sys.meta_path`."""
+    """A `sys.meta_path` finder that loads matching modules lazily."""
 
     def __init__(self, prefixes: tuple[str, ...]) -> None:
         self._prefixes = prefixes
@@ -30,8 +30,9 @@ class _Postponed:
 
 
 def postpone(*prefixes: str) -> None:
-    """From now on, load modules whose name begins with one of `prefixes` at their first use, not at their import.
+    """Load modules whose names start with one of `prefixes` on first use instead of on import.
 
-    Only for modules that one thread at most will use: before Python 3.12, two first uses at once load it twice.
+    Use this only for modules that at most one thread uses. Before Python 3.12, two concurrent first uses load a module
+    twice.
     """
     sys.meta_path.insert(0, _Postponed(prefixes))

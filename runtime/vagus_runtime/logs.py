@@ -1,4 +1,4 @@
-"""Log lines to stderr: for the journal with its priority, for a person with the time."""
+"""Sets up logging to stderr, with a priority prefix for the journal or a timestamp for a terminal."""
 
 from __future__ import annotations
 
@@ -8,12 +8,15 @@ import socket
 import sys
 from collections.abc import Mapping
 
-# sd-daemon(3): "<N>" before a line is its syslog priority.
+# A line's "<N>" prefix sets its syslog priority; see sd-daemon(3).
 _PRIORITY = {logging.DEBUG: 7, logging.INFO: 6, logging.WARNING: 4, logging.ERROR: 3, logging.CRITICAL: 2}
 
 
 class PlainFormatter(logging.Formatter):
-    """What a stranger sent may stand in a line: no control characters, for which journalctl shows no text at all."""
+    """Replaces control characters in log lines.
+
+    A line may contain untrusted input, and journalctl hides the whole text of a line that has control characters.
+    """
 
     def format(self, record: logging.LogRecord) -> str:
         text = super().format(record)
@@ -23,7 +26,7 @@ class PlainFormatter(logging.Formatter):
 
 
 class JournalFormatter(PlainFormatter):
-    """Every line with its priority: the journal takes each line of a message as a record of its own."""
+    """Prefixes every line with its priority, because the journal stores each line as a separate record."""
 
     def format(self, record: logging.LogRecord) -> str:
         prefix = f"<{_PRIORITY.get(record.levelno, 6)}>"
@@ -31,7 +34,7 @@ class JournalFormatter(PlainFormatter):
 
 
 class JournalHandler(logging.Handler):
-    """Writes to the journal's socket, and never waits for it: a journald that hangs, with its disk, stops nobody."""
+    """Writes to the journal's socket without blocking, so that a hung journald or disk cannot stall the daemon."""
 
     def __init__(self, journal: socket.socket) -> None:
         super().__init__()
@@ -58,8 +61,11 @@ class JournalHandler(logging.Handler):
 
 
 def is_journal(environ: Mapping[str, str], fileno: int) -> bool:
-    """Whether `fileno` leads to the journal. JOURNAL_STREAM alone does not tell: children whose stderr was redirected
-    inherit it too (systemd.exec(5))."""
+    """Return whether `fileno` is connected to the journal.
+
+    The presence of JOURNAL_STREAM is not enough, because children with a redirected stderr inherit it too; see
+    systemd.exec(5).
+    """
     try:
         stat = os.fstat(fileno)
     except OSError:
@@ -68,7 +74,7 @@ def is_journal(environ: Mapping[str, str], fileno: int) -> bool:
 
 
 def set_up(level: str, environ: Mapping[str, str]) -> None:
-    """Sends log lines of `level` (debug, info, warning, error) and above to stderr."""
+    """Send log lines of `level` (debug, info, warning or error) and above to stderr."""
     handler: logging.Handler = logging.StreamHandler(sys.stderr)
     if is_journal(environ, sys.stderr.fileno()):
         handler = JournalHandler(socket.socket(fileno=os.dup(sys.stderr.fileno())))
@@ -79,5 +85,5 @@ def set_up(level: str, environ: Mapping[str, str]) -> None:
 
 
 def set_level(level: str) -> None:
-    """Another level from now on, as in `set_up`."""
+    """Change the log level. The level names are the same as for `set_up`."""
     logging.getLogger().setLevel(level.upper())

@@ -1,4 +1,4 @@
-"""A long-running process that stays small: settings of the C library, and of Python's garbage collector."""
+"""Tunes the C library and Python's garbage collector to keep a long-running process small."""
 
 from __future__ import annotations
 
@@ -8,23 +8,25 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
-# malloc.h
+# `mallopt` parameters from malloc.h.
 _M_MMAP_THRESHOLD: Final = -3
 _M_ARENA_MAX: Final = -8
 _LARGE: Final = 64 * 1024
-# New objects before a collection, and collections of a younger generation before one of the next: all that is not
-# settled is seen after some 1,000 more objects, in a millisecond. Python's own 700, 10 and 10 are for programs whose
-# old objects are many; what waits as garbage until then, the process keeps as memory.
+# Garbage collector thresholds, as in `gc.set_threshold`. With these values, all unfrozen objects are scanned after
+# about 1,000 new objects, which takes a millisecond. Python's defaults (700, 10, 10) suit programs with many old
+# objects, and let garbage pile up so that the process grows.
 _THRESHOLDS: Final = (250, 3, 1)
 
 
 def one_heap() -> bool:
-    """Let all threads allocate from one heap, and nothing large from it; call it before the first thread starts. False:
-    not this C library's.
+    """Make all threads share one heap, and allocate large blocks outside it. Call this before starting any thread.
 
-    glibc gives each thread a heap of its own, whose free parts no other thread can use. Our threads mostly wait. And
-    once a large block was freed, it takes blocks of that size from the heap too: a buffer of 256 KiB for a few bytes,
-    some times a second, leaves holes there that are never given back.
+    Return False if the C library does not support these options.
+
+    By default glibc gives each thread its own heap, whose free space other threads cannot use. That wastes memory,
+    since vagus's threads mostly wait. Also, once a large block has been freed, glibc allocates blocks of that size from
+    the heap. A 256 KiB buffer that is allocated several times per second then leaves holes that are never returned to
+    the system.
     """
     try:
         set_option = ctypes.CDLL(None).mallopt
@@ -35,8 +37,10 @@ def one_heap() -> bool:
 
 @contextmanager
 def importing() -> Iterator[None]:
-    """Around large imports. Nearly all that they make stays, so the collector need not walk it: neither meanwhile nor
-    later, nor when the process ends."""
+    """Disable garbage collection during large imports, and freeze the imported objects afterwards.
+
+    Nearly all of these objects are permanent, so the collector never needs to scan them, not even at exit.
+    """
     gc.disable()
     try:
         yield
@@ -46,11 +50,10 @@ def importing() -> Iterator[None]:
 
 
 def settle() -> None:
-    """Take everything that exists now for good; call it after imports and set-up. What comes later is little: it is
-    looked at whole, and often.
+    """Freeze all existing objects and collect newer ones often. Call this after imports and setup.
 
-    Python looks for old garbage only when a quarter as much again has come up. With a hundred thousand objects of
-    imported modules among what is counted, that is megabytes of garbage, and a long pause on a small machine.
+    Python runs a full collection only after the number of old objects has grown by a quarter. With 100,000 objects from
+    imported modules in that count, this would mean megabytes of garbage and a long pause on a small machine.
     """
     gc.collect()
     gc.freeze()

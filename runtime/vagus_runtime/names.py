@@ -1,5 +1,7 @@
-"""Host names, looked up within a time. The system's resolver has no deadline: where no name server answers, it takes 10
-s and more. Here a name costs a moment at most, and its last addresses count until there is a newer answer.
+"""Resolves host names with a timeout.
+
+The system's resolver has no deadline, and takes 10 s or more if no DNS server answers. This module waits only briefly,
+and uses a name's last known addresses until a newer answer arrives.
 """
 
 from __future__ import annotations
@@ -13,9 +15,9 @@ from concurrent.futures import Future
 from ipaddress import ip_address
 from typing import Final
 
-# For a name with known addresses; a later answer counts the next time.
+# Seconds to wait for a lookup when the name has cached addresses. A later answer is cached for the next call.
 _AGAIN_S: Final = 0.3
-# Questions at a time, each in a thread: systemd allows a service only so many of them.
+# The maximum number of concurrent lookups. Each needs a thread, and systemd limits a service's threads.
 _MOST: Final = 8
 
 Addresses = Sequence[str]
@@ -30,12 +32,12 @@ class _Resolver:
         self._threads = 0
 
     def ask(self, host: str) -> Future[Addresses]:
-        """Once for all who ask at the same time."""
+        """Start a lookup of `host` and return its future. Concurrent callers share one lookup."""
         with self._lock:
             if (answer := self._asked.get(host)) is not None:
                 return answer
             answer = self._asked[host] = Future()
-            # Whoever gives up does not cancel it for the others.
+            # Mark the future as running, so that a caller that times out cannot cancel it for the other callers.
             answer.set_running_or_notify_cancel()
             self._waiting.append(host)
             if self._threads < _MOST:
@@ -63,7 +65,7 @@ class _Resolver:
 
 def _ask(host: str) -> Addresses:
     try:
-        # As bytes where that is possible: text would load the codec of international names, 0.3 MB.
+        # Pass the name as bytes if possible. A str would load the IDNA codec, which costs 0.3 MB.
         found = socket.getaddrinfo(host.encode() if host.isascii() else host, None, type=socket.SOCK_STREAM)
     except UnicodeError as error:
         raise socket.gaierror(socket.EAI_NONAME, str(error)) from None
@@ -74,7 +76,7 @@ _resolver: Final = _Resolver()
 
 
 async def look_up(host: str, timeout_s: float) -> Addresses:
-    """The addresses of `host`, the best first; one that is an address is its own. Raises OSError."""
+    """Return the addresses of `host`, best first. An IP address is returned as it is. Raises OSError."""
     if _is_address(host):
         return [host]
     known = _resolver.known.get(host)
@@ -86,7 +88,10 @@ async def look_up(host: str, timeout_s: float) -> Addresses:
 
 
 def connect(host: str, port: int, timeout_s: float) -> socket.socket:
-    """As `socket.create_connection`; a name takes up to `timeout_s` more. Blocks. Raises OSError."""
+    """Connect like `socket.create_connection`, allowing up to `timeout_s` more for the name lookup.
+
+    This call blocks. Raises OSError.
+    """
     addresses: Addresses = [host]
     if not _is_address(host):
         try:
@@ -103,7 +108,7 @@ def connect(host: str, port: int, timeout_s: float) -> socket.socket:
 
 
 def _last(host: str, error: OSError) -> Addresses:
-    """What was known before the look-up failed."""
+    """Return the cached addresses of `host` after a failed lookup, or raise if there are none."""
     if known := _resolver.known.get(host):
         return known
     if isinstance(error, TimeoutError):

@@ -1,4 +1,4 @@
-"""An output that takes nothing: a full disk, a reader that has seen enough, a descriptor that was closed."""
+"""Handles a standard output that cannot be written: a full disk, a closed pipe or a closed descriptor."""
 
 from __future__ import annotations
 
@@ -14,13 +14,15 @@ _NOT_TAKEN = (errno.EPIPE, errno.ENOSPC)
 
 
 def is_not_taken(error: OSError) -> bool:
-    """Whether it is standard output's; what a program does with its own files has their names."""
+    """Return whether `error` is a failed write to standard output. Errors on other files carry a file name."""
     return error.filename is None and error.errno in _NOT_TAKEN
 
 
 def written_by(program: str) -> Callable[[Main], Main]:
-    """For a command's main function: one sentence and exit status 1 where its output is not taken, and no sentence for
-    `| head`."""
+    """Decorate a command's main function to exit with status 1 if its output cannot be written.
+
+    The error is reported in one line, except for a broken pipe, as with `| head`.
+    """
 
     def wrap(main: Main) -> Main:
         @functools.wraps(main)
@@ -36,7 +38,7 @@ def written_by(program: str) -> Callable[[Main], Main]:
             except OSError as error:
                 if not is_not_taken(error):
                     raise
-                # Python would complain once more when it flushes at exit.
+                # Redirect stdout to /dev/null, or Python would report the error again when it flushes at exit.
                 os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
                 if error.errno != errno.EPIPE:
                     with contextlib.suppress(OSError):

@@ -25,9 +25,9 @@ HARMLESS_TEXT: Final = frozenset(
         *("at", "quiet", "schedule", "reason", "title", "claim", "scopes", "operators", "viewers"),
     }
 )
-# These schemes have a host name after the slashes. Notification services put a token there.
+# URL schemes that have a host name after the slashes. The schemes of notification services put a token there.
 _HOST_SCHEMES: Final = frozenset({"http", "https", "mqtt", "mqtts", "tcp", "udp", "ssl", "ws", "wss", "ftp"})
-# A short word, a number with a unit, or a mistyped IP address.
+# Matches a short word, a number with a unit, or a mistyped IP address.
 _NEAR_MISS: Final = re.compile(
     r"[A-Za-z]?[a-z]{0,9}|-?[\d.,]{1,10} ?[a-z%]{0,3}|(?=.*[.:])[\da-fA-F.:]{1,45}(/\d{1,3})?"
 )
@@ -44,7 +44,7 @@ def is_file_key(key: str) -> bool:
 
 
 def is_path(value: str) -> bool:
-    """Return whether `value` is evidently the name of a file, and not a secret that was meant to be in one."""
+    """Return whether `value` is clearly a file name, and not a secret that was pasted in place of a file name."""
     if ":/" in value or not value.isprintable():
         return False
     if not value.startswith("/"):
@@ -61,7 +61,7 @@ def file_name(file: object) -> str:
 
 
 def key_name(key: str) -> str:
-    """Return a key that the schema does not know, or a placeholder if it looks like a URL or a token."""
+    """Return an unknown settings key for display, or a placeholder if the key looks like a URL or a token."""
     suspect = len(key) > _LONGEST_KEY or re.search(r"[:/@=]", key) or sum(map(str.isdigit, key)) > _MOST_DIGITS_IN_KEY
     return REMOVED if suspect else key
 
@@ -81,12 +81,12 @@ def without_credentials(text: str) -> str:
 
 
 def is_near_miss(value: str) -> bool:
-    """Return whether text that a number, boolean, choice or address rejected is a typing mistake and safe to quote."""
+    """Return whether text given for a number, boolean, choice or address looks like a typo and is safe to quote."""
     return bool(_NEAR_MISS.fullmatch(value))
 
 
 def is_harmless(kind: Any, key: str, value: object) -> bool:
-    """Return whether the single `value` may be printed, under a known `key` whose type is `kind`."""
+    """Return whether the scalar `value` may be printed, given its known `key` and the key's type `kind`."""
     kind = required(kind)
     if kind is str:
         if not isinstance(value, str):
@@ -95,7 +95,7 @@ def is_harmless(kind: Any, key: str, value: object) -> bool:
             return not value or is_path(value)
         return not value or (key in HARMLESS_TEXT and without_credentials(value) == value)
     if get_origin(kind) is tuple:
-        # The brackets were forgotten.
+        # The user wrote a single value instead of a list, so judge it as an element of the list.
         return is_harmless(get_args(kind)[0], key, value)
     if get_origin(kind) is dict or is_table(kind):
         return isinstance(value, bool) or (key in HARMLESS_TEXT and isinstance(value, str) and is_near_miss(value))
@@ -105,7 +105,7 @@ def is_harmless(kind: Any, key: str, value: object) -> bool:
 
 
 def masked(kind: Any, value: object, hidden: list[tuple[str, str]], key: str = "") -> object:
-    """Return a copy of `value` that may be printed. Each text that it lacks is appended to `hidden`, with its key."""
+    """Return a copy of `value` that is safe to print. Append each removed value to `hidden`, with its key."""
     kind = required(kind)
     if isinstance(value, Mapping) and (is_table(kind) or get_origin(kind) is dict):
         known = fields(kind) if is_table(kind) else dict.fromkeys(value, get_args(kind)[1])
@@ -121,7 +121,7 @@ def masked(kind: Any, value: object, hidden: list[tuple[str, str]], key: str = "
 
 
 def leaves(kind: Any, key: str = "") -> Iterator[tuple[str, Any]]:
-    """Yield the name and type of every key that holds single values, in the schema `kind` and all its tables."""
+    """Yield the name and type of every scalar key in the schema `kind`, including its nested tables."""
     kind = required(kind)
     if is_table(kind):
         for name, inner in fields(kind).items():
@@ -153,7 +153,7 @@ def _masked_key(key: str, hidden: list[tuple[str, str]]) -> str:
 
 
 def _hide(key: str, value: object, hidden: list[tuple[str, str]]) -> str:
-    # A loop, because a file can nest its values deeper than Python recurses.
+    # Use a loop, because a file can nest values deeper than Python's recursion limit.
     pending = [(key, value)]
     while pending:
         name, each = pending.pop()

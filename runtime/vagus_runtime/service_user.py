@@ -1,4 +1,4 @@
-"""Files as a service will find them, which runs as a user of its own: root may read everything, and would miss that."""
+"""Checks file access as the service's own user. Root can read everything and would miss permission problems."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from contextlib import contextmanager
 
 @contextmanager
 def acting_as(name: str) -> Iterator[None]:
-    """Opens files with the rights of this user. Only root can; without such a user nothing is different."""
+    """Temporarily switch to the permissions of user `name`. Do nothing if not root, or if the user does not exist."""
     try:
         user = pwd.getpwnam(name) if name and os.geteuid() == 0 else None
     except KeyError:
@@ -32,7 +32,7 @@ def acting_as(name: str) -> Iterator[None]:
 
 
 def how_to_let_in(path: str) -> str:
-    """Who may not read `path`, and the command that changes it: for the file, or for a folder above it."""
+    """Return a message that names the user who cannot read `path` and the command that grants access."""
     try:
         user = pwd.getpwuid(os.geteuid())
         group = grp.getgrgid(user.pw_gid).gr_name
@@ -43,6 +43,7 @@ def how_to_let_in(path: str) -> str:
     parts = os.path.abspath(path).split("/")
     folders = ("/".join(parts[:count]) for count in range(2, len(parts)))
     closed = next((folder for folder in folders if not os.access(folder, os.X_OK, effective_ids=True)), None)
-    # A folder may be several services', as /etc/vagus is: it is opened to all, and its files stay what they are.
+    # Several services may share a directory such as /etc/vagus, so let everyone traverse it. Its files keep their own
+    # permissions.
     remedy = f"chgrp {group} {path} && chmod 0640 {path}" if closed is None else f"chmod o+x {closed}"
     return f"is not readable by user {user.pw_name}: {remedy}"

@@ -1,8 +1,8 @@
-"""A TOML file → a tree of msgspec structs, with every mistake in words: which file, which key, what is allowed.
+"""Loads a TOML file into msgspec structs, and reports every error with its file, key and allowed values.
 
-msgspec.convert stops at the first mistake, so the tree is built table by table here; msgspec still judges the scalars.
-Lists of tables are counted from 1, as a person counts them, and carry the table's own name where it has one.
-A message quotes a value only if `redaction.py` allows that.
+`msgspec.convert` stops at the first error, so this module builds the structs table by table and uses msgspec only for
+scalars. Error messages number list items from 1 and add an item's name if it has one. A message quotes a value only if
+`redaction.py` allows it.
 """
 
 from __future__ import annotations
@@ -28,16 +28,17 @@ Say = Callable[[str, str], None]
 Check = Callable[[Any, Say], None]
 
 _BAD: Final = object()
-# msgspec evaluates a struct's annotations at every call.
+# Cached, because msgspec evaluates a struct's annotations on every call.
 _fields: Final = cache(msgspec.structs.fields)
-# Stands in a message for a value that may be a secret.
+# The placeholder that error messages show instead of a value that may be a secret.
 _WITHHELD: Final = "the given text"
-# tomllib needs time and memory that grow with the square of a dotted key's parts. No setting has more than five.
+# Matches a very deep dotted key, for which tomllib needs quadratic time and memory. No setting has more than five
+# parts.
 _DEEP_KEY: Final = r"""(?m)(?:^|[\[{,])(?:[ \t]*+(?:[\w-]++|"(?:[^"\\\n]|\\.)*+"|'[^'\n]*+')[ \t]*+\.){32}"""
 
 
 class ConfigError(Exception):
-    """Every mistake that was found, one a line: `FILE: KEY: what is wrong, what is allowed`."""
+    """Lists all errors found in the settings, one per line, as `FILE: KEY: description`."""
 
     def __init__(self, mistakes: Sequence[str]) -> None:
         super().__init__("\n".join(mistakes))
@@ -45,13 +46,13 @@ class ConfigError(Exception):
 
     @property
     def brief(self) -> str:
-        """One line: the first of them, and how many more there are."""
+        """Return a one-line summary: the first error and the number of other errors."""
         more = len(self.mistakes) - 1
         return self.mistakes[0] + (f" (and {more} more)" if more else "")
 
 
 class Mistakes:
-    """Collects the mistakes of one file."""
+    """Collects the errors found in one settings file."""
 
     def __init__(self, file: Path) -> None:
         self._file = file
@@ -59,7 +60,7 @@ class Mistakes:
         self._hidden: list[tuple[str, str]] = []
 
     def protect(self, kind: type[msgspec.Struct], raw: Mapping[str, Any]) -> None:
-        """Keep the credentials in `raw` out of the messages, also where a check quotes a value without `show`."""
+        """Keep the credentials in `raw` out of error messages, even if a check quotes a value without using `show`."""
         redaction.masked(kind, raw, self._hidden)
 
     def add(self, key: str, what: str) -> None:
@@ -80,12 +81,12 @@ class Mistakes:
 
 
 def read_toml(file: Path) -> dict[str, Any]:
-    """The tables of `file`. Raises ConfigError when it cannot be read or is not TOML (with line and column)."""
+    """Read and parse a TOML file. Raises ConfigError if it is unreadable or invalid, with line and column."""
     return parse_toml(file, read_text(file))
 
 
 def parse_toml(file: Path, content: str) -> dict[str, Any]:
-    """The tables in `content`, which `file` held."""
+    """Parse `content` as TOML. `file` is used in error messages. Raises ConfigError."""
     too_deep = ConfigError([f"{file}: not valid TOML: its keys or values are nested too deeply; is it the right file?"])
     if re.search(_DEEP_KEY, content):
         raise too_deep
@@ -93,7 +94,7 @@ def parse_toml(file: Path, content: str) -> dict[str, Any]:
         return tomllib.loads(content)
     except RecursionError:
         raise too_deep from None
-    except ValueError as error:  # TOMLDecodeError is a ValueError; so is a number of 5000 digits
+    except ValueError as error:  # also catches a 5000-digit number; TOMLDecodeError is a ValueError
         # tomllib quotes keys and single characters, but never a value.
         reason = re.sub(r"""(['"])(.*?)\1""", _quoted_key, str(error))
         raise ConfigError([f"{file}: not valid TOML: {reason}{_lookalike(content, str(error))}"]) from None
@@ -104,8 +105,11 @@ def _quoted_key(quoted: re.Match[str]) -> str:
 
 
 def _lookalike(content: str, error: str) -> str:
-    """What stands in the line that only looks like what TOML wants: word processors, chats and web pages leave it."""
-    # Before Python 3.14 the place is told in the sentence only.
+    """Return a hint if the failing line has a code fence or a lookalike character, such as a curly quote.
+
+    Text copied from word processors, chats and web pages often contains these.
+    """
+    # Before Python 3.14, the error's position is available only in its message.
     place = re.search(r"\(at line (\d+), column", error)
     line = content.split("\n")[int(place[1]) - 1] if place else ""
     if line.startswith("```"):
@@ -113,7 +117,7 @@ def _lookalike(content: str, error: str) -> str:
     for letter in line:
         plain = text.LOOKALIKES.get(letter, "")
         if plain or letter in text.UNSEEN or (letter.isspace() and letter not in " \t"):
-            from unicodedata import name  # as below: only for a file with a mistake
+            from unicodedata import name  # imported late, because only error messages need it
 
             called = name(letter, f"character {ord(letter):#x}").lower()
             return f"; the line contains the character “{called}”: " + (
@@ -123,14 +127,17 @@ def _lookalike(content: str, error: str) -> str:
 
 
 def build(kind: type[S], raw: Mapping[str, Any], mistakes: Mistakes, checks: Mapping[type, Check]) -> S | None:
-    """The struct in `raw`, or None when mistakes were added. `checks` judge each table that could be read."""
+    """Build a `kind` struct from `raw`, or return None if it cannot be built. Errors are added to `mistakes`.
+
+    `checks` maps struct types to validators, which run on every table that could be read.
+    """
     mistakes.protect(kind, raw)
     value = _Builder(mistakes, checks).table(kind, raw, "")
     return None if value is _BAD else value
 
 
 def within(bounds: Mapping[str, tuple[float, float]]) -> Check:
-    """A check that the named numbers lie in their bounds, both included. NaN lies in none."""
+    """Return a check that each named number lies within its inclusive bounds. NaN always fails."""
 
     def check(table: Any, say: Say) -> None:
         for name, (low, high) in bounds.items():
@@ -142,12 +149,12 @@ def within(bounds: Mapping[str, tuple[float, float]]) -> Check:
 
 
 def element(key: str, index: int, name: str = "") -> str:
-    """How the element at `index` (from 0) of a list is called in messages."""
+    """Return the label of a list element for error messages. `index` counts from 0, and the label from 1."""
     return f"{key}[{index + 1}] {show(name)}" if name else f"{key}[{index + 1}]"
 
 
 def read_text(file: Path, *, secret: bool = False) -> str:
-    """What a person wrote into `file`, however it was saved. Raises ConfigError."""
+    """Read a hand-written text file, detecting its encoding and line endings. Raises ConfigError."""
     try:
         return text.decode(read_secret(file) if secret else text.read(file)[0])
     except text.Unusable as error:
@@ -155,7 +162,7 @@ def read_text(file: Path, *, secret: bool = False) -> str:
 
 
 def read_line(file: Path, *, secret: bool = False) -> str:
-    """How a file holds a password, a token or a URL: see `text.first_line`."""
+    """Read a password, token or URL from the first non-blank line of `file`. Raises ConfigError."""
     try:
         return text.first_line(text.decode(read_secret(file) if secret else text.read(file)[0]))
     except text.Unusable as error:
@@ -163,7 +170,7 @@ def read_line(file: Path, *, secret: bool = False) -> str:
 
 
 def doubt_of(file: Path) -> str:
-    """What of a refused password may not be meant, in words that tell nothing of it; "" when all may be."""
+    """Return a hint if the password in `file` has typographic characters, or "". The hint does not reveal it."""
     try:
         line = read_line(file)
     except ConfigError:
@@ -172,24 +179,24 @@ def doubt_of(file: Path) -> str:
 
 
 def read_secret(file: Path, most: int = text.MAX_BYTES) -> bytes:
-    """The bytes of a key file. Raises ConfigError when it is unreadable, or readable by anybody on the machine."""
+    """Read a key file. Raises ConfigError if the file is unreadable or its permissions are too open."""
     try:
         data, mode = text.read(file, most)
     except text.Unusable as error:
         raise ConfigError([f"{redaction.file_name(file)}: {error}"]) from None
-    # The group may read (root:vagus 0640), nobody else; only the owner writes.
+    # Only the owner may write, and only the owner and group may read (as with root:vagus 0640).
     if mode & 0o027:
         raise ConfigError([f"{file}: mode {mode:04o} is too open for a secret: chmod 0640 {file}"])
     return data
 
 
 def show(value: object) -> str:
-    """A value as it looks in TOML, cut to what fits a line."""
+    """Format a value in TOML style for an error message, shortened to fit on one line."""
     if isinstance(value, bool):
         return "true" if value else "false"
     if isinstance(value, str):
         plain = msgspec.json.encode(redaction.without_credentials(value)[:60]).decode()
-        # Invisible characters are shown by their numbers.
+        # Show invisible characters as escape sequences.
         return "".join(each if each.isprintable() else _escaped(each) for each in plain)
     if isinstance(value, Mapping):
         return "a table"
@@ -245,7 +252,8 @@ class _Builder:
                 self._mistakes.add(_join(key, name), f"is missing: {_allowed(field.type)}")
         if not complete:
             return _BAD
-        # A bad value has been told; with the default in its place, the rest of the table can be judged all the same.
+        # Invalid values have been reported already. Their defaults stand in, so that the rest of the table can still be
+        # checked.
         table = kind(**values)
         check = self._checks.get(kind)
         if check is not None:
@@ -253,7 +261,7 @@ class _Builder:
         return table if sound else _BAD
 
     def _withholding(self, values: Mapping[str, Any], key: str) -> Say:
-        """Return the callback for a table's check. It replaces quotations of the table's secret values."""
+        """Return the error callback for a table's check. The callback hides any secret value that a message quotes."""
 
         def add(inner: str, what: str) -> None:
             if isinstance(value := values.get(inner), str) and inner not in redaction.HARMLESS_TEXT:
@@ -332,7 +340,7 @@ def _not_a(what: str, raw: object) -> str:
 
 
 def _allowed(kind: Any) -> str:
-    """What a key of this type takes, in words."""
+    """Describe the values that a key of type `kind` accepts."""
     origin = get_origin(kind)
     if origin is Literal:
         return "one of " + ", ".join(show(choice) for choice in get_args(kind))
@@ -345,7 +353,7 @@ def _allowed(kind: Any) -> str:
 
 
 def _unknown_key(name: str, known: Sequence[str]) -> str:
-    import difflib  # only for a file with a mistake: a daemon that runs never pays for it
+    import difflib  # imported late to save memory, because only error messages need it
 
     nearest = difflib.get_close_matches(name, known, n=1)
     hint = f"did you mean {nearest[0]}? " if nearest else ""

@@ -1,8 +1,8 @@
-"""Text that people write and save: settings, keys, passwords, tokens, URLs, certificates.
+"""Reads text files that users write: settings, keys, passwords, tokens, URLs and certificates.
 
-Editors and other systems save the same words as other bytes. What a file marks is decoded (a byte-order mark, UTF-16),
-what nobody can mean is taken away (the mark itself, any kind of line ending, blanks around a secret), and what has two
-meanings is refused. No message here holds anything of the text: it may be a secret.
+Editors and operating systems save the same text as different bytes. This module decodes files with a byte-order mark or
+in UTF-16, normalizes line endings, strips whitespace around secrets, and rejects ambiguous input. Its error messages
+never quote the text, which may be a secret.
 """
 
 from __future__ import annotations
@@ -21,14 +21,14 @@ from typing import Final
 from vagus_runtime.service_user import how_to_let_in
 
 MAX_BYTES: Final = 1 << 20
-# Of certificates: a system's whole bundle has a quarter of a megabyte.
+# The size limit for certificate files. A complete system CA bundle is about 250 KB.
 MAX_BUNDLE_BYTES: Final = 8 << 20
-# What a pipe is waited for: a program that is to write a secret may ask a person first.
+# Seconds to wait for a pipe's writer to appear and to finish. A program that writes a secret may first prompt the user.
 _WRITER_S: Final = 1.0
 _PIPE_S: Final = 20.0
 
 _MARKS: Final = (
-    # The longer one first: UTF-32's begins with UTF-16's.
+    # Test UTF-32 first, because its byte-order mark begins with the mark of UTF-16.
     (codecs.BOM_UTF32_LE, "utf-32-le"),
     (codecs.BOM_UTF32_BE, "utf-32-be"),
     (codecs.BOM_UTF8, "utf-8"),
@@ -36,9 +36,9 @@ _MARKS: Final = (
     (codecs.BOM_UTF16_BE, "utf-16-be"),
 )
 _LINE_END: Final = re.compile("\r*\n|\r")
-# Shown by no editor: a mark in the middle of joined files, and what web pages and chats leave.
+# Invisible characters: a byte-order mark inside concatenated files, and zero-width characters from web pages and chats.
 UNSEEN: Final = "\ufeff\u200b\u200c\u200d\u200e\u200f\u2060"
-# What word processors, phones and chats put in the place of what was typed.
+# Maps the typographic characters that word processors, phones and chats substitute back to what the user typed.
 LOOKALIKES: Final = (
     dict.fromkeys("“”„‟″«»", '"') | dict.fromkeys("‘’‚‛′", "'") | dict.fromkeys("–—−", "-") | {"＝": "="}
 )
@@ -51,24 +51,24 @@ _KINDS: Final = (
 
 
 class Unusable(ValueError):
-    """Why a file or its text cannot be used, without the file's name."""
+    """A file or its text cannot be used. The message gives the reason, without the file's name."""
 
 
 class Missing(Unusable):
-    """There is no such file."""
+    """The file does not exist."""
 
 
 # --- files -----------------------------------------------------------------------------------------------------------
 
 
 def read(file: str | Path, most: int = MAX_BYTES) -> tuple[bytes, int]:
-    """The bytes of `file`, and its mode. Raises Unusable; never waits for long, whatever `file` is."""
+    """Return the content and mode of `file`. Raises Unusable, and never waits long for a pipe or device."""
     try:
         kind = os.stat(file).st_mode
         for is_kind, words in _KINDS:
             if is_kind(kind):
                 raise Unusable(words)
-        # Without it, a named pipe without a writer holds us for good.
+        # Without O_NONBLOCK, opening a named pipe that has no writer would block forever.
         descriptor = os.open(file, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)
         try:
             mode = os.fstat(descriptor).st_mode
@@ -85,7 +85,10 @@ def read(file: str | Path, most: int = MAX_BYTES) -> tuple[bytes, int]:
 
 
 def _refuse_planted(file: str | Path, descriptor: int) -> None:
-    """One of our services could make root read any file, by a link in its own folder."""
+    """When running as root, refuse to follow a symlink in a vagus service's directory to another user's file.
+
+    The service could otherwise trick root into reading any file.
+    """
     owner = os.stat(os.path.dirname(file) or ".").st_uid if os.geteuid() == 0 else 0
     if owner in (0, os.fstat(descriptor).st_uid):
         return
@@ -119,11 +122,11 @@ def _all(descriptor: int, most: int) -> bytes:
 
 
 def _pour(descriptor: int, most: int) -> bytes:
-    """What a pipe holds, such as the shell's <(command), until its writer is done."""
+    """Read a pipe, such as the shell's <(command), until its writer closes it."""
     data, deadline = b"", monotonic() + _PIPE_S
     poll = select.poll()
     poll.register(descriptor, select.POLLIN)
-    # While nobody has opened it for writing, a read finds its end, and not that there is nothing yet.
+    # Wait for a writer first. Until a writer has opened the pipe, a read returns end of file instead of waiting.
     poll.poll(_WRITER_S * 1000)
     while len(data) <= most:
         try:
@@ -144,7 +147,7 @@ def _pour(descriptor: int, most: int) -> bytes:
 
 
 def decode(data: bytes) -> str:
-    """The text in `data`, its lines ended by \\n. Raises Unusable."""
+    """Decode `data` and normalize its line endings to newlines. Raises Unusable."""
     encoding, start = _encoding(data)
     try:
         text = data[start:].decode(encoding)
@@ -154,7 +157,7 @@ def decode(data: bytes) -> str:
             f"line {line} is not valid {encoding.upper()}: save the file as UTF-8, or convert it with `iconv -f "
             "WINDOWS-1252 -t UTF-8`"
         ) from None
-    # An old editor's end of the file.
+    # Some old editors end a file with Ctrl-Z.
     text = _LINE_END.sub("\n", text.removesuffix("\x1a"))
     if "\0" in text:
         line = text.count("\n", 0, text.index("\0")) + 1
@@ -165,7 +168,10 @@ def decode(data: bytes) -> str:
 
 
 def _encoding(data: bytes) -> tuple[str, int]:
-    """As the file marks it, and the length of the mark. Nobody writes a zero byte: beside a letter it is UTF-16."""
+    """Return the encoding of `data` and the length of its byte-order mark.
+
+    Without a mark, a zero byte in the first character indicates UTF-16.
+    """
     for mark, encoding in _MARKS:
         if data.startswith(mark):
             return encoding, len(mark)
@@ -175,23 +181,23 @@ def _encoding(data: bytes) -> tuple[str, int]:
 
 
 def is_marked(data: bytes) -> bool:
-    """Whether it says by itself how it is to be read."""
+    """Return whether `data` has a byte-order mark or looks like UTF-16."""
     return _encoding(data) != ("utf-8", 0)
 
 
 def trimmed(text: str) -> str:
-    """Without the blanks around it, of any kind, and what no editor shows."""
+    """Strip all kinds of whitespace and invisible characters from both ends of `text`."""
     while (less := text.strip().strip(UNSEEN)) != text:
         text = less
     return text
 
 
 def plain(text: str) -> str:
-    """As a keyboard types it: without typographic quotes, dashes and blanks."""
+    """Replace typographic quotes, dashes and spaces with their ASCII forms, and drop invisible characters."""
     letters = (LOOKALIKES.get(each, " " if each.isspace() else each) for each in text if each not in UNSEEN)
     return "".join(letters)
 
 
 def first_line(text: str) -> str:
-    """The first line that is not blank, without the blanks around it: how a file holds a password, a token or a URL."""
+    """Return the first non-blank line, trimmed. Passwords, tokens and URLs are read from files this way."""
     return next((line for each in text.split("\n") if (line := trimmed(each))), "")

@@ -1,4 +1,4 @@
-"""Blocking calls beside the event loop."""
+"""Runs blocking calls in threads, outside the event loop."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ T = TypeVar("T")
 
 
 async def run(name: str, call: Callable[[], T]) -> T:
-    """`call()` in a thread of its own, which ends with it. Cancelled, it leaves the thread behind; so does our exit.
+    """Run `call` in a new daemon thread and return its result. Cancellation or process exit abandons the thread.
 
-    asyncio.to_thread keeps its threads for ever, and waits for them at exit, however long they block.
+    `asyncio.to_thread` is unsuitable: it keeps its threads forever, and waits for them at exit however long they block.
     """
     loop = asyncio.get_running_loop()
     done: asyncio.Future[T] = loop.create_future()
@@ -33,7 +33,7 @@ async def run(name: str, call: Callable[[], T]) -> T:
             result = call()
         except Exception as raised:
             error = raised
-        # The loop may be closed by now; then nobody wants the answer.
+        # The event loop may have closed in the meantime, in which case the result is not needed.
         with suppress(RuntimeError):
             loop.call_soon_threadsafe(settle, result, error)
 

@@ -1,7 +1,7 @@
-"""Certificates, keys and authorities as people save them → what OpenSSL takes.
+"""Cleans up the PEM files that users provide, so that OpenSSL reads them completely.
 
-OpenSSL skips a certificate whose first line has a byte-order mark or blanks before it, without a word: in a bundle that
-is the first authority.
+OpenSSL silently skips a certificate whose first line starts with a byte-order mark or whitespace. In a bundle, this
+drops the first CA.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from vagus_runtime import redaction, text
 from vagus_runtime.text import Unusable
 
 _BEGIN: Final = b"-----BEGIN "
-# Of OpenSSL: X509_V_ERR_CERT_NOT_YET_VALID and X509_V_ERR_CERT_HAS_EXPIRED.
+# OpenSSL's X509_V_ERR_CERT_NOT_YET_VALID and X509_V_ERR_CERT_HAS_EXPIRED.
 _NOT_YET_VALID: Final = 9
 _EXPIRED: Final = 10
 _SET_CLOCK: Final = "set the clock (timedatectl set-ntp true)"
@@ -26,7 +26,7 @@ _SET_CLOCK: Final = "set the clock (timedatectl set-ntp true)"
 
 @contextmanager
 def pem(file: str) -> Iterator[str]:
-    """A name under which OpenSSL can read all of `file`: its own, when it is clean. Raises Unusable."""
+    """Yield the path of a cleaned copy of `file` for OpenSSL, or `file` itself if it is clean. Raises Unusable."""
     data, _ = text.read(file, text.MAX_BUNDLE_BYTES)
     clean = _cleaned(data)
     if _BEGIN not in clean:
@@ -46,7 +46,10 @@ def pem(file: str) -> Iterator[str]:
 
 
 def context(ca_file: str = "", cert_file: str = "", key_file: str = "") -> ssl.SSLContext:
-    """For a client; without `ca_file` the system's authorities count. Raises Unusable, which names the file."""
+    """Create a TLS client context. Without `ca_file`, it trusts the system's CAs.
+
+    Raises Unusable with a message that names the file.
+    """
     with ExitStack() as files:
 
         def named(file: str) -> str | None:
@@ -62,7 +65,7 @@ def context(ca_file: str = "", cert_file: str = "", key_file: str = "") -> ssl.S
         if cert_file:
             key = named(key_file) or named(cert_file)
             try:
-                # Without `password`, OpenSSL would ask for one on the terminal, and wait.
+                # Without `password`, OpenSSL would prompt for a passphrase on the terminal and block.
                 made.load_cert_chain(named(cert_file) or "", key, password=_no_passphrase)
             except ssl.SSLError as error:
                 mismatch = error.reason == "KEY_VALUES_MISMATCH"
@@ -85,7 +88,10 @@ def _no_passphrase() -> str:
 
 
 def _cleaned(data: bytes) -> bytes:
-    """Only what stands around the lines is taken away: comments between certificates may be in any code page."""
+    """Strip whitespace and invisible characters around each line of a PEM file.
+
+    All other bytes are preserved, because comments between certificates may use any encoding.
+    """
     if text.is_marked(data):
         data = text.decode(data).encode()
     lines = re.split("\r*\n|\r", data.decode("utf-8", "surrogateescape"))
@@ -97,8 +103,10 @@ def reason(error: ssl.SSLError) -> str:
 
 
 def clock_trouble(error: ssl.SSLError) -> str:
-    """What to do when a certificate was refused for its dates: a machine without a clock battery refuses good ones. ""
-    when it was refused for something else."""
+    """Return advice if a certificate was rejected because of its dates, otherwise "".
+
+    A machine without a clock battery may have the wrong time and reject valid certificates.
+    """
     code = getattr(error, "verify_code", 0)
     shown = time.strftime("%Y-%m-%d %H:%M", time.gmtime())
     if code == _NOT_YET_VALID:
