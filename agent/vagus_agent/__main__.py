@@ -1,4 +1,4 @@
-"""The command `vagus-agent`. Each command imports only what it needs itself: a running agent stays small."""
+"""The `vagus-agent` command. Each subcommand imports only what it needs, to keep the running agent small."""
 
 from __future__ import annotations
 
@@ -11,24 +11,25 @@ from pathlib import Path
 from vagus_protocol import __version__
 from vagus_runtime import lazy
 
-# What our libraries import and the agent never uses: 3 MB, or 4 with etcd (bench/footprint).
+# Libraries import these modules, but the agent never uses them. Deferring them saves 3 MB, or 4 MB with etcd (measured
+# by bench/footprint).
 lazy.postpone(
-    "urllib.request",  # paho, for proxies; brings http and email
-    "pyroute2.netlink.rtnl.tcmsg.sched_",  # traffic control
+    "urllib.request",  # paho imports it for proxies; it pulls in http and email
+    "pyroute2.netlink.rtnl.tcmsg.sched_",  # pyroute2's traffic control modules
     "pyroute2.netlink.rtnl.tcmsg.cls_",
-    "ctypes.util",  # pyroute2; brings shutil
-    "difflib",  # unittest, which pyroute2 imports
-    "multiprocessing.reduction",  # pyroute2, for children
-    "pickle",  # the same, and grpc
-    "pyroute2.netlink.diag.ss2",  # a command of pyroute2's
+    "ctypes.util",  # pyroute2 imports it; it pulls in shutil
+    "difflib",  # pyroute2 imports it through unittest
+    "multiprocessing.reduction",  # pyroute2 imports it for child processes
+    "pickle",  # pyroute2 and grpc import it
+    "pyroute2.netlink.diag.ss2",  # a command-line tool in pyroute2
     "msgspec.inspect",
     "msgspec.toml",
     "msgspec.yaml",
-    "asyncio.sslproto",  # for service checks by https
+    "asyncio.sslproto",  # only HTTPS service checks need it
     "grpc.aio",
-    "tenacity",  # etcd3, for its locks
+    "tenacity",  # etcd3 imports it for its locks
     "google.protobuf.text_",
-    "calendar",  # protobuf, for dates
+    "calendar",  # protobuf imports it for dates
 )
 
 from vagus_agent.config import Config  # noqa: E402
@@ -39,9 +40,9 @@ from vagus_runtime.settings import read_toml  # noqa: E402
 
 DEFAULT_CONFIG = "/etc/vagus/agent.toml"
 SERVICE_USER = "vagus-agent"
-# Exit codes: what was asked for failed; the configuration or the command line is wrong.
+# Exit codes: 1 if the operation failed, 2 if the configuration or the command line is invalid.
 FAILED, WRONG = 1, 2
-# capabilities(7): the bit that allows to change routes.
+# The capability bit that is required to change routes; see capabilities(7).
 _CAP_NET_ADMIN = 12
 
 
@@ -214,7 +215,7 @@ def _check_config(path: Path, *, files: bool) -> int:
         from vagus_agent.probes import etcd
 
         if trouble := etcd.unimportable():
-            # The agent runs without, and reports etcd as unknown.
+            # This is only a note, because the agent still runs and reports etcd as unknown.
             sys.stderr.write(f"vagus-agent: note: etcd: this node's member cannot be monitored: {trouble}\n")
     return 0
 

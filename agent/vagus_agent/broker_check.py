@@ -1,4 +1,4 @@
-"""The doctor logs in at each broker as the agent does, and names the step that fails."""
+"""Logs in to each broker as the agent does, so that the doctor can report which step fails."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from vagus_agent import uplink
 from vagus_agent.config import Broker, Config
 from vagus_runtime import threads, tls
 
-# For each step, and for all brokers together.
+# Timeouts in seconds for each login step and for the whole check. All brokers are checked in parallel.
 _STEP_S: Final = 4.0
 _TOTAL_S: Final = 15.0
 # OpenSSL's X509_V_ERR_HOSTNAME_MISMATCH and X509_V_ERR_IP_ADDRESS_MISMATCH
@@ -23,7 +23,7 @@ _WRONG_NAME: Final = (62, 64)
 
 @dataclass(frozen=True, slots=True)
 class Failure:
-    """`lasting`: a mistake in the setup, and not an outage."""
+    """A failed broker login. `lasting` is True for a configuration error and False for an outage."""
 
     code: str
     cause: str
@@ -37,7 +37,7 @@ async def check(config: Config) -> dict[Broker, Failure | None]:
 
 
 async def _check(config: Config, broker: Broker) -> Failure | None:
-    # Under the agent's client id, the broker would end the agent's session.
+    # Use a separate client id. With the agent's id, the broker would end the running agent's session.
     client_id = f"vagus-doctor-{secrets.token_hex(4)}"
     try:
         async with asyncio.timeout(_TOTAL_S):

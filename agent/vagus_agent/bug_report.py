@@ -1,4 +1,4 @@
-"""`vagus-agent bug-report`: what to collect on a node."""
+"""Defines what `vagus-agent bug-report` collects on a node."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _NETWORK = (
 
 
 def collect(settings: Path, target: Path, say: Callable[[str], None]) -> None:
-    """Also with broken settings, and while the agent is down."""
+    """Write the bug report to `target`. This works even if the settings are invalid or the agent is down."""
     agent = str(Path(sys.executable).with_name("vagus-agent"))
     own = ([agent, *words.split(), "--config", str(settings)] for words in ("check-config", "doctor", "routes show"))
     commands = [[agent, "--version"], *own, *(command.split() for command in _NETWORK)]

@@ -1,4 +1,4 @@
-"""The agent's configuration: its shape and every default. Loading and its error messages: `config_file.py`."""
+"""The agent's configuration schema and all defaults. `config_file.py` loads and validates it."""
 
 from __future__ import annotations
 
@@ -10,58 +10,62 @@ from msgspec import Struct
 Address = IPv4Address | IPv6Address
 Network = IPv4Network | IPv6Network
 
-# A node behind NAT must speak first, and again before its router forgets.
+# A node behind NAT must send the first packet, and send again before its router's mapping expires.
 KEEPALIVE_S = 25
 
 
 class Section(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """A table of the TOML file; unknown keys are errors."""
+    """Base class for the tables of the TOML file. Unknown keys are errors."""
 
 
 class Tunnel(Section, frozen=True, kw_only=True):
-    """A WireGuard interface that `vagus-agent tunnel up` makes. Its peers come from the roster and `peers.tunnels`."""
+    """A WireGuard interface that `vagus-agent tunnel up` creates, with peers from the roster and `peers.tunnels`."""
 
-    # This node's own, inside the path's networks.
+    # This node's tunnel addresses, which must lie inside the path's networks.
     addresses: tuple[Address, ...]
-    # The private key, as `wg genkey` writes it.
+    # The file with the private key, in the format of `wg genkey`.
     key_file: str
     port: int = 51820
     mtu: int = 1420
-    # WireGuard's persistent keepalive, which holds routers open while the agent is stopped; 0: off.
+    # WireGuard's persistent keepalive, which keeps NAT mappings open while the agent is stopped. 0 disables it.
     keepalive_s: int = KEEPALIVE_S
-    # Whether this node relays for pairs that cannot reach each other, if its path has an endpoint and is not metered.
+    # Whether this node relays for pairs that cannot reach each other. Relaying also requires that the path has an
+    # endpoint and is not metered.
     relay: bool = True
 
 
 class Path(Section, frozen=True, kw_only=True):
-    """A network between nodes. The order in the file is the order of the rungs: the first is the default."""
+    """A network between nodes. The file lists paths in order of preference, with the primary path first."""
 
     name: str
     interface: str
-    # Seconds between idle probes. Detection is bounded by one of these plus the burst; bytes per day grow with 1/it.
+    # Seconds between idle probes. A failure is detected within one interval plus the confirmation burst. Halving the
+    # interval doubles the probe traffic.
     idle_interval_s: float = 0.25
-    # LTE and the like: slower idle probes (where idle_interval_s is left out) and rarer reports.
+    # Set this for LTE and similar links. It makes reports less frequent, and idle probes too unless `idle_interval_s`
+    # is set.
     metered: bool = False
-    # The path's own networks: an overlay endpoint inside another path's networks means "riding the backup".
+    # The path's own networks. If an overlay endpoint lies inside another path's networks, the overlay is running on top
+    # of that path ("riding the backup").
     networks: tuple[Network, ...] = ()
-    # host:port where other nodes reach this one's WireGuard, for the roster; empty behind NAT.
+    # The host:port where other nodes reach this node's WireGuard, published in the roster. Empty behind NAT.
     endpoint: str = ""
-    # None: somebody else makes the interface.
+    # The WireGuard interface to create, or None if another tool creates the path's interface.
     tunnel: Tunnel | None = None
 
 
 class PeerTunnel(Section, frozen=True, kw_only=True):
     """A peer's end of a WireGuard path."""
 
-    # Its public key.
+    # The peer's WireGuard public key.
     key: str
-    # host:port where it is reachable; empty behind NAT.
+    # The host:port where the peer is reachable. Empty if the peer is behind NAT.
     endpoint: str = ""
-    # Its listen port; 0 if its agent does not manage its WireGuard peers: then only `endpoint` is used.
+    # The peer's listen port. Use 0 if its agent does not manage its WireGuard peers; only `endpoint` is used then.
     port: int = 51820
-    # Whether it relays between other nodes.
+    # Whether the peer relays traffic between other nodes.
     relay: bool = False
-    # Its addresses on its LAN. Without them, two nodes on one LAN need a relay to find each other.
+    # The peer's LAN addresses. Without them, two nodes on the same LAN need a relay to find each other.
     lan: tuple[Address, ...] = ()
 
 
@@ -69,24 +73,25 @@ class Peer(Section, frozen=True, kw_only=True):
     name: str
     # The peer's service addresses (/32, /128).
     addresses: tuple[Address, ...]
-    # Prefixes behind the peer (a site's LAN): they ride the same ladder.
+    # Prefixes behind the peer, such as a site's LAN. They use the same path as the peer's service addresses.
     prefixes: tuple[Network, ...] = ()
-    # path → the peer's own addresses in that network (at most one a family): `via … onlink`. A path without an entry
-    # is routed by its interface alone.
+    # Maps a path to the peer's addresses in that network (at most one per family), used as `via … onlink` gateways. A
+    # path without an entry is routed by its interface alone.
     via: dict[str, tuple[Address, ...]] = {}
-    # The paths to this peer; empty: all.
+    # The paths that lead to this peer. Empty means all paths.
     paths: tuple[str, ...] = ()
-    # path → the WireGuard peer that the agent manages for it. Without an entry, somebody else manages that peer.
+    # Maps a path to the WireGuard peer that the agent manages on it. Without an entry, another tool manages that peer.
     tunnels: dict[str, PeerTunnel] = {}
 
 
 class Broker(Section, frozen=True, kw_only=True):
-    """Tried in order: backup first, then public, then overlay."""
+    """An MQTT broker address. Addresses are tried in the order listed: backup first, then public, then overlay."""
 
     host: str
     port: int = 1883
     tls: bool = False
-    # The peer that the broker lives on and the path that this address uses, when the prober can tell of its death.
+    # The peer that hosts the broker and the path that this address uses. If set, the agent leaves the broker as soon as
+    # probes find that link down.
     peer: str = ""
     path: str = ""
 
@@ -99,27 +104,29 @@ class Mqtt(Section, frozen=True, kw_only=True):
     cert_file: str = ""
     key_file: str = ""
     protocol: Literal["5", "3.1.1"] = "5"
-    # Events kept while no broker is reachable; the oldest are dropped and counted.
+    # The number of events to keep while no broker is reachable. Beyond that, the oldest are dropped and counted.
     backlog: int = 500
 
 
 class Probe(Section, frozen=True, kw_only=True):
     port: int = 5180
-    # RFC 6298: timeout = srtt + max(floor, 4 × rttvar), not above the cap. A first miss only starts the burst, so the
-    # floor may be low.
+    # As in RFC 6298, timeout = srtt + max(floor, 4 × rttvar), limited by the cap. The floor can be low, because a first
+    # missed probe only starts the confirmation burst.
     timeout_floor_s: float = 0.02
     timeout_cap_s: float = 1.0
-    # The burst that confirms: all of `burst` probes lost → down. P(false down) ≈ loss ** burst, at each end.
+    # The number of probes in the confirmation burst. The link is down if all are lost, so the chance of a false alarm
+    # is about loss ** burst at each end.
     burst: int = 5
     burst_interval_s: float = 0.008
-    # How long the last burst probe is waited for; raising it tolerates a larger RTT step, and delays detection by it.
+    # The minimum wait for a reply to the last burst probe. Raising it tolerates larger jumps in RTT, and delays
+    # detection by the same amount.
     confirm_floor_s: float = 0.08
-    # Between probes of a path without traffic. Both ends' interleave: a cut is found in about half of it, and at once
-    # when traffic begins.
+    # Seconds between probes on a path without traffic. The two ends alternate, so a failure is detected in about half
+    # this time, or at once when traffic begins.
     quiet_interval_s: float = 18.0
-    # Successes in a row before a link that was down is up again.
+    # The number of consecutive successful probes that bring a down link back up.
     up_after: int = 5
-    # Loss over 60 s at which an up link is degraded, and below which it is not any more.
+    # An up link becomes degraded when its loss over 60 s reaches the first value, and recovers below the second.
     degraded_enter_loss: float = 0.04
     degraded_exit_loss: float = 0.015
 
@@ -128,33 +135,36 @@ class Steering(Section, frozen=True, kw_only=True):
     enabled: bool = True
     table: int = 5180
     priority: int = 5180
-    # While a full-tunnel VPN has its rules before ours, keep a copy of ours before them.
+    # If a full-tunnel VPN puts its routing rules before vagus's rule, keep a copy of vagus's rule ahead of them.
     ahead_of_vpn: bool = True
     protocol: int = 118
-    # Packets with this mark skip our rule (Tailscale's own, and the backup's own when it carries it).
+    # Packets with this firewall mark skip vagus's routing rule. Tailscale marks its own packets this way, and the
+    # backup tunnel may too.
     mark: int = 0x80000
     mask: int = 0xFF0000
     recheck_s: float = 30.0
-    # After a move, forget the connections whose source was translated to the address of the path that was left.
+    # After a move, delete the conntrack entries whose source was translated to an address of the previous path.
     flush_conntrack: bool = False
 
 
 class Cluster(Section, frozen=True, kw_only=True):
     """What the agent may change outside its routing table, so that a running cluster survives a failover."""
 
-    # A rule in Tailscale's firewall that leaves the backup's packets from 100.64.0.0/10 to the host's own firewall.
+    # Add a rule to Tailscale's firewall that lets the host's own firewall decide on packets from 100.64.0.0/10 that
+    # arrive over the backup.
     admit_backup: bool = False
-    # Bind flannel's vxlan device to lo: bound to tailscale0, it is deleted whenever tailscaled stops.
+    # Bind flannel's vxlan device to lo. If it is bound to tailscale0, it is deleted whenever tailscaled stops.
     rebind_vxlan: bool = False
-    # An nftables table that gives pods' connections to peers this node's address on every path.
+    # Add an nftables table that gives pods' connections to peers this node's service address on every path.
     snat_pods: bool = False
-    # An nftables table that does the same for all other masqueraded connections, such as those of Docker's containers.
+    # Add an nftables table that gives all other masqueraded connections to peers, such as those from Docker containers,
+    # this node's service address.
     snat_containers: bool = False
-    # A routing rule that keeps Tailscale's own packets out of the pod network.
+    # Add a routing rule that keeps Tailscale's own packets out of the pod network.
     keep_tailscale_out: bool = False
-    # Move the peers' pod subnets along with them, where Tailscale routes these (k3s' --vpn-auth).
+    # Move each peer's pod subnet together with the peer, if Tailscale routes these subnets (k3s' --vpn-auth).
     route_pods: bool = False
-    # Where flannel writes subnet.env; "": ignore pod networks.
+    # The directory where flannel writes subnet.env. Set it to "" to ignore pod networks.
     flannel_dir: str = "/run/flannel"
 
 
@@ -170,7 +180,7 @@ class Etcd(Section, frozen=True, kw_only=True):
 
 
 class Tailscale(Section, frozen=True, kw_only=True):
-    # The path whose peers Tailscale carries.
+    # The name of the path that Tailscale provides.
     path: str = "overlay"
     socket: str = "/var/run/tailscale/tailscaled.sock"
     interval_s: float = 5.0
@@ -178,30 +188,31 @@ class Tailscale(Section, frozen=True, kw_only=True):
 
 
 class Kubernetes(Section, frozen=True, kw_only=True):
-    # With one cluster, and a user that may list Nodes. Empty: the systemd credential `kubeconfig`, if there is one.
+    # A kubeconfig file with one cluster and a user that may list Nodes. If empty, the agent uses the systemd credential
+    # `kubeconfig` if it exists.
     kubeconfig: str = ""
     interval_s: float = 10.0
 
 
 class Check(Section, frozen=True, kw_only=True):
-    """A service check from our service address: exactly one of tcp ("host:port") and http (a URL)."""
+    """A service check, sent from this node's service address. Set either `tcp` (host:port) or `http` (a URL)."""
 
     name: str
     tcp: str = ""
     http: str = ""
     status: int = 200
-    # For https: the authority that signed the service's certificate; empty: the system's.
+    # The CA that signed an HTTPS service's certificate. If empty, the system's CAs are used.
     ca_file: str = ""
-    # The peer whose service this is, when it is one's.
+    # The peer that hosts this service, if any.
     peer: str = ""
     interval_s: float = 10.0
     timeout_s: float = 2.0
 
 
 class Roster(Section, frozen=True, kw_only=True):
-    """Peers that the controller names, beside those of this file."""
+    """Settings for accepting peers from the controller's roster, in addition to the peers in this file."""
 
-    # Only those are taken whose service addresses are all inside these.
+    # A peer from the roster is accepted only if all of its service addresses lie inside these networks.
     networks: tuple[Network, ...]
 
 
@@ -217,19 +228,20 @@ class Config(Section, frozen=True, kw_only=True):
     addresses: tuple[Address, ...]
     paths: tuple[Path, ...]
     mqtt: Mqtt
-    # A TOML file, mode 0600, with `node` and `probe`: 64 hex digits each (vagus-controller node-keys prints it).
+    # A TOML file (mode 0600) with the keys `node` and `probe`, 64 hex digits each. `vagus-controller node-keys` prints
+    # its content.
     keys_file: str
     site: str = ""
     peers: tuple[Peer, ...] = ()
     state_dir: str = "/var/lib/vagus-agent"
-    # When the agent may override a peer by itself: no controller, at any time, never.
+    # When the agent may move a peer's traffic on its own: only without a controller ("orphaned"), always, or never.
     reflex: Literal["orphaned", "always", "off"] = "orphaned"
     # Seconds without any broker or leading controller before the agent counts as orphaned.
     orphaned_after_s: float = 5.0
-    # Whether the controller may move this node's pairs by itself. What a person asks for is done in any case, and what
-    # an agent did alone is taken over and brought home.
+    # Whether the controller may move this node's pairs automatically. Even if False, it carries out operators'
+    # commands, and it adopts and fails back moves that an agent made on its own.
     automatic: bool = True
-    # What becomes of overrides on a clean stop.
+    # Whether a clean stop keeps or removes the routes that move peers off their primary path.
     on_stop: Literal["keep", "clear"] = "keep"
     probe: Probe = Probe()
     steering: Steering = Steering()
@@ -239,16 +251,16 @@ class Config(Section, frozen=True, kw_only=True):
     tailscale: Tailscale | None = None
     kubernetes: Kubernetes = Kubernetes()
     checks: tuple[Check, ...] = ()
-    # None: this file's peers are all, and nobody else's roster has this node.
+    # None means that the node uses only the peers in this file, and does not appear in other nodes' rosters.
     roster: Roster | None = None
     log_level: Literal["debug", "info", "warning", "error"] = "info"
 
     def paths_to(self, peer: Peer) -> tuple[Path, ...]:
-        """The paths to `peer`, in rung order."""
+        """Return the paths to `peer` in order of preference."""
         return tuple(path for path in self.paths if not peer.paths or path.name in peer.paths)
 
 
-# Idle interval of a metered path whose configuration names none.
+# The default seconds between idle probes on a metered path.
 METERED_IDLE_INTERVAL_S = 5.0
-# Reports are this many times rarer while the broker is reached by a metered path.
+# The report interval is multiplied by this factor while the broker is reached over a metered path.
 METERED_REPORT_FACTOR = 5

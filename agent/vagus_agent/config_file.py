@@ -1,7 +1,7 @@
-"""The agent's TOML file → `Config`, and its keys file → `Keys`; every mistake in words.
+"""Loads and validates the agent's TOML file (`Config`) and its keys file (`Keys`).
 
-What one table can tell by itself is checked for every table that could be read; what only the whole can tell (names
-that must match, addresses that must not overlap) once all tables could be.
+Checks on a single table run for every table that could be read. Checks across tables, such as matching names and
+overlapping addresses, run only if all tables could be read.
 """
 
 from __future__ import annotations
@@ -47,16 +47,16 @@ from vagus_runtime.settings import ConfigError, Mistakes, Say, element, show, wi
 __all__ = ["ConfigError", "Keys", "check_contents", "load", "load_keys", "report_keys"]
 
 
-# The kernel's own tables (rtnetlink(7): unspec, default, main, local), and Tailscale's.
+# Routing tables that are reserved by the kernel (see rtnetlink(7)) or used by Tailscale.
 _TAKEN_TABLES = {0: "unspecified", 52: "Tailscale's", 253: "default", 254: "main", 255: "local"}
-# Tailscale keeps its rules here and puts them back when any rule of the range is deleted.
+# Tailscale keeps its rules in this priority range, and re-adds them when any rule in the range is deleted.
 _TAILSCALE_PRIORITIES = range(5200, 5300)
-# /etc/iproute2/rt_protos and the kernel's RTPROT_*: kernel, boot, static, and the routing daemons.
+# Route protocol numbers that the kernel or routing daemons use; see /etc/iproute2/rt_protos and RTPROT_*.
 _TAKEN_PROTOCOLS = frozenset({*range(5), *range(8, 19), 42, 84, 99, *range(186, 199)})
 
 
 class Keys(NamedTuple):
-    """This node's keys, 32 bytes each: of its `desired`, and of the fleet's probes."""
+    """This node's two 32-byte keys: `node` verifies its `Desired` messages, and `probe` signs the fleet's probes."""
 
     node: bytes
     probe: bytes
@@ -66,10 +66,12 @@ class Keys(NamedTuple):
 
 
 def load(path: File, *, files: bool = False, reader: str = "") -> Config:
-    """The configuration in `path`; with `files`, the files that it names are opened too, as the user `reader` if that
-    is given. Raises ConfigError."""
+    """Load and validate the configuration in `path`. Raises ConfigError.
+
+    With `files`, also check that the files it names are readable, as the user `reader` if one is given.
+    """
     raw = settings.read_toml(path)
-    # What `vagus-agent discover` found.
+    # Fall back to the etcd settings that `vagus-agent discover` wrote.
     if "etcd" not in raw and (found := path.parent / "etcd.toml").is_file():
         raw |= {key: table for key, table in settings.read_toml(found).items() if key == "etcd"}
     _fill_metered(raw)
@@ -93,13 +95,13 @@ def load(path: File, *, files: bool = False, reader: str = "") -> Config:
 
 
 def report_keys(path: File) -> frozenset[str]:
-    """The keys that the file's [report] has: the fleet's settings do not override these. Raises ConfigError."""
+    """Return the keys set in the file's `[report]` table, which override the fleet's settings. Raises ConfigError."""
     table = settings.read_toml(path).get("report")
     return frozenset(table if isinstance(table, dict) else ())
 
 
 def load_keys(config: Config) -> Keys:
-    """The keys in `config.keys_file`. Raises ConfigError; its text never shows a key."""
+    """Load the keys from `config.keys_file`. Raises ConfigError, whose message never shows a key."""
     file = File(config.keys_file)
     raw = settings.parse_toml(file, settings.read_text(file, secret=True))
     mistakes = Mistakes(file)
@@ -123,7 +125,7 @@ class _KeysTable(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def _fill_metered(raw: dict[str, Any]) -> None:
-    """A metered path that names no idle interval gets the slow one."""
+    """Give each metered path the slower default idle interval, unless it sets its own."""
     paths = raw.get("paths")
     for path in paths if isinstance(paths, list) else ():
         if isinstance(path, dict) and path.get("metered") is True:
@@ -131,13 +133,13 @@ def _fill_metered(raw: dict[str, Any]) -> None:
 
 
 def _fill_username(raw: dict[str, Any]) -> None:
-    """With a password and no user, the node speaks to the broker under its own name."""
+    """Default the MQTT username to the node's name if a password is set."""
     mqtt, node = raw.get("mqtt"), raw.get("node")
     if isinstance(mqtt, dict) and mqtt.get("password_file") and isinstance(node, str):
         mqtt.setdefault("username", node)
 
 
-# --- one table by itself -------------------------------------------------------------------------------------------
+# --- checks of single tables -----------------------------------------------------------------------------------------
 
 
 def _check_config(config: Config, say: Say) -> None:
@@ -170,7 +172,8 @@ def _check_path(path: Path, say: Say) -> None:
     for index, address in enumerate(path.tunnel.addresses if path.tunnel is not None else ()):
         if not any(address in network for network in path.networks):
             say(f"tunnel.{element('addresses', index)}", f"{address} is outside this path's networks")
-    # Faster than 20 a second buys nothing, as the burst confirms anyway; the packet's interval field ends at 65 s.
+    # More than 20 probes per second gains nothing, since the burst confirms a failure anyway. The packet's interval
+    # field holds at most 65 s.
     within({"idle_interval_s": (0.05, 60)})(path, say)
 
 
@@ -198,7 +201,7 @@ def _check_peer_tunnel(tunnel: PeerTunnel, say: Say) -> None:
 
 
 def _is_interface(name: str) -> bool:
-    """Linux dev_valid_name(): 1 to 15 bytes, no blank, no slash, no colon."""
+    """Return whether `name` is a valid interface name, following dev_valid_name() in Linux."""
     return 1 <= len(name.encode()) <= 15 and name.isprintable() and not any(c in "/:" or c.isspace() for c in name)
 
 
@@ -347,9 +350,9 @@ def _is_url(text: str) -> bool:
     try:
         url = urlsplit(text)
         sound = url.scheme in ("http", "https") and bool(url.hostname) and url.port != 0 and "@" not in url.netloc
-    except ValueError:  # a port that is no number, a broken [IPv6]
+    except ValueError:  # a non-numeric port or a malformed IPv6 literal
         return False
-    # As it is sent: what else there is must be written by %.
+    # The URL is sent as it is, so any other character must already be percent-encoded.
     return sound and text.isascii() and text.isprintable() and " " not in text
 
 
@@ -390,7 +393,7 @@ _CHECKS: dict[type, settings.Check] = {
 }
 
 
-# --- the whole -----------------------------------------------------------------------------------------------------
+# --- checks across tables --------------------------------------------------------------------------------------------
 
 
 def _check_names(config: Config, say: Say) -> None:
@@ -429,7 +432,7 @@ def _check_paths(config: Config, say: Say) -> None:
 
 
 class _Owned(NamedTuple):
-    """A service address or a prefix: whose, and where in the file."""
+    """A service address or prefix, with the node that owns it and its key in the file."""
 
     network: Network
     owner: str
@@ -452,7 +455,7 @@ def _owned(config: Config) -> Iterator[_Owned]:
 
 def _check_addresses(config: Config, say: Say) -> None:
     tunnels = [(path.name, network) for path in config.paths for network in path.networks]
-    # Networks are nested or disjoint: sorted, those that contain the current one are a stack.
+    # Networks are either nested or disjoint, so in sorted order the networks that contain the current one form a stack.
     around: list[_Owned] = []
     for owned in sorted(
         _owned(config), key=lambda o: (o.network.version, o.network.network_address, o.network.prefixlen)
@@ -473,7 +476,7 @@ def _check_addresses(config: Config, say: Say) -> None:
                     f"{network} overlaps {other.network} of {other.owner}: traffic would reach the wrong node",
                 )
             elif other.network == network or owned.is_prefix:
-                # Not so a service address inside its own node's prefix: a Pi in the LAN that it serves.
+                # A service address inside its own node's prefix is allowed, as for a Pi in the LAN that it serves.
                 say(owned.key, f"{network} overlaps {other.network} of the same node: list it only once")
         around.append(owned)
 
@@ -541,7 +544,10 @@ def _unknown(what: str, name: str, known: Iterable[str]) -> str:
 
 
 def check_contents(path: File, config: Config) -> None:
-    """Whether the files that the settings name hold what they should; the daemon runs without. Raises ConfigError."""
+    """Check the contents of the password and TLS files that the settings name. Raises ConfigError.
+
+    The daemon does not run this check.
+    """
     mistakes = Mistakes(path)
     for name, table in _tables_with_files(config):
         checks.check_contents(table, mistakes.within(name))

@@ -1,4 +1,4 @@
-"""Makes the kernel forget translated connections that a move left behind: after it stands, and never in its way."""
+"""Deletes the stale NAT entries that a move leaves behind. This runs after the move, so it never delays one."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from vagus_runtime import threads
 
 
 class ConntrackFlush:
-    """`tell` gets what was done, `complain` what could not be."""
+    """Flushes NAT entries in the background. It reports results through `tell` and errors through `complain`."""
 
     def __init__(self, config: Config, tell: Callable[[str], object], complain: Callable[[str], object]) -> None:
         self._config = config
@@ -29,7 +29,7 @@ class ConntrackFlush:
         self._config = config
 
     def on_paths(self, paths: Mapping[str, str], on_trial: Container[str]) -> None:
-        """As `Standing.moved`, after everything that may have moved a peer."""
+        """Schedule a flush for the peers that have moved. Call this whenever a peer's path may have changed."""
         if moved := self._standing.moved(paths, on_trial):
             self._due |= moved
             self._woken.set()
@@ -41,7 +41,7 @@ class ConntrackFlush:
             paths, self._due = self._due, {}
             try:
                 forgotten = await threads.run("conntrack", partial(self._forget, paths))
-            except Exception as error:  # whatever the library meets: no move may end with it
+            except Exception as error:  # no library error may stop the agent from moving traffic
                 why = str(error) if isinstance(error, ConntrackError) else repr(error)
                 self._complain(f"stale NAT entries cannot be flushed: {why}")
                 continue

@@ -1,7 +1,9 @@
-"""The running agent: probes, uplink, conduct and steering, connected. What to do is decided in core/conduct.py.
+"""The running agent, which connects the probes, MQTT, path selection and routing.
 
-probes ─► report ─► uplink        links, verifications ─► ┐
-                    uplink ─► desired (signed) ─────────► conduct ─► steering, observed, events, state on disk
+All decisions are made in core/conduct.py.
+
+  probes ─► report ─► uplink        links, verifications ─► ┐
+                      uplink ─► desired (signed) ─────────► conduct ─► steering, observed, events, state on disk
 """
 
 from __future__ import annotations
@@ -90,7 +92,10 @@ _LEVELS: Final = {"info": logging.INFO, "warning": logging.WARNING, "error": log
 
 
 def run(file: Path, config: Config, keys: Keys) -> int:
-    """Run until SIGTERM or SIGINT; the exit code. `file`: what SIGHUP reads again; `config` came from it."""
+    """Run the agent until SIGTERM or SIGINT, and return the exit code.
+
+    `config` was loaded from `file`, which SIGHUP reloads.
+    """
     memory.one_heap()
     try:
         return asyncio.run(Agent(file, config, keys).run())
@@ -111,7 +116,7 @@ class Agent:
         self.boot_id = boot_id()
         self._file = file
         self._notifier = Notifier(os.environ)
-        # Leading controllers of release 0.1
+        # The leading controllers that do not support variable probe intervals (release 0.1).
         self._unpaced: set[str] = set()
         self._relays: dict[tuple[str, str], Connection] = {}
         self._tailscale: Tailscale | None = None
@@ -123,16 +128,16 @@ class Agent:
         self._hanging: set[str] = set()
         self._unwritten: Unwritten | None = None
         self._timer: asyncio.TimerHandle | None = None
-        # Those that the file names; `config` has the roster's too.
+        # The peers listed in the settings file. `config` also includes the peers from the roster.
         self._own_peers = config.peers
         self._report_keys = report_keys(file)
         self._fleet_report: ReportSettings | None = None
-        # Those heard in this session, and whether each takes compressed reports.
+        # The leading controllers seen in this MQTT session, and whether each accepts compressed reports.
         self._leaders: dict[str, bool] = {}
         self._redirects: dict[BrokerAddress, None] = {}
         self._membership = Membership(config, keys.node)
         self._restorer = Restorer(config, partial(load, file, files=False))
-        # One change of the configuration after the other.
+        # Serializes changes of the configuration.
         self._changing = asyncio.Lock()
         self._steer = asyncio.Event()
         self._stop = asyncio.Event()
@@ -192,7 +197,7 @@ class Agent:
         self._wireguard = WireGuard(self.config, self.keys.probe, self._tell_restored)
         self._keep_tunnels()
         self._watch, self._traffic = Watch(), TrafficWatch(self.config, self._links)
-        # before its time: its tunnel carries something new
+        # Set to query tailscaled ahead of schedule, when its tunnel carries new traffic.
         self._ask_tailscale = asyncio.Event()
         brokers = [(each.host, each.port) for each in self.config.mqtt.brokers if each.tls]
         self._certificates = certificates.Watch(brokers, self.config.mqtt, recheck_s=300.0)
@@ -215,7 +220,7 @@ class Agent:
         try:
             await self._take_over()
             self._tell_restored(restored)
-            # Before the first probe: it takes a tenth of a second on a small machine.
+            # Do this before the first probe, because it takes 0.1 s on a small machine.
             memory.settle()
             await self._look_for_traffic()
             self._sockets.open()
@@ -225,7 +230,7 @@ class Agent:
             await self._steering.close()
 
     async def _addresses_there(self) -> bool:
-        """Wait for this node's service addresses, if need be; False: stopped meanwhile."""
+        """Wait until this node's service addresses exist. Return False if the agent was stopped in the meantime."""
         waiting = asyncio.ensure_future(addresses.until_there(self.config.addresses, self._say_absent))
         beside = [asyncio.ensure_future(self._stop.wait()), asyncio.ensure_future(self._watchdog_loop())]
         try:
@@ -247,13 +252,13 @@ class Agent:
             remedy,
         )
         self._notifier.status(f"waiting for service address {names}, which this machine does not have yet")
-        # Running, as far as systemd is concerned: it would end a start that takes minutes.
+        # Report readiness now, because systemd would abort a start that takes minutes.
         self._notifier.ready()
 
     async def _take_over(self) -> None:
-        """Start from what the kernel does now: a restart moves nothing.
+        """Adopt the kernel's current routes, so that restarting the agent moves no traffic.
 
-        After a reboot the kernel is empty, and the state on disk says what was decided.
+        After a reboot the kernel has no routes, and the state file supplies the last decisions.
         """
         state, trouble = await self._saver.load()
         if trouble:
@@ -338,7 +343,7 @@ class Agent:
         await self._saver.finish()
         await self._uplink.stop(encode(report.goodbye(self.config, self.session)))
 
-    # --- what comes in -------------------------------------------------------------------------------------------
+    # --- inputs ------------------------------------------------------------------------------------------------------
 
     def _on_changes(self, changes: Sequence[Change]) -> None:
         for change in changes:
@@ -370,7 +375,7 @@ class Agent:
             self._conduct.on_rejected(message.reason, monotonic())
         else:
             self._conduct.on_desired(message, monotonic())
-            # Not those of a replay.
+            # Ignore the report settings in a replayed message.
             if (message.epoch, message.generation) >= self._conduct.term:
                 self._take_fleet_report(message.report)
         self._follow()
@@ -390,7 +395,8 @@ class Agent:
         if isinstance(redirect, Rejected):
             return False
         if self._session is None and self.config.roster is not None:
-            # All of them: each new list starts the search over, at brokers that may be gone.
+            # Keep all redirects rather than replacing the last one. Each new broker list restarts the search, beginning
+            # with brokers that may be gone.
             self._redirects[redirect.broker] = None
             roster = self._membership.roster
             self._uplink.set_brokers(fleet_settings.brokers(self.config.mqtt, roster, *self._redirects))
@@ -460,22 +466,22 @@ class Agent:
         self._follow()
 
     def _etcd_changed(self, etcd: Etcd) -> None:
-        """In the etcd probe's thread."""
+        """Publish an event for a change in etcd. This runs in the etcd probe's thread."""
         text = (
             f"etcd: term {etcd.term}, leader {etcd.leader_id or 'none'}" if etcd.answering else f"etcd: {etcd.reason}"
         )
         with suppress(RuntimeError):
-            # RuntimeError: the loop has ended; nobody is left to tell.
+            # A RuntimeError means that the event loop has closed, so the event cannot be published.
             self._loop.call_soon_threadsafe(self._tell, EventKind.ETCD, text)
 
     def _service_changed(self, name: str, service: Service) -> None:
         text = f"{name} is responding again" if service.ok else f"{name}: {service.reason}"
         self._tell(EventKind.SERVICE, text, logging.INFO if service.ok else logging.WARNING, service.peer)
 
-    # --- what follows --------------------------------------------------------------------------------------------
+    # --- carrying out decisions --------------------------------------------------------------------------------------
 
     def _follow(self) -> None:
-        """Do what the conduct asks for, after every word to it."""
+        """Carry out the actions that path selection (`Conduct`) requests. Call this after every input to it."""
         if self._conduct.overrides != self._steering.overrides:
             self._steer.set()
         if self.config.steering.flush_conntrack:
@@ -511,11 +517,11 @@ class Agent:
         while True:
             await self._steer.wait()
             self._steer.clear()
-            # Everything is moved before anything of it is told or verified.
+            # Move all peers before reporting or verifying any of the moves.
             outcome: Outcome | None = None
             drift: tuple[str, ...] = ()
             for peer in tuple(self._links):
-                # Asked for each anew: much may be decided while the kernel is at work.
+                # Read each peer's path just before applying it, because decisions may change while the kernel is busy.
                 path = self._conduct.overrides.get(peer)
                 if path is not None and self._steering.overrides.get(peer) != path:
                     outcome = await self._steering.override(peer, path, self._conduct.reason(peer))
@@ -525,7 +531,7 @@ class Agent:
 
     async def _route_check_loop(self) -> None:
         while True:
-            # While the kernel uses none of our paths: the one that it should use.
+            # If the kernel uses none of vagus's paths for a peer, check the path that it should use.
             paths = self._conduct.overrides | {peer: path for peer, path in self._conduct.paths.items() if path}
             alive = (link for link in self._prober.links if link.state not in (LinkState.UNKNOWN, LinkState.DOWN))
             self._sockets.check_routes({link.peer: link for link in alive if link.path == paths.get(link.peer)})
@@ -557,7 +563,7 @@ class Agent:
 
     @property
     def _carriers(self) -> dict[str, str]:
-        """Peer → the path that carries it now."""
+        """Map each peer to the path that currently carries its traffic."""
         return {peer: self._conduct.paths.get(peer, links[0].path) for peer, links in self._links.items() if links}
 
     def _reachable_peers(self) -> set[str]:
@@ -584,7 +590,7 @@ class Agent:
             if (interval := rhythm.look(usual, system, member, now)) is not None:
                 seq += 1
                 payload = report.payload(self._report(seq, interval, system, member, now))
-                # The Nodes come seldom, so they do not count for the rhythm.
+                # The Kubernetes Node list is sent rarely, so its size does not affect the report interval.
                 nodes = self._kubernetes.take(now)
                 compress = len(self._prober.links) > report.FEW_LINKS and set(self._leaders.values()) == {True}
                 whole = payload if nodes is None else report.with_nodes(payload, nodes)
@@ -627,7 +633,7 @@ class Agent:
         )
 
     def _tell_unread(self, system: System) -> None:
-        """Once when something begins to hang, and once when it answers again."""
+        """Publish one event when a metric source starts to hang, and another when it responds again."""
         hanging = {each.what for each in system.unread if each.cause == "hangs"}
         for what in hanging - self._hanging:
             self._tell(
@@ -638,7 +644,7 @@ class Agent:
         self._hanging = hanging
 
     def _tell_unwritten(self, trouble: Unwritten | None) -> None:
-        """Once when it begins, or has another cause, and once when it is over."""
+        """Publish an event when the state file becomes unwritable, when the cause changes, and when it recovers."""
         before, self._unwritten = self._unwritten, trouble
         if trouble is not None and (before is None or before.cause != trouble.cause):
             text = f"{trouble.what} cannot be written: {why(trouble.cause)}"
@@ -648,7 +654,10 @@ class Agent:
             self._tell(EventKind.AGENT, f"{before.what} is writable again")
 
     def _report_interval_s(self) -> float:
-        """Longer while reports go by a metered path; the report says its interval, so nobody takes it for silence."""
+        """Return the report interval, which is longer while reports travel over a metered path.
+
+        Each report states its interval, so the controller does not mistake the longer gap for silence.
+        """
         carrier = self._session.broker.path if self._session is not None else ""
         metered = any(path.metered and path.name == carrier for path in self.config.paths)
         return self._reporting.interval_s * (METERED_REPORT_FACTOR if metered else 1)
@@ -672,14 +681,18 @@ class Agent:
                 self._tell(EventKind.TAILSCALE, f"tailscale: {text}", logging.WARNING)
                 self._obstacles.look_again()
             if before is not None and before.exit_node != self._tailscale.exit_node:
-                # It takes all that has no route of its own, and may take the other networks.
+                # An exit node captures all traffic without a specific route, which may include the other paths'
+                # tunnels.
                 self._obstacles.look_again()
             self._ask_tailscale.clear()
             with suppress(TimeoutError):
                 await asyncio.wait_for(self._ask_tailscale.wait(), settings.interval_s)
 
     async def _reload_loop(self) -> None:
-        """The configuration is read again: all of it counts that can, or, with a mistake in it, nothing."""
+        """Reload the configuration on SIGHUP.
+
+        Every change that needs no restart is applied. If the file has an error, nothing is applied.
+        """
         while True:
             await self._reread.wait()
             self._reread.clear()
@@ -707,7 +720,7 @@ class Agent:
             self._notifier.ready()
 
     async def _roster_loop(self) -> None:
-        """Peers come and go as the fleet's roster says, and their pod subnets with them. Nothing else changes."""
+        """Add and remove peers and their pod subnets as the fleet's roster changes. No other setting is affected."""
         while True:
             await self._roster_news.wait()
             self._roster_news.clear()
@@ -726,7 +739,7 @@ class Agent:
             self._tell(EventKind.AGENT, f"the fleet's roster changed: {', '.join(changes) or 'addresses of peers'}")
 
     def _joined(self, config: Config) -> Config:
-        """`config`, which has the file's own peers, with those of the roster and with all their pod subnets."""
+        """Return `config` extended with the peers from the roster and with the pod subnets of all peers."""
         return self._cluster.join(self._membership.join(config))
 
     def _answer_doctor(self) -> Status:
@@ -739,7 +752,7 @@ class Agent:
         return config, load_keys(config), report_keys(self._file)
 
     async def _take(self, config: Config) -> None:
-        """Run by `config` from now on. Traffic first; then everything at once, before anything else happens."""
+        """Switch to `config`. Update the routes first, then all components without yielding to the event loop."""
         known = {peer.name: config.paths_to(peer) for peer in config.peers}
         stay = {
             peer: path
@@ -766,7 +779,7 @@ class Agent:
         self._on_outcome(outcome)
 
     async def _watchdog_loop(self) -> None:
-        """Proves to systemd that the event loop turns."""
+        """Notify systemd's watchdog regularly, to show that the event loop is running."""
         while True:
             self._notifier.watchdog()
             await asyncio.sleep(self._notifier.watchdog_interval_s or 3600.0)
@@ -785,7 +798,7 @@ class Agent:
             if self._complain("probes", EventKind.REFUSED, text, f"{count} "):
                 self._rejected = self._prober.rejected
 
-    # --- what goes out -------------------------------------------------------------------------------------------
+    # --- outputs -----------------------------------------------------------------------------------------------------
 
     def _introduce(self) -> None:
         birth = report.birth(self.config, self.session, self.boot_id, __version__, machine(), self._membership.card)
@@ -820,16 +833,16 @@ class Agent:
         )
 
     def _complain(self, about: str, kind: EventKind, text: str, prefix: str = "") -> bool:
-        """Tell it, unless it was told lately; whether it was told."""
+        """Publish a warning unless it was published recently, and return whether it was published."""
         said = self._complaints.worth(about, text, monotonic())
         if said is not None:
             self._tell(kind, said + prefix + text, logging.WARNING)
         return said is not None
 
-    # --- small answers -------------------------------------------------------------------------------------------
+    # --- helpers -----------------------------------------------------------------------------------------------------
 
     def _sort_links(self) -> None:
-        """peer → its links in rung order, in the dict that is shared with the conduct."""
+        """Group the links by peer in path order. The dict is updated in place, because `Conduct` shares it."""
         self._links.clear()
         for peer in self.config.peers:
             self._links[peer.name] = [link for link in self._prober.links if link.peer == peer.name]

@@ -1,4 +1,4 @@
-"""`vagus-agent doctor`: is this node fit to fail over? One line a finding, each problem with its remedy."""
+"""`vagus-agent doctor` checks whether this node can fail over. It prints each finding, with remedies for problems."""
 
 from __future__ import annotations
 
@@ -28,24 +28,24 @@ from vagus_protocol.messages import EtcdMember, Link, LinkState, Transport, Unpr
 from vagus_runtime import threads
 
 _CAP_NET_ADMIN: Final = 12
-# For links that are undecided, as after a start. Seconds, with one question each.
+# Seconds to wait for links whose state is still undecided, as after a start. The agent is asked once per second.
 _SETTLE_S: Final = 10
 
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """`problem` makes the doctor exit 1; `note` is worth knowing and harmless."""
+    """The result of one check. A `problem` makes the doctor exit with 1, while a `note` is only informational."""
 
     state: Literal["ok", "problem", "note"]
     subject: str
     text: str
     remedy: str = ""
-    # of an obstacle: docs/interfaces.md lists them
+    # The obstacle's code, as listed in docs/interfaces.md.
     code: str = ""
 
 
 def run(config: Config, *, json: bool = False) -> int:
-    """Print every finding; 1 if any is a problem."""
+    """Print all findings. Return 1 if any of them is a problem, otherwise 0."""
     findings = asyncio.run(examine(config))
     problems = sum(finding.state == "problem" for finding in findings)
     if json:
@@ -66,7 +66,7 @@ def run(config: Config, *, json: bool = False) -> int:
 
 
 async def examine(config: Config) -> list[Finding]:
-    """All findings, without printing them."""
+    """Run all checks and return the findings without printing them."""
     agent = await _ask_agent(config)
     places = await threads.run("facts", partial(read_facts.places, config))
     findings = [*_keys(config), *_addresses(config, places), *_privilege(), *_pressure(), *_networkd(), _volume(config)]
@@ -112,7 +112,10 @@ async def _ask_agent(config: Config) -> Status | None:
 
 
 async def brokers(config: Config) -> list[Finding]:
-    """An address that is down is only a note while another works that does not depend on the primary path."""
+    """Test the login to each broker.
+
+    An unreachable broker is only a note, provided that another broker works without the primary path.
+    """
     mqtt = config.mqtt
     files = (mqtt.password_file, mqtt.ca_file, mqtt.cert_file, mqtt.key_file)
     if any(file.startswith("/run/credentials/") and not os.access(file, os.R_OK) for file in files):
@@ -146,7 +149,7 @@ def unprotected(config: Config, agent: Status | None) -> Iterator[Finding]:
 
 
 def standbys(config: Config, agent: Status | None) -> Iterator[Finding]:
-    """Whether probes come back from each peer over two paths: one for its traffic, and one to fail over to."""
+    """Check that each peer answers probes over two paths: one for its traffic and one to fail over to."""
     if agent is None:
         remedy = "run the doctor as root; systemctl restart vagus-agent if the agent is stopped, or was just upgraded"
         yield Finding("problem", "agent", "is not responding, so no standby is proven", remedy, "agent-silent")
@@ -207,7 +210,10 @@ def _link(link: Link, blocked: bool) -> str:
 
 
 def _managed(config: Config, facts: Facts) -> Iterator[Finding]:
-    """Of the WireGuard peers that the agent manages. What harms no peer, or one that may just be off, is a note."""
+    """Check the WireGuard peers that the agent manages.
+
+    A fault is only a note if it affects no peer, or only a peer that may simply be switched off.
+    """
     all_running = replace(facts, answering=frozenset(peer.name for peer in config.peers))
     for path in config.paths:
         certain: list[Obstacle] = []
@@ -220,7 +226,7 @@ def _managed(config: Config, facts: Facts) -> Iterator[Finding]:
 
 
 def _problems(found: Iterable[Obstacle]) -> list[Finding]:
-    """Each once."""
+    """Convert obstacles to problem findings, without duplicates."""
     return [Finding("problem", each.subject, each.text, each.remedy, each.code) for each in dict.fromkeys(found)]
 
 
@@ -279,13 +285,16 @@ def _volume(config: Config) -> Finding:
 
 
 def _conntrack() -> Finding:
-    """Blocks."""
+    """Check that NAT entries can be flushed. This call blocks."""
     found = _problems(obstacles.unflushed(read_facts.conntrack_error()))
     return found[0] if found else Finding("ok", "conntrack", "NAT entries can be flushed after a move")
 
 
 def etcd(config: Config, settings: Etcd) -> list[Finding]:
-    """Blocks. What it does not answer is no problem here: traffic moves without it."""
+    """Check the node's etcd member. This call blocks.
+
+    A member that does not answer is only a note, because failover does not depend on etcd.
+    """
     found = EtcdProbe(settings, only_path=partial(read_facts.only_path, config)).look()
     if not found.answering:
         return [Finding("note", "etcd", f"cannot be monitored, and is reported as unknown: {found.reason}")]
@@ -361,7 +370,7 @@ async def _routes(config: Config, kernel: Kernel, facts: Facts) -> AsyncIterator
     if not (add or remove):
         yield Finding("ok", "ladder", f"{len(wanted.routes)} routes in table {config.steering.table}, as expected")
     if add or any(rule not in rules for rule in ladder.wanted_rules(config, kernel.families)):
-        return  # what the lookups below would say follows from that
+        return  # further findings would only be consequences of the missing routes or rules
     for conditional in (rule for rules in facts.shadowing.values() for rule in rules if rule.selector or rule.mask):
         text = f"{conditional} ({conditional.owner}) comes before our rule: traffic that matches it bypasses vagus"
         yield Finding("note", "rule", text)
@@ -411,7 +420,8 @@ def _tunnels(config: Config, facts: Facts) -> Iterator[Finding]:
         if path is first:
             continue
         yield from _problems([each for peer in peers for each in obstacles.swallowed(config, peer, path, facts)][:1])
-        # Whether they run is not known here.
+        # The doctor does not know here whether the peers are running, so it assumes that they are and reports only
+        # notes.
         asked = replace(facts, answering=frozenset(peer.name for peer in peers))
         for silent in dict.fromkeys(each for peer in peers for each in obstacles.moved(peer, path, asked)):
             yield Finding("note", silent.subject, silent.text, silent.remedy)

@@ -1,4 +1,4 @@
-"""This node's place in the fleet's roster: the card that it shows, and the peers that it gets there."""
+"""Manages this node's membership of the fleet: the card that it publishes and the roster that it receives."""
 
 from __future__ import annotations
 
@@ -23,14 +23,14 @@ from vagus_runtime import threads
 
 log = logging.getLogger("vagus")
 
-# An interface that comes later, or has another address.
+# Seconds between checks for an interface that has appeared or changed its address.
 _LOOK_EVERY_S: Final = 15.0
-# A disk that hangs keeps no agent from its start.
+# Seconds to wait for the saved roster, so that a hung disk cannot keep the agent from starting.
 _START_S: Final = 10.0
 
 
 def with_roster(config: Config) -> Config:
-    """`config` with the peers and brokers that the running agent has, for commands beside it."""
+    """Return `config` with the peers and brokers from the saved roster, for commands that run outside the daemon."""
     if config.roster is None:
         return config
     membership = Membership(config, load_keys(config).node)
@@ -41,7 +41,7 @@ def with_roster(config: Config) -> Config:
 
 class Membership:
     def __init__(self, config: Config, key: bytes) -> None:
-        """`config`: as its file has it; without `[roster]` nothing happens here."""
+        """`config` holds the settings as loaded from the file. Without a `[roster]` table, this class does nothing."""
         self._config = config
         self._key = key
         self._file = RosterFile(config.state_dir)
@@ -51,7 +51,7 @@ class Membership:
         self._news = asyncio.Event()
 
     async def start(self) -> None:
-        """What was known before a restart counts at once: a restart moves nothing."""
+        """Load the saved roster, so that the agent keeps its peers and moves no traffic after a restart."""
         if self._config.roster is None:
             return
         try:
@@ -69,8 +69,11 @@ class Membership:
             log.error("ignoring %s: %s", self._file, trouble)
 
     def take(self, payload: bytes) -> str | None:
-        """What the broker has as our roster. "": it is a newer one, and `join` knows it; None: the one that we have;
-        else why it is refused."""
+        """Process a roster received from the broker.
+
+        Return "" if the roster is newer and was accepted, None if it is empty or unchanged, and otherwise the reason
+        for refusing it.
+        """
         if not payload:
             return None
         last = self.roster
@@ -83,8 +86,8 @@ class Membership:
         return ""
 
     def join(self, config: Config) -> Config:
-        """`config`, which has the file's own peers, with those of the roster."""
-        # By the networks that the agent started with: the table counts after a restart.
+        """Return `config` with the roster's peers added to the peers from the file."""
+        # Use the `[roster]` networks that the agent started with. A change to that table requires a restart.
         joined = roster.join(replace(config, roster=self._config.roster), self.roster)
         for name, why in joined.refused.items():
             log.warning("%s is in the fleet's roster, but was not added as a peer: %s", name, why)
@@ -98,7 +101,7 @@ class Membership:
         return seal_card(Card(v=1, fleet=self._config.fleet, member=self._member, epoch=epoch), self._key)
 
     async def run(self, on_card: Callable[[], None]) -> None:
-        """`on_card()`: this node has another card."""
+        """Save new rosters and watch this node's addresses. Call `on_card` when the node's card changes."""
         while True:
             if self._unsaved:
                 payload, self._unsaved = self._unsaved, b""
@@ -119,7 +122,7 @@ class Membership:
                 continue
 
     async def _look(self) -> bool:
-        """Whether we are reached otherwise than before."""
+        """Re-read this node's addresses and tunnels, and return whether they have changed."""
         before = self._member
         self._member = roster.with_known_tunnels(await threads.run("interfaces", self._own), before)
         return self._member != before
@@ -130,7 +133,7 @@ class Membership:
             try:
                 found = device.read(path.interface)
             except OSError as error:
-                # Its reconciler warns.
+                # Log at debug level only, because the WireGuard reconciler already warns about this.
                 log.debug("%s: its WireGuard key cannot be read: %s", path.interface, error)
                 continue
             if found is not None and found.key:

@@ -1,4 +1,4 @@
-"""Asks, while the agent runs, what keeps its links from carrying traffic: beside the probes, never in their way."""
+"""Diagnoses what keeps the running agent's links from carrying traffic, without delaying the probes."""
 
 from __future__ import annotations
 
@@ -23,9 +23,10 @@ from vagus_protocol.messages import LinkState
 log = logging.getLogger("vagus")
 
 _LOOK_EVERY_S: Final = 2.0
-# A change of this node's network is examined once it is over, and what vagus repairs is repaired; or else this late.
+# After a change to this node's network, wait until it has been quiet for 1 s, so that vagus's own repairs have
+# finished. Wait 10 s at most.
 _SETTLED_S, _UNSETTLED_S = 1.0, 10.0
-# Changes have links without an obstacle examined at most this often: pods come and go all day.
+# Network changes trigger a check of healthy links at most once in this many seconds, because pods come and go all day.
 _ALL_EVERY_S: Final = 15.0
 _DEAD: Final = (LinkState.UNKNOWN, LinkState.DOWN)
 
@@ -49,7 +50,7 @@ class ObstacleWatch:
     ) -> None:
         self._routes = routes
         self._probe = probe
-        # When the first and the last change happened that are not examined yet.
+        # The times of the first and the last network change that have not been examined yet.
         self._changed: tuple[float, float] | None = None
         self._all_due, self._all_at = False, -inf
         self._config = config
@@ -69,14 +70,14 @@ class ObstacleWatch:
         self.look_again()
 
     def look_again(self, *, urgent: bool = False) -> None:
-        """At all links, soon: something on this node changed."""
+        """Schedule a check of all links, because something on this node has changed."""
         now = monotonic()
         self._changed = self._changed[0] if self._changed else now, now
         if urgent:
             self._all_at = -inf
 
     def of(self, link: Link) -> Sequence[Obstacle]:
-        """What is known to keep the link from carrying traffic, the most likely first."""
+        """Return the known obstacles that keep `link` from carrying traffic, the most likely first."""
         found = self._found.get((link.peer, link.path))
         if found is None:
             return ()
@@ -91,7 +92,7 @@ class ObstacleWatch:
         return Status(links=links, faults=self._faults(), silent=self._silent, lost=self._routes.lost)
 
     def answer_doctor(self) -> Status:
-        """What the doctor finds now, or finds fixed, the controller shows soon after."""
+        """Return the status for the doctor. Also schedule a check, so that the controller soon shows the same."""
         self.look_again()
         return self.status()
 
@@ -106,7 +107,7 @@ class ObstacleWatch:
                 try:
                     await self._examine(due)
                 except (SteeringError, OSError, ValueError) as error:
-                    # It only explains: what it cannot read must not end the agent.
+                    # These checks are only diagnostic, so a failure to read the host must not stop the agent.
                     log.warning("cannot check for obstacles to traffic: %s", error)
                     self._note(due, obstacles.Facts(agent=self.status()), (), monotonic())
             await asyncio.sleep(_LOOK_EVERY_S)
@@ -128,7 +129,8 @@ class ObstacleWatch:
         return [key for key in self._rounds.due(self._links, self._found, now) if key in self._ends]
 
     async def _examine(self, keys: Sequence[tuple[str, str]]) -> None:
-        # Opened for the moment: it is needed every few minutes, and the steering's own has traffic to move.
+        # Open a temporary netlink socket. It is needed only every few minutes, and the routing code's socket must stay
+        # free to move traffic.
         config, ends = self._config, [self._ends[key] for key in keys]
         unanswered = {(link.peer, link.path) for link in self._links if link.state in _DEAD}
         began = monotonic()
@@ -162,7 +164,7 @@ class ObstacleWatch:
                 changed.append(link)
                 if known:
                     log.warning("%s to %s has an obstacle: %s", link.path, link.peer, obstacles.told(known))
-        # A quiet link's state may be a minute old, and contradict what was found.
+        # Probe the changed links now. An idle link's state may be a minute old and contradict the new findings.
         for link in changed:
             self._probe(link.peer, link.path)
 

@@ -1,7 +1,8 @@
-"""Restores the service addresses, and what `tunnel up` made, after another program removed them.
+"""Restores the service addresses and the tunnel interfaces after another program has removed them.
 
-Steering restores its own rules and routes; wireguard/service.py restores peers and the relay. What an operator does
-on purpose stays: `tunnel down`, a stopped address unit, and settings that were changed since the agent started.
+Routing rules and routes are restored by `net/steering.py`, and WireGuard peers and the relay by `wireguard/service.py`.
+An operator's deliberate changes are left alone: `tunnel down`, a stopped address unit, and settings that were edited
+after the agent started.
 """
 
 from __future__ import annotations
@@ -25,25 +26,28 @@ from vagus_runtime.settings import ConfigError
 
 log = logging.getLogger("vagus")
 
-# After the kernel's first notice. It doubles while another program undoes every repair.
+# Seconds to wait after the kernel's first notification. The wait doubles while another program keeps undoing the
+# repairs.
 _SETTLE_S: Final = 0.2
-# For failed repairs, and for WireGuard's settings, which change without notice.
+# Seconds between periodic checks. They retry failed repairs and catch changes to WireGuard's settings, which send no
+# notification.
 _EVERY_S: Final = 10.0
-# A unit counts as running until its ExecStop has ended: an address that was restored in between is removed again.
+# A systemd unit counts as running until its ExecStop has finished, so an address may be restored by mistake during the
+# stop. If the unit has stopped within this many seconds of a restore, the address is removed again.
 _UNDO_S: Final = 2 * _EVERY_S
 _DEVICE_TIMEOUT_S: Final = 1.0
 
 
 class Restorer:
     def __init__(self, config: Config, on_disk: Callable[[], Config]) -> None:
-        """`on_disk`: reads the settings as they are now; raises ConfigError."""
+        """`on_disk` loads the current settings from the file, and raises ConfigError if they are invalid."""
         self._config, self._on_disk = config, on_disk
         self._woken = asyncio.Event()
-        # Each address as it was last seen on lo, and those that a unit has put there.
+        # Each service address as it was last seen on lo, and the addresses that a systemd unit has added.
         self._seen: dict[Address, host.Assigned] = {}
         self._by_unit: set[Address] = set()
         self._restored_at: dict[Address, float] = {}
-        # interface → its private key. The file is root's alone.
+        # Maps each interface to its private key. The keys are cached because only root can read the key file.
         self._keys: dict[str, str] = {}
         self._failed: set[str] = set()
 
@@ -64,7 +68,7 @@ class Restorer:
             settle_s = min(2 * settle_s, _EVERY_S) if restored else _SETTLE_S
 
     def restore(self) -> list[str]:
-        """What was restored. Blocks."""
+        """Apply all needed repairs and return descriptions of what was restored. This call blocks."""
         restored: list[str] = []
         failed: dict[str, str] = {}
 
@@ -126,7 +130,7 @@ class Restorer:
         if interface.was_deleted(path, tunnel):
             yield Repair(f"interface {name}", configure)
         yield from interface.repairs(path, tunnel)
-        # wireguard/service.py reports a device that cannot be read.
+        # Ignore a device that cannot be read, because wireguard/service.py reports it.
         with suppress(OSError):
             if (found := device.read(name, _DEVICE_TIMEOUT_S)) is not None:
                 if found.key:

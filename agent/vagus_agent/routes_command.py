@@ -1,4 +1,4 @@
-"""`vagus-agent routes show|clear`: what stands in the kernel, read from the kernel. Needs no broker and no daemon."""
+"""`vagus-agent routes show|clear` lists or removes vagus's routes in the kernel, without a broker or daemon."""
 
 from __future__ import annotations
 
@@ -23,8 +23,11 @@ _HEADINGS = ("PEER", "DESTINATION", "PATH", "VIA", "METRIC", "NOTE")
 
 @dataclass(frozen=True, slots=True)
 class RouteLine:
-    """A route that stands or should. `state`: "left-over": of a peer or a table that the configuration does not have;
-    "foreign": another protocol's, in our table. `in_use`: packets to the peer go by it."""
+    """One line of `routes show`: a route that is installed or should be.
+
+    The state "left-over" marks a route for a peer or table that is not in the configuration, and "foreign" marks
+    another protocol's route in vagus's table. `in_use` is True if packets to the peer currently use the route.
+    """
 
     peer: str
     destination: str
@@ -40,7 +43,7 @@ class RouteLine:
 
     @property
     def note(self) -> str:
-        """In words."""
+        """Return the text for the NOTE column."""
         where = f"in table {self.table}" if self.table is not None else "no such peer"
         states = {
             "ok": "",
@@ -60,17 +63,17 @@ class RuleLine:
 
 
 def show(config: Config, *, json: bool = False) -> int:
-    """Print our rules and routes; 1 when the kernel cannot be read."""
+    """Print vagus's rules and routes. Return exit code 1 if the kernel cannot be read."""
     return _with_kernel(config, lambda kernel: _show(config, kernel, json))
 
 
 def clear(config: Config, overrides_only: bool, *, json: bool = False) -> int:
-    """Remove our routes and rules and what `[cluster]` changed, or the overrides only; 1 when that fails."""
+    """Remove vagus's routes, rules and `[cluster]` changes, or only the overrides. Return exit code 1 on failure."""
     return _with_kernel(config, lambda kernel: _clear(config, kernel, overrides_only, json))
 
 
 async def wanted_now(config: Config, kernel: Kernel) -> ladder.Wanted:
-    """The ladder for the interfaces and the overrides that stand now."""
+    """Return the routes that should exist, given the current interfaces and the installed overrides."""
     interfaces = {path.name: await kernel.interface(path.interface) for path in config.paths}
     indexes = {name: found.index if found and found.up else None for name, found in interfaces.items()}
     wanted = ladder.wanted(config, indexes, standing_overrides(config, (await kernel.routes()).ours))

@@ -1,7 +1,7 @@
-"""Keeps the newest state on disk, and notices when the disk takes no writes any more.
+"""Saves the agent's newest state to disk, and detects a disk that has stopped accepting writes.
 
-A worn SD card takes seconds for a write, hangs, or turns read-only for good. Decisions are weeks apart, so the disk is
-checked without one.
+A worn SD card takes seconds per write, hangs, or becomes permanently read-only. Decisions may be weeks apart, so the
+disk is also checked when there is nothing new to save.
 """
 
 from __future__ import annotations
@@ -21,42 +21,43 @@ from vagus_agent.state import StateFile
 from vagus_protocol.messages import Unwritten
 from vagus_runtime import threads
 
-# A look writes nothing. Only a write proves that writes work: 20 KB, so often, wear out no card.
+# Seconds between read-only disk checks, and between test writes. Only a write proves that writing works, and 20 KB at
+# this rate does not wear out an SD card.
 _LOOK_EVERY_S: Final = 15.0
 _WRITE_EVERY_S: Final = 600.0
-# A write that takes longer hangs.
+# A write that takes more seconds than this counts as hung.
 _PATIENCE_S: Final = 20.0
-# The agent's start and end do not wait longer for the disk.
+# The maximum seconds to wait for the disk when the agent starts and when it stops.
 _START_S: Final = 10.0
 _LAST_S: Final = 3.0
 
 
 class Saver:
-    """`state`: the newest."""
+    """Writes the state file in the background. The `state` callback returns the newest state."""
 
     def __init__(self, file: StateFile, state: Callable[[], State]) -> None:
         self._file = file
         self._state = state
         self._unsaved = asyncio.Event()
         self._written_at = -inf
-        # since when a write, or a look, is under way
+        # When the current write or disk check began, or None if none is running.
         self._began: float | None = None
-        # errno's name, and since when writes fail
+        # The errno name and the time of the first failure, while writes are failing.
         self._failing: tuple[str, float] | None = None
 
     async def load(self) -> tuple[State, str]:
-        """As `StateFile.load`; a disk that hangs keeps no agent from its start."""
+        """Load the state like `StateFile.load`, with a timeout so that a hung disk cannot block the start."""
         try:
             return await asyncio.wait_for(threads.run("load", self._file.load), _START_S)
         except TimeoutError:
             return State(), f"cannot read {self._file}: the disk is not responding; starting without it"
 
     def save(self) -> None:
-        """Soon: nobody waits for the disk."""
+        """Request a save in the background, without waiting for the disk."""
         self._unsaved.set()
 
     def trouble(self, now: float) -> Unwritten | None:
-        """None while the disk takes writes. Never blocks."""
+        """Return the current write problem, or None if the disk accepts writes. This never blocks."""
         cause, since = self._failing or ("", now)
         if self._began is not None and now - self._began > _PATIENCE_S:
             cause, since = "hangs", min(since, self._began)
@@ -79,12 +80,15 @@ class Saver:
                 await asyncio.wait_for(self._unsaved.wait(), _LOOK_EVERY_S)
 
     async def finish(self) -> None:
-        """The last write, unless the disk hangs."""
+        """Save the state one last time before exit, and give up if the disk hangs."""
         with suppress(TimeoutError, OSError):
             await asyncio.wait_for(threads.run("save", partial(self._file.save, self._state())), _LAST_S)
 
     def _save(self, state: State, due: bool) -> bool:
-        """In a thread; whether it wrote."""
+        """Write the state if a write is due or the disk is suspect, and return whether it was written.
+
+        Runs in a thread.
+        """
         if not due and self._failing is None and not self._file.is_doubtful():
             return False
         self._file.save(state)
@@ -92,6 +96,6 @@ class Saver:
 
 
 def why(cause: str) -> str:
-    """The cause of an `Unwritten` in words."""
+    """Return a readable description of an `Unwritten.cause`."""
     number = getattr(errno, cause, None)
     return os.strerror(number) if isinstance(number, int) else "its disk is not responding"

@@ -1,4 +1,4 @@
-"""Keeps on disk what survives a restart."""
+"""Stores the agent's state and roster on disk, so that they survive a restart."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ __all__ = ["JsonFile", "RosterFile", "State", "StateFile"]
 
 T = TypeVar("T")
 
-# bytes: less is a disk that is full
+# A disk with fewer free bytes than this counts as full.
 _ROOM: Final = 1 << 16
 
 
@@ -31,15 +31,17 @@ class _Term(msgspec.Struct):
 class StateFile:
     def __init__(self, directory: str) -> None:
         self._path = Path(directory) / "state.json"
-        # A write that its caller gave up still goes on.
+        # A lock is needed because a write keeps running after its caller has timed out.
         self._writing = threading.Lock()
 
     def __str__(self) -> str:
         return str(self._path)
 
     def load(self) -> tuple[State, str]:
-        """The state and "", or what is left of it and why the file could not be used (it is put aside, not
-        overwritten)."""
+        """Return the saved state and an error message, which is "" on success.
+
+        A damaged file is moved aside rather than overwritten, and its epoch and generation are recovered if possible.
+        """
         try:
             data, _ = text.read(self._path)
         except text.Missing:
@@ -58,18 +60,19 @@ class StateFile:
             return left, f"{why}; moved it to {aside.name} and started with fresh state"
 
     def save(self, state: State) -> None:
-        """Write durably. Raises OSError."""
+        """Write the state and sync it to disk. Raises OSError."""
         with self._writing:
             _write(self._path, msgspec.json.encode(state))
 
     def is_doubtful(self) -> bool:
-        """Whether its disk may take no writes, found without one."""
+        """Return whether writes to the disk are likely to fail, without writing anything."""
         folder = self._path.parent
         try:
             if not os.access(folder, os.W_OK, effective_ids=True):
                 return True
             disk = os.statvfs(folder)
-            # It reaches the device, and on an ext4 that errors made read-only it fails, where mount flags say "rw".
+            # fsync reaches the device. It fails on an ext4 that errors have made read-only, even though the mount flags
+            # still show "rw".
             _sync(self._path)
         except OSError:
             return True
@@ -77,7 +80,7 @@ class StateFile:
 
 
 class RosterFile:
-    """The newest roster as it came: its signature is looked at again when it is read."""
+    """Stores the newest roster exactly as received, so that its signature can be verified again on loading."""
 
     def __init__(self, directory: str) -> None:
         self._path = Path(directory) / "roster.json"
@@ -86,19 +89,19 @@ class RosterFile:
         return str(self._path)
 
     def load(self) -> bytes:
-        """Empty: there is none that can be read."""
+        """Return the saved roster, or empty bytes if it is missing or unreadable."""
         try:
             return text.read(self._path)[0]
         except text.Unusable:
             return b""
 
     def save(self, payload: bytes) -> None:
-        """Write durably. Raises OSError."""
+        """Write the roster and sync it to disk. Raises OSError."""
         _write(self._path, payload)
 
 
 class JsonFile(Generic[T]):
-    """A mapping that the agent can do without."""
+    """A JSON file that caches a mapping. The agent still works if the file is lost."""
 
     def __init__(self, directory: str, name: str, kind: type[dict[str, T]]) -> None:
         self._path = Path(directory) / name
@@ -106,20 +109,20 @@ class JsonFile(Generic[T]):
         self._stored: dict[str, T] = {}
 
     def load(self) -> dict[str, T]:
-        """Empty where it cannot be read."""
+        """Return the saved mapping, or an empty one if the file cannot be read."""
         with suppress(text.Unusable, msgspec.MsgspecError):
             self._stored = from_json(text.read(self._path)[0], self._kind)
         return dict(self._stored)
 
     def save(self, content: dict[str, T]) -> None:
-        """Write durably, if it has changed. Raises OSError."""
+        """Write `content` and sync it to disk, unless it is unchanged. Raises OSError."""
         if content != self._stored:
             _write(self._path, msgspec.json.encode(content))
             self._stored = content
 
 
 def _write(path: Path, data: bytes) -> None:
-    """The file, then its directory."""
+    """Replace `path` atomically, syncing first the file and then its directory."""
     temporary = path.with_suffix(".new")
     path.parent.mkdir(parents=True, exist_ok=True)
     with temporary.open("wb") as file:
@@ -139,8 +142,11 @@ def _sync(path: Path) -> None:
 
 
 def _left_of(data: bytes) -> State:
-    """After a rollback the rest may have another form, and older decisions must still not count. The last one counts
-    again, as it brings back what is assigned."""
+    """Recover the epoch and generation from a state file that cannot be fully decoded, as after a rollback.
+
+    This keeps the agent refusing older decisions. The generation is lowered by one, so that the last decision is
+    accepted again and restores the assignments.
+    """
     try:
         term = from_json(data, _Term)
     except msgspec.MsgspecError:

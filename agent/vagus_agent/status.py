@@ -1,7 +1,7 @@
-"""How `vagus-agent doctor` asks the running agent: it connects to a socket and reads one JSON document.
+"""The socket from which `vagus-agent doctor` reads the running agent's status as one JSON document.
 
-The socket is abstract, so it needs no disk and ends with the agent. It has no file mode: each end checks the other's
-user. The agent reads nothing from it.
+The socket is abstract, so it needs no disk and disappears with the agent. It has no file permissions, so each end
+checks the other's user id. The agent reads nothing from the socket.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ _CREDENTIALS: Final = struct.Struct("iII")
 
 
 async def serve(config: Config, status: Callable[[], Status]) -> None:
-    """Until it is cancelled; no error here ends the agent."""
+    """Serve the agent's status until cancelled. Socket errors are logged and do not stop the agent."""
     loop = asyncio.get_running_loop()
     while True:
         try:
@@ -43,7 +43,7 @@ async def serve(config: Config, status: Callable[[], Status]) -> None:
                         if _user(client) in (0, os.geteuid()):
                             async with asyncio.timeout(_TIMEOUT_S):
                                 await loop.sock_sendall(client, msgspec.json.encode(status()))
-                    # Any local user can connect, and must not keep the probes waiting.
+                    # Rate-limit clients, because any local user can connect and must not be able to delay the probes.
                     await asyncio.sleep(0.05)
         except OSError as error:
             log.warning("cannot answer the doctor: %s", error.strerror)
@@ -51,7 +51,7 @@ async def serve(config: Config, status: Callable[[], Status]) -> None:
 
 
 def ask(config: Config) -> Status | None:
-    """None: no agent answers, or not to this user. Blocks."""
+    """Return the running agent's status, or None if no agent answers this user. This call blocks."""
     with socket.socket(socket.AF_UNIX) as agent, suppress(OSError, msgspec.MsgspecError):
         agent.settimeout(_TIMEOUT_S)
         agent.connect(_address(config))

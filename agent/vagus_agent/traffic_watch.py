@@ -1,5 +1,8 @@
-"""To which peers there is traffic now, of this machine or through it: a tunnel carries more than our own probes, a
-first connection appears, or TCP retransmits. An idle connection counts only where the tunnel has no counters."""
+"""Detects which peers this machine currently exchanges or forwards traffic with.
+
+A peer has traffic if its tunnel carries more than vagus's probes, if a first connection to it appears, or if TCP
+retransmits to it. An idle connection counts only if the tunnel has no byte counters.
+"""
 
 from __future__ import annotations
 
@@ -21,27 +24,33 @@ from vagus_runtime import threads
 
 log = logging.getLogger("vagus")
 
-# A probe or its echo, as a tunnel counts it for a peer; and as an interface does, at least.
+# The size in bytes of a probe or echo, as a tunnel counts it for a peer and (at least) as an interface counts it.
 _PROBE_BYTES, _INNER_PROBE_BYTES = 160, 100
-# Bytes within about so many seconds that are traffic: more than port probes, keepalives and handshakes.
+# A peer has traffic if it exchanges this many bytes within about `_WITHIN_S` seconds. That is more than port probes,
+# keepalives and handshakes produce.
 _LEAST_BYTES: Final = 4_000
 _WITHIN_S: Final = 8.0
-# Tailscale is asked only now and then what it carries for whom. When all of it grows by so many bytes a second and this
-# share, it is asked at once, and each second for so long: one answer is no rate.
+# Tailscale's per-peer counters are normally polled rarely. If the interface's total rate jumps by `_SUDDEN_BYTES` per
+# second plus the share `_SUDDEN`, they are polled every second for `_CURIOUS_S`, because a rate needs more than one
+# sample.
 _SUDDEN_BYTES: Final = 1_000
 _SUDDEN: Final = 0.25
 _CURIOUS_S: Final = 3.0
-# Of a shorter time one packet makes a rate.
+# The minimum seconds between samples. Over a shorter time, a single packet would look like a high rate.
 _LEAST_S: Final = 0.5
 _TIMEOUT_S: Final = 0.5
 _UNCOUNTED_S: Final = 10.0
-# What is left of a peak after a second: traffic that comes in regular bursts is no news.
+# The share of a peak rate that remains after one second. The slow decay keeps regular bursts from looking like new
+# traffic.
 _PEAK_KEPT: Final = 0.95
 
 
 class _Seen(NamedTuple):
-    """`carried`: by the tunnel; `probes`: the bytes of ours and the peer's, with their echoes; `others`: bytes of
-    late that were neither."""
+    """A sample of a tunnel's byte counters for one peer.
+
+    `carried` is the tunnel's total. `probes` counts both ends' probes and echoes. `others` is a decaying sum of the
+    recent bytes that were not probes.
+    """
 
     at: float
     carried: int
@@ -53,7 +62,7 @@ class _Seen(NamedTuple):
 
 
 class _Flow(NamedTuple):
-    """All that an interface carries but probes; `usual`: its recent peak, in bytes a second."""
+    """An interface's total bytes, excluding probes. `usual` is its recent peak rate in bytes per second."""
 
     at: float
     carried: int
@@ -72,8 +81,11 @@ class _Flow(NamedTuple):
 
 
 class TrafficWatch:
-    """`links`: peer → its links. `connected`: the peers that this machine has connections to; `members`: those in its
-    etcd cluster."""
+    """Tracks which peers have traffic.
+
+    `links` maps each peer to its links. `connected` holds the peers that this machine has connections to, and `members`
+    the peers in its etcd cluster.
+    """
 
     def __init__(self, config: Config, links: Mapping[str, Sequence[Link]]) -> None:
         self._config = config
@@ -81,19 +93,22 @@ class TrafficWatch:
         self.connected: set[str] = set()
         self.members: frozenset[str] = frozenset()
         self._retransmitting: set[str] = set()
-        # (peer, path) → what its tunnel has carried
+        # The latest tunnel counters for each (peer, path).
         self._seen: dict[tuple[str, str], _Seen] = {}
-        # interface → all that it carries
+        # The total traffic of each interface.
         self._flows: dict[str, _Flow] = {}
-        # interface without WireGuard's counters → when it is asked again
+        # Maps each interface that has no WireGuard counters to the time of the next attempt to read them.
         self._uncounted: dict[str, float] = {}
 
     def reconfigure(self, config: Config) -> None:
         self._config = config
 
     async def look(self, carriers: Mapping[str, str], now: float) -> dict[str, float]:
-        """The peers that are in use, and their recent bytes. `carriers`: peer → the path that carries it. Other paths
-        have other traffic, such as our own reports."""
+        """Return the peers that have traffic, with their recent byte counts.
+
+        `carriers` maps each peer to its current path. Only that path counts, because other paths carry unrelated
+        traffic such as the agent's reports.
+        """
         peers = self._config.peers
         used = {path.interface for path in self._config.paths if path.name in carriers.values()}
         asked = [each for each in sorted(used) if now >= self._uncounted.get(each, -inf)]
@@ -125,7 +140,7 @@ class TrafficWatch:
         return found
 
     def see_etcd(self, etcd: Etcd | None) -> None:
-        """A member that does not answer lists nobody: the others are still its peers."""
+        """Update which peers are etcd members. Keep the previous set if the local member returns no list."""
         if etcd is not None and etcd.members:
             names = {member.name for member in etcd.members}
             names.update(name for member in etcd.members for url in member.peer_urls for name in _host_names(url))
@@ -135,7 +150,7 @@ class TrafficWatch:
             )
 
     def members_reached(self, carriers: Mapping[str, str]) -> int:
-        """How many members have a connection that loses nothing, over a path that is up."""
+        """Count the etcd members that have a connection without retransmissions over a path that is up."""
         return sum(
             link.path == carriers.get(peer) and link.state is LinkState.UP
             for peer in (self.members & self.connected) - self._retransmitting
@@ -143,12 +158,12 @@ class TrafficWatch:
         )
 
     def is_news(self, path: str, now: float) -> bool:
-        """Whether the path has begun to carry much more a moment ago."""
+        """Return whether the traffic on `path` has just increased sharply."""
         interface = next((each.interface for each in self._config.paths if each.name == path), "")
         return interface in self._flows and now <= self._flows[interface].curious_until
 
     def carries(self, path: str, carried: Mapping[str, int], now: float) -> None:
-        """What the path's tunnel has carried so far, peer → bytes, both ways."""
+        """Record a tunnel's counters. `carried` maps each peer to its total bytes in both directions."""
         for peer, total in carried.items():
             probes = self._probe_bytes((peer,), path, _PROBE_BYTES)
             seen, before = _Seen(now, total, probes), self._seen.get((peer, path))
@@ -163,7 +178,7 @@ class TrafficWatch:
 
 
 def _host_names(url: str) -> tuple[str, ...]:
-    """Its address, or its host name with and without the domain."""
+    """Return the URL's host, both in full and without its domain."""
     try:
         host = urlsplit(url).hostname or ""
     except ValueError:
@@ -172,7 +187,7 @@ def _host_names(url: str) -> tuple[str, ...]:
 
 
 def _by_peer(peers: Sequence[Peer], counters: Sequence[PeerState]) -> dict[str, int]:
-    """Without those that have no counter of their own, as behind a hub."""
+    """Return each peer's total tunnel bytes. Peers without their own counter, as behind a hub, are left out."""
     found = {}
     for peer in peers:
         hosts = _hosts(peer.addresses)
@@ -187,8 +202,10 @@ def _hosts(addresses: tuple[Address, ...]) -> frozenset[Network]:
 
 
 def _ask(interfaces: Sequence[str]) -> tuple[dict[bytes, bool] | None, dict[str, list[PeerState]], dict[str, int]]:
-    """The far ends of connections, None where the kernel does not tell; what each interface that tells has carried for
-    whom, and all that any has."""
+    """Read the remote addresses of connections, each interface's WireGuard counters, and all interface totals.
+
+    The addresses are None if the kernel cannot list connections.
+    """
     counters, totals = {}, {}
     try:
         totals = flows()

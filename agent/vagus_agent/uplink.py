@@ -1,14 +1,15 @@
-"""MQTT by paho, on a thread of our own: one session at a time, with the first broker of the list that works.
+"""The agent's MQTT client. It runs paho in its own thread, with one session to the first broker that works.
 
-The thread owns every socket and paho object; the event loop's side only fills bounded boxes (newest report, newest
-retained payloads, backlog of events) under a lock and wakes it. What comes in goes to the loop by call_soon_threadsafe.
+The thread owns every socket and paho object. The event loop only fills bounded queues under a lock (the newest reports,
+the newest retained payloads and the event backlog) and wakes the thread. Incoming messages reach the loop through
+`call_soon_threadsafe`.
 
-On every new session, in this order: presence, observed, subscriptions, then the backlog: a broker that lost everything
-knows the node again. A session that is replaced is closed without DISCONNECT, so the broker that loses us publishes
-the last will; where old and new are the same broker, taking the session over publishes it before our birth. Should
-an "offline" of ours still come last, we see it (we subscribe to our own presence) and announce ourselves again.
+Every new session sends presence, observed, the subscriptions and then the backlog, so a broker that has lost its data
+knows the node again. A replaced session is closed without DISCONNECT, so the old broker publishes the last will. If the
+old and the new broker are the same, the takeover publishes the will before the new presence. The agent subscribes to
+its own presence, and announces itself again if an "offline" message still arrives last.
 
-Which broker, when to give up, when to go back: `vagus_protocol.brokers`.
+`vagus_protocol.brokers` decides which broker to use, when to abandon it and when to return to a preferred one.
 """
 
 from __future__ import annotations
@@ -46,19 +47,19 @@ from vagus_runtime.text import Unusable
 
 log = logging.getLogger(__name__)
 
-# A clean stop says goodbye and waits this long for the broker's word that it has it; `stop` itself returns within 2 s.
+# On a clean stop, wait `GOODBYE_S` for the broker to acknowledge the goodbye message. `stop` returns within `STOP_S`.
 GOODBYE_S: Final = 1.0
 STOP_S: Final = 2.0
-# At most one announcement a second in answer to a foreign presence under our name.
+# The minimum seconds between re-announcements when a different presence message appears under this node's name.
 REANNOUNCE_S: Final = 1.0
-# The broker's word (MQTT 5) that nobody subscribes to our events: they wait, and are offered again this often, and at
-# once when a controller shows up. With MQTT 3.1.1 there is no such word: what is told then is lost.
+# The MQTT 5 reason code for a message without subscribers. Such events are kept, and are sent again every
+# `UNHEARD_RETRY_S` or as soon as a controller appears. MQTT 3.1.1 has no such code, so the events are lost there.
 NO_SUBSCRIBERS: Final = 0x10
 UNHEARD_RETRY_S: Final = 2.0
-# Unacknowledged data on a dead path ends the connection in the kernel too, so that nothing of it lingers.
+# TCP_USER_TIMEOUT makes the kernel drop a connection with unacknowledged data, so that nothing lingers on a dead path.
 USER_TIMEOUT_MS: Final = 3000
-# A broker's address may be inside the backup's own network, where the MTU of our routes does not apply. Segments of
-# this size make packets of at most 1280 bytes.
+# A broker's address may be inside the backup network, where the MTU of vagus's routes does not apply. This segment size
+# limits packets to 1280 bytes.
 _MAX_SEGMENT_BYTES: Final = 1220
 RETAINED: Final[tuple[topics.NodeLeaf, ...]] = ("presence", "observed")
 NOT_AUTHORIZED: Final = ("Bad user name or password", "Not authorized", "Banned")
@@ -66,7 +67,7 @@ NOT_AUTHORIZED: Final = ("Bad user name or password", "Not authorized", "Banned"
 
 @dataclass(frozen=True, slots=True)
 class Session:
-    """A standing session: the broker's place in the list, and the broker."""
+    """An established MQTT session: the broker and its index in the list of brokers."""
 
     index: int
     broker: config.Broker
@@ -77,7 +78,10 @@ class Session:
 
 
 class Unreachable(Exception):
-    """No session, in words that name the broker and what to check. `refused`: only a person can mend it."""
+    """A session could not be established. The message names the broker and what to check.
+
+    `refused` is True if only an operator can fix the problem, as with a wrong password.
+    """
 
     def __init__(self, reason: str, *, refused: bool = False) -> None:
         super().__init__(reason)
@@ -85,7 +89,7 @@ class Unreachable(Exception):
 
 
 class _Client(mqtt.Client):
-    """One connection. Made, used and thrown away, so that no state of paho's leaks from one session to the next."""
+    """A single MQTT connection. Clients are never reused, so no paho state leaks from one session to the next."""
 
     def __init__(self, protocol: str, client_id: str) -> None:
         five = protocol == "5"
@@ -100,7 +104,8 @@ class _Client(mqtt.Client):
         self.connect_timeout = CONNECT_S
         self.connack: ReasonCode | None = None
         self.silence = Silence(monotonic())
-        # Whether the broker takes compressed reports, None while unknown; and the number of the message that asks.
+        # `compresses` is whether the broker accepts compressed reports, or None while unknown. `asking` is the id of
+        # the test message that finds out.
         self.compresses: bool | None = None if five else False
         self.asking: int | None = None
         self.on_connect = self._connected
@@ -110,7 +115,7 @@ class _Client(mqtt.Client):
         self.connack = reason
 
     def _tune(self, _client: mqtt.Client, _data: Any, sock: Any) -> None:
-        # Without NODELAY an event waits behind the acknowledgement of the one before (40 ms and more).
+        # Without TCP_NODELAY, an event waits 40 ms or more for the acknowledgement of the previous event.
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, USER_TIMEOUT_MS)
 
@@ -121,7 +126,7 @@ class _Client(mqtt.Client):
             return names.connect(self._host, self._port, self.connect_timeout)
         sock = socket.socket(socket.AF_INET if address.version == 4 else socket.AF_INET6)
         try:
-            # The broker learns the limit from the SYN.
+            # Set the segment size before connecting, because the broker learns it from the SYN.
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, _MAX_SEGMENT_BYTES)
             sock.settimeout(self.connect_timeout)
             sock.connect(socket.getaddrinfo(self._host, self._port, flags=socket.AI_NUMERICHOST)[0][4])
@@ -131,7 +136,7 @@ class _Client(mqtt.Client):
         return sock
 
     def _ssl_wrap_socket(self, tcp_sock: Any) -> ssl.SSLSocket:
-        # paho's own leaves the socket open when the handshake fails.
+        # Overridden because paho's version leaves the socket open when the handshake fails.
         assert self._ssl_context is not None
         return self._ssl_context.wrap_socket(tcp_sock, server_hostname=_host(self._host))
 
@@ -141,7 +146,7 @@ class _Client(mqtt.Client):
         return data
 
     def pump(self, timeout: float, wake: int) -> None:
-        """Wait for the socket or `wake`, then read and write what is there. `socket()` is None when it is over."""
+        """Wait for the socket or `wake`, then do all pending I/O. `socket()` returns None once the connection ends."""
         sock = self.socket()
         if sock is None:
             return
@@ -159,18 +164,20 @@ class _Client(mqtt.Client):
             self.loop_misc()
 
     def close(self) -> None:
-        """Without DISCONNECT: the broker publishes the last will."""
+        """Close the socket without sending DISCONNECT, so that the broker publishes the last will."""
         self._sock_close()
 
 
 class Uplink:
-    """The agent's way to the controllers. All methods are called from the event loop's thread and return at once.
+    """The agent's MQTT connection to the controllers.
 
-    on_desired(payload): what was published on our `desired`, unchecked.
-    on_roster(payload): our `roster`, unchecked; None: it is not subscribed to.
-    on_controllers(topic, payload, retained): presence of controllers, unchecked; retained: what the broker remembers.
-    on_session(session, reason): a session stands, or None and why there is none now.
-    on_refused(text): a broker does not let us in, at each attempt; only a person can mend it.
+    Call all methods from the event loop's thread. None of them blocks. The callbacks receive unverified payloads:
+
+      on_desired(payload)                       a message on this node's `desired` topic
+      on_roster(payload)                        this node's roster; pass None to skip that subscription
+      on_controllers(topic, payload, retained)  a controller's presence, which may be a retained message
+      on_session(session, reason)               a new session, or None and the reason why it ended
+      on_refused(text)                          each refused login, which only an operator can fix
     """
 
     def __init__(
@@ -202,7 +209,8 @@ class Uplink:
         self._on_session = on_session
         self._on_refused = on_refused
 
-        # Shared with the loop's thread, under the lock. Reentrant: paho may call `_published` from inside a publish.
+        # The following state is shared with the event loop's thread and guarded by this lock. The lock is reentrant
+        # because paho may call `_published` from inside a publish.
         self._lock = threading.RLock()
         self._backlog = Backlog(settings.backlog)
         self._retained: dict[topics.NodeLeaf, bytes] = {}
@@ -214,26 +222,26 @@ class Uplink:
         self._goodbye: bytes | None = None
         self._stopping = False
 
-        # The thread's own.
+        # The following state belongs to the MQTT thread.
         self._wake = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
         self._rotation = Rotation(len(settings.brokers))
         self._said = Said()
-        # Some brokers end the session of a client that writes where it may not.
+        # Brokers that get no compressed reports, because they disconnect a client that publishes to a forbidden topic.
         self._plain_only: set[config.Broker] = set()
         self._announce_at: float | None = None
         self._announced = 0.0
-        # nobody listens to events; when to offer them again
+        # When to send events again after the broker has reported that they have no subscribers.
         self._unheard_until: float | None = None
         self._looker: threading.Thread | None = None
         self._found: tuple[int, _Client | None] | None = None
         self._stopped = asyncio.Event()
         self._thread = threading.Thread(target=self._run, name="uplink", daemon=True)
 
-    # --- the loop's side -------------------------------------------------------------------------------------------
+    # --- methods for the event loop ----------------------------------------------------------------------------------
 
     @property
     def dropped_events(self) -> int:
-        """Events that were dropped because no broker took them in time."""
+        """Return the number of events that were dropped because the backlog overflowed."""
         return self._backlog.dropped
 
     @property
@@ -244,7 +252,7 @@ class Uplink:
         self._thread.start()
 
     async def stop(self, goodbye: bytes) -> None:
-        """Leave: `goodbye` (a Presence, offline) is retained instead of the last will. Returns within 2 s."""
+        """Publish `goodbye` (an offline `Presence`) instead of the last will, and disconnect. Returns within 2 s."""
         with self._lock:
             self._goodbye = goodbye
             self._stopping = True
@@ -256,45 +264,48 @@ class Uplink:
             log.warning("mqtt: no clean disconnect within %g s; the broker will publish the last will", STOP_S)
 
     def publish_report(self, payload: bytes, *, compress: bool = False) -> None:
-        """QoS 0; lost without a session: the next one is newer. `compress`: if the broker allows that."""
+        """Publish a report with QoS 0. Without a session it is dropped, since the next report supersedes it.
+
+        `compress` takes effect only if the broker allows compressed reports.
+        """
         with self._lock:
             if self._rotation.current is not None:
                 self._reports.append((payload, compress))
         self._rouse()
 
     def publish_event(self, event: Event) -> None:
-        """QoS 1, in order; waits in the backlog for a session and then carries its age."""
+        """Queue an event for in-order delivery with QoS 1. An event that waits for a session is sent with its age."""
         with self._lock:
             self._backlog.add(monotonic(), event)
         self._rouse()
 
     def publish_retained(self, leaf: topics.NodeLeaf, payload: bytes) -> None:
-        """Presence or observed: the newest counts, and is told again on every new session."""
+        """Publish a retained presence or observed message. The newest one is published again in every new session."""
         with self._lock:
             self._retained[leaf] = payload
             self._unsent.add(leaf)
         self._rouse()
 
     def path_down(self, peer: str, path: str) -> None:
-        """The prober says that this path is dead: a session that uses it moves on at once, if there is where to."""
+        """Report a dead link. A session over that link switches to another broker at once, if there is one."""
         with self._lock:
             self._down_paths.append((peer, path))
         self._rouse()
 
     def set_brokers(self, brokers: tuple[config.Broker, ...]) -> None:
-        """Other brokers from now on. A session stays, unless its broker is not among them."""
+        """Replace the list of brokers. The current session continues if its broker is still in the list."""
         self._brokers = brokers
         self._rouse()
 
     def hurry(self) -> None:
-        """No controller leads at this broker: look for an earlier one soon."""
+        """Try a preferred broker soon, because no leading controller is connected to the current broker."""
         self._hurried = True
         self._rouse()
 
     def _rouse(self) -> None:
         os.eventfd_write(self._wake, 1)
 
-    # --- the thread ------------------------------------------------------------------------------------------------
+    # --- MQTT thread -------------------------------------------------------------------------------------------------
 
     def _run(self) -> None:
         try:
@@ -302,7 +313,7 @@ class Uplink:
                 try:
                     self._next_session()
                 except Exception as error:
-                    # Nothing may end this thread: an agent without it looks alive and is mute.
+                    # No error may end this thread. Without it, the agent would look alive but report nothing.
                     self._say("unexpected", logging.ERROR, f"mqtt: unexpected {type(error).__name__}: {error}")
                     self._drop_session(f"unexpected {type(error).__name__}")
                     self._pause(1.0)
@@ -329,14 +340,14 @@ class Uplink:
             client = successor
 
     def _take_brokers(self, current: config.Broker | None) -> bool:
-        """Start over if the list has changed. `current`: the session's broker; False: it is not in the new list."""
+        """Apply a changed broker list. Return False if `current`, the session's broker, is not in the new list."""
         brokers = self._brokers
         if brokers == self._settings.brokers:
             return True
         if self._looker is not None:
             if current is not None or self._looker.is_alive():
                 return True
-            # It outlasted its session, and its result has a place in the old list.
+            # This background attempt outlived its session, and its result refers to an index in the old list.
             if self._found is not None and self._found[1] is not None:
                 self._found[1].close()
             self._found = self._looker = None
@@ -349,7 +360,7 @@ class Uplink:
         return True
 
     def _pause(self, seconds: float) -> None:
-        """Sleep; a wake-up (a stop, mostly) ends it early, which costs the caller nothing but another look."""
+        """Sleep for `seconds`, or until the thread is woken. Waking early is harmless, since callers check again."""
         readable, _, _ = select.select([self._wake], [], [], seconds)
         if readable:
             os.eventfd_read(self._wake)
@@ -369,8 +380,11 @@ class Uplink:
             return None
 
     def _open(self, index: int) -> _Client:
-        """A client whose CONNECT was accepted; raises Unreachable. Blocks for CONNECT_S, and as long again for TLS, for
-        a name, and for each more address of the broker."""
+        """Connect and log in to a broker. Raises Unreachable.
+
+        This blocks for up to `CONNECT_S`, plus the same again for TLS, for a name lookup and for each additional
+        address of the broker.
+        """
         broker, settings = self._settings.brokers[index], self._settings
         client = _Client(settings.protocol, self._client_id)
         client.will_set(self._topics["presence"], self._will, qos=1, retain=True)
@@ -381,7 +395,10 @@ class Uplink:
         return client
 
     def _serve(self, index: int, client: _Client) -> tuple[int, _Client | None]:
-        """Run one session to its end; the next session's (broker, client) when it is handed over to one."""
+        """Run one session until it ends.
+
+        Return the next broker's index and client; the client is None unless handed over.
+        """
         session = Session(index, self._settings.brokers[index])
         with self._lock:
             self._rotation.connected(monotonic(), index, random.random())
@@ -389,7 +406,8 @@ class Uplink:
             self._reports.clear()
             self._down_paths.clear()
         self._announce_at = self._unheard_until = None
-        # Presence and observed go first, so the subscriptions' retained echo is already ours.
+        # Publish presence and observed before subscribing, so that the retained presence that comes back is the current
+        # one.
         self._flush(client)
         client.subscribe(self._subscriptions)
         log.info("mqtt: session with broker %s", session.name)
@@ -423,7 +441,8 @@ class Uplink:
                 self._session_over()
                 return handover
         if self._looker is not None:
-            # The look may have taken our own session over (the same broker by another address): then it is the next.
+            # The background attempt may have reached the same broker by another address and taken this session over. If
+            # so, it becomes the next session.
             self._looker.join(2 * CONNECT_S)
             if handover := self._look_for_earlier():
                 self._session_over()
@@ -449,7 +468,7 @@ class Uplink:
         self._tell(self._on_session, None, reason)
 
     def _flush(self, client: _Client) -> None:
-        """Send what waits in the boxes."""
+        """Publish all queued retained messages, reports and events."""
         now = monotonic()
         with self._lock:
             if self._announce_at is not None and now >= self._announce_at:
@@ -471,7 +490,10 @@ class Uplink:
                 self._backlog.sent(client.publish(self._topics["event"], encode(event), qos=1).mid)
 
     def _send_report(self, client: _Client, payload: bytes, compress: bool) -> None:
-        """An ACL from before 0.3 would drop compressed reports without a word, so the broker is asked first."""
+        """Publish a report, compressed if that is requested and allowed.
+
+        An ACL from before release 0.3 would silently drop compressed reports, so a test message checks the topic first.
+        """
         if compress and client.compresses:
             client.publish(self._compressed, compression.compress(payload), qos=0)
             return
@@ -485,7 +507,7 @@ class Uplink:
         return len(self._settings.brokers) > 1 and bool(broker.peer) and (broker.peer, broker.path) in down
 
     def _leave(self, client: _Client) -> None:
-        """Goodbye, in place of the last will; bounded by GOODBYE_S."""
+        """Publish the goodbye message and disconnect, waiting at most `GOODBYE_S` for the acknowledgement."""
         if self._goodbye is None:
             return
         deadline = monotonic() + GOODBYE_S
@@ -498,10 +520,13 @@ class Uplink:
             if self._found is not None and self._found[1] is not None:
                 self._found[1].disconnect()
 
-    # --- back to an earlier broker ---------------------------------------------------------------------------------
+    # --- returning to a preferred broker -----------------------------------------------------------------------------
 
     def _look_for_earlier(self) -> tuple[int, _Client] | None:
-        """The session with an earlier broker, when a look has found one; starts a look when one is due."""
+        """Return a connection to a preferred broker if a background attempt has made one.
+
+        Start an attempt if one is due.
+        """
         if self._found is not None:
             (index, client), self._found, self._looker = self._found, None, None
             if client is not None and client.socket() is not None:
@@ -521,7 +546,7 @@ class Uplink:
         self._found = (index, client)
         self._rouse()
 
-    # --- paho's callbacks, on the thread ---------------------------------------------------------------------------
+    # --- paho callbacks, called in the MQTT thread -------------------------------------------------------------------
 
     def _message(self, _client: mqtt.Client, _data: Any, message: mqtt.MQTTMessage) -> None:
         topic, payload = message.topic, bytes(message.payload)
@@ -562,13 +587,13 @@ class Uplink:
             if reason.is_failure:
                 self._say(topic, logging.WARNING, f"mqtt: subscription to {topic} refused ({reason}); check the ACL")
 
-    # --- both ways out ---------------------------------------------------------------------------------------------
+    # --- callbacks into the event loop, and logging ------------------------------------------------------------------
 
     def _tell(self, callback: Callable[..., object], *args: object) -> None:
         try:
             self._loop.call_soon_threadsafe(self._call, callback, args)
         except RuntimeError:
-            # The loop is closed: nobody is left to talk to.
+            # The event loop has closed, so stop the MQTT thread too.
             self._stopping = True
 
     def _call(self, callback: Callable[..., object], args: tuple[object, ...]) -> None:
@@ -579,13 +604,13 @@ class Uplink:
             self._say(name, logging.ERROR, f"mqtt: {name} failed: {type(error).__name__}: {error}")
 
     def _say(self, key: str, level: int, text: str, detail: str = "") -> None:
-        """A log line, once a minute while it stays the same; `detail` may differ."""
+        """Log `text`, at most once a minute while it stays the same. A change in `detail` alone does not count."""
         if self._said.due(monotonic(), key, text):
             log.log(level, "%s%s", text, detail)
 
 
 def try_login(settings: config.Mqtt, broker: config.Broker, client_id: str, timeout_s: float) -> None:
-    """Log in and out, without a last will or any message. Blocks. Raises Unreachable."""
+    """Log in and out again, without a last will or any message. This call blocks. Raises Unreachable."""
     client = _Client(settings.protocol, client_id)
     client.connect_timeout = timeout_s
     try:
@@ -596,7 +621,7 @@ def try_login(settings: config.Mqtt, broker: config.Broker, client_id: str, time
 
 
 def _log_in(client: _Client, settings: config.Mqtt, broker: config.Broker) -> None:
-    """Raises Unreachable, caused by an OSError if DNS, TCP or TLS failed."""
+    """Connect `client` and log in. Raises Unreachable, with an OSError as its cause if DNS, TCP or TLS failed."""
     place = f"broker {broker.host}:{broker.port}"
     if settings.username:
         client.username_pw_set(settings.username, _password(settings.password_file) or None)
@@ -640,12 +665,12 @@ def _log_in(client: _Client, settings: config.Mqtt, broker: config.Broker) -> No
 
 
 def _host(name: str) -> str | bytes:
-    """As bytes where that is possible: text would load the codec of international names, 0.3 MB."""
+    """Return an ASCII host name as bytes. A str would load the IDNA codec, which costs 0.3 MB."""
     return name.encode() if name.isascii() else name
 
 
 def _password(file: str) -> str:
-    """What `file` holds, read at every attempt: it may be replaced while we run."""
+    """Read the password from `file`. It is read for every attempt, because it may be replaced while the agent runs."""
     if not file:
         return ""
     try:
