@@ -1,5 +1,5 @@
-"""Fits vagus under a running cluster: Tailscale's firewall, and flannel's pod networks.
+"""Adapts Tailscale's firewall and flannel's pod networks so that a running cluster survives a failover.
 
-`pods` (what the pod networks are), `plan` (what to change for them) and `proof` are pure. `flannel`, `firewall` and
-`snat` read and write the kernel, `changes` reconciles them, and `service` runs it all in the agent.
+`pods` (the model of the pod networks), `plan` (the changes they need) and `proof` do no I/O. `flannel`, `firewall` and
+`snat` read and write kernel state, `changes` reconciles that state, and `service` runs everything in the agent.
 """

@@ -1,6 +1,6 @@
-"""Everything that vagus changes on a host outside its routing table: lists it, and reconciles what `[cluster]` allows.
+"""Lists what vagus changes on a host outside its routing table, and applies the changes that `[cluster]` allows.
 
-Each change is recognised in the kernel, so that it can be undone without any file. Every call blocks for a moment.
+Every change can be recognized in the kernel, so undoing it needs no state file. All calls block briefly.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from vagus_agent.wireguard import endpoints, relay
 
 @dataclass(frozen=True, slots=True)
 class Line:
-    """`setting`: the one that turns it on and off."""
+    """One change to the host, as `routes show` lists it. `setting` names the setting that controls the change."""
 
     change: str
     setting: str
@@ -31,18 +31,21 @@ class Line:
 
 
 def standing(config: Config) -> Changes:
-    """Raises OSError."""
+    """Return the `[cluster]` changes that are currently in the kernel. Raises OSError."""
     return Changes(firewall.read().admitted, flannel.rebound(), snat.standing(), host.keep_outs(_protocol(config)))
 
 
 def admit(config: Config, on: Cluster, has_pods: bool) -> None:
-    """Raises OSError."""
+    """Add or remove the rules that admit the backup's packets in Tailscale's firewall. Raises OSError."""
     chains = firewall.read()
     firewall.reconcile(chains, plan.admissions(config, on, has_pods, chains.drops))
 
 
 def protect_pods(config: Config, on: Cluster, networks: Sequence[PodNetwork], *, adopt: bool) -> dict[str, str]:
-    """Setting → the system's error, of what failed. `adopt`: older connections, also where the table stands."""
+    """Apply the pod network settings, and return the error message for each setting that failed.
+
+    With `adopt`, existing connections are adopted even if the SNAT table is already correct.
+    """
     wanted = plan.wanted(config, on, networks, ())
     rules = list(plan.snat_rules(config, on, networks))
 
@@ -78,7 +81,7 @@ def protect_pods(config: Config, on: Cluster, networks: Sequence[PodNetwork], *,
 
 
 def clear(config: Config) -> list[str]:
-    """Undoes all of `[cluster]`; returns what was removed. Raises OSError."""
+    """Undo all `[cluster]` changes and return what was removed. Raises OSError."""
     before = standing(config)
     admit(config, Cluster(), False)
     for setting, why in protect_pods(config, Cluster(), (), adopt=False).items():
@@ -89,10 +92,10 @@ def clear(config: Config) -> list[str]:
 
 
 def listed(config: Config) -> list[Line]:
-    """For `routes show`. Raises OSError."""
+    """Return the wanted and the installed host changes, for `routes show`. Raises OSError."""
     networks, found = flannel.networks(config.cluster.flannel_dir), standing(config)
     wanted = plan.wanted(config, plan.switches(config), networks, firewall.read().drops)
-    # A device that flannel itself has bound to lo needs nothing.
+    # A device that flannel itself has bound to lo needs no change.
     on_lo = {each.device.name for each in networks if each.device and each.device.lower == "lo"} - found.rebound
     present = [*_lines(found), *_container_lines(containers.installed())]
     needed = [*_lines(wanted, without=on_lo), *_container_lines(_wanted_container_rules(config, networks))]
@@ -129,7 +132,7 @@ def _container_lines(rules: Sequence[str]) -> Iterator[Line]:
 
 
 def _of_installation(config: Config) -> Iterator[Line]:
-    """What the address units and `vagus-agent tunnel up` make, and the agent keeps in place."""
+    """Yield what the address units and `vagus-agent tunnel up` create, and the agent maintains."""
 
     def line(change: str, setting: str, present: object) -> Line:
         return Line(change, setting, "ok" if present else "missing")
@@ -152,5 +155,8 @@ def _of_installation(config: Config) -> Iterator[Line]:
 
 
 def _protocol(config: Config) -> int:
-    """Marks our keep-out rules. Not steering's own number: it removes the rules that it did not make."""
+    """Return the protocol number for the rules that keep Tailscale out of pod networks.
+
+    It differs from `steering.protocol`, because the routing code removes unknown rules that have its number.
+    """
     return config.steering.protocol ^ 1

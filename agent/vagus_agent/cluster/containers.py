@@ -22,19 +22,19 @@ from vagus_agent.netfilter.ruleset import Ruleset
 from vagus_agent.wireguard.netlink import attribute
 
 TABLE: Final = "vagus-containers"
-# Keeps the table within one netlink message.
+# The maximum number of source networks, which keeps the table within one netlink message.
 _MAX_SOURCES: Final = 256
 
 
 def read_rulesets(config: Config, host: HostNetworks) -> dict[int, Ruleset]:
-    """Return the ruleset of each IP version that this node both forwards and steers."""
+    """Return the nftables ruleset for each IP version that this node forwards and has a service address for."""
     return {version: ruleset.read(version) for version in sorted(host.forwarded) if ladder.own_address(config, version)}
 
 
 def masqueraded(
     config: Config, host: HostNetworks, rulesets: Mapping[int, Ruleset], pod_networks: Sequence[Network]
 ) -> list[Masquerade]:
-    """Return what the host masquerades towards its peers. Pods are left to `cluster.snat_pods`."""
+    """Return the networks that the host masquerades towards its peers, except pods (see `cluster.snat_pods`)."""
     found = []
     for version, rules in rulesets.items():
         destinations = [each for peer in config.peers for each in ladder.destinations(peer) if each.version == version]
@@ -55,7 +55,7 @@ def described(config: Config, masquerades: Sequence[Masquerade]) -> list[str]:
 
 
 def reconcile(config: Config, masquerades: Sequence[Masquerade], *, adopt: bool) -> None:
-    """Make the table match. Open connections are adopted when the table changes, and always if `adopt` is set."""
+    """Update the table to match `masquerades`. Adopt open connections if the table changes or `adopt` is set."""
     differs = installed() != described(config, masquerades)
     if differs and not masquerades:
         nft.remove_table(nft.INET, TABLE)

@@ -1,9 +1,11 @@
-"""Our rule in Tailscale's chains. Its nftables mode and its iptables mode (with iptables-nft) both keep them in the
-nftables table `ip filter`, so the rule is written as iptables would write it:
+"""Manages the rule in Tailscale's firewall chains that admits the backup's packets.
+
+Tailscale keeps its chains in the nftables table `ip filter`, both in nftables mode and in iptables mode (with
+iptables-nft). The rule is therefore written the way iptables would write it:
 
     -A ts-input -s 100.64.0.0/10 -i wg-vagus -m comment --comment "vagus: backup" -j RETURN
 
-Every call blocks for a moment, and raises OSError.
+All calls block briefly and may raise OSError.
 """
 
 from __future__ import annotations
@@ -24,7 +26,11 @@ _HANDLE, _POSITION = 3, 6
 
 
 class Chains(NamedTuple):
-    """Handles. `drops`: by chain; `ours`: with what each admits, None for one that is of no use where it stands."""
+    """The relevant rules in Tailscale's chains.
+
+    `drops` maps each chain to the handle of Tailscale's drop rule. `ours` maps the chain and handle of each vagus rule
+    to what it admits, or to None if the rule is a duplicate or comes after the drop.
+    """
 
     drops: dict[str, bytes]
     ours: dict[tuple[str, bytes], Admission | None]
@@ -56,13 +62,14 @@ def reconcile(chains: Chains, wanted: Collection[Admission]) -> None:
     for chain, interface in set(wanted) - chains.admitted:
         match = nft.meta(_META_IIFNAME) + nft.equals(interface.encode() + b"\0") + nft.address_in(CGNAT, source=True)
         rule = nft.rule(_TABLE, chain, match + nft.expression("counter") + nft.verdict(nft.RETURN), _COMMENT)
-        # Relative to the drop, so that it fails in a chain that Tailscale has just emptied in order to delete it.
+        # Insert relative to the drop rule, so that the insert fails if Tailscale has just emptied the chain in order to
+        # delete it.
         steps.append((nft.INSERT_RULE, rule + attribute(_POSITION, chains.drops[chain])))
     for (chain, handle), admission in chains.ours.items():
         if admission not in wanted:
             steps.append((nft.DELETE_RULE, attribute(1, _TABLE) + attribute(2, chain) + attribute(_HANDLE, handle)))
     if steps:
-        # The chain has changed since it was read, and that wakes the agent again.
+        # This error means that the chain has changed since it was read. That change triggers another reconcile.
         with suppress(FileNotFoundError):
             nft.commit(nft.IPV4, *steps)
 

@@ -1,5 +1,7 @@
-"""Reads flannel's files and devices, and binds its vxlan device to another interface. Every call blocks for a moment,
-and raises OSError."""
+"""Reads flannel's files and devices, and binds its vxlan device to another interface.
+
+All calls block briefly and may raise OSError.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +22,7 @@ from vagus_agent.wireguard import device as wireguard
 from vagus_agent.wireguard import netlink
 from vagus_agent.wireguard.netlink import ACK, DUMP, attribute, attributes, nested
 
-# linux/rtnetlink.h, if_link.h, neighbour.h
+# Constants from linux/rtnetlink.h, if_link.h and neighbour.h.
 _NEW_LINK, _GET_LINK, _GET_NEIGHBOUR = 16, 18, 30
 _NAME, _LINK_INFO, _ALIAS, _KIND, _DATA = 3, 18, 20, 1, 2
 _VXLAN_LINK, _VXLAN_LOCAL, _VXLAN_LOCAL6 = 3, 4, 17
@@ -29,7 +31,8 @@ _AF_BRIDGE: Final = 7
 _LINK_HEAD: Final = struct.Struct("=4xi8x")
 _NEIGHBOUR_HEAD: Final = struct.Struct("=B3xi4x")
 _U32: Final = struct.Struct("=I")
-# The alias of a device that we bound to lo; the interface that it was bound to follows. Undoing it needs no file.
+# The alias prefix of a device that vagus has bound to lo. The name of the original interface follows, so undoing the
+# change needs no state file.
 _REBOUND: Final = "vagus moved it from "
 _DEVICES: Final = "flannel"
 _MOST_BYTES: Final = 4096
@@ -43,7 +46,7 @@ class _Vxlan(NamedTuple):
 
 
 def networks(directory: str) -> tuple[PodNetwork, ...]:
-    """Those of every flannel that has written its subnet file there."""
+    """Return the pod networks from all of flannel's subnet files in `directory`."""
     found: dict[Network, PodNetwork] = {}
     for file in sorted(Path(directory).glob("*.env")) if directory else ():
         if file.is_file():
@@ -57,7 +60,10 @@ def networks(directory: str) -> tuple[PodNetwork, ...]:
 
 
 def _with_device(network: PodNetwork, places: dict[Address, str]) -> PodNetwork:
-    """flannel's device has the subnet's first address, and the pods' bridge its second."""
+    """Return `network` with its flannel device and this node's address filled in.
+
+    flannel's device has the subnet's first address, and the pods' bridge has the second.
+    """
     first, second = network.subnet[0], network.subnet[1]
     if (name := places.get(first, "")).startswith(_DEVICES):
         if (vxlan := _vxlan(name)) is not None:
@@ -94,7 +100,10 @@ def _vxlan(name: str) -> _Vxlan | None:
 
 
 def _vxlan_remotes(vxlan: _Vxlan, own: Network) -> Iterator[tuple[Address, Network]]:
-    """For each node flannel maps its subnet's first address to a MAC address, and that to the node's address."""
+    """Yield the address and pod subnet of each remote node on a vxlan device.
+
+    flannel maps each subnet's first address to a MAC address, and that MAC address to the node's address.
+    """
 
     def by_mac(family: int) -> Iterator[tuple[bytes, Address]]:
         for reply in _ask(_GET_NEIGHBOUR, DUMP, _NEIGHBOUR_HEAD.pack(family, 0)):
@@ -110,19 +119,22 @@ def _vxlan_remotes(vxlan: _Vxlan, own: Network) -> Iterator[tuple[Address, Netwo
 
 
 def rebound() -> frozenset[str]:
-    """The devices that we bound to lo."""
+    """Return the names of the flannel devices that vagus has bound to lo."""
     devices = ((name, _vxlan(name)) for _, name in socket.if_nameindex() if name.startswith(_DEVICES))
     return frozenset(name for name, each in devices if each and each.alias.startswith(_REBOUND))
 
 
 def rebind(name: str) -> None:
-    """It keeps its MTU, routes and forwarding entries."""
+    """Bind the vxlan device `name` to lo. The device keeps its MTU, routes and forwarding entries."""
     if (vxlan := _vxlan(name)) is not None and vxlan.lower != host.LOOPBACK:
         _bind(vxlan, host.LOOPBACK, _REBOUND + socket.if_indextoname(vxlan.lower))
 
 
 def bind_back(name: str) -> None:
-    """While that interface is missing it stays on lo, until flannel's next start replaces it."""
+    """Bind the vxlan device `name` back to its original interface.
+
+    If that interface is missing, the device stays on lo until flannel's next start replaces it.
+    """
     if (vxlan := _vxlan(name)) is not None:
         before = host.link(vxlan.alias.removeprefix(_REBOUND))
         _bind(vxlan, before.number if before else vxlan.lower, "")

@@ -21,15 +21,15 @@ _LEGACY_TABLES: Final = Path("/proc/thread-self/net/ip6_tables_names")
 
 
 def masquerades_ipv6(network: Network, all_networks: Iterable[Network]) -> bool:
-    """Return whether `network` is masqueraded, given that subnet.env claims so. Blocks for a moment.
+    """Return whether `network` is really masqueraded, given that subnet.env claims so. This call blocks briefly.
 
-    The claim stands if the rules cannot be read, as with iptables-legacy: an unnecessary SNAT only changes the source
-    address that a peer sees, while a missing one lets every move reset connections.
+    If the rules cannot be read, as with iptables-legacy, the claim is trusted. An unnecessary SNAT only changes the
+    source address that a peer sees, while a missing SNAT lets every move reset connections.
     """
     try:
         if _has_masquerade_rule(network):
             return True
-        # flannel writes all of its rules with one backend, so any of them in nftables rules out iptables-legacy.
+        # flannel writes all of its rules with one backend, so finding any of them in nftables excludes iptables-legacy.
         if nft.rules(_FAMILIES[6], "filter", "FLANNEL-FWD") or nft.rules(_FAMILIES[6], "flannel-ipv6", "forward"):
             return False
         if any(_has_masquerade_rule(other) for other in all_networks if other.version == 4):
@@ -40,7 +40,7 @@ def masquerades_ipv6(network: Network, all_networks: Iterable[Network]) -> bool:
 
 
 def _has_masquerade_rule(network: Network) -> bool:
-    # flannel's chain with iptables-nft, the one that it used before version 0.20, and the one of its nftables mode.
+    # flannel's masquerade chains: with iptables-nft, before flannel 0.20, and in nftables mode.
     chains = ("nat", "FLANNEL-POSTRTG"), ("nat", "POSTROUTING"), (f"flannel-ipv{network.version}", "postrtg")
     rules = (rule for table, chain in chains for rule in nft.rules(_FAMILIES[network.version], table, chain))
     return any(_masquerades(rule, network) for rule in rules)
@@ -50,10 +50,10 @@ def _masquerades(rule: nft.Rule, network: Network) -> bool:
     targets = [target.get(1) for target in nft.parts(rule, "target")]
     if not nft.parts(rule, "masq") and b"MASQUERADE\0" not in targets:
         return False
-    # flannel's rules name no interface. One that does is the user's own, usually for the uplink.
+    # flannel's rules do not match on an interface. A rule that does is the user's own, usually for the uplink.
     if nft.parts(rule, "meta"):
         return False
     compared = {value for comparison in nft.parts(rule, "cmp") for _, value in attributes(comparison[3])}
     address = network.network_address.packed
-    # A prefix of whole bytes may be compared without the rest of the address.
+    # For a prefix of whole bytes, the rule may compare only those bytes instead of the full address.
     return address in compared or address[: network.prefixlen // 8] in compared

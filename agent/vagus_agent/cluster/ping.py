@@ -1,4 +1,4 @@
-"""Pings from this node's address in a pod network. The kernel at the other end answers, so no port has to be open."""
+"""Sends pings from this node's address in a pod network. The remote kernel answers, so no port has to be open."""
 
 from __future__ import annotations
 
@@ -13,17 +13,17 @@ from typing import Final
 
 from vagus_agent.config import Address
 
-# By IP version: the socket's family and protocol, and the types of an echo request and its reply.
+# For each IP version: the socket's family and protocol, and the ICMP types of an echo request and an echo reply.
 _ICMP: Final = {4: (socket.AF_INET, socket.IPPROTO_ICMP, 8, 0), 6: (socket.AF_INET6, socket.IPPROTO_ICMPV6, 128, 129)}
 
 
 class Pinger:
     def __init__(self, source: Address, on_reply: Callable[[Address], None]) -> None:
-        """Raises OSError: without CAP_NET_RAW, or when `source` is gone."""
+        """Open a raw ICMP socket. Raises OSError without CAP_NET_RAW, or if the address `source` does not exist."""
         family, protocol, request, reply = _ICMP[source.version]
-        # Identifier, sequence number and payload.
+        # These random bytes serve as the ping's identifier, sequence number and payload.
         self._token = secrets.token_bytes(12)
-        # The kernel replaces the checksum for IPv6.
+        # Compute the ICMP checksum. For IPv6, the kernel overwrites it.
         total = sum(struct.unpack("!6H", self._token)) + (request << 8)
         self._request = struct.pack("!BxH", request, 0xFFFF - total % 0xFFFF) + self._token
         self._reply, self._on_reply = reply, on_reply
@@ -36,7 +36,7 @@ class Pinger:
         asyncio.get_running_loop().add_reader(self._socket, self._read)
 
     def send(self, to: Address) -> None:
-        # One that cannot be sent counts as unanswered.
+        # A ping that cannot be sent counts as unanswered.
         with suppress(OSError):
             self._socket.sendto(self._request, (str(to), 0))
 

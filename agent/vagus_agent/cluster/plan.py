@@ -1,14 +1,14 @@
-"""What `[cluster]` changes on a host, one kind for each setting, and what pods risk without it.
+"""Plans the host changes for each `[cluster]` setting, and determines the risks to pods without them.
 
-admit_backup        Tailscale drops 100.64.0.0/10 on all interfaces but its own. A rule in front of that drop returns
-                    the backup's packets to the host's firewall.
-rebind_vxlan        The kernel deletes flannel.1 with the interface that it is bound to, and flannel makes it again
-                    without routes. Bound to lo it stays, and its packets follow the routes.
-snat_pods           Masquerading follows the outgoing interface, so a move resets the connection. SNAT to this node's
-                    address is the same on every path.
-snat_containers     The same for all other masqueraded connections. `containers.py` has those rules.
-keep_tailscale_out  Tailscale would find a way to its peers through the pod network, which runs over the backup.
-route_pods          is `pods.join`: those routes go into the agent's own table.
+admit_backup        Tailscale drops 100.64.0.0/10 on all interfaces but its own. A rule before that drop
+                    passes the backup's packets on to the host's firewall.
+rebind_vxlan        The kernel deletes flannel.1 together with the interface that it is bound to, and
+                    flannel recreates it without routes. Bound to lo, it survives and follows the routes.
+snat_pods           Masquerading depends on the outgoing interface, so a move resets connections. SNAT to
+                    this node's address gives the same result on every path.
+snat_containers     Does the same for all other masqueraded connections; see `containers.py`.
+keep_tailscale_out  Stops Tailscale from reaching peers through the pod network, which runs over the backup.
+route_pods          Adds the peers' pod subnets to the agent's own routing table; see `pods.join`.
 """
 
 from __future__ import annotations
@@ -36,8 +36,12 @@ class Admission(NamedTuple):
 
 
 class SnatRule(NamedTuple):
-    """`match` "to": a peer's `network`; only connections there meet the other rules. These translate to `own` what
-    kube-proxy has "marked" for masquerading, and what is "leaving" or "entering" the pod `network`."""
+    """One rule of the SNAT table for pods.
+
+    A "to" rule selects connections to a peer's `network`, and only those reach the other rules. The other rules
+    translate the source to `own` for connections that kube-proxy has "marked" for masquerading, and for connections
+    "leaving" or "entering" the pod `network`.
+    """
 
     match: Literal["to", "marked", "leaving", "entering"]
     network: Network
@@ -49,7 +53,10 @@ class SnatRule(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Changes:
-    """Those that are wanted, or those that stand. `rebound`: devices; `snat`: the table's rules, as text."""
+    """A set of host changes, either wanted or installed.
+
+    `rebound` holds device names, and `snat` holds the SNAT table's rules as text.
+    """
 
     admitted: frozenset[Admission] = frozenset()
     rebound: frozenset[str] = frozenset()
@@ -58,12 +65,15 @@ class Changes:
 
 
 def switches(config: Config) -> Cluster:
-    """A node that only watches changes nothing."""
+    """Return the `[cluster]` settings in effect. All changes are off on a node that only monitors."""
     return config.cluster if config.steering.enabled else Cluster()
 
 
 def wanted(config: Config, on: Cluster, networks: Sequence[PodNetwork], dropping: Collection[str]) -> Changes:
-    """`dropping`: Tailscale's chains that have the drop now."""
+    """Return the changes that the settings `on` call for.
+
+    `dropping` names Tailscale's chains that currently have the drop rule.
+    """
     interfaces = {"lo", *(path.interface for path in config.paths)}
     devices = (each.device for each in networks if each.device is not None and on.rebind_vxlan)
     return Changes(
@@ -75,7 +85,11 @@ def wanted(config: Config, on: Cluster, networks: Sequence[PodNetwork], dropping
 
 
 def admissions(config: Config, on: Cluster, has_pods: bool, dropping: Collection[str]) -> frozenset[Admission]:
-    """In ts-forward only with pods: a NodePort's client may come by the backup while its pod is on the overlay."""
+    """Return the rules that admit the backup's packets in Tailscale's chains.
+
+    ts-forward needs a rule only on a node with pods, where a NodePort's client may arrive over the backup while its pod
+    is reached over the overlay.
+    """
     if not on.admit_backup or not any(own.version == 4 and is_tailscales(ip_network(own)) for own in config.addresses):
         return frozenset()
     overlay = config.tailscale.path if config.tailscale is not None else config.paths[0].name
@@ -88,7 +102,7 @@ def admissions(config: Config, on: Cluster, has_pods: bool, dropping: Collection
 
 
 def snat_rules(config: Config, on: Cluster, networks: Sequence[PodNetwork]) -> Iterator[SnatRule]:
-    """For what flannel and kube-proxy would masquerade on its way to a peer, and nothing else."""
+    """Yield SNAT rules for exactly the connections to peers that flannel and kube-proxy would masquerade."""
     for version in (4, 6) if on.snat_pods else ():
         own, family = ladder.own_address(config, version), [n for n in networks if n.network.version == version]
         if own is None or not family:
@@ -104,7 +118,7 @@ def snat_rules(config: Config, on: Cluster, networks: Sequence[PodNetwork]) -> I
 
 
 def risks(config: Config, network: PodNetwork, owners: Owners, standing: Changes) -> Iterator[str]:
-    """The codes of `messages.PodNetwork.risks`."""
+    """Yield the risk codes that apply to a pod network; see `messages.PodNetwork`."""
     needed, device = wanted(config, EVERYTHING, [network], ()), network.device
     if device is not None and device.name in needed.rebound and device.lower != "lo":
         yield "vxlan-bound"

@@ -1,4 +1,4 @@
-"""flannel's pod networks on this node, and which peer has which subnet of them."""
+"""Models flannel's pod networks on this node, and tracks which peer owns each subnet."""
 
 from __future__ import annotations
 
@@ -18,8 +18,11 @@ Backend = Literal["vxlan", "wireguard", "tailscale", "unknown"]
 
 @dataclass(frozen=True, slots=True)
 class Device:
-    """flannel's interface. `remotes`: another node's address → its subnet. Of vxlan only: `local`, the address that it
-    sends from; `lower`, the interface that it is bound to."""
+    """flannel's network interface.
+
+    `remotes` maps each other node's address to its subnet. For vxlan only, `local` is the source address and `lower` is
+    the interface that the device is bound to.
+    """
 
     name: str
     backend: Backend
@@ -30,7 +33,11 @@ class Device:
 
 @dataclass(frozen=True, slots=True)
 class PodNetwork:
-    """`subnet`: this node's part of `network`. `address`: this node's own in it, if it has one yet."""
+    """A flannel pod network.
+
+    `subnet` is this node's part of `network`. `address` is this node's address in the subnet, or None if it has none
+    yet.
+    """
 
     network: Network
     subnet: Network
@@ -40,7 +47,7 @@ class PodNetwork:
 
 
 class Owner(NamedTuple):
-    """Whose a subnet is, and which backend leads there."""
+    """The peer that owns a pod subnet, and the backend that routes to it."""
 
     peer: str
     backend: Backend
@@ -50,7 +57,7 @@ Owners = Mapping[Network, Owner]
 
 
 def parse(subnet_env: str) -> Iterator[PodNetwork]:
-    """The networks in flannel's subnet.env: one for each address family."""
+    """Parse flannel's subnet.env and yield its pod network for each address family."""
     values = {key: value for key, _, value in (line.strip().partition("=") for line in subnet_env.splitlines())}
     for prefix in ("FLANNEL_", "FLANNEL_IPV6_"):
         with suppress(KeyError, ValueError):
@@ -67,10 +74,12 @@ def inside(part: Network, whole: Network) -> bool:
 def learn(
     known: Owners, networks: Iterable[PodNetwork], peers: Sequence[Peer], advertised: Mapping[str, Iterable[Network]]
 ) -> dict[Network, Owner]:
-    """`advertised`: peer → the subnets that Tailscale routes to it.
+    """Return the updated owner of each pod subnet.
 
-    A subnet is remembered while its source shows nothing: Tailscale and flannel's device lose them just when they are
-    needed.
+    `advertised` maps each peer to the subnets that Tailscale routes to it.
+
+    A known subnet is kept while its source lists nothing, because Tailscale and flannel's device lose their routes
+    exactly when a failover needs them.
     """
     names = {address: peer.name for peer in peers for address in peer.addresses}
     owners = {subnet: owner for subnet, owner in known.items() if owner.peer in names.values()}
@@ -99,7 +108,7 @@ def subnets_of(pods: PodNetwork, owners: Owners) -> dict[Network, Owner]:
 
 
 def other_subnets(pods: PodNetwork, owners: Owners) -> list[Network]:
-    """Those that flannel routes to machines that are not peers; at most a hundred."""
+    """Return up to 100 subnets that flannel routes to machines that are not peers."""
     routed = pods.device.remotes.values() if pods.device is not None else ()
     return sorted({subnet for subnet in routed if subnet not in owners and subnet != pods.subnet}, key=str)[:100]
 
@@ -111,7 +120,7 @@ def backend(pods: PodNetwork, owners: Owners) -> Backend:
 
 
 def routed_by_tailscale(networks: Iterable[PodNetwork], owners: Owners) -> dict[Network, str]:
-    """Subnet → peer, where flannel has no tunnel of its own."""
+    """Map each subnet that Tailscale routes to its peer, in networks where flannel has no tunnel of its own."""
     return {
         subnet: owner.peer
         for pods in networks
@@ -121,7 +130,10 @@ def routed_by_tailscale(networks: Iterable[PodNetwork], owners: Owners) -> dict[
 
 
 def join(config: Config, routed: Mapping[Network, str]) -> Config:
-    """`config` with these subnets among its peers' prefixes. What the settings name already wins."""
+    """Return `config` with the `routed` subnets added to its peers' prefixes.
+
+    A subnet that overlaps a configured address or network is skipped.
+    """
     if not (routed and config.cluster.route_pods and config.steering.enabled):
         return config
     taken = [*map(ip_network, config.addresses), *(network for path in config.paths for network in path.networks)]

@@ -1,4 +1,4 @@
-"""When to ping a peer's pod subnet, and what the replies prove."""
+"""Schedules pings to a peer's pod subnet, and derives the subnet's state from the replies."""
 
 from __future__ import annotations
 
@@ -6,16 +6,17 @@ from dataclasses import dataclass
 from math import inf
 from typing import Final, Literal
 
-# The paths' own probes find a cut. This finds a broken pod network on top of a working path, which no move repairs.
+# Seconds between pings. Link probes already detect a dead path. These pings detect a broken pod network on a working
+# path, which no move can repair.
 EVERY_S: Final = 30.0
 _RETRY_S, _DOWN_RETRY_S = 1.0, 5.0
-# Pings in a row without a reply: longer than a failover, and than a restart of flannel.
+# The number of consecutive unanswered pings to tolerate. They span longer than a failover or a restart of flannel.
 _MISSES: Final = 8
 
 
 @dataclass(slots=True)
 class Proof:
-    # Whether the kernel sends the ping where pods' packets belong.
+    # Whether the kernel routes the ping through the interface that pod traffic should use.
     routed: bool = True
     # The path that carried the pair at the last ping.
     path: str = ""

@@ -1,4 +1,4 @@
-"""The cluster in the running agent: follows Tailscale's chains and flannel, reconciles, and pings the peers' pods."""
+"""Watches Tailscale's firewall and flannel in the running agent, applies `[cluster]`, and pings the peers' pods."""
 
 from __future__ import annotations
 
@@ -27,21 +27,22 @@ from vagus_runtime import threads
 
 log = logging.getLogger("vagus")
 
-# Besides the kernel's notices: flannel writes its file and its neighbours without one.
+# Seconds between periodic checks. flannel changes its file and neighbour entries without a kernel notification.
 _SURVEY_EVERY_S: Final = 10.0
-# After a notice; and between surveys, since pods come and go all day.
+# Seconds to wait after a kernel notification, and the minimum between checks, since pods come and go all day.
 _SETTLE_S, _PAUSE_S = 0.2, 1.0
-# Between two looks at Tailscale's chains. The backup is dead from the moment that a starting tailscaled adds its drop.
+# The minimum seconds between checks of Tailscale's chains. It is short because the backup is blocked as soon as a
+# starting tailscaled adds its drop rule.
 _FIREWALL_PAUSE_S: Final = 0.01
 _PING_TICK_S: Final = 1.0
-# A disk that hangs delays the start by this much at most.
+# The maximum seconds by which a hung disk can delay the start.
 _LOAD_S: Final = 10.0
-# linux/netfilter/nfnetlink.h: the group NFNLGRP_NFTABLES
+# The multicast group NFNLGRP_NFTABLES from linux/netfilter/nfnetlink.h.
 _NFTABLES_NOTICES: Final = 1 << 6
 
 
 class _OwnersFile:
-    """The peers' subnets, for a start while Tailscale or flannel's device cannot tell. Blocks."""
+    """Stores the peers' pod subnets, in case the agent starts while Tailscale or flannel is down. All calls block."""
 
     def __init__(self, config: Config) -> None:
         self._file = JsonFile(config.state_dir, "pod-subnets.json", dict[str, Owner])
@@ -53,13 +54,13 @@ class _OwnersFile:
             return {}
 
     def save(self, owners: Owners) -> None:
-        # The agent's saver reports a disk that takes no writes.
+        # Ignore write errors, because `Saver` already reports a disk that does not accept writes.
         with suppress(OSError):
             self._file.save({str(subnet): owner for subnet, owner in owners.items()})
 
 
 def with_pods(config: Config) -> Config:
-    """`config` with the pod subnets that the running agent routes, for commands beside it."""
+    """Return `config` with the pod subnets that the running agent routes, for commands that run outside the daemon."""
     with suppress(OSError):
         if config.cluster.route_pods:
             networks = flannel.networks(config.cluster.flannel_dir)
@@ -69,7 +70,7 @@ def with_pods(config: Config) -> Config:
 
 class ClusterService:
     def __init__(self, config: Config, on_routes: Callable[[], None], complain: Callable[[str], object]) -> None:
-        """`on_routes()`: `join` gives something else now."""
+        """`on_routes` is called when the set of pod subnets that `join` adds has changed."""
         self._config, self._on_routes, self._complain = config, on_routes, complain
         self._file = _OwnersFile(config)
         self._networks: tuple[PodNetwork, ...] = ()
@@ -81,7 +82,7 @@ class ClusterService:
         self._survey_due, self._firewall_due, self._save_due = asyncio.Event(), asyncio.Event(), asyncio.Event()
 
     async def start(self) -> None:
-        """What was known before a restart counts at once: a restart moves nothing."""
+        """Load the pod networks and their saved owners, so that restarting the agent moves no traffic."""
         with suppress(OSError):
             async with asyncio.timeout(_LOAD_S):
                 self._networks = await threads.run(
@@ -93,7 +94,7 @@ class ClusterService:
         return pods.join(config, self._routed)
 
     def reconfigure(self, config: Config) -> None:
-        """`config`: with all peers and their prefixes."""
+        """Apply a new `config`, which must include all peers and their prefixes."""
         self._config = config
         self._survey_due.set()
         self._firewall_due.set()
@@ -103,7 +104,7 @@ class ClusterService:
 
     @property
     def kept_out(self) -> list[Network]:
-        """The pod networks that Tailscale may not use."""
+        """Return the pod networks that Tailscale may not use."""
         return [each.network for each in self._networks if plan.switches(self._config).keep_tailscale_out]
 
     def wake(self) -> None:
@@ -133,7 +134,7 @@ class ClusterService:
         )
 
     async def run(self, carriers: Callable[[], Mapping[str, str]]) -> None:
-        """`carriers()`: peer → the path that carries it."""
+        """Run until cancelled. `carriers` returns the current path of each peer."""
         async with asyncio.TaskGroup() as tasks:
             for loop in (self._firewall_loop(), self._listen(), self._survey_loop(), self._save_loop()):
                 tasks.create_task(loop)
@@ -163,7 +164,7 @@ class ClusterService:
             await _wait(self._firewall_due, _SURVEY_EVERY_S if on.admit_backup else None)
 
     async def _listen(self) -> None:
-        """For changes of nftables, while any setting has a rule there."""
+        """Listen for nftables changes once a setting that needs nftables rules is enabled."""
         loop = asyncio.get_running_loop()
         while True:
             on = plan.switches(self._config)
@@ -179,7 +180,8 @@ class ClusterService:
                                 self._firewall_due.set()
                             if snat.TABLE.encode() in notice:
                                 self._survey_due.set()
-                            # kube-proxy's thousands of rules must not keep the probes waiting.
+                            # Yield to the event loop, so that kube-proxy's thousands of rule changes do not delay the
+                            # probes.
                             await asyncio.sleep(0)
             except OSError as error:
                 if error.errno == errno.ENOBUFS:
@@ -190,14 +192,14 @@ class ClusterService:
     # --- pod networks ----------------------------------------------------------------------------------------------
 
     async def _survey_loop(self) -> None:
-        # Whether an earlier run, other settings or a failure may have left work behind.
+        # True if an earlier run, different settings or a failure may have left changes to apply or undo.
         unfinished = True
         while True:
             self._survey_due.clear()
             try:
                 unfinished = await self._survey(unfinished)
             except OSError as error:
-                # flannel replaces its device at every start.
+                # A missing device is normal, because flannel replaces its device at every start.
                 if error.errno not in (errno.ENODEV, errno.ENXIO):
                     self._complain(f"cannot read flannel's pod network: {error}")
             await asyncio.sleep(_PAUSE_S)
@@ -205,7 +207,7 @@ class ClusterService:
             await asyncio.sleep(_SETTLE_S)
 
     async def _survey(self, unfinished: bool) -> bool:
-        """Whether something is left to do."""
+        """Read the pod networks and apply the `[cluster]` settings. Return whether anything must be retried."""
         directory = self._config.cluster.flannel_dir
         networks = await threads.run("cluster", partial(flannel.networks, directory))
         config, before, routed = self._config, self._networks, self._routed
@@ -236,7 +238,7 @@ class ClusterService:
             self._save_due.clear()
             await threads.run("cluster", partial(self._file.save, self._owners))
 
-    # --- proof -----------------------------------------------------------------------------------------------------
+    # --- pinging the peers' pod subnets ------------------------------------------------------------------------------
 
     def _ping(self, carriers: Mapping[str, str], now: float) -> None:
         self._proofs = {subnet: self._proofs.get(subnet) or Proof() for subnet in self._owners}
@@ -247,11 +249,11 @@ class ClusterService:
                 proof, path = self._proofs[subnet], carriers.get(owner.peer, "")
                 if not proof.is_due(path, now):
                     continue
-                # The other node's bridge, or its end of flannel's tunnel.
+                # Ping the other node's pod bridge, or its end of flannel's tunnel.
                 target = subnet[1] if owner.backend == "tailscale" else subnet[0]
                 routed = self._is_routed(network, owner, target)
                 if routed and network.address is None:
-                    # This node has no pod yet.
+                    # This node has no pod yet, and therefore no address to ping from.
                     self._proofs[subnet] = Proof(path=path, sent_at=now)
                     continue
                 proof.tried(path, now, routed=routed)
@@ -259,7 +261,11 @@ class ClusterService:
                     self._send(network.address, target)
 
     def _is_routed(self, network: PodNetwork, owner: Owner, target: Address) -> bool:
-        """The kernel's choice of source address shows the interface. A lost route leads to the default route."""
+        """Return whether the kernel routes `target` through the expected interface.
+
+        The source address that the kernel selects reveals the interface. If the route is lost, the default route
+        applies.
+        """
         source = source_for(target, 0)
         if source is None or owner.backend != "tailscale":
             return source == network.subnet[0]

@@ -1,9 +1,10 @@
-"""The nftables table that gives pods' connections to peers this node's address, and the adoption of older ones.
+"""Manages the nftables table that gives pods' connections to peers this node's service address.
 
-The kernel forgets a masqueraded connection as soon as it leaves by another interface. So each one that is older than
-the table gets a new conntrack entry with the same addresses and ports, which knows of no interface.
+The kernel forgets a masqueraded connection as soon as it leaves by another interface. Connections that are older than
+the table are therefore "adopted": each gets a new conntrack entry with the same addresses and ports, which is not tied
+to an interface.
 
-Every call blocks for a moment, and raises OSError.
+All calls block briefly and may raise OSError.
 """
 
 from __future__ import annotations
@@ -25,11 +26,12 @@ from vagus_agent.wireguard.netlink import ACK, CREATE, DUMP, EXCLUSIVE, attribut
 
 TABLE: Final = "vagus-pods"
 
-# linux/netfilter.h, nf_tables.h
+# Constants from linux/netfilter.h and nf_tables.h.
 _PREROUTING, _OUTPUT, _POSTROUTING = 0, 3, 4
 _META_MARK, _META_FAMILY, _META_PROTOCOL = 3, 15, 16
 _FAMILIES: Final = {4: socket.AF_INET, 6: socket.AF_INET6}
-# Before masquerading (100): the first translation counts. Just after conntrack (-200).
+# SNAT runs before masquerading (priority 100), because the first translation wins. The guard chains run just after
+# conntrack (-200).
 _SNAT_PRIORITY, _GUARD_PRIORITY = 90, -190
 _GUARDS: Final = {"adopting-in": _PREROUTING, "adopting-out": _OUTPUT}
 _KUBE_MARK: Final = struct.pack("=I", 0x4000)
@@ -42,12 +44,12 @@ def standing() -> tuple[str, ...]:
 
 
 def remove() -> None:
-    """Its connections go on: the kernel keeps a translation for as long as the connection lasts."""
+    """Remove the SNAT table. Open connections survive, because the kernel keeps their translations until they end."""
     nft.remove_table(nft.INET, TABLE)
 
 
 def install(rules: Sequence[SnatRule]) -> None:
-    """Replaces the table in one transaction."""
+    """Replace the SNAT table with `rules` in one transaction."""
     nft.commit(
         nft.INET,
         *nft.emptied(TABLE),
@@ -98,21 +100,26 @@ _ORIGINAL, _REPLY, _STATUS, _PROTOCOL_INFO, _NAT_SOURCE, _TIMEOUT, _MARK = 1, 2,
 _ID, _NAT_DESTINATION, _ZONE, _STATUS_MASK = 12, 13, 18, 26
 _SOURCE_NAT, _CONFIRMED_AND_ASSURED = 0x10, 0x0E
 _ESTABLISHED: Final = b"\x03"
-# Flags and their mask: SACK is permitted; accept any window, since its scale was only in the handshake.
+# Conntrack's TCP flags and their mask. They permit SACK and accept any window, because the window scale appeared only
+# in the handshake.
 _LIBERAL: Final = b"\x0a\x0a"
 
-# About 2,000 entries. A busy proxy has too many to decode them all twice a minute.
+# Read only about 2,000 conntrack entries. A busy proxy has too many to decode them all twice a minute.
 _SAMPLE_BYTES: Final = 512 * 1024
 
 _End = tuple[bytes, bytes]
 
 
 def adopt(rules: Sequence[SnatRule], table: str = TABLE) -> int:
-    """Renews the entries of TCP connections to these rules' peers that are translated to our address; how many."""
+    """Recreate the conntrack entries of TCP connections to peers that are translated to this node's address.
+
+    Return the number of connections adopted.
+    """
     swaps = [swap for version in (4, 6) for swap in _swaps([r for r in rules if r.own.version == version])]
     if not swaps:
         return 0
-    # A packet that falls between an entry and its successor would get another port, or a reset. TCP sends it again.
+    # Drop packets that arrive between the deletion of an entry and its replacement. They would get another port or a
+    # reset, whereas TCP retransmits a dropped packet.
     stray = nft.meta(_META_PROTOCOL) + nft.equals(bytes([socket.IPPROTO_TCP]))
     stray += nft.expression("ct", nft.u32(1, nft.REGISTER), nft.u32(2, 0)) + nft.masked(_CT_NEW) + nft.equals(_CT_NEW)
     stray += nft.payload(_TCP_FLAGS, 1, nft.TRANSPORT_HEADER) + nft.masked(_SYN) + nft.equals(b"\0")
@@ -124,7 +131,7 @@ def adopt(rules: Sequence[SnatRule], table: str = TABLE) -> int:
     adopted = 0
     try:
         for delete, create in swaps:
-            # The connection has ended meanwhile.
+            # Ignore a connection that has ended in the meantime.
             with suppress(FileNotFoundError, FileExistsError):
                 netlink.request(netlink.NETFILTER, delete, create)
                 adopted += 1
@@ -151,7 +158,7 @@ def _translated_entries(version: int, max_bytes: float = inf) -> Iterator[dict[i
 
 
 def _swaps(rules: Sequence[SnatRule]) -> Iterator[tuple[bytes, bytes]]:
-    """For each connection, the requests that delete its entry and create the new one. `rules`: of one family."""
+    """Yield the requests that delete and recreate each connection's entry. `rules` must be of one IP version."""
     peers = [rule.network for rule in rules if rule.match == "to"]
     if not peers:
         return
@@ -179,7 +186,7 @@ def _swaps(rules: Sequence[SnatRule]) -> Iterator[tuple[bytes, bytes]]:
 
 
 def _ends(data: bytes) -> tuple[_End, _End]:
-    """Address and port of a tuple's source and of its destination."""
+    """Return the (address, port) of the source and the destination in a conntrack tuple."""
     parts = dict(attributes(data))
     (source, destination), ports = (value for _, value in attributes(parts[1])), dict(attributes(parts[2]))
     return (source, ports[2]), (destination, ports[3])
