@@ -1,4 +1,7 @@
-"""Events that wait for a broker: bounded, oldest dropped first and counted, sent in order, again when unconfirmed."""
+"""A bounded queue of events that wait for a broker.
+
+Events are sent in order, and again if they are not acknowledged. On overflow, the oldest are dropped and counted.
+"""
 
 from __future__ import annotations
 
@@ -10,13 +13,14 @@ from vagus_protocol.messages import Event
 
 
 class Backlog:
-    """Events on their way. `peek`, then `sent` under its message number, which `acked` or `requeue` settles.
+    """Holds events until the broker acknowledges them.
 
-    At most `limit` wait and `window` are unconfirmed at a time; `now` is monotonic seconds.
+    Call `peek` to get an event, `sent` with its message id, and then `acked` or `requeue`. At most `limit` events wait
+    and at most `window` are unacknowledged. `now` is in monotonic seconds.
     """
 
     def __init__(self, limit: int, window: int = 16) -> None:
-        # window: below mosquitto's max_inflight_messages (20), which presence and observed share.
+        # `window` stays below mosquitto's max_inflight_messages (20), which presence and observed messages also use.
         self.dropped = 0
         self._limit = max(limit, 1)
         self._window = window
@@ -31,32 +35,32 @@ class Backlog:
         self._trim()
 
     def peek(self, now: float) -> Event | None:
-        """The next event to send, with its age; None when there is none or enough are unconfirmed."""
+        """Return the next event with its age updated, or None if none waits or too many are unacknowledged."""
         if not self._waiting or len(self._flying) >= self._window:
             return None
         since, event = self._waiting[0]
         return msgspec.structs.replace(event, age_s=round(event.age_s + max(now - since, 0.0), 3))
 
     def sent(self, number: int) -> None:
-        """What `peek` gave went out as message `number`."""
+        """Record that the event from `peek` was sent as message `number`."""
         self._flying[number] = self._waiting.popleft()
 
     def flying(self, number: int) -> bool:
-        """Whether message `number` is an unconfirmed event."""
+        """Return whether message `number` is an unacknowledged event."""
         return number in self._flying
 
     def acked(self, number: int) -> None:
-        """The broker has message `number`; numbers of other messages are ignored."""
+        """Record that the broker acknowledged message `number`. Messages that are not events are ignored."""
         self._flying.pop(number, None)
 
     def requeue(self) -> None:
-        """The session is gone, or nobody listens: what was not confirmed goes again, before the rest."""
+        """Move unacknowledged events to the front of the queue, after a lost session or when they had no subscriber."""
         self._waiting.extendleft(reversed(self._flying.values()))
         self._flying.clear()
         self._trim()
 
     def oldest_s(self, now: float) -> float:
-        """Age of the oldest event that waits, 0 when none does."""
+        """Return the age of the oldest waiting event in seconds, or 0 if no event is waiting."""
         return max(now - self._waiting[0][0], 0.0) if self._waiting else 0.0
 
     def _trim(self) -> None:

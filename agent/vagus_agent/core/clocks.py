@@ -1,10 +1,11 @@
-"""Whether this machine's wall clock jumped, or the machine slept: told, so that nobody puzzles over it."""
+"""Detects that the wall clock jumped or the machine was suspended, so that an event can explain it."""
 
 from __future__ import annotations
 
 from typing import Final
 
-# NTP slews what is less than 128 ms, and steps what is more; a person sees seconds.
+# The smallest clock jump that is reported, in seconds. NTP steps any offset above 128 ms, but people notice only
+# seconds.
 _JUMP_S: Final = 2.0
 
 
@@ -14,7 +15,10 @@ class Clocks:
         self._slept_s = 0.0
 
     def look(self, wall: float, boot: float, now: float) -> str:
-        """`wall`, `boot`, `now`: CLOCK_REALTIME, CLOCK_BOOTTIME, CLOCK_MONOTONIC, of one moment. In words, or ""."""
+        """Return a description of any clock jump or suspend since the last call, or "".
+
+        `wall`, `boot` and `now` are simultaneous readings of CLOCK_REALTIME, CLOCK_BOOTTIME and CLOCK_MONOTONIC.
+        """
         ahead, slept = wall - boot, boot - now
         before, self._wall_ahead = self._wall_ahead, ahead
         slept_before, self._slept_s = self._slept_s, slept

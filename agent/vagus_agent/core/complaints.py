@@ -1,21 +1,21 @@
-"""Which complaints are told: a stranger who sends nonsense must not fill the log."""
+"""Rate-limits warnings, so that an outsider who sends garbage cannot flood the log."""
 
 from __future__ import annotations
 
 from typing import Final
 
-# The same complaint is told at most this often, and so many different ones about one thing.
+# Within `_AGAIN_S` seconds, each warning is logged once, and at most `_MOST` different warnings per subject.
 _AGAIN_S: Final = 60.0
 _MOST: Final = 10
 
 
 class Complaints:
     def __init__(self) -> None:
-        # what about → complaint → when
+        # Maps each subject to its recent warnings and the times when they were logged.
         self._told: dict[str, dict[str, float]] = {}
 
     def worth(self, about: str, text: str, now: float) -> str | None:
-        """What to put before `text` ("" mostly), or None when it is not to be told now."""
+        """Return the prefix with which to log `text` (usually ""), or None if the warning should be suppressed."""
         told = {known: at for known, at in self._told.get(about, {}).items() if now - at < _AGAIN_S}
         self._told[about] = told
         if text in told or len(told) >= _MOST:

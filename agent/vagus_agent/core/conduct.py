@@ -1,27 +1,27 @@
-"""What one agent decides between messages, clock, links and kernel: acceptance, trials, reflex, and what it says of it.
+"""An agent's path selection: accepts the controller's decisions, runs trials, and fails over by reflex.
 
-A driver (the daemon, or a simulation in virtual time) tells what happens, and afterwards does what is asked for:
+A driver (the daemon, or a simulation in virtual time) feeds in events:
 
-    conduct = Conduct(config, {peer: its links in rung order}, session, now)
-    conduct.restore(state on disk, overrides that stand in the kernel or None, now)    once, at the start
-    conduct.on_session, on_controller, on_desired, on_rejected                         what the broker says
-    conduct.on_links                          a link changed: its state, or the peer's view of it
-    conduct.on_kernel                         after every write or look: what was asked for, what the kernel answers
-    conduct.on_proof, on_checks, on_gap       what became of a verification (the order does not matter)
-    conduct.tick                              at `deadline`, and with every report
+    conduct = Conduct(config, {peer: its links in path order}, session, now)
+    conduct.restore(saved state, overrides in the kernel or None, now)    once, at the start
+    conduct.on_session, on_controller, on_desired, on_rejected            input from the broker
+    conduct.on_links                        a link's state or the peer's view of it has changed
+    conduct.on_kernel                       after every route write or check: the request and the result
+    conduct.on_proof, on_checks, on_gap     the results of a verification, in any order
+    conduct.tick                            at `deadline`, and with every report
 
-After each of them, in this order:
+After each event, the driver handles these outputs in order:
 
-    overrides        peer → path: what differs from what the kernel was asked for last, ask it for; then `on_kernel`
-    take_measure()   for each: `Prober.measure`, whose Gap goes to `on_gap`
-    take_verify()    for each: `Prober.verify`, whose Proof goes to `on_proof`, and the peer's service checks at once,
-                     whose result goes to `on_checks` (it is not waited for where the configuration has none)
-    take_notes()     events to tell
-    take_observed()  to publish; None when it says nothing new, or while the kernel is yet to be asked
-    take_state()     to write to disk; None when nothing changed
+    overrides        each peer's path; install any that differ from the last request, then call `on_kernel`
+    take_measure()   call `Prober.measure` for each, and pass the `Gap` to `on_gap`
+    take_verify()    call `Prober.verify` for each, and pass the `Proof` to `on_proof`; also run the peer's
+                     service checks, if it has any, and pass the result to `on_checks`
+    take_notes()     events to publish
+    take_observed()  the message to publish; None if unchanged, or while routes still have to be written
+    take_state()     the state to save; None if unchanged
 
-The invariant: a peer goes by the path that our own reflex holds it on, or else by that of its running trial, or else by
-the last confirmed one, or else by its first. Nothing moves by a restart.
+Invariant: a peer uses the path that this agent's reflex holds it on, otherwise the path of its running trial, otherwise
+its last confirmed path, otherwise its primary path. A restart moves no traffic.
 """
 
 from __future__ import annotations
@@ -48,9 +48,10 @@ from vagus_protocol.messages import (
 
 
 class State(Struct, frozen=True):
-    """What survives a restart: the last accepted desired, and the overrides that the agent made alone.
+    """The state that survives a restart: the last accepted `Desired` message and the agent's own moves.
 
-    `assignments`: peer → the last confirmed path; `trials`: of that desired; `reflex`: peer → path.
+    `assignments` maps each peer to its last confirmed path. `trials` holds the trials of that message. `reflex` maps
+    each peer that the agent moved on its own to its path.
     """
 
     epoch: int = 0
@@ -62,7 +63,7 @@ class State(Struct, frozen=True):
 
 
 class Note(NamedTuple):
-    """An event in words."""
+    """An event for the driver to log and publish."""
 
     kind: EventKind
     text: str
@@ -71,14 +72,17 @@ class Note(NamedTuple):
 
 
 class Verify(NamedTuple):
-    """Prove that our packets to `peer` go by `path` and come back. It replaces an earlier one for the same peer."""
+    """A request to verify that packets to `peer` use `path` and are answered.
+
+    It replaces any earlier request for the same peer.
+    """
 
     peer: str
     path: str
 
 
 class Measure(NamedTuple):
-    """Measure what traffic to `peer` sees of its move to `path`, from before the move on."""
+    """A request to measure the interruption of traffic when `peer` moves to `path`, starting before the move."""
 
     peer: str
     path: str
@@ -91,7 +95,7 @@ class Conduct:
         self._session = session
         self._accepted = desired.Accepted()
         self._trials: dict[str, Trial] = {}
-        # peer → path that we put it on by ourselves
+        # Maps each peer that this agent moved by reflex to the path that it chose.
         self._held: dict[str, str] = {}
         self._permits: set[str] = set()
         self._reasons: dict[str, str] = {}
@@ -112,31 +116,31 @@ class Conduct:
         self._told: Observed | None = None
         self._unsaved = False
 
-    # --- what is asked for -------------------------------------------------------------------------------------------
+    # --- outputs -----------------------------------------------------------------------------------------------------
 
     @property
     def overrides(self) -> dict[str, str]:
-        """peer → the path that it should go by now, for every peer."""
+        """Map every peer to the path that it should use now."""
         return {peer: self._held.get(peer) or self._assigned(peer) for peer in self._links}
 
     @property
     def moved(self) -> dict[str, str]:
-        """Those of `overrides` that are not the peer's first path."""
+        """Return the entries of `overrides` for the peers that are not on their primary path."""
         return {peer: path for peer, path in self.overrides.items() if path != self._first_path(peer)}
 
     @property
     def paths(self) -> Mapping[str, str]:
-        """peer → the path that the kernel answered with last, "" for none of ours."""
+        """Map each peer to the path from the kernel's last route lookup, or to "" if that is not a vagus path."""
         return self._paths
 
     @property
     def on_trial(self) -> set[str]:
-        """The peers whose path is not confirmed yet."""
+        """Return the peers whose current path has not been confirmed yet."""
         return {peer for peer, trial in self._trials.items() if trial.running}
 
     @property
     def term(self) -> tuple[int, int]:
-        """(epoch, generation) of the last accepted desired."""
+        """Return the epoch and generation of the last accepted `Desired` message."""
         return self._accepted.term
 
     @property
@@ -176,7 +180,7 @@ class Conduct:
 
     @property
     def deadline(self) -> float:
-        """When `tick` must be called next; infinity when only news can change anything."""
+        """Return the time at which `tick` must be called next, or infinity if no timer is pending."""
         due = min((trial.deadline for trial in self._trials.values() if trial.running), default=math.inf)
         return due if self._orphan else min(due, self._orphaned_from)
 
@@ -185,11 +189,11 @@ class Conduct:
         return math.inf if self._alone_since is None else self._alone_since + self._config.orphaned_after_s
 
     def orphaned(self, now: float) -> bool:
-        """Whether nobody has led us for so long that the reflex may act."""
+        """Return whether the agent has been without a leading controller long enough to act on its own."""
         return now >= self._orphaned_from
 
     def reason(self, peer: str) -> str:
-        """Why the peer goes where it goes, in the words of whoever decided it; "" when nobody said."""
+        """Return the reason that was given for the peer's current path, or "" if there is none."""
         return self._reasons.get(peer, "")
 
     def take_verify(self) -> list[Verify]:
@@ -219,13 +223,13 @@ class Conduct:
         self._unsaved = False
         return self.state
 
-    # --- what happens ------------------------------------------------------------------------------------------------
+    # --- inputs ------------------------------------------------------------------------------------------------------
 
     def restore(self, state: State, standing: Mapping[str, str] | None, now: float) -> None:
-        """Start from what the kernel does now: a restart moves nothing.
+        """Adopt the kernel's current routes, so that a restart moves no traffic.
 
-        `standing`: the overrides of ours that it has; None when it has nothing of ours, as after a reboot: then the
-        state on disk says what was decided.
+        `standing` holds the overrides found in the kernel. It is None if the kernel has no vagus routes, as after a
+        reboot, and then the saved `state` decides.
         """
         on_trial = {peer: kept.path for peer, kept in state.trials.items()}
         self._accepted = desired.Accepted(state.epoch, state.generation, state.assignments, on_trial, state.author)
@@ -238,7 +242,8 @@ class Conduct:
         else:
             self._held = {}
             for peer in self._links:
-                # Without an override in the kernel a peer is on its first path: by our reflex, or by nobody's decision.
+                # Without an override in the kernel, a peer is on its primary path. That may be a saved reflex move, or
+                # no decision at all.
                 uses = standing.get(peer, self._first_path(peer))
                 trial = self._trials.get(peer)
                 if trial is not None and trial.running and uses != trial.path:
@@ -250,8 +255,10 @@ class Conduct:
         self._asked = self.overrides
 
     def reconfigure(self, config: Config, now: float) -> None:
-        """Other settings from now on; `links` has become what they say. As after a restart with them: what is still
-        offered stays where it is."""
+        """Apply new settings. The caller must have updated `links` to match.
+
+        As after a restart, each peer stays on its path if that path is still configured.
+        """
         self._config = config
         self._checked_peers = _checked_peers(config)
         for peer, trial in self._trials.items():
@@ -262,7 +269,7 @@ class Conduct:
         self._react(now)
 
     def on_session(self, connected: bool, now: float) -> None:
-        """A broker session began or ended."""
+        """Record that a broker session started or ended."""
         self._connected = connected
         if not connected:
             self._leaders.clear()
@@ -271,10 +278,10 @@ class Conduct:
     def on_controller(
         self, controller: str, presence: ControllerPresence | None, now: float, *, retained: bool = False
     ) -> None:
-        """What a controller says of itself, or what the broker remembers of it (`retained`); None: nothing any more.
+        """Record a controller's presence message. `presence` is None if the message was cleared.
 
-        A leader may have died together with the broker, and then nobody published its last will. One that lives tells
-        so to who comes new: it is given the time of an orphan to do it.
+        A `retained` message does not prove that a leader is alive: it may have died together with the broker, so that
+        no last will was published. A live leader announces itself to new agents, and gets `orphaned_after_s` to do so.
         """
         leads = presence is not None and presence.online and presence.leader
         if leads and retained and not self._leaders.get(controller):
@@ -284,13 +291,13 @@ class Conduct:
         self._company_changed(now)
 
     def on_desired(self, message: Desired, now: float) -> None:
-        """A desired with a good signature."""
+        """Process a `Desired` message whose signature has been verified."""
         verdict = desired.judge(message, self._accepted, self._config)
         if isinstance(verdict, desired.Refusal):
             self._refuse(message.epoch, message.generation, verdict.reason, now)
             return
         self._refusal = None
-        # Not kept on disk: after a restart they come with the same desired again.
+        # Permits are not saved to disk, because the same `Desired` message delivers them again after a restart.
         self._permits = {peer for peer, word in message.assignments.items() if word.permit}
         if verdict is self._accepted:
             return
@@ -305,7 +312,7 @@ class Conduct:
             for peer, trial in self._trials.items()
             if verdict.trials.get(peer) == trial.path and trial.epoch == message.epoch
         }
-        # A trial that is told once more is no new word: it ends no reflex, not even its own.
+        # A repeated trial is not a new assignment, so it does not end a reflex move, even one that the trial caused.
         words = {peer: path for peer, path in {**verdict.assignments, **verdict.trials}.items() if peer not in again}
         self._held = reflex.heed(words, self._held, self._links)
         self._trials = again
@@ -323,11 +330,11 @@ class Conduct:
         self._begin()
 
     def on_rejected(self, reason: str, now: float) -> None:
-        """What came in the place of a desired is none, or not signed for us."""
+        """Record that a message on the `desired` topic was malformed or not signed for this node."""
         self._refuse(0, 0, reason, now)
 
     def on_links(self, now: float) -> None:
-        """A link changed: its state, or what the peer thinks of it."""
+        """Re-evaluate the paths after a link's state, or the peer's view of it, has changed."""
         self._react(now)
 
     def on_kernel(
@@ -337,8 +344,12 @@ class Conduct:
         failed: str = "",
         drift: tuple[str, ...] = (),
     ) -> None:
-        """`asked`: the `overrides` that the kernel was asked for last, of every peer; `paths`: peer → the path that it
-        answers with; `failed` and `drift`: what is wrong, and what others had changed, in words."""
+        """Record the result of writing or checking the kernel's routes.
+
+        `asked` holds the `overrides` that were last requested for all peers, and `paths` the path that the kernel
+        reports for each peer. `failed` describes an error, and `drift` describes the changes that other programs had
+        made.
+        """
         before, self._asked = self._asked, dict(asked)
         self._paths, self._drift = dict(paths), drift
         self._notes += [Note(EventKind.DRIFT, f"drift: {line}", "warning") for line in drift]
@@ -368,7 +379,10 @@ class Conduct:
             trial.gap_s = gap.seconds
 
     def on_checks(self, peer: str, path: str, failed: tuple[str, ...]) -> None:
-        """The service checks of `peer` ran over `path`; `failed`: those that fail now and did not before."""
+        """Record the service checks of `peer` over `path`.
+
+        `failed` lists those that passed before the move but fail now.
+        """
         trial = self._trials.get(peer)
         if trial is None or not trial.begun or trial.checked or trial.path != path:
             return
@@ -386,7 +400,7 @@ class Conduct:
     # --- trials ------------------------------------------------------------------------------------------------------
 
     def _begin(self) -> None:
-        """Start the verifications whose route stands; fail those whose route does not."""
+        """Start verifying each trial whose route is installed, and fail each trial whose route is not."""
         for peer, trial in self._trials.items():
             if not trial.running or self._asked.get(peer) != trial.path or trial.state == "failed":
                 continue
@@ -408,7 +422,7 @@ class Conduct:
         )
 
     def _time_is_over(self, peer: str, trial: Trial) -> None:
-        """Not confirmed: back to the confirmed path, unless that is unusable and the trial's is better."""
+        """Revert an unconfirmed trial, unless the confirmed path is unusable and the trial's path is better."""
         self._unsaved = True
         home = self._confirmed(peer)
         if trial.path == home:
@@ -431,10 +445,10 @@ class Conduct:
             Note(EventKind.TRIAL, f"{peer} rolls back from {trial.path} to {home}: {why}", "warning", peer)
         )
 
-    # --- alone -------------------------------------------------------------------------------------------------------
+    # --- acting without the controller -------------------------------------------------------------------------------
 
     def _company_changed(self, now: float) -> None:
-        """Note since when nobody leads us."""
+        """Track how long the agent has been without a leading controller, and re-evaluate the paths."""
         if self._connected and any(self._leaders.values()):
             self._alone_since = None
         elif self._alone_since is None:
@@ -442,7 +456,7 @@ class Conduct:
         self._react(now)
 
     def _react(self, now: float) -> None:
-        """Let the reflex look at every peer."""
+        """Evaluate the reflex for every peer, and apply its moves."""
         self._orphan = self.orphaned(now)
         for peer, links in self._links.items():
             assigned = self._assigned(peer)
@@ -452,7 +466,7 @@ class Conduct:
                 continue
             trial = self._trials.get(peer)
             if trial is not None and trial.running:
-                # Its path died under it. What remains of it is where it came from.
+                # The trial's path has failed. Revert the trial, so that the confirmed path is the assigned one again.
                 trial.revert(step.reason)
             if step.path is None or step.path == self._assigned(peer):
                 self._held.pop(peer, None)
@@ -470,10 +484,10 @@ class Conduct:
             self._notes.append(Note(EventKind.REFUSED, prefix + text, "warning"))
             self._refusal = (epoch, generation, reason)
 
-    # --- small answers -----------------------------------------------------------------------------------------------
+    # --- helpers -----------------------------------------------------------------------------------------------------
 
     def _assigned(self, peer: str) -> str:
-        """Where the peer goes without a reflex of ours."""
+        """Return the path that the controller has assigned to `peer`, ignoring any reflex move."""
         trial = self._trials.get(peer)
         return trial.path if trial is not None and trial.running else self._confirmed(peer)
 

@@ -1,4 +1,4 @@
-"""Fencing: whether a desired may change anything here."""
+"""Decides whether to accept a `Desired` message, so that replays and former leaders cannot change routes."""
 
 from __future__ import annotations
 
@@ -11,8 +11,11 @@ from vagus_protocol.messages import Desired
 
 @dataclass(frozen=True, slots=True)
 class Accepted:
-    """The newest desired that was taken. `assignments`: peer → the last confirmed path; `trials`: peer → the path that
-    this desired puts it on trial on; `author`: whose it is."""
+    """The newest `Desired` message that the agent has accepted.
+
+    `assignments` maps each peer to its last confirmed path, and `trials` maps each peer on trial to the path being
+    tried. `author` identifies the controller and session that sent the message.
+    """
 
     epoch: int = 0
     generation: int = 0
@@ -31,10 +34,10 @@ class Refusal:
 
 
 def judge(desired: Desired, last: Accepted, config: Config) -> Accepted | Refusal:
-    """What to keep as the newest desired: `last` itself when it is the same again, a new one, or why it is refused.
+    """Return the newly accepted state, `last` itself if the message is a repeat, or a `Refusal`.
 
-    Taken only if (epoch, generation) is greater than the last one, the epoch is not known as another controller's, and
-    every peer and path is in our configuration.
+    A message is accepted only if its (epoch, generation) is greater than the last one, its epoch does not belong to
+    another controller, and all of its peers and paths are in this node's configuration.
     """
     author = f"{desired.controller} {desired.session}".strip()
     term = (desired.epoch, desired.generation)
@@ -64,7 +67,7 @@ def judge(desired: Desired, last: Accepted, config: Config) -> Accepted | Refusa
             return Refusal(f"peer {peer!r} is not in this node's configuration")
         if path not in offered[peer]:
             return Refusal(f"path {path!r} to {peer} is not configured here; available: {', '.join(offered[peer])}")
-    # What is on trial was confirmed elsewhere, and goes back there.
+    # Keep the previously confirmed path of each peer on trial, so that the trial can revert to it.
     confirmed |= {peer: path for peer, path in last.assignments.items() if peer in trials}
     return Accepted(desired.epoch, desired.generation, confirmed, trials, author)
 

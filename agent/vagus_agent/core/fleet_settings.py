@@ -1,4 +1,4 @@
-"""Settings that the controller gives all nodes, combined with the node's own file."""
+"""Combines the fleet-wide settings from the controller with the node's own settings file."""
 
 from __future__ import annotations
 
@@ -11,15 +11,20 @@ from vagus_protocol.messages import BrokerAddress, ReportSettings, Roster
 
 
 def report(own: Report, written: Collection[str], fleet: ReportSettings | None) -> Report:
-    """`written`: the keys that the file's [report] has. These win, even where they repeat a default."""
+    """Return the report settings in effect.
+
+    `written` lists the keys in the file's `[report]` table. They override the fleet's values, even if they only repeat
+    a default.
+    """
     given = asdict(fleet) if fleet is not None else {}
     return replace(own, **{key: value for key, value in given.items() if value is not None and key not in written})
 
 
 def brokers(own: Mqtt, roster: Roster | None, *redirects: BrokerAddress) -> tuple[Broker, ...]:
-    """The file's brokers, then the fleet's in the fleet's order, so that all nodes meet at the same one.
+    """Return the file's brokers followed by the fleet's, in the fleet's order so that all nodes choose the same one.
 
-    Only with `ca_file`: the password goes to no broker that lacks a certificate of the node's own authority.
+    The fleet's brokers are used only if `ca_file` is set, so that the password goes only to brokers with a certificate
+    from the node's own CA.
     """
     if not own.ca_file:
         return own.brokers

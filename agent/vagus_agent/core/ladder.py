@@ -1,13 +1,14 @@
-"""Which routes and rules this node wants, and how to get from what stands to what is wanted.
+"""Computes the routes and rules that this node should have, and the steps to get there from the installed ones.
 
-One table, one rule a family. Per peer and family, all with our protocol number and our own service address as source:
+vagus uses one routing table and one rule per address family. All routes carry vagus's protocol number and use this
+node's service address as their source. For each peer and family, the table has:
 
-    metric 10          the override: the assigned path, only while it is not the peer's first path
-    metric 100         the first path
-    metric 500, 600 …  the second path, the third …: the kernel's own fallback when an interface vanishes
-    metric 9999        unreachable: nothing leaks to the default route
+    metric 10          the override: the assigned path, only while it is not the peer's primary path
+    metric 100         the primary path
+    metric 500, 600 …  the other paths, which the kernel falls back to when an interface disappears
+    metric 9999        unreachable, so that traffic never leaks to the default route
 
-A peer's prefixes ride the same ladder. Invariant of `diff`: nothing is removed before its replacement stands.
+A peer's prefixes get the same routes. `diff` never removes a route before its replacement is installed.
 """
 
 from __future__ import annotations
@@ -24,17 +25,18 @@ FIRST_METRIC: Final = 100
 FALLBACK_METRIC: Final = 500
 FALLBACK_STEP: Final = 100
 UNREACHABLE_METRIC: Final = 9999
-# Of the rule that keeps Tailscale's own packets out of the backup: behind ours, before Tailscale's 5200 to 5299.
+# The priority of the rule that keeps Tailscale's own packets out of the backup. It comes after vagus's main rule and
+# before Tailscale's rules (5200 to 5299).
 KEEP_OUT_PRIORITY: Final = 5190
 MAIN_TABLE, LOCAL_TABLE = 254, 255
-# Bytes. The MTU of tailscale0, and the smallest that IPv6 allows.
+# The MTU of tailscale0 in bytes, which is also the smallest that IPv6 allows.
 TAILSCALE_MTU: Final = 1280
-# Reserved for documentation, and never contacted: only a catch-all route leads there.
+# Documentation addresses, used only for route lookups and never contacted. Only a default route matches them.
 _ANYWHERE: Final = {4: ("203.0.113.201", "198.51.100.201"), 6: ("2001:db8:ffff::1", "3fff::1")}
 
 Kind = Literal["unicast", "unreachable", "other"]
 
-# linux/rtnetlink.h and iproute2's rt_protos: who writes routes and rules under these numbers.
+# The owners of route protocol numbers, from linux/rtnetlink.h and iproute2's rt_protos.
 _OWNERS: Final = {
     2: "kernel",
     3: "boot",
@@ -52,7 +54,7 @@ _OWNERS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Route:
-    """A route of our table. `destination` is a canonical prefix ("10.99.0.2/32"); `family` is 4 or 6."""
+    """A route in vagus's table. `destination` is a canonical prefix such as "10.99.0.2/32", and `family` is 4 or 6."""
 
     family: int
     destination: str
@@ -61,14 +63,16 @@ class Route:
     device: str | None = None
     gateway: str | None = None
     source: str | None = None
-    # The TCP segment size to advertise, 0 for the usual. A hint: a route without it is no drift.
+    # The TCP segment size to advertise, or 0 for the default. It is only a hint, so a route without it does not count
+    # as drift.
     mss: int = field(default=0, compare=False)
-    # The largest packet in bytes, 0 for the interface's MTU. A route with another MTU is no drift, but `diff` sets it.
+    # The route's MTU in bytes, or 0 for the interface's MTU. A different MTU does not count as drift, but `diff`
+    # corrects it.
     mtu: int = field(default=0, compare=False)
 
     @property
     def key(self) -> tuple[str, int]:
-        """What the kernel tells routes of one table apart by: a replace overwrites the route with the same key."""
+        """Return the key that identifies a route within its table. A replace overwrites the route with the same key."""
         return self.destination, self.metric
 
     def __str__(self) -> str:
@@ -80,7 +84,7 @@ class Route:
 
 @dataclass(frozen=True, slots=True)
 class Rule:
-    """A routing policy rule. `selector`: any condition besides the mark, in words; ours has none."""
+    """A routing policy rule. `selector` is the text of any condition besides the mark; vagus's own rule has none."""
 
     family: int
     priority: int
@@ -91,14 +95,17 @@ class Rule:
     protocol: int = 0
     selector: str = ""
     action: str = "lookup"
-    # Parts of the selector: its `to`, its `ipproto`, and whether it has suppress_prefixlength.
+    # Parts of the selector: its `to`, its `ipproto`, and whether it has `suppress_prefixlength`.
     destination: str = field(default="", compare=False)
     ip_protocol: int = field(default=0, compare=False)
     suppresses: bool = field(default=False, compare=False)
 
     @property
     def owner(self) -> str:
-        """Whose it is, by its protocol number: "protocol 4, static" is systemd-networkd's or a person's."""
+        """Describe the rule's owner by its protocol number.
+
+        For example, "protocol 4, static" means systemd-networkd or an operator.
+        """
         name = _OWNERS.get(self.protocol)
         return f"protocol {self.protocol}, {name}" if name else f"protocol {self.protocol}"
 
@@ -112,7 +119,7 @@ class Rule:
 
 @dataclass(frozen=True, slots=True)
 class Stray:
-    """A route of our protocol outside our table: left there by an earlier configuration."""
+    """A route with vagus's protocol number outside vagus's table, left over from an earlier configuration."""
 
     table: int
     route: Route
@@ -123,45 +130,48 @@ class Stray:
 
 @dataclass(frozen=True, slots=True)
 class Wanted:
-    """`missing`: rungs that cannot stand now, each with its reason in words."""
+    """The routes that should be installed. `missing` explains each route that cannot be installed now."""
 
     routes: frozenset[Route]
     missing: tuple[str, ...] = ()
 
 
 def own_address(config: Config, family: int) -> Address | None:
-    """This node's service address of `family`: the source of everything we steer."""
+    """Return this node's service address for `family`, which is the source address of all vagus routes."""
     return next((address for address in config.addresses if address.version == family), None)
 
 
 def destinations(peer: Peer) -> tuple[Network, ...]:
-    """The peer's service addresses and prefixes, as prefixes."""
+    """Return the peer's service addresses and prefixes as networks."""
     return tuple(ip_network(address) for address in peer.addresses) + peer.prefixes
 
 
 def address_in(destination: Network) -> Address:
-    """The address to ask the kernel about; of a prefix the second, as the first may be a broadcast address to it."""
+    """Return an address in `destination` for a route lookup.
+
+    For a prefix this is the second address, because the kernel may treat the first as a broadcast address.
+    """
     return destination[min(1, destination.num_addresses - 1)]
 
 
 def covers(route: Route, destination: Network) -> bool:
-    """Whether packets to (some of) the destination may take the route."""
+    """Return whether `route` matches any address in `destination`."""
     network = ip_network(route.destination)
     return network.version == destination.version and network.overlaps(destination)
 
 
 def shown(destination: Network) -> str:
-    """As people write it: a service address without its length."""
+    """Format a destination for display, omitting the prefix length of a single address."""
     return str(destination.network_address if destination.num_addresses == 1 else destination)
 
 
 def gateway(peer: Peer, path: Path, family: int) -> str | None:
-    """The peer's own address in the network of `path`, when the configuration names one of `family`."""
+    """Return the peer's configured address of `family` in the network of `path`, or None."""
     return next((str(address) for address in peer.via.get(path.name, ()) if address.version == family), None)
 
 
 def path_of(config: Config, peer: Peer, family: int, device: str | None, via: str | None) -> str:
-    """The path to `peer` that goes out of `device` by `via`; "" when none of ours does."""
+    """Return the name of the path to `peer` that uses `device` and the gateway `via`, or "" if there is none."""
     for path in config.paths_to(peer):
         if path.interface == device and gateway(peer, path, family) == via:
             return path.name
@@ -169,9 +179,11 @@ def path_of(config: Config, peer: Peer, family: int, device: str | None, via: st
 
 
 def wanted(config: Config, interfaces: Mapping[str, int | None], overrides: Mapping[str, str]) -> Wanted:
-    """The routes of every peer. `interfaces`: path → interface index, None while it is missing or down.
+    """Return the routes that should exist for all peers.
 
-    `overrides`: peer → path. A peer that is not named, or is assigned its first path, has no override.
+    `interfaces` maps each path to its interface index, or to None while the interface is missing or down. `overrides`
+    maps peers to their assigned paths. A peer that is not listed, or is assigned its primary path, gets no override
+    route.
     """
     routes: set[Route] = set()
     missing: list[str] = []
@@ -232,17 +244,22 @@ def packet_limits(config: Config) -> dict[str, int]:
 
 
 def _relayed_mss(peer: Peer, path: Path, family: int, limit: int) -> int:
-    """Two nodes behind NAT may be relayed at any time, and so wrapped twice: full segments would be fragmented."""
+    """Return the TCP segment size for a route that may be relayed, or 0 if no limit is needed.
+
+    Two nodes behind NAT may be relayed at any time. Their packets are then encapsulated twice, and full-size segments
+    would be fragmented.
+    """
     theirs = peer.tunnels.get(path.name)
     if path.tunnel is None or theirs is None or path.endpoint or theirs.endpoint:
         return 0
-    # IPv4, UDP and WireGuard headers; WireGuard pads to 16 bytes; then the segment's own IP and TCP headers.
+    # Subtract the IPv4, UDP and WireGuard headers, and round down because WireGuard pads to 16 bytes. Then subtract the
+    # segment's own IP and TCP headers.
     packet = (path.tunnel.mtu - 60) // 16 * 16
     return 0 if 0 < limit <= packet else packet - (40 if family == 4 else 60)
 
 
 def wanted_rules(config: Config, families: Iterable[int]) -> frozenset[Rule]:
-    """One rule for each family that the kernel and this node's service addresses have."""
+    """Return one rule for each address family that the kernel supports and this node has a service address for."""
     return frozenset(our_rule(config.steering, family) for family in families if own_address(config, family))
 
 
@@ -259,26 +276,27 @@ def our_rule(steering: Steering, family: int) -> Rule:
 
 
 def anywhere(config: Config, family: int) -> str | None:
-    """An address that stands for the internet in a route lookup; None if a peer's prefixes cover the internet."""
+    """Return an address that represents the internet in a route lookup, or None if a peer's prefixes cover it."""
     prefixes = [prefix for peer in config.peers for prefix in peer.prefixes]
     return next((each for each in _ANYWHERE[family] if not any(ip_address(each) in one for one in prefixes)), None)
 
 
 def ahead_of_vpn(own: Rule, others: Iterable[Rule], internet_table: int) -> frozenset[Rule]:
-    """Copies of our rule and of the keep-out rules, placed just before those of a full-tunnel VPN.
+    """Return copies of vagus's rule and the keep-out rules, placed just before the rules of a full-tunnel VPN.
 
-    `others`: other programs' rules of the family. `internet_table`: the table that answers for `anywhere`. A rule
-    that only takes certain destinations is somebody's decision about them, and is left to win.
+    `others` are other programs' rules of the same family. `internet_table` is the table that resolves the `anywhere`
+    address. A rule for specific destinations is a deliberate choice, and keeps its precedence.
 
-    wg-quick goes before the first rule that it finds. The copies end with the VPN, so a reconnect finds the same rules
-    as the first start, and priorities do not creep.
+    wg-quick inserts its rules before the first rule that it finds. The copies are removed when the VPN stops, so a
+    reconnect finds the same rules as the first start and the priorities do not keep dropping.
     """
     early = [rule for rule in others if rule.priority <= max(own.priority, KEEP_OUT_PRIORITY)]
     vpn = [rule for rule in early if rule.action == "lookup" and rule.table == internet_table and _catches_all(rule)]
     if not vpn:
         return frozenset()
     first = min(rule.priority for rule in early if rule in vpn or rule.suppresses)
-    # At 0, every rule added later without a priority would get 0 too, in the reverse of its intended order.
+    # Never use priority 0. Every rule added later without a priority would also get 0, in the reverse of its intended
+    # order.
     if first <= 1:
         return frozenset()
     keep_out = [r for r in early if r.priority == KEEP_OUT_PRIORITY and r.action == "prohibit" and r.destination]
@@ -290,16 +308,17 @@ def ahead_of_vpn(own: Rule, others: Iterable[Rule], internet_table: int) -> froz
 
 
 def _catches_all(rule: Rule) -> bool:
-    # Table main answers in the end anyway, so its answer does not show that a condition was met.
+    # Lookups reach the main table in the end anyway, so an answer from it does not show that the rule's condition
+    # matched.
     conditional = rule.selector if rule.table == MAIN_TABLE else rule.destination and not rule.inverted
     return not conditional and (not rule.mark or rule.inverted)
 
 
 def diff(wanted: Iterable[Route], actual: Iterable[Route]) -> tuple[list[Route], list[Route]]:
-    """(add, remove): first every `add` in order, each a replace of its key; then every `remove` in order.
+    """Return the routes to add and the routes to remove. Apply all adds in order as replaces, then all removes.
 
-    `actual` holds only our own routes. Adds go up the metrics, so that a way through stands before `unreachable`;
-    removes go down them, so that traffic moves once, from the last removed to what is wanted.
+    `actual` must hold only vagus's own routes. Adds are sorted by rising metric, so that a working route is installed
+    before `unreachable`. Removes are sorted by falling metric, so that traffic moves only once.
     """
     goal, standing = frozenset(wanted), frozenset(actual)
     mtus = {route: route.mtu for route in standing}

@@ -1,16 +1,18 @@
-"""One link: a peer over one path, as this node sees it. A literal transition table fed by probes.
+"""The state machine of one link (one peer over one path), driven by probe results.
 
-unknown ─streak─► up ⇄ degraded            the burst decides: any reply brings the link back, none is `down`
-   │              │ miss, alarm, step
-   └─burst lost   ▼
-       ▼       suspect ─burst lost─► down ─streak─► up
+  unknown ─streak─► up ⇄ degraded            a burst of probes decides: any reply restores the link,
+     │              │ miss, alarm, step      and no reply makes it `down`
+     └─burst lost   ▼
+         ▼       suspect ─burst lost─► down ─streak─► up
 
-A burst is lost when another path to the peer answered meanwhile. Where all fall silent together, no path is to blame:
-a radio or a busy machine holds everybody's packets, or the peer is gone. The link stays `suspect` then, and is down
-after `_SILENCE_S`; as soon as the peer answers on any path, it is suspect again, and judged anew.
+A burst counts as lost only if another path to the peer answered in the meantime. If all paths go silent together, no
+single path is at fault: a radio or a busy machine is delaying all packets, or the peer is gone. The link then stays
+`suspect`, and goes down after `_SILENCE_S`. As soon as the peer answers on any path, the link becomes suspect again and
+is tested anew.
 
-A flawless link need not wait for a round trip of its own: the peer's alarm, on time over another path, says that the
-peer's burst is under way, and that burst does not arrive (`expect_burst`).
+A flawless link (no probe lost or delayed in the last minute) can be declared down without waiting for a full round
+trip. If the peer's alarm arrives on time over another path, the peer's burst is under way, and it is enough that this
+burst does not arrive (see `expect_burst`).
 
 A link that has never answered may still be starting: its tunnel needs an endpoint and a handshake, and the peer needs
 its agent and the roster. It stays `unknown` for `_STARTUP_S`, unless a failover is waiting for the verdict.
@@ -32,19 +34,19 @@ UNKNOWN, UP, DEGRADED, SUSPECT, DOWN = LinkState
 
 
 class Signal(StrEnum):
-    STREAK = "streak"  # enough replies in a row
-    REPLY = "reply"  # one reply
-    MISS = "miss"  # one probe unanswered in time
-    ALARM = "alarm"  # the peer suspects this link
-    LOST = "burst lost"  # every probe of the burst unanswered
-    SILENCE = "silence"  # no path to the peer answered for long
-    BACK = "back"  # one does again
+    STREAK = "streak"  # enough consecutive probes were answered
+    REPLY = "reply"  # a single probe was answered
+    MISS = "miss"  # a probe was not answered in time
+    ALARM = "alarm"  # the peer reports this link as suspect
+    LOST = "burst lost"  # no probe of the burst was answered
+    SILENCE = "silence"  # no path to the peer has answered for a long time
+    BACK = "back"  # the peer answers again on some path
     LOSSY = "lossy"
     CLEAN = "clean"
     UNSENDABLE = "unsendable"  # the kernel refuses to send on this path
 
 
-# SUSPECT on REPLY goes back to what it was before: see `_Link.apply`.
+# On REPLY, a SUSPECT link returns to its previous state (UP or DEGRADED); see `Link._apply`.
 TRANSITIONS: Final[dict[tuple[LinkState, Signal], LinkState]] = {
     (UNKNOWN, Signal.STREAK): UP,
     (UNKNOWN, Signal.LOST): DOWN,
@@ -65,44 +67,50 @@ TRANSITIONS: Final[dict[tuple[LinkState, Signal], LinkState]] = {
     (DOWN, Signal.BACK): SUSPECT,
 }
 
-# RFC 6298: gains and factor of the smoothed RTT; its initial timeout.
+# The gains and variance factor of the smoothed RTT, and the initial timeout, from RFC 6298.
 _ALPHA: Final = 1 / 8
 _BETA: Final = 1 / 4
 _K: Final = 4
 _INITIAL_TIMEOUT_S: Final = 1.0
-# A link that has never answered is not called down for so long: where both ends of a WireGuard tunnel begin a handshake
-# at once, neither may succeed, and they try again after 5 s (its REKEY_TIMEOUT) and up to a third of one.
+# Seconds before a link that has never answered may be declared down. If both ends of a WireGuard tunnel start a
+# handshake at once, both may fail, and they retry after 5 s (REKEY_TIMEOUT) plus up to a third of a second.
 _FIRST_WAIT_S: Final = 5.5
-# The wait for a peer's first reply on any path, and from then on for its standbys: enough for two retries each of the
-# handshake with a relay and of the one through it. A standby that never works is reported this much later.
+# Seconds to wait for a peer's first reply on any path, and then again for its standby paths. This allows two retries
+# each of the handshake with a relay and of the handshake through it. A standby that never works is reported this much
+# later.
 _STARTUP_S: Final = 25.0
-# To a new peer, one end probes this much later, so that their first handshakes do not cross.
+# With a new peer, one end delays its first probe by this many seconds, so that the first handshakes do not collide.
 _STAGGER_S: Final = 0.6
-# Replies before an unknown link is up: two, so that one stray echo is not proof.
+# The number of replies that bring an unknown link up. One stray echo is not enough proof.
 _FIRST_STREAK: Final = 2
-# The first probe of a link is no later, and one that answers and is not up yet is asked again as soon, also where idle
-# probes are rare: a metered path is known soon after a start, and does not stay down for minutes after its outage.
+# The maximum seconds until a link's first probe, and until the next probe of a link that answers but is not up yet.
+# They apply even if idle probes are rare, so a metered path is known soon after a start and does not stay down for
+# minutes after an outage.
 FIRST_WITHIN_S: Final = 1.0
 _AGAIN_WITHIN_S: Final = 0.25
-# Jitter fades by probes, not by time. At a quiet pace, one stall, or the probes that a relay held during an outage,
-# would block the failback for minutes. So a link with jitter is probed every 2 s: 32 times, and then once in 20 s.
+# The jitter estimate decays per probe, not with time. On a rarely probed link, one stall (or the probes that a relay
+# held during an outage) would block the failback for minutes. A link with more jitter than this is therefore probed
+# every 2 s for 32 probes, and then once every 20 s.
 _JITTER_S: Final = 0.025
 _SETTLE_S, _SETTLE_PROBES, _SETTLE_COST_S = 2.0, 32, 20.0
-# All paths to a peer may be silent together for so long before they are down: Wi-Fi holds packets for up to 2 s.
+# Seconds for which all paths to a peer may be silent together before they count as down. Wi-Fi can delay packets by up
+# to 2 s.
 _SILENCE_S: Final = 3.0
-# A reply that is so much later than usual was held. Less than that is ordinary jitter.
+# A reply that arrives this many seconds later than usual counts as held up. Anything less is ordinary jitter.
 HELD_S: Final = 0.1
-# Fewer probes than this say nothing about loss.
+# The minimum number of probes needed to judge packet loss.
 _LOSS_EVIDENCE: Final = 50
 _WINDOW_S: Final = 60
-# Moments of an idle interval that a node's probes share, at most a second apart; and how far from midway, in parts of
-# their distance, a probe stays: a little more than half, so that it does not go to and fro between two of them.
+# A node's links share `_SLOTS` send times per idle interval, at most `_SLOT_S` apart. A probe keeps its slot while that
+# is within `_STAY` slots of the ideal time. `_STAY` is a little over half, so that a probe does not oscillate between
+# two slots.
 _SLOTS: Final = 4
 _SLOT_S: Final = 1.0
 _STAY: Final = 0.6
-# One wide probe goes with the first idle one of a link that came up, and then with each so many; while none is answered
-# the next goes soon, until so many in a row say that it is no chance: a fifth of all packets lost does that once in an
-# hour, and is told as loss. Then it is tried again so often, since a person may be at it.
+# A wide (full-size) probe accompanies the first idle probe after a link comes up, and then every `_WIDE_EVERY`-th one.
+# An unanswered wide probe is repeated after `_WIDE_SOON_S`, until `_WIDE_LOST` consecutive losses rule out chance. (20%
+# packet loss causes such a run once an hour, and is reported as loss.) After that it is retried every `_WIDE_AGAIN_S`,
+# since an operator may be fixing the problem.
 _WIDE_EVERY: Final = 50
 _WIDE_SOON_S: Final = 1.0
 _WIDE_LOST: Final = 5
@@ -119,7 +127,7 @@ class Change(Struct, frozen=True):
 
 
 class Link:
-    """State of one link. Times are monotonic seconds; `changes` collects transitions for the owner."""
+    """The state of one link. Times are monotonic seconds, and state transitions are appended to `changes`."""
 
     __slots__ = (
         "_alarmed",
@@ -196,12 +204,14 @@ class Link:
         self.peer = peer
         self.path = path
         self.idle_interval = idle_interval
-        # the interval by each end's own ranking (core/pace.py); None: as it is, and not heard
+        # The probe interval that each end wants (see core/pace.py). None means that this end wants the current
+        # interval, or that the peer has not reported one.
         self.wants_s: float | None = None
         self.peer_wants_s: float | None = None
-        # between the peer's own probes
+        # Seconds between the peer's own probes.
         self.peer_every_s = inf
-        # when the peer was told to expect our next probe, and how many in a row were beats
+        # When the peer expects this node's next probe, and how many consecutive probes were beats (probes without an
+        # echo).
         self.promised_at = inf
         self.beats = 0
         self.state = UNKNOWN
@@ -214,23 +224,24 @@ class Link:
         self.next_send = start
         self._phase = start
         self.peer_state: LinkState | None = None
-        # Lateness in seconds of either end: of its event loop, or of whatever carries the path on a starved machine.
+        # How many seconds each end is running late, in its event loop or in the tunnel daemon of a CPU-starved machine.
         self.own_lag = self.peer_lag = 0.0
         self.changes = changes
-        # the peer's traffic is routed over it
+        # True if traffic to the peer is routed over this link.
         self.carries = False
-        # the pair is not known to be quiet
+        # True unless the pair is known to have no traffic.
         self.in_use = True
-        # when the first probe was sent that the peer answered on another path
+        # The send time of the first probe that the peer answered on another path.
         self._peer_seen: float | None = None
-        # how many failed handshakes a failover waits for
+        # The number of failed WireGuard handshakes that a failover waits for.
         self._handshakes = 1
-        # how the tunnel reaches the peer, and when that changed, until the new round trip is known
+        # How the tunnel reaches the peer. `_relearn_from` is the time when that changed, until the new round trip has
+        # been measured.
         self._transport = ("", "")
         self._relearn_from = inf
-        # the peer's last probe came after a later one
+        # True if the peer's last probe arrived out of order.
         self._overtaken = False
-        # its next burst probe has its place in the node's budget
+        # True if the next burst probe has already been charged to the node's burst budget.
         self.paid = False
         self._settings = settings
         self._before = UP
@@ -241,61 +252,68 @@ class Link:
         self._burst_left = 0
         self._burst_began = start
         self._burst_deadline: float | None = None
-        # from when on a burst that nothing answered counts: another path answered what it was sent meanwhile
+        # The time from which an unanswered burst counts as lost. It is set once another path answers a probe sent
+        # during the burst.
         self._counts_from: float | None = None
-        # when the peer's burst should have arrived
+        # The time by which the peer's burst should have arrived.
         self._overdue_at = inf
-        # Of the peer's newest probe: when it arrived; when it was sent, by the peer's clock; the difference, and
-        # whether that is as it was for the probe before.
+        # When the peer's newest probe arrived, when it was sent (by the peer's clock), the difference between the two,
+        # and whether that difference matches the previous probe's.
         self.heard_at = self._peer_sent = -inf
         self._transit = inf
         self.on_time = False
-        # it is down since all paths to the peer fell silent
+        # True if the link is down because all paths to the peer went silent.
         self._silent = False
         self._sendable = True
         self._up_since = start
         self._flawed_at = -inf
-        # `is_flawless` at the moment when it last became suspect
+        # The value of `is_flawless` when the link last became suspect.
         self.was_flawless = False
-        # probes to the peer; from it, the newest of them, and those that came after a later one
+        # Counts of probes sent to the peer, received from it, and received out of order. `heard_seq` is the sequence
+        # number of the newest one received.
         self.sent = self.heard = self.reordered = 0
         self.heard_seq: int | None = None
-        # of `sent` and `heard`
+        # The number of beats included in `sent` and `heard`.
         self._all_beats = 0
-        # wide probes: when the next is due, how many were lost in a row, and since when
+        # When the next wide probe is due, and how many consecutive wide probes were lost.
         self.wide_due = start
         self.wide_lost = 0
-        # The tunnel's endpoint, since when it is in use, and how many of the lost wide probes were sent to it.
+        # The tunnel's endpoint, the time when it came into use, and how many of the lost wide probes were sent to it.
         self._endpoint: object = None
         self._endpoint_since = -inf
         self.wide_lost_at_endpoint = 0
-        # of all so far, both ways
+        # The total bytes of all wide probes so far, in both directions.
         self.wide_bytes = 0
         self.wide_since = self.wide_sent_at = start
         self.black_hole = False
-        # the peer's TCP ports that the pair uses, and that new connections do not reach over this path
+        # The peer's TCP ports that the pair uses but that new connections cannot reach over this path.
         self.blocked_ports: tuple[int, ...] = ()
-        # second → [probes, lost], idle probes only: a burst would bias the loss
+        # Maps each second to [probes, lost]. Only idle probes count, because bursts would bias the loss rate.
         self._buckets: dict[int, list[int]] = {}
 
     def introduce(self, now: float, *, second: bool) -> None:
-        """The peer is new to this node, so no outage is under way. `second`: the peer probes first."""
+        """Mark the peer as new to this node, so that silence is not taken for an outage.
+
+        With `second`, this node delays its first probe and lets the peer probe first.
+        """
         self._handshakes = 2
         if second:
             self.last_sent = self.next_send = max(self.next_send, now) + _STAGGER_S
 
-    # --- what time asks for ------------------------------------------------------------------------------------
+    # --- timers ------------------------------------------------------------------------------------------------------
 
     @property
     def deadline(self) -> float:
-        """When `poll` must be called next (probe timeouts are the owner's)."""
+        """Return the time at which `poll` must be called next. The `Prober` tracks probe timeouts separately."""
         if self._burst_deadline is None or self._burst_left:
             return self.next_send if self.next_send < self.promised_at else self.promised_at
         return min(self.next_send, self._decided_at)
 
     def poll(self, now: float, early: float = 0.0) -> bool:
-        """Whether a probe is to be sent now; ends a burst whose time is over. An idle probe may go `early` seconds
-        before its time."""
+        """Return whether a probe should be sent now, and end a burst whose time is up.
+
+        An idle probe may be sent up to `early` seconds ahead of schedule.
+        """
         if self._burst_deadline is not None and not self._burst_left and now >= self._decided_at:
             overdue = now >= self._overdue_at
             self._end_burst()
@@ -309,7 +327,7 @@ class Link:
                 why = f" ({self.reason}){self._patience_words()}" if self.state is SUSPECT or not self._sendable else ""
                 self._apply(Signal.LOST, now, unanswered + why)
         if now < (self.next_send if self._burst_left else self.next_send - early):
-            # The schedule has moved since the promise.
+            # Send anyway if the peer was promised a probe by now and the schedule has changed since.
             return now >= self.promised_at - early
         self.last_sent = now
         if self._burst_left:
@@ -317,7 +335,7 @@ class Link:
             self.next_send = now + self._settings.burst_interval_s if self._burst_left else self._next_idle(now)
             self._burst_deadline = max(self._first_overdue, now + self._last_wait - self._head_start)
         else:
-            # Keep the phase, unless we are late by more than a whole interval.
+            # Keep the probe schedule's phase, unless this probe is badly late.
             self.next_send = max(self.next_send + self.idle_interval, now + self.idle_interval / 2)
         if self.state is UNKNOWN:
             self.next_send = min(self.next_send, now + FIRST_WITHIN_S)
@@ -325,7 +343,7 @@ class Link:
 
     @property
     def _decided_at(self) -> float:
-        """When a burst that nothing answered is judged."""
+        """Return the time at which an unanswered burst is judged."""
         assert self._burst_deadline is not None
         enough = self._burst_deadline
         if self.state is SUSPECT:
@@ -337,21 +355,21 @@ class Link:
 
     @property
     def _delays_failover(self) -> bool:
-        """Of an unknown link: whether traffic is routed over it although another path answers."""
+        """Return whether traffic is routed over this still unknown link although another path answers."""
         return self.carries and self._peer_seen is not None
 
     @property
     def told(self) -> LinkState:
-        """What the peer is told of this link.
+        """Return the link state to report to the peer.
 
-        A suspicion that came from the peer is not told back: it would alarm the peer in turn, and so for ever where a
-        round trip is longer than a burst.
+        A suspicion that came from the peer is not reported back. It would alarm the peer in turn, endlessly if a round
+        trip takes longer than a burst.
         """
         return self._before if self.state is SUSPECT and self._alarmed else self.state
 
     @property
     def all_silent(self) -> bool:
-        """Whether it is looked at closely, and no path to the peer has answered since."""
+        """Return whether the link is suspect and no other path to the peer has answered since."""
         return self.state is SUSPECT and self._counts_from is None
 
     @property
@@ -360,30 +378,33 @@ class Link:
 
     @property
     def wants_burst_probe(self) -> bool:
-        """Whether the next probe is one of a burst."""
+        """Return whether the next probe is part of a burst."""
         return self._burst_left > 0
 
     @property
     def began_burst(self) -> bool:
-        """Whether the probe that `poll` just asked for is the first of a burst that looks for a reply on any path."""
+        """Return whether the probe that `poll` just requested is the first of a suspect link's burst."""
         return self.state is SUSPECT and self._burst_left == self._settings.burst - 1
 
     @property
     def timeout(self) -> float:
-        """Seconds after which a probe counts as missed (RFC 6298)."""
+        """Return the seconds after which a probe counts as missed (RFC 6298)."""
         if self.rtt is None:
             return _INITIAL_TIMEOUT_S
         return min(self.rtt + self.margin, self._settings.timeout_cap_s)
 
     @property
     def margin(self) -> float:
-        """Seconds that a packet may be later than usual."""
+        """Return the seconds by which a packet may arrive later than usual."""
         return max(_K * self.rttvar, self._settings.timeout_floor_s)
 
     @property
     def _confirm_wait(self) -> float:
-        """Seconds to wait for a burst's first probe, patience apart: two and a half round trips. With
-        the probe whose answer is missing, these are nearly four: an RTT step is not an outage."""
+        """Return the seconds to wait for a reply to a burst's first probe, not counting `_patience`.
+
+        The wait is 2.5 round trips. Together with the probe that was missed this makes nearly four, so that a jump in
+        RTT is not mistaken for an outage.
+        """
         if self.rtt is None:
             return _FIRST_WAIT_S
         settings = self._settings
@@ -396,40 +417,51 @@ class Link:
 
     @property
     def _first_overdue(self) -> float:
-        """When the burst's first probes have had their time. On a flawless link, their usual time is enough."""
+        """Return when the burst's first probes are overdue. On a flawless link, the usual timeout is enough."""
         if self.state is not SUSPECT or not self.was_flawless:
             return self._patient_until
         return min(self._patient_until, self._burst_began + 2 * self._settings.burst_interval_s + self.timeout)
 
     @property
     def _last_wait(self) -> float:
-        """The same for its last probe: any reply is enough, so this one need only be as late as usual. On a flawless
-        link, only the third need have been due."""
+        """Return the seconds to wait after a burst's last probe.
+
+        Any reply ends the burst, so the usual timeout is enough for the last probe. On a flawless link, it is enough
+        that the third probe has timed out.
+        """
         settings, flawless = self._settings, self.state is SUSPECT and self.was_flawless
         usual = self.timeout - (max(settings.burst - 3, 0) * settings.burst_interval_s if flawless else 0.0)
         return min(max(usual, settings.confirm_floor_s), settings.timeout_cap_s)
 
     @property
     def _head_start(self) -> float:
-        """How much sooner the end that raised the alarm began its burst: both are to end together, since a path is dead
-        only when both say so."""
+        """Return how many seconds earlier the peer that raised the alarm began its burst.
+
+        Both bursts should end together, because a path counts as dead only when both ends agree.
+        """
         return (self.rtt or 0.0) / 2 if self._alarmed and self.state is SUSPECT else 0.0
 
     @property
     def _patience(self) -> float:
-        """Seconds more for the last burst probe: what the slower end says that it needs, as it is now. A stall in the
-        middle of the burst counts with it, and a loop that is late every time does not put off the end for ever."""
+        """Return the extra seconds to wait for the last burst probe: the current lag of the slower end.
+
+        Using the current lag covers a stall in the middle of the burst, while an event loop that is always late cannot
+        postpone the verdict forever.
+        """
         return 0.0 if self.rtt is None else max(self.own_lag, self.peer_lag)
 
     def ask(self, now: float) -> None:
-        """A probe at once, where the next would be long in coming: something tells that this link may have changed."""
+        """Probe at once because the link may have changed, unless a probe is due soon anyway."""
         free = self.heard and not self._burst_left if self.state is UNKNOWN else not self.in_burst
         if free and self.next_send > now + _AGAIN_WITHIN_S:
             self.next_send = now
 
     def retune(self, idle_interval: float, settings: Probe, now: float, *, odd: bool = False) -> None:
-        """Other settings from now on; what is known of the link stays. A burst under way goes on as it began. `odd`:
-        whose next probe goes after half a longer interval, so that both ends' are apart from the beginning."""
+        """Apply a new probe interval and settings, keeping the link's state and any running burst.
+
+        When the interval grows, the `odd` end sends its next probe after half an interval, so that the two ends
+        alternate from the start.
+        """
         self._settings = settings
         if idle_interval == self.idle_interval:
             return
@@ -438,14 +470,17 @@ class Link:
         if not self.in_burst and slower and self.state is not UNKNOWN:
             self.next_send = self.last_sent + idle_interval / (2 if odd else 1)
         elif not self._burst_left:
-            # Not in the past: nobody was late for it.
+            # Never schedule the probe in the past, which would be mistaken for event loop lag.
             self.next_send = min(self.next_send, max(self.last_sent + idle_interval, now))
         self._settle(now)
 
     def meeting(self, heard: float) -> float:
-        """When our next idle probe should go, about midway between the peer's: together they look twice as often at no
-        cost. About, since all links share four moments of an interval: a wake-up costs more than a probe."""
-        # The peer sent its probe half a round trip before we heard it.
+        """Return when to send the next idle probe: about midway between the peer's probes.
+
+        Alternating probes test the link twice as often at no extra cost. The time is rounded to one of the slots that
+        all links share, because a wake-up costs more than a probe.
+        """
+        # The peer sent its probe half a round trip before it arrived here.
         midway = heard + (self.idle_interval - (self.rtt or 0.0)) / 2 % self.idle_interval
         slot = min(self.idle_interval / _SLOTS, _SLOT_S)
         if abs(self.next_send - midway) <= _STAY * slot:
@@ -453,20 +488,23 @@ class Link:
         return self._phase + round((midway - self._phase) / slot) * slot
 
     def align(self, moment: float, now: float) -> None:
-        """Send our next idle probe then; never later than one and a half intervals after our last, since a peer in
-        bursts must not silence us."""
+        """Schedule the next idle probe for `moment`, unless that is over 1.5 intervals after the last probe.
+
+        The limit keeps a peer that sends bursts from postponing this node's probes indefinitely.
+        """
         settled = self._burst_deadline is None and self.state is not UNKNOWN and not self._settling
         if settled and now < moment <= self.last_sent + 1.5 * self.idle_interval:
             self.next_send = moment
 
-    # --- what happened -----------------------------------------------------------------------------------------
+    # --- events ------------------------------------------------------------------------------------------------------
 
     def replied(self, rtt: float, sent: float, now: float, *, idle: bool) -> None:
-        """A probe came back after `rtt` seconds (without the responder's hold)."""
+        """Record a reply that took `rtt` seconds, excluding the time that the responder held the probe."""
         if self.rtt is not None and rtt - self.rtt >= HELD_S:
             self._flawed_at = now
         if self.rtt is None or rtt < self.rtt / 2:
-            # RFC 6298's start; also when the path became much shorter: a wait for a handshake is no measure of it.
+            # Initialize the estimate as in RFC 6298. Also restart it when the RTT drops sharply, since the old value
+            # may have included a wait for a handshake.
             self.rtt, self.rttvar = rtt, rtt / 2
         elif sent >= self._relearn_from:
             self.rtt, self.rttvar = rtt, min(self.rttvar, rtt / 2)
@@ -493,8 +531,10 @@ class Link:
         self._settle(now)
 
     def set_transport(self, transport: tuple[str, str], now: float) -> bool:
-        """How the tunnel reaches the peer, and through which relay. Returns whether that changed: then the round trip
-        is measured again."""
+        """Record how the tunnel reaches the peer and through which relay, and return whether that changed.
+
+        After a change, the round trip is measured again.
+        """
         if not transport[0] or transport == self._transport:
             return False
         self._transport, self._relearn_from = transport, now
@@ -502,11 +542,14 @@ class Link:
         return True
 
     def missed(self, now: float, *, idle: bool = True, alarm: bool = False, promised: bool = False) -> bool:
-        """A probe was not answered within `timeout`, or one that the peer `promised` has not come: late, or lost.
-        Whether the peer should learn of it at once: its alarm has become our own suspicion.
+        """Record that a probe timed out, or that a probe that the peer `promised` is overdue.
 
-        On a long path, probes of a burst time out after another has ended it. They start no new one: on a lossy link,
-        each burst would breed several. The probe that carries another link's `alarm` does."""
+        Return whether the peer should be notified at once, because this node has now confirmed the peer's alarm.
+
+        On a long path, burst probes may time out after another reply has ended the burst. They do not start a new
+        burst, or each burst on a lossy link would cause several more. A missed probe that carried another link's
+        `alarm` does start one.
+        """
         self._streak = 0
         if idle and self.state is SUSPECT and self._alarmed and self.was_flawless:
             self._alarmed = False
@@ -519,8 +562,10 @@ class Link:
         return False
 
     def other_answered(self, other: Link, sent: float, now: float) -> bool:
-        """Another path to the peer brought a reply, to a probe that was `sent` then. Whether that changes when this
-        link is judged."""
+        """Record that another path to the peer answered a probe that was sent at the time `sent`.
+
+        Return whether this changes the time at which this link is judged.
+        """
         if self.state is UNKNOWN and self._peer_seen is None:
             self._peer_seen = sent
             return True
@@ -530,9 +575,9 @@ class Link:
         elif self.state is not SUSPECT or self._counts_from is not None or sent < self._burst_began:
             return False
         elif sent > self._burst_began + self._settings.burst * self._settings.burst_interval_s:
-            # The silence may have swallowed all that this path was asked.
+            # The whole burst may have fallen into the silence on all paths, so start a new one.
             self._start_burst(now)
-        # Where that one's packets were held, ours may come a little later.
+        # If the other path's packets were delayed, allow this path's replies to be a little later too.
         if self._is_outlived_by(other, now) and other.rtt is not None:
             held, longer = max(now - sent - other.rtt, 0.0), max(self.timeout - other.rtt, 0.0)
             self._counts_from = now + min(2 * held + longer + self._settings.timeout_floor_s, self._confirm_wait)
@@ -541,40 +586,49 @@ class Link:
         return True
 
     def beat_sent(self, now: float) -> None:
-        """It counts as delivered: the peer would raise the alarm, and then every probe is answered for a while."""
+        """Count a sent beat as delivered.
+
+        If it were lost, the peer would raise an alarm, and all probes would then get echoes for a while.
+        """
         self._count(now, lost=False)
         self._all_beats += 1
 
     def beat_heard(self, now: float) -> None:
-        """As good as a reply: the peer sends beats only while it misses nothing of ours."""
+        """Count a received beat as a reply, because the peer sends beats only while it misses no probes."""
         self._all_beats += 1
         if self.state is UP:
             self.last_reply = now
 
     def lost(self, sent: float) -> None:
-        """An idle probe was never answered."""
+        """Record that an idle probe was never answered."""
         self._count(sent, lost=True)
         if self.state is not DOWN and sent >= self._up_since:
             self._flawed_at = max(self._flawed_at, sent)
 
     def alarmed(self, now: float) -> None:
-        """The peer suspects this link: look at once."""
+        """Start a confirmation burst at once, because the peer suspects this link."""
         if self.state in (UP, DEGRADED):
             self._suspect(Signal.ALARM, now, "the peer had no reply")
 
     def expect_burst(self, other: Link, now: float) -> None:
-        """The peer's alarm has just come by `other`. It left with the first probe of a burst on this link, and that
-        burst gets the time that the peer gives it, less the way back."""
+        """Set a deadline for the peer's burst on this link, after the peer's alarm has arrived over `other`.
+
+        The alarm was sent together with the burst's first probe. The burst gets the time that the peer allows for it,
+        minus the return trip.
+        """
         if self.state is not SUSPECT or self.rtt is None or other.rtt is None:
             return
-        # Nothing has come that left the peer after the packet that it misses had left us.
+        # The last condition holds if nothing has arrived on this link that the peer sent after its unanswered packet
+        # left this node.
         if self._is_outlived_by(other, now) and other.on_time and self._peer_sent < other._peer_sent - self.rtt / 2:
             whole = (self._settings.burst - 1) * self._settings.burst_interval_s + self._last_wait
             self._overdue_at = min(self._overdue_at, now + whole - min(other.rtt, self.rtt))
 
     def refused(self, why: str, now: float, *, unconfigured: bool = False) -> None:
-        """The kernel did not take a probe for this path. `unconfigured`: because the tunnel has no key or endpoint for
-        the peer, which is normal while a link starts."""
+        """Record that the kernel refused to send a probe on this path.
+
+        `unconfigured` means that the tunnel has no key or endpoint for the peer, which is normal while a link starts.
+        """
         self._streak = 0
         if unconfigured and self.state is UNKNOWN and not self._delays_failover:
             self._sendable, self.reason = False, why
@@ -584,7 +638,7 @@ class Link:
             self._apply(Signal.UNSENDABLE, now, why)
 
     def judge_loss(self, now: float) -> None:
-        """Enter or leave `degraded` by the loss of the last minute."""
+        """Enter or leave the `degraded` state according to the packet loss in the last minute."""
         total, lost = self._loss(now, _WINDOW_S)
         if total < _LOSS_EVIDENCE:
             return
@@ -596,40 +650,50 @@ class Link:
 
     @property
     def packets(self) -> int:
-        """Probes and their echoes so far, both ways."""
+        """Return the total number of probes and echoes so far, in both directions."""
         return 2 * (self.sent + self.heard) - self._all_beats
 
     def is_flawless(self, now: float) -> bool:
-        """Whether no probe of the last minute was lost or held, outages apart."""
+        """Return whether no probe was lost or held up in the last minute, not counting outages."""
         return now - self._flawed_at >= _WINDOW_S
 
     def loss(self, now: float, window: int) -> float | None:
-        """Share of idle probes lost in the last `window` seconds, or since it came up; None without any."""
+        """Return the share of idle probes lost in the last `window` seconds, or None if there were no probes.
+
+        For a working link, only probes since it came up count.
+        """
         total, lost = self._loss(now, window)
         return lost / total if total else None
 
-    # --- what passes --------------------------------------------------------------------------------------------
+    # --- peer probes, wide probes and usability ----------------------------------------------------------------------
 
     def time_probe(self, sent: float, arrived: float) -> None:
-        """A probe of the peer's, and no replay. `sent`: by the peer's clock."""
+        """Record the transit time of a probe from the peer that is not a replay. `sent` is on the peer's clock."""
         transit, self._transit = self._transit, arrived - sent
         self.on_time = abs(self._transit - transit) < self._settings.timeout_floor_s
         self.heard_at, self._peer_sent = arrived, sent
 
     def take_probe(self, *, late: bool, seq: int | None) -> None:
-        """The peer's own probe came in over this path; `late`: after one that was sent later. `seq`: the newest's."""
+        """Count a probe from the peer on this path.
+
+        `late` means that it arrived out of order. `seq` is the newest sequence number received.
+        """
         self.heard += 1
         self._overdue_at = inf
         if not late:
             self.heard_seq = seq
         elif not self._overtaken and self.state not in (UNKNOWN, DOWN):
-            # Once for a whole run: after a move to a shorter route, one probe overtakes all that were under way.
+            # Count a run of late probes once, because after a switch to a shorter route one probe overtakes all that
+            # are in flight.
             self.reordered += 1
         self._overtaken = late
 
     def wide_sent(self, now: float, *, before_lost: bool) -> None:
-        """A wide probe goes out; `before_lost`: the one before was never answered. That counts only if a small
-        one was."""
+        """Record that a wide probe is being sent.
+
+        `before_lost` means that the previous wide probe was never answered. That loss counts only if a small probe has
+        been answered since.
+        """
         if before_lost and self.last_reply is not None and self.last_reply >= self.wide_sent_at:
             if not self.wide_lost:
                 self.wide_since = now
@@ -668,30 +732,33 @@ class Link:
         return 0
 
     def ask_wide(self, now: float) -> None:
-        """A wide probe at once, unless one went a moment ago: what was proven long ago is about to matter."""
+        """Send a wide probe at once unless one was sent recently, because an old result is about to matter."""
         if self.state in ALIVE and now - self.wide_sent_at >= _WIDE_RECENT_S and not self.wide_lost:
             self.wide_due = now
             self.ask(now)
 
     @property
     def usability(self) -> Usability:
-        """As far as this end knows."""
+        """Return how usable the link is, based on what this end knows."""
         if self.state is DOWN:
             return Usability.DEAD
         most = ceiling(self.black_hole, self.blocked_ports)
         return most if self.state in ALIVE or most.unusable else Usability.UNPROVEN
 
     def can_replace(self, other: Link) -> bool:
-        """Whether `other` is unusable, and this link answers and is better."""
+        """Return whether `other` is unusable while this link answers and rates higher."""
         return other.usability.unusable and self.state in ALIVE and self.usability > other.usability
 
     def large_lost_s(self, now: float) -> float | None:
-        """For how long no wide probe was answered, if that is no chance, and small ones are."""
+        """Return for how many seconds wide probes have been lost while small ones pass.
+
+        Return None unless enough wide probes were lost to rule out chance.
+        """
         if self.wide_lost < _WIDE_LOST or self.state not in (UP, DEGRADED, SUSPECT):
             return None
         return max(now - self.wide_since, 0.0)
 
-    # --- inside ------------------------------------------------------------------------------------------------
+    # --- internals ---------------------------------------------------------------------------------------------------
 
     def _settle(self, now: float) -> None:
         may = self.idle_interval > _SETTLE_S and self._settle_paid_at - now < _SETTLE_PROBES * _SETTLE_COST_S
@@ -701,7 +768,7 @@ class Link:
             self._settle_paid_at = max(self._settle_paid_at, now) + _SETTLE_COST_S
 
     def _is_outlived_by(self, other: Link, now: float) -> bool:
-        """Whether both links were flawless when this one became suspect, and nothing has happened to `other` since."""
+        """Return whether both links were flawless when this one became suspect, and `other` has stayed up since."""
         return self.was_flawless and other.is_flawless(now) and other.state is UP and other.since < self.since
 
     def _patience_words(self) -> str:
@@ -745,8 +812,10 @@ class Link:
         self._burst_left, self._burst_deadline, self._overdue_at = 0, None, inf
 
     def _next_idle(self, now: float) -> float:
-        """The last moment of our phase within an interval from `now`: links that keep the phase they started with wake
-        their node up together."""
+        """Return the last time within one interval from `now` that matches this link's phase.
+
+        Links that keep their initial phase send together, so the node wakes up less often.
+        """
         return self._phase + (now + self.idle_interval - self._phase) // self.idle_interval * self.idle_interval
 
     def _end_burst_if_unknown(self) -> None:
@@ -754,7 +823,7 @@ class Link:
             self._end_burst()
 
     def _count(self, sent: float, *, lost: bool) -> None:
-        """Into the second in which the probe was sent; its fate is known up to some seconds later."""
+        """Count a probe in the second in which it was sent, although its result may be known seconds later."""
         second = int(sent)
         bucket = self._buckets.get(second)
         if bucket is None:
@@ -767,7 +836,7 @@ class Link:
     def _loss(self, now: float, window: int) -> tuple[int, int]:
         start = int(now) - window
         if self.state not in (DOWN, UNKNOWN):
-            # An outage that is over is not loss.
+            # Count only probes since the link came up, so that a past outage does not appear as loss.
             start = max(start, int(self._up_since))
         total = lost = 0
         for second, (probes, gone) in self._buckets.items():

@@ -1,8 +1,9 @@
-"""What on this node keeps a path from carrying a peer's traffic: from facts to words, each with its remedy.
+"""Turns facts about this node into obstacles: reasons why a path cannot carry a peer's traffic, with remedies.
 
-Packets that come back prove a path; this says why they do not, or what they cannot tell (the address family that is
-not probed, packets larger than a probe, an interface that may vanish). `vagus-agent doctor` and the reports of the
-running agent both take their words from here. What could not be read is no fact, and gives no obstacle.
+Answered probes prove that a path works. This module explains why probes fail, and finds problems that probes cannot
+detect: an address family that is not probed, packets larger than a probe, or an interface that may disappear. Both
+`vagus-agent doctor` and the running agent's reports use these texts. A fact that could not be read never produces an
+obstacle.
 """
 
 from __future__ import annotations
@@ -21,29 +22,35 @@ from vagus_agent.core.tailscale import Own, is_tailscales, not_given, unadvertis
 from vagus_protocol import messages
 from vagus_protocol.messages import LinkState, Transport
 
-# Tailscale's ts-input chain drops this source on every interface but its own, replies included.
+# Tailscale's ts-input chain drops packets from this range on every interface but its own, including replies.
 CGNAT: Final = IPv4Network("100.64.0.0/10")
-# IPv6 takes no smaller one, and it is Tailscale's own: connections that began over the overlay count on it.
+# The smallest MTU that IPv6 allows. It is also Tailscale's MTU, so connections that began over the overlay rely on it.
 LEAST_MTU: Final = 1280
-# A key that expires takes the node out of the overlay: time to be at a keyboard, as for certificates.
+# Warn this many seconds before Tailscale's key expires and removes the node from the overlay. As with certificates,
+# this leaves an operator time to act.
 _EXPIRES_SOON_S: Final = 14 * 86_400.0
 _DAY_S: Final = 86_400.0
-# What does not answer is probed every 4 s, and WireGuard tries a new handshake every 5 s.
+# Seconds without received bytes before a WireGuard peer counts as silent. A dead link is probed every 4 s, and
+# WireGuard retries its handshake every 5 s.
 _UNHEARD_S: Final = 15.0
-# Of a report's field (1024 characters), with room for the controller's words around it.
+# The maximum length of the obstacle text. The report's field holds 1024 characters, and the controller adds text around
+# it.
 _MOST_TEXT: Final = 900
 ANSWERS: Final = (LinkState.UP, LinkState.DEGRADED)
 
 
 @dataclass(frozen=True, slots=True)
 class Obstacle:
-    """`code`: what it is, for programs; a code keeps its meaning in every later release."""
+    """A problem that keeps a path from carrying traffic, and its remedy.
+
+    `code` identifies the problem for programs, and keeps its meaning in all later releases.
+    """
 
     code: str
     subject: str
     text: str
     remedy: str
-    # As `messages.Link.diverted_to`.
+    # The interface that the traffic is diverted to; see `messages.Link.diverted_to`.
     diverted_to: str = ""
 
     def __str__(self) -> str:
@@ -52,7 +59,7 @@ class Obstacle:
 
 @dataclass(frozen=True, slots=True)
 class Device:
-    """A path's interface. `mtu`: None where it could not be read."""
+    """The state of a path's interface. `mtu` is None if it could not be read."""
 
     up: bool
     mtu: int | None = None
@@ -60,7 +67,7 @@ class Device:
 
 @dataclass(frozen=True, slots=True)
 class Way:
-    """What the kernel's own lookup answers for an address: by which of our paths, or why by none of ours."""
+    """The result of a kernel route lookup. `path` is "" if the route is not one of vagus's paths."""
 
     path: str = ""
     device: str = ""
@@ -70,8 +77,11 @@ class Way:
 
 @dataclass(frozen=True, slots=True)
 class TunnelPeer:
-    """A peer of a WireGuard interface. `endpoint`: its host, "" when it has none. `silent`: nothing answers there.
-    `received`: bytes from it, since the tunnel began."""
+    """A peer of a WireGuard interface.
+
+    `endpoint` is the peer's host, or "" if it has none. `silent` is True if nothing answers at that endpoint.
+    `received` counts the bytes from the peer since the tunnel was created.
+    """
 
     key: str
     endpoint: str = ""
@@ -82,7 +92,7 @@ class TunnelPeer:
 
 @dataclass(frozen=True, slots=True)
 class Tunnel:
-    """A WireGuard interface; `mark` 0: its own packets are not marked."""
+    """A WireGuard interface. A `mark` of 0 means that the tunnel's own packets carry no firewall mark."""
 
     mark: int
     peers: tuple[TunnelPeer, ...]
@@ -90,17 +100,17 @@ class Tunnel:
 
 @dataclass(frozen=True, kw_only=True)
 class Status:
-    """What only the running agent knows."""
+    """The facts that only the running agent knows."""
 
     links: tuple[messages.Link, ...] = ()
-    # path → the part of its WireGuard that fails (device, discovery, relay, route) → the system's error
+    # Maps each path to its failing WireGuard components (device, discovery, relay, route) and their error messages.
     faults: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
-    # keys of the WireGuard peers that `Hearing` found silent
+    # The keys of the WireGuard peers that `Hearing` found to be silent.
     silent: frozenset[str] = frozenset()
-    # (peer, path, finding) for TCP ports that are blocked, in either direction
+    # A (peer, path, obstacle) entry for each link with TCP ports blocked in either direction.
     blocked: tuple[tuple[str, str, Obstacle], ...] = ()
     port_notes: tuple[Obstacle, ...] = ()
-    # peer whose route check fails → the path that should carry it
+    # Maps each peer whose route check fails to the path that should carry its traffic.
     lost: Mapping[str, str] = field(default_factory=dict)
     pods: tuple[messages.PodNetwork, ...] = ()
     unprotected: tuple[messages.Unprotected, ...] = ()
@@ -116,50 +126,52 @@ class Status:
 
 @dataclass(frozen=True, kw_only=True)
 class Facts:
-    """This host at one moment; what is not in a mapping was not asked for or could not be read."""
+    """A snapshot of this host's network state. A key missing from a mapping was not queried or was unreadable."""
 
-    # own service address → the interfaces that have it
+    # Maps each of this node's service addresses to the interfaces that have it.
     places: Mapping[str, frozenset[str]] = field(default_factory=dict)
-    # path → its interface, None while it is missing
+    # Maps each path to its interface, or to None while the interface is missing.
     devices: Mapping[str, Device | None] = field(default_factory=dict)
-    # a peer's service address or prefix → the way there now
+    # Maps each peer's service addresses and prefixes to the kernel's current route.
     ways: Mapping[str, Way] = field(default_factory=dict)
-    # a peer's service address → the paths by which a route of our table leads there
+    # Maps each peer's service address to the paths that have a route to it in vagus's table.
     rungs: Mapping[str, frozenset[str]] = field(default_factory=dict)
-    # family → other people's rules that are asked before ours
+    # Maps each address family to other programs' rules that come before vagus's rule.
     shadowing: Mapping[int, tuple[Rule, ...]] = field(default_factory=dict)
-    # (a peer's service address, interface) → why the kernel would drop what comes from there, "" when it would not
+    # Maps (a peer's service address, interface) to the reason why the kernel would drop such packets, or to "" if it
+    # would accept them.
     drops: Mapping[tuple[str, str], str] = field(default_factory=dict)
-    # interface → its WireGuard settings
+    # Maps each WireGuard interface to its settings.
     tunnels: Mapping[str, Tunnel] = field(default_factory=dict)
-    # an endpoint of a tunnel, or a peer's own address in a path's network → the interface by which its packets leave
+    # Maps each tunnel endpoint, and each peer's address in a path's network, to the outgoing interface.
     exits: Mapping[str, str] = field(default_factory=dict)
-    # a peer's own address in a tunnel's network → the interface by which Tailscale's own packets to it leave
+    # Maps each peer's tunnel address to the interface that Tailscale's own packets to it would use.
     tailscale_exits: Mapping[str, str] = field(default_factory=dict)
-    # what Tailscale says of this node; None: the node has none, or it does not answer
+    # Tailscale's status for this node. None if the node does not use Tailscale, or tailscaled does not answer.
     tailscale: Own | None = None
-    # the peers that answer over some path
+    # The peers that answer over at least one path.
     answering: frozenset[str] = frozenset()
-    # the firewall's rules that drop CGNAT somewhere; None: no tool could tell
+    # The firewall rules that drop the CGNAT range on any interface. None if no tool could read the firewall.
     firewall: tuple[str, ...] | None = None
-    # the interfaces whose unit wg-quick@ is enabled or running
+    # The interfaces whose wg-quick@ unit is enabled or running.
     wg_quick: frozenset[str] = frozenset()
-    # own service address → the unit that puts it on lo
+    # Maps each of this node's service addresses to the systemd unit that puts it on lo.
     address_units: Mapping[str, str] = field(default_factory=dict)
-    # this machine's own networks, other than those of paths → their interface
+    # Maps each of this machine's local networks, other than the paths' networks, to its interface.
     lans: Mapping[Network, str] = field(default_factory=dict)
     families: tuple[int, ...] = (4, 6)
-    # (a peer's service address, a rule before ours that needs a mark) → where that rule sends marked packets
+    # Maps (a peer's service address, an earlier rule that matches on a mark) to the interface where that rule sends
+    # marked packets.
     marked: Mapping[tuple[str, Rule], str] = field(default_factory=dict)
-    # the interface of a full-tunnel VPN, by the WireGuard endpoint whose packets it takes
+    # Maps each WireGuard endpoint whose packets a full-tunnel VPN captures to that VPN's interface.
     vpn_exits: Mapping[str, str] = field(default_factory=dict)
-    # why flush_conntrack cannot work, if it is on
+    # The reason why `flush_conntrack` cannot work, if that setting is on.
     conntrack_error: str = ""
     agent: Status = field(default_factory=Status)
 
 
 def of_link(config: Config, peer: Peer, path: Path, facts: Facts) -> list[Obstacle]:
-    """What keeps `path` from carrying `peer`, the most likely first."""
+    """Return the obstacles that keep `path` from carrying traffic to `peer`, the most likely first."""
     lost = [*diverted(config, peer, path, facts)]
     return [
         *lost,
@@ -187,19 +199,19 @@ def of_link(config: Config, peer: Peer, path: Path, facts: Facts) -> list[Obstac
     ]
 
 
-# Causes of a dead link, which its first reply disproves.
+# Obstacle codes that explain a dead link. The link's first reply disproves them.
 _SILENCE: Final = frozenset(
     {"endpoint-silent", "own-endpoint-unreached", "relay-silent", "relayed-peer-silent"}
     | {"no-reachable-node", "no-relay", "peer-not-relayable", "behind-vpn"}
 )
 
 
-# No packet passes these, so any reply disproves them.
+# Obstacle codes that block all packets, so any reply disproves them.
 _FATAL: Final = frozenset(
     {"interface-missing", "interface-down"}
     | {"tailscale-logged-out", "tailscale-not-approved", "tailscale-stopped", "tailscale-key-expired"}
 )
-# These kill no link, so its return says nothing about them.
+# Obstacle codes that do not take a link down, so they still apply after the link recovers.
 _LASTING: Final = frozenset(
     {"tailscale-key-expires", "shared-path", "prefix-overlap", "family-missing", "conntrack-refused"}
 )
@@ -208,9 +220,10 @@ _LASTING: Final = frozenset(
 def current(
     found: Iterable[Obstacle], state: LinkState, *, replied: bool = False, was_dead: bool = False
 ) -> list[Obstacle]:
-    """What still holds of an earlier look, for a link that is in `state` now.
+    """Return the obstacles from an earlier check that still apply to a link that is now in `state`.
 
-    `replied`: since that look. `was_dead`: down or unproven, then or since.
+    `replied` means that the link has answered since that check. `was_dead` means that it was down or unproven at the
+    time of the check or later.
     """
     if state is LinkState.DOWN:
         return list(found)
@@ -220,15 +233,15 @@ def current(
 
 
 def told(obstacles: Sequence[Obstacle]) -> str:
-    """For the report: one text, "" for no obstacle."""
+    """Join the obstacles into one text for the report. Return "" if there are none."""
     text = ". Also: ".join(str(obstacle) for obstacle in obstacles)
     return text if len(text) <= _MOST_TEXT else text[: _MOST_TEXT - 1] + "…"
 
 
-# --- remedies, by who makes the interface: vagus-tunnel, wg-quick, or the user -------------------------------------
+# --- remedies, depending on whether vagus-tunnel, wg-quick or the user creates the interface -------------------------
 
 
-# Sets mark, MTU and rules again, and keeps the peers.
+# This command reapplies the tunnel's mark, MTU and rules, and keeps its peers.
 _RELOAD_TUNNEL: Final = "systemctl reload-or-restart vagus-tunnel"
 
 
@@ -241,7 +254,7 @@ def _start(path: Path, facts: Facts) -> str:
 
 
 def _lasting(command: str, setting: str, path: Path, facts: Facts) -> str:
-    """`command`, and where it goes to survive a reboot. `setting`: wg-quick's name for it."""
+    """Return `command` with a hint on making it permanent. `setting` is wg-quick's name for the option."""
     if path.interface in facts.wg_quick:
         return f"{command} (and as {setting} in /etc/wireguard/{path.interface}.conf)"
     return f"{command} (and in its tunnel's configuration)"
@@ -251,7 +264,7 @@ def _set_on_interface(command: str, setting: str, path: Path, facts: Facts) -> s
     return _RELOAD_TUNNEL if path.tunnel is not None else _lasting(command, setting, path, facts)
 
 
-# --- one kind each -------------------------------------------------------------------------------------------------
+# --- one check for each kind of obstacle -----------------------------------------------------------------------------
 
 
 def interface(path: Path, facts: Facts) -> Iterator[Obstacle]:
@@ -267,7 +280,7 @@ def interface(path: Path, facts: Facts) -> Iterator[Obstacle]:
         yield Obstacle("interface-down", f"path {path.name}", f"interface {path.interface} is down", remedy)
 
 
-# Tailscale's ipn.State, of those in which somebody has to do something.
+# The values of Tailscale's ipn.State that need action from an operator.
 _STOPPED: Final = {
     "NeedsLogin": (
         "tailscale-logged-out",
@@ -284,7 +297,7 @@ _STOPPED: Final = {
 
 
 def overlaid(config: Config, path: Path, facts: Facts) -> Iterator[Obstacle]:
-    """Why Tailscale does not carry our own service addresses, or uses nobody else's."""
+    """Yield the reasons why Tailscale does not carry this node's service addresses or accept other nodes' routes."""
     own = _own(config, path, facts)
     if own is None:
         return
@@ -320,7 +333,7 @@ def overlaid(config: Config, path: Path, facts: Facts) -> Iterator[Obstacle]:
         text = f"{' and '.join(map(ladder.shown, foreign))} is not this node's address in Tailscale: see tailscale ip"
         remedy = "correct `addresses` here and at its peers, or add the node again (vagusctl nodes add --again)"
         yield Obstacle("tailscale-address-differs", "tailscale", text, remedy)
-    # Tailscale's own addresses need no route.
+    # Addresses that Tailscale assigns work without accepting routes.
     routed = [*networks, *(each for peer in config.peers for each in ladder.destinations(peer))]
     if not own.accepts and not all(map(is_tailscales, routed)):
         text = "Tailscale ignores the routes to other nodes' service addresses"
@@ -330,7 +343,7 @@ def overlaid(config: Config, path: Path, facts: Facts) -> Iterator[Obstacle]:
 def expiring(config: Config, path: Path, facts: Facts) -> Iterator[Obstacle]:
     own = _own(config, path, facts)
     if own is not None and own.state == "Running" and own.key_left_s is not None and own.key_left_s < _EXPIRES_SOON_S:
-        # Days, so that the words change once a day.
+        # Use whole days, so that the text changes only once a day.
         days = int(own.key_left_s / _DAY_S)
         when = "in less than a day" if days < 1 else f"in {days} day{'s' if days > 1 else ''}"
         remedy = (
@@ -345,7 +358,7 @@ def _own(config: Config, path: Path, facts: Facts) -> Own | None:
 
 
 def misplaced(own: Address, devices: Iterable[str], unit: str) -> Obstacle | None:
-    """A service address that is not on lo. `unit`: the one that should put it there, or ""."""
+    """Return an obstacle if a service address is not on lo. `unit` is the unit that should add it, or ""."""
     if "lo" in devices:
         return None
     remedy = f"ip addr add {own}/{own.max_prefixlen} dev lo (and in the network configuration, for the next boot)"
@@ -363,7 +376,10 @@ def misplaced(own: Address, devices: Iterable[str], unit: str) -> Obstacle | Non
 
 
 def address(config: Config, path: Path, facts: Facts) -> Iterator[Obstacle]:
-    """Our own service address, where it is nowhere, or only on another path's interface, which goes when that dies."""
+    """Yield an obstacle if a service address is missing, or exists only on another path's interface.
+
+    In the second case, the address disappears when that other path fails.
+    """
     others = {other.interface for other in config.paths if other.interface != path.interface}
     for own in config.addresses:
         devices = facts.places.get(str(own))
@@ -374,7 +390,7 @@ def address(config: Config, path: Path, facts: Facts) -> Iterator[Obstacle]:
 
 
 def inside_cgnat(peers: Iterable[Peer]) -> bool:
-    """Whether a peer has a service address that Tailscale's firewall may drop."""
+    """Return whether any peer has a service address that Tailscale's firewall may drop."""
     return any(_cgnat_address(peer) is not None for peer in peers)
 
 
@@ -397,9 +413,11 @@ def cgnat(config: Config, peer: Peer, path: Path, facts: Facts) -> Iterator[Obst
         )
 
 
-# iptables: "! -i tailscale0", "-i eth0", "-i wg+"; nft: iifname != "tailscale0*", iifname "eth0"
+# Matches a rule's input interface, as in iptables ("! -i tailscale0", "-i eth0", "-i wg+") or nft (iifname !=
+# "tailscale0*", iifname "eth0").
 _INCOMING: Final = re.compile(r'(?P<not>! )?-i (?P<legacy>\S+)|iifname (?P<unlike>!= )?"?(?P<name>[^\s"]+)"?')
-# What leaves by an interface was forwarded or is our own. Tailscale's ts-forward always has such a rule.
+# A rule with an output interface affects only forwarded or outgoing packets. Tailscale's ts-forward always has such a
+# rule.
 _OUTGOING: Final = re.compile(r"(^|\s)(-o|oifname)\s")
 
 
@@ -408,20 +426,22 @@ _PASSES: Final = re.compile(r"\b(return|accept)\b", re.IGNORECASE)
 
 
 def bears_on_cgnat(line: str) -> bool:
-    """Whether `standing_drops` needs to see this line of iptables-save or nft: a small part of a large firewall."""
+    """Return whether `standing_drops` needs this line of iptables-save or nft output. Few lines qualify."""
     return str(CGNAT) in line or _CHAIN in line or line.lstrip().startswith("chain ")
 
 
 def standing_drops(lines: Iterable[str]) -> tuple[str, ...]:
-    """The rules that drop CGNAT, on whatever interface, of one tool's output, and the exceptions in front of
-    Tailscale's. Its chain counts only while something jumps to it: with --netfilter-mode=nodivert nothing does."""
+    """Return the rules in one tool's output that drop the CGNAT range, and the exceptions before Tailscale's drop.
+
+    Tailscale's chain counts only if some rule jumps to it, which is not the case with --netfilter-mode=nodivert.
+    """
     inside: list[str] = []
     others: list[str] = []
     passing: list[str] = []
     diverted, chain = False, ""
     for line in lines:
         words = line.split()
-        if len(words) > 1 and words[0] in ("chain", "-A"):  # nft: a block a chain; iptables-save: in every line
+        if len(words) > 1 and words[0] in ("chain", "-A"):  # nft names the chain per block, iptables-save per line
             chain = words[1]
         if any(verb in words and _CHAIN in words[words.index(verb) :] for verb in ("-j", "-g", "jump", "goto")):
             diverted = True
@@ -434,7 +454,7 @@ def standing_drops(lines: Iterable[str]) -> tuple[str, ...]:
 
 
 def drops_on(line: str, device: str) -> bool:
-    """Whether a rule about CGNAT applies on `device`."""
+    """Return whether the firewall rule in `line` applies to packets that arrive on `device`."""
     found = _INCOMING.search(line)
     if found is None:
         return True
@@ -444,10 +464,10 @@ def drops_on(line: str, device: str) -> bool:
 
 
 def reverse_path(peer: Peer, path: Path, facts: Facts) -> Iterator[Obstacle]:
-    """Strict rp_filter, where the way back to the peer is another one."""
+    """Yield an obstacle if strict rp_filter drops the peer's packets because the route back uses another path."""
     for each in peer.addresses:
         reason = facts.drops.get((str(each), path.interface))
-        # Without any route back, loose mode drops too: `misrouted` or `address` has the cause.
+        # Without any route back, loose mode drops the packets too. `misrouted` or `address` reports that cause.
         if reason and not (facts.rungs.get(str(each)) and facts.ways.get(str(each), Way()).error):
             remedy = f"sysctl -w net.ipv4.conf.{path.interface}.rp_filter=2 (and in /etc/sysctl.d)"
             if "rp_filter" not in reason:
@@ -457,9 +477,10 @@ def reverse_path(peer: Peer, path: Path, facts: Facts) -> Iterator[Obstacle]:
 
 
 def allowed(config: Config, peer: Peer, path: Path, facts: Facts) -> Iterator[Obstacle]:
-    """WireGuard sends to, and takes from, the one peer whose AllowedIPs have the address; from anybody else nothing.
+    """Yield an obstacle if the peer's addresses are missing from its WireGuard AllowedIPs.
 
-    Of what we steer: a family that this node has no service address of needs none.
+    WireGuard exchanges an address's packets only with the one peer whose AllowedIPs contain it. Address families for
+    which this node has no service address are not checked.
     """
     tunnel = facts.tunnels.get(path.interface)
     if tunnel is None:
@@ -505,7 +526,7 @@ def allowed(config: Config, peer: Peer, path: Path, facts: Facts) -> Iterator[Ob
 
 
 def _holder(tunnel: Tunnel, destination: Network) -> TunnelPeer | None:
-    """The WireGuard peer whose longest prefix covers `destination`."""
+    """Return the WireGuard peer with the longest prefix that covers `destination`, or None."""
     covering = [
         (network.prefixlen, peer)
         for peer in tunnel.peers
@@ -516,8 +537,10 @@ def _holder(tunnel: Tunnel, destination: Network) -> TunnelPeer | None:
 
 
 def _tunnel_peers(peer: Peer, path: Path, facts: Facts) -> list[TunnelPeer]:
-    """Which WireGuard peers `peer` is on this path, by its own addresses there; all where the configuration does not
-    name any."""
+    """Return the WireGuard peers that correspond to `peer` on this path, matched by its tunnel addresses.
+
+    If the configuration has no tunnel address for the peer, return all of the interface's peers.
+    """
     tunnel = facts.tunnels.get(path.interface)
     if tunnel is None:
         return []
@@ -527,7 +550,7 @@ def _tunnel_peers(peer: Peer, path: Path, facts: Facts) -> list[TunnelPeer]:
 
 
 def captured(config: Config, path: Path, facts: Facts, ends: Iterable[TunnelPeer] | None = None) -> Iterator[Obstacle]:
-    """An exit node or accepted subnet that covers the backup's endpoint carries the backup inside the overlay."""
+    """Yield an obstacle if an exit node or accepted subnet routes the backup's endpoint through the overlay."""
     first, tunnel = config.paths[0], facts.tunnels.get(path.interface)
     if tunnel is None or tunnel.mark or path.name == first.name:
         return
@@ -542,7 +565,10 @@ def captured(config: Config, path: Path, facts: Facts, ends: Iterable[TunnelPeer
 
 
 def swallowed(config: Config, peer: Peer, path: Path, facts: Facts) -> Iterator[Obstacle]:
-    """An exit node, or an accepted subnet that covers the path's own network: brokers there are out of reach."""
+    """Yield an obstacle if an exit node or accepted subnet captures the path's own network.
+
+    Brokers in that network are then unreachable.
+    """
     first = config.paths[0]
     for address in peer.via.get(path.name, ()):
         if path.name != first.name and facts.exits.get(str(address)) == first.interface:
@@ -557,7 +583,10 @@ def swallowed(config: Config, peer: Peer, path: Path, facts: Facts) -> Iterator[
 
 
 def moved(peer: Peer, path: Path, facts: Facts) -> Iterator[Obstacle]:
-    """WireGuard looks a name up once: a peer with a new address stays dead. One that answers nowhere is just down."""
+    """Yield an obstacle if a running peer is silent at its endpoint, which may have a new address.
+
+    WireGuard resolves a host name only once. A peer that answers on no path is simply down, and gets no obstacle.
+    """
     if peer.name not in facts.answering or path.name not in peer.via or path.name in peer.tunnels:
         return
     for end in _tunnel_peers(peer, path, facts):
@@ -574,7 +603,7 @@ def moved(peer: Peer, path: Path, facts: Facts) -> Iterator[Obstacle]:
 
 
 def faults(config: Config, path: Path, facts: Facts, peer: Peer | None = None) -> Iterator[Obstacle]:
-    """What the agent cannot do with the path's WireGuard; with `peer`, only what harms that peer."""
+    """Yield the agent's failures to manage the path's WireGuard. With `peer`, yield only those that affect it."""
     errors, subject = facts.agent.faults.get(path.name, {}), f"path {path.name}"
     parts = errors.keys() & (errors if peer is None else _needed_parts(config, peer, path, facts))
     if "device" in parts:
@@ -617,7 +646,10 @@ def _grant(capability: str) -> str:
 
 
 def unreachable(config: Config, peer: Peer, path: Path, facts: Facts) -> Iterator[Obstacle]:
-    """Why WireGuard hears nothing from a peer that the agent manages. One that answers nowhere is just down."""
+    """Yield the reason why WireGuard receives nothing from a peer that the agent manages.
+
+    A peer that answers on no path is simply down, and gets no obstacle.
+    """
     tunnel, ends = peer.tunnels.get(path.name), _tunnel_peers(peer, path, facts)
     if tunnel is None or facts.agent.link(peer, path).state is not LinkState.DOWN:
         return
@@ -638,7 +670,7 @@ def unreachable(config: Config, peer: Peer, path: Path, facts: Facts) -> Iterato
 
 
 def _not_relayed(config: Config, peer: Peer, path: Path, facts: Facts) -> Iterator[Obstacle]:
-    """Both ends are behind NAT."""
+    """Yield the reason why a peer cannot be reached through a relay when both ends are behind NAT."""
     subject = f"path {path.name}"
     reachable = [each for each in config.peers if path.name in each.tunnels and each.tunnels[path.name].endpoint]
     relays = [each for each in reachable if each.tunnels[path.name].relay]
@@ -682,7 +714,10 @@ def _open_port(node: str, endpoint: str) -> str:
 
 
 def shared(config: Config, peer: Peer, path: Path, facts: Facts) -> Iterator[Obstacle]:
-    """Tailscale takes any address of a peer's as a way there, private ones first: through the backup's tunnel too."""
+    """Yield an obstacle if Tailscale may send its own packets through another path's tunnel.
+
+    Tailscale tries any of a peer's addresses, private ones first, including its address in the backup's tunnel.
+    """
     if config.tailscale is None or path.name != config.tailscale.path:
         return
     for other in config.paths_to(peer):
@@ -721,7 +756,10 @@ def small(config: Config, path: Path, facts: Facts) -> Iterator[Obstacle]:
 
 
 def shadowed(config: Config, peer: Peer, facts: Facts, path: Path | None = None) -> Iterator[Obstacle]:
-    """Somebody's rule before ours takes the traffic elsewhere than by `path` (None: than by our table)."""
+    """Yield an obstacle if another program's earlier rule routes the peer's traffic away from `path`.
+
+    If `path` is None, check whether the traffic bypasses vagus's table.
+    """
     for destination in ladder.destinations(peer):
         each = ladder.shown(destination)
         way = facts.ways.get(each)
@@ -729,7 +767,7 @@ def shadowed(config: Config, peer: Peer, facts: Facts, path: Path | None = None)
         if way is None or way.table in (0, config.steering.table) or (path is not None and way.path == path.name):
             continue
         if not rules or not config.steering.enabled:
-            continue  # our own rule is away: steering repairs it, and tells
+            continue  # vagus's own rule is missing; the routing code restores and reports it
         culprits = "; ".join(str(rule) for rule in rules)
         yield Obstacle(
             "rule-before-ours",
@@ -740,12 +778,15 @@ def shadowed(config: Config, peer: Peer, facts: Facts, path: Path | None = None)
 
 
 def astray(peer: Peer, facts: Facts) -> Address | None:
-    """The first service address of the peer that the kernel's lookup sends by none of our paths."""
+    """Return the peer's first service address that the kernel routes over none of vagus's paths, or None."""
     return next((each for each in peer.addresses if str(each) in facts.ways and not facts.ways[str(each)].path), None)
 
 
 def diverted(config: Config, peer: Peer, path: Path, facts: Facts) -> Iterator[Obstacle]:
-    """The path's probes pass, and packets that take the traffic's route do not (core/route_check.py)."""
+    """Yield an obstacle if the path's probes pass but packets on the kernel's route do not.
+
+    See core/route_check.py.
+    """
     if facts.agent.lost.get(peer.name) != path.name:
         return
     address = astray(peer, facts) or peer.addresses[0]
@@ -775,7 +816,10 @@ def diverted(config: Config, peer: Peer, path: Path, facts: Facts) -> Iterator[O
 
 
 def behind_vpn(peer: Peer, path: Path, facts: Facts) -> Iterator[Obstacle]:
-    """A VPN that takes the probes too, or the tunnel's own packets. While any peer answers there, it does no harm."""
+    """Yield an obstacle if a VPN captures the probes or the tunnel's own packets.
+
+    The VPN counts as harmless while any peer answers over this path.
+    """
     alive = any(link.path == path.name and link.state in ANSWERS for link in facts.agent.links)
     if alive or facts.agent.link(peer, path).state is not LinkState.DOWN:
         return
@@ -798,7 +842,7 @@ def behind_vpn(peer: Peer, path: Path, facts: Facts) -> Iterator[Obstacle]:
 
 
 def misrouted(config: Config, peer: Peer, facts: Facts) -> Iterator[Obstacle]:
-    """Our routes stand, but a rule refuses the traffic, or another program's route in our table wins."""
+    """Yield an obstacle if vagus's routes exist, but a rule rejects the traffic or a foreign route wins."""
     for destination in ladder.destinations(peer):
         each, table = ladder.shown(destination), config.steering.table
         way, own = facts.ways.get(each), ladder.own_address(config, destination.version)
@@ -816,7 +860,7 @@ def misrouted(config: Config, peer: Peer, facts: Facts) -> Iterator[Obstacle]:
 
 
 def overlapping(config: Config, peer: Peer, facts: Facts) -> Iterator[Obstacle]:
-    """A peer's prefix that is a network of this machine's own: our rule comes before its own routes."""
+    """Yield an obstacle if a peer's prefix overlaps a local network, since vagus's rule takes precedence."""
     for prefix in peer.prefixes if config.steering.enabled else ():
         for network, device in facts.lans.items():
             if network.version == prefix.version and network.overlaps(prefix):
@@ -850,7 +894,7 @@ def unflushed(error: str) -> Iterator[Obstacle]:
 
 
 def unrouted(config: Config, peer: Peer, path: Path, facts: Facts) -> Iterator[Obstacle]:
-    """What steering could not set by this path now, an override could not set either."""
+    """Yield an obstacle if the path's route could not be installed, since a failover to it would fail too."""
     device = facts.devices.get(path.name)
     for each in peer.addresses:
         rungs = facts.rungs.get(str(each))
@@ -864,15 +908,17 @@ def unrouted(config: Config, peer: Peer, path: Path, facts: Facts) -> Iterator[O
 
 
 class Hearing:
-    """Which WireGuard peers are silent although they are asked. WireGuard itself knows after 3 min."""
+    """Detects WireGuard peers that stay silent while being probed. WireGuard itself needs 3 minutes to notice."""
 
     def __init__(self) -> None:
-        # key → bytes received, and since when no more came
+        # Maps each peer's key to its received byte count and the time when that count last changed.
         self._received: dict[str, tuple[int, float]] = {}
 
     def judge(self, facts: Facts, dead: Iterable[tuple[Peer, Path]], now: float) -> Facts:
-        """`facts`, with those silent of which nothing came since an earlier look; `dead`: ends that are probed, and do
-        not answer."""
+        """Return `facts` with the WireGuard peers marked as silent that have sent nothing since an earlier check.
+
+        Only the links in `dead`, which are probed but do not answer, are considered.
+        """
         ends = {end.key for peer, path in dead for end in _tunnel_peers(peer, path, facts)}
         tunnels = {}
         for name, tunnel in facts.tunnels.items():
@@ -887,32 +933,38 @@ class Hearing:
         return replace(facts, tunnels=tunnels)
 
 
-# --- when to look --------------------------------------------------------------------------------------------------
+# --- scheduling the checks -------------------------------------------------------------------------------------------
 
 
-# A path that died is the failover's business first; then there is time to ask why.
+# Seconds to wait before diagnosing a dead link, so that the failover goes first.
 UNPROVEN_FOR_S: Final = 3.0
 AT_MOST_EVERY_S: Final = 30.0
 AT_LEAST_EVERY_S: Final = 600.0
-# In one go; each costs a few questions to the kernel.
+# The maximum number of links to examine at once, since each costs a few kernel queries.
 MOST_AT_ONCE: Final = 50
 
 
 class Rounds:
-    """Which links to examine now: one that is not proven, was not when it was last examined, or has an obstacle, at
-    most once in 30 s; any other every 10 min. Where very many are due, some of them wait for the next call."""
+    """Decides which links to examine for obstacles.
+
+    A link that is unproven, was unproven at its last check, or has an obstacle is examined at most every 30 s. Any
+    other link is examined every 10 minutes. If very many are due, some wait for the next call.
+    """
 
     def __init__(self) -> None:
-        # (peer, path) → when it was examined, and whether it was proven then
+        # Maps each (peer, path) to the time of its last check and whether it was proven then.
         self._examined: dict[tuple[str, str], tuple[float, bool]] = {}
 
     def forget(self, keys: Iterable[tuple[str, str]]) -> None:
-        """These are due at once."""
+        """Make the links in `keys` due for a check at once."""
         for key in keys:
             self._examined.pop(key, None)
 
     def due(self, links: Iterable[Link], hindered: Container[tuple[str, str]], now: float) -> list[tuple[str, str]]:
-        """(peer, path) of each; they count as examined. `hindered`: those that have an obstacle."""
+        """Return the (peer, path) of each link that is due, and mark it as examined.
+
+        `hindered` contains the links that have an obstacle.
+        """
         found = []
         for link in links:
             key = (link.peer, link.path)
@@ -923,7 +975,8 @@ class Rounds:
             if before is not None:
                 at, was_proven = before
                 quiet = proven and was_proven and key not in hindered
-                # The obstacle of a link that has come up since is probably gone, and would raise an incident.
+                # Recheck at once if the link has come up since. Its obstacle is probably gone, and would otherwise
+                # raise an incident.
                 outdated = proven and not was_proven and key in hindered
                 if not outdated and now - at < (AT_LEAST_EVERY_S if quiet else AT_MOST_EVERY_S):
                     continue

@@ -1,22 +1,22 @@
-"""How often each link is probed: often where traffic would notice a cut, seldom elsewhere.
+"""Chooses each link's probe interval: short where an outage would affect traffic, and long elsewhere.
 
-| pair | the path that carries it | its other paths |
+| pair | current path | other paths |
 | --- | --- | --- |
-| watched: the `MOST_WATCHED` in use with most at stake | `idle_interval_s` | `STANDBY_S` |
-| busy: the others in use | `BUSY_S` | as a quiet pair's |
+| watched: the `MOST_WATCHED` most important pairs in use | `idle_interval_s` | `STANDBY_S` |
+| busy: the other pairs in use | `BUSY_S` | as for a quiet pair |
 | quiet | `quiet_interval_s` | `QUIET_STANDBYS` times that |
 
-Each end ranks for itself, and its echoes carry the interval that it wants. A pair that is only busy at one end is busy
-at both, so its many workers do not each probe a server at full rate.
+Each end ranks its own pairs, and its echoes carry the interval that it wants. If one end ranks a pair only as busy,
+both ends treat it as busy, so that many workers do not each probe a server at full rate.
 
-Where both ends watch a calm link, most probes are *beats*, which get no echo: as in BFD, each end notices that the
-other's is overdue. That finds a cut as soon, with little more than half the packets.
+If both ends watch a stable link, most probes are *beats*, which get no echo. As in BFD, each end notices when the
+other's beat is overdue. This detects a failure just as fast, with little more than half the packets.
 
-What is down is probed as a watched pair's standby, so that its return is seen.
+A link that is down is probed like a watched pair's standby, so that its recovery is noticed.
 
-A standby needs proof, not speed: whoever suspects the path in use proves the others at that moment. And a few watched
-links watch for all: when one of them finds its path down, every other link over that path is asked at once (`Prober`).
-So a node's probes grow with its traffic, not with its fleet.
+Standby paths need no fast probes, because a node that suspects the current path probes the others at once. Also, when a
+watched link goes down, `Prober` immediately probes every other link over that path. A node's probe rate therefore grows
+with its traffic, not with the size of the fleet.
 """
 
 from __future__ import annotations
@@ -27,32 +27,36 @@ from typing import Final
 from vagus_agent.core.link import Link
 from vagus_protocol.messages import LinkState
 
-# Most pairs of one node that are probed at full rate.
+# The maximum number of pairs that one node probes at full rate.
 MOST_WATCHED: Final = 4
-# A pair takes the place of a watched one when it carries so many times as much.
+# A pair replaces a watched pair when it carries this many times as much traffic.
 _DISPLACES: Final = 2.0
-# With both ends' probes interleaved, a cut is found within a second, also on a distant link.
+# Seconds between probes of a busy pair. With both ends alternating, a failure is detected within a second, even on a
+# distant link.
 BUSY_S: Final = 0.5
 STANDBY_S: Final = 4.0
-# A watched pair's standby is probed at full rate for its first so many probes, and while the path in use takes so many
-# times and seconds longer or loses packets: its figures may decide which is better. On a LAN the factor alone is noise.
+# A watched pair's standby is probed at full rate for its first `_LEARNS` probes, and while the current path loses
+# packets or is slower by both the factor `_SLOWER` and `_SLOWER_S` seconds. Its measurements may then decide which path
+# is better. On a LAN, the factor alone would be noise.
 _LEARNS: Final = 32
 _SLOWER, _SLOWER_S = 1.5, 0.01
-# A quiet pair's standby is probed so many times less often than the path that carries it.
+# A quiet pair's standby is probed this many times less often than its current path.
 QUIET_STANDBYS: Final = 3
-# A probe says its interval in 16 bits of milliseconds.
+# The longest probe interval in seconds. The packet's interval field holds 16 bits of milliseconds.
 _MOST_S: Final = 60.0
-# A pair counts as in use for so long after its last traffic was seen.
+# A pair counts as in use for this many seconds after its last traffic.
 _REMEMBERED_S: Final = 60.0
-# So many beats follow each answered probe, on a link that has been up for so long without a suspicion. Only answered
-# probes measure round trip and loss.
+# The number of beats (probes without an echo) after each answered probe, once a link has been up for `_BEATS_AFTER_S`
+# without a suspicion. Only answered probes measure round trip and loss.
 BEATS: Final = 7
 _BEATS_AFTER_S: Final = 10.0
 
 
 def interval(usual: float, quiet: float, *, watched: bool, carries: bool, down: bool, busy: bool = False) -> float:
-    """Seconds between probes of a link. `usual`: the path's `idle_interval_s`, which is never undercut; `quiet`:
-    `probe.quiet_interval_s`."""
+    """Return the seconds between probes of a link.
+
+    `usual` is the path's `idle_interval_s`, which is also the minimum. `quiet` is `probe.quiet_interval_s`.
+    """
     if watched and carries:
         return usual
     if busy and carries:
@@ -68,7 +72,10 @@ def is_busy_at_peer(carrier: Link, usual: float, quiet: float) -> bool:
 
 
 def may_beat(link: Link, now: float) -> bool:
-    """Each direction is watched by its receiver, so the peer must be as quick as we are."""
+    """Return whether the link may use beats instead of answered probes.
+
+    Each direction is monitored by its receiver, so the peer must probe at the same rate as this node.
+    """
     return (
         link.idle_interval <= BUSY_S
         and link.peer_every_s == round(link.idle_interval, 3)
@@ -86,17 +93,20 @@ def is_compared(standby: Link, carrier: Link) -> bool:
 
 
 class Watch:
-    """Which peers are `watched`, and which others are `busy`."""
+    """Ranks the peers in use: the top ones are `watched` (probed at full rate) and the rest are `busy`."""
 
     def __init__(self) -> None:
         self.watched: frozenset[str] = frozenset()
         self.busy: frozenset[str] = frozenset()
-        # peer → until when it counts as in use
+        # Maps each peer to the time until which it counts as in use.
         self._until: dict[str, float] = {}
 
     def look(self, traffic: Mapping[str, float], members: Collection[str], peers: Collection[str], now: float) -> None:
-        """`traffic`: the peers in use now, and their recent bytes. `members`: those that share an etcd cluster with
-        this node. They come first, since two followers that say little now will need each other for an election."""
+        """Update the ranking. `traffic` maps the peers in use to their recent byte counts.
+
+        `members` are the peers in this node's etcd cluster. They rank first, because two followers that exchange little
+        traffic now will need each other in an election.
+        """
         self._until.update(dict.fromkeys((*traffic, *members), now + _REMEMBERED_S))
         self._until = {peer: until for peer, until in self._until.items() if until > now and peer in peers}
 

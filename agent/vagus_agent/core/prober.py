@@ -1,14 +1,14 @@
-"""All links of a node: which probes to send and when, what each answer means. No sockets: bytes in, bytes out.
+"""Schedules the probes for all of a node's links and interprets the replies. It uses no sockets.
 
-How fast a silent failure is found, both ends together: their idle probes interleave (`Link.meeting`), so one of them
-meets the failure within about half an idle interval (at worst 0.65 of it, since a node's probes share moments); it
-suspects after its timeout and tells the other end over every other path, which then looks at once; both end their burst
-together.
+The two ends' idle probes alternate (see `Link.meeting`), so one of them meets a silent failure within about half an
+idle interval, or at worst 0.65 of it because a node's probes share time slots. After its timeout, that end suspects the
+link and notifies the other end over every other path. The other end starts its own burst at once, and both bursts end
+together. The detection time is:
 
-    worst = 0.65 × idle + timeout + (burst - 1) × burst_interval + confirm floor   (defaults on a short path: 295 ms)
+    worst = 0.65 × idle + timeout + (burst - 1) × burst_interval + confirm floor
 
-and on a long one, the timeout instead of the floor. A link that has lost or held a probe in the last minute waits two
-and a half round trips from the burst's beginning.
+With the defaults, that is 295 ms on a short path. On a long path, the timeout replaces the floor. A link that has lost
+or delayed a probe in the last minute waits 2.5 round trips from the start of the burst.
 """
 
 from __future__ import annotations
@@ -43,50 +43,52 @@ from vagus_protocol.probe import (
 )
 from vagus_protocol.usability import ALIVE
 
-# Lateness of our own event loop below this is ordinary scheduling.
+# Event loop lag below this many seconds is ordinary scheduling delay.
 _ORDINARY_LAG_S: Final = 0.01
 _NO_LAG_S: Final = 0.001
-# Idle probes that are due this soon go out with those that are due: waking up costs more than a probe.
+# Idle probes that are due within this many seconds are sent early with the others, because a wake-up costs more than a
+# probe.
 _TOGETHER_S: Final = 0.002
-# The remembered lag halves in this time.
+# The half-life in seconds of the remembered event loop lag.
 _LAG_HALF_LIFE_S: Final = 2.0
-# Nobody's lag buys more patience than this: a peer that claims to be slow must not hide a dead path.
+# The maximum seconds by which lag may extend a timeout, so that a peer that claims to be slow cannot hide a dead path.
 _LAG_CAP_S: Final = 0.5
-# Where tasks queue for the CPU, so do the daemons that carry the paths: at load 25 on two cores, a tunnel's was seen
-# silent for 0.46 s while our own loop was 0.03 s late (docs/decisions/0003).
+# The lag to assume on a CPU-starved machine, where the tunnel daemons wait for the CPU too. At load 25 on two cores, a
+# tunnel daemon was silent for 0.46 s while the agent's own loop was only 0.03 s late (docs/decisions/0003).
 _STARVED_LAG_S: Final = 0.4
 _STARVED_PSI: Final = 0.7
-# PSI averages over 10 s: with so many runnable tasks a core, less of it is enough. Without PSI, as many must have
-# been there since the last look: tasks that wake up together are gone in a moment.
+# PSI averages over 10 s and reacts slowly, so with this many runnable tasks per core the lower `_PRESSED_PSI` is
+# enough. Without PSI, the mean since the last report must be this high too, because tasks that wake up together finish
+# in a moment.
 _STARVED_PER_CORE: Final = 6
 _PRESSED_PSI: Final = 0.3
-# After so many lost wide probes, the links that may share the cause, or take the traffic, get one too.
+# After this many lost wide probes, also send one on the links that may share the cause or take over the traffic.
 _WIDE_DOUBT: Final = 3
 # An IPv4 header is this many bytes shorter than an IPv6 header.
 _IPV4_EXTRA_BYTES: Final = 20
 _STALLS_S: Final = 60.0
-# Bursts to peers that are not watched: so many probes at once, enough for all peers of a node among eighteen whose
-# overlay dies, and then so many a second. Where a whole fleet starves, looking closely at every link would starve it
-# more.
+# The budget for burst probes to peers that are not watched: an initial allowance, and a refill rate per second. The
+# allowance covers all peers of a node in a fleet of 18 whose overlay fails. Without a limit, bursts on every link would
+# make a fleet-wide CPU overload worse.
 _BURST_PROBES, _BURST_PROBES_PER_S = 90, 20
-# Replies later than this are not waited for.
+# Seconds after which an unanswered probe is forgotten and counted as lost.
 _FORGET_S: Final = 3.0
 _LOSS_CHECK_S: Final = 2.0
-# A verification: so many probes, one after the other over the first half of its time, so that neither loss nor a tunnel
-# that stands still for a moment decides it.
+# A verification sends this many probes, spread over the first half of `_VERIFY_S`, so that neither packet loss nor a
+# brief tunnel stall decides the result.
 _VERIFY_PROBES: Final = 5
 _VERIFY_S: Final = 1.0
-# Between late machines a packet waits for both agents and both tunnels.
+# A verification allows for this many times the lag, because a packet waits for both agents and both tunnels.
 _VERIFY_LAGS: Final = 4
-# Measuring what traffic sees of a switch: a probe each so often, which is what a gap can be told apart by, for so long,
-# and until the last answer may have come.
+# To measure a move's interruption of traffic, send a probe every `_GAUGE_EVERY_S` (the resolution) for `_GAUGE_S`. Then
+# wait for the last replies, within the bounds of `_GAUGE_WAIT_S`.
 _GAUGE_EVERY_S: Final = 0.02
 _GAUGE_S: Final = 3.0
 _GAUGE_WAIT_S: Final = (0.5, 1.0)
 
 
 def starved(system: System) -> bool:
-    """Whether tasks queue for the CPU: by PSI, where the kernel has it, and by how many are runnable."""
+    """Return whether tasks are queuing for the CPU, judged by the runnable count and by PSI if available."""
     many = _STARVED_PER_CORE * system.cores
     queued = (system.runnable or 0) >= many
     if system.psi_cpu is None:
@@ -95,7 +97,7 @@ def starved(system: System) -> bool:
 
 
 class _Outstanding(Struct):
-    """An echo that is waited for, or the peer's `promised` probe."""
+    """An expected packet: the echo to a probe, or a probe that the peer has `promised`."""
 
     link: Link
     sent: float
@@ -104,25 +106,27 @@ class _Outstanding(Struct):
     idle: bool
     alarm: bool
     missed: bool = False
-    # it was given a fresh timeout once, since we were late
+    # True once the timeout has been extended because this node's event loop was late.
     excused: bool = False
     promised: bool = False
 
 
 class Send(Struct, frozen=True):
-    """A datagram for `peer` over `path`; not `pinned`: the kernel's own route decides, as for traffic."""
+    """A datagram to send to `peer` over `path`. If it is not `pinned`, the kernel routes it like traffic."""
 
     peer: str
     path: str
     data: bytes
     pinned: bool = True
-    # Of one that is not pinned: 4 or 6; 0 for the usual one.
+    # The IP version (4 or 6) of a datagram that is not pinned. 0 means the version that probes normally use.
     family: int = 0
 
 
 class Proof(Struct, frozen=True):
-    """What became of a verification: whether packets that went by the kernel's own route came back on `path`, and in
-    words how, or what was missed."""
+    """The result of a verification: whether packets sent over the kernel's route came back on `path`.
+
+    `reason` describes the success or the failure.
+    """
 
     peer: str
     path: str
@@ -135,12 +139,12 @@ class _Verification(Struct):
     next_send: float
     interval: float
     until: float
-    # how far our own stalls may put that off
+    # The latest time to which this node's own stalls may postpone `until`.
     latest: float
     left: int = _VERIFY_PROBES
-    # seq → (sent, sent_us)
+    # Maps each probe's sequence number to its send time, in seconds and in microseconds.
     sent: dict[int, tuple[float, int]] = {}
-    # what went wrong, in words
+    # A description of what went wrong, or "".
     trouble: str = ""
 
     @property
@@ -149,8 +153,11 @@ class _Verification(Struct):
 
 
 class Gap(Struct, frozen=True):
-    """What a measurement found: the longest that a packet to `peer` by the kernel's own route, sent again every 20 ms
-    until an answer comes, had to wait beyond the usual round trip; 0: less than these 20 ms."""
+    """The interruption of traffic to `peer` that was measured during a move.
+
+    A packet is sent over the kernel's route every 20 ms. `seconds` is the longest wait for an answer beyond the usual
+    round trip, and 0 means less than 20 ms.
+    """
 
     peer: str
     path: str
@@ -158,8 +165,11 @@ class Gap(Struct, frozen=True):
 
 
 class _Gauge(Struct):
-    """One measurement. `sent`: seq → (sent, sent_us), in their order; `answered`: seq → when its echo arrived, without
-    the time that the peer held it."""
+    """A running measurement of the interruption during a move.
+
+    `sent` maps each sequence number to (sent, sent_us), in sending order. `answered` maps it to the echo's arrival
+    time, minus the time that the peer held the probe.
+    """
 
     peer: str
     path: str
@@ -174,11 +184,11 @@ class _Gauge(Struct):
         return self.next_send if self.next_send < self.until else self.over
 
     def gap(self, usual_s: float) -> float:
-        """`usual_s`: the round trip of the longer path."""
+        """Return the longest wait for an answer beyond `usual_s`, the round trip of the slower path."""
         longest, soonest = 0.0, inf
         for seq, (sent, _) in reversed(self.sent.items()):
             soonest = min(soonest, self.answered.get(seq, inf))
-            # What was never answered waited until the last one was sent, at least.
+            # If no later probe was answered either, the wait lasted at least until the last probe was sent.
             until = soonest if soonest < inf else self.until + usual_s
             longest = max(longest, until - sent - usual_s)
         return longest if longest >= _GAUGE_EVERY_S else 0.0
@@ -188,32 +198,35 @@ class _Peer(Struct):
     name: str
     hash: int
     links: dict[str, Link]
-    # learnt from echoes only: an echo answers our own fresh probe, so it cannot be a replay
+    # The peer's boot id is learned only from echoes. An echo answers a fresh probe, so it cannot be a replay.
     boot: int | None = None
     last_seq: int | None = None
     views: Views = ()
     answers_wide: bool = False
-    # when all its paths last fell silent, and when one answered again
+    # When all paths to the peer last went silent, and when one answered again.
     silence: tuple[float, float] = (-inf, -inf)
 
 
 class Prober:
-    """The engine: `received` for every datagram, `poll` when `due` has come and when `stale`; take `changes` and
-    `proofs` after either."""
+    """The probing engine.
+
+    Call `received` for every datagram, and `poll` when `due` is reached or `stale` is set. Collect `changes` and
+    `proofs` after either call.
+    """
 
     def __init__(self, config: Config, key: bytes, boot: int, now: float, phase: float) -> None:
-        """`boot`: 64 random bits of this process; `phase` in 0..1 spreads the nodes' idle probes."""
+        """`boot` is 64 random bits that identify this process. `phase` (0 to 1) spreads the nodes' idle probes."""
         self.changes: list[Change] = []
         self.proofs: list[Proof] = []
         self.gaps: list[Gap] = []
         self.links: list[Link] = []
         self.routes = RouteChecks()
-        # a peer changed its mind about a link since the owner last reset this
+        # Set when a peer's view of a link changes. The caller resets it.
         self.peer_changed = False
         self.rejected = 0
-        # When all paths to a peer answered again, the peer, and how long they had held its packets.
+        # Each entry holds the time when a stall on all paths ended, the peer, and the stall's duration.
         self._stalls: deque[tuple[float, str, float]] = deque()
-        # a datagram moved what is due: `due` is to be found anew, by `poll`
+        # Set when an event has changed the schedule, so that `poll` must recompute `due`.
         self.stale = False
         self._key = key
         self._boot = own_boot(boot)
@@ -221,14 +234,15 @@ class Prober:
         self._settings = config.probe
         self._peers: dict[str, _Peer] = {}
         self._by_hash: dict[int, _Peer] = {}
-        # by the seq of our probe, or by the link of a promised one
+        # Expected echoes are keyed by the probe's sequence number, and the peer's promised probes by their link.
         self._outstanding: dict[int | Link, _Outstanding] = {}
         self._verifications: dict[str, _Verification] = {}
         self._gauges: dict[str, _Gauge] = {}
-        # path → the payload that fills an IPv6 packet. Probes to `ipv4_peers` need more to reach the same size.
+        # Maps each path to the payload size that fills an IPv6 packet. Probes to `ipv4_peers` need more to reach the
+        # same size.
         self.wide_bytes: dict[str, int] = {}
         self.ipv4_peers: Collection[str] = ()
-        # (peer, path) → the wide probe that is on its way
+        # Maps each (peer, path) to the wide probe that is in flight.
         self._wide: dict[tuple[str, str], tuple[int, int]] = {}
         self._seq = 0
         self._lag = 0.0
@@ -238,9 +252,9 @@ class Prober:
         self._due = now
         self._loss_check = now + _LOSS_CHECK_S
         self._watched: Collection[str] | None = None
-        # until when the budget of bursts is used up
+        # The time until which the burst budget is used up.
         self._bursts_until = now
-        # path → its `idle_interval_s`
+        # Maps each path to its configured `idle_interval_s`.
         self._usual = {path.name: path.idle_interval_s for path in config.paths}
         self._path_hashes = {path.name: path_hash(path.name) for path in config.paths}
         self._path_names = {digest: name for name, digest in self._path_hashes.items()}
@@ -248,10 +262,11 @@ class Prober:
             self.add_peer(peer, config.paths_to(peer), now, phase)
 
     def add_peer(self, peer: Peer, paths: Sequence[Path], now: float, phase: float, known: _Peer | None = None) -> None:
-        """`known`: the same peer as it was until now."""
+        """Add a peer and its links. `known` is the peer's previous entry, whose state is carried over."""
         entry = _Peer(peer.name, name_hash(peer.name), {})
         if known is not None:
-            # Not its views: they are looked at anew, for links that it told of before we had them.
+            # Do not carry over the peer's views. They must be processed again for links that this node has only just
+            # added.
             entry.boot, entry.last_seq, entry.answers_wide = known.boot, known.last_seq, known.answers_wide
         for path in paths:
             link = known.links.get(path.name) if known is not None else None
@@ -266,8 +281,10 @@ class Prober:
         self._peers[peer.name] = self._by_hash[entry.hash] = entry
 
     def reconfigure(self, config: Config, now: float, phase: float) -> None:
-        """Other settings and peers from now on. A link that stays keeps all that is known of it, and its probes that
-        are under way; `phase` is for new ones."""
+        """Apply new settings and peers.
+
+        A link that remains keeps its state and its probes in flight. `phase` applies to new links.
+        """
         self._settings = config.probe
         self._usual = {path.name: path.idle_interval_s for path in config.paths}
         before, self._peers, self._by_hash = self._peers, {}, {}
@@ -285,7 +302,7 @@ class Prober:
         self.stale = True
 
     def introduce(self, links: Sequence[Link], now: float) -> None:
-        """These links are new, and not just unknown after a restart. Call it before their first probe."""
+        """Mark `links` as new, rather than merely unknown after a restart. Call this before their first probe."""
         for link in links:
             link.introduce(now, second=self._self > self._peers[link.peer].hash)
 
@@ -296,8 +313,11 @@ class Prober:
     def set_pace(
         self, watched: Collection[str] | None, carriers: Mapping[str, str], now: float, busy: Collection[str] = ()
     ) -> None:
-        """How often each link is probed from now on (core/pace.py). `watched`, `busy`: peers; None, as until the first
-        call: all at full rate. `carriers`: peer → the path that carries it."""
+        """Set the probe interval of each link; see core/pace.py.
+
+        `watched` and `busy` are peer names. If `watched` is None, all links are probed at full rate, as they are before
+        the first call. `carriers` maps each peer to its current path.
+        """
         self._watched = watched
         for link in self.links:
             if link.peer in carriers and link.carries != (carriers[link.peer] == link.path):
@@ -333,21 +353,24 @@ class Prober:
     def _offers(self, peer: str, path: str) -> bool:
         return peer in self._peers and path in self._peers[peer].links
 
-    # --- time --------------------------------------------------------------------------------------------------
+    # --- timers ------------------------------------------------------------------------------------------------------
 
     @property
     def awaits_echoes(self) -> bool:
-        """Whether `poll` could take an echo that was not read yet for a lost one."""
+        """Return whether echoes are expected, so that `poll` could mistake an unread echo for a lost one."""
         return bool(self._outstanding or self._verifications or self._gauges)
 
     @property
     def due(self) -> float:
-        """The deadline as `poll` found it: it stands when that sent nothing, and nothing else happened since."""
+        """Return the last computed deadline. It is valid if `poll` sent nothing and nothing has happened since."""
         return self._due
 
     @property
     def deadline(self) -> float:
-        """When `poll` must be called next. A plain scan: a node has tens of links, and a heap cost more here."""
+        """Return the time at which `poll` must be called next.
+
+        This is a linear scan, because a node has only tens of links and a heap proved slower.
+        """
         self.stale = False
         first = self._loss_check
         for waiting in (self.links, self._outstanding.values(), self._verifications.values(), self._gauges.values()):
@@ -359,9 +382,12 @@ class Prober:
         return first
 
     def poll(self, now: float) -> list[Send]:
-        """Probes that are due. Call it after every waiting datagram was given to `received`: what is not there by then
-        is late, not unread."""
-        # What was due then and is not past now, no datagram since has moved into the past.
+        """Return the probes that are due.
+
+        Pass all waiting datagrams to `received` first, because any echo that is still missing counts as late.
+        """
+        # Skip the lag check if the last computed deadline was met. No datagram since then can have moved a deadline
+        # into the past.
         if self._lag or now - self._due > _ORDINARY_LAG_S:
             self._notice_lag(now)
         sends: list[Send] = []
@@ -392,7 +418,7 @@ class Prober:
         return sends
 
     def _affords(self, link: Link, now: float) -> bool:
-        """Whether the link's burst may go on now; else it goes on when its turn comes."""
+        """Return whether the burst budget lets the link send now. If not, reschedule its probe for its turn."""
         if self._watched is None or link.peer in self._watched or not link.wants_burst_probe or now < link.next_send:
             return True
         if link.paid:
@@ -420,7 +446,8 @@ class Prober:
         return self._tell(probe.link, now) if probe.link.missed(now, idle=probe.idle, alarm=probe.alarm) else []
 
     def _notice_lag(self, now: float) -> None:
-        # Patience that ended may move the end of a burst into the past: nobody waited for that moment.
+        # When remembered lag decays, the end of a burst may move into the past. That is not lag, since no timer was set
+        # for that time.
         late = now - max(self._due, self.deadline)
         self._lag *= 0.5 ** ((now - self._lag_at) / _LAG_HALF_LIFE_S)
         self._lag_at = now
@@ -433,7 +460,7 @@ class Prober:
         self._worst_lag = max(self._worst_lag, late)
         grace = min(late, _LAG_CAP_S)
         for probe in self._outstanding.values():
-            # Once: a loop that is late every time must not put off a dead path's first miss for ever.
+            # Extend each timeout only once, so that an event loop that is always late cannot hide a dead path forever.
             if not (probe.missed or probe.excused):
                 probe.deadline, probe.excused = max(probe.deadline, now + probe.link.timeout), True
         for verification in self._verifications.values():
@@ -441,7 +468,7 @@ class Prober:
         self._be_patient()
 
     def starve(self, starved: bool) -> None:
-        """Whether this machine is `starved`: if so, we are more patient, and so are our peers with us."""
+        """Record whether this machine is starved of CPU. If it is, both this node and its peers extend timeouts."""
         if starved != self._starved:
             self._starved = starved
             self._be_patient()
@@ -457,17 +484,17 @@ class Prober:
             link.own_lag = patience
 
     def take_worst_lag(self) -> float:
-        """The worst lateness of our own event loop since the last call, seconds."""
+        """Return the longest event loop lag in seconds since the last call, and reset it."""
         worst, self._worst_lag = self._worst_lag, 0.0
         return worst
 
     # --- verification ------------------------------------------------------------------------------------------
 
     def verify(self, peer: str, path: str, now: float) -> None:
-        """Find out whether our packets to `peer` go by `path` when the kernel's own route decides, and come back.
+        """Start verifying that packets to `peer` that follow the kernel's route use `path` and are answered.
 
-        The probes come with the next `poll`, the result as one of `proofs`, unless another verification of the same
-        peer begins before. They count neither for the link's loss nor for its state.
+        The next `poll` returns the probes. The result appears in `proofs`, unless another verification of the same peer
+        starts first. These probes affect neither the link's loss nor its state.
         """
         link = self._peers[peer].links[path]
         whole = max(_VERIFY_S, 3 * link.timeout) + _VERIFY_LAGS * max(link.own_lag, link.peer_lag)
@@ -492,12 +519,12 @@ class Prober:
         self._seq = (self._seq + 1) & 0xFFFFFFFF
         sent_us = int(now * 1e6)
         sent[self._seq] = now, sent_us
-        # An interval of nothing: no peer aligns its phase to these.
+        # Send an interval of 0, so that the peer does not align its probe schedule to these probes.
         data = self._packet(Kind.PROBE, peer, path, self._seq, sent_us, 0, 0.0)
         return msgspec.structs.replace(data, pinned=False)
 
     def _verified(self, verification: _Verification, path: str, packet: Packet, arrived: float) -> None:
-        """An echo of one of its probes, which came back on `path`: the peer sends it where it heard the probe."""
+        """Process an echo of a verification probe. The peer replies on the `path` on which the probe arrived."""
         link = verification.link
         if path != link.path:
             verification.trouble = f"packets on the kernel's route went via {path}, not via {link.path}"
@@ -510,9 +537,9 @@ class Prober:
         self.proofs.append(Proof(link.peer, link.path, ok, reason))
 
     def measure(self, peer: str, path: str, now: float) -> None:
-        """Measure from now on what traffic to `peer` sees of its move to `path`; the result is one of `gaps`.
+        """Start measuring how long the move of `peer` to `path` interrupts traffic. The result appears in `gaps`.
 
-        It replaces an earlier measurement of the same peer. Its probes count for nothing else.
+        This replaces any earlier measurement for the same peer. Its probes do not affect the link's statistics.
         """
         least, most = _GAUGE_WAIT_S
         until = now + _GAUGE_S
@@ -531,7 +558,7 @@ class Prober:
         return [self._unpinned(gauge.peer, gauge.path, gauge.sent, now)]
 
     def check_routes(self, carriers: Mapping[str, Link], now: float) -> list[Send]:
-        """The probes of `RouteChecks.poll`. They count for nothing else."""
+        """Return the probes that `RouteChecks.poll` requests. They do not affect the links' statistics."""
         sends, sent_us = [], int(now * 1e6)
         for check in self.routes.poll(carriers, now):
             self._seq = (self._seq + 1) & 0xFFFFFFFF
@@ -541,7 +568,10 @@ class Prober:
         return sends
 
     def received_elsewhere(self, data: bytes, source_peer: str | None) -> list[Send]:
-        """A datagram on an interface of no path. Only a route check is answered: that peer's traffic does arrive."""
+        """Process a datagram that arrived on an interface that belongs to no path.
+
+        Only a route check is answered, because it shows that the peer's traffic does arrive.
+        """
         packet, peer = unpack(data, self._key), self._peers.get(source_peer or "")
         if (
             isinstance(packet, Rejected)
@@ -554,7 +584,7 @@ class Prober:
         return [self._echo(peer, path, packet, 0.0) for path, link in peer.links.items() if link.state in ALIVE][:1]
 
     def unroutable(self, peer: str, why: str) -> None:
-        """The kernel did not take a packet that was not pinned: `why` in words."""
+        """Record that the kernel refused to route an unpinned packet to `peer`, for the reason `why`."""
         if peer in self._verifications:
             self._verifications[peer].trouble = why
 
@@ -563,10 +593,10 @@ class Prober:
     def received(
         self, data: bytes, source_peer: str | None, path: str, arrived: float, now: float, hold: float
     ) -> list[Send]:
-        """What to send back for one datagram.
+        """Process one datagram and return the packets to send in reply.
 
-        `source_peer`: whose service address it came from; `path`: the path of the interface it came in on; `arrived`:
-        the kernel's receive time on the monotonic clock; `hold`: seconds since then.
+        `source_peer` is the peer that owns the source address, and `path` is the path of the receiving interface.
+        `arrived` is the kernel's receive time on the monotonic clock, and `hold` is the seconds since then.
         """
         packet = unpack(data, self._key)
         if isinstance(packet, Rejected):
@@ -581,10 +611,10 @@ class Prober:
             return [self._echo(peer, path, packet, hold)]
         if packet.kind is not Kind.ECHO:
             sends = [self._echo(peer, path, packet, hold)] if packet.kind is Kind.PROBE else []
-            # Of another life than the known one, numbers say nothing yet of their order.
+            # Sequence numbers can be ordered only within the known run of the peer's agent.
             known = packet.boot == peer.boot
             if packet.interval_ms:
-                # Not one that goes by the kernel's own route.
+                # This is a scheduled probe. Probes that follow the kernel's route have an interval of 0.
                 link = peer.links[path]
                 late = known and not _newer(packet.seq, link.heard_seq)
                 link.take_probe(late=late, seq=packet.seq if known else link.heard_seq)
@@ -607,7 +637,7 @@ class Prober:
                         alarmed.expect_burst(peer.links[path], arrived)
             return sends
         self._answered(peer, path, packet, arrived, now)
-        # As long as others of the same moment are waited for, `due` is theirs.
+        # While other probes that were sent at the same time are outstanding, `due` is still valid for them.
         settled = self._outstanding and peer.links[path].state in ALIVE and not (self.changes or self.proofs)
         self.stale |= not settled
         return []
@@ -624,7 +654,10 @@ class Prober:
             self.stale = True
 
     def enclose(self, peer: str, path: str, message: bytes) -> list[Send]:
-        """A message for the peer's agent; nothing for one of release 0.1, which would reject it."""
+        """Return a packet that carries `message` to the peer's agent.
+
+        Return nothing for an agent of release 0.1, which would reject the packet.
+        """
         if peer not in self._peers or not self._peers[peer].answers_wide:
             return []
         return [Send(peer, path, enclose(self._self, name_hash(peer), message, self._key))]
@@ -635,7 +668,10 @@ class Prober:
         self.stale = True
 
     def refused(self, peer: str, path: str, why: str, now: float, *, unconfigured: bool = False) -> list[Send]:
-        """The kernel did not take a probe, as in `Link.refused`. Returns what to tell the peer over other paths."""
+        """Record that the kernel refused to send a probe, as in `Link.refused`.
+
+        Return the probes that notify the peer over the other paths.
+        """
         link = self._peers[peer].links[path]
         count = len(self.changes)
         link.refused(why, now, unconfigured=unconfigured)
@@ -655,7 +691,7 @@ class Prober:
             return
         gauge = self._gauges.get(peer.name)
         if gauge is not None and packet.seq in gauge.sent:
-            # By whichever path: before the switch it is the old one.
+            # Accept the echo on any path, because the old path carries it before the move.
             if gauge.sent[packet.seq][1] == packet.sent_us:
                 gauge.answered[packet.seq] = arrived - packet.hold_us / 1e6
             return
@@ -665,7 +701,7 @@ class Prober:
             return
         probe = self._outstanding.get(packet.seq)
         if probe is None or probe.link is not peer.links[path] or probe.sent_us != packet.sent_us:
-            # Too late to mean anything, or it came back on another path.
+            # Ignore an echo that came too late or arrived on another path.
             return
         del self._outstanding[packet.seq]
         if packet.boot != peer.boot:
@@ -682,23 +718,26 @@ class Prober:
         self._learn(peer, packet, now)
 
     def _notice_stall(self, peer: _Peer, link: Link, rtt: float, peer_lag: float, now: float) -> None:
-        """A reply that was not lost but held, as all others were: not by a machine that is late itself."""
+        """Record a stall if this reply was delayed while all paths to the peer were silent.
+
+        Delays caused by lag on either machine do not count.
+        """
         held = rtt - (link.rtt or rtt)
         alone = not any(other is not link and other.state not in (DOWN, UNKNOWN) for other in peer.links.values())
         if link.all_silent:
             peer.silence = link.since, now
-        # The reply that ends the silence may be one that was hardly held.
+        # The reply that ends the silence may itself have been delayed very little, so later replies count too.
         began, ended = peer.silence
         if held < HELD_S or now - ended > HELD_S or alone or link.own_lag or peer_lag:
             return
-        # It may have been sent in the middle of it.
+        # The probe may have been sent in the middle of the silence, so use the longer of the two durations.
         held = max(held, now - began)
-        # One reply of each moment is enough.
+        # Record each stall only once, however many replies it delayed.
         if not any(name == peer.name and at > now - held for at, name, _ in self._stalls):
             self._stalls.append((now, peer.name, held))
 
     def stalls(self, now: float) -> tuple[Stalls, ...]:
-        """Of the last minute."""
+        """Return the stalls of the last minute, summarized for each peer."""
         while self._stalls and self._stalls[0][0] < now - _STALLS_S:
             self._stalls.popleft()
         held: dict[str, list[float]] = {}
@@ -707,8 +746,10 @@ class Prober:
         return tuple(Stalls(peer=peer, count=len(each), longest_s=max(each)) for peer, each in held.items())
 
     def _learn(self, peer: _Peer, packet: Packet, now: float) -> Sequence[Link]:
-        """The peer's own view of every link between us; its alarm makes us look at once. Returns the links that it has
-        begun to suspect."""
+        """Record the peer's view of every link, and start a burst on each link that it reports as failing.
+
+        Return the links that the peer has just begun to suspect.
+        """
         lag = min(packet.lag_ms / 1000, _LAG_CAP_S)
         for link in peer.links.values():
             link.peer_lag = lag
@@ -728,7 +769,7 @@ class Prober:
         return alarmed
 
     def _align(self, peer: _Peer, interval_ms: int, heard: float, now: float) -> None:
-        """One end aligns, with all its links to the peer at once."""
+        """Schedule all probes to the peer midway between the peer's own. Only the end with the higher hash does so."""
         alike = [link for link in peer.links.values() if interval_ms == round(link.idle_interval * 1000)]
         if alike and self._self > peer.hash:
             moment = alike[0].meeting(heard)
@@ -740,7 +781,8 @@ class Prober:
     def _scheduled_probe(self, link: Link, now: float) -> Send:
         if not (pace.may_beat(link, now) and knows_beats(self._peers[link.peer].boot)):
             return self._probe(link, now)
-        # Nobody would miss a beat that was not promised; and without the peer's beats we need our echoes.
+        # Send a beat only if it was promised, or the peer would not miss it. The peer must be promising its probes too,
+        # or this node needs the echoes.
         beat = link.promised_at < inf and link in self._outstanding and link.beats < pace.BEATS
         return self._probe(link, now, promise=True, beat=beat)
 
@@ -759,8 +801,10 @@ class Prober:
         return self._packet(kind, link.peer, link.path, self._seq, sent_us, hold_us, link.idle_interval)
 
     def _wide_probe(self, link: Link, now: float) -> list[Send]:
-        """One as large as traffic's packets, beside an ordinary one: it wakes nobody up, and its loss is not the
-        link's."""
+        """Return a full-size probe to send along with an ordinary probe.
+
+        Sending them together avoids an extra wake-up. A lost wide probe does not count towards the link's loss.
+        """
         size, where = self.wide_bytes.get(link.path, 0), (link.peer, link.path)
         if not size or not self._peers[link.peer].answers_wide:
             return []
@@ -801,17 +845,17 @@ class Prober:
         return Send(peer, path, pack(packet, self._key, size))
 
     def _ask_others(self, link: Link, now: float) -> None:
-        """What has silenced `link` may have silenced its path to everybody."""
+        """Probe all other links on the same path at once, because the failure of `link` may affect every peer."""
         for other in self.links:
             if other.path == link.path and other.state in ALIVE:
                 other.ask(now)
 
     def _tell(self, link: Link, now: float) -> list[Send]:
-        """A probe over every other path at once: it carries the news, and proves that path while this one is silent."""
+        """Return a probe for every other path to the peer, to report this link's state and prove those paths."""
         others = self._peers[link.peer].links.values()
         return [self._probe(other, now, alarm=True) for other in others if other is not link]
 
 
 def _newer(seq: int, last: int | None) -> bool:
-    """Whether `seq` comes after `last` in 32-bit serial arithmetic (RFC 1982)."""
+    """Return whether `seq` comes after `last` in 32-bit serial arithmetic (RFC 1982)."""
     return last is None or 0 < (seq - last) & 0xFFFFFFFF < 2**31

@@ -1,14 +1,14 @@
-"""When the agent moves a peer by itself, and when it lets go.
+"""Decides when the agent moves a peer's traffic on its own (a reflex), and when it releases the peer again.
 
-It acts on a link that is down by its own probes, that the peer does not call up, while another path answered after the
-trouble began: the same peer, over the other network, so it is the path that died and not the peer. The peer, seeing the
-same, moves too; one that disagrees, or knows nothing yet since it has just started, is left alone.
+The agent leaves a link if its own probes find the link down, the peer does not report it as up, and another path has
+answered since the failure began. The reply on the other path shows that the path died and not the peer. The peer sees
+the same and moves too. The agent does not move if the peer disagrees, or has just started and knows nothing yet.
 
-It also leaves a link that answers but drops its large packets or new connections. Only the sender can know that, so the
-peer is not asked, and moves only if its own direction is affected too.
+The agent also leaves a link that answers but drops large packets or new connections. Only the sender can detect that,
+so the peer is not consulted, and moves only if its own direction is affected too.
 
-While a controller leads, it acts only with that controller's permit, and only to take traffic off a dead path onto a
-proven one. Quiet pairs lose nothing by waiting, and when a whole overlay dies they would delay the others.
+While a controller leads, the agent acts only with that controller's permit, and only to move active traffic from a dead
+path to a proven one. Quiet pairs lose nothing by waiting, and would delay the others when a whole overlay fails.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ Mode = Literal["orphaned", "always", "off"]
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """`path` None: let go, the assigned path carries the peer again."""
+    """A reflex move. A `path` of None releases the peer, so that it uses its assigned path again."""
 
     peer: str
     path: str | None
@@ -43,10 +43,11 @@ def decide(
     held: str | None,
     permitted: bool = False,
 ) -> Step | None:
-    """What to do alone about `peer`, or None.
+    """Return the move that the agent should make on its own for `peer`, or None.
 
-    `links`: its links in rung order; `assigned`: the path that the controller (or the configuration) gives it;
-    `held`: the path that an earlier reflex put it on; `permitted`: the controller's standing permit.
+    `links` are the peer's links in path order. `assigned` is the path that the controller or the configuration gives
+    it. `held` is the path that an earlier reflex chose, if any. `permitted` is whether the controller has given its
+    permit.
     """
     by_path = {link.path: link for link in links}
     current = by_path.get(held or assigned)
@@ -75,14 +76,18 @@ def decide(
 
 
 def _is_urgent(link: Link) -> bool:
-    """Whether it is dead by both ends' word, and in use by either's: one sees traffic begin before the other. On a
-    lossy link, the peer's suspicion is too common to count."""
+    """Return whether the link is certainly dead and in use.
+
+    The link is certainly dead if both ends report it down, or if it was flawless before. On a lossy link, the peer's
+    suspicion is too common to count. It is in use if either end has seen traffic, since one end notices new traffic
+    before the other.
+    """
     certain = link.state is LinkState.DOWN and (link.peer_state is LinkState.DOWN or link.was_flawless)
     return certain and (link.in_use or link.peer_every_s <= BUSY_S)
 
 
 def failure(link: Link) -> str:
-    """Why the link is unusable, for events."""
+    """Describe why the link is unusable, for use in events."""
     match link.usability:
         case Usability.BLACK_HOLE:
             return f"{link.path} drops large packets"
@@ -92,9 +97,9 @@ def failure(link: Link) -> str:
 
 
 def heed(accepted: Mapping[str, str], held: Mapping[str, str], links: Mapping[str, Sequence[Link]]) -> dict[str, str]:
-    """The overrides that remain ours once the controller has spoken: peer → path, as `accepted` and `held`.
+    """Return the reflex moves in `held` that remain in effect after the controller's `accepted` assignments.
 
-    Its word ends a reflex, unless it would put traffic on an unusable link while the reflex's own is better.
+    An assignment ends a reflex move, unless it would put traffic on an unusable link while the reflex's link is better.
     """
     remaining = {}
     for peer, path in held.items():
@@ -107,7 +112,7 @@ def heed(accepted: Mapping[str, str], held: Mapping[str, str], links: Mapping[st
 
 
 def _answered_since(link: Link, dead: Link) -> bool:
-    """Whether the peer was heard on `link` after it last was on `dead`: proof that it outlived that path."""
+    """Return whether the peer was heard on `link` after it was last heard on `dead`, and so is still alive."""
     if link.last_reply is None or dead.last_reply is None:
         return link.last_reply is not None
     return link.last_reply > dead.last_reply or (link.on_time and link.heard_at > max(dead.last_reply, dead.heard_at))

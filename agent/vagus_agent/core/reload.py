@@ -1,4 +1,4 @@
-"""What of a configuration that was read again can count at once, and what must wait for a restart."""
+"""Splits a reloaded configuration into changes that apply at once and changes that need a restart."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from vagus_agent.config import Config
 
 S = TypeVar("S", bound=Struct)
 
-# Everything else is what sockets, tables and sessions were opened by.
+# The settings that can change at run time. All others were used to open sockets, tables or sessions.
 _LIVE: Final = frozenset(
     {"site", "peers", "reflex", "orphaned_after_s", "automatic", "on_stop", "report", "checks", "log_level"}
     | {"cluster"}
@@ -27,8 +27,11 @@ _LIVE_OF_PATH: Final = frozenset({"idle_interval_s", "metered"})
 
 
 class Reload(NamedTuple):
-    """`config`: what to run with from now on; `changed`: the settings that count now, by name; `waiting`: those that
-    were changed and need a restart."""
+    """The result of a reload.
+
+    `config` is the configuration to run with. `changed` names the settings that were applied, and `waiting` names the
+    changed settings that need a restart.
+    """
 
     config: Config
     changed: tuple[str, ...]
@@ -36,7 +39,7 @@ class Reload(NamedTuple):
 
 
 def plan(running: Config, read: Config) -> Reload:
-    """`running`: what the agent runs with; `read`: the file as it is now, and sound."""
+    """Compare the `running` configuration with the valid one just `read`, and return what can be applied."""
     changed = _changed(running, read)
     live = [key for key in changed if key in _LIVE]
     waiting = [key for key in changed if key not in _LIVE]
@@ -57,7 +60,7 @@ def plan(running: Config, read: Config) -> Reload:
         live += [key for _, at_once, _ in parts for key in at_once]
         waiting += [key for _, _, later in parts for key in later]
     elif "paths" in waiting and "peers" in now:
-        # They are offered paths that are not there yet.
+        # Defer the new peers too, because they may use paths that do not exist until the restart.
         now["peers"] = running.peers
         live.remove("peers")
         waiting.append("peers")
@@ -65,7 +68,10 @@ def plan(running: Config, read: Config) -> Reload:
 
 
 def _part(running: S, read: S, settings: frozenset[str], prefix: str) -> tuple[S, list[str], list[str]]:
-    """`running` with those of `settings` that `read` changes; their names, and those of what else it changes."""
+    """Apply the changes in `read` to the keys of `running` that are listed in `settings`.
+
+    Return the updated table, the names of the applied keys, and the names of the other changed keys.
+    """
     changed = _changed(running, read)
     live = [key for key in changed if key in settings]
     part = replace(running, **{key: getattr(read, key) for key in live})

@@ -1,4 +1,4 @@
-"""What the agent says of itself: presence, report and events, from its state."""
+"""Builds the agent's presence, report and event messages from its state, and schedules its reports."""
 
 from __future__ import annotations
 
@@ -29,15 +29,18 @@ from vagus_protocol.messages import (
     System,
 )
 
-# Reports grow with the fleet: from some 3 kB on they are rarer, so that they cost no more a day.
+# The budget for reports in bytes per second. Reports grow with the fleet, so beyond about 3 kB they are sent less
+# often.
 _BYTES_PER_S: Final = 1500
-# With more, reports are brief, and travel compressed.
+# A node with more links than this sends shortened and compressed reports.
 FEW_LINKS: Final = 8
-# Load that changes by so many tasks is news for so long, as what etcd says: whoever judges them gets a row of reports.
-# A spike begins at half as many again (4.5 tasks, 1.4 a core); one or two more or less is how machines idle.
+# A load change counts as significant if it reaches all three: this many tasks, tasks per core, and share of the
+# previous load. Reports then go out at full rate for `_NEWS_S`, as they do after a change in etcd, so that the
+# controller gets a series to judge. A load spike starts at 1.5 times these values (4.5 tasks, 1.4 per core), while an
+# idle machine varies by one or two tasks.
 _NEWS_TASKS, _NEWS_PER_CORE, _NEWS_SHARE = 3.0, 0.75, 0.5
 _NEWS_S: Final = 30.0
-# Where load is always news, it may cost so many bytes more, and in the long run so many a second.
+# The budget for extra reports about load changes: an allowance in bytes, and its refill rate in bytes per second.
 _NEWS_BYTES, _NEWS_BYTES_PER_S = 100_000.0, 500.0
 
 
@@ -76,7 +79,10 @@ def birth(config: Config, session: str, boot_id: str, version: str, machine: str
 
 
 def last_will(config: Config, session: str) -> Presence:
-    """What the broker says for us when we are gone without a word: a hint, not a proof."""
+    """Return the presence that the broker publishes if the connection is lost.
+
+    It suggests that the node is down, but does not prove it.
+    """
     return Presence(v=1, node=config.node, session=session, online=False, reason=LAST_WILL)
 
 
@@ -87,7 +93,10 @@ def goodbye(config: Config, session: str) -> Presence:
 def describe(
     link: Link, now: float, current: str, relays: Mapping[tuple[str, str], Connection], found: Sequence[Obstacle] = ()
 ) -> messages.Link:
-    """The wire form of a link. `current`: the path that carries the peer now; `found`: what is in the way."""
+    """Convert a link to its message form.
+
+    `current` is the path that now carries the peer's traffic, and `found` lists the link's obstacles.
+    """
     connection = relays.get((link.peer, link.path)) or Connection()
     diverted_to = next((each.diverted_to for each in found if each.diverted_to), "")
     since_s = max(now - link.since, 0.0)
@@ -124,12 +133,12 @@ def _short(value: float, digits: int = 3) -> float: ...
 @overload
 def _short(value: float | None, digits: int = 3) -> float | None: ...
 def _short(value: float | None, digits: int = 3) -> float | None:
-    """Digits that mean nothing were a fifth of a report."""
+    """Round `value`, because meaningless digits would make up a fifth of a report."""
     return None if value is None else round(value, digits)
 
 
 def payload(report: Report) -> bytes:
-    """As it is sent: with as much detail as the controller accepts."""
+    """Encode `report`, dropping details as needed to fit the controller's size limit."""
     if len(report.links) > FEW_LINKS:
         report = replace(report, links=tuple(map(_brief, report.links)))
     for each in _shortened(report):
@@ -139,18 +148,18 @@ def payload(report: Report) -> bytes:
 
 
 def with_nodes(payload: bytes, nodes: messages.Kubernetes) -> bytes:
-    """A report's `payload` with the cluster's Nodes, if there is room for them."""
+    """Return a report's `payload` with the cluster's Nodes added, or unchanged if they do not fit."""
     longer = b'%b,"kubernetes":%b}' % (payload[:-1], msgspec.json.encode(nodes))
     return longer if len(longer) <= MAX_PAYLOAD else payload
 
 
 def _brief(link: messages.Link) -> messages.Link:
-    """Why a link is up says nothing that its figures do not."""
+    """Drop the `reason` of a link that is up, since it adds nothing to the link's measurements."""
     return replace(link, reason="") if link.state is LinkState.UP else link
 
 
 def _shortened(report: Report) -> Iterator[Report]:
-    """The report, then ever shorter versions. What decisions need least goes first."""
+    """Yield the report and then ever shorter versions, dropping the fields least needed for decisions first."""
     yield report
     report = replace(report, services=tuple(replace(service, reason="") for service in report.services))
     yield (report := _with_links(report, reason="", obstacle=""))
@@ -166,7 +175,10 @@ def _with_links(report: Report, **changes: object) -> Report:
 
 
 def link_event(config: Config, session: str, seq: int, link: Link, links: Sequence[messages.Link]) -> Event:
-    """`links`: every link to that peer, so that the controller can decide on this message alone."""
+    """Return the event for a link's new state.
+
+    `links` holds every link to the same peer, so that the controller can decide from this message alone.
+    """
     return Event(
         v=1,
         node=config.node,
@@ -181,37 +193,40 @@ def link_event(config: Config, session: str, seq: int, link: Link, links: Sequen
 
 
 def interval(usual: float, size: int) -> float:
-    """Seconds between reports of so many bytes when there is no news."""
+    """Return the seconds between reports of `size` bytes while nothing significant changes."""
     return max(usual, size / _BYTES_PER_S)
 
 
 class Rhythm:
-    """When a report is due. Each says how long it may be until the next, so nobody takes a pause for silence."""
+    """Decides when a report is due.
+
+    Each report states the maximum time until the next, so the controller does not mistake a pause for silence.
+    """
 
     def __init__(self) -> None:
         self._sent_at = -inf
-        # what the last report said about the next
+        # The maximum interval that the last report announced.
         self._promised_s = inf
         self._bytes = 0
-        # As the last report told: tasks that ran or waited, and what etcd's member said.
+        # The mean number of active tasks and the etcd state in the last report.
         self._active = 0.0
         self._etcd: Etcd | None = None
         self._load_news_until = self._etcd_news_until = -inf
-        # bytes that load's news may cost now
+        # The remaining byte budget for extra reports about load changes.
         self._left = _NEWS_BYTES
 
     def look(self, usual: float, system: System, etcd: Etcd | None, now: float) -> float | None:
-        """Called every `usual` seconds. Seconds until the next report at most, if one is due now."""
+        """Return the interval to announce if a report is due now, otherwise None. Call this every `usual` seconds."""
         change = abs((system.active_mean or 0.0) - self._active)
         notable = max(_NEWS_TASKS, _NEWS_PER_CORE * system.cores, _NEWS_SHARE * self._active)
         if change >= notable:
             self._load_news_until = now + _NEWS_S
         if _word(etcd) != _word(self._etcd):
             self._etcd_news_until = now + _NEWS_S
-        # A report that is early promises another one.
+        # An early report commits the agent to another early one, so the budget must cover two reports.
         is_news = now < self._etcd_news_until or (now < self._load_news_until and self._left >= 2 * self._bytes)
         until_next = usual if is_news else interval(usual, self._bytes)
-        # The next look would be later than this one is early.
+        # Send the report on the call that is closest to its due time.
         if now + usual / 2 < self._sent_at + min(until_next, self._promised_s):
             return None
         self._promised_s = until_next
@@ -224,20 +239,20 @@ class Rhythm:
 
 
 def _word(etcd: Etcd | None) -> tuple[object, ...] | None:
-    """What quorum is judged by."""
+    """Return the etcd fields that the controller uses to judge quorum."""
     if etcd is None:
         return None
     return etcd.answering, etcd.leader_id, etcd.term, etcd.read_error, etcd.alarms, len(etcd.members)
 
 
 class Announcer:
-    """Which changes of a link's state are worth an event: a suspicion that came to nothing is not."""
+    """Decides which link state changes are published as events. A suspicion that clears by itself is not."""
 
     def __init__(self) -> None:
         self._told: dict[tuple[str, str], LinkState] = {}
 
     def news(self, link: Link, siblings: Sequence[Link]) -> bool:
-        """Whether `link` deserves an event. `siblings`: all links to its peer, which the event tells too."""
+        """Return whether `link` needs an event. The event also reports `siblings`, all links to the same peer."""
         key = (link.peer, link.path)
         known = self._told.get(key)
         if link.state is LinkState.SUSPECT or known is link.state:
@@ -247,7 +262,7 @@ class Announcer:
         return True
 
     def told(self, links: Iterable[Link]) -> None:
-        """These were told, in an event or a report: what was told as suspect is news again when it turns out well."""
+        """Record that `links` were published. A link published as suspect gets another event when it recovers."""
         for link in links:
             if link.state is LinkState.SUSPECT:
                 self._told[link.peer, link.path] = LinkState.SUSPECT

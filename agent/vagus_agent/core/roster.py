@@ -1,8 +1,8 @@
-"""Peers that this node's own file does not name: which members of the fleet's roster it lets in.
+"""Decides which members of the fleet's roster this node accepts as peers.
 
-The controller says who there is; the file says where traffic may go at all. A member is taken only if each of its
-service addresses is inside `[roster] networks`, and its own addresses on a path count only inside that path's networks.
-What the file itself says wins: its `[[peers]]`, and this node's addresses.
+The controller lists the members, but the node's own file limits where traffic may go. A member is accepted only if all
+of its service addresses lie inside `[roster] networks`, and its addresses on a path are used only if they lie inside
+that path's networks. The file's own `[[peers]]` and this node's addresses take precedence over the roster.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from vagus_protocol.probe import name_hash
 
 
 class Joined(NamedTuple):
-    """`config`: with the peers of the roster; `refused`: why other members are none, by name."""
+    """The configuration with the roster's peers added. `refused` maps each rejected member to the reason."""
 
     config: Config
     refused: dict[str, str]
@@ -33,7 +33,7 @@ def newer(roster: Roster, last: Roster | None) -> bool:
 
 
 def join(config: Config, roster: Roster | None) -> Joined:
-    """`config`: with the peers that its file names, and no others."""
+    """Add the roster's acceptable members to `config`, which must contain only the peers from the file."""
     if roster is None or config.roster is None:
         return Joined(config, {})
     by_hand = {config.node, *(peer.name for peer in config.peers)}
@@ -57,14 +57,17 @@ def join(config: Config, roster: Roster | None) -> Joined:
 def own(
     config: Config, interfaces: Sequence[tuple[str, endpoints.Interface]], devices: Mapping[str, tuple[str, int]]
 ) -> Member:
-    """This node as others need it. `interfaces`: device and address, of all that the machine has; `devices`: path →
-    the public key and listen port of its WireGuard."""
+    """Return the description of this node that other nodes need.
+
+    `interfaces` lists the device and address of all of the machine's interfaces. `devices` maps each WireGuard path to
+    its public key and listen port.
+    """
     found = [(device, interface.ip) for device, interface in interfaces]
     overlay = config.tailscale.path if config.tailscale is not None else ""
     return Member(
         name=config.node,
         addresses=tuple(str(address) for address in config.addresses),
-        # Tailscale finds its peers by itself.
+        # The Tailscale path lists no addresses, because Tailscale finds its peers itself.
         paths={
             path.name: tuple(
                 str(address)
@@ -92,8 +95,10 @@ def own(
 
 
 def with_known_tunnels(member: Member, before: Member | None) -> Member:
-    """An interface that is away stays on the card: all others would drop their peer, and need a controller to get it
-    back."""
+    """Return `member` with the tunnels from `before` whose interface is currently missing.
+
+    Otherwise all other nodes would remove this WireGuard peer, and would need a controller to get it back.
+    """
     if before is None:
         return member
     away = {path: before.paths[path] for path in before.tunnels if not member.paths[path]}
@@ -101,7 +106,7 @@ def with_known_tunnels(member: Member, before: Member | None) -> Member:
 
 
 def _peer(config: Config, member: Member, others: Sequence[Peer]) -> Peer | str:
-    """The member as a peer, or why it is none."""
+    """Convert a roster member to a `Peer`, or return the reason for rejecting it."""
     assert config.roster is not None
     try:
         addresses = tuple(map(_address, member.addresses))
@@ -125,7 +130,7 @@ def _peer(config: Config, member: Member, others: Sequence[Peer]) -> Peer | str:
     via, tunnels = {}, {}
     for path in paths:
         inside = [each for each in own[path.name] if each not in addresses and _inside(each, path.networks)]
-        # Relays use the IPv4 address in the tunnel, whatever the family of the services.
+        # Relays use the IPv4 tunnel address, whatever the family of the service addresses.
         needed = families | {4} if path.name in member.tunnels else families
         first = {each.version: each for each in reversed(inside) if each.version in needed}
         if first:
@@ -145,7 +150,10 @@ def _peer(config: Config, member: Member, others: Sequence[Peer]) -> Peer | str:
 
 
 def _address(text: str) -> Address:
-    """Only in the spelling that agents write: controllers of release 0.2 tell addresses apart by their text."""
+    """Parse an address, accepting only its canonical spelling.
+
+    Controllers of release 0.2 compare addresses as text, and would miss a duplicate with another spelling.
+    """
     address = ip_address(text)
     if str(address) != text:
         raise ValueError(f"its address {text!r} must be written as {address}")
@@ -153,12 +161,12 @@ def _address(text: str) -> Address:
 
 
 def _inside(address: Address, networks: Iterable[Network]) -> bool:
-    named = address.version == 6 and address.scope_id is not None  # fd99::1%eth0: no route's
+    named = address.version == 6 and address.scope_id is not None  # such as fd99::1%eth0, which no route can use
     return not named and any(address in network for network in networks)
 
 
 def _taken(addresses: Iterable[Address], config: Config, peers: Sequence[Peer]) -> str:
-    """Whose network one of the addresses is in already, in words; "" if they are all free."""
+    """Name the network and node that already own one of `addresses`. Return "" if all are free."""
     for address in addresses:
         if address in config.addresses or any(
             path.tunnel and address in path.tunnel.addresses for path in config.paths

@@ -1,8 +1,9 @@
-"""Proves in calm times that packets reach each peer by the kernel's own route.
+"""Checks periodically that packets reach each peer over the kernel's own route.
 
-A link's probes are pinned to its interface, and so pass rules that catch traffic. Now and then one probe goes unpinned.
-While it is unanswered, more follow, each with a pinned twin. Only answered twins count against the route: loss, a stall
-or a dead path hit both alike, so chance gives a wrong result at most once in 2 ** `_TWINS` checks.
+A link's probes are pinned to its interface, so they bypass routing rules that capture ordinary traffic. An unpinned
+probe is therefore sent now and then. While it goes unanswered, more follow, each with a pinned twin. Only answered
+twins count against the route. Loss, a stall or a dead path affect both probes alike, so chance gives a wrong result at
+most once in 2 ** `_TWINS` checks.
 """
 
 from __future__ import annotations
@@ -16,9 +17,9 @@ from vagus_agent.core.link import Link
 
 _TWINS: Final = 24
 _RETRY_S: Final = 0.25
-# After so many attempts without a result, and while the route is known to fail.
+# Retry at the slower interval after this many attempts without a result, and while the route is known to fail.
 _FAST_ATTEMPTS, _SLOW_RETRY_S = 40, 2.0
-# One check for so many of the link's own probes, within these seconds.
+# Check the route once per this many link probes, with the interval clamped to this range of seconds.
 _EVERY_PROBES, _LEAST_S, _MOST_S = 40, 10.0, 300.0
 
 
@@ -27,7 +28,7 @@ def interval(probe_interval_s: float) -> float:
 
 
 class Check(NamedTuple):
-    """A probe to send. `family`: 4 or 6; 0 for that of the link's own probes."""
+    """A route check probe to send. `family` is 4 or 6, or 0 for the family of the link's own probes."""
 
     link: Link
     pinned: bool
@@ -39,10 +40,10 @@ class _Route:
     family: int = 0
     sent_at: float = -inf
     path: str = ""
-    # Since an unpinned probe was last answered.
+    # The attempts and the answered pinned twins since an unpinned probe was last answered.
     attempts: int = 0
     twins: int = 0
-    # (seq, sent_us) → whether it was pinned
+    # Maps the (seq, sent_us) of each unanswered probe to whether it was pinned.
     waiting: dict[tuple[int, int], bool] = field(default_factory=dict)
 
     @property
@@ -62,23 +63,26 @@ class RouteChecks:
 
     @property
     def lost(self) -> dict[str, str]:
-        """Peer whose traffic is lost → the path that should carry it."""
+        """Map each peer whose traffic is being lost to the path that should carry it."""
         return {peer: route.path for peer, route in self._routes.items() if route.lost}
 
     def request(self, peer: str, family: int) -> None:
-        """Check at the next poll, and in this family from now on."""
+        """Check the route to `peer` at the next poll, and use the address `family` from now on."""
         route = self._routes.setdefault(peer, _Route())
         route.family, route.sent_at = family, -inf
 
     def poll(self, carriers: Mapping[str, Link], now: float) -> Iterator[Check]:
-        """`carriers`: peer → the link that should carry it, if that is alive. Pass each probe to `sent`."""
+        """Yield the probes that are due. Pass each one to `sent` after sending it.
+
+        `carriers` maps each peer to the link that should carry its traffic, if that link is alive.
+        """
         self._routes = {peer: self._routes.get(peer) or _Route() for peer in carriers}
         self.deadline = inf
         for peer, link in carriers.items():
             route = self._routes[peer]
             route.path = link.path
             if now >= route.due(link):
-                # First: a full queue drops the later packet.
+                # Send the unpinned probe first, because a full queue drops the later packet.
                 yield Check(link, False, route.family)
                 if route.attempts and not route.lost:
                     yield Check(link, True)
@@ -92,7 +96,10 @@ class RouteChecks:
             del waiting[next(iter(waiting))]
 
     def answered(self, peer: str, token: tuple[int, int]) -> bool:
-        """Whether the echo belongs to a check. Any path will do: traffic may be moving."""
+        """Record an echo, and return whether it belongs to a route check.
+
+        The echo may arrive on any path, because traffic may be moving.
+        """
         route = self._routes.get(peer)
         if route is None or token not in route.waiting:
             return False

@@ -1,4 +1,4 @@
-"""Whether this node's Tailscale carries its service addresses. The Ansible roles judge by the same rules."""
+"""Checks whether Tailscale carries this node's service addresses. The Ansible roles use the same rules."""
 
 from __future__ import annotations
 
@@ -10,14 +10,18 @@ from typing import Final
 from vagus_agent.config import Network
 from vagus_protocol.messages import Relay
 
-# Of these Tailscale gives each node one.
+# Tailscale assigns each node one address from each of these networks.
 _OWN: Final = (ip_network("100.64.0.0/10"), ip_network("fd7a:115c:a1e0::/48"))
 
 
 @dataclass(frozen=True, slots=True)
 class Own:
-    """What Tailscale says of this node. `key_left_s`: until its key expires; None: never. `advertised`: the routes that
-    it offers to carry; `allowed`: those that the tailnet lets it. `accepts`: whether it uses the routes of others."""
+    """Tailscale's status for this node.
+
+    `key_left_s` is the time until the node's key expires, or None if it never does. `advertised` are the routes that
+    the node offers, and `allowed` are those that the tailnet has approved. `accepts` is whether the node uses other
+    nodes' routes.
+    """
 
     state: str
     key_left_s: float | None = None
@@ -28,18 +32,18 @@ class Own:
 
 @dataclass(frozen=True, slots=True)
 class Services:
-    """What tailscaled does itself, instead of passing packets to the kernel unchanged."""
+    """The traffic that tailscaled handles itself, instead of passing it to the kernel unchanged."""
 
     ssh: bool = False
-    # TCP ports of `tailscale serve` and of the web client.
+    # The TCP ports of `tailscale serve` and of Tailscale's web client.
     served_ports: frozenset[int] = frozenset()
-    # It translates connections that it forwards to an advertised subnet.
+    # True if tailscaled applies SNAT to connections that it forwards to an advertised subnet.
     translates_subnets: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class Connection:
-    """How Tailscale reaches a peer, as the fields of `messages.Link`."""
+    """How Tailscale reaches a peer. The fields have the same meaning as in `messages.Link`."""
 
     relay: Relay | None = None
     transport: str = ""
@@ -49,29 +53,29 @@ class Connection:
 
 
 def is_tailscales(network: Network) -> bool:
-    """Whether Tailscale gave the address itself: it needs no route, and stays on Tailscale."""
+    """Return whether `network` lies in the ranges that Tailscale assigns, which need no advertised route."""
     return _covered(network, _OWN)
 
 
 def not_given(own: Own, networks: Iterable[Network]) -> list[Network]:
-    """Those of `networks` that look like Tailscale's own addresses, and are not this node's."""
+    """Return the `networks` that lie in Tailscale's ranges but were not assigned to this node."""
     known = any(map(is_tailscales, own.allowed))
     return [each for each in networks if known and is_tailscales(each) and not _covered(each, own.allowed)]
 
 
 def unadvertised(own: Own, networks: Iterable[Network]) -> list[Network]:
-    """Which of `networks` it must offer, and does not."""
+    """Return the `networks` that this node needs to advertise but does not."""
     return [each for each in networks if not _covered(each, (*_OWN, *own.advertised))]
 
 
 def unapproved(own: Own, networks: Iterable[Network]) -> list[Network]:
-    """The advertised routes that would carry some of `networks`, and are not approved."""
+    """Return the advertised routes that cover some of `networks` but have not been approved."""
     waiting = [each for each in networks if not _covered(each, (*_OWN, *own.allowed))]
     return [route for route in own.advertised if any(_covered(each, (route,)) for each in waiting)]
 
 
 def _covered(network: Network, by: Sequence[Network]) -> bool:
-    """A /0 is an exit node's, and leads nobody to an address."""
+    """Return whether a route in `by` covers `network`. A /0 route belongs to an exit node and does not count."""
     return any(
         each.prefixlen and each.version == network.version and network.subnet_of(each)  # type: ignore[arg-type]
         for each in by

@@ -1,8 +1,9 @@
-"""Which tracked connections hold on to a path that their traffic has left, and when to look for them.
+"""Finds the conntrack entries whose NAT still refers to a path that their traffic has left.
 
-Conntrack keeps no route: a connection that nobody translates follows its peer from path to path. But a translation is
-fixed when a connection begins. One whose source was made the address of a path keeps it on every other path too, where
-the far end's AllowedIPs drop it: until it is forgotten, and its next packet is translated anew.
+Conntrack stores no route, so an untranslated connection follows its peer from path to path. A translation, however, is
+fixed when the connection starts. A connection whose source was translated to one path's address keeps that address on
+every other path, where the remote AllowedIPs drop it. It recovers only when its entry is deleted and its next packet is
+translated again.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from vagus_agent.config import Address, Network
 
 
 class Translation(NamedTuple):
-    """A tracked connection of `source`, which is sent to `target` (after its own translation) as from `translated`."""
+    """A tracked connection from `source` to `target` (after any DNAT), with its source changed to `translated`."""
 
     source: Address
     translated: Address
@@ -22,7 +23,10 @@ class Translation(NamedTuple):
 
 
 class Moved(NamedTuple):
-    """A peer whose traffic stands on another path. `kept`: this machine's addresses, without the other paths' own."""
+    """A peer whose traffic has moved to another path.
+
+    `kept` holds this machine's addresses, except those on the other paths' interfaces.
+    """
 
     peer: str
     destinations: tuple[Network, ...]
@@ -30,9 +34,9 @@ class Moved(NamedTuple):
 
 
 def whose(connection: Translation, moved: Iterable[Moved]) -> str:
-    """The peer whose move left the connection with a source of another path; "" where it may stay as it is."""
+    """Return the peer whose move left `connection` with another path's source address, or "" if it is fine."""
     if connection.translated == connection.source:
-        return ""  # only its port is
+        return ""  # only the port was translated
     for peer, destinations, kept in moved:
         if connection.translated not in kept and any(connection.target in network for network in destinations):
             return peer
@@ -40,14 +44,17 @@ def whose(connection: Translation, moved: Iterable[Moved]) -> str:
 
 
 class Standing:
-    """Where each peer's traffic last stood."""
+    """Tracks each peer's last confirmed path, in order to detect moves."""
 
     def __init__(self) -> None:
         self._stood: dict[str, str] = {}
 
     def moved(self, paths: Mapping[str, str], on_trial: Container[str]) -> dict[str, str]:
-        """peer → path, of those that have come to stand on another one. `paths`: what the kernel answers, "" for none
-        of ours. Who is on trial may go back: until it is confirmed, nothing has moved."""
+        """Return the new path of each peer that has moved since the last call.
+
+        `paths` holds the path that the kernel reports for each peer, or "" if that is not a vagus path. A peer on trial
+        may still revert, so it counts as moved only once the trial is confirmed.
+        """
         found: dict[str, str] = {}
         for peer, path in paths.items():
             if path and peer not in on_trial and self._stood.setdefault(peer, path) != path:

@@ -1,4 +1,4 @@
-"""One trial: a path that carries a peer for a while, is verified with real packets, and waits to be confirmed.
+"""A trial: a provisional move to a path, which is verified with real packets and waits for confirmation.
 
 accepted ─► kernel applied ─► packets and service checks ─► verified | failed ─► confirmed (forgotten)
     └────────────────────── not confirmed within `within_s` ──────────────────► reverted, or kept as a reflex
@@ -17,7 +17,7 @@ State = Literal["pending", "verified", "failed", "reverted"]
 
 
 class Kept(Struct, frozen=True, omit_defaults=True):
-    """A trial on disk. `state` and `reason` count once it does not run any more."""
+    """A trial as saved on disk. `state` and `reason` are meaningful only after the trial has stopped running."""
 
     path: str
     epoch: int
@@ -30,8 +30,11 @@ class Kept(Struct, frozen=True, omit_defaults=True):
 
 @dataclass(slots=True)
 class Trial:
-    """(epoch, generation): of the desired that began it. `within_s` and `deadline`: how long it waits for its
-    confirmation, and until when."""
+    """The state of one trial.
+
+    `epoch` and `generation` identify the `Desired` message that started it. It waits `within_s` seconds for its
+    confirmation, until `deadline`.
+    """
 
     path: str
     epoch: int
@@ -42,16 +45,17 @@ class Trial:
     state: State = "pending"
     reason: str = "not applied yet"
     failed_checks: tuple[str, ...] = ()
-    # What the verification still waits for.
+    # The verification's progress: whether it has begun, the result of the packet test, and whether the service checks
+    # have run.
     begun: bool = False
     proof: str = ""
     checked: bool = False
-    # Of a drill.
+    # The interruption of traffic in seconds, measured only in a drill.
     gap_s: float | None = None
 
     @classmethod
     def resumed(cls, kept: Kept, now: float) -> Trial:
-        """A restart costs it nothing: it has its whole time again, and is verified again."""
+        """Restore a saved trial after a restart. A running trial gets its full time again and is verified again."""
         trial = cls(kept.path, kept.epoch, kept.generation, kept.within_s, now + kept.within_s)
         if not kept.running:
             trial.running, trial.state, trial.reason = False, kept.state, kept.reason
@@ -73,10 +77,10 @@ class Trial:
             gap_s=self.gap_s,
         )
 
-    # --- its verification --------------------------------------------------------------------------------------------
+    # --- verification ------------------------------------------------------------------------------------------------
 
     def begin(self) -> None:
-        """The kernel gives its path: packets and service checks are under way."""
+        """Record that the kernel uses the trial's path, and that the packet test and service checks have started."""
         self.begun = True
         self.reason = "testing the kernel's route"
 
@@ -85,7 +89,7 @@ class Trial:
         self._conclude()
 
     def tried(self, failed_checks: tuple[str, ...]) -> None:
-        """The service checks are through; `failed_checks`: those that fail now and did not before."""
+        """Record that the service checks have run. `failed_checks` passed before the move but fail now."""
         self.checked, self.failed_checks = True, failed_checks
         self._conclude()
 
@@ -93,7 +97,7 @@ class Trial:
         self.state, self.reason = "failed", reason
 
     def revert(self, reason: str) -> None:
-        """Traffic goes back to the confirmed path."""
+        """End the trial, so that traffic returns to the confirmed path."""
         self.running, self.state, self.reason = False, "reverted", reason
 
     def _conclude(self) -> None:

@@ -1,4 +1,4 @@
-"""What an agent sends and receives in a day, by its configuration: MB on the wire, tunnels' own bytes included."""
+"""Estimates an agent's daily traffic from its configuration, in MB on the wire including tunnel overhead."""
 
 from __future__ import annotations
 
@@ -7,12 +7,12 @@ from vagus_agent.core import pace, report
 
 _DAY_S = 86400.0
 _MB = 1e6
-# A probe or its echo in WireGuard's packet.
+# The size in bytes of a probe or echo, including WireGuard's overhead.
 _PROBE_BYTES = 176
-# A report: the machine, and each link; by TLS and TCP it grows by so much.
+# A report's size in bytes: a base for the machine, plus an amount per link. TLS and TCP add the factor `_GROWS`.
 _REPORT_BYTES, _LINK_BYTES = 900, 230
 _GROWS = 1.15
-# What is left of a compressed one, with the pings between them.
+# The share of a report's size that remains after compression, including the MQTT pings between reports.
 _COMPRESSED = 0.4
 
 
@@ -24,7 +24,7 @@ def reports_mb(config: Config) -> float:
 
 
 def probes_mb(config: Config, peer: Peer, *, watched: bool, busy: bool = False) -> float:
-    """Both ends' probes and their echoes, over every path."""
+    """Return the MB per day of both ends' probes and echoes to `peer`, over all paths."""
     total = 0.0
     for place, path in enumerate(config.paths_to(peer)):
         every_s = pace.interval(

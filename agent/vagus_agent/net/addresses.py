@@ -1,4 +1,4 @@
-"""Waits until this machine has the node's service addresses: at boot, the daemon that adds them may come after us."""
+"""Waits for the node's service addresses, which at boot may be added after the agent has started."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from typing import Final
 
 from vagus_agent.config import Address
 
-# linux/rtnetlink.h: addresses, IPv4 and IPv6
+# The netlink groups for IPv4 and IPv6 address changes, from linux/rtnetlink.h.
 _RTMGRP_IFADDR: Final = 0x10 | 0x100
 
 
 def absent(addresses: Sequence[Address]) -> list[Address]:
-    """Those that nothing can be sent from yet: on no interface, or tentative still (IPv6)."""
+    """Return the addresses that cannot be used yet, because they are missing or still tentative (IPv6)."""
     return [address for address in addresses if _is_absent(address)]
 
 
@@ -25,14 +25,14 @@ def _is_absent(address: Address) -> bool:
         with socket.socket(family, socket.SOCK_DGRAM) as probe:
             probe.bind((str(address), 0))
     except OSError as error:
-        return error.errno == errno.EADDRNOTAVAIL  # any other trouble would not pass by waiting
+        return error.errno == errno.EADDRNOTAVAIL  # waiting would not fix any other error
     return False
 
 
 async def until_there(addresses: Sequence[Address], say: Callable[[Sequence[Address]], None]) -> None:
-    """Return once all are there. `say` gets what is waited for, at the start and whenever that changes.
+    """Wait until all `addresses` exist. `say` receives the missing ones at the start and whenever they change.
 
-    Raises OSError where the kernel tells nothing of addresses.
+    Raises OSError if the kernel does not provide address notifications.
     """
     loop = asyncio.get_running_loop()
     said: list[Address] = []
@@ -46,5 +46,5 @@ async def until_there(addresses: Sequence[Address], say: Callable[[Sequence[Addr
             try:
                 await loop.sock_recv(news, 65536)
             except OSError as error:
-                if error.errno != errno.ENOBUFS:  # too many of them: look
+                if error.errno != errno.ENOBUFS:  # ENOBUFS means lost notifications, so just check again
                     raise

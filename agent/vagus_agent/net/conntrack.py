@@ -1,4 +1,4 @@
-"""The kernel's connection tracking, by netlink. Everything here blocks: in a thread, beside the probes."""
+"""Accesses the kernel's connection tracking over netlink. All calls block, so run them in a thread."""
 
 from __future__ import annotations
 
@@ -15,15 +15,15 @@ from vagus_agent.core.translations import Translation
 
 
 class ConntrackError(Exception):
-    """What could not be done, and why, in words."""
+    """A conntrack operation failed. The message gives the reason."""
 
 
-# linux/netfilter/nf_conntrack_common.h
+# The source NAT status bit, from linux/netfilter/nf_conntrack_common.h.
 _IPS_SRC_NAT: Final = 1 << 4
 _FAMILIES: Final = ((socket.AF_INET, "CTA_IP_V4"), (socket.AF_INET6, "CTA_IP_V6"))
 _REASONS: Final = {
     errno.EPERM: "not permitted: needs CAP_NET_ADMIN",
-    # nfnetlink says EINVAL where it has no such subsystem.
+    # nfnetlink returns EINVAL if the conntrack subsystem is missing.
     **dict.fromkeys(
         (errno.EINVAL, errno.EOPNOTSUPP, errno.EPROTONOSUPPORT, errno.EAFNOSUPPORT),
         "this kernel has no nf_conntrack_netlink",
@@ -32,20 +32,20 @@ _REASONS: Final = {
 
 
 def check() -> None:
-    """Raises ConntrackError where nothing could be forgotten."""
+    """Raise ConntrackError if conntrack entries cannot be deleted on this machine."""
     with _table(socket.AF_INET) as table:
         table.count()
 
 
 def forget(whose: Callable[[Translation], str]) -> Counter[str]:
-    """Forget the connections with a translated source that are somebody's; whose they were, and how many.
+    """Delete the source-translated connections for which `whose` returns a peer. Raises ConntrackError.
 
-    Raises ConntrackError.
+    Return the number of deleted connections for each peer.
     """
     forgotten: Counter[str] = Counter()
     for family, prefix in _FAMILIES:
         with _table(family) as table:
-            # A kernel older than 5.15 does not filter.
+            # Check the status again, because kernels older than 5.15 ignore the dump's filter.
             found = [
                 (owner, entry)
                 for entry in table.dump(status=_IPS_SRC_NAT, status_mask=_IPS_SRC_NAT)
@@ -65,7 +65,7 @@ def _translation(entry: Any, prefix: str) -> Translation:
 
 
 def _delete(table: Any, entry: Any) -> int:
-    """How many: one that is gone, or was replaced, meanwhile is none of ours any more."""
+    """Delete `entry` and return 1, or return 0 if it has already ended or been replaced."""
     from pyroute2.netlink.exceptions import NetlinkError
 
     zone = entry.get_attr("CTA_ZONE")
