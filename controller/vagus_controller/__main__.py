@@ -1,4 +1,4 @@
-"""The command `vagus-controller`."""
+"""Entry point of the `vagus-controller` command."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ except ModuleNotFoundError as error:
 
 DEFAULT_CONFIG = "/etc/vagus/controller.toml"
 SERVICE_USER = "vagus-controller"
-# Exit codes: what was asked for failed; the configuration or the command line is wrong.
+# Exit codes: 1 if the operation failed, 2 if the configuration or the command line is invalid.
 FAILED, WRONG = 1, 2
 
 

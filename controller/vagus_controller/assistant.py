@@ -1,7 +1,7 @@
-"""Keeps what the broker retains for Home Assistant as it should be: what is missing is published, the rest removed.
+"""Keeps the broker's retained Home Assistant messages up to date: publishes missing ones and removes stale ones.
 
-The broker is the only memory: it delivers what it retains of ours, also from before a restart, from another controller
-that led, and from a time when this was switched on.
+The broker is the only store of this state. It redelivers the fleet's retained messages, including those from before a
+restart, from a previous leader, or from a time when the integration was still enabled.
 """
 
 from __future__ import annotations
@@ -15,33 +15,40 @@ from vagus_controller.views import FleetView, home_assistant
 
 log = logging.getLogger("vagus.assistant")
 
-# At once, so that nothing else has to wait; the rest follows in the next round.
+# Maximum number of messages published per round, so that other work is not delayed. The rest waits a round.
 _MOST: Final = 200
 
 
 class Assistant:
     def __init__(self, fleet: str, settings: HomeAssistant, publish: Callable[[str, bytes], bool]) -> None:
-        """`publish`: retained; False when it could not."""
+        """`publish` sends a retained message, and returns False if it could not."""
         self.subscriptions = home_assistant.filters(fleet, settings.prefix)
         self._fleet = fleet
         self._settings = settings
         self._publish = publish
         self._heard: dict[str, bytes] = {}
-        # of the last round; and whether the broker lets nothing of it through
+        # The messages published in the last round, and whether the broker rejected all of them.
         self._told: dict[str, bytes] = {}
         self._refused = False
 
     @property
     def idle(self) -> bool:
-        """Switched off with nothing left to remove, or not let in until the next session."""
+        """Return whether there is nothing to publish.
+
+        That is the case if the integration is disabled and cleaned up, or if the broker rejected this session's
+        messages.
+        """
         return self._refused or not (self._settings.enabled or self._heard)
 
     def new_session(self) -> None:
-        """The broker delivers anew what it retains."""
+        """Reset the state for a new MQTT session, in which the broker redelivers its retained messages."""
         self._heard, self._told, self._refused = {}, {}, False
 
     def take(self, topic: str, payload: bytes) -> bool:
-        """Whether the message is one of ours; also our own come back."""
+        """Record a message if its topic is one of the fleet's Home Assistant topics, and return whether it is.
+
+        The broker also echoes the messages that this controller publishes.
+        """
         if not home_assistant.owns(self._fleet, self._settings.prefix, topic):
             return False
         if payload:
@@ -51,7 +58,10 @@ class Assistant:
         return True
 
     def keep(self, view: FleetView) -> None:
-        """To be called now and then by the controller that leads, once all that is retained was heard."""
+        """Publish the differences between `view` and the broker's retained messages.
+
+        The leading controller calls this periodically, once it has received all retained messages.
+        """
         wanted = home_assistant.retained(view, self._settings.prefix, self._heard) if self._settings.enabled else {}
         news = [(topic, b"") for topic in self._heard.keys() - wanted.keys()]
         news += [(topic, payload) for topic, payload in wanted.items() if self._heard.get(topic) != payload]

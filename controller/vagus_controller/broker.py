@@ -1,10 +1,10 @@
-"""MQTT by paho inside the event loop: no second thread between a report and the decision on it.
+"""Runs the paho MQTT client inside the event loop, so no thread sits between a report and the decision on it.
 
-Connecting (name, TCP, TLS, CONNECT, CONNACK) blocks, so it happens on a short-lived thread; a connected client is then
-driven by the loop's reader and writer. Nothing is kept for a broker that is away: after `on_session(True, …)` the
-caller publishes again whatever must be retained there.
+Connecting (DNS, TCP, TLS, CONNECT, CONNACK) blocks, so it runs on a short-lived thread. The event loop's reader and
+writer callbacks then drive the connected client. Nothing is queued while disconnected: after `on_session(True, …)` the
+caller must republish its retained messages.
 
-Which broker, when to give up, when to go back: `vagus_protocol.brokers`.
+`vagus_protocol.brokers` decides which broker to try, when to give up on it, and when to return to a preferred one.
 """
 
 from __future__ import annotations
@@ -35,16 +35,19 @@ from vagus_runtime.text import Unusable
 log = logging.getLogger(__name__)
 
 GOODBYE_S: Final = 1.0
-# Unacknowledged data on a dead path ends the connection in the kernel too, so that nothing of it lingers.
+# TCP_USER_TIMEOUT: the kernel also drops a connection whose data stays unacknowledged, so no dead socket lingers.
 USER_TIMEOUT_MS: Final = 3000
 RECEIVE_BYTES: Final = 256 * 1024
-# Messages handled before the loop gets a turn for everything else: about 5 ms of work.
+# Number of messages handled before yielding to the event loop; about 5 ms of work.
 BATCH: Final = 100
 NOT_AUTHORIZED: Final = ("Bad user name or password", "Not authorized", "Banned")
 
 
 class Unreachable(Exception):
-    """No session, in words that name the broker and what to check. `refused`: only a person can mend it."""
+    """A connection attempt failed. The message names the broker and what to check.
+
+    `refused` is True if only an operator can fix the cause, such as a wrong password.
+    """
 
     def __init__(self, reason: str, *, refused: bool = False) -> None:
         super().__init__(reason)
@@ -52,9 +55,10 @@ class Unreachable(Exception):
 
 
 class _Client(mqtt.Client):
-    """One connection, made, used and thrown away; with a receive buffer, where paho makes four system calls a message.
+    """A paho client for a single connection, with a receive buffer that saves paho's four system calls per message.
 
-    paho calls `on_message` with a lock held that a failing publish inside it would take again: so messages bypass it.
+    Messages bypass paho's `on_message` callback. paho holds a lock during that callback, and a failing publish inside
+    it would try to acquire the same lock again.
     """
 
     def __init__(self, protocol: str, client_id: str, on_message: Callable[[str, bytes, bool], None]) -> None:
@@ -71,7 +75,7 @@ class _Client(mqtt.Client):
         self.connack: ReasonCode | None = None
         self.subscribed = False
         self.refused_filters: list[int] = []
-        # The session's: the rest of a batch is already in the loop's queue.
+        # Set by `BrokerSession` while the next batch of messages is already scheduled in the event loop.
         self.resuming = False
         self.silence = Silence(monotonic())
         self.on_connect = self._connected
@@ -89,7 +93,7 @@ class _Client(mqtt.Client):
         self.refused_filters = [number for number, reason in enumerate(reasons) if reason.is_failure]
 
     def _tune(self, _client: mqtt.Client, _data: Any, sock: Any) -> None:
-        # Without NODELAY a command waits behind the acknowledgement of the one before (40 ms and more).
+        # Without TCP_NODELAY, a command waits 40 ms or more for the previous one to be acknowledged.
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, USER_TIMEOUT_MS)
 
@@ -97,7 +101,7 @@ class _Client(mqtt.Client):
         return names.connect(self._host, self._port, self.connect_timeout)
 
     def _ssl_wrap_socket(self, tcp_sock: Any) -> ssl.SSLSocket:
-        # paho's own leaves the socket open when the handshake fails.
+        # paho's implementation leaks the socket when the TLS handshake fails.
         assert self._ssl_context is not None
         return self._ssl_context.wrap_socket(tcp_sock, server_hostname=self._host)
 
@@ -115,8 +119,10 @@ class _Client(mqtt.Client):
         return data
 
     def _handle_publish(self) -> MQTTErrorCode:
-        """A message without properties is taken apart here: paho makes a table of all 27 kinds of them for each, which
-        takes longer than everything else about it."""
+        """Parse PUBLISH packets without properties directly, bypassing paho.
+
+        paho builds a table of all 27 property types for each message, which costs more than all other processing.
+        """
         packet, flags = self._in_packet["packet"], self._in_packet["command"]
         qos = flags >> 1 & 3
         topic_ends = 2 + int.from_bytes(packet[:2])
@@ -134,8 +140,11 @@ class _Client(mqtt.Client):
         self._deliver(bytes(message._topic).decode(errors="replace"), bytes(message.payload), message.retain)
 
     def read_one(self) -> bool:
-        """At most one packet; False when the connection is over. paho's loop_read takes as many at once as messages of
-        ours wait for their acknowledgements."""
+        """Read at most one packet, and return False if the connection has ended.
+
+        paho's `loop_read` is unsuitable: it reads as many packets at once as there are unacknowledged outgoing
+        messages.
+        """
         if self._sock is None:
             return False
         result = self._packet_read()
@@ -143,7 +152,7 @@ class _Client(mqtt.Client):
 
     @property
     def buffered(self) -> bool:
-        """Whether bytes wait that the selector cannot see: ours, or those that TLS has already deciphered."""
+        """Return whether data that the selector cannot see is waiting in the receive buffer or the TLS layer."""
         if self._at < len(self._buffer):
             return True
         sock = self.socket()
@@ -154,18 +163,22 @@ class _Client(mqtt.Client):
         return bool(self._out_messages)
 
     def close(self) -> None:
-        """Without DISCONNECT: the broker publishes the last will."""
+        """Close the socket without sending DISCONNECT, so that the broker publishes the last will."""
         self._sock_close()
 
 
 class BrokerSession:
-    """The controller's way to the fleet. Everything is called, and calls back, in the event loop.
+    """The controller's MQTT connection to the fleet. All methods and callbacks run in the event loop.
 
-    subscriptions: (filter, QoS). will: (topic, payload), retained, QoS 1; the topic must be among the subscriptions at
-    QoS 1, since `barrier` waits for its echo. on_message(topic, payload, retained): its exceptions are logged and end
-    nothing. on_session(connected, reason). on_refused(text): a broker does not let us in, at each attempt; only a
-    person can mend it. on_failed(text): an attempt failed, for whatever reason. return_soon: the brokers are separate
-    ones, and the fleet is divided until all are back at the first.
+    `subscriptions` are (filter, QoS) pairs. `will` is the (topic, payload) of the last will, which is retained at QoS
+    1. Its topic must also be subscribed at QoS 1, because `barrier` waits for an echo on it.
+
+    `on_message(topic, payload, retained)` receives each message; its exceptions are logged and do not end the session.
+    `on_session(connected, reason)` reports each connect and disconnect. `on_failed(text)` is called for every failed
+    attempt, and `on_refused(text)` also for each one that only an operator can fix.
+
+    Set `return_soon` if the brokers are separate servers: the fleet is then split until all clients are back on the
+    first one.
     """
 
     def __init__(
@@ -207,12 +220,12 @@ class BrokerSession:
 
     @property
     def settled(self) -> bool:
-        """Connected, and the broker delivers messages: see `barrier`."""
+        """Return whether the session is connected and all retained messages have arrived (see `barrier`)."""
         return self._settled.is_set()
 
     @property
     def broker(self) -> str:
-        """host:port of the current session, "" without one."""
+        """Return the current broker as host:port, or "" while disconnected."""
         if self._client is None or self._rotation.current is None:
             return ""
         broker = self._settings.brokers[self._rotation.current]
@@ -222,7 +235,10 @@ class BrokerSession:
         self._task = asyncio.get_running_loop().create_task(self._run(), name="broker session")
 
     async def stop(self) -> None:
-        """Leave cleanly, without the last will: publish a goodbye before. Bounded by GOODBYE_S."""
+        """Disconnect cleanly, waiting at most `GOODBYE_S` for pending messages.
+
+        The broker does not publish the last will, so the caller should publish a goodbye first.
+        """
         for task in (self._task, self._looking):
             if task is not None:
                 task.cancel()
@@ -238,7 +254,10 @@ class BrokerSession:
         client.close()
 
     def publish(self, topic: str, payload: bytes, *, qos: int = 1, retain: bool = False) -> bool:
-        """In the kernel's hands when this returns, unless its buffer is full. False: there is no session."""
+        """Publish a message, and return False if there is no session.
+
+        The data has been passed to the kernel on return, unless the socket buffer is full.
+        """
         if topic == self._will[0] and retain:
             self._own_presence = payload
         client = self._client
@@ -248,14 +267,14 @@ class BrokerSession:
         return self._check(client)
 
     async def barrier(self) -> None:
-        """Returns once the broker of the current session has delivered everything that it retained for us.
+        """Wait until there is a session and its broker has delivered all retained messages.
 
-        How: after SUBACK the session publishes its own presence as it last was; the retained messages were queued
-        before it, at the same QoS, so they come before its echo. Without a session it waits for one.
+        After SUBACK, the session republishes the controller's last presence message. The retained messages were queued
+        earlier at the same QoS, so they all arrive before its echo.
         """
         await self._settled.wait()
 
-    # --- sessions --------------------------------------------------------------------------------------------------
+    # --- Session handling --------------------------------------------------------------------------------------------
 
     async def _run(self) -> None:
         while True:
@@ -283,7 +302,7 @@ class BrokerSession:
             return None
 
     async def _look(self, index: int) -> _Client | None:
-        """A client of an earlier broker, None when there is none to be had."""
+        """Try to connect to a more preferred broker. Return the client, or None if the attempt fails."""
         try:
             return await _on_a_thread(lambda: self._open(index))
         except Exception as error:
@@ -291,8 +310,11 @@ class BrokerSession:
             return None
 
     def _open(self, index: int) -> _Client:
-        """A client whose CONNECT was accepted; raises Unreachable. Blocks for CONNECT_S, and as long again for TLS, for
-        a name, and for each more address of the broker."""
+        """Connect to a broker and return the client once CONNECT is accepted. Raises `Unreachable`.
+
+        This call blocks for up to `CONNECT_S`, and as long again for each of TLS, name resolution and every additional
+        address of the broker.
+        """
         broker, settings = self._settings.brokers[index], self._settings
         place = f"broker {broker.host}:{broker.port}"
         client = _Client(settings.protocol, self._client_id, self._message)
@@ -341,7 +363,11 @@ class BrokerSession:
         return client
 
     async def _serve(self, index: int, client: _Client) -> tuple[int, _Client | None]:
-        """Run one session to its end; the next session's (broker, client) when it is handed over to one."""
+        """Run one session until it ends.
+
+        Return the broker index and client of the session that replaces it. The client is None if there is no
+        replacement.
+        """
         broker = self._settings.brokers[index]
         place = f"broker {broker.host}:{broker.port}"
         look, target = None, 0
@@ -356,7 +382,8 @@ class BrokerSession:
                 target, look = earlier, asyncio.create_task(self._look(earlier))
                 self._looking = look
             if look is not None and (over or look.done()):
-                # A session that ends during the look was taken over by it: the same broker by another address.
+                # If the session ends during the attempt, the new connection may have displaced it (same broker,
+                # different address), so wait for the result.
                 successor, look = await look, None
                 if successor is not None:
                     self._detach(client)
@@ -371,7 +398,7 @@ class BrokerSession:
         return index, None
 
     async def _tick(self, client: _Client) -> bool:
-        """Wait for the end of the session, or a while; then see to pings. True: the session is over."""
+        """Wait briefly for the session to end, then handle keepalive pings. Return True if the session has ended."""
         wait_s = min(max(client.silence.deadline() - monotonic(), 0.001), 0.5)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(wait_s):
@@ -397,7 +424,7 @@ class BrokerSession:
         loop, fd = asyncio.get_running_loop(), sock.fileno()
 
         def closing(*_: Any) -> None:
-            # Before the descriptor is closed: the next socket may get its number.
+            # Unregister the descriptor before it is closed, because the next socket may reuse its number.
             loop.remove_reader(fd)
             loop.remove_writer(fd)
 
@@ -422,7 +449,7 @@ class BrokerSession:
         self._drain(client)
 
     def _drain(self, client: _Client) -> None:
-        """Handle a batch; when more is buffered, the rest comes in the loop's next turn."""
+        """Handle one batch of messages, and schedule any remaining buffered data for the next loop iteration."""
         for _ in range(BATCH):
             if not client.read_one() or not client.buffered:
                 break
@@ -438,7 +465,10 @@ class BrokerSession:
             asyncio.get_running_loop().remove_writer(sock.fileno())
 
     def _check(self, client: _Client) -> bool:
-        """After anything that may have written: whether the connection stands; sees to what the kernel did not take."""
+        """Return whether the connection is still open, and schedule writing of data that the kernel has not accepted.
+
+        Call this after any operation that may have written to the socket.
+        """
         sock = client.socket()
         if sock is None:
             if client is self._client:
@@ -474,13 +504,13 @@ class BrokerSession:
             self._say("session callback", logging.ERROR, f"mqtt: on_session failed: {type(error).__name__}: {error}")
 
     def _say(self, key: str, level: int, text: str, detail: str = "") -> None:
-        """A log line, once a minute while it stays the same; `detail` may differ."""
+        """Log `text`, but at most once a minute while it stays the same. Changes in `detail` are ignored."""
         if self._said.due(monotonic(), key, text):
             log.log(level, "%s%s", text, detail)
 
 
 async def _on_a_thread(work: Callable[[], _Client]) -> _Client:
-    """`work()` on its own daemon thread: one that hangs in name resolution holds up neither the loop nor an exit."""
+    """Run `work` on its own daemon thread, so that a hanging DNS lookup blocks neither the event loop nor exit."""
     loop = asyncio.get_running_loop()
     future: asyncio.Future[_Client] = loop.create_future()
 
@@ -507,7 +537,7 @@ async def _on_a_thread(work: Callable[[], _Client]) -> _Client:
 
 
 def _password(file: str) -> str:
-    """What `file` holds, read at every attempt: it may be replaced while we run."""
+    """Return the password in `file`. It is read on every attempt, because the file may be replaced at run time."""
     if not file:
         return ""
     try:

@@ -1,4 +1,4 @@
-"""The controller's configuration: its shape and every default. Loading and its error messages: `config_file.py`."""
+"""Defines every controller setting and its default. `config_file.py` loads and validates the file."""
 
 from __future__ import annotations
 
@@ -34,60 +34,62 @@ class Mqtt(Section, frozen=True, kw_only=True):
 
 
 class Oidc(Section, frozen=True, kw_only=True):
-    """Signing in by an OpenID Connect provider."""
+    """Settings for signing in through an OpenID Connect provider."""
 
     issuer: str
     client_id: str
-    # Mode 0600; empty: a public client.
+    # File with the client secret, mode 0600. Leave it empty for a public client.
     client_secret_file: str = ""
-    # The provider's authority; empty: the system's own.
+    # CA certificate for verifying the provider. If empty, the system's CAs are used.
     ca_file: str = ""
     scopes: tuple[str, ...] = ("openid", "email", "profile")
-    # The claim, a text or a list, whose values say what somebody is; "email" counts when the provider verified it.
+    # The claim (a string or a list) whose values determine the user's role. The "email" claim counts only if the
+    # provider has verified the address.
     claim: str = "email"
     operators: tuple[str, ...] = ()
-    # "*": everybody whom the provider lets in.
+    # Claim values that grant the viewer role. "*" matches everyone whom the provider authenticates.
     viewers: tuple[str, ...] = ()
 
 
 class StatusGroup(Section, frozen=True, kw_only=True):
-    """A line of the public status page."""
+    """A group of nodes that is shown as one row on the public status page."""
 
-    # What readers see of it.
+    # The group's label on the status page.
     name: str
     nodes: tuple[str, ...] = ()
     sites: tuple[str, ...] = ()
 
 
 class PublicStatus(Section, frozen=True, kw_only=True):
-    """The page /status, for everybody and without signing in. Nothing but this is shown there."""
+    """Settings for the public /status page, which needs no sign-in and shows only what is configured here."""
 
     title: str
     group: tuple[StatusGroup, ...] = ()
-    # For what share of so many days each group's nodes reported; 0: not shown.
+    # Show each group's uptime (the share of time its nodes reported) over this many days. 0 hides it.
     uptime_days: Literal[0, 30, 90] = 0
-    # Titles of open incidents: they name nodes, sites and paths.
+    # Whether to show the titles of open incidents, which reveal the names of nodes, sites and paths.
     incidents: bool = False
 
 
 class Http(Section, frozen=True, kw_only=True):
     host: str = "127.0.0.1"
     port: int = 8118
-    # Under which people and links reach the page, such as "https://vagus.example.org".
+    # External URL of the web page, used in links, such as "https://vagus.example.org".
     url: str = ""
-    # Addresses of the reverse proxies whose X-Forwarded-For and X-Forwarded-Proto are believed.
+    # Addresses of the reverse proxies whose X-Forwarded-For and X-Forwarded-Proto headers are trusted.
     proxies: tuple[str, ...] = ()
-    # A file with the operator's bearer token; made with a random one (mode 0600) when it is missing.
+    # File with the operator's bearer token. If it is missing, it is created with a random token and mode 0600.
     token_file: str = "/var/lib/vagus-controller/token"
-    # Where users, API tokens and sessions are kept; empty: beside `token_file`.
+    # Directory for users, API tokens and sessions. If empty, the directory of `token_file` is used.
     accounts_dir: str = ""
-    # The password of the user `operator`, mode 0600; empty: a random one is told at the first start.
+    # File with the password of the user `operator`, mode 0600. If empty, a random password is generated and logged at
+    # the first start.
     password_file: str = ""
-    # A session ends when it was not used for so long (an open page uses it), and in any case after `session_s`.
+    # A session expires after this many seconds without use (an open page counts as use), and always after `session_s`.
     session_idle_s: float = 86_400.0
     session_s: float = 604_800.0
     oidc: Oidc | None = None
-    # None: there is no such page.
+    # None disables the public status page.
     public_status: PublicStatus | None = None
 
     @property
@@ -96,174 +98,181 @@ class Http(Section, frozen=True, kw_only=True):
 
     @property
     def local_url(self) -> str:
-        """From the controller's own machine."""
+        """Return the URL at which the API can be reached from the controller's own machine."""
         host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(self.host, self.host)
         return f"http://{f'[{host}]' if ':' in host else host}:{self.port}"
 
 
 class Store(Section, frozen=True, kw_only=True):
-    # SQLite by file, or postgresql://user@host/name.
+    # Database URL: an SQLite file, or postgresql://user@host/name.
     url: str = "sqlite:////var/lib/vagus-controller/vagus.db"
-    # Older rows go, and the oldest go first when the rows are more than this.
+    # Rows older than `keep_days` are deleted, and so are the oldest rows beyond `keep_rows`.
     keep_days: float = 90.0
     keep_rows: int = 500_000
 
 
 class History(Section, frozen=True, kw_only=True):
-    # Figures for charts, beside the store. How long they are kept as they came (one in ten seconds), as lowest, mean
-    # and highest of a minute, and of an hour.
+    # Retention of chart data at each resolution: raw samples (one every ten seconds), and the minimum, mean and maximum
+    # per minute and per hour.
     raw_hours: float = 2.0
     minute_days: float = 7.0
     hour_days: float = 400.0
-    # Of all of it, megabytes; beyond, the oldest goes sooner. A node with eight links takes 2 to 4.
+    # Size limit for all chart data in MB; above it, the oldest data is deleted early. A node with eight links needs 2
+    # to 4 MB.
     max_mb: float = 1000.0
 
 
 class Liveness(Section, frozen=True, kw_only=True):
-    # In report intervals of the node: later than this is late, silent.
+    # Number of report intervals without a report after which a node counts as late, and as silent.
     late_intervals: float = 2.5
     silent_intervals: float = 5.0
-    # The share of nodes silent at once at which the observer doubts itself.
+    # If this share of the nodes is silent at once, the controller suspects its own connection instead of the nodes.
     blind_share: float = 0.6
 
 
 class Load(Section, frozen=True, kw_only=True):
-    # Tasks (runnable and blocked) per core, above the node's own baseline, that are no evidence yet; what is more is
-    # summed up.
+    # Runnable and blocked tasks per core that a node may have above its baseline. Only the excess over this allowance
+    # accumulates as evidence of a load spike.
     enter_per_core: float = 1.4
     exit_per_core: float = 0.8
-    # A load of twice `enter_per_core` is a spike after so many seconds, a greater one sooner. Raising it, and the time
-    # for the end, trades speed for silence.
+    # Seconds after which a load of twice `enter_per_core` counts as a spike; a higher load counts sooner. Raising this
+    # or `exit_for_s` gives fewer alerts but a slower reaction.
     enter_for_s: float = 4.0
     exit_for_s: float = 20.0
 
 
 def with_limits(base: type[Struct], *, required: bool = False) -> Any:
-    """`base` plus a field for each threshold of the metric registry, as a base class."""
+    """Return a subclass of `base` with one field for each threshold in the metric registry."""
     fields = [(each.key, float | None) if required else (each.key, float | None, None) for each in LIMITS]
     return defstruct(base.__name__, fields, bases=(base,), frozen=True, kw_only=True)
 
 
 class Scoped(Section, frozen=True, kw_only=True):
     scope: Literal["fleet", "site", "node"] = "fleet"
-    # The site's or node's name.
+    # Name of the site or node that `scope` refers to.
     target: str = ""
 
 
-# Without its defaults, so that a release that lacks a sensor can still read what was stored.
+# Unset fields are omitted when encoding, so that a release that lacks a sensor can still read stored thresholds.
 class Threshold(with_limits(Scoped), frozen=True, kw_only=True, omit_defaults=True):  # type: ignore[misc, call-arg]
-    """When a node and its links need attention. A value that is left out comes from the wider scope."""
+    """Alert thresholds for nodes and their links. An omitted value is inherited from the wider scope."""
 
     @property
     def limits(self) -> dict[str, float]:
-        """The values that are set, by key."""
+        """Return the thresholds that are set, by key."""
         return {each.key: value for each in LIMITS if (value := getattr(self, each.key)) is not None}
 
 
 class Damping(Section, frozen=True, kw_only=True):
-    # A move of a pair costs a penalty of 1000, a death of its first path while it waits to go home 500; above
-    # `suppress` it stays where it is (though never on a dead path) until the penalty is below `reuse`. These two are
-    # what routers take (RFC 7196). The half-life is not their 15 minutes: what is damped here is two nodes,
-    # not the Internet, and the doubled hold remembers longer. Raising it keeps a flapping pair away from home for
-    # longer after the last flap.
+    # Each move of a pair adds a penalty of 1000, and each failure of its primary path while it waits to fail back adds
+    # 500. Above `suppress`, the pair stays on its path (unless that path is dead) until the penalty decays below
+    # `reuse`. Both values are the ones that routers use (RFC 7196). The half-life is shorter than their 15 minutes,
+    # because only two nodes are affected and the doubling failback hold covers longer periods. A longer half-life keeps
+    # a flapping pair off its primary path for longer after the last flap.
     suppress: float = 2000.0
     reuse: float = 750.0
     half_life_s: float = 300.0
-    # A pair is damped for this at most after its last flap.
+    # Maximum number of seconds that a pair stays damped after its last flap.
     longest_s: float = 3600.0
-    # The hold before failback doubles up to this, each time that a failback did not last as long as this.
+    # Upper limit in seconds for the failback hold, which doubles whenever a failback lasts less than this long.
     longest_hold_s: float = 3600.0
 
 
 class Quality(Section, frozen=True, kw_only=True):
-    # Leaving a path that carries traffic, but badly. A person decides by default: the figures are noisier than a dead
-    # path is, the backup is often metered, and waiting costs some speed, not the connection. Between two etcd members
-    # waiting costs the cluster's leader, and its timers say what is too much: there it is done.
+    # Whether to move pairs off a path that works but performs badly. By default (`mode`) an operator decides: quality
+    # measurements are noisy, the backup is often metered, and waiting only costs speed. Pairs of etcd members
+    # (`members`) move automatically, because waiting can cost the cluster its leader, and etcd's timers give a clear
+    # limit.
     mode: Literal["off", "recommend", "auto"] = "recommend"
     members: Literal["off", "recommend", "auto"] = "auto"
-    # Seconds of trouble, and of a better path, before it counts; between members ten election timeouts if that is less.
+    # Seconds for which the path must be degraded, and another path better, before a move. Between etcd members, ten
+    # election timeouts are used if that is shorter.
     for_s: float = 30.0
-    # The share by which another path must be faster: the time within which 99 of 100 small messages are answered.
+    # Fraction by which another path must be faster, measured as the 99th percentile response time of small messages.
     margin: float = 0.3
-    # Trouble is: loss over 60 s (between members half of it) …
+    # Packet loss over 60 s at which a path becomes degraded, and recovers. Half of it applies between etcd members.
     loss_enter: float = 0.05
     loss_exit: float = 0.02
-    # … a round trip of so many times the path's usual one, and 30 ms above it …
+    # Multiples of the path's usual round-trip time at which it becomes degraded (if also 30 ms slower), and recovers.
     rtt_enter: float = 2.0
     rtt_exit: float = 1.5
-    # … jitter …
+    # Jitter in seconds at which a path becomes degraded, and recovers.
     jitter_enter_s: float = 0.05
     jitter_exit_s: float = 0.03
-    # … a relay in the way.
+    # Whether a path counts as degraded when its traffic goes through a relay.
     relayed: bool = True
-    # When more than this share of all pairs would move for it within the window of moves, none does.
+    # If more than this share of all pairs would move for poor quality within `moves_window_s`, none of them moves.
     most_share: float = 0.25
-    # As in etcd's --heartbeat-interval and --election-timeout: what the members' round trips must keep below.
+    # etcd's --heartbeat-interval and --election-timeout in seconds. Round trips between members must stay below them.
     etcd_heartbeat_s: float = 0.1
     etcd_election_s: float = 1.0
 
 
 class Window(Section, frozen=True, kw_only=True):
-    # Nothing moves by itself at these times: "sun 02:00-04:00" (UTC), "mon-fri 22:00-06:00 Europe/Berlin".
+    # Times at which automatic moves are blocked, such as "sun 02:00-04:00" (UTC) or "mon-fri 22:00-06:00
+    # Europe/Berlin".
     at: str
     reason: str
     scope: Literal["fleet", "site", "node"] = "fleet"
-    # The site's or node's name.
+    # Name of the site or node that `scope` refers to.
     target: str = ""
 
 
 class Failover(Section, frozen=True, kw_only=True):
     mode: Literal["auto", "recommend"] = "auto"
-    # Seconds of proven overlay before traffic goes home by itself; longer for one that did not last at home.
+    # Seconds for which the overlay must be proven before traffic fails back. The hold grows after a failback that did
+    # not last.
     failback_hold_s: float = 60.0
-    # A standby is proven when its newest reply at both ends is younger.
+    # A standby path counts as proven only if both ends got a reply within this many seconds.
     proven_within_s: float = 5.0
-    # How long one end's "down" waits for the other end's word.
+    # Seconds to wait for the other end's report after one end reports a link as down.
     confirm_within_s: float = 1.0
-    # Automatic moves in the window, over the whole fleet, before a person must look.
+    # Maximum number of automatic moves in the whole fleet per `moves_window_s`. Further moves need an operator.
     max_moves: int = 200
     moves_window_s: float = 600.0
-    # Seconds quorum must be lost before impaired overlay links between members are moved.
+    # Seconds for which etcd's quorum must be lost before member pairs move off impaired overlay links.
     quorum_lost_for_s: float = 3.0
-    # Overrides that agents made alone: taken over, or sent home when their reason is gone.
+    # Whether the controller adopts moves that agents made on their own. If False, it fails them back as soon as the
+    # primary path is proven.
     adopt_reflex: bool = True
     damping: Damping = Damping()
     quality: Quality = Quality()
-    # Maintenance.
+    # Maintenance windows, during which automatic moves are blocked.
     windows: tuple[Window, ...] = ()
 
 
 class Drill(Section, frozen=True, kw_only=True):
-    # Rehearse the failover and failback of every pair at these times: a cron expression in UTC, such as "0 4 * * 0".
-    # Empty: only when a person asks for it.
+    # When to rehearse failover and failback for every pair, as a cron expression in UTC, such as "0 4 * * 0". If empty,
+    # drills run only on request.
     schedule: str = ""
 
 
 class HomeAssistant(Section, frozen=True, kw_only=True):
-    # Tell Home Assistant, by its MQTT discovery, of the fleet's health, quorum, nodes and pairs.
+    # Whether to publish the fleet's health, quorum, nodes and pairs to Home Assistant through MQTT discovery.
     enabled: bool = False
-    # Its discovery prefix.
+    # Home Assistant's MQTT discovery prefix.
     prefix: str = "homeassistant"
 
 
 class Channel(Section, frozen=True, kw_only=True):
-    """Where people are told of incidents."""
+    """A destination for incident notifications."""
 
     name: str
-    # An Apprise URL, or a file with it, mode 0600: whoever knows it can write there.
+    # An Apprise URL, or a file that contains it (mode 0600). The URL is a secret: anyone who has it can post there.
     url: str = ""
     url_file: str = ""
-    # What is told there: by severity, by the kind of the cause (empty: every), by site (empty: all; what is about the
-    # whole fleet is told everywhere).
+    # Filters that select incidents by severity, by kind of cause and by site. Empty `kinds` or `sites` match
+    # everything, and fleet-wide incidents match every site.
     severities: tuple[Literal["unknown", "warning", "critical"], ...] = ("warning", "critical")
     kinds: tuple[Literal["controller", "liveness", "link", "load", "quorum", "stuck", "machine"], ...] = ()
     sites: tuple[str, ...] = ()
-    # At these times, as a window's `at`, only this is told; the rest is told afterwards, if it still lasts.
+    # Quiet hours, in the format of `Window.at`. During them only `quiet_severities` are sent; other incidents are sent
+    # afterwards if they are still open.
     quiet: tuple[str, ...] = ()
     quiet_severities: tuple[Literal["unknown", "warning", "critical"], ...] = ("critical",)
-    # What lasts and nobody has acknowledged is told again each time that so much has passed; 0: never.
+    # Seconds between reminders for an open incident that nobody has acknowledged. 0 disables reminders.
     repeat_s: float = 14_400.0
-    # Whether it is told that an incident is over.
+    # Whether to send a notification when an incident ends.
     recovery: bool = True
 
 
@@ -272,41 +281,41 @@ class Notify(Section, frozen=True, kw_only=True):
 
 
 class Heartbeat(Section, frozen=True, kw_only=True):
-    """A URL that the controller requests while it works: Healthchecks, Uptime Kuma's push."""
+    """A URL that the controller requests regularly while it is healthy, for Healthchecks or Uptime Kuma."""
 
-    # The URL, or a file with it, mode 0600: whoever knows it can hide an outage.
+    # The URL, or a file that contains it (mode 0600). The URL is a secret: anyone who has it can hide an outage.
     url: str = ""
     url_file: str = ""
-    # Half of Uptime Kuma's default period, so that one lost request raises no alarm.
+    # Seconds between heartbeats. This is half of Uptime Kuma's default period, so one lost request raises no alarm.
     interval_s: float = 30.0
 
 
 class Join(Section, frozen=True, kw_only=True):
-    """Adding nodes by a line that a person runs on them."""
+    """Settings for adding nodes with a join command that an operator runs on the new machine."""
 
-    # Where new machines reach this controller, and nodes its broker: a name or an address.
+    # Host name or address at which new machines reach this controller, and nodes reach its broker.
     address: str
-    # Of these, each node gets the next free address.
+    # Each new node gets the next free address from these networks.
     service_networks: tuple[Network, ...]
     backup_networks: tuple[Network, ...]
-    # Nodes keep their Tailscale addresses, which must be inside service_networks, and protect their pods.
+    # Whether nodes keep their Tailscale addresses and protect their pods. The addresses must lie in `service_networks`.
     keep_addresses: bool = False
-    # Where it listens for new machines; by TLS, with the certificate that `provision` makes.
+    # Address and port of the TLS listener for new machines. It uses the certificate that `provision` creates.
     host: str = "0.0.0.0"
     port: int = 8119
     certificate_file: str = "/etc/vagus/controller/join.pem"
-    # The folder of the release that new nodes install.
+    # Directory of the release that new nodes install.
     release: str = "/opt/vagus/offered"
-    # The broker's port, at `address`.
+    # Port on which the broker listens at `address`.
     broker_port: int = 8883
-    # The `address` of every controller, in the order in which all try their brokers; and addresses that are gone.
-    # `standby` and `restore --address` set these.
+    # `brokers` lists every controller's `address`, in the order in which all clients try the brokers. `former_brokers`
+    # lists retired addresses. The commands `standby` and `restore --address` set both.
     brokers: tuple[str, ...] = ()
     former_brokers: tuple[str, ...] = ()
 
 
 class Report(Section, frozen=True, kw_only=True):
-    """What all agents report, unless a node's own [report] has the key. None: the agent's default."""
+    """Fleet-wide report settings, which a node's own `[report]` table overrides. None means the agent's default."""
 
     interval_s: float | None = None
     processes: tuple[str, ...] | None = None
@@ -317,9 +326,10 @@ class Config(Section, frozen=True, kw_only=True):
     fleet: str
     name: str
     mqtt: Mqtt
-    # 64 hex digits, mode 0600; `vagus-controller new-key FILE` makes one.
+    # File with the fleet key (64 hex digits, mode 0600). `vagus-controller new-key FILE` creates one.
     fleet_key_file: str
-    # Nodes that should be there; a report from another one is refused. Empty: every node that the broker lets in.
+    # The expected nodes; reports from other nodes are rejected. If empty, every node that the broker admits is
+    # accepted.
     nodes: tuple[str, ...] = ()
     http: Http = Http()
     store: Store = Store()
@@ -333,6 +343,6 @@ class Config(Section, frozen=True, kw_only=True):
     home_assistant: HomeAssistant = HomeAssistant()
     notify: Notify = Notify()
     heartbeat: Heartbeat | None = None
-    # None: nodes are those of the settings.
+    # None disables the join command, so nodes come only from the settings.
     join: Join | None = None
     log_level: Literal["debug", "info", "warning", "error"] = "info"

@@ -1,4 +1,4 @@
-"""The controller's TOML file → `Config`, and the fleet key; every mistake in words."""
+"""Loads the controller's TOML file and the fleet key, and reports every configuration error."""
 
 from __future__ import annotations
 
@@ -62,22 +62,24 @@ __all__ = [
     "mistakes_in",
 ]
 
-# Table and column types, and the way to bound a table by rows, are proven on these.
+# Supported databases. The schema and the deletion of excess rows are tested only on these.
 _STORES = ("sqlite", "postgresql")
 _POSTGRESQL = ("postgresql", "postgresql+psycopg")
-# Without TLS: what tests run beside themselves.
+# OIDC issuers that are allowed without TLS, so that tests can run a local provider.
 _LOCAL_ISSUERS = (("http", "127.0.0.1"), ("http", "localhost"))
 _LONGEST_PREFIX = 200
-# Of [report]: it travels with every decision.
+# Maximum number and length of the entries in `[report]` lists, because they are sent along with every decision.
 _MOST_REPORTED, _LONGEST_REPORTED = 32, 200
 _THRESHOLDS = {each.key: (each.lowest, each.highest) for each in LIMITS}
-# etcd itself refuses to start with an election timeout of fewer.
+# Minimum number of heartbeat intervals per election timeout; etcd refuses to start with fewer.
 _LEAST_HEARTBEATS = 5
 
 
 def load(path: Path, *, files: bool = False, reader: str = "") -> Config:
-    """The configuration in `path`; with `files`, the files that it names are opened too, as the user `reader` if that
-    is given. Raises ConfigError."""
+    """Load and validate the configuration in `path`. Raises `ConfigError`.
+
+    With `files`, also check that the files it refers to can be opened, as the user `reader` if one is given.
+    """
     mistakes = Mistakes(path)
     config = settings.build(Config, settings.read_toml(path), mistakes, _CHECKS)
     if config is not None and files:
@@ -93,7 +95,10 @@ def load(path: Path, *, files: bool = False, reader: str = "") -> Config:
 
 
 def canonical_window(window: Window) -> Window:
-    """A valid window with its hours in the form that older releases read too: a standby, or after a rollback."""
+    """Return a valid window with its hours in canonical form.
+
+    Older releases, on a standby controller or after a rollback, can read only that form.
+    """
     return replace(window, at=parse_hours(window.at).canonical)
 
 
@@ -118,7 +123,7 @@ def _check_files(config: Config, mistakes: Mistakes) -> None:
 
 
 def check_contents(path: Path, config: Config) -> None:
-    """Whether the files that the settings name hold what they should. Raises ConfigError."""
+    """Check the contents of the files that the settings refer to. Raises `ConfigError`."""
     mistakes = Mistakes(path)
     checks.check_contents(config.mqtt, mistakes.within("mqtt"))
     if config.http.password_file:
@@ -130,14 +135,14 @@ def check_contents(path: Path, config: Config) -> None:
 
 
 def mistakes_in(table: Section) -> list[str]:
-    """What is wrong with a table that did not come from a file, each as `KEY: what`."""
+    """Validate a settings table that did not come from a file, and return each error as `KEY: message`."""
     found: list[str] = []
     _CHECKS[type(table)](table, lambda key, what: found.append(f"{key}: {what}"))
     return found
 
 
 def load_fleet_key(config: Config) -> bytes:
-    """The key in `config.fleet_key_file`, 32 bytes. Raises ConfigError; its text never shows the key."""
+    """Return the 32-byte fleet key. Raises `ConfigError`, whose message never includes the key."""
     return read_fleet_key(Path(config.fleet_key_file))
 
 
@@ -266,20 +271,21 @@ def _has_driver() -> bool:
     try:
         importlib.import_module("psycopg")
     except ImportError:
-        # Also where it finds no libpq.
+        # psycopg also raises ImportError when libpq is missing.
         return False
     return True
 
 
 def _check_history(history: History, say: Say) -> None:
-    # An hour is made of minutes, and a minute of what came: less than this, and there would be nothing to make them of.
+    # Hourly values are computed from minute values, and those from raw samples. The minimums keep each level long
+    # enough to compute the next.
     within({"raw_hours": (0.5, 168), "minute_days": (0.25, 366), "hour_days": (1, 36_500), "max_mb": (10, 1e6)})(
         history, say
     )
 
 
 def _check_liveness(liveness: Liveness, say: Say) -> None:
-    # Below one interval a punctual node would be late; a blind share of 0 would block every action.
+    # With one interval or less, a punctual node would count as late. A `blind_share` of 0 would block every action.
     within({"late_intervals": (1.1, 1000), "silent_intervals": (1.1, 1000), "blind_share": (0.01, 1)})(liveness, say)
     if liveness.silent_intervals <= liveness.late_intervals:
         say("silent_intervals", f"must be above late_intervals ({liveness.late_intervals:g})")
@@ -334,7 +340,8 @@ def _check_damping(damping: Damping, say: Say) -> None:
 
 
 def _check_quality(quality: Quality, say: Say) -> None:
-    # Sooner than 5 s a burst would count; a margin of 0 would move pairs back and forth between equals.
+    # Below 5 s, a short burst would count as poor quality. A margin of 0 would move pairs back and forth between
+    # equally good paths.
     within(
         {
             "for_s": (5, 3600),
@@ -365,7 +372,7 @@ def _check_hours(at: str, key: str, say: Say, *, needs_days: bool = False) -> No
 
 
 def _check_window(window: Window, say: Say) -> None:
-    # Hours alone could mean tonight, or every night.
+    # Require days, because hours alone could mean either tonight or every night.
     _check_hours(window.at, "at", say, needs_days=True)
     if not window.reason.strip():
         say("reason", "must not be empty: it is shown while the window blocks moves")
@@ -403,7 +410,7 @@ def _check_channel_file(channel: Channel, say: Say) -> None:
 
 
 def _check_channel_url(channel: Channel, key: str, say: Say) -> None:
-    """Tells nothing of the URL but its scheme."""
+    """Validate a channel's URL. Error messages reveal only its scheme."""
     if importlib.util.find_spec("apprise") is None:
         say(key, f"Apprise is missing; {extras.remedy('controller')}")
         return
@@ -449,7 +456,7 @@ def _check_home_assistant(home: HomeAssistant, say: Say) -> None:
 
 def _check_report(report: Report, say: Say) -> None:
     if report.interval_s is not None:
-        # An agent takes a shorter interval only when the longer one is over.
+        # The interval is capped because an agent applies a shorter one only after the current one has elapsed.
         within({"interval_s": (0.5, 300)})(report, say)
     checks.check_reported(report.mounts or (), report.processes or (), say)
     for key in ("mounts", "processes"):

@@ -1,8 +1,9 @@
-"""The running controller: connects the brain to the event loop, the broker, the store, the web and systemd.
+"""Runs the controller: connects its core to the event loop, the broker, the store, the web server and systemd.
 
-    MQTT ─► brain ─► MQTT, ledger, events, page
+    MQTT ─► core ─► MQTT, ledger, events, page
 
-Everything runs in one event loop. A link event goes from the socket to the two published desireds in one call.
+Everything runs in one event loop. A single call reads a link event from the socket and publishes the resulting
+`Desired` messages for both nodes.
 """
 
 from __future__ import annotations
@@ -80,20 +81,23 @@ log = logging.getLogger("vagus")
 
 ASSISTANT_S: Final = 5.0
 _USUAL_EVERY_S: Final = 600.0
-# systemd's status line: its sentence takes a look at every pair in trouble.
+# Seconds between updates of systemd's status line. Building that line examines every pair that is in trouble.
 _STATUS_EVERY_S: Final = 2.0
-# For so long all can hear that a node was removed.
+# Seconds to keep running after a node is removed, so that all clients learn of the removal before the restart.
 _LAST_WORDS_S: Final = 3.0
 
 
 def run(file: Path, config: Config, fleet_key: bytes) -> int:
-    """Run until SIGTERM or SIGINT; the exit code. `file`: what SIGHUP reads again; `config` came from it."""
+    """Run the controller until SIGTERM or SIGINT, and return the exit code.
+
+    `file` is the settings file from which `config` was loaded. SIGHUP reloads it.
+    """
     memory.one_heap()
     try:
         controller = Controller(file, config, fleet_key)
         code = asyncio.run(controller.run())
         if controller.again:
-            # The same process, with the command line that it had.
+            # Restart within the same process, with the original command line.
             os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:]])
         return code
     except OSError as error:
@@ -102,7 +106,7 @@ def run(file: Path, config: Config, fleet_key: bytes) -> int:
 
 
 class _Outbox(EventLog):
-    """brain.Outbox: what is worth remembering goes to the event log, the rest to the controller."""
+    """The core's `Outbox`: records events and decisions in the event log, and passes other output to the controller."""
 
     def __init__(self, store: Store, feed: ChangeFeed, controller: Controller) -> None:
         super().__init__(store, feed, controller.clock)
@@ -135,7 +139,7 @@ class _Outbox(EventLog):
 
 
 class Controller:
-    """Implements views.Operator."""
+    """The running controller. It implements `views.Operator` for the API."""
 
     def __init__(self, file: Path, config: Config, fleet_key: bytes) -> None:
         self.config = config
@@ -150,7 +154,7 @@ class Controller:
         self._settings = SettingsKeeper(
             config.http.accounts, config, self._take, self._outbox.decision, self.clock, self._standing
         )
-        # Until what another controller leads by is on disk.
+        # Holds the task that saves maintenance windows received from another controller.
         self._following: asyncio.Future[None] | None = None
         session = secrets.token_hex(8)
         around = Surroundings(self._names, self._addresses, self._progress)
@@ -194,15 +198,15 @@ class Controller:
         )
         brokers = [(each.host, each.port) for each in config.mqtt.brokers if each.tls]
         self._certificates = certificates.Watch(brokers, config.mqtt, recheck_s=60.0)
-        # Once its files are read.
+        # None until the account files have been read.
         self._access: Access | None = None
         self._notifier = Notifier(os.environ)
-        # when each node's usual load is written next
+        # Monotonic time at which the load baselines are saved next.
         self._usual_due = monotonic() + _USUAL_EVERY_S
         self._disk: Verdict | None = None
-        # what was told as an event
+        # Warnings that have already been recorded as events.
         self._noted: set[str] = set()
-        # Start anew when it ends.
+        # Whether the controller should restart after it stops.
         self.again = False
         self._stop = asyncio.Event()
         self._reread = asyncio.Event()
@@ -237,7 +241,7 @@ class Controller:
         for number in (signal.SIGTERM, signal.SIGINT):
             loop.add_signal_handler(number, self._stop.set)
         loop.add_signal_handler(signal.SIGHUP, self._reread.set)
-        # Those that read from a disk that hangs leave some for the others.
+        # Use enough threads that readers stuck on a hanging disk cannot exhaust the pool.
         loop.set_default_executor(ThreadPoolExecutor(4 * READERS))
         self._store.start()
         self.clock.start()
@@ -303,14 +307,14 @@ class Controller:
             self._store.stop()
 
     def _read_accounts(self) -> Access:
-        """Blocks."""
+        """Load the token, users and sessions from disk. This call blocks."""
         http = self.config.http
         access = Access(http, load_token(http.token_file), self._outbox.decision, self.clock)
         access.start()
         return access
 
     async def _serve(self, accounts: asyncio.Future[Access]) -> None:
-        """The page waits for a disk that hangs; failover does not."""
+        """Serve the web page and API once the accounts are loaded. A hanging disk delays them, but not failover."""
         if not accounts.done():
             log.error("%s: the disk is not responding; nobody can sign in until it recovers", self.config.http.accounts)
         access = await accounts
@@ -355,20 +359,20 @@ class Controller:
         self._store.keep_state("controller", self._brain.saved(monotonic()))
 
     def _keep_usual(self, now: float) -> None:
-        """Load baselines and availability change all the time, so they are saved apart, and rarely."""
+        """Save load baselines and availability. They change constantly, so they are saved separately and rarely."""
         self._usual_due = now + _USUAL_EVERY_S
         self._store.keep_state("load", self._brain.load.saved(now))
         self._store.keep_state("availability", self._availability.saved())
 
     async def _settle_loop(self) -> None:
-        """After each connect: wait until all retained messages are in, then let the brain speak."""
+        """After each connect, wait for all retained messages before allowing the core to publish."""
         while True:
             await self.broker.barrier()
             self._brain.settled(monotonic())
             await asyncio.sleep(TICK_S / 5)
 
     async def _assistant_loop(self) -> None:
-        """Home Assistant hears of changes within seconds; of a hundred nodes at each tick would cost too much."""
+        """Update Home Assistant every few seconds; doing so on every tick would be too slow with a hundred nodes."""
         while True:
             await self.broker.barrier()
             if self._brain.leadership.leads and not self._assistant.idle:
@@ -403,7 +407,7 @@ class Controller:
             await asyncio.sleep(due - monotonic())
 
     def _look_at_clock(self) -> None:
-        """What the machine's clock did, and what was written by it, is put right."""
+        """Detect a jump of the system clock, correct the affected timestamps, and record an event."""
         found = self.clock.look()
         if found is None:
             return
@@ -418,7 +422,10 @@ class Controller:
         self._outbox.event("controller", "clock", self.config.name, words(change, self.clock(), move), severity)
 
     async def _reload_loop(self) -> None:
-        """The configuration is read again: all of it counts that can, or, with a mistake in it, nothing."""
+        """Reload the configuration on each SIGHUP.
+
+        Every setting that needs no restart is applied. If the file has an error, nothing is applied.
+        """
         while True:
             await self._reread.wait()
             self._reread.clear()
@@ -440,7 +447,7 @@ class Controller:
             self._notifier.ready()
 
     def _take(self, config: Config) -> None:
-        """Run by `config` from now on. Also when it is the same: files that it names may be others."""
+        """Apply `config`, even if it is unchanged, because the files that it refers to may have changed."""
         if config.drill != self.config.drill:
             self._schedule = Schedule(config.drill.schedule) if config.drill.schedule else None
         self.config = config
@@ -451,7 +458,7 @@ class Controller:
         self._heartbeat.reconfigure(config.heartbeat)
 
     def _standing(self) -> str:
-        """Why we do not lead; "" when we do."""
+        """Return why this controller is not the leader, or "" if it is."""
         leadership = self._brain.leadership
         return "" if leadership.leads else leadership.reason
 
@@ -459,30 +466,33 @@ class Controller:
         self._outbox.event("controller", "configuration", self.config.name, text, severity)
 
     def show(self) -> None:
-        """Tell whoever watches what is another."""
+        """Send the changes in the fleet's state to the clients of the live feed."""
         self._feed.show(self.snapshot)
 
     def _disk_problems(self) -> list[str]:
         return [problem for problem in (self._store.problem, self._archive.problem, self._joiner.problem) if problem]
 
     def _notes(self) -> list[str]:
-        """What keeps it from nothing, and somebody should know."""
+        """Return warnings for the operator about things that do not stop the controller from working."""
         disks = (note for note in (self._store.note, self._archive.note) if note)
         accounts = self._access.notes if self._access is not None else []
-        # Who sets up channels on the page of a new controller has no name for it yet.
+        # Channels are often added on the page of a new controller, before `http.url` has been set.
         linkless = self.config.notify.channel and not self.config.http.url
         links = ["notifications do not link to their incidents: set http.url in the settings file"] if linkless else []
         return [*disks, *accounts, *self._settings.notes, *links, *self._heartbeat.notes, *self._unmatched()]
 
     def _unmatched(self) -> list[str]:
-        """Nothing until the broker has delivered the nodes' sites."""
+        """Warn about settings that match no node. Return nothing until the broker has delivered the nodes' sites."""
         nodes = self._brain.fleet.nodes
         if not self.broker.settled or all(state.presence is None for state in nodes.values()):
             return []
         return unmatched(self.config, {name: state.site for name, state in nodes.items()})
 
     def _tell_troubles(self) -> None:
-        """An event too, when it begins: who reads the page reads no log."""
+        """Update the verdict on the controller's own disk, and record each new warning as an event.
+
+        Users of the web page would not see a warning that only went to the log.
+        """
         self._disk = own_disk(self._disk, self.config.name, self._disk_problems(), monotonic())
         self._outbox.verdicts([self._disk])
         before, self._noted = self._noted, set(self._notes())
@@ -490,14 +500,14 @@ class Controller:
             self._outbox.complain(self.config.name, note, "store")
 
     def _problems(self) -> list[str]:
-        """What keeps this controller from doing its work, in words; empty when all is well."""
+        """Return the problems that keep this controller from working; the list is empty if it is healthy."""
         problems = self._disk_problems()
         if not self.broker.connected:
             problems.append("no broker session")
         accounts = self._access.problems if self._access is not None else []
         return problems + accounts + self._settings.problems + self.incident_service.problems()
 
-    # --- views.Gate, and what joining needs to know --------------------------------------------------------------
+    # --- Adding and removing nodes (views.Gate) ----------------------------------------------------------------------
 
     def joining(self) -> JoiningView:
         return self._joiner.joining()
@@ -526,12 +536,12 @@ class Controller:
 
     def _forget(self, name: str) -> None:
         self._brain.remove(name)
-        # What is known of a node is in many places: it goes by a new start, which moves nothing.
+        # A node's state is spread over many components, so restart to clear it. A restart moves no traffic.
         self.again = True
         asyncio.get_running_loop().call_later(_LAST_WORDS_S, self._stop.set)
 
     def _absent(self) -> dict[str, tuple[str, ...]]:
-        """Nodes that do not report, with their service addresses."""
+        """Return the nodes that are not reporting, with their service addresses."""
         known = {each.name: each.addresses for each in self._joiner.joining().nodes}
         known |= {member.name: member.addresses for member in self._brain.rosters.members}
         nodes, now = self._brain.fleet.nodes, monotonic()
@@ -556,11 +566,11 @@ class Controller:
         snapshot = self.snapshot()
         pairs = [snapshot.pair(pair) for pair in self._brain.fleet.pairs_of(node)]
         paths = [path for pair in pairs for path in pair.paths]
-        # A pair that only the other end has named has no path yet.
+        # A pair has no paths yet while only the other node lists it.
         peers = sum(bool(pair.paths) for pair in pairs)
         return Progress(True, len(members) - 1, peers, len(paths), sum(path.proven for path in paths))
 
-    # --- views.Operator ------------------------------------------------------------------------------------------
+    # --- Operator commands and queries (views.Operator) --------------------------------------------------------------
 
     def fleet(self) -> FleetView:
         return self.snapshot().whole()
@@ -577,7 +587,7 @@ class Controller:
         return explain_pair(self._brain, pair, monotonic())
 
     async def survival(self) -> SurvivalView:
-        # Every failure times every pair: too long for the event loop in a large fleet.
+        # The forecast evaluates every failure for every pair, which would block the event loop in a large fleet.
         return await asyncio.to_thread(Forecast(self._brain, monotonic(), self.broker.broker).view)
 
     def kubernetes(self) -> KubernetesView:

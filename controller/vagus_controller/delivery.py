@@ -1,8 +1,8 @@
-"""Sends notices by Apprise: a thread for each channel, so that one that hangs delays no other, and nothing else at all.
+"""Delivers notifications through Apprise, with one thread per channel so that a hanging channel delays nothing else.
 
-What a channel does not take is tried again, more and more seldom. Of one incident only the newest notice waits: an
-incident that ended while its channel was out is told once, as over. A notice stays in the saved state until its
-channel has taken it: a controller that is killed in the middle of sending may repeat one, and loses none.
+Failed deliveries are retried with exponential backoff. Only the newest notice of each incident is queued, so an
+incident that ended during a channel's outage is sent once, as resolved. A notice stays in the saved state until its
+channel accepts it: a controller that is killed while sending may repeat a notice, but never loses one.
 """
 
 from __future__ import annotations
@@ -27,14 +27,17 @@ log = logging.getLogger("vagus.notify")
 _RETRY_S: Final = 5.0
 _RETRY_MOST_S: Final = 300.0
 _MOST_WAITING: Final = 100
-# A notice that waited for longer says so.
+# A notification that is delayed by this many seconds or more mentions the delay.
 _LATE_S: Final = 60.0
 _STOP_WAIT_S: Final = 2.0
 
 
 class Messenger:
-    """`persist`: blocks until what `unsent` gives is on disk; `sent`: told of each notice that was taken. The channels'
-    threads call both."""
+    """Queues notifications and delivers them to all channels.
+
+    `persist` must block until the notices from `unsent` are on disk. `sent` is called with each delivered notice. Both
+    run in the channels' threads.
+    """
 
     def __init__(
         self,
@@ -49,7 +52,7 @@ class Messenger:
         self._started = False
 
     def reconfigure(self, channels: Iterable[Channel]) -> None:
-        """Other channels from now on. What waits for one that stays is sent by it, to where it leads now."""
+        """Replace the set of channels. A channel that remains keeps its queue, and sends it to its new URL."""
         before, self._lines = self._lines, {}
         for channel in channels:
             line = before.pop(channel.name, None)
@@ -69,7 +72,7 @@ class Messenger:
             line.thread.start()
 
     def stop(self) -> None:
-        """Nothing new is begun. Waits for what is being sent, for seconds."""
+        """Stop all channels, and wait up to two seconds for deliveries in progress."""
         for line in self._lines.values():
             line.stop()
         until = monotonic() + _STOP_WAIT_S
@@ -78,15 +81,15 @@ class Messenger:
                 line.thread.join(max(0.0, until - monotonic()))
 
     def send(self, notices: Iterable[Notice]) -> list[Notice]:
-        """Returns the older ones that a full queue dropped for them."""
+        """Queue the notices, and return any older notices that were dropped because a queue was full."""
         return [old for each in notices if each.channel in self._lines for old in self._lines[each.channel].add(each)]
 
     def test(self, channel: str) -> Future[NotificationTest]:
-        """Raises KeyError for an unknown channel."""
+        """Queue a test notification for `channel`. Raises `KeyError` if the channel is unknown."""
         return self._lines[channel].test()
 
     def unsent(self) -> list[Notice]:
-        """What waits, or is being sent now."""
+        """Return the notices that are queued or currently being sent."""
         return [notice for line in self._lines.values() for notice in line.unsent()]
 
     def views(self, quiet: Callable[[str], str]) -> tuple[ChannelView, ...]:
@@ -97,7 +100,7 @@ class Messenger:
 
 
 class _Line:
-    """One channel and its thread. Only the thread touches the service."""
+    """The queue and delivery thread of one channel. Only that thread uses the Apprise service."""
 
     def __init__(
         self,
@@ -116,7 +119,7 @@ class _Line:
         self._clock = clock
         self._lock = threading.Lock()
         self._wake = threading.Condition(self._lock)
-        # incident → its newest notice
+        # The newest undelivered notice of each incident, by incident ID.
         self._waiting: dict[int, Notice] = {}
         self._tests: list[Future[NotificationTest]] = []
         self._stopping = False
@@ -126,7 +129,7 @@ class _Line:
         self._sent_at: float | None = None
         self._failed_at: float | None = None
 
-    # --- from any thread -----------------------------------------------------------------------------------------
+    # --- Methods that any thread may call ----------------------------------------------------------------------------
 
     def add(self, notice: Notice) -> list[Notice]:
         with self._lock:
@@ -145,7 +148,7 @@ class _Line:
         return future
 
     def renew(self, channel: Channel) -> None:
-        """As it says from now on; its URL is read again."""
+        """Apply new channel settings, which also reloads the URL and resets the retry delay."""
         with self._lock:
             self.channel = channel
             self._try_at, self._failures = 0.0, 0
@@ -187,7 +190,7 @@ class _Line:
                 recovery=channel.recovery,
             )
 
-    # --- the thread ----------------------------------------------------------------------------------------------
+    # --- Methods that run in the delivery thread ---------------------------------------------------------------------
 
     def _work(self) -> None:
         self.failure = self._sender.set_up(self.channel)
@@ -227,7 +230,7 @@ class _Line:
 
     def _try(self, notice: Notice) -> None:
         if not self._failures:
-            # Whoever hears of a fault must hear of its end, also from the next life.
+            # Save the state before sending, so that the recovery notice still follows if the controller restarts.
             self._persist()
         waited = 0.0 if notice.at is None else self._clock() - notice.at
         late = (f"\n(Delivery was delayed by {seconds(waited)}.)") if waited >= _LATE_S else ""

@@ -1,5 +1,7 @@
-"""How long something lasts, in words: for the core's reasons, the API and vagusctl. The page follows the same rules in
-`api/static/format.js`."""
+"""Formats durations for the core's reasons, the API and vagusctl.
+
+The web page follows the same rules in `api/static/format.js`.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +12,7 @@ _DAY_S: Final = 86_400
 
 
 def seconds(value: float) -> str:
-    """In words such as "0.3 s", "12 s", "4 min", "3 h 12 min", "12 d 4 h": never far off, whichever unit it takes."""
+    """Format a number of seconds with little rounding error, such as "0.3 s", "4 min" or "3 h 12 min"."""
     if value == math.inf:
         return "an unlimited time"
     if value < 9.95:
@@ -25,7 +27,7 @@ def seconds(value: float) -> str:
 
 
 def duration(value: float) -> str:
-    """The same, with what is shorter than a second in milliseconds."""
+    """Format a duration like `seconds`, but use milliseconds below one second."""
     return f"{value * 1000:.0f} ms" if value < 0.9995 else seconds(value)
 
 

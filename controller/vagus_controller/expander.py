@@ -1,4 +1,4 @@
-"""Compressed reports become ordinary ones: for the brain at once, and on the broker for everybody else."""
+"""Decompresses node reports for the controller's core, and republishes them for other MQTT subscribers."""
 
 from __future__ import annotations
 
@@ -11,24 +11,25 @@ from vagus_protocol.codec import Rejected
 
 
 class Expander:
-    """`publish(topic, payload)`: at most once, and not retained."""
+    """Handles compressed reports. `publish(topic, payload)` must publish at QoS 0, without the retain flag."""
 
     def __init__(self, brain: Brain, publish: Callable[[str, bytes], object]) -> None:
         self._brain = brain
         self._publish = publish
         self.subscriptions = ((topics.compressed(brain.config.fleet, "+"), 0),)
-        # A report's topic → what the brain has had already, and the leader publishes there.
+        # The last decompressed report per topic. The core has already seen it, so the leader's republished copy is
+        # skipped.
         self._expanded: dict[str, bytes] = {}
 
     def take(self, topic: str, payload: bytes, now: float) -> bool:
-        """Whether the message is dealt with."""
+        """Handle a compressed report or the echo of a decompressed one. Return False for any other message."""
         if self._expanded.get(topic) == payload:
             del self._expanded[topic]
             return True
         where = topics.parse_compressed(topic)
         if where is None:
             return False
-        # An empty one only tries the broker's permission.
+        # An empty payload only tests whether the broker allows publishing to the topic.
         if not payload:
             return True
         brain, report = self._brain, compression.expand(payload)

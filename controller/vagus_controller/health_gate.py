@@ -1,9 +1,11 @@
-"""Whether a rollout may begin, and whether what it has upgraded is healthy: from the controller's pictures alone.
+"""Decides whether a rollout may start, and whether the fleet is healthy after an upgrade.
 
-A picture is what the REST API answers: {"fleet": GET /fleet, "plans": GET /plans, "drills": GET /drills}. Nothing here
-asks anything, or knows the time; it is an argument. Everything is answered in words: [] and "" are "nothing".
+The input is a `Picture`, a snapshot of the controller's REST API: {"fleet": GET /fleet, "plans": GET /plans, "drills":
+GET /drills}. This module does no I/O and takes the time as an argument. Problems are returned as text; [] and "" mean
+that there are none.
 
-`vagusctl upgrade` and rollout.yml share it. Ansible sends this file to hosts, so it imports only the standard library.
+`vagusctl upgrade` and rollout.yml share this file. Ansible copies it to hosts, so it may import only the standard
+library.
 """
 
 from __future__ import annotations
@@ -13,15 +15,15 @@ from typing import Any
 
 Picture = dict[str, Any]
 
-# In the place of what was before, where nobody looked: only the nodes themselves are judged.
+# Empty baseline for when no snapshot was taken before the upgrade. With it, only the upgraded nodes are checked.
 NOTHING: Picture = {"sessions": {}, "versions": {}, "there": [], "incidents": None, "pairs": {}}
-# What a forced rollout may not say in the place of a reason; what means that it is not forced.
+# Values of `vagus_rollout_force` that are rejected because they give no reason, and values that mean "not forced".
 _NO_REASON = ("true", "yes", "y", "on", "1", "force")
 _NOT_FORCED = ("", "false", "no", "n", "off", "0", "none", "null")
 
 
 def reason_to_force(given: Any) -> tuple[str, str]:
-    """(the reason, "") of `vagus_rollout_force`; ("", what is wrong) when it is none. Left out, it is ("", "")."""
+    """Parse `vagus_rollout_force` into (reason, error). Both are "" if the rollout is not forced."""
     words = str(given).strip()
     if words.lower() in _NOT_FORCED:
         return "", ""
@@ -34,15 +36,15 @@ def reason_to_force(given: Any) -> tuple[str, str]:
 
 
 def order(nodes: list[str], canary: str, last: list[str]) -> list[str]:
-    """The canary first; those that also run a controller or broker last."""
+    """Return the nodes in upgrade order: the canary first, and hosts of a controller or broker (`last`) at the end."""
     return sorted(nodes, key=lambda node: (node != canary, node in last, nodes.index(node)))
 
 
-# --- may it begin ----------------------------------------------------------------------------------------------------
+# --- Checks before a rollout -----------------------------------------------------------------------------------------
 
 
 def doubt(picture: Picture) -> str:
-    """Why the controller can judge nothing now; no force helps."""
+    """Return why the controller cannot assess the fleet, or "" if it can. Forcing does not override this."""
     observer = picture["fleet"]["observer"]
     if observer["state"] != "connected":
         return f"the controller lost contact with the fleet: {observer['reason']}"
@@ -50,7 +52,7 @@ def doubt(picture: Picture) -> str:
 
 
 def hindrances(picture: Picture, nodes: list[str]) -> list[str]:
-    """Why nothing should be upgraded now: something is wrong, or under way, or one of `nodes` is not there."""
+    """Return the reasons not to upgrade now: open incidents, moves in progress, failed-over pairs or absent nodes."""
     fleet, found = picture["fleet"], []
     for incident in fleet["incidents"]:
         found.append(f"incident {incident['id']} is open: {incident['title']}")
@@ -75,16 +77,19 @@ def hindrances(picture: Picture, nodes: list[str]) -> list[str]:
 
 
 def outdated(picture: Picture, nodes: list[str], version: str) -> list[str]:
-    """Those of `nodes` that do not run `version`, as far as the controller heard of them."""
+    """Return the nodes in `nodes` that the controller does not see online with `version`."""
     running = {node["name"]: node["version"] for node in picture["fleet"]["nodes"] if node["online"]}
     return [name for name in nodes if running.get(name) != version]
 
 
-# --- is it healthy ---------------------------------------------------------------------------------------------------
+# --- Checks after an upgrade -----------------------------------------------------------------------------------------
 
 
 def portrait(picture: Picture) -> dict[str, Any]:
-    """What later pictures are compared with: it goes through Ansible, so it is plain JSON, and small."""
+    """Return the baseline against which later snapshots are compared.
+
+    It is passed through Ansible, so it must be small and plain JSON.
+    """
     fleet = picture["fleet"]
     return {
         "sessions": {node["name"]: _session(node) for node in fleet["nodes"]},
@@ -103,8 +108,11 @@ def portrait(picture: Picture) -> dict[str, Any]:
 
 
 def troubles(before: dict[str, Any], picture: Picture, versions: dict[str, str], controller: str = "") -> list[str]:
-    """What is not well: a node of `versions` that does not report from that version ("": any), in a new life where it
-    had another; and whatever else in the fleet is worse than `before`. `controller`: the version that it must have."""
+    """Return everything that is unhealthy after an upgrade, or worse than in the baseline `before`.
+
+    Each node in `versions` must report its given version ("" accepts any), and from a new session if its version
+    changed. `controller` is the version that the controller must run, or "" for any.
+    """
     found = [doubt(picture)] if doubt(picture) else []
     fleet = picture["fleet"]
     if controller and fleet["version"] != controller:
@@ -125,7 +133,7 @@ def troubles(before: dict[str, Any], picture: Picture, versions: dict[str, str],
             found.append(_absent(known[name]) if name in known else f"{name} is gone from the fleet")
     found += _worse_pairs(before["pairs"], {pair["name"]: pair for pair in fleet["pairs"]})
     for incident in fleet["incidents"]:
-        # One of which nothing lasts is open only so that it is not told again at once.
+        # Ignore an incident without current troubles: it stays open only to avoid an immediate repeat notification.
         if before["incidents"] is not None and incident["id"] not in before["incidents"] and incident["troubles"]:
             found.append(f"incident {incident['id']} has opened: {incident['title']}")
     return found
@@ -155,7 +163,7 @@ def _worse_pairs(before: dict[str, Any], pairs: dict[str, Any]) -> list[str]:
 
 
 def _absent(node: dict[str, Any]) -> str:
-    """Why the node counts as not there; "" when it is."""
+    """Return why the node counts as absent, or "" if it is online and reporting."""
     liveness = node["liveness"]
     if node["online"] and liveness["state"] == "fresh":
         return ""
@@ -163,19 +171,20 @@ def _absent(node: dict[str, Any]) -> str:
 
 
 def _session(node: dict[str, Any]) -> str:
-    """Of the agent's life that the newest report is from."""
+    """Return the agent's session ID from the node's newest report, or "" if there is no report."""
     report = node["report"]
     return report["session"] if report else ""
 
 
-# --- until when ------------------------------------------------------------------------------------------------------
+# --- Waiting for the fleet to become healthy -------------------------------------------------------------------------
 
 
 @dataclass
 class Watch:
-    """Looks until all has been well for `steady_s`, or was not by `timeout_s` after `began`; monotonic seconds.
+    """Tracks snapshots until the fleet has been healthy for `steady_s`, or is unhealthy `timeout_s` after `began`.
 
-    A node that restarts by itself meanwhile begins anew: an agent that crashes is well for a moment after each start.
+    Times are monotonic seconds. An unexpected restart of a node resets the healthy period, because a crashing agent
+    looks healthy for a moment after each start.
     """
 
     before: dict[str, Any]
@@ -190,7 +199,7 @@ class Watch:
     _starts: dict[str, int] = field(default_factory=dict)
 
     def see(self, picture: Picture | None, error: str, now: float) -> str:
-        """What to make of a picture, or of an `error` in the place of one: "wait", "healthy" or "failed"."""
+        """Evaluate a snapshot, or the `error` from fetching it, and return "wait", "healthy" or "failed"."""
         if picture is None:
             self.troubles = [error]
         else:
@@ -205,12 +214,12 @@ class Watch:
         return "failed" if now - self.began >= self.timeout_s else "wait"
 
     def why(self) -> list[str]:
-        """What was not well when it was looked at last, and which nodes do not stay up."""
+        """Return the problems found by the last check, and the nodes that keep restarting."""
         again = [f"{name} has started {count} times" for name, count in self._starts.items() if count > 1]
         return self.troubles + again
 
     def _new_restarts(self, picture: Picture) -> list[str]:
-        """Nodes that have begun a new life since the last look, though they had begun theirs with the new version."""
+        """Report nodes that restarted since the last check, apart from the one restart that the upgrade causes."""
         found = []
         for node in picture["fleet"]["nodes"]:
             name, session = node["name"], _session(node)

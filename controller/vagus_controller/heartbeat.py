@@ -1,6 +1,7 @@
-"""Requests a URL at intervals while the controller works, so that a service elsewhere reports when it stops.
+"""Requests a URL regularly while the controller is healthy, so that an external monitor notices when it stops.
 
-The controller's tick starts each request, so a stuck loop sends none. A standby sends too: it can die as well.
+The controller's tick starts each request, so a stuck event loop sends none. A standby controller sends heartbeats too,
+because it can also fail.
 """
 
 from __future__ import annotations
@@ -26,17 +27,18 @@ from vagus_controller.views import HeartbeatView
 from vagus_runtime import threads
 from vagus_runtime.settings import ConfigError, read_line
 
-# Less than vagusctl waits for the result of a test.
+# Request timeout in seconds. It must be shorter than the time that vagusctl waits for a test's result.
 TIMEOUT_S: Final = 8.0
-# A controller that crashes or loses its broker every few seconds must not look alive.
+# Seconds for which the controller must be healthy before it sends heartbeats, so that one that crashes or loses its
+# broker every few seconds does not look alive.
 STEADY_S: Final = 5.0
 _RETRY_S: Final = 15.0
-# Healthchecks and Uptime Kuma can refuse a heartbeat with status 200.
+# Healthchecks and Uptime Kuma can reject a heartbeat in the body of a response with status 200.
 _REFUSAL: Final = re.compile(rb'OK \(not found\)|\{\s*"ok"\s*:\s*false')
 
 
 class HeartbeatSender:
-    """Runs in the event loop. `clock`: epoch seconds, for display."""
+    """Sends heartbeats from the event loop. `clock` returns Unix time and is used only for display."""
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
@@ -78,7 +80,7 @@ class HeartbeatSender:
                 self._start(self._settings, now)
 
     async def test(self) -> None:
-        """Sends one now, unless heartbeats are off or withheld; `view` has the result."""
+        """Send a heartbeat now, unless heartbeats are disabled or withheld. The result appears in `view`."""
         if self._settings is not None and self._working_since is not None:
             await asyncio.wait([self._start(self._settings, monotonic())])
 
@@ -90,7 +92,7 @@ class HeartbeatSender:
 
     async def _send(self, settings: Heartbeat) -> None:
         try:
-            # Outside the timeout: a disk that hangs holds one thread, not one for each attempt.
+            # Read the files outside the timeout, so that a hanging disk blocks one thread instead of one per attempt.
             url, tls = await threads.run("heartbeat", lambda: (heartbeat_url(settings), _prepare()))
             async with asyncio.timeout(TIMEOUT_S):
                 failure = await _get(url, tls)
@@ -103,7 +105,7 @@ class HeartbeatSender:
 
 
 def heartbeat_url(settings: Heartbeat) -> str:
-    """Raises ConfigError, which never quotes the URL."""
+    """Return the validated heartbeat URL. Raises `ConfigError`, whose message never includes the URL."""
     url = settings.url.strip() or read_line(Path(settings.url_file), secret=True)
     try:
         parts = urlsplit(url)
@@ -117,10 +119,10 @@ def heartbeat_url(settings: Heartbeat) -> str:
 
 @cache
 def _prepare() -> ssl.SSLContext:
-    """Loads what would stall the event loop: the HTTP client and the system's certificate authorities."""
+    """Import the HTTP client and load the system's CA certificates, both of which would stall the event loop."""
     import httpx
 
-    # They log URLs.
+    # httpx and httpcore log request URLs, and the heartbeat URL is a secret.
     for name in ("httpx", "httpcore"):
         logging.getLogger(name).setLevel(logging.WARNING)
     tls = ssl.create_default_context()
@@ -129,7 +131,7 @@ def _prepare() -> ssl.SSLContext:
 
 
 async def _get(url: str, tls: ssl.SSLContext) -> str:
-    """Why the heartbeat was not accepted; "" when it was."""
+    """Send one heartbeat. Return why it was rejected, or "" if it was accepted."""
     import httpx
 
     headers = {"User-Agent": "vagus", "Accept-Encoding": "identity"}
@@ -138,7 +140,7 @@ async def _get(url: str, tls: ssl.SSLContext) -> str:
         client.stream("GET", url) as reply,
     ):
         if reply.is_redirect:
-            # Not followed: a sign-in page would answer 200.
+            # Do not follow redirects: a redirect to a sign-in page would end in a misleading 200.
             return f"HTTP {reply.status_code}, a redirect: use the final URL"
         if not reply.is_success:
             return f"HTTP {reply.status_code}: check the URL, and that the monitor is active"
@@ -147,7 +149,7 @@ async def _get(url: str, tls: ssl.SSLContext) -> str:
 
 
 def _describe(error: BaseException) -> str:
-    """Without the libraries' own texts, which can quote the URL."""
+    """Describe a failed request without using the library's message, which may contain the secret URL."""
     cause: BaseException | None = error
     while cause is not None:
         match cause:

@@ -1,8 +1,10 @@
-"""Days and hours of maintenance windows and quiet hours, as people type them. In UTC, unless a time zone follows.
+"""Parses the days and hours of maintenance windows and quiet hours, in the forms that users type.
 
-The canonical form, which every release reads, is "sun 02:00-04:00", "mon-fri 22:00-06:00" (into the next day),
-"sat,sun 00:00-24:00", "* 03:00-03:30", or once: "2026-12-24 22:00-02:00". Text with two readings is refused.
-With a zone, "sun 02:00-04:00 Europe/Berlin", the hours follow its clocks; releases up to 0.2 do not read that.
+Every release can read the canonical form: "sun 02:00-04:00", "mon-fri 22:00-06:00" (ends the next day), "sat,sun
+00:00-24:00", "* 03:00-03:30", or a single date such as "2026-12-24 22:00-02:00". Ambiguous text is rejected.
+
+Times are in UTC unless a time zone follows, as in "sun 02:00-04:00 Europe/Berlin". Releases up to 0.2 cannot read time
+zones.
 """
 
 from __future__ import annotations
@@ -41,8 +43,11 @@ _RANGE: Final = "hours must be 00:00 to 24:00, or 1 to 12 with am or pm"
 
 
 class Times(NamedTuple):
-    """When each span begins and ends, one a day, in minutes: `weekly` since Monday 00:00, where the end may lie in the
-    week after; else since 1970. `zone`: whose clock they are read on; "" is UTC."""
+    """A parsed set of time spans, one per day.
+
+    Each span is (start, end) in minutes. If `weekly`, they count from Monday 00:00, and the end may fall in the next
+    week; otherwise they count from 1970. `zone` is the time zone, or "" for UTC.
+    """
 
     weekly: bool
     spans: tuple[tuple[int, int], ...]
@@ -50,7 +55,7 @@ class Times(NamedTuple):
     zone: str = ""
 
     def has(self, minute: int) -> bool:
-        """`minute`: since 1970, in UTC."""
+        """Return whether `minute`, in minutes since the Unix epoch, falls into one of the spans."""
         if self.zone:
             local = datetime.fromtimestamp(60 * minute, zoneinfo.ZoneInfo(self.zone))
             minute = calendar.timegm(local.timetuple()) // 60
@@ -62,14 +67,17 @@ class Times(NamedTuple):
 
 class _Time(NamedTuple):
     minute: int
-    # With am or pm.
+    # Whether the time was written with am or pm.
     twelve_hour: bool
-    # "6" and "6:30" could be in the evening; "06:30", "18:30" and "6am" have one reading.
+    # Whether the time is unambiguous, like "06:30", "18:30" or "6am". "6" and "6:30" could also mean the evening.
     certain: bool
 
 
 def parse(at: str, *, needs_days: bool = False) -> Times:
-    """Raises ValueError with cause and remedy. Without `needs_days`, hours alone mean every day."""
+    """Parse days and hours. Raises `ValueError` with the cause and a fix.
+
+    Unless `needs_days` is set, hours without days mean every day.
+    """
     text, zone = _split_zone(folded(at))
     found = _SHAPE.fullmatch(re.sub(r"\ball day\b", "00:00-24:00", text))
     if found is None:
@@ -88,13 +96,16 @@ def parse(at: str, *, needs_days: bool = False) -> Times:
 
 
 def with_zone(at: str) -> str:
-    """Canonical hours for people: they always name their time zone."""
+    """Return canonical hours for display, adding "UTC" if they name no time zone."""
     return at if "/" in at else f"{at} UTC"
 
 
 @cache
 def zones() -> dict[str, str]:
-    """The system's time zones, by their names in lower case. Without Etc/GMT+9 and the like: their sign is reversed."""
+    """Return the system's time zones, keyed by lower-case name.
+
+    Names such as Etc/GMT+9 are left out, because their sign is the reverse of what users expect.
+    """
     names = (name for name in zoneinfo.available_timezones() if "/" in name and not name.startswith("Etc/"))
     return {name.lower(): name for name in sorted(names)}
 
@@ -115,13 +126,13 @@ def _hours(begin: str, end: str) -> tuple[int, int]:
     if first.minute == _DAY_MIN:
         raise ValueError(_RANGE)
     if first.twelve_hour or last.twelve_hour:
-        # "9-11pm"
+        # A range with am or pm on only one side, such as "9-11pm", is ambiguous.
         ambiguous = not (first.certain and last.certain)
     elif first.certain or last.certain:
-        # "09:00-5:00", but not "22:00-6:00"
+        # "09:00-5:00" is ambiguous, but "22:00-6:00" is not.
         ambiguous = last.minute < min(first.minute, 10 * 60) and first.minute < 13 * 60 and not last.certain
     else:
-        # "2-4" and "9:00-5:00", but not "2:00-4:00" or "11:00-10:00"
+        # "2-4" and "9:00-5:00" are ambiguous, but "2:00-4:00" and "11:00-10:00" are not.
         ambiguous = begin.isdigit() or end.isdigit() or last.minute < min(first.minute, 10 * 60)
     if ambiguous:
         raise ValueError(f"{begin}-{end} is ambiguous: write both times like 09:00-17:00, or both like 9am-5pm")
@@ -142,7 +153,7 @@ def _time(text: str) -> _Time:
 
 
 def _weekdays(text: str) -> tuple[str, list[int]]:
-    """A day or a range of days: its canonical form, and its days since Monday."""
+    """Parse a weekday or a range of weekdays into its canonical form and its day numbers (Monday is 0)."""
     if text in _DAILY:
         return "*", [*range(7)]
     ends = [_weekday(word) for word in re.split(_TO, _GROUPS.get(text.removesuffix("s"), text), maxsplit=1)]
@@ -159,7 +170,7 @@ def _weekday(word: str) -> int | None:
 
 
 def _date(text: str) -> tuple[str, list[int]]:
-    """Its canonical form, and its day since 1970."""
+    """Parse a date into its canonical form and its number of days since 1970."""
     year, month, day = map(int, text.split("-"))
     if not (1 <= month <= 12 and 1 <= day <= calendar.monthrange(year, month)[1]):
         raise _no_days(text)

@@ -1,6 +1,6 @@
-"""Files with a version that the controller keeps beside its database, mode 0600: accounts, sessions, settings.
+"""Reads the versioned files (mode 0600) that the controller keeps outside its database: accounts, sessions, settings.
 
-Files of a newer release, after a rollback, stay as they are: this one keeps its own beside them.
+After a rollback, files written by the newer release are left untouched, and this release keeps its own next to them.
 """
 
 from __future__ import annotations
@@ -15,12 +15,12 @@ from vagus_protocol.json_text import from_json
 from vagus_runtime.settings import ConfigError, read_secret
 from vagus_runtime.text import Unusable, decode
 
-# Far beyond as many users, tokens, sessions and versions as there may be.
+# File size limit, far above what the maximum number of users, tokens, sessions and settings versions needs.
 _MAX_BYTES: Final = 64 << 20
 
 
 class Unsaved(Exception):
-    """A change that could not be written, and so did not happen."""
+    """A change could not be written to disk, so it was not applied."""
 
 
 class _Versioned(Protocol):
@@ -36,17 +36,17 @@ class _Version(msgspec.Struct):
 
 
 def own(path: Path, version: int) -> Path:
-    """`path`, or what we keep beside it when a newer release than of `version` wrote it."""
+    """Return `path`, or the path of this release's own copy if the file's format is newer than `version`."""
     try:
         newer = from_json(decode(read_secret(path, _MAX_BYTES)), _Version).v > version
     except (ConfigError, msgspec.MsgspecError, Unusable):
-        # Whoever reads it says what is wrong.
+        # Leave it to `read` to report an unreadable file.
         return path
     return path.with_name(f"{path.stem}.version-{version}{path.suffix}") if newer else path
 
 
 def read(path: Path, kind: type[T], version: int) -> T:
-    """Raises ConfigError."""
+    """Read and decode a file. Raises `ConfigError` if it is unreadable, corrupt or newer than `version`."""
     try:
         found = from_json(decode(read_secret(path, _MAX_BYTES)), kind)
     except (msgspec.MsgspecError, Unusable) as error:
@@ -59,7 +59,7 @@ def read(path: Path, kind: type[T], version: int) -> T:
 
 
 def is_blank(path: Path) -> bool:
-    """Missing, or as a power cut leaves a file: empty, or full of zeros."""
+    """Return whether the file is missing, empty or all zeros, as it can be after a power cut."""
     try:
         return not os.path.lexists(path) or (path.is_file() and not read_secret(path, _MAX_BYTES).strip(b"\0"))
     except (ConfigError, OSError):

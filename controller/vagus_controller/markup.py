@@ -1,6 +1,6 @@
-"""Writes a notification's plain text in a service's format, so that it reads the same there: all lines, no markup.
+"""Escapes a plain-text notification for each service, so that line breaks survive and nothing renders as markup.
 
-Apprise's own conversion makes every space in HTML non-breaking, and in Markdown escapes links and joins lines.
+Apprise's own conversion makes every space non-breaking in HTML, and escapes links and joins lines in Markdown.
 """
 
 from __future__ import annotations
@@ -9,9 +9,9 @@ import html
 import re
 from typing import Any, Final
 
-# Apprise's plugins that send "text" to a service which renders it as Markdown.
+# Apprise plugins whose service renders Markdown even when the format is "text".
 _RENDER_MARKDOWN: Final = {"Discord", "Guilded", "Fluxer", "Mattermost", "NextcloudTalk", "Revolt", "Ryver"}
-# Those that take a separate title and render it too.
+# Apprise plugins that take a separate title and render it as Markdown too.
 _RENDER_TITLE: Final = {"Discord", "Guilded", "Fluxer", "NextcloudTalk", "Ryver", "Workflows", "DingTalk"}
 _INLINE: Final = re.compile(r"[\\`*_\[\]<>~|#]|&(?=#?\w+;)")
 _BLOCK: Final = re.compile(r"^( *)([-+=])|^( *\d+)([.)] )", re.MULTILINE)
@@ -20,13 +20,13 @@ _ZERO_WIDTH: Final = "\u200b"
 
 
 def message(service: Any, title: str, body: str) -> dict[str, Any]:
-    """The arguments for `notify` of an Apprise service. Plain text wherever it takes that."""
+    """Return the arguments for an Apprise service's `notify` method, using plain text if the service accepts it."""
     form = service.resolve_format("text")
     plugin = type(service).__name__.removeprefix("Notify")
     title = " ".join(title.split())
     title_in_body = service.title_maxlen <= 0
     if plugin == "Zulip":
-        # Its Markdown has no escapes.
+        # Zulip's Markdown has no escape syntax, so send the body as a code block.
         body = f"```text\n{body.replace('`', '`' + _ZERO_WIDTH)}\n```"
     elif form == "markdown" or plugin in _RENDER_MARKDOWN:
         title, body = _markdown(title) if title_in_body or plugin in _RENDER_TITLE else title, _markdown(body)

@@ -1,4 +1,4 @@
-"""Sends one notice by Apprise, and checks the URLs of channels. Queues and retries are in delivery.py."""
+"""Sends a single notification through Apprise, and validates channel URLs. `delivery.py` queues and retries."""
 
 from __future__ import annotations
 
@@ -16,17 +16,18 @@ from vagus_runtime.settings import ConfigError, read_line
 
 TIMEOUT_S: Final = 10.0
 _MOST_WORDS: Final = 200
-# What is shorter is no secret, but a word.
+# Parts of a URL that are shorter than this are treated as ordinary words, not as secrets to redact.
 _SECRET_LENGTH: Final = 6
 NAMES_FILE: Final = "refers to a local file, which is only allowed in the settings file"
-# Arguments of Apprise's plugins that take a file.
+# Matches the names of Apprise plugin arguments that refer to a local file.
 _FILE_ARGUMENT: Final = re.compile(r".*(?<!pro)file|pgp_.*key")
-# So does `template`, except for these plugins.
+# Apprise plugins whose `template` argument is an ID. For all other plugins it refers to a local file.
 _TEMPLATE_IS_ID: Final = {
     *("AWSWhatsApp", "Gupshup", "Kaleyra", "MSG91", "Notifyre"),
     *("OneSignal", "Pushplus", "SendGrid", "SendPulse", "WhatsApp"),
 }
-# Where settings/keeper.py stores URLs that came through the API, also after `vagusctl settings export`.
+# Matches the files in which `settings/keeper.py` stores URLs that were set through the API, even after `vagusctl
+# settings export`.
 _FROM_API: Final = re.compile(r".*/channels/[^/]+-[0-9a-f]{8}")
 _LOOKS: Final = {
     Severity.OK: "success",
@@ -38,18 +39,21 @@ _LOOKS: Final = {
 
 
 class Sender:
-    """The service of one channel. Only that channel's thread sends by it."""
+    """Wraps the Apprise service of one channel. Only that channel's thread may send through it."""
 
     def __init__(self, timeout_s: float) -> None:
         self._timeout_s = timeout_s
-        # made of what this channel said, at this URL
+        # The Apprise service, and the channel settings and URL from which it was created.
         self._service: Any = None
         self._made_of: Channel | None = None
         self._url = ""
         self.name = ""
 
     def set_up(self, channel: Channel) -> str:
-        """Why there is no service. The URL was checked at the start, but its file may be another since."""
+        """Create the Apprise service. Return an error message, or "" on success.
+
+        The URL was validated at startup, but its file may have changed since.
+        """
         try:
             url = url_of(channel)
             if _FROM_API.fullmatch(channel.url_file) and reads_files(url):
@@ -58,24 +62,24 @@ class Sender:
         except ConfigError as error:
             return str(error)
         except Exception as error:
-            # A library that cannot be loaded must not end the thread.
+            # A library that fails to load must not kill the channel's thread.
             return f"Apprise cannot be used: {type(error).__name__}"
         self._service, self._made_of, self._url = service, channel, url
         self.name = str(service.service_name)
         return ""
 
     def send(self, channel: Channel, notice: Notice, late: str = "") -> str:
-        """Why it was not taken, in words without secrets; "" when it was."""
+        """Send a notice. Return an error message with secrets removed, or "" on success."""
         if self._made_of is not channel and (failure := self.set_up(channel)):
             return failure
-        # Apprise refuses a title alone.
+        # Apprise rejects a notification that has a title but no body.
         text = notice.text or f"Incident {notice.incident}"
         with _Words() as said:
             try:
                 content = message(self._service, notice.title, text + late)
                 taken = self._service.notify(**content, notify_type=_LOOKS[notice.severity])
             except Exception as error:
-                # A plugin's own; what it says may hold a URL.
+                # A plugin may raise any exception. Its message may contain the URL, so it is redacted below.
                 said.lines.append(f"{type(error).__name__}: {error}")
                 taken = False
         if taken:
@@ -84,7 +88,7 @@ class Sender:
 
 
 class _Words(logging.Handler):
-    """What Apprise logs in this thread meanwhile."""
+    """A context manager that captures the warnings that Apprise logs in the current thread."""
 
     def __init__(self) -> None:
         super().__init__(logging.WARNING)
@@ -105,15 +109,15 @@ class _Words(logging.Handler):
 
 
 def url_of(channel: Channel) -> str:
-    """Raises ConfigError when its file cannot be read."""
+    """Return the channel's URL. Raises `ConfigError` if `url_file` cannot be read."""
     if channel.url:
         return channel.url
     return read_line(Path(channel.url_file), secret=True)
 
 
 def service_of(url: str, timeout_s: float = TIMEOUT_S) -> Any:
-    """Apprise's object for the URL. Raises ConfigError, in words that hold nothing of the URL but its scheme."""
-    # Half a second and 20 MB, which a controller without channels does not pay.
+    """Return the Apprise service for `url`. Raises `ConfigError`, whose message reveals only the URL's scheme."""
+    # Import Apprise lazily: it costs half a second and 20 MB, which a controller without channels can save.
     from apprise import Apprise, NotificationManager
 
     scheme, found, _ = url.partition("://")
@@ -132,7 +136,10 @@ def service_of(url: str, timeout_s: float = TIMEOUT_S) -> Any:
 
 
 def reads_files(url: str) -> bool:
-    """Whether the URL names a template, key or other file. Opens none. An operator could else read the fleet key."""
+    """Return whether the URL refers to a local file, such as a template or a key, without opening it.
+
+    The API rejects such URLs, because an operator could use one to read the fleet key.
+    """
     from apprise import NotificationManager
 
     arguments = _arguments(url)
@@ -145,20 +152,23 @@ def reads_files(url: str) -> bool:
 
 
 def _arguments(url: str) -> dict[str, Any]:
-    """What Apprise would pass to the plugin, after aliases and escapes; empty for a URL that it cannot parse."""
+    """Return the arguments that Apprise would pass to the plugin for `url`, or {} if it cannot parse the URL.
+
+    Aliases and escapes are already resolved.
+    """
     from apprise.plugins import url_to_dict
 
-    # It may log whole URLs.
+    # Keep Apprise's messages out of the log, because they may contain complete URLs.
     logging.getLogger("apprise").propagate = False
     try:
         return url_to_dict(url) or {}  # type: ignore[no-untyped-call]
     except Exception:
-        # Each plugin has its own parser.
+        # Each plugin has its own URL parser, so any exception is possible.
         return {}
 
 
 def scrubbed(words: str, url: str) -> str:
-    """Without any part of the URL that may be a secret."""
+    """Return `words` as one short line, with every possibly secret part of `url` redacted."""
     for part in sorted({part for part in _parts(url) if len(part) >= _SECRET_LENGTH}, key=len, reverse=True):
         words = words.replace(part, "…")
     line = " ".join(words.split())

@@ -1,7 +1,7 @@
-"""What the core takes from operators and what it records: requests, plans, drills, incidents and the ledger.
+"""Data types for operators' requests and for the core's records: plans, drills, incidents and the ledger.
 
-Plain data, shared by the core, the history, the API and vagusctl. `*_s` are ages or durations in seconds; `at` is
-wall-clock epoch seconds, for display.
+The core, the history, the API and vagusctl share these types. Fields named `*_s` are ages or durations in seconds. `at`
+is a Unix timestamp, used only for display.
 """
 
 from __future__ import annotations
@@ -11,17 +11,20 @@ from typing import Final, Literal
 
 from msgspec import Struct
 
-# What a person may ask for.
+# Limits on operators' requests: the duration of a pause in seconds, and the length of a reason.
 SHORTEST_PAUSE_S: Final = 1.0
 LONGEST_PAUSE_S: Final = 30 * 86_400.0
 LONGEST_REASON: Final = 1000
 
-# What a fault is about. "sites": the links between two sites.
+# The part of the fleet that a fault affects. "sites" means the links between two sites.
 FaultScope = Literal["pair", "node", "site", "sites", "fleet"]
 
 
 class View(Struct, frozen=True, kw_only=True, gc=False):
-    """A JSON object of the API. Not traced by the garbage collector: it has no cycles, and a picture has very many."""
+    """Base class for the API's JSON objects.
+
+    The garbage collector does not track them, because they have no cycles and a snapshot contains very many.
+    """
 
 
 class Severity(StrEnum):
@@ -33,9 +36,12 @@ class Severity(StrEnum):
 
 
 class LastDrill(View, frozen=True, kw_only=True):
-    """A pair's last drill. `at`: a Unix timestamp, 0 if unknown. `gap_s`: the longest gap that either end measured, out
-    or back; 0: too short to measure; None: not measured, or not `ok`. `unfit`: the drill failed because the standby did
-    not carry traffic, and not for another reason."""
+    """The result of a pair's last drill.
+
+    `at` is a Unix timestamp, or 0 if unknown. `gap_s` is the longest traffic interruption that either node measured
+    during failover or failback. It is 0 if too short to measure, and None if it was not measured or the drill failed.
+    `unfit` is true if the drill failed because the standby path did not carry traffic.
+    """
 
     at: float
     ok: bool
@@ -54,8 +60,11 @@ class PauseView(View, frozen=True, kw_only=True):
 
 
 class StepView(View, frozen=True, kw_only=True):
-    """One pair of a plan. `state`: waits, on trial, confirmed, rolled back, refused, not begun, taken out (another move
-    superseded it); `reason` has the details."""
+    """The move of one pair within a plan.
+
+    `state` is "waits", "on trial", "confirmed", "rolled back", "refused", "not begun" or "taken out" (superseded by
+    another move). `reason` gives the details.
+    """
 
     pair: str
     was: str
@@ -65,15 +74,18 @@ class StepView(View, frozen=True, kw_only=True):
 
 
 class StageView(View, frozen=True, kw_only=True):
-    """Pairs that go on trial together; the next stage begins when all of them are confirmed."""
+    """A group of pairs that move together. The next stage begins when all of their moves are confirmed."""
 
     steps: tuple[StepView, ...]
 
 
 class PlanView(View, frozen=True, kw_only=True):
-    """A plan of moves. `id` is 0 for a dry run. `what` describes it. `outcome`: why it stopped, or "". `checks`: its
-    preconditions and their results; `stops`: what would end it early; `skipped`: requested pairs that need no move,
-    with the reason."""
+    """A plan that moves pairs in stages.
+
+    `id` is 0 for a dry run. `what` describes the plan, and `outcome` explains why it stopped, or is "". `checks` lists
+    its preconditions and their results, and `stops` the conditions that would end it early. `skipped` lists the
+    requested pairs that need no move, with the reason.
+    """
 
     id: int
     who: str
@@ -90,9 +102,12 @@ class PlanView(View, frozen=True, kw_only=True):
 
 
 class PlanAsk(Struct, frozen=True, kw_only=True):
-    """Pairs to move to `path`; "": each to its first path. Either `pairs` by name, or all pairs with an end in the
-    `scope`: the fleet, or the site or node that `target` names. `force`: also where the path is not proven; needs a
-    reason. `dry_run`: only say what would be done."""
+    """A request to move pairs to `path`, or each to its primary path if `path` is "".
+
+    Either name the `pairs`, or set `scope` to select all pairs with a node in the fleet, or in the site or node named
+    by `target`. `force` moves pairs even if the path is not proven, and requires a reason. `dry_run` returns the plan
+    without running it.
+    """
 
     path: str = ""
     pairs: tuple[str, ...] = ()
@@ -104,7 +119,11 @@ class PlanAsk(Struct, frozen=True, kw_only=True):
 
 
 class DrillAsk(Struct, frozen=True, kw_only=True):
-    """The pair "a--b" that `target` names, all pairs with an end at the site that it names, or the whole fleet."""
+    """A request to run a drill.
+
+    Depending on `scope`, it covers the pair "a--b" named by `target`, all pairs with a node at the site named by
+    `target`, or the whole fleet.
+    """
 
     scope: Literal["pair", "site", "fleet"]
     target: str = ""
@@ -112,8 +131,12 @@ class DrillAsk(Struct, frozen=True, kw_only=True):
 
 
 class DrillPairView(View, frozen=True, kw_only=True):
-    """One pair of a drill. `state`: waits, out (on `path`), back (on trial on its primary), ok, aborted, skipped, not
-    begun. Gaps are in seconds, out and back; 0: too short to measure; None: not measured."""
+    """The progress of one pair in a drill.
+
+    `state` is "waits", "out" (on `path`), "back" (on trial on its primary path), "ok", "aborted", "skipped" or "not
+    begun". `gap_s` and `gap_back_s` are the traffic interruptions in seconds during failover and failback. They are 0
+    if too short to measure, and None if not measured.
+    """
 
     pair: str
     path: str
@@ -124,7 +147,10 @@ class DrillPairView(View, frozen=True, kw_only=True):
 
 
 class DrillView(View, frozen=True, kw_only=True):
-    """A drill; `outcome`: why it stopped, "" when it did not. `what`: the pair, a site, or the fleet."""
+    """A drill, which rehearses failover and failback.
+
+    `what` names the pair, the site or the fleet. `outcome` explains why the drill stopped early, or is "".
+    """
 
     id: int
     who: str
@@ -138,13 +164,16 @@ class DrillView(View, frozen=True, kw_only=True):
 
 
 class CauseView(View, frozen=True, kw_only=True):
-    """The cause of an incident. `kind`: controller, liveness, link, load, quorum, stuck (a pair that must move but
-    cannot, or failed its last drill), machine (a node's disk, voltage or heat; with scope "fleet" the controller's own
-    disk, or with target "certificates" those of broker and controller).
+    """The cause of an incident.
 
-    `scope` and `target`: a pair, node or site by name, or the fleet, whose target is ""; "sites": the links between two
-    sites, "x--y"; "apart": groups of nodes, "a--b,c", that cannot reach each other. `path`: a link's path, "" for every
-    path. `state`: the verdict state that the incident is named after."""
+    `kind` is controller, liveness, link, load, quorum, stuck or machine. "stuck" is a pair that must move but cannot,
+    or that failed its last drill. "machine" is a node's disk, voltage or temperature. With scope "fleet" it is the
+    controller's own disk, or the broker's and controller's certificates if the target is "certificates".
+
+    `target` names the pair, node or site, and is "" for the fleet. Scope "sites" means the links between two sites
+    ("x--y"), and "apart" means groups of nodes that cannot reach each other ("a--b,c"). `path` is the affected path, or
+    "" for all paths. `state` is the verdict state after which the incident is named.
+    """
 
     kind: Literal["controller", "liveness", "link", "load", "quorum", "stuck", "machine"]
     scope: Literal["pair", "node", "site", "fleet", "sites", "apart"]
@@ -154,9 +183,12 @@ class CauseView(View, frozen=True, kw_only=True):
 
 
 class TroubleView(View, frozen=True, kw_only=True):
-    """A bad verdict in an incident: its cause (`is_cause`), or a consequence. `over`: it has cleared. `because`: what
-    caused a consequence: a "silent node" (an end or the relay), a "busy node" at one end, a "bad path" that it needs,
-    an "etcd member" or its links, "extra work" from quorum or a bad path, the "load" of its machine; "" if unknown."""
+    """A bad verdict that belongs to an incident, either as its cause (`is_cause`) or as a consequence.
+
+    `over` is true once it has cleared. `because` explains a consequence: a "silent node" (one end or the relay), a
+    "busy node" at one end, a "bad path" that it depends on, an "etcd member" or its links, "extra work" caused by
+    quorum trouble or a bad path, or the "load" of its machine. It is "" if unknown.
+    """
 
     kind: str
     subject: str
@@ -170,8 +202,11 @@ class TroubleView(View, frozen=True, kw_only=True):
 
 
 class IncidentStep(View, frozen=True, kw_only=True):
-    """An entry of an incident's timeline: a changed verdict, a decision by vagus, an operator's action, or a change of
-    the incident itself. `at`: a Unix timestamp."""
+    """An entry in an incident's timeline.
+
+    It records a changed verdict, a decision by vagus, an operator's action, or a change to the incident itself. `at` is
+    a Unix timestamp.
+    """
 
     at: float
     kind: Literal["verdict", "action", "person", "incident"]
@@ -187,8 +222,11 @@ class NoteView(View, frozen=True, kw_only=True):
 
 
 class IncidentBrief(View, frozen=True, kw_only=True):
-    """Summary of an open incident. `did`: what vagus did about it, "" for nothing. `troubles`: how many of its verdicts
-    are bad now; `causes`: how many of these are its cause. The others are consequences."""
+    """A summary of an open incident.
+
+    `did` describes the automatic action that vagus took, or is "". `troubles` counts the incident's verdicts that are
+    currently bad. `causes` counts those among them that are causes; the rest are consequences.
+    """
 
     id: int
     title: str
@@ -203,16 +241,21 @@ class IncidentBrief(View, frozen=True, kw_only=True):
 
 
 class IncidentView(View, frozen=True, kw_only=True):
-    """Verdicts that share a cause. `at`: when it opened. `subject`: what it is about, named as in verdicts.
+    """An incident: a group of bad verdicts that share a cause.
 
-    `state`: open; over (all its verdicts cleared); resolved (by an operator, with the reason in `resolution`); merged
-    (into the incident `merged_into`).
+    `at` is the time at which it opened, and `subject` names what is affected, as verdicts do. `state` is "open", "over"
+    (all verdicts cleared), "resolved" (by an operator, with the reason in `resolution`) or "merged" (into the incident
+    `merged_into`).
 
-    `why`: the chain of cause and effect, cause first. `doubts`: what the evidence leaves open, and how to find out.
-    `severity`: the worst current severity or, once closed, the worst that it reached; `worst` is always the latter.
-    `troubles`: causes first, then by severity, at most 50 of `troubles_total`; `causes_total` of them are causes (None:
-    written by an older controller). `quorum_lost`: etcd's quorum is currently lost as part of it. `reopened`: how often
-    it was reopened; `lasted_s`: the time since it last opened."""
+    `why` gives the chain of cause and effect, cause first. `doubts` lists what the evidence leaves open, and how to
+    find out. `worst` is the highest severity ever reached. `severity` is the highest current severity, or equals
+    `worst` once the incident is closed.
+
+    `troubles` holds at most 50 of the `troubles_total` verdicts, causes first and then by severity. `causes_total`
+    counts the causes, and is None if an older controller wrote the record. `quorum_lost` is true while etcd's quorum is
+    lost as part of the incident. `reopened` counts how often it was reopened, and `lasted_s` is the time since it last
+    opened.
+    """
 
     id: int
     at: float
@@ -243,9 +286,11 @@ class IncidentView(View, frozen=True, kw_only=True):
 
 
 class LedgerEntry(View, frozen=True, kw_only=True):
-    """A decision, including a decision not to act. `action`: failover, failback, switchover, adopt, revert, hold,
-    recommend, plan, drill, pause, resume, settings, refuse, acknowledge, note, resolve, test; or one of
-    `ABOUT_PERSONS`."""
+    """A recorded decision or command, which may also be a decision not to act.
+
+    `action` is failover, failback, switchover, adopt, revert, hold, recommend, plan, drill, pause, resume, settings,
+    refuse, acknowledge, note, resolve, test, or one of the account actions in `ABOUT_PERSONS`.
+    """
 
     id: int
     at: float
@@ -258,4 +303,4 @@ class LedgerEntry(View, frozen=True, kw_only=True):
 
 
 class Refused(Exception):
-    """An operator's request that is not done: says why and what to do instead."""
+    """An operator's request was refused. The message explains why, and what to do instead."""

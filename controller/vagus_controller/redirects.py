@@ -1,4 +1,7 @@
-"""Sends the broker's address to nodes that do not report: after a restore under a new name they cannot know it."""
+"""Sends the broker's address over UDP to nodes that are not reporting.
+
+After the controller is restored under a new address, the nodes have no other way to learn it.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,11 @@ _EVERY_S: Final = 5.0
 
 
 def meeting_point(join: Join, session: str) -> BrokerAddress:
-    """The broker of this controller's `session` (HOST:PORT), as nodes reach it. At a standby's own, nobody may lead."""
+    """Return the address at which nodes can reach the broker that this controller is connected to.
+
+    `session` is that broker as HOST:PORT. A standby must not send nodes to its own broker, where there may be no
+    leader.
+    """
     host = next((each for each in join.brokers if session == f"{each}:{join.broker_port}"), join.address)
     return BrokerAddress(host=host, port=join.broker_port)
 
@@ -30,7 +37,11 @@ async def run(
     session: Callable[[], str],
     absent: Callable[[], Mapping[str, Sequence[str]]],
 ) -> None:
-    """`session()`: "" without one. `absent()`: the nodes that do not report, with their service addresses."""
+    """Periodically send the broker's address to every node that is not reporting.
+
+    `session()` returns the current broker as HOST:PORT, or "" while disconnected. `absent()` returns the nodes that are
+    not reporting, with their service addresses.
+    """
     while True:
         await asyncio.sleep(_EVERY_S)
         if not session():
@@ -40,6 +51,6 @@ async def run(
             datagram = seal_redirect(Redirect(v=1, fleet=fleet, node=node, broker=broker), node_key(fleet_key, node))
             for address in addresses:
                 family = socket.AF_INET6 if ":" in address else socket.AF_INET
-                # No route yet, or no IPv6: the next round tries again.
+                # Sending fails if there is no route yet or no IPv6. The next round tries again.
                 with suppress(OSError), socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as sock:
                     sock.sendto(datagram, (address, _PORT))

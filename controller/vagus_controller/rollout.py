@@ -1,4 +1,4 @@
-"""The page's rollout: runs `vagusctl upgrade` against this controller, and keeps what it prints."""
+"""Runs `vagusctl upgrade` against this controller on behalf of the web page, and captures its output."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _LINES: Final = 200
 
 
 class Rollout:
-    """One at a time. `record(who, action, subject, reason)`: for the ledger."""
+    """Runs one rollout at a time. `record(who, action, subject, reason)` writes a ledger entry."""
 
     def __init__(self, http: Http, record: Callable[[str, str, str, str], object] = lambda *_: None) -> None:
         self._command = (*_VAGUSCTL, "--url", http.local_url, "--token-file", http.token_file, "upgrade")
@@ -37,7 +37,7 @@ class Rollout:
         return RolloutView(state="failed" if self._task.result() else "done", lines=lines)
 
     def start(self, who: str, *, rollback: bool, force: str) -> None:
-        """Raises Refused."""
+        """Start a rollout or a rollback. Raises `Refused` if one is already running."""
         if self._task is not None and not self._task.done():
             raise Refused("a rollout is running: wait until it ends, or stop it")
         self._record(who, "upgrade", "fleet", f"started a {'rollback' if rollback else 'rollout'}")
@@ -45,7 +45,7 @@ class Rollout:
         self._task = asyncio.create_task(self._run(*["--rollback"] * rollback, f"--force={force}"))
 
     def stop(self) -> None:
-        """As Ctrl-C does."""
+        """Interrupt the running rollout with SIGINT, like Ctrl-C."""
         if self._process is not None:
             with suppress(ProcessLookupError):
                 self._process.send_signal(signal.SIGINT)

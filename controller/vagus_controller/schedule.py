@@ -1,4 +1,4 @@
-"""When drills are due: a cron expression in UTC. The wall clock alone decides, so this is no part of the core."""
+"""Decides when scheduled drills are due. This depends on the wall clock, so it lives outside the core."""
 
 from __future__ import annotations
 
@@ -9,18 +9,18 @@ from cronsim import CronSim, CronSimError
 
 from vagus_controller.core.failover.windows import Windows
 
-# One that was due while the clock jumped, or while nobody looked, is not made up for later than this.
+# A drill that was missed by this many seconds or more, because of a clock jump or a stall, is skipped.
 _LATE_S: Final = 60.0
 _FIELDS: Final = 5
 
 
 class Schedule:
-    """When drills are due, by a cron expression in UTC."""
+    """A drill schedule, defined by a cron expression in UTC."""
 
     def __init__(self, expression: str) -> None:
-        """Raises ValueError, in words."""
+        """Parse the cron expression. Raises `ValueError` with a readable message if it is invalid."""
         if len(expression.split()) != _FIELDS:
-            # A sixth would be seconds.
+            # CronSim would accept a sixth field and treat it as seconds.
             raise ValueError(f"it must have {_FIELDS} fields")
         try:
             CronSim(expression, datetime(2025, 1, 1, tzinfo=UTC))
@@ -31,7 +31,10 @@ class Schedule:
         self._last = 0.0
 
     def due(self, wall: float) -> bool:
-        """Whether one is due now; each is due once. `wall`: epoch seconds; may jump, and may never have been set."""
+        """Return True once for each scheduled time that has been reached.
+
+        `wall` is Unix time from a clock that may jump, or may never have been set.
+        """
         if not Windows.knows(wall):
             return False
         jumped_back = wall < self._last - _LATE_S
@@ -42,6 +45,6 @@ class Schedule:
         try:
             self._next = next(CronSim(self._expression, datetime.fromtimestamp(wall, UTC))).timestamp()
         except StopIteration:
-            # A day that does not exist, such as the 30th of February.
+            # The expression names a date that never occurs, such as February 30.
             self._next = float("inf")
         return due

@@ -1,4 +1,4 @@
-"""The controller's time of day, for all that it stamps, shows and schedules: see `core/clock.py`."""
+"""Provides the controller's time of day for timestamps, display and schedules. See `core/clock.py`."""
 
 from __future__ import annotations
 
@@ -21,45 +21,48 @@ _SAVE_EVERY_S: Final = 600.0
 _BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 
 
-# Of the machine's wall clock and boot clock.
+# A function that returns the machine's (wall clock, boot clock) times in seconds.
 Moment = Callable[[], tuple[float, float]]
 
 
 class Move(NamedTuple):
-    """What was written by a clock that was not sure: all times from `since` on, and rows from `rows` on."""
+    """The data that was stamped by an untrusted clock: timestamps from `since` on, and row IDs from `rows` on."""
 
     since: float
     rows: tuple[int, ...]
 
 
 class Timekeeper:
-    """Call it for the time, in any thread. It changes its mind in `look` alone, so that nothing is stamped by a clock
-    that jumped a moment ago."""
+    """A callable that returns the controller's time of day, from any thread.
+
+    Only `look` adjusts the time, so nothing is stamped with a clock jump that has not been evaluated yet.
+    """
 
     def __init__(self, store: Store, moment: Moment | None = None, boot: str | None = None) -> None:
-        """`boot`: which boot of the machine this is."""
+        """`boot` identifies the current boot of the machine, and defaults to the kernel's boot ID."""
         self._store = store
         self._moment = moment or _moment
         self._boot = _boot_id() if boot is None else boot
         self.clock = Clock(*self._moment())
         self._first_id = 0
-        # The most that `aged` was, of the boot clock when; None: not known yet.
+        # Upper bound for `aged`, and the boot-clock time at which it was set. None until the saved clock state has been
+        # read.
         self._limit: tuple[float, float] | None = None
         self._mark()
         self._saved_at = float("-inf")
 
     def _mark(self) -> None:
-        """What was written until now stays as it is."""
+        """Mark everything written so far as correctly stamped, so that later clock corrections skip it."""
         self._sure_at, self._rows = self._moment()[1], self._store.next_ids()
 
     def __call__(self) -> float:
         return self._moment()[1] + self.clock.offset
 
     def aged(self) -> float:
-        """The time by which old rows are deleted."""
+        """Return the time against which row expiry is measured, which does not follow sudden forward jumps."""
         now = self._moment()[1]
         if self._limit is None:
-            # The database, whose writer asks, did not open when we started.
+            # The database was not open at startup. Its writer thread is the caller, so the saved state can be read now.
             known = self._known()
             self._limit = (math.inf if known is None else known.aged, now)
         aged, since = self._limit
@@ -72,14 +75,14 @@ class Timekeeper:
         wall, newest = self._moment()[0], self._store.newest_at(self._first_id)
         if newest < SET_SINCE:
             return None
-        # An earlier release kept no clock, and followed any: its rows may be decades ahead.
+        # Older releases saved no clock state and trusted the system clock, so their rows may be decades in the future.
         if wall >= SET_SINCE and newest > wall + AHEAD_S:
             newest = wall
         self._store.correct_later_than(newest + AHEAD_S)
         return Known(at=newest, aged=newest)
 
     def start(self) -> None:
-        """Takes up what the store knows of an earlier life."""
+        """Restore the clock state that the previous run saved in the store."""
         wall, now = self._moment()
         self._first_id = self._store.next_ids()[0]
         known = self._known() if self._store.is_open else None
@@ -91,7 +94,10 @@ class Timekeeper:
             self._sure_at, self._rows = known.sure_at, known.rows
 
     def look(self) -> tuple[Change, Move | None] | None:
-        """What is news, and what moves with it."""
+        """Check the system clock, and return None if nothing has changed.
+
+        Otherwise return the change, and the range of data whose timestamps need correcting, if any.
+        """
         move = Move(self._sure_at + self.clock.offset, self._rows)
         change = self.clock.read(*self._moment())
         if self.clock.is_sure:
@@ -106,13 +112,13 @@ class Timekeeper:
 
     def save(self) -> None:
         if self._limit is None:
-            # What an earlier life knew is still to be read.
+            # Do not overwrite the previous run's clock state before it has been read.
             return
         self._store.keep_state(_KEY, msgspec.json.encode(self.clock.known(self._sure_at, self._rows)))
 
 
 def words(change: Change, at: float, move: Move | None) -> str:
-    """`at`: what time it is now, as far as we know."""
+    """Describe a clock change for the event log. `at` is the controller's best estimate of the current time."""
     off = f"{_long(change.off_s)} {'ahead' if change.off_s > 0 else 'behind'}"
     if change.what == "wrong":
         shown = time.strftime("%Y-%m-%d %H:%M", time.gmtime(at + change.off_s))

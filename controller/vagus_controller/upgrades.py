@@ -1,6 +1,6 @@
-"""Offers nodes the release, and passes on orders to those that ask for them (vagus_protocol/upgrades.py).
+"""Offers the release to nodes, and passes upgrade orders to nodes that poll for them (`vagus_protocol/upgrades.py`).
 
-Nothing is stored. An order lapses unless whoever gave it repeats it, so none outlives the rollout that it belongs to.
+Nothing is stored on disk. An order expires unless its sender repeats it, so no order outlives its rollout.
 """
 
 from __future__ import annotations
@@ -30,8 +30,12 @@ class Offer(NamedTuple):
 
 
 class Upgrades:
-    """`release`: its folder, None without [join]. `names`: of the fleet's nodes. `record(who, action, node, reason)`:
-    for the ledger. `offer` and `file` read the disk; `now` is monotonic."""
+    """Tracks the nodes' upgrade states and pending orders.
+
+    `release` is the release directory, or None if `[join]` is not configured. `names` returns the fleet's node names,
+    and `record(who, action, node, reason)` writes a ledger entry. `now` is monotonic time. The methods `offer` and
+    `file` read from disk.
+    """
 
     def __init__(
         self,
@@ -45,7 +49,7 @@ class Upgrades:
         self._fleet_key = fleet_key
         self._names = names
         self._record = record
-        # Each node asks every 10 s.
+        # Each node polls every 10 s, so all nodes should be known 15 s after startup.
         self._complete_at = now + 15.0
         self._states: dict[str, tuple[State, float]] = {}
         self._orders: dict[str, tuple[Order, float]] = {}
@@ -64,15 +68,15 @@ class Upgrades:
         assert self._release is not None
         return offered.file(self._release, name)
 
-    # --- what nodes ask -----------------------------------------------------------------------------------------------
+    # --- Requests from nodes -----------------------------------------------------------------------------------------
 
     def admit(self, node: str, token: str) -> None:
-        """To download. Raises Refused."""
+        """Check a node's download token. Raises `Refused` if it is invalid."""
         if not hmac.compare_digest(token.encode(errors="replace"), upgrades.download_token(self._key(node)).encode()):
             raise Refused(_STRANGER)
 
     def hear(self, node: str, payload: bytes, now: float) -> Status:
-        """Raises Refused."""
+        """Verify and record a node's status message. Raises `Refused` for an unknown node or a bad signature."""
         status = upgrades.open_sealed(payload, Status, self._key(node))
         if isinstance(status, Rejected):
             raise Refused(_STRANGER)
@@ -90,7 +94,7 @@ class Upgrades:
             raise Refused(_STRANGER)
         return node_key(self._fleet_key, node)
 
-    # --- what operators ask -------------------------------------------------------------------------------------------
+    # --- Requests from operators -------------------------------------------------------------------------------------
 
     def view(self, offer: Offer, now: float) -> UpgradesView:
         heard = sorted((name, state) for name, (state, at) in self._states.items() if now - at < HEARD_S)
@@ -98,7 +102,7 @@ class Upgrades:
         return UpgradesView(version=offer.version, nodes=nodes, complete_in_s=max(self._complete_at - now, 0.0))
 
     def order(self, node: str, order: Order, who: str, now: float) -> None:
-        """Gives an order, or repeats it. Raises Refused."""
+        """Give or renew an order for a node. Raises `Refused` if the node does not poll for orders."""
         if node not in self._states:
             raise Refused(f"{node} does not ask for orders: `vagus-agent upgrade --allow-remote` on it allows them")
         if order != self._order(node, now):
