@@ -1,1 +1,1 @@
-"""Who may come in, and as what: users, sessions, API tokens. Knows nothing of HTTP and nothing of the fleet."""
+"""Authentication and roles: users, sessions and API tokens. This package is independent of HTTP and of the fleet."""

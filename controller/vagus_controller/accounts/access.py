@@ -1,4 +1,7 @@
-"""Who may come in: what the web edge asks. Runs in the event loop; files and passwords in threads."""
+"""Authenticates requests and manages accounts for the web server.
+
+It runs in the event loop, and moves file writes and password hashing to threads.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +36,7 @@ from vagus_runtime.text import plain
 log = logging.getLogger("vagus.accounts")
 
 _LOOK_EVERY_S: Final = 1.0
-# When a session was used last: not worth a write each minute of an SD card's life.
+# Seconds between saves of the sessions' last-used times. Saving every minute would wear out an SD card.
 _SAVE_EVERY_S: Final = 600.0
 _RETRY_S: Final = 5.0
 _CONSOLE: Final = "vagus-controller users"
@@ -43,7 +46,10 @@ _ROLLED_BACK: Final = (
 
 
 class Identity(Struct, frozen=True, kw_only=True):
-    """Who asks. `who`: for the ledger. `session`: the session's key, "" for a bearer."""
+    """The authenticated caller of a request.
+
+    `who` is the name recorded in the ledger. `session` is the session's key, or "" for a bearer token.
+    """
 
     name: str
     role: Role
@@ -54,14 +60,14 @@ class Identity(Struct, frozen=True, kw_only=True):
 
 
 class SignedIn(Struct, frozen=True, kw_only=True):
-    """The secrets of a new session and of the device, for the browser's cookies."""
+    """The session secret and the device secret that a browser stores as cookies after signing in."""
 
     session: str
     device: str = ""
 
 
 class Wrong(Exception):
-    """No such user, or not the password. Its text, if any, says why somebody who was a user may be none."""
+    """The username or the password is wrong. The optional message explains why a former user may be missing."""
 
 
 class TooMany(Exception):
@@ -71,13 +77,13 @@ class TooMany(Exception):
 
 
 class Audit(Protocol):
-    """Writes a line of the ledger."""
+    """A callback that writes a ledger entry."""
 
     def __call__(self, who: str, action: str, subject: str, reason: str, *, outcome: str = "done") -> object: ...
 
 
 class Access:
-    """`start` before use, `running` while it serves."""
+    """Manages users, sessions and API tokens. Call `start` first, and stay inside `running` while serving requests."""
 
     def __init__(self, http: Http, token: str, audit: Audit, clock: Callable[[], float] = time.time) -> None:
         self._directory = http.accounts
@@ -103,12 +109,12 @@ class Access:
 
     @property
     def problems(self) -> list[str]:
-        """In words; empty when all is well."""
+        """Return the current problems with the account files; the list is empty if there are none."""
         return [each for each in (self._book_trouble, self._notes_trouble) if each]
 
     @property
     def notes(self) -> list[str]:
-        """Who may come in after a rollback."""
+        """Return a warning if a rollback has hidden the users that a newer release stored."""
         if self._file.newer is None:
             return []
         return [
@@ -116,10 +122,13 @@ class Access:
             f"API tokens are stored in {self._file.path}, starting with the user {books.FIRST_USER}"
         ]
 
-    # --- life ----------------------------------------------------------------------------------------------------
+    # --- Startup and persistence -------------------------------------------------------------------------------------
 
     def start(self) -> None:
-        """Reads what is there; the first time, makes the operator. Raises ConfigError for a bad password file only."""
+        """Load accounts and sessions, and create the `operator` user at the first start.
+
+        Raises `ConfigError` only if the password file is invalid.
+        """
         password = load_password(self._password_file) if self._password_file else ""
         try:
             self._sessions.notes = read_notes(self._sessions_file)
@@ -136,7 +145,7 @@ class Access:
         elif not self._file.exists():
             password = secrets.token_urlsafe(12)
             self._declare(password)
-            # Also where the log is set to tell less.
+            # Log at a level high enough that the password appears whatever the configured log level is.
             log.log(
                 max(logging.WARNING, log.getEffectiveLevel()),
                 "first start: sign in on the page as %s with the password %s, which is shown only once",
@@ -145,7 +154,7 @@ class Access:
             )
 
     def _declare(self, password: str) -> None:
-        """The operator has this password."""
+        """Ensure that the user `operator` exists, with the operator role and this password."""
         user = self._book.user(books.FIRST_USER)
         if user is not None and user.role == "operator" and is_password(password, user.password):
             return
@@ -167,8 +176,8 @@ class Access:
 
     @contextlib.asynccontextmanager
     async def running(self, _app: object = None) -> AsyncIterator[None]:
-        """Keeps sessions on disk; a disk that does not take them ends none."""
-        # They belong to the loop that serves.
+        """Save sessions to disk in the background while the app runs. Sessions stay valid if saving fails."""
+        # Recreate the lock and the event, so that they belong to the event loop that serves requests.
         self._changing, self._wake = asyncio.Lock(), asyncio.Event()
         keeping = asyncio.ensure_future(self._keep())
         try:
@@ -211,7 +220,7 @@ class Access:
         self._sessions.forget_tokens_but({token.id for token in book.tokens})
 
     def _look(self) -> None:
-        """Takes over what another process changed, at most once a second."""
+        """Reload the accounts file if another process changed it. The file is checked at most once a second."""
         if self._changing.locked() or monotonic() - self._looked_at < _LOOK_EVERY_S:
             return
         self._looked_at = monotonic()
@@ -232,8 +241,10 @@ class Access:
             self._audit(who, "accounts", f"user {name}", words)
 
     def clock_moved(self, by_s: float, since: float = math.inf) -> None:
-        """The clock was set. Sessions are as old as before; so are tokens that were made from `since` on, when it was
-        wrong."""
+        """Adjust timestamps after the clock jumped by `by_s` seconds.
+
+        Sessions keep their age. So do tokens that were created at or after `since`, while the clock was wrong.
+        """
         self._sessions.move(by_s)
         self._wake.set()
         if books.move(self._book, by_s, since) != self._book:
@@ -245,11 +256,13 @@ class Access:
         except Unsaved as error:
             log.warning("cannot correct the expiry of tokens created while the clock was wrong: %s", error)
 
-    # --- who is it -----------------------------------------------------------------------------------------------
+    # --- Identifying the caller --------------------------------------------------------------------------------------
 
     def bearer(self, secret: str, said: str) -> Identity | None:
-        """Whose token this is. With the operator's own, the ledger has what the client says of itself: a note, not a
-        proof."""
+        """Return the identity for a bearer token, or None if the token is invalid.
+
+        For the token in `http.token_file`, the ledger records `said`, the unverified name that the client gives itself.
+        """
         key = digest(secret)
         if secrets.compare_digest(key, self._token):
             return Identity(name=said, role="operator", origin="file", via="file", who=said)
@@ -279,7 +292,7 @@ class Access:
         return None if user is None else books.least(token.role, user.role)
 
     def session(self, secret: str) -> Identity | None:
-        """Whose session this is; it counts as used now."""
+        """Return the identity for a session cookie and mark the session as used, or return None if it is invalid."""
         return self.session_by_key(digest(secret)) if secret else None
 
     def session_by_key(self, key: str) -> Identity | None:
@@ -298,10 +311,10 @@ class Access:
             name=session.user, role=role, origin=session.origin, via="session", who=session.user, session=key
         )
 
-    # --- coming and going ----------------------------------------------------------------------------------------
+    # --- Signing in and out ------------------------------------------------------------------------------------------
 
     async def sign_in(self, name: str, password: str, address: str, device: str) -> SignedIn:
-        """Raises Wrong, TooMany, Busy."""
+        """Check a user's password and start a session. Raises `Wrong`, `TooMany` or `Busy`."""
         self._look()
         user = self._book.user(name)
         device_key = digest(f"{name}\0{device}") if device else ""
@@ -312,7 +325,7 @@ class Access:
             raise TooMany(wait_s)
         stored = user.password if user is not None else None
         if not await self._passwords.check(password, stored, known=bool(device_key)):
-            # What an unknown user is called may be a password, in the wrong field.
+            # Never record an unknown username: it may be a password that was typed into the wrong field.
             line = self._failures.add(name if user else "an unknown user", address, monotonic())
             if line:
                 self._audit("the page", "sign-in", f"user {name}" if user else "users", line, outcome="refused")
@@ -327,7 +340,7 @@ class Access:
         return SignedIn(session=self._begin(name, "password", user.serial, user.role, address), device=device)
 
     def sign_in_person(self, name: str, role: Role, address: str) -> SignedIn:
-        """Somebody whom the OpenID provider vouched for."""
+        """Start a session for a user whom the OpenID provider has authenticated."""
         return SignedIn(session=self._begin(name, "oidc", self._policy, role, address))
 
     def _begin(self, name: str, origin: Origin, under: str, role: Role, address: str) -> str:
@@ -340,7 +353,7 @@ class Access:
         return secret
 
     def forget(self, secret: str) -> None:
-        """A session that its browser replaces by another."""
+        """End a session without a ledger entry, because its browser is replacing it with a new one."""
         self._sessions.end(digest(secret))
 
     def sign_out(self, secret: str) -> None:
@@ -350,7 +363,10 @@ class Access:
             self._audit(session.user, "sign-out", f"user {session.user}", "requested on the page")
 
     async def _rehash(self, user: User, password: str) -> None:
-        """Today's parameters; the same password, so no session ends. Who was changed meanwhile stays so."""
+        """Rehash a user's password with the current parameters, without ending any session.
+
+        Nothing is written if the user has been changed in the meantime.
+        """
         stored = await self._passwords.hash(password)
 
         def change(book: Book) -> Book:
@@ -361,10 +377,13 @@ class Access:
         with contextlib.suppress(Unsaved):
             await self._change(change)
 
-    # --- changes, by persons -------------------------------------------------------------------------------------
+    # --- Managing users and tokens -----------------------------------------------------------------------------------
 
     async def _change(self, change: Callable[[Book], Book], by: str = "") -> None:
-        """`by`: whom the ledger names for what becomes of users. Raises KeyError, Refused, Unsaved."""
+        """Apply `change` to the accounts file. Raises `KeyError`, `Refused` or `Unsaved`.
+
+        `by` is the author that the ledger records for changes to users.
+        """
         async with self._changing:
             try:
                 old, new = await asyncio.to_thread(self._file.change, change)
@@ -374,7 +393,7 @@ class Access:
             known = self._book
             self._take(new)
             self._book_trouble = ""
-        # What another process had changed and nobody had looked at yet.
+        # First record any changes by another process that had not been noticed yet.
         self._tell(_CONSOLE, known, old)
         self._tell(by, old, new)
 
@@ -406,7 +425,7 @@ class Access:
         return self._book.known(name)
 
     async def change_own_password(self, by: Identity, old: str, new: str, address: str) -> None:
-        """Ends the user's other sessions. Raises Wrong, TooMany, Busy too."""
+        """Change the caller's password and end their other sessions. Also raises `Wrong`, `TooMany` or `Busy`."""
         wait_s = self._throttle.begin(by.name, address, by.session, monotonic())
         if wait_s > 0:
             raise TooMany(wait_s)
@@ -432,7 +451,7 @@ class Access:
         await self._change(lambda book: books.remove_user(book, name), by.who)
 
     def tokens(self, by: Identity) -> list[tuple[Token, float | None]]:
-        """With when each was last used: an operator sees all, others their own."""
+        """Return tokens with their last-used times: all tokens for an operator, otherwise only the caller's own."""
         self._look()
         return [
             (token, self._sessions.notes.used.get(token.id))
@@ -441,7 +460,7 @@ class Access:
         ]
 
     async def add_token(self, by: Identity, name: str, role: Role, expires_in_s: float | None) -> tuple[Token, str]:
-        """The token, and its secret, which is nowhere kept."""
+        """Create an API token and return it with its secret, which is not stored anywhere."""
         if books.least(role, by.role) != role:
             raise Refused(f"a {by.role} cannot create a token with more rights than a {by.role}")
         secret, now = books.TOKEN_PREFIX + secrets.token_urlsafe(32), self._now()
@@ -462,7 +481,7 @@ class Access:
         return token, secret
 
     async def revoke_token(self, by: Identity, token_id: str) -> None:
-        """Raises KeyError also for one that is not this person's to see."""
+        """Revoke an API token. Raises `KeyError` if it does not exist or the caller may not see it."""
         token = next((token for token, _ in self.tokens(by) if token.id == token_id), None)
         if token is None:
             raise KeyError(token_id)
@@ -475,7 +494,7 @@ def _owns(by: Identity, token: Token) -> bool:
 
 
 def load_password(file: str) -> str:
-    """The operator's password that the configuration names. Raises ConfigError; its text never shows the password."""
+    """Read the operator's password from `file`. Raises `ConfigError`, whose message never includes the password."""
     password = plain(read_line(Path(file), secret=True))
     if trouble := books.password_trouble(password, books.FIRST_USER):
         raise ConfigError([f"{file}: {trouble}"])

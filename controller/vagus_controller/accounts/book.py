@@ -1,5 +1,7 @@
-"""Users and API tokens: a value that people change. Every change is a function that gives a new one, or raises Refused
-with what to do instead."""
+"""Defines `Book`, the immutable collection of users and API tokens.
+
+Each change is a function that returns a new `Book`, or raises `Refused` with advice on what to do instead.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +19,7 @@ Origin = Literal["password", "oidc", "file"]
 """How somebody came in: by a user's password, by OpenID Connect, by `http.token_file`."""
 
 FIRST_USER: Final = "operator"
-# The owner of what is made with `http.token_file`; not a user's name, since it has no letter first.
+# Owner of tokens that were created with `http.token_file`. It cannot clash with a username, which starts with a letter.
 FILE_OWNER: Final = "-"
 MIN_PASSWORD: Final = 10
 MAX_PASSWORD: Final = 200
@@ -31,22 +33,23 @@ _TOKEN_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9 ._@-]{0,63}")
 class User(Struct, frozen=True, kw_only=True):
     name: str
     role: Role
-    # argon2
+    # The argon2 hash of the password.
     password: str
-    # Changes with the password: a session that began before ends.
+    # A random value that changes with the password, which invalidates all earlier sessions.
     serial: str
     made_at: float
 
 
 class Token(Struct, frozen=True, kw_only=True):
-    """An API token. Its role is what it was made for, and never more than its owner's is now."""
+    """An API token. Its effective role is the lower of `role` and its owner's current role."""
 
     id: str
     name: str
     role: Role
     owner: str
     origin: Origin
-    # The `[http.oidc]` under which a person of OpenID Connect made it; see `Access`.
+    # Hash of the `[http.oidc]` settings under which an OpenID user created the token. The token is valid only while
+    # they stay the same.
     policy: str = ""
     digest: str
     made_at: float
@@ -62,7 +65,7 @@ class Book(Struct, frozen=True, kw_only=True):
         return next((user for user in self.users if user.name == name), None)
 
     def known(self, name: str) -> User:
-        """Raises KeyError."""
+        """Return the user called `name`. Raises `KeyError` if there is none."""
         user = self.user(name)
         if user is None:
             raise KeyError(name)
@@ -70,7 +73,7 @@ class Book(Struct, frozen=True, kw_only=True):
 
 
 def digest(secret: str) -> str:
-    """How a random secret is stored: it has 256 bits, so nothing slow is needed."""
+    """Return the hash under which a random secret is stored. The secret has 256 bits, so a fast hash is enough."""
     return hashlib.sha256(secret.encode("utf-8", "surrogatepass")).hexdigest()
 
 
@@ -79,7 +82,7 @@ def least(one: Role, other: Role) -> Role:
 
 
 def name_trouble(name: str) -> str:
-    """What is wrong with a new user's name; "" when nothing is."""
+    """Return why `name` is not a valid username, or "" if it is valid."""
     return (
         ""
         if _NAME.fullmatch(name)
@@ -88,8 +91,8 @@ def name_trouble(name: str) -> str:
 
 
 def password_trouble(password: str, user: str) -> str:
-    """What is wrong with a new password; "" when nothing is."""
-    password = password.strip()  # as it is hashed
+    """Return why a new password is not acceptable, or "" if it is."""
+    password = password.strip()  # Hashing strips whitespace too.
     if not MIN_PASSWORD <= len(password) <= MAX_PASSWORD:
         return f"a password must have {MIN_PASSWORD} to {MAX_PASSWORD} characters"
     if password.casefold() == user.casefold() or len(set(password)) < 4:
@@ -108,7 +111,10 @@ def add_user(book: Book, user: User) -> Book:
 
 
 def change_user(book: Book, name: str, *, role: Role | None = None, password: str = "", serial: str = "") -> Book:
-    """`password` and `serial` are given together. Raises KeyError, Refused."""
+    """Return `book` with a user's role or password changed. Raises `KeyError` or `Refused`.
+
+    `password` is the new hash, and must come with a new `serial`.
+    """
     user = book.known(name)
     if role == "viewer":
         _keep_an_operator(book, user)
@@ -120,7 +126,7 @@ def change_user(book: Book, name: str, *, role: Role | None = None, password: st
 
 
 def remove_user(book: Book, name: str) -> Book:
-    """With all tokens that the user made. Raises KeyError, Refused."""
+    """Return `book` without the user and the user's tokens. Raises `KeyError` or `Refused`."""
     _keep_an_operator(book, book.known(name))
     return replace(
         book,
@@ -135,7 +141,7 @@ def _keep_an_operator(book: Book, user: User) -> None:
 
 
 def add_token(book: Book, token: Token, now: float) -> Book:
-    """Expired ones make room."""
+    """Return `book` with `token` added and all expired tokens removed."""
     if not _TOKEN_NAME.fullmatch(token.name):
         raise Refused(
             "a token name must be 1 to 64 letters, digits, spaces or . _ @ -, starting with a letter or digit"
@@ -149,7 +155,7 @@ def add_token(book: Book, token: Token, now: float) -> Book:
 
 
 def revoke_token(book: Book, token_id: str) -> Book:
-    """Raises KeyError."""
+    """Return `book` without the token. Raises `KeyError` if it does not exist."""
     left = tuple(each for each in book.tokens if each.id != token_id)
     if left == book.tokens:
         raise KeyError(token_id)
@@ -161,7 +167,7 @@ def is_over(token: Token, now: float) -> bool:
 
 
 def move(book: Book, by_s: float, since: float) -> Book:
-    """What was made from `since` on was made `by_s` later, by a clock that is right, and ends as much later."""
+    """Shift the timestamps of users and tokens created at or after `since` by `by_s`, after a clock correction."""
     tokens = [
         replace(
             each,
@@ -177,7 +183,7 @@ def move(book: Book, by_s: float, since: float) -> Book:
 
 
 def changes(old: Book, new: Book) -> list[tuple[str, str]]:
-    """What became of users and tokens, as (whom, words)."""
+    """Describe how the users differ between two books, as (username, description) pairs."""
     found = []
     before = {user.name: user for user in old.users}
     for user in new.users:

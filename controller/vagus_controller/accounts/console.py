@@ -1,5 +1,7 @@
-"""`vagus-controller users`: accounts on the controller itself, also while it runs. Whoever may write the file may do
-this."""
+"""Implements `vagus-controller users`, which manages accounts on the controller's machine, even while it runs.
+
+Write access to the accounts file is the only authorisation needed.
+"""
 
 from __future__ import annotations
 
@@ -40,7 +42,7 @@ def add_commands(users: argparse.ArgumentParser, shared: argparse.ArgumentParser
 
 
 def run(http: Http, options: argparse.Namespace, say: Callable[[str], None]) -> None:
-    """Raises Refused, ConfigError, OSError."""
+    """Run a `users` subcommand. Raises `Refused`, `ConfigError` or `OSError`."""
     file = AccountsFile(http.accounts)
     if options.what == "list":
         book = file.read()
@@ -66,7 +68,10 @@ def run(http: Http, options: argparse.Namespace, say: Callable[[str], None]) -> 
 
 
 def _too_early(options: argparse.Namespace) -> str:
-    """Without the file the daemon makes the first operator at its start; another user would keep it from that."""
+    """Return an error message if the command cannot run before the accounts file exists, otherwise "".
+
+    The daemon creates the first operator only if the file is missing, so adding a viewer first would leave no operator.
+    """
     if options.what == "set-password" or options.role == "viewer":
         return "there are no users yet: start the controller once, or create an operator with `add`"
     return ""
@@ -104,10 +109,10 @@ def _ask(name: str) -> str:
 
 
 def _first_line() -> str:
-    """Of standard input, which may be a file that some editor saved."""
+    """Return the first line of standard input, which may be a file in any encoding that a text editor produces."""
     data = sys.stdin.buffer.readline(text.MAX_BYTES)
     if text.is_marked(data):
-        # In UTF-16 a line's end is no single byte.
+        # Read the rest too, because in UTF-16 a newline is more than one byte.
         data += sys.stdin.buffer.read(text.MAX_BYTES)
     try:
         return text.first_line(text.decode(data))
@@ -116,7 +121,7 @@ def _first_line() -> str:
 
 
 def _as_json(book: Book) -> str:
-    """Without what a password or token could be guessed from."""
+    """Return the users and tokens as JSON, without password hashes or token digests."""
     users = [{"name": each.name, "role": each.role, "made_at": each.made_at} for each in book.users]
     tokens = [
         {"id": each.id, "name": each.name, "role": each.role, "owner": each.owner, "expires_at": each.expires_at}

@@ -1,7 +1,9 @@
-"""The two files: `accounts.json`, which people change (here, and by `vagus-controller users`), and `sessions.json`,
-which only the daemon writes. Neither is in the store: a database that is damaged, full or far away keeps nobody out.
+"""Reads and writes `accounts.json` and `sessions.json`.
 
-A change of accounts is made under a lock, upon what the file holds at that moment, and is on disk before it counts.
+Both the daemon and `vagus-controller users` change `accounts.json`; only the daemon writes `sessions.json`. They are
+kept out of the database, so that a corrupt, full or unreachable database locks nobody out.
+
+An account change is applied under a lock to the file's current contents, and takes effect only once it is on disk.
 """
 
 from __future__ import annotations
@@ -36,7 +38,7 @@ class AccountsFile:
         return os.path.lexists(self.path)
 
     def changed(self) -> bool:
-        """Whether the file is another one than `read` or `change` saw last."""
+        """Return whether the file has changed since the last call to `read` or `change`."""
         return self._look() != self._stamp
 
     def _look(self) -> tuple[int, ...] | None:
@@ -47,19 +49,25 @@ class AccountsFile:
         return found.st_ino, found.st_mtime_ns, found.st_size
 
     def read(self) -> Book:
-        """What was read last, at first an empty book, when there is no file. Raises ConfigError."""
+        """Read the accounts file. Raises `ConfigError`.
+
+        If the file is missing, return the last known accounts, which are initially empty.
+        """
         self._stamp = self._look()
         if self.exists():
             self._last = read(self.path, Book, VERSION)
         return self._last
 
     def remember(self, book: Book) -> Book:
-        """Where there is no file."""
+        """Keep `book` in memory as the accounts to use while the file does not exist."""
         self._last = book
         return book
 
     def change(self, change: Callable[[Book], Book]) -> tuple[Book, Book]:
-        """What was, and what is now. Raises ConfigError, OSError, and whatever `change` raises."""
+        """Apply `change` to the file under a lock, and return the old and the new accounts.
+
+        Raises `ConfigError`, `OSError`, and any exception from `change`.
+        """
         with _locked(self.path):
             old = self.read()
             new = change(old)
@@ -69,13 +77,13 @@ class AccountsFile:
 
 
 def read_notes(path: Path) -> Notes:
-    """Raises ConfigError."""
+    """Read the sessions file, or return empty `Notes` if it is missing. Raises `ConfigError`."""
     return read(path, Notes, VERSION) if path.exists() else Notes()
 
 
 @contextlib.contextmanager
 def _locked(path: Path) -> Iterator[None]:
-    """Across processes. Of the directory: the file itself is replaced by each change."""
+    """Hold a cross-process lock for `path`. The directory is locked, because each change replaces the file itself."""
     with directory_of(path) as directory:
         fcntl.flock(directory, fcntl.LOCK_EX)
         yield

@@ -1,4 +1,7 @@
-"""argon2, off the event loop: one thread for browsers that were here before, and one for all others, who queue."""
+"""Hashes and verifies passwords with argon2, outside the event loop.
+
+One thread serves browsers that have signed in before. All other clients queue for a second thread.
+"""
 
 from __future__ import annotations
 
@@ -11,9 +14,10 @@ import argon2
 
 from vagus_runtime.text import plain, trimmed
 
-# OWASP's parameters for a server that has other work: 19 MiB, one core, some 30 ms on a PC and 150 ms on a Pi 4.
+# OWASP's argon2 parameters for a server with other work: 19 MiB and one core. A hash takes about 30 ms on a PC and 150
+# ms on a Pi 4.
 _HASHER: Final = argon2.PasswordHasher(time_cost=2, memory_cost=19_456, parallelism=1)
-# Of nobody: it takes as long to check as another.
+# Dummy hash for unknown users, so that checking their password takes as long as for a real user.
 _NOBODY: Final = (
     f"$argon2id$v=19$m={_HASHER.memory_cost},t={_HASHER.time_cost},p={_HASHER.parallelism}${'A' * 22}${'A' * 43}"
 )
@@ -21,16 +25,16 @@ _MAX_WAITING: Final = 16
 
 
 class Busy(Exception):
-    """As many passwords are being checked as may be."""
+    """Too many password checks are already waiting."""
 
 
 def hash_password(password: str) -> str:
-    """Blanks around it do not count, and a typographic quote is a quote: files, phones and pastes bring them."""
+    """Hash a password after trimming whitespace and replacing typographic quotes, which phones and pasting add."""
     return _HASHER.hash(_normal(plain(trimmed(password))))
 
 
 def is_password(password: str, stored: str) -> bool:
-    # And as it was typed: so release 0.1 hashed it.
+    # Also try the password exactly as typed, because release 0.1 hashed it without cleaning it up.
     return any(_fits(each, stored) for each in dict.fromkeys((plain(trimmed(password)), password)))
 
 
@@ -46,7 +50,7 @@ def needs_rehash(stored: str) -> bool:
 
 
 def _normal(password: str) -> bytes:
-    """The same for all keyboards: an é may be one letter or two."""
+    """Encode a password in Unicode NFC, because keyboards may send "é" as one code point or as two."""
     return unicodedata.normalize("NFC", password).encode("utf-8", "surrogatepass")
 
 
@@ -57,7 +61,10 @@ class Passwords:
         self._waiting = 0
 
     async def check(self, password: str, stored: str | None, *, known: bool = False) -> bool:
-        """Raises Busy. `stored` None: of nobody; takes as long, and is False."""
+        """Return whether `password` matches the hash `stored`. Raises `Busy` if too many checks are waiting.
+
+        `stored` is None for an unknown user: the check then takes just as long, and returns False.
+        """
         if known:
             return await self._run(self._known, password, stored)
         if self._waiting >= _MAX_WAITING:

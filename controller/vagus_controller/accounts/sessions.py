@@ -1,5 +1,7 @@
-"""What the controller notes of who is in: sessions, devices, when tokens were last used. `now` is the wall clock, since
-all of it outlives a restart."""
+"""Tracks sessions, known devices, and when each API token was last used.
+
+`now` is wall-clock time, because this state survives restarts.
+"""
 
 from __future__ import annotations
 
@@ -9,19 +11,24 @@ from msgspec import Struct
 
 from vagus_controller.accounts.book import Origin, Role
 
-# Beyond these the one that was used longest ago goes; of one user, so that nobody can push others out.
+# Session limits, in total and per user; the least recently used session is evicted. The per-user limit stops one user
+# from evicting the others.
 MAX_SESSIONS: Final = 2000
 MAX_EACH: Final = 40
-# A use is noted at most so often: it must not cost a write each.
+# Minimum seconds between updates of a last-used time, so that requests do not each cause a disk write.
 NOTE_EVERY_S: Final = 60.0
 
 
 class Session(Struct, kw_only=True):
-    """Of a person of OpenID Connect, `role` is what the provider's word gave; of a user, it is looked up."""
+    """A signed-in browser session.
+
+    For an OpenID user, `role` comes from the provider's claims. For a password user, the current role is looked up
+    instead.
+    """
 
     user: str
     origin: Origin
-    # A user's `serial`, or the `[http.oidc]` that let the person in: when it changes, the session is over.
+    # The user's password `serial`, or the hash of the `[http.oidc]` settings. The session ends when that value changes.
     under: str
     role: Role
     made_at: float
@@ -29,14 +36,18 @@ class Session(Struct, kw_only=True):
 
 
 class Device(Struct, kw_only=True):
-    """A browser that signed in as `user` before: see `throttle`."""
+    """A browser that has signed in as `user` before, and so gets its own rate limit (see `throttle`)."""
 
     user: str
     used_at: float
 
 
 class Notes(Struct, kw_only=True):
-    """By digest of the secret that the browser holds; `used`: token id → when."""
+    """The contents of `sessions.json`.
+
+    `sessions` and `devices` are keyed by the digest of the browser's secret. `used` maps token IDs to their last-used
+    times.
+    """
 
     v: int = 1
     sessions: dict[str, Session] = {}
@@ -52,7 +63,7 @@ class Sessions:
         self._idle_s = idle_s
         self._longest_s = longest_s
         self.notes = notes or Notes()
-        # Something is not on disk yet.
+        # Whether there are changes that have not been saved to disk.
         self.changed = False
 
     def begin(self, key: str, session: Session) -> None:
@@ -61,8 +72,10 @@ class Sessions:
         self.changed = True
 
     def find(self, key: str, now: float) -> Session | None:
-        """The session, whose use is noted; None when there is none, or its time is over. A clock that went back ends
-        nothing."""
+        """Return the session for `key` and mark it as used, or return None if it is unknown or expired.
+
+        A clock that jumps backwards never expires a session.
+        """
         session = self.notes.sessions.get(key)
         if session is None:
             return None
@@ -88,7 +101,7 @@ class Sessions:
         return now - session.used_at > self._idle_s or now - session.made_at > self._longest_s
 
     def move(self, by_s: float) -> None:
-        """The clock was set: all is as old as before."""
+        """Shift all timestamps by `by_s` after a clock jump, so that every entry keeps its age."""
         for session in self.notes.sessions.values():
             session.made_at += by_s
             session.used_at += by_s
@@ -118,7 +131,7 @@ class Sessions:
 
 
 def _bound(table: dict[str, T], most: int, most_each: int, key: str) -> None:
-    """The user of the newest, `key`, makes room for it first, then all."""
+    """Evict the least recently used entries over the limits: first those of the user who owns `key`, then anyone's."""
     mine = [each for each in table if table[each].user == table[key].user]
     for keys, bound in ((mine, most_each), ([*table], most)):
         for _ in range(len(keys) - bound):

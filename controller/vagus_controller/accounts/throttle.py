@@ -1,9 +1,9 @@
-"""Guessing passwords is slow, and nobody can lock out who was here before.
+"""Rate-limits password guessing without letting an attacker lock out known browsers.
 
-Each attempt takes one from a bucket that fills again with time; a success gives it back. Who brings the mark of a
-device that signed in as this user before has a bucket of its own. All others share two: the one of their address, and
-the one of the account, which bounds guesses from many addresses. So an attacker who empties an account's bucket keeps
-strangers out, not the browser that the operator uses.
+Each attempt takes a token from a bucket that refills over time, and a successful attempt returns it. A browser with the
+device cookie from an earlier sign-in as this user has its own bucket. All other clients use two buckets: one per
+address, and one per account, which limits guessing from many addresses. An attacker who empties an account's bucket
+therefore blocks new browsers, but not the one that the operator already uses.
 """
 
 from __future__ import annotations
@@ -17,12 +17,12 @@ _MOST: Final = 10_000
 
 
 class Buckets:
-    """Of many keys; each holds `burst` attempts, and gets one back every `refill_s`."""
+    """One token bucket per key. Each holds `burst` attempts, and regains one every `refill_s` seconds."""
 
     def __init__(self, burst: float, refill_s: float) -> None:
         self._burst = burst
         self._refill_s = refill_s
-        # key → (attempts taken, when); the longest unused first
+        # Maps each key to (attempts used, time of the last update), least recently used first.
         self._taken: dict[str, tuple[float, float]] = {}
 
     def _level(self, key: str, now: float) -> float:
@@ -30,7 +30,7 @@ class Buckets:
         return max(0.0, taken - (now - at) / self._refill_s)
 
     def wait_s(self, key: str, now: float) -> float:
-        """Seconds until an attempt is allowed; 0: now."""
+        """Return the seconds until the next attempt is allowed, or 0 if it is allowed now."""
         return max(0.0, (self._level(key, now) + 1 - self._burst) * self._refill_s)
 
     def take(self, key: str, now: float, count: float = 1.0) -> None:
@@ -57,7 +57,10 @@ class Throttle:
         return [(self._addresses, address), (self._accounts, account)]
 
     def begin(self, account: str, address: str, device: str, now: float) -> float:
-        """Seconds until this attempt is allowed; when 0, it is counted. `device`: "" for none that is known."""
+        """Count a sign-in attempt and return 0 if it is allowed; otherwise return the seconds to wait.
+
+        `device` is "" unless the browser is a known device.
+        """
         buckets = self._buckets(account, address, device)
         wait = max(bucket.wait_s(key, now) for bucket, key in buckets)
         if wait == 0:
@@ -66,13 +69,16 @@ class Throttle:
         return wait
 
     def succeeded(self, account: str, address: str, device: str, now: float) -> None:
-        """What `begin` counted, with the same arguments, was no guess."""
+        """Refund the attempt that `begin` counted with the same arguments, because the password was correct."""
         for bucket, key in self._buckets(account, address, device):
             bucket.give_back(key, now)
 
 
 class Failures:
-    """Failed sign-ins as lines of the ledger: the first at once, then at most one a minute, with their number."""
+    """Summarises failed sign-ins for the ledger.
+
+    The first failure is recorded at once. After that, there is at most one entry a minute, with a count.
+    """
 
     _EVERY_S: Final = 60.0
 
@@ -81,7 +87,7 @@ class Failures:
         self._told_at = float("-inf")
 
     def add(self, account: str, address: str, now: float) -> str:
-        """A line to write, or ""."""
+        """Count a failed sign-in. Return the text for a ledger entry, or "" if none is due yet."""
         self._count += 1
         if now - self._told_at < self._EVERY_S:
             return ""
