@@ -1,1 +1,1 @@
-"""REST, the stream of changes, metrics, and the page: what the daemon shows, over HTTP."""
+"""The controller's HTTP interface: the REST API, the stream of changes, metrics and the web page."""

@@ -1,4 +1,4 @@
-"""/api/v1/me, /tokens, /users: what a person may do with accounts."""
+"""Routes for managing accounts: /api/v1/me, /tokens and /users."""
 
 from __future__ import annotations
 
@@ -25,16 +25,19 @@ NewPassword = Annotated[str, Meta(min_length=books.MIN_PASSWORD, max_length=book
 
 
 class MeView(View, frozen=True, kw_only=True):
-    """The caller. `origin`: a user's password, OpenID Connect, or http.token_file; `via`: how this request was
-    authenticated."""
+    """The authenticated caller.
+
+    `origin` is how the caller signed in: with a password, OpenID Connect, or http.token_file. `via` is how this request
+    was authenticated.
+    """
 
     name: str
     role: Role
     origin: Origin
     via: Literal["session", "token", "file"]
-    # Whether POST /me/password is for this person.
+    # Whether the caller can change their password with POST /me/password.
     has_password: bool
-    # Whether this person may make tokens here, and an operator users: by session or by http.token_file.
+    # Whether the caller may create tokens and, as an operator, users. That needs a session or http.token_file.
     manages: bool
 
 
@@ -45,7 +48,10 @@ class UserView(View, frozen=True, kw_only=True):
 
 
 class TokenView(View, frozen=True, kw_only=True):
-    """An API token. `owner`: its creator, "-" if it was created with http.token_file. Times are Unix timestamps."""
+    """An API token, without its secret.
+
+    `owner` is its creator, or "-" if it was created with http.token_file. Times are Unix timestamps.
+    """
 
     id: str
     name: str
@@ -53,12 +59,12 @@ class TokenView(View, frozen=True, kw_only=True):
     owner: str
     made_at: float
     expires_at: float | None
-    # Within a minute.
+    # When the token was last used, accurate to one minute.
     used_at: float | None
 
 
 class NewTokenView(View, frozen=True, kw_only=True):
-    """`secret` is shown only once."""
+    """A newly created API token. Its `secret` is shown only once."""
 
     token: TokenView
     secret: str
@@ -72,7 +78,7 @@ class PasswordAsk(Ask, frozen=True, kw_only=True):
 class TokenAsk(Ask, frozen=True, kw_only=True):
     name: TokenName
     role: Role = "viewer"
-    # None: until it is revoked.
+    # Lifetime in seconds. With None, the token is valid until it is revoked.
     expires_in_s: Annotated[float, Meta(ge=60, le=_MAX_TOKEN_S)] | None = None
 
 
@@ -83,7 +89,7 @@ class UserAsk(Ask, frozen=True, kw_only=True):
 
 
 class UserChangeAsk(Ask, frozen=True, kw_only=True):
-    """Omitted fields are unchanged."""
+    """A request to change a user's role or password. Omitted fields are unchanged."""
 
     role: Role | UnsetType = UNSET
     password: NewPassword | UnsetType = UNSET

@@ -1,4 +1,4 @@
-"""The web application, and its server in the daemon's event loop."""
+"""Builds the web application and serves it in the daemon's event loop."""
 
 from __future__ import annotations
 
@@ -47,9 +47,10 @@ from vagus_runtime import extras
 from vagus_runtime.settings import ConfigError
 
 _MAX_CONNECTIONS: Final = 300
-# Cookies ignore ports, so a browser sends those of every program on this host: up to 180 of 4 kB.
+# The limit is high because cookies ignore ports: a browser also sends those of every other program on this host, up to
+# 180 of 4 kB each.
 _MAX_HEADER_BYTES: Final = 800 * 1024
-# Where a route says nothing else.
+# Default response headers, which a route may override.
 _HEADERS: Final = {
     "Content-Security-Policy": "default-src 'self'; base-uri 'none'; form-action 'self'; "
     "frame-ancestors 'none'; object-src 'none'",
@@ -80,8 +81,11 @@ def create_app(
     upgrades: Upgrades | None = None,
     rollout: Rollout | None = None,
 ) -> Litestar:
-    """The application. `problems` says what keeps the controller from its work, in words, and `notes` what does not and
-    should be known: what /healthz shows."""
+    """Build the Litestar application.
+
+    /healthz shows the results of `problems`, which returns what stops the controller from working, and of `notes`,
+    which returns less serious warnings.
+    """
     site = Site(http.url)
     oidc = _oidc_routes(access, site, http, clock)
     return Litestar(
@@ -111,7 +115,7 @@ def create_app(
         exception_handlers=HANDLERS,
         before_send=[_add_headers],
         request_max_body_size=MAX_BODY,
-        # Static files and the stream are compressed already, once for all.
+        # Static files and the stream are excluded, because they are already compressed once for all clients.
         compression_config=CompressionConfig("gzip", gzip_compress_level=4, exclude=["^/static/", "^/api/v1/stream$"]),
         logging_config=None,
         state=State({"changes": changes}),
@@ -119,7 +123,7 @@ def create_app(
             title="vagus controller",
             version=__version__,
             description="Monitor and control a vagus fleet. Errors are RFC 9457 problem details.",
-            # Only the document: a viewer would load scripts from other hosts.
+            # Serve only the OpenAPI document: an interactive viewer would load scripts from other hosts.
             path="/api/v1/openapi.json",
             render_plugins=[Document()],
             components=Components(
@@ -134,7 +138,7 @@ def create_app(
 
 
 def _oidc_routes(access: Access, site: Site, http: Http, clock: Callable[[], float]) -> tuple[HTTPRouteHandler, ...]:
-    """Its libraries are an extra, and loaded where they are used. Raises ConfigError."""
+    """Return the OpenID Connect routes, if configured. Raises `ConfigError` if their optional libraries are missing."""
     if http.oidc is None:
         return ()
     try:
@@ -152,8 +156,10 @@ async def _add_headers(message: Message, _scope: Scope) -> None:
 
 
 async def serve(app: Litestar, http: Http) -> None:
-    """Serves until it is cancelled, then ends what is open within seconds. Raises OSError, in words, when it cannot
-    listen."""
+    """Serve the application until cancelled, then close open connections within a few seconds.
+
+    Raises `OSError` with a readable message if it cannot listen.
+    """
     await serve_until_cancelled(
         answering_head(app),
         listen("the API", "http", http.host, http.port),

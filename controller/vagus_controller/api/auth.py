@@ -1,7 +1,7 @@
-"""The door: who asks, and may they. A bearer token, or in a browser a session's cookie.
+"""Authenticates and authorises requests, by bearer token or by session cookie.
 
-Everything is closed unless its route says `opt={"public": True}`. A viewer sees all; what changes something is the
-operators', unless its route says `opt={"viewer": True}`.
+Every route requires authentication unless it sets `opt={"public": True}`. Viewers can read. Requests that change
+something require the operator role, unless the route sets `opt={"viewer": True}`.
 """
 
 from __future__ import annotations
@@ -29,10 +29,11 @@ from vagus_runtime.settings import ConfigError
 Asked = Request[object, object, State]
 
 COOKIE: Final = "vagus_session"
-# A browser that signed in before: see `accounts/throttle.py`.
+# Cookie that identifies a browser that has signed in before; see `accounts/throttle.py`.
 DEVICE_COOKIE: Final = "vagus_device"
 DEVICE_S: Final = 400 * 86400
-# A browser sends it cross-site only after asking us, which we never allow: proof that a request comes from our page.
+# This header proves that a request comes from the vagus page. A browser would send it cross-site only after a CORS
+# preflight, which is never granted.
 PAGE_HEADER: Final = "x-vagus-request"
 WHO_HEADER: Final = "x-vagus-who"
 MIN_TOKEN: Final = 16
@@ -43,7 +44,10 @@ _SAFE: Final = ("GET", "HEAD", "OPTIONS")
 
 
 def load_token(file: str) -> str:
-    """The token in `file`; a missing or blank file is made, mode 0600, with a random one. Raises ConfigError."""
+    """Return the bearer token in `file`. Raises `ConfigError`.
+
+    A missing or blank file is created with a random token and mode 0600.
+    """
     path = Path(file)
     if kept_files.is_blank(path):
         token = secrets.token_urlsafe(32)
@@ -67,7 +71,7 @@ def load_token(file: str) -> str:
 
 
 class Site:
-    """Under which name a request reached us, and whether a browser may keep a cookie for TLS only."""
+    """Knows the page's external URL, and uses it for cross-site checks and for the Secure flag of cookies."""
 
     def __init__(self, url: str) -> None:
         parts = urlsplit(url)
@@ -75,12 +79,15 @@ class Site:
         self._secure = parts.scheme == "https"
 
     def is_secure(self, request: Asked) -> bool:
-        """Also behind a proxy that does not say so, by the name that it is reached under."""
+        """Return whether the browser uses HTTPS. Behind a proxy that does not report it, the Host header decides."""
         return request.url.scheme == "https" or (self._secure and request.headers.get("host") == self._host)
 
     def is_elsewhere(self, headers: Headers) -> bool:
-        """Whether a browser says that another site's page sent this request. Without Sec-Fetch-Site (plain HTTP), a
-        form of our own page has the origin "null", which is its referrer policy's doing."""
+        """Return whether the browser's headers show that a page on another site sent the request.
+
+        Over plain HTTP there is no Sec-Fetch-Site header. The origin "null" is then accepted, because the referrer
+        policy makes the page's own forms send it.
+        """
         site = headers.get("sec-fetch-site")
         if site is not None:
             return site not in ("same-origin", "none")
@@ -88,8 +95,11 @@ class Site:
         return origin not in (None, "null") and urlsplit(origin or "").netloc not in (headers.get("host"), self._host)
 
     def cookie(self, request: Asked, key: str, value: str, max_age: int | None, path: str = "/") -> Cookie:
-        """Lax: a link to the page in a chat or a mail, and the way back from an OpenID provider, must find the session.
-        What changes something needs more than the cookie: see `Door`."""
+        """Build an HttpOnly cookie with SameSite=Lax.
+
+        Lax keeps the session when the user follows a link from a chat or an email, or returns from an OpenID provider.
+        Requests that change something need more than the cookie; see `Door`.
+        """
         return Cookie(
             key=key,
             value=value,
@@ -102,19 +112,22 @@ class Site:
 
 
 def cookies(headers: Headers, key: str) -> list[str]:
-    """All values under this name: a parent domain can set it too. Split as browsers join them, since other programs'
-    cookies follow no grammar, and `http.cookies` gives up at the first that it dislikes."""
+    """Return all values of the cookie `key`. There can be several, because a parent domain can set it too.
+
+    The header is split by hand: other programs' cookies may be malformed, and `http.cookies` stops at the first bad
+    one.
+    """
     pairs = (pair.partition("=") for line in headers.getall("cookie", []) for pair in line.split(";"))
     return [value.strip(' "') for name, _, value in pairs if name.strip() == key][:_MAX_COOKIES]
 
 
 def cookie(headers: Headers, key: str) -> str:
-    """The one with the longest path."""
+    """Return the value of the cookie `key` that has the longest path, or "" if there is none."""
     return next(iter(cookies(headers, key)), "")
 
 
 def address(request: Asked) -> str:
-    """Of the client; an IPv6 one's network, since that is what one person has."""
+    """Return the client's address. For IPv6, return its /64 network, because one subscriber owns all of it."""
     host = request.client.host if request.client is not None else "?"
     return ":".join(host.split("%")[0].split(":")[:4]) + "::/64" if host.count(":") > 1 else host
 
@@ -125,12 +138,15 @@ def identity(request: Asked) -> Identity:
 
 
 def sees_accounts(request: Asked) -> bool:
-    """Other people's accounts and sign-ins, by whichever route."""
+    """Return whether the caller may see other users' accounts and sign-ins, on any route."""
     return identity(request).role == "operator"
 
 
 def manager(request: Asked) -> Identity:
-    """Who leaks an API token must not leave behind what outlives it."""
+    """Return the caller's identity, or fail with 403 if the caller uses an API token.
+
+    A leaked API token must not be able to create access that outlasts its revocation.
+    """
     asks = identity(request)
     if asks.via == "token":
         raise HTTPException(
@@ -147,8 +163,11 @@ def _said(headers: Headers) -> str:
 
 
 class Door:
-    """The middleware. It leaves in the request's state: `identity`; `who`, for the ledger; `still`, which tells whether
-    who asked is still here in the same role, for answers that last."""
+    """The authentication middleware.
+
+    It stores three values in the request state: `identity`; `who`, the name for the ledger; and `still`, a function
+    with which long-running responses check that the caller is still signed in with the same role.
+    """
 
     def __init__(self, access: Access, site: Site) -> None:
         self._access = access
@@ -191,7 +210,7 @@ class Door:
 
 
 async def _refuse(scope: Scope, send: Send) -> None:
-    """A person is shown the door; a program is told in words."""
+    """Reject an unauthenticated request: redirect a page request to the sign-in form, or answer 401."""
     path = scope["path"]
     if not path.startswith(_FOR_PROGRAMS):
         query = scope["query_string"].decode("latin-1")

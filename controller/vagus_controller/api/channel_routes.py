@@ -1,4 +1,4 @@
-"""/api/v1/notifications: where people are told of incidents. A URL goes in and never comes out."""
+"""Routes for managing notification channels, under /api/v1/notifications. Channel URLs are never returned."""
 
 from __future__ import annotations
 
@@ -35,7 +35,10 @@ class TestAsk(Ask, frozen=True, kw_only=True):
 
 
 class ChannelChangeAsk(Ask, frozen=True, kw_only=True):
-    """See `[[notify.channel]]`. Omitted fields are unchanged; a new channel gets the defaults."""
+    """A request to change a notification channel, with the fields of `[[notify.channel]]`.
+
+    Omitted fields are unchanged; a new channel gets the defaults.
+    """
 
     url: Url | UnsetType = UNSET
     severities: Severities | UnsetType = UNSET
@@ -97,9 +100,12 @@ def _given(data: ChannelChangeAsk) -> dict[str, Any]:
 
 
 async def _checked(channel: Channel) -> Channel:
-    """By the checks of the settings file; in a thread, since Apprise takes its time to load."""
+    """Validate a channel as the settings file does, and return it in canonical form.
+
+    The checks run in a thread, because Apprise is slow to load.
+    """
     channel = replace(channel, url=trimmed(channel.url))
-    # First: Apprise opens some files as soon as it loads the URL.
+    # Check for file references first, because Apprise opens some files as soon as it loads the URL.
     if await asyncio.to_thread(reads_files, channel.url):
         raise Refused(f"url: {NAMES_FILE}")
     if mistakes := await asyncio.to_thread(mistakes_in, channel):

@@ -1,4 +1,4 @@
-"""Figures over time as CSV: a row per slot, and three columns for each figure: its mean, lowest and highest value."""
+"""Exports chart data as CSV: one row per time slot, with mean, lowest and highest columns for each metric."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def _links(node: str, links: Sequence[LinkBands]) -> Iterator[Series]:
 
 
 def _band(name: str, band: Band) -> Iterator[Series]:
-    """`name`: its parts are separated by spaces; some may be missing."""
+    """Yield the mean, low and high columns of a metric. Extra spaces from empty parts of `name` are removed."""
     short = " ".join(name.split())
     yield short, band.mean
     yield f"{short} low", band.low
@@ -46,7 +46,7 @@ def _table(at: Sequence[int], series: Sequence[Series]) -> str:
     writer = csv.writer(text)
     writer.writerow(["time", *(name for name, _ in series)])
     for slot, begins in enumerate(at):
-        # Spreadsheets understand this, and no letter between date and time.
+        # Separate date and time with a space, because spreadsheets do not parse the "T" of ISO 8601.
         when = datetime.fromtimestamp(begins, UTC).strftime("%Y-%m-%d %H:%M:%S")
         writer.writerow([when, *(values[slot] for _, values in series)])
     return text.getvalue()

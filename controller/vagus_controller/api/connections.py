@@ -1,7 +1,8 @@
-"""Accepts the connections of a web server, so that idle and slow clients cannot use up its port.
+"""Accepts a web server's connections in a way that stops idle and slow clients from exhausting it.
 
-A full server never refuses a new connection: it drops the longest-waiting anonymous one of the address that has most.
-Connections count from `accept`, so unfinished TLS handshakes count too; uvicorn's own listener does not see those.
+A full server never refuses a new connection. Instead it drops the longest-waiting anonymous connection of the address
+that has the most. Connections count from `accept`, which includes unfinished TLS handshakes that uvicorn's own listener
+does not see.
 """
 
 from __future__ import annotations
@@ -17,14 +18,15 @@ from typing import Any, Final
 
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
-# An anonymous client has so long for the handshake and its request's headers, and again for body and response.
+# Seconds that an anonymous client gets for the handshake and request headers, and again for the body and response.
 REQUEST_S: Final = 20.0
-# Any client that takes no data for so long is gone.
+# Milliseconds after which any client that stops accepting data is disconnected.
 _STALLED_MS: Final = 120_000
-# Requests may be large because of other programs' cookies. Few at a time, which bounds the memory.
+# Other programs' cookies can make requests large. Only a few large requests may be open at once, to bound memory.
 _LARGE_BYTES: Final = 64 * 1024
 MAX_LARGE: Final = 32
-# A response pauses while this much waits for a slow client. With TLS, asyncio's own limit is eight times as high.
+# A response pauses while this many bytes are waiting for a slow client. asyncio's default for TLS is eight times
+# higher.
 _UNSENT_BYTES: Final = 64 * 1024
 _ACCEPT_RETRY_S: Final = 0.1
 _KEY: Final = "vagus_connection"
@@ -33,7 +35,7 @@ _KEY: Final = "vagus_connection"
 class Connection:
     def __init__(self, client: socket.socket, host: str) -> None:
         self.socket = client
-        # One subscriber has a whole /64 of IPv6.
+        # Group IPv6 clients by their /64 prefix, because one subscriber owns all of it.
         self.source = socket.inet_pton(client.family, host.partition("%")[0])[:8]
         self.authenticated = False
         self.large = False
@@ -45,13 +47,16 @@ class Connection:
 
 
 def authenticated(scope: Any) -> None:
-    """The client has shown a valid secret: its streams and downloads may last, and anonymous clients go first."""
+    """Mark the request's connection as authenticated.
+
+    It then has no time limit, so streams and downloads can last, and a full server drops anonymous clients first.
+    """
     if connection := scope.get("state", {}).get(_KEY):
         connection.authenticated = True
 
 
 def tracking(application: Any) -> Any:
-    """Wraps the ASGI application that `Connections` serve."""
+    """Wrap an ASGI application so that each request resets its connection's timer and byte count."""
 
     async def tracked(scope: Any, receive: Any, send: Any) -> None:
         if scope["type"] == "http":
@@ -74,7 +79,7 @@ class _Protocol(H11Protocol):
 
 
 class Connections:
-    """At most `limit` connections for a uvicorn server that has started without sockets."""
+    """Accepts at most `limit` connections for a uvicorn server that was started without sockets."""
 
     def __init__(self, server: Any, limit: int) -> None:
         self._server = server
@@ -82,7 +87,7 @@ class Connections:
         self._open: list[Connection] = []
 
     async def accept(self, listener: socket.socket) -> None:
-        """Until it is cancelled."""
+        """Accept connections from `listener` until cancelled."""
         loop = asyncio.get_running_loop()
         listener.setblocking(False)
         async with asyncio.TaskGroup() as tasks:
@@ -91,14 +96,14 @@ class Connections:
                 try:
                     client, address = await loop.sock_accept(listener)
                 except OSError:
-                    # Out of file descriptors, or the client has left already.
+                    # The process is out of file descriptors, or the client has already disconnected.
                     await asyncio.sleep(_ACCEPT_RETRY_S)
                     continue
                 self._make_room(self._alive(), self._limit)
                 connection = Connection(client, address[0])
                 self._open.append(connection)
                 tasks.create_task(self._attach(connection, self._server.config.ssl))
-                # sock_accept does not yield while clients queue up.
+                # Yield to the event loop, because `sock_accept` does not while clients are queued.
                 await asyncio.sleep(0)
 
     async def _attach(self, connection: Connection, tls: SSLContext | None) -> None:
@@ -130,14 +135,15 @@ class Connections:
     def _make_room(self, among: list[Connection], limit: int) -> None:
         if len(among) < limit:
             return
-        # Authenticated clients are safe in half of the places: everybody arrives anonymous, and needs the rest.
+        # Authenticated clients are protected only in half of the slots. Every client starts out anonymous and needs the
+        # rest.
         crowded = sum(each.authenticated for each in among) > limit // 2
         candidates = [each for each in among if each.authenticated == crowded]
         held = Counter(each.source for each in candidates)
         self._drop(min(candidates, key=lambda each: (-held[each.source], each.since)))
 
     def _drop(self, connection: Connection) -> None:
-        """The transport owns the socket, and closes it when it sees the end."""
+        """Shut down a connection's socket. The transport owns the socket, and closes it when it sees EOF."""
         self._open.remove(connection)
         with suppress(OSError):
             connection.socket.shutdown(socket.SHUT_RDWR)

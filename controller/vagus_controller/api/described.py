@@ -1,5 +1,7 @@
-"""The OpenAPI document, as exact as msgspec is: Litestar's own keeps silent about fields that are forbidden, and about
-the bounds of what may be left out."""
+"""Makes the OpenAPI document as precise as msgspec's validation.
+
+Litestar's own document does not mention that unknown fields are forbidden, or the bounds of optional values.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +19,7 @@ _BOUNDS: Final = {"ge": "minimum", "gt": "exclusiveMinimum", "le": "maximum", "l
 
 
 class Document(JsonRenderPlugin):
-    """At the path of the configuration itself; written once."""
+    """Serves the OpenAPI document at the configured path, and renders it only once."""
 
     def __init__(self) -> None:
         super().__init__(path="/")
@@ -37,7 +39,10 @@ class Document(JsonRenderPlugin):
 
 
 def complete(document: dict[str, Any], routes: list[tuple[str, str, HTTPRouteHandler]]) -> dict[str, Any]:
-    """`document`, with what the handlers of the routes (method, path) say of bodies, answers and parameters."""
+    """Add exact schemas for request bodies, responses and parameters to the OpenAPI `document`.
+
+    `routes` lists (method, path, handler) for each operation.
+    """
     kinds: list[Any] = []
     for method, path, handler in routes:
         operation = document["paths"][path].get(method)
@@ -56,7 +61,7 @@ def complete(document: dict[str, Any], routes: list[tuple[str, str, HTTPRouteHan
 
 
 def _kinds(handler: HTTPRouteHandler) -> Iterator[Any]:
-    """The structs, or lists of them, that it takes and gives."""
+    """Yield the struct types, or lists of structs, that a handler accepts and returns."""
     signature = handler.parsed_fn_signature
     found = [signature.return_type.annotation, *(spec.data_container for spec in (handler.responses or {}).values())]
     if "data" in signature.parameters:
@@ -71,7 +76,7 @@ def _kinds(handler: HTTPRouteHandler) -> Iterator[Any]:
 
 
 def _bound(schema: dict[str, Any], definition: Any) -> None:
-    """Of a parameter that may be left out, the bounds belong to the choice that is no null."""
+    """Copy a parameter's numeric bounds into its schema. For an optional parameter, they go on the non-null choice."""
     choices = [each for each in schema.get("oneOf", []) if each != {"type": "null"}]
     where = choices[0] if len(choices) == 1 else schema
     for name, key in _BOUNDS.items():

@@ -1,4 +1,4 @@
-"""HEAD, for monitors: whatever answers GET answers HEAD too, with the same status and headers."""
+"""Adds HEAD support for uptime monitors: every GET route also answers HEAD with the same status and headers."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from litestar.types import ASGIApp, Message, Receive, Scope, Send
 
 
 def answering_head(app: ASGIApp) -> ASGIApp:
-    """Stands before `app`, whose routes know GET alone. The server sends no body after HEAD."""
+    """Wrap `app` so that it handles HEAD requests as GET. The server itself omits the response body."""
 
     async def answer(scope: Scope, receive: Receive, send: Send) -> None:
         if scope.get("method") != "HEAD":
@@ -19,7 +19,7 @@ def answering_head(app: ASGIApp) -> ASGIApp:
         asked = False
 
         async def ask() -> Any:
-            """An empty request; once the headers are out nobody waits for more, which ends a stream."""
+            """Return an empty request, then a disconnect once the response headers are sent, which ends any stream."""
             nonlocal asked
             if not asked:
                 asked = True

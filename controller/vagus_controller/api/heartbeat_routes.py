@@ -1,4 +1,4 @@
-"""/api/v1/heartbeat: the URL that shows a service elsewhere that this controller works. It is never returned."""
+"""Routes for configuring the heartbeat to an external monitor, under /api/v1/heartbeat. Its URL is never returned."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from vagus_controller.views import HeartbeatView
 
 
 class HeartbeatAsk(Ask, frozen=True, kw_only=True):
-    """See `[heartbeat]`. Omitted fields are unchanged."""
+    """A request to change the heartbeat, with the fields of `[heartbeat]`. Omitted fields are unchanged."""
 
     url: Url | UnsetType = UNSET
     interval_s: Annotated[float, Meta(ge=1, le=86_400)] | UnsetType = UNSET

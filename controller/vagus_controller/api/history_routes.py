@@ -1,4 +1,4 @@
-"""Figures over time, for charts: GET /nodes/NAME/history, /links/PAIR/history, both also with .csv, and /sparklines."""
+"""Routes for chart data: /nodes/NAME/history and /links/PAIR/history (both also as .csv), and /sparklines."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ from vagus_controller.history.availability import Availability
 from vagus_controller.history.chart_views import Charts, NodeHistory, PairHistory, Sparklines
 from vagus_controller.views import AvailabilityView, Operator
 
-# An answer has at most so many slots.
+# Maximum number of time slots in a response.
 MOST_SLOTS: Final = 1500
 CSV: Final = "text/csv"
 _RANGES: Final = {"1h": 3600, "24h": 86400, "7d": 7 * 86400, "30d": 30 * 86400}
 _LEAST_STEP_S: Final = 10
-# Beyond what any clock says, and far from where arithmetic ends.
+# Largest accepted timestamp: later than any real clock, but small enough not to overflow.
 _LAST: Final = 2**33
 
 Range = Annotated[
@@ -48,7 +48,7 @@ def history_routes(
     operator: Operator, charts: Charts, availability: Availability, clock: Callable[[], float]
 ) -> tuple[HTTPRouteHandler, ...]:
     def asked(range: str | None, since: float | None, until: float | None, step: int | None) -> tuple[int, int, int]:
-        """Start, end and step of what is asked for; start and end are whole steps."""
+        """Return the start, end and step of the requested period, with start and end rounded to whole steps."""
         if range is not None and since is not None:
             raise HTTPException(status_code=400, detail="range: cannot be combined with since; omit one")
         end = clock() if until is None else until
@@ -66,7 +66,7 @@ def history_routes(
         return first, last, step_s
 
     async def of_node(name: str, times: tuple[int, int, int], links: bool, peer: list[str] | None) -> NodeHistory:
-        # The picture of a large fleet takes longer to draw than the chart.
+        # Ask the archive first, because a snapshot of a large fleet takes longer to build than the chart.
         if not charts.knows(name):
             known = operator.snapshot().names
             if name not in known:

@@ -1,11 +1,11 @@
-"""Where a machine comes in that becomes a node: four answers, each to whoever has a line's secret, and nothing else.
+"""The HTTPS site through which new machines join. Its four endpoints all require the secret from a join command.
 
-GET  /SECRET                  the script that the line gives to sh
-GET  /SECRET/release/FILE     a file of the release
-POST /SECRET/claim            uses the line up: the machine's keys and settings
-GET  /SECRET/state            how the new node is doing
+    GET  /SECRET                  returns the script that the join command pipes to sh
+    GET  /SECRET/release/FILE     returns a file of the release
+    POST /SECRET/claim            uses up the secret, and returns the machine's keys and settings
+    GET  /SECRET/state            returns the new node's progress
 
-Below /upgrade, nodes of the fleet fetch releases and orders: vagus_protocol/upgrades.py.
+Under /upgrade, existing nodes fetch releases and upgrade orders; see `vagus_protocol/upgrades.py`.
 """
 
 from __future__ import annotations
@@ -35,12 +35,12 @@ _MAX_BODY: Final = 16 * 1024
 _MAX_CONNECTIONS: Final = 100
 _LOOK_EVERY_S: Final = 5.0
 _LOOPBACK: Final = ("127.", "::1")
-# Bytes of a file that are read and sent at a time. Each download holds a few blocks, however slow its client is.
+# Number of bytes read and sent at a time. A download holds only a few blocks in memory, however slow its client is.
 _BLOCK: Final = 1 << 16
 
 
 class Site:
-    """The ASGI application."""
+    """The ASGI application that serves joining and upgrading nodes."""
 
     def __init__(self, joiner: Joiner, upgrades: Upgrades | None = None) -> None:
         self._joiner = joiner
@@ -147,8 +147,10 @@ async def _body(receive: Callable[..., Any]) -> bytes:
 
 
 async def serve_joining(joiner: Joiner, join: Join, upgrades: Upgrades | None = None) -> None:
-    """Serves until it is cancelled; first waits for the certificate, which `vagus-controller provision` makes. Raises
-    OSError when it cannot listen."""
+    """Serve the join site until cancelled. Raises `OSError` if it cannot listen.
+
+    Serving starts only once the certificate exists, which `vagus-controller provision` creates.
+    """
     while True:
         if await asyncio.to_thread(Path(join.certificate_file).exists):
             break

@@ -1,4 +1,4 @@
-"""/api/v1/joining: adding nodes by a line, and removing them."""
+"""Routes for adding nodes with a join command and for removing them, under /api/v1/joining."""
 
 from __future__ import annotations
 
@@ -18,8 +18,11 @@ from vagus_protocol.messages import Name
 
 
 class AddAsk(Ask, frozen=True, kw_only=True):
-    """`endpoint`: host:port at which other nodes reach its WireGuard, if the controller cannot detect that. `again`:
-    add an existing node again, after replacing its disk or hardware."""
+    """A request to add a node.
+
+    `endpoint` is the host:port at which other nodes reach its WireGuard, if the controller cannot detect that. Set
+    `again` to add an existing node again after replacing its disk or hardware.
+    """
 
     name: Name
     site: Annotated[str, Meta(max_length=64)] = ""
@@ -28,7 +31,7 @@ class AddAsk(Ask, frozen=True, kw_only=True):
 
 
 class Closed:
-    """views.Gate of a controller whose nodes are all in its settings."""
+    """A `views.Gate` that refuses all changes, for a controller whose nodes come only from its settings."""
 
     def joining(self) -> JoiningView:
         return JoiningView(possible=False)

@@ -1,4 +1,4 @@
-"""Signing in and out of the page."""
+"""Routes for signing in to the web page and signing out."""
 
 from __future__ import annotations
 
@@ -22,14 +22,18 @@ _OVER: Final = '<p class="note" role="status">Your session has expired. Sign in 
 
 
 def is_ours(path: str) -> bool:
-    """Whether it is a place on this site: nothing that a browser could take for another host."""
+    """Return whether `path` is a safe redirect target, which no browser could interpret as another host."""
     return path.startswith("/") and path[1:2] not in ("/", "\\") and path.isascii() and path.isprintable()
 
 
 def form(
     trouble: str = "", status_code: int = 200, *, oidc: str = "", wanted: str = "", over: bool = False
 ) -> Response[str]:
-    """The login page. `oidc`: the provider's name, "" for none; `wanted`: where to go then; `over`: a session was."""
+    """Render the sign-in page.
+
+    `oidc` is the OpenID provider's name, or "" if there is none. `wanted` is the path to open after signing in. `over`
+    shows a note that the session has expired.
+    """
     wanted = wanted if is_ours(wanted) else ""
     query = f"?next={quote(wanted, safe='')}" if wanted else ""
     text = shell(
@@ -54,7 +58,7 @@ def let_in(
 
 
 def login_routes(access: Access, site: Site, session_s: float, oidc: str) -> tuple[HTTPRouteHandler, ...]:
-    """`oidc`: the provider's name, "" for none."""
+    """Return the sign-in and sign-out routes. `oidc` is the OpenID provider's name, or "" if there is none."""
 
     def must_be_ours(request: Asked) -> None:
         if site.is_elsewhere(request.headers):

@@ -1,7 +1,7 @@
-"""Prometheus metrics, made from the picture of the fleet at each scrape. docs/interfaces.md lists them.
+"""Builds Prometheus metrics from a snapshot of the fleet at each scrape. docs/interfaces.md lists them.
 
-The number of series is bounded: what is per pair is left out of fleets with more than MAX_PAIRS pairs, where the counts
-by state remain.
+To bound the number of series, fleets with more than `MAX_PAIRS` pairs get only counts by state instead of series per
+pair.
 """
 
 from __future__ import annotations
@@ -184,7 +184,7 @@ _NODE_GAUGES: Final = {
 
 
 def _node_values(node: NodeView) -> dict[str, float | None]:
-    """What a node lacks is None, and no series."""
+    """Return a node's gauge values by metric name. A value of None means that the series is omitted."""
     values: dict[str, float | None] = {
         "vagus_node_online": node.online,
         "vagus_node_report_age_seconds": node.report_age_s,
@@ -194,7 +194,7 @@ def _node_values(node: NodeView) -> dict[str, float | None]:
     }
     if node.report is None:
         return values
-    # The same figures as in charts, by the same rules.
+    # Compute the values with the same functions as the charts, so that both agree.
     kept = figures(node.report, None)
     values |= {each.gauge: value_of(key, kept[key]) for key, each in METRICS.items() if each.gauge and key in kept}
     system = node.report.system

@@ -1,6 +1,6 @@
-"""A request that is not as described, in words: which field, what it may be, and what it was.
+"""Rewrites request validation errors to name the field, the allowed values and the value that was sent.
 
-Litestar and msgspec say the first in their own way ("Expected `float` <= 2592000.0"), and what was given not at all.
+Litestar's and msgspec's own messages are cryptic ("Expected `float` <= 2592000.0") and omit the value.
 """
 
 from __future__ import annotations
@@ -35,18 +35,18 @@ _LENGTH: Final = re.compile(r"Expected `(\w+)` of length ([<>]=) (\d+)")
 _FIELD: Final = re.compile(r"Object (contains unknown|missing required) field `([^`]*)`")
 _ITEM: Final = re.compile(r"(\w+)\[(\d+)\]$")
 _NOTHING: Final = object()
-# Beyond this, other units make no number clearer.
+# Durations above this many seconds are not also shown in larger units, because that would be no clearer.
 _FAR_OFF_S: Final = 1e10
 
 
 async def keep_body(request: Asked) -> None:
-    """Before a route takes its request apart: for `mistakes`."""
+    """Store the raw request body before the route parses it, so that `mistakes` can quote the invalid values."""
     if request.method != "GET":
         request.state.asked = await request.body()
 
 
 def mistakes(request: Asked, found: Sequence[Mapping[str, Any]]) -> str:
-    """`found`: what Litestar has in `extra` of its ValidationException."""
+    """Describe validation errors in plain words. `found` is the `extra` of Litestar's `ValidationException`."""
     return "; ".join(_mistake(request, str(each.get("key", "data")), str(each.get("message", ""))) for each in found)
 
 
@@ -65,7 +65,7 @@ def _mistake(request: Asked, key: str, message: str) -> str:
     but = "" if given is _NOTHING else f", not {_shown(key, given)}"
     where = "the request body" if key == "data" else f"{key}:"
     if kind := _KIND.match(message):
-        # "null" is what a query cannot say.
+        # Do not offer "null" as a choice, because a query string cannot express it.
         allowed = [_KINDS.get(each, each) for each in kind[1].split(" | ") if each != "null"]
         return f"{where} must be {' or '.join(allowed)}{but}"
     if bound := _BOUND.match(message):
@@ -110,7 +110,7 @@ def _given(request: Asked, body: Any, key: str) -> Any:
 
 
 def _shown(key: str, value: Any) -> str:
-    """As it was written; seconds also in larger units."""
+    """Format a value as the client wrote it. Long durations are also shown in larger units."""
     if isinstance(value, float) and value.is_integer() and abs(value) <= 2**53:
         value = int(value)
     if isinstance(value, dict):
@@ -125,7 +125,9 @@ def _is_long(value: Any) -> bool:
 
 
 def _kinds(request: Asked) -> dict[str, Any]:
-    """The type of each field of the body and of each parameter, by name; those of what the route depends on too."""
+    """Return the type of each body field by name or, without a body, of each parameter of the route and its
+    dependencies.
+    """
     handler: Any = request.route_handler
     parameters = dict(handler.parsed_fn_signature.parameters)
     for provided in handler.resolve_dependencies().values():
@@ -141,7 +143,7 @@ def _kinds(request: Asked) -> dict[str, Any]:
 def _choices(kind: Any) -> list[str]:
     if get_origin(kind) is Literal:
         return [str(each) or '""' for each in get_args(kind)]
-    # Annotated, or with None.
+    # Look for a `Literal` inside `Annotated` or an optional type.
     return next((found for part in get_args(kind) if (found := _choices(part))), [])
 
 

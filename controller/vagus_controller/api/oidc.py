@@ -1,7 +1,7 @@
-"""Signing in by an OpenID Connect provider: the code flow with PKCE, state and nonce, by Authlib.
+"""Signs users in through an OpenID Connect provider, using Authlib's code flow with PKCE, state and nonce.
 
-What must be known again when the browser comes back is in a cookie for this path only: nothing is kept here that a
-stranger could fill. Everything that the provider signs is checked against its keys, its name, our id and the nonce.
+The state of a sign-in is kept in a cookie for this path only, so anonymous clients cannot fill the server's memory. The
+ID token is checked against the provider's keys, the issuer, the client ID and the nonce.
 """
 
 from __future__ import annotations
@@ -45,15 +45,15 @@ CALLBACK: Final = "/login/oidc/callback"
 COOKIE: Final = "vagus_oidc"
 _PATH: Final = "/login/oidc"
 _LASTS_S: Final = 600
-# How long the provider's word about itself, and its keys, are believed.
+# Seconds for which the provider's metadata and keys are cached.
 _FRESH_S: Final = 3600.0
 _TIMEOUT_S: Final = 10.0
 _LEEWAY_S: Final = 60
-# Signatures that only the provider can make: no "none", and nothing that our own secret could sign.
+# Accept only asymmetric signatures, which only the provider can make. "none" and client-secret signatures are rejected.
 _ALGORITHMS: Final = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA")
 _MAX_NAME: Final = 64
-# What their libraries raise when the provider, or the network before it, does not do what it should.
-# The libraries parse the provider's JSON themselves, and raise RecursionError if it is nested deeply.
+# Exceptions that the OIDC libraries raise when the provider or the network misbehaves. They parse the provider's JSON
+# themselves, and raise RecursionError if it is deeply nested.
 _TROUBLE: Final = (
     AuthlibBaseError,
     JoseError,
@@ -74,7 +74,7 @@ class _Metadata(Struct):
 
 
 class _Leaving(Struct):
-    """What the browser keeps while it is at the provider."""
+    """The state of a sign-in, which the browser keeps in a cookie while it visits the provider."""
 
     state: str
     nonce: str
@@ -84,11 +84,11 @@ class _Leaving(Struct):
 
 
 class NotLetIn(Exception):
-    """In words for the person at the page."""
+    """The sign-in was denied. The message is shown to the user on the sign-in page."""
 
 
 def role_of(oidc: Oidc, claims: dict[str, Any]) -> Role | None:
-    """What the provider's word makes of somebody; None: nobody."""
+    """Return the role that the provider's claims grant, or None if they grant no access."""
     value = claims.get(oidc.claim)
     values = {each for each in (value if isinstance(value, list) else [value]) if isinstance(each, str)}
     if oidc.claim == "email" and claims.get("email_verified") is not True:
@@ -101,7 +101,7 @@ def role_of(oidc: Oidc, claims: dict[str, Any]) -> Role | None:
 
 
 def name_of(oidc: Oidc, claims: dict[str, Any]) -> str:
-    """Whom the ledger names; unlike every user's name, which has no @."""
+    """Return the OpenID user's name for the ledger. It always contains an @, so it cannot match a local username."""
     email = claims.get("email") if claims.get("email_verified") is True else None
     for name in (email, claims.get("preferred_username"), claims.get("sub")):
         if isinstance(name, str) and name.strip():
@@ -112,7 +112,7 @@ def name_of(oidc: Oidc, claims: dict[str, Any]) -> str:
 
 class Provider:
     def __init__(self, http: Http, now: Callable[[], float] = time.time) -> None:
-        """Raises ConfigError when the secret or the authority cannot be read."""
+        """Set up the client. Raises `ConfigError` if the client secret or the CA file cannot be read."""
         assert http.oidc is not None
         self.oidc = http.oidc
         self._redirect = http.url + CALLBACK
@@ -160,7 +160,7 @@ class Provider:
         return content
 
     async def leave(self, wanted: str) -> tuple[str, str]:
-        """Where the browser goes, and what it keeps meanwhile."""
+        """Start a sign-in. Return the provider's URL to redirect to, and the cookie value that holds the state."""
         leaving = _Leaving(
             state=secrets.token_urlsafe(24),
             nonce=secrets.token_urlsafe(24),
@@ -179,7 +179,10 @@ class Provider:
         return url, msgspec.json.encode(leaving).hex()
 
     async def come_back(self, query: dict[str, str], kept: str) -> tuple[str, Role, str]:
-        """Name, role, and where the person wanted to go. Raises NotLetIn, and what is in `_TROUBLE`."""
+        """Finish a sign-in, and return the user's name, role and originally requested path.
+
+        Raises `NotLetIn` or one of the exceptions in `_TROUBLE`.
+        """
         try:
             leaving = from_json(bytes.fromhex(kept), _Leaving)
         except (ValueError, msgspec.MsgspecError):
@@ -216,12 +219,12 @@ class Provider:
     async def _checked(
         self, client: AsyncOAuth2Client, metadata: _Metadata, token: dict[str, Any], nonce: str
     ) -> dict[str, Any]:
-        """What the provider signed."""
+        """Verify the ID token's signature and claims, and return the claims."""
         signed = token.get("id_token")
         if not isinstance(signed, str):
             raise ValueError("the response has no id_token")
         found: jwt.Token | None = None
-        # Keys change: one that is not known is asked for once more.
+        # Providers rotate their keys, so fetch the keys again once if verification fails.
         for fresh in (False, True):
             keys = await self._known_keys(client, metadata, fresh)
             try:
@@ -249,7 +252,7 @@ class Provider:
 
 def oidc_routes(access: Access, site: Site, provider: Provider, session_s: float) -> tuple[HTTPRouteHandler, ...]:
     def trouble(error: Exception) -> Response[str]:
-        """The person cannot mend it: the log says what the provider did."""
+        """Log a provider error and show a generic message, because the user cannot fix the cause."""
         log.error("%s: %s", provider.oidc.issuer, error or type(error).__name__)
         words = (
             f"{provider.name} did not respond as expected; see the controller’s log. You can still sign in with a "

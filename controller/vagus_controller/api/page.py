@@ -1,10 +1,10 @@
-"""The pages: fixed shells of HTML, in which ES modules draw what the API and its stream tell.
+"""Serves the web pages: static HTML shells in which ES modules render data from the API and its stream.
 
-A page NAME is `templates/NAME.html` inside `templates/base.html`, with `static/NAME.css` and `static/NAME.js`. No data
-enters the HTML, so nothing that the network says can become markup.
+A page NAME consists of `templates/NAME.html` inside `templates/base.html`, plus `static/NAME.css` and `static/NAME.js`.
+No fleet data is inserted into the HTML, so nothing from the network can become markup.
 
-There is no build step. Every static file lives under a folder named by the hash of all of them, so a browser may keep
-them for ever, and modules find each other by their relative names.
+There is no build step. Static files are served under a folder named after their combined hash, so browsers can cache
+them forever and modules can import each other by relative name.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from vagus_protocol.metrics import LIMITS, SENSORS
 
 _HERE: Final = Path(__file__).parent
 _COMPRESS_FROM: Final = 512
-# The .js of some systems' tables is no JavaScript.
+# Fixed media types, because some systems' MIME tables do not map .js to JavaScript.
 _MEDIA_TYPES: Final = {".js": "text/javascript", ".css": "text/css", ".svg": "image/svg+xml"}
 
 
@@ -55,7 +55,7 @@ PAGES: Final = {
 
 class _File(NamedTuple):
     content: bytes
-    # None: not worth it
+    # The gzipped content, or None if the file is not worth compressing.
     compressed: bytes | None
     media_type: str
 
@@ -69,7 +69,7 @@ def _read(path: Path) -> _File:
 
 
 class Assets:
-    """The static files, as they were when the controller started."""
+    """The static files, loaded into memory when the controller starts."""
 
     def __init__(self, folder: Path = _HERE / "static") -> None:
         paths = sorted(path for path in folder.rglob("*") if path.is_file())
@@ -90,7 +90,7 @@ def assets() -> Assets:
 
 
 def shell(template: str, **words: str) -> str:
-    """The text of templates/TEMPLATE.html, with `$static` and `words` in their places."""
+    """Render `templates/TEMPLATE.html`, substituting `$static` and the values in `words`."""
     text = (_HERE / "templates" / f"{template}.html").read_text(encoding="utf-8")
     return Template(text).substitute(words, static=assets().root)
 
@@ -100,7 +100,7 @@ def static(request: Request[object, object, State], version: FromPath[str], name
     file = assets().files.get(name.strip("/"))
     if file is None:
         raise NotFoundException(detail="file not found; reload the page")
-    # A page that stayed open over an update still gets its modules, to keep only until then.
+    # A page that stayed open across an upgrade asks for an old version. Serve it the current file, but without caching.
     headers = {
         "Cache-Control": "public, max-age=31536000, immutable" if version == assets().version else "no-cache",
         "Vary": "Accept-Encoding",
@@ -115,7 +115,7 @@ def page_routes() -> tuple[HTTPRouteHandler, ...]:
 
 
 def _registry() -> str:
-    """What static/metrics.js reads."""
+    """Return the sensors and thresholds as HTML-escaped JSON for `static/metrics.js`."""
     sensors = [{"name": each.name, "title": each.title, **each.unit._asdict()} for each in SENSORS]
     return html.escape(json.dumps({"sensors": sensors, "limits": [each._asdict() for each in LIMITS]}))
 

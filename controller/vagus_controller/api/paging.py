@@ -1,5 +1,7 @@
-"""Lists a page at a time, with a Link to the next page (RFC 8288): back in time by `limit` and `before`, or what has a
-name by `limit` and `after`."""
+"""Paginates API lists, with a Link header (RFC 8288) that points to the next page.
+
+History is paged backwards in time with `limit` and `before`. Named items are paged with `limit` and `after`.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +36,7 @@ def _wanted(
     return Wanted(limit, before, subject if subject is None else subject_of(subject), since, until)
 
 
-# What a route about history takes: `wanted: Which`, with `dependencies=WANTED`.
+# A history route gets its filters by declaring `wanted: Which` and `dependencies=WANTED`.
 Which = NamedDependency[Wanted]
 WANTED: Final = {"wanted": Provide(_wanted, sync_to_thread=False)}
 LINK: Final = ResponseHeader(
@@ -54,7 +56,7 @@ E = TypeVar("E", bound=Entry)
 
 
 def paged(request: Asked, entries: list[E], limit: int) -> Response[list[E]]:
-    """`entries`, newest first, as what was asked for with `limit`."""
+    """Return `entries` (newest first) as a response, with a link to the next page if `limit` was reached."""
     return Response(entries, headers=_next(request, "before", entries[-1].id) if len(entries) >= limit else {})
 
 
@@ -64,7 +66,7 @@ V = TypeVar("V")
 def by_name(
     request: Asked, names: Sequence[str], draw: Callable[[str], V], limit: int | None, after: str | None
 ) -> Response[tuple[V, ...]]:
-    """Of `names`, which are sorted, what was asked for, drawn."""
+    """Return one page of the sorted `names`, with each name converted to its view by `draw`."""
     start = bisect_right(names, after) if after is not None else 0
     end = len(names) if limit is None else start + limit
     shown = names[start:end]
@@ -74,6 +76,6 @@ def by_name(
 
 
 def _next(request: Asked, key: str, value: int | str) -> dict[str, str]:
-    """The header that leads on: the same, from there."""
+    """Return a Link header that repeats the current request with the paging parameter `key` set to `value`."""
     query = [(name, given) for name, given in request.query_params.items() if name != key]
     return {"Link": f'<{request.url.path}?{urlencode([*query, (key, value)])}>; rel="next"'}

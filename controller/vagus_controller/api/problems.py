@@ -1,4 +1,4 @@
-"""Every error as an RFC 9457 problem, in words; and which ones the OpenAPI document promises."""
+"""Converts every error into an RFC 9457 problem response, and declares those responses for OpenAPI."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _GENERIC: Final = {
     404: "nothing is served here; see /api/v1/openapi.json for the available routes",
     405: "method not allowed; see /api/v1/openapi.json for the supported methods",
 }
-# How msgspec's own words begin.
+# Prefixes of msgspec's error messages for invalid JSON.
 _NO_JSON: Final = ("JSON is malformed", "Input data was truncated")
 _DESCRIBED: Final = {
     400: "Invalid request; `detail` names each invalid field",
@@ -59,7 +59,7 @@ _RESPONSES: Final = {
 
 
 def documented(*handlers: Iterable[HTTPRouteHandler]) -> list[HTTPRouteHandler]:
-    """The same, with what they may answer besides."""
+    """Return the handlers as one list, with the standard error responses added to their OpenAPI descriptions."""
     found = [handler for part in handlers for handler in part]
     for handler in found:
         handler.responses = {**_RESPONSES, **(handler.responses or {})}
@@ -92,12 +92,12 @@ def _on_unsaved(_request: Request[Any, Any, Any], error: Unsaved) -> Response[Pr
 
 
 def _on_deep_nesting(_request: Request[Any, Any, Any], _error: RecursionError) -> Response[Problem]:
-    """Only a JSON body can nest that deep here."""
+    """Answer a `RecursionError` with 400, because only a deeply nested JSON body can cause one here."""
     return problem(400, "body: nested too deeply")
 
 
 def _on_http_error(request: Request[Any, Any, Any], error: HTTPException) -> Response[Any]:
-    """Also Litestar's own: of a body that does not fit, `extra` names each field."""
+    """Convert an `HTTPException`, including Litestar's own. For an invalid body, its `extra` lists the fields."""
     if error.status_code == 404 and _is_person(request):
         return Response(shell("lost"), status_code=404, media_type="text/html")
     if error.status_code >= 500 and error.__cause__ is not None:
@@ -119,7 +119,7 @@ def _largest(request: Request[Any, Any, Any]) -> object:
 
 
 def _is_person(request: Request[Any, Any, Any]) -> bool:
-    """Who types addresses, or follows old links."""
+    """Return whether the request comes from a browser asking for a page, rather than from an API client."""
     return not request.url.path.startswith("/api/") and "text/html" in request.headers.get("accept", "")
 
 

@@ -1,4 +1,4 @@
-"""/api/v1, /metrics and /healthz: the picture of the fleet in parts, history, and what a person may ask for."""
+"""The main routes of /api/v1 (fleet state, history and operator commands), plus /metrics and /healthz."""
 
 from __future__ import annotations
 
@@ -66,10 +66,12 @@ Problems = Callable[[], list[str]]
 
 _HISTORY_OF_WHY: Final = 20
 _MAX_PAIRS: Final = 1000
-# Of a name that nobody has: so much of it may be a part of one; so long is a list of those that there are.
+# Limits for hints about an unknown name: its minimum length for substring matching, and the maximum length of the list
+# of known names.
 _A_PART: Final = 3
 _HINT_LETTERS: Final = 200
-# With the longest names, and as many that are wrong, so that each is told so.
+# Body size limit for a plan. It fits twice the allowed number of longest pair names, so that such a request gets a
+# specific error.
 _MAX_PLAN: Final = 2 * _MAX_PAIRS * 140
 
 Reason = Annotated[str, Meta(max_length=LONGEST_REASON)]
@@ -79,14 +81,14 @@ Show = Annotated[Literal["open", "all"], QueryParameter(description="Open incide
 
 
 class Ask(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """The body of a request."""
+    """Base class for request bodies. Unknown fields are rejected."""
 
 
 class SwitchoverAsk(Ask, frozen=True, kw_only=True):
     pair: PairName
     path: Name
     reason: Reason = ""
-    # Also when the path is not proven; needs a reason.
+    # Whether to move even if the path is not proven. This requires a reason.
     force: bool = False
 
 
@@ -100,9 +102,13 @@ class ApproveAsk(Ask, frozen=True, kw_only=True):
 
 
 class PlansAsk(Ask, frozen=True, kw_only=True):
-    """See records.PlanAsk."""
+    """A request to move several pairs to `path`, or each to its primary path if `path` is empty.
 
-    # Empty: each pair to its first path.
+    Either name the `pairs`, or select them with `scope` and `target`. `force` moves pairs even if the path is not
+    proven, and requires a reason. `dry_run` returns the plan without running it.
+    """
+
+    # An empty string moves each pair to its primary path.
     path: Annotated[str, Meta(max_length=63)]
     pairs: Annotated[tuple[PairName, ...], Meta(max_length=_MAX_PAIRS)] = ()
     scope: Literal["", "fleet", "site", "node"] = ""
@@ -113,7 +119,7 @@ class PlansAsk(Ask, frozen=True, kw_only=True):
 
 
 class DrillsAsk(Ask, frozen=True, kw_only=True):
-    """See records.DrillAsk."""
+    """A request to run a drill for the pair or site named by `target`, or for the whole fleet."""
 
     scope: Literal["pair", "site", "fleet"]
     target: Annotated[str, Meta(max_length=200)] = ""
@@ -132,14 +138,14 @@ class NoteAsk(Ask, frozen=True, kw_only=True):
 
 
 class ResolveAsk(Ask, frozen=True, kw_only=True):
-    # Why it is none any more.
+    # The operator's reason for closing the incident.
     note: Annotated[str, Meta(min_length=1, max_length=LONGEST_REASON)]
 
 
 class Health(View, frozen=True, kw_only=True):
     status: Literal["ok", "trouble"]
     problems: list[str]
-    # What keeps it from nothing, and somebody should know.
+    # Warnings that do not stop the controller from working.
     notes: list[str]
 
 
@@ -393,7 +399,10 @@ def other_routes(
 
 
 async def _why(operator: Operator, history: History, subject: str) -> WhyView:
-    """Raises NotFoundException for a subject that is neither in the fleet nor in history."""
+    """Collect the verdicts, checks, incidents and history that explain the state of `subject`.
+
+    Raises `NotFoundException` if the subject is neither in the fleet nor in history.
+    """
     snapshot = operator.snapshot()
     fleet = snapshot.head
     name, _, path = subject.partition("/")
@@ -412,7 +421,7 @@ async def _why(operator: Operator, history: History, subject: str) -> WhyView:
         pairs = tuple(snapshot.pair(pair) for pair in snapshot.pairs if subject in pair)
         asked = subject
     elif "--" not in name:
-        # A machine that used a line and never reported is in the ledger alone.
+        # A machine that ran a join command but never reported appears only in the ledger.
         told = await asyncio.to_thread(history.ledger, Wanted(_HISTORY_OF_WHY, subject=subject))
         if not any(entry.action == "add node" for entry in told):
             raise unknown("node", name, snapshot.names)
@@ -426,7 +435,7 @@ async def _why(operator: Operator, history: History, subject: str) -> WhyView:
         checks = operator.explain(pair.name)
         asked = f"{pair.name}/{path}" if path else pair.name
     ledger, events = await asyncio.gather(
-        # Decisions are about pairs, not about one of their paths.
+        # The ledger records decisions per pair, not per path.
         asyncio.to_thread(history.ledger, Wanted(_HISTORY_OF_WHY, subject=pairs[0].name if path else asked)),
         asyncio.to_thread(history.events, Wanted(_HISTORY_OF_WHY, subject=asked)),
     )
@@ -444,7 +453,7 @@ async def _why(operator: Operator, history: History, subject: str) -> WhyView:
 
 
 def find_pair(snapshot: Snapshot, name: str) -> Pair:
-    """The pair "a--b", as whoever asks writes it. Raises NotFoundException with what may have been meant."""
+    """Return the pair that `name` refers to, in any accepted spelling. Raises `NotFoundException` with suggestions."""
     wanted = pair_of(name.lower())
     if wanted is not None and wanted in snapshot.pairs:
         return wanted
@@ -480,7 +489,10 @@ def _no_incident(operator: Operator, incident_id: int) -> NotFoundException:
 
 
 def find_target(snapshot: Snapshot, scope: str, typed: str) -> str:
-    """A site or node in the fleet's own spelling; with another scope, `typed`. Raises NotFoundException."""
+    """Return the fleet's own spelling of a site or node name. Raises `NotFoundException` if there is no match.
+
+    For any other scope, return `typed` unchanged.
+    """
     if scope not in ("site", "node"):
         return typed
     known = {snapshot.node(name).site for name in snapshot.names} - {""} if scope == "site" else set(snapshot.names)

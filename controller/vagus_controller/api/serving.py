@@ -1,4 +1,4 @@
-"""Web servers in the daemon's event loop."""
+"""Runs uvicorn web servers inside the daemon's event loop."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _STOP_S: Final = 2
 
 
 class _Server(uvicorn.Server):
-    """Signals stay the daemon's, and `Connections` accepts in the place of uvicorn."""
+    """A uvicorn server that leaves signals to the daemon, and lets `Connections` accept its clients."""
 
     def __init__(self, config: uvicorn.Config, listener: socket.socket, limit: int) -> None:
         super().__init__(config)
@@ -38,7 +38,10 @@ class _Server(uvicorn.Server):
 
 
 def listen(what: str, settings: str, host: str, port: int) -> socket.socket:
-    """Raises OSError, in words. `settings`: the section that has the host and the port."""
+    """Open a listening socket. Raises `OSError` with a message that suggests a fix.
+
+    `settings` names the configuration section that holds the host and port.
+    """
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     try:
         return socket.create_server((host, port), family=family, backlog=_BACKLOG)
@@ -54,7 +57,10 @@ def listen(what: str, settings: str, host: str, port: int) -> socket.socket:
 async def serve_until_cancelled(
     application: Any, listener: socket.socket, *, connections: int, before_end: Callable[[], None], **more: Any
 ) -> None:
-    """Ends what is open within seconds. `connections`: the most at once; `more`: uvicorn's settings."""
+    """Serve `application` until cancelled, then close open connections within a few seconds.
+
+    `connections` is the maximum number of simultaneous connections. `more` is passed to `uvicorn.Config`.
+    """
     server = _Server(
         uvicorn.Config(
             tracking(application),

@@ -1,4 +1,4 @@
-"""/api/v1/windows and /settings: what operators set up without the settings file."""
+"""Routes for settings that operators change at run time: /api/v1/windows, /thresholds and /settings."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ Target = Annotated[str, Meta(max_length=200)]
 
 
 class WindowAsk(Ask, frozen=True, kw_only=True):
-    """See `[[failover.windows]]`."""
+    """A request to add a maintenance window, with the fields of `[[failover.windows]]`."""
 
     at: Annotated[str, Meta(min_length=1, max_length=200)]
     reason: Annotated[str, Meta(min_length=1, max_length=LONGEST_REASON)]
@@ -39,7 +39,10 @@ class _ScopeAsk(Ask, frozen=True, kw_only=True):
 
 
 class ThresholdAsk(with_limits(_ScopeAsk), frozen=True, kw_only=True):  # type: ignore[misc, call-arg]
-    """See `[[thresholds]]`. A value that is left out, or null, comes from the wider scope."""
+    """A request to set thresholds, with the fields of `[[thresholds]]`.
+
+    An omitted or null value is inherited from the wider scope.
+    """
 
 
 class _ScopeView(View, frozen=True, kw_only=True):
@@ -48,7 +51,10 @@ class _ScopeView(View, frozen=True, kw_only=True):
 
 
 class ThresholdView(with_limits(_ScopeView, required=True), frozen=True, kw_only=True):  # type: ignore[misc, call-arg]
-    """`in_file`: it is in the settings file, and can only be changed there."""
+    """The thresholds of one scope.
+
+    If `in_file` is true, they come from the settings file and can only be changed there.
+    """
 
     in_file: bool
 
@@ -63,13 +69,13 @@ class VersionView(View, frozen=True, kw_only=True):
 
 
 class TomlView(View, frozen=True, kw_only=True):
-    """Tables to append to the settings file; "" for none."""
+    """The settings changed at runtime, as TOML tables to append to the settings file; "" if there are none."""
 
     toml: str
 
 
 class RestoreAsk(Ask, frozen=True, kw_only=True):
-    # 0: nothing but the settings file.
+    # The version to restore. 0 discards all runtime changes, leaving only the settings file.
     version: Annotated[int, Meta(ge=0, le=2**53)]
 
 

@@ -1,4 +1,4 @@
-"""The whole picture that everybody who watches has, encoded: each part once, when it is told."""
+"""Caches the JSON of each node and pair last sent to stream clients, so that each is encoded only once."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from msgspec.structs import replace
 from vagus_controller.views import FleetChange, FleetView, NodeView, Pair, PairView
 
 _encode = msgspec.json.Encoder().encode
-# The last field of a part, which says how old it is: it was drawn just now.
+# The end of a freshly encoded node or pair: its last field is its age, which is zero.
 _JUST_DRAWN: Final = b"0.0}"
-# Younger than this is as good as just drawn: no change is told sooner after another.
+# An age below this many seconds is left at zero. Changes are never sent more often than this.
 _YOUNG_S: Final = 0.25
 
 
@@ -28,7 +28,7 @@ class SnapshotCache:
         self._pairs: dict[str, _Part] = {}
 
     def take(self, change: FleetChange, now: float) -> FleetChange:
-        """Everybody is told the change; what it consists of is encoded from here on."""
+        """Cache the nodes and pairs of a change that is being sent to all clients, and return it with them encoded."""
         for name in change.gone_nodes:
             self._nodes.pop(name, None)
         for name in change.gone_pairs:
@@ -36,7 +36,7 @@ class SnapshotCache:
         return replace(change, nodes=_keep(self._nodes, change.nodes, now), pairs=_keep(self._pairs, change.pairs, now))
 
     def whole(self, head: FleetView, names: Iterable[str], pairs: Iterable[Pair], now: float) -> FleetView:
-        """All of these were told."""
+        """Assemble a full snapshot from the cache. All of `names` and `pairs` must already be cached."""
         return replace(
             head,
             nodes=tuple(_aged(self._nodes[name], now) for name in names),
@@ -45,7 +45,7 @@ class SnapshotCache:
 
 
 def _keep(parts: dict[str, _Part], told: Iterable[NodeView | PairView], now: float) -> Any:
-    """The same, encoded."""
+    """Encode the views, store them in `parts`, and return them as raw JSON."""
     found = []
     for view in told:
         part = parts[view.name] = _Part(_encode(view), now)

@@ -1,7 +1,7 @@
-"""The public status page: what `[http.public_status]` chooses, as HTML that needs no login, no script and no API.
+"""Renders the public status page from `[http.public_status]`, as HTML that needs no sign-in, script or API.
 
-Only words from the configuration, words of this file, numbers and times reach the page, and titles of incidents where
-they are asked for. It is made anew at most every few seconds, whatever the traffic.
+The page contains only text from the configuration and this file, numbers, times, and incident titles if enabled. It is
+rebuilt at most every few seconds, however many requests arrive.
 """
 
 from __future__ import annotations
@@ -30,14 +30,15 @@ FRESH_S: Final = 5.0
 UPTIME_FRESH_S: Final = 600.0
 _HOUR_S: Final = 3600
 _DAY_S: Final = 86400
-# No report comes, and no peer reaches it.
+# The liveness state of a node that sends no reports and that no peer can reach.
 _GONE: Final = "node down"
-# It ended its agent, or nobody can tell. One that is cut off is reached by its peers: it works.
+# Liveness states shown as unknown: the agent was stopped, or there is no evidence. A node that is only cut off from the
+# broker counts as working, because its peers reach it.
 _UNTOLD: Final = ("offline", "unknown")
 
 
 class Standing(IntEnum):
-    """The worse, the greater."""
+    """The status of a group of nodes. Higher values are worse."""
 
     WELL = 0
     UNKNOWN = 1
@@ -60,7 +61,7 @@ _OVERALL: Final = {
     Standing.PARTLY_OUT: "Some systems are down",
     Standing.OUT: "Something is down",
 }
-# Shape and word say it too; the shapes are those of dom.js.
+# SVG icons by severity, the same as in dom.js, so that status does not depend on colour alone.
 _SHAPES: Final = {
     "ok": '<circle class="fill" cx="8" cy="8" r="7"/><path class="cut" d="M4.9 8.3l2.2 2.2 4.1-4.6"/>',
     "unknown": '<circle class="line" cx="8" cy="8" r="5.5" stroke-dasharray="2.4 2.2"/>',
@@ -76,7 +77,7 @@ def members(fleet: FleetView, group: StatusGroup) -> tuple[NodeView, ...]:
 
 
 def standing(fleet: FleetView, nodes: tuple[NodeView, ...]) -> Standing:
-    """How these nodes are, for those who use what runs there."""
+    """Return the status of a group of nodes, as the users of their services would experience it."""
     if fleet.observer.state != "connected" or not nodes:
         return Standing.UNKNOWN
     gone = sum(node.liveness.state == _GONE for node in nodes)
@@ -90,13 +91,16 @@ def standing(fleet: FleetView, nodes: tuple[NodeView, ...]) -> Standing:
 
 
 def _is_dark(pair: PairView) -> bool:
-    """Its traffic goes by a path that does not carry it."""
+    """Return whether the pair's traffic is routed over an unusable path."""
     dead = {path.path for path in pair.paths if path.unusable}
     return bool(dead & set(pair.observed))
 
 
 def uptime(present: list[set[int]], hours: set[int]) -> float | None:
-    """The mean share of `hours` in which each node reported, from its first on; None: nothing is known."""
+    """Return the mean share of `hours` in which each node reported, or None if there is no data.
+
+    Hours before a node's first report do not count.
+    """
     shares = []
     for mine in present:
         known = {hour for hour in hours if mine and hour >= min(mine)}
@@ -106,7 +110,7 @@ def uptime(present: list[set[int]], hours: set[int]) -> float | None:
 
 
 def render(status: PublicStatus, fleet: FleetView, uptimes: dict[str, float | None], at: float) -> str:
-    """The whole page. `uptimes`: of each group by its name."""
+    """Render the status page. `uptimes` maps each group's name to its uptime."""
     standings = [(group, standing(fleet, members(fleet, group))) for group in status.group]
     worst = max((each for _, each in standings), default=standing(fleet, fleet.nodes))
     severity = _WORDS[worst][0]
@@ -135,7 +139,7 @@ def _row(status: PublicStatus, group: StatusGroup, how: Standing, share: float |
 
 
 def _percent(share: float) -> str:
-    """Never rounded up to 100."""
+    """Format a share as a percentage, rounding down so that only perfect uptime shows as 100 %."""
     return "100 %" if share == 1 else f"{int(share * 10_000) / 100:.2f} %"
 
 
@@ -152,7 +156,7 @@ def _incidents(fleet: FleetView) -> str:
 
 
 def _told(title: str) -> str:
-    """As a sentence begins, and without any address: a certificate is told with where it is shown."""
+    """Capitalise an incident's title and hide any IP addresses, which certificate incidents include."""
     words = " ".join("…" if _is_address(word) else word for word in title.split(" "))
     return words[:1].upper() + words[1:]
 
@@ -184,7 +188,7 @@ def _moment(at: float) -> str:
 
 
 class StatusPage:
-    """The page as it was made last."""
+    """Caches the rendered status page and the groups' uptimes."""
 
     def __init__(self, status: PublicStatus, operator: Operator, charts: Charts) -> None:
         self._status = status
@@ -197,7 +201,7 @@ class StatusPage:
         self._counting: asyncio.Task[None] | None = None
 
     def text(self, now: float, at: float) -> str:
-        """`now`: monotonic; `at`: wall clock."""
+        """Return the page, rebuilding it if it is stale. `now` is monotonic time, and `at` is Unix time."""
         if now - self._made >= FRESH_S:
             fleet = self._operator.fleet()
             if self._status.uptime_days and self._counting is None and now - self._counted >= UPTIME_FRESH_S:
@@ -214,8 +218,10 @@ class StatusPage:
             self._counting = None
 
     def _counted_uptimes(self, fleet: FleetView, at: float) -> dict[str, float | None]:
-        """From the hours in which the archive has anything of a node; hours in which it has nothing of any of them are
-        the controller's own absence."""
+        """Compute each group's uptime from the hours for which the archive has data on its nodes.
+
+        Hours without data on any node are ignored, because the controller itself was down then.
+        """
         end = int(at) // _HOUR_S * _HOUR_S
         start = end - self._status.uptime_days * _DAY_S
         groups = {group.name: [node.name for node in members(fleet, group)] for group in self._status.group}
@@ -232,7 +238,7 @@ class StatusPage:
 def status_routes(
     status: PublicStatus | None, operator: Operator, charts: Charts, clock: Callable[[], float]
 ) -> tuple[HTTPRouteHandler, ...]:
-    """None when it is off."""
+    """Return the route for /status, or no routes if the status page is disabled."""
     if status is None:
         return ()
     made = StatusPage(status, operator, charts)

@@ -1,12 +1,14 @@
-"""Server-sent events: every change to every open page and `vagusctl watch`, without ever waiting for one of them.
+"""Streams changes as server-sent events to open pages and `vagusctl watch`, without ever waiting for a client.
 
-Messages: `fleet` (the whole picture) at first, then `change` (what is another, see views.FleetChange), `event`,
-`ledger`, `incident` (one that is new or changed; those that were missed are in /incidents), and `ping` when there was
-nothing to say for a while. Changes are encoded, and compressed, once for all, at most every 250 ms; a whole picture is
-made of what was told, and only what nobody was told of yet is drawn for it, in steps, between which the controller does
-its work. A client that lets too many changes pile up is given one again instead. Events and ledger entries are never
-left out in silence: a client that lets too many pile up is cut off, and catches up from history by the id of the last
-message that it had, `<last event>-<last ledger entry>`.
+The first message is `fleet`, a full snapshot. After it come `change` (see `views.FleetChange`), `event`, `ledger`,
+`incident` (a new or changed one; missed ones are in /incidents), and `ping` after a period of silence.
+
+Changes are encoded and compressed once for all clients, at most every 250 ms. A full snapshot is assembled from the
+parts already sent. Missing parts are built in steps, so that the controller keeps working in between. A client that
+falls too far behind on changes gets a new snapshot instead.
+
+Events and ledger entries are never dropped silently. A client that lets too many pile up is disconnected, and catches
+up from history using the ID of its last message, `<last event>-<last ledger entry>`.
 """
 
 from __future__ import annotations
@@ -38,43 +40,44 @@ from vagus_controller.views import (
 from vagus_controller.views.delta import Deltas
 
 LOOK_EVERY_S: Final = 0.25
-# A large fleet is looked at less often, so that looking takes no more than this share of the loop.
+# Maximum share of the event loop's time spent on computing changes. A large fleet is therefore checked less often.
 _LOOK_SHARE: Final = 0.1
-# But so often that no client takes the stream for dead.
+# Maximum seconds between checks for changes, so that no client considers the stream dead.
 _LOOK_AT_LEAST_EVERY_S: Final = 2.0
-# Clients that come within this time of each other, after a restart, are given the same picture.
+# Seconds for which a full snapshot is reused, for example when many clients reconnect after a restart.
 _PICTURE_S: Final = 2.0
-# A page that another page leads to is opened when that one's stream has ended: what was told is kept up to date for so
-# long after the last client has left.
+# Seconds for which the cache is kept up to date after the last client leaves. When a user navigates, the old page's
+# stream ends before the new page's opens.
 LINGER_S: Final = 30.0
-# Nodes and pairs, of those that nobody was told of yet, that are drawn in one go: some 15 ms.
+# Number of uncached nodes and pairs to build per step; about 15 ms of work.
 _AT_A_TIME: Final = 250
-# The page calls a stream dead after 6 s of silence.
+# Seconds of silence before a ping is sent. The page considers a stream dead after 6 s.
 PING_AFTER_S: Final = 3.0
-# A message that the client's kernel does not take for so long: nobody reads there.
+# Seconds to wait for a client to accept a message before concluding that it has stopped reading.
 SEND_WITHIN_S: Final = 20.0
 MAX_SUBSCRIBERS: Final = 100
 MAX_QUEUED: Final = 1000
-# Changes that wait for one client; after more of them it is given the whole picture.
+# Maximum number of changes queued for one client. Beyond that, the client gets a full snapshot instead.
 MAX_CHANGES: Final = 20
-# Entries that a returning client is given; one that was away for longer reads /events and /ledger.
+# Maximum number of missed entries replayed to a reconnecting client. It must read older ones from /events and /ledger.
 MAX_RESUMED: Final = 500
 _COMPRESSION: Final = 3
-# Bytes that take some milliseconds to compress.
+# Messages of this many bytes or more take milliseconds to compress, so they are compressed in threads.
 _PACK_ASIDE: Final = 500_000
 _PING: Final = b"event: ping\ndata: {}\n\n"
-# Of a gzip stream; what follows are blocks of deflate that do not refer to each other: each is made once for all.
+# The gzip header. The deflate blocks after it are independent of each other, so each is compressed once for all
+# clients.
 _GZIP_HEAD: Final = b"\x1f\x8b\x08\0\0\0\0\0\0\xff"
 
 _encode = msgspec.json.Encoder().encode
 
 
 class Full(Exception):
-    """As many streams are open as are allowed."""
+    """The maximum number of streams is already open."""
 
 
 class Message:
-    """A message for many clients, encoded, and compressed, when the first of them needs it."""
+    """A message shared by many clients, which is encoded and compressed on first use."""
 
     def __init__(self, topic: bytes, data: FleetView | FleetChange) -> None:
         self._topic, self._data = topic, data
@@ -88,7 +91,7 @@ class Message:
         return pack(self.plain)
 
     async def pack_aside(self) -> None:
-        """`packed`, made by two threads meanwhile when it is large."""
+        """Precompute `packed` in two threads if the message is large, to keep the event loop free."""
         plain = memoryview(self.plain)
         if len(plain) >= _PACK_ASIDE and "packed" not in self.__dict__:
             half = len(plain) // 2
@@ -97,22 +100,25 @@ class Message:
 
 
 def pack(data: bytes | memoryview) -> bytes:
-    """Whole blocks of deflate, that stand for themselves."""
+    """Compress `data` into self-contained deflate blocks that can be appended to any gzip stream."""
     deflate = zlib.compressobj(_COMPRESSION, zlib.DEFLATED, -zlib.MAX_WBITS)
     return deflate.compress(data) + deflate.flush(zlib.Z_FULL_FLUSH)
 
 
 class Subscriber:
-    """What one client has still to be told. `packs`: it takes gzip. `accounts`: it may see entries about them."""
+    """The queue of messages for one stream client.
+
+    `packs` is True if the client accepts gzip. `accounts` is True if it may see ledger entries about accounts.
+    """
 
     def __init__(self, packs: bool = False, *, accounts: bool = True) -> None:
         self._accounts = accounts
         self.packs = packs
-        # Ids of the newest event and ledger entry that it has been given.
+        # IDs of the newest event and the newest ledger entry that this client has been sent.
         self.marks = (0, 0)
         self.entries: deque[EventEntry | LedgerEntry | IncidentView] = deque()
         self.changes: list[Message] = []
-        # It has no picture that changes could belong to.
+        # True while the client needs a full snapshot before it can apply changes.
         self.behind = True
         self.over = False
         self.news = asyncio.Event()
@@ -138,7 +144,10 @@ class Subscriber:
     def catch_up(
         self, seen: tuple[int, int] | None, newest: tuple[int, int], entries: list[EventEntry | LedgerEntry]
     ) -> None:
-        """`entries` of history came after `seen` and up to `newest`; what was added meanwhile may be among them."""
+        """Queue the history `entries` that the client missed between the IDs `seen` and `newest`.
+
+        Entries that were queued live in the meantime may overlap with them, and are deduplicated.
+        """
         later = [
             entry
             for entry in self.entries
@@ -148,7 +157,7 @@ class Subscriber:
         self.marks = seen if entries and seen is not None else newest
 
     def take(self) -> bytes:
-        """Everything that waits, as the bytes of messages."""
+        """Empty the queue and return its messages as bytes."""
         self.news.clear()
         parts = []
         while self.entries:
@@ -169,22 +178,22 @@ class Subscriber:
         return told
 
     def written(self, data: bytes) -> bytes:
-        """`data` as this client takes it."""
+        """Return `data`, compressed if this client accepts gzip."""
         return pack(data) if self.packs else data
 
 
 class ChangeFeed:
-    """Where the daemon publishes. All of it runs in the event loop."""
+    """Distributes the daemon's changes to all stream clients. All methods run in the event loop."""
 
     def __init__(self) -> None:
         self._subscribers: set[Subscriber] = set()
         self._deltas, self._snapshot_cache = Deltas(), SnapshotCache()
         self._snapshot: Callable[[], Snapshot] | None = None
         self._timer: asyncio.TimerHandle | None = None
-        # runs while the last client has left and its picture is kept up
+        # Timer that runs after the last client has left, while the cache is still kept up to date.
         self._lingering: asyncio.TimerHandle | None = None
         self._next_look_at = 0.0
-        # the last whole picture, while it is new, when it was drawn, and the changes since
+        # The last full snapshot while it is still reusable, the time when it was built, and the changes since then.
         self._picture: Message | None = None
         self._picture_at = 0.0
         self._since_picture: list[Message] = []
@@ -198,7 +207,7 @@ class ChangeFeed:
             subscriber.add(change.data)
 
     def show(self, snapshot: Callable[[], Snapshot]) -> None:
-        """There may be something new to see; `snapshot` draws it when it is due, if anybody looks or lately did."""
+        """Schedule a check for changes in the result of `snapshot`, if a client is connected or recently was."""
         if not self._watched or self._timer is not None:
             return
         self._snapshot = snapshot
@@ -222,7 +231,7 @@ class ChangeFeed:
     def _tell(self, change: FleetChange | None) -> None:
         now = asyncio.get_running_loop().time()
         if now - self._picture_at > _PICTURE_S:
-            # Nobody will be given it again, nor what came since.
+            # The cached snapshot is too old to reuse, so drop it and the changes that followed it.
             self._picture, self._since_picture = None, []
         if change is None:
             return
@@ -233,7 +242,7 @@ class ChangeFeed:
             subscriber.change(message)
 
     async def picture(self, subscriber: Subscriber, draw: Callable[[], Snapshot]) -> bytes:
-        """The whole picture for a client that has none; from here on it is told the changes."""
+        """Return a full snapshot for a client that has none, and start queueing changes for that client."""
         picture = await self._whole(draw)
         if subscriber.packs:
             await picture.pack_aside()
@@ -246,7 +255,7 @@ class ChangeFeed:
         return picture.packed if subscriber.packs else picture.plain
 
     async def _whole(self, draw: Callable[[], Snapshot]) -> Message:
-        """A picture that is new; what is told after it is in `_since_picture`."""
+        """Return a recent full snapshot, building one if needed. Later changes are in `_since_picture`."""
         now = asyncio.get_running_loop().time
         while self._picture is None or now() - self._picture_at > _PICTURE_S:
             snapshot = draw()
@@ -261,7 +270,7 @@ class ChangeFeed:
         return self._picture
 
     def subscribe(self, subscriber: Subscriber) -> None:
-        """Raises Full."""
+        """Add a stream client. Raises `Full` if there are too many."""
         if len(self._subscribers) >= MAX_SUBSCRIBERS:
             raise Full
         self._subscribers.add(subscriber)
@@ -279,13 +288,13 @@ class ChangeFeed:
             self._lingering = None
 
     def _forget(self) -> None:
-        """Nobody looks: what was drawn last is nobody's picture."""
+        """Drop the cached state, because no client has been connected for a while."""
         self._lingering = None
         self._deltas, self._snapshot_cache = Deltas(), SnapshotCache()
         self._picture, self._since_picture = None, []
 
     def close(self) -> None:
-        """Ends every stream."""
+        """End every open stream."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -295,7 +304,7 @@ class ChangeFeed:
 
 
 def parse_marks(last_event_id: str) -> tuple[int, int] | None:
-    """The ids in a Last-Event-ID; None when it is none of ours."""
+    """Parse a Last-Event-ID header into (event ID, ledger ID), or return None if it is not in that format."""
     event, _, ledger = last_event_id.partition("-")
     if event.isdecimal() and ledger.isdecimal() and event.isascii() and ledger.isascii() and len(last_event_id) < 40:
         return int(event), int(ledger)
@@ -303,7 +312,10 @@ def parse_marks(last_event_id: str) -> tuple[int, int] | None:
 
 
 def missed(history: History, marks: tuple[int, int] | None) -> tuple[tuple[int, int], list[EventEntry | LedgerEntry]]:
-    """Where history stands now, and what came after `marks`, oldest first. Reads the store: not in the event loop."""
+    """Return the newest event and ledger IDs, and the entries after `marks`, oldest first.
+
+    This reads the store, so it must not run in the event loop.
+    """
     wanted = Wanted(1 if marks is None else MAX_RESUMED)
     events, ledger = history.events(wanted), history.ledger(wanted)
     newest = (events[0].id if events else 0, ledger[0].id if ledger else 0)
@@ -315,10 +327,10 @@ def missed(history: History, marks: tuple[int, int] | None) -> tuple[tuple[int, 
 
 
 class StreamResponse(ASGIResponse):
-    """Writes a subscriber's messages until the client goes, may no longer listen (`still`), or does not read any more,
-    or the feed closes.
+    """A response that streams one subscriber's messages.
 
-    `catch_up` gives the subscriber what it missed; `draw` gives the fleet as it is now.
+    It ends when the client disconnects, loses its authorisation (`still`) or stops reading, or when the feed closes.
+    `catch_up` queues the entries that the client missed, and `draw` returns a current snapshot of the fleet.
     """
 
     def __init__(
@@ -350,7 +362,7 @@ class StreamResponse(ASGIResponse):
             await send({"type": "http.response.start", "status": 200, "headers": headers})
             await self._catch_up()
             told = subscriber.written(b"retry: 1000\n\n") + subscriber.take()
-            # An id that the client can return with, also when it has missed nothing.
+            # Always send an ID, so that the client can resume even if it has not received any entry yet.
             told += subscriber.written(b"id: %d-%d\n" % subscriber.marks)
             told += await self._feed.picture(subscriber, self._draw)
             await self._tell(send, _GZIP_HEAD + told if subscriber.packs else told)
@@ -368,7 +380,7 @@ class StreamResponse(ASGIResponse):
             async with asyncio.timeout(SEND_WITHIN_S):
                 await send({"type": "http.response.body", "body": b"", "more_body": False})
         except TimeoutError:
-            # Nothing is owed to a client that does not read; uvicorn closes what is not complete.
+            # Give up on a client that has stopped reading. uvicorn closes the incomplete response.
             return
         finally:
             gone.cancel()

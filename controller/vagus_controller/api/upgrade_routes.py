@@ -1,4 +1,4 @@
-"""/api/v1/upgrades: the offered release, and orders for nodes that allow remote upgrades."""
+"""Routes under /api/v1/upgrades: the offered release, and orders for nodes that allow remote upgrades."""
 
 from __future__ import annotations
 
@@ -20,8 +20,12 @@ from vagus_protocol.upgrades import Action, Order, Word
 
 
 class OrderAsk(Ask, frozen=True, kw_only=True):
-    """The node carries out each `id` once, and then reports it as `done`. An order lapses after 30 s unless it is
-    repeated. `upgrade` puts the offered release on trial: without `keep`, the node rolls back five minutes later."""
+    """An upgrade order for one node.
+
+    The node carries out each `id` once, and then reports it as `done`. An order expires after 30 s unless it is
+    repeated. `upgrade` puts the offered release on trial: unless a `keep` order follows, the node rolls back five
+    minutes later.
+    """
 
     node: Name
     id: Word
@@ -29,7 +33,7 @@ class OrderAsk(Ask, frozen=True, kw_only=True):
 
 
 class RolloutAsk(Ask, frozen=True, kw_only=True):
-    """`force`: the reason to start although the fleet is not healthy."""
+    """A request to start a rollout or a rollback. Give a reason in `force` to start even if the fleet is unhealthy."""
 
     rollback: bool = False
     force: Reason = ""
