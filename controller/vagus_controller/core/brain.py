@@ -1,18 +1,18 @@
-"""The controller without its edges: everything it decides between messages, clock and commands.
+"""The controller's core: makes all decisions from messages, time and commands, without any I/O.
 
     message ─► fleet ─► detectors ─► failover ─► desired ─► outbox
 
-A driver (the daemon, or a simulation in virtual time) makes a `Brain` with an `Outbox`, and then
+A driver (the daemon, or a simulation in virtual time) creates a `Brain` with an `Outbox`, and then calls:
 
-- gives it what it saved in an earlier life: `restore(saved, now)`;
-- tells it when its broker session came or went: `on_session`; and after each coming, once all retained messages have
-  been given to `on_message`, that it may speak: `settled`;
-- gives it every message of `topics.controller_subscriptions`: `on_message`; a payload may be empty (a retained message
-  was cleared), and its own publications come back to it as any other;
-- calls `tick` every `TICK_S`, while there is a session or not.
+- `restore`, with the state that the previous run saved.
+- `on_session`, whenever the broker session starts or ends.
+- `on_message`, for every message that matches `topics.controller_subscriptions`, including the core's own. An empty
+  payload means that a retained message was cleared.
+- `settled`, after each connect, once all retained messages have been delivered. This allows the core to lead.
+- `tick`, every `TICK_S`, with or without a session.
 
-`now` is monotonic seconds and never goes back. Whatever it says it says through the outbox, in the same call. There is
-no clock and no randomness here: the same calls give the same words. A person's commands are in `commands.Commands`.
+`now` is monotonic time in seconds. All output goes through the outbox during the same call. The core has no clock and
+no randomness, so the same calls produce the same output. Operators' commands are in `commands.Commands`.
 """
 
 from __future__ import annotations
@@ -71,23 +71,29 @@ from vagus_protocol.usability import ALIVE
 __all__ = ["TICK_S", "Brain", "Outbox", "next_tick"]
 
 TICK_S: Final = 0.5
-# Six ticks: who did nothing for so long was stopped, and what it hears first is old, though it looks new.
+# A gap of this many seconds (six ticks) means that the process was suspended. The first messages after it look new, but
+# are stale.
 _ASLEEP_S: Final = 3.0
-# Who comes new hears so often that we lead: the first may come before its subscription, and then proves nothing.
+# Number of times the leader announces itself to a newcomer, which may not have subscribed yet when the first
+# announcement arrives.
 _GREETINGS: Final = 3
-# What is said under our name and is not ours is set right at once, and then no more often than this: a twin answers.
+# Minimum seconds between corrections of a foreign presence message under this controller's name. The limit prevents a
+# loop with a second controller of the same name, which answers each correction.
 _SET_RIGHT_S: Final = 10.0
 _READING_SHARE, _MOST_READING_S = 3.0, 1.5
 
 
 def next_tick(due: float, started: float, ended: float) -> float:
-    """After a slow tick, messages get three times as long. Ticks back to back would judge ever older reports, and roll
-    back trials whose answers wait in the socket."""
+    """Return when the next tick should run, leaving three times a slow tick's duration for reading messages.
+
+    Back-to-back ticks would evaluate ever older reports, and roll back trials whose answers are still waiting in the
+    socket.
+    """
     return max(due + TICK_S, ended + min(_READING_SHARE * (ended - started), _MOST_READING_S))
 
 
 class _Saved(msgspec.Struct):
-    """What a restart must not forget. `orders`: pauses, and the plan or drill under way."""
+    """The state that must survive a restart. `orders` holds the pauses and any running plan or drill."""
 
     epoch: int = 0
     intents: dict[str, Intent] = {}
@@ -108,8 +114,11 @@ class Brain:
         version: str = "",
         removed: Collection[str] = (),
     ) -> None:
-        """`session`: of this life, another in each; two controllers that collide on one epoch part by it. `removed`:
-        nodes that are none any more, and of which the broker may still have something."""
+        """Create the controller's core.
+
+        `session` is an ID that is unique to this run; it breaks the tie when two controllers claim the same epoch.
+        `removed` names nodes that were removed from the fleet, for which the broker may still retain messages.
+        """
         self.config = config
         self.session = session
         self.removed = set(removed)
@@ -140,22 +149,23 @@ class Brain:
             book, self.leadership, self.pauses, self.plans, self.drills, self.rosters, outbox, self._anchor
         )
         self._predecessor = Predecessor()
-        # nodes whose retained desired is not ours any more, and older
+        # Nodes whose retained `Desired` message was overwritten by an older or invalid one, and must be republished.
         self._overwritten: set[str] = set()
         self._settled = False
-        # (node, peer, path) → the agent's session and the link's state, as history has them
+        # The agent's session and the link state last recorded in history, by (node, peer, path).
         self._noted: dict[tuple[str, str, str], tuple[str, LinkState]] = {}
         self._wall_ahead: float | None = None
-        # ticks at which we say that we lead, to somebody who has come
+        # Number of remaining ticks on which this controller announces its leadership to a newcomer.
         self._greetings = 0
-        # whether the broker has another word under our name than our own, and when we may set it right
+        # Whether the broker holds a foreign presence message under this controller's name, and when it may next be
+        # corrected.
         self._misquoted = False
         self._set_right_from = now
         self.observer = self.liveness.controller(self.fleet, now)
         self.quorum_verdict = self.quorum.evaluate(self.fleet, now)
 
     def reconfigure(self, config: Config) -> None:
-        """Other thresholds and guards from now on; who we are, and what was decided and found, stays."""
+        """Apply new thresholds and guards, keeping the controller's identity, decisions and verdicts."""
         self.config = self.fleet.config = config
         self._thresholds.reconfigure(config.thresholds)
         self.failover.reconfigure(config.failover)
@@ -169,10 +179,13 @@ class Brain:
             for node in self.fleet.nodes:
                 self._publish_desired(node)
 
-    # --- what survives -------------------------------------------------------------------------------------------
+    # --- Saving and restoring state ----------------------------------------------------------------------------------
 
     def restore(self, saved: bytes, now: float) -> str:
-        """Take up what `saved` gave in an earlier life; "" or what is wrong with it, and then nothing is taken."""
+        """Restore the state that `saved` returned in a previous run.
+
+        Return "" on success. If the state is corrupt, restore nothing and return the error.
+        """
         try:
             before = from_json(saved, _Saved)
         except msgspec.MsgspecError as error:
@@ -198,7 +211,7 @@ class Brain:
         )
         return msgspec.json.encode(saved)
 
-    # --- the broker ----------------------------------------------------------------------------------------------
+    # --- Broker sessions and messages --------------------------------------------------------------------------------
 
     def on_session(self, connected: bool, reason: str, now: float) -> None:
         self.outbox.notices(self.fleet.on_session(connected, now, reason))
@@ -212,20 +225,21 @@ class Brain:
             self._settled = False
 
     def settled(self, now: float) -> None:
-        """All retained messages are in: from now on, until the session is lost, the brain may lead and speak."""
+        """Note that all retained messages have arrived, so the core may lead and decide until the session is lost."""
         if self._settled:
             return
         self._settled = True
         if not self.leadership.leads:
-            # Whoever leads answers, and by that we know that it lives.
+            # Announce this controller: a running leader answers, which proves that it is alive.
             self.announce()
         led = self.leadership.leads
         self._lead_or_wait(now)
         self.plans.executor.be_patient(now)
-        # Also those who came before us.
+        # Also greet the nodes and controllers that connected before this one.
         self._greetings = _GREETINGS
         if led and self.leadership.leads:
-            # The broker may have lost what it retained; and who came while we were away has not been told at all.
+            # Republish everything: the broker may have lost its retained messages, and nodes that appeared during the
+            # disconnect have received nothing.
             self.handover.send_orders()
             for node, told in self._assignments.told.items():
                 self._send_desired(node, told.payload)
@@ -260,7 +274,7 @@ class Brain:
                 self._on_desired(where.node, payload)
 
     def _wake(self, now: float) -> None:
-        """Doubt ourselves after a sleep, before anything is decided by what was said in it."""
+        """Detect that the process was suspended, and distrust its state before stale messages cause a decision."""
         slept, self._awake_at = now - self._awake_at, now
         if slept > _ASLEEP_S:
             self.fleet.on_sleep(slept, now)
@@ -291,7 +305,8 @@ class Brain:
         if event.kind is EventKind.LINK and event.peer:
             pair = ordered(node, event.peer)
             for link in event.links:
-                # Taken from the event itself, because the fleet ignores an event that a newer report has overtaken.
+                # Read the link state from the event itself, because `fleet` ignores an event that a newer report has
+                # overtaken.
                 if link.state is LinkState.DOWN and link.path in self.fleet.paths_of(pair):
                     self.failover.agent_moves.on_link_down(pair, link.path, now)
             self._decide(now, [pair])
@@ -303,7 +318,10 @@ class Brain:
             )
 
     def _is_news(self, event: Event) -> bool:
-        """Whether it belongs into history: not that a link is as it was, after a suspicion that came to nothing."""
+        """Return whether the event belongs in history.
+
+        An event that repeats the link's last recorded state, for example after a false suspicion, does not.
+        """
         state = next((link.state for link in event.links if link.path == event.path), None)
         if state is None:
             return True
@@ -334,7 +352,10 @@ class Brain:
             self._decide(now, [ordered(node, peer) for peer in observed.reflex])
 
     def _has_gone_back(self, before: Observed | None, observed: Observed) -> None:
-        """Tell of a node that has forgotten what it had accepted: it was told anew, but an older one could fool it."""
+        """Warn if a restarted node has forgotten the epoch or generation that it had accepted.
+
+        The node gets its assignments again, but until then it could accept an outdated `Desired` message.
+        """
         if before is None or before.session == observed.session:
             return
         had, has = (before.epoch, before.generation), (observed.epoch, observed.generation)
@@ -343,7 +364,7 @@ class Brain:
             self.outbox.event("controller", "fencing", observed.node, text, Severity.WARNING)
 
     def _keep_apart(self, observed: Observed, now: float) -> None:
-        """Leave an epoch under which a node follows another."""
+        """Leave the current epoch if a node follows a different controller under the same epoch number."""
         if self._assignments.contested(observed, self.leadership.epoch):
             self._apply_leadership(self.leadership.shares_epoch(observed.node), now)
 
@@ -368,11 +389,14 @@ class Brain:
         if isinstance(card, Rejected):
             self.outbox.complain(node, events.unsigned_card(node, card))
         elif card.epoch > self.leadership.epoch:
-            # It takes no roster of ours under this epoch.
+            # The node has seen a higher epoch, so it would reject a roster from this controller's current one.
             self._apply_leadership(self.leadership.was_refused(self.leadership.epoch, card.epoch), now)
 
     def _on_desired(self, node: str, payload: bytes) -> None:
-        """Our own, or another controller's: it tells which epochs there are. Mischief is undone by `tick`."""
+        """Learn the epoch of a `Desired` message from any controller, and note if it overwrote this controller's.
+
+        `tick` republishes overwritten messages.
+        """
         told = self._assignments.told.get(node)
         if told is not None and payload == told.payload:
             self._overwritten.discard(node)
@@ -401,7 +425,8 @@ class Brain:
             if presence.online and self._settled:
                 self.outbox.complain(presence.controller, events.same_name(presence))
             if not presence.online or self.leadership.leads:
-                # The last will of our own earlier session, after our birth; or a twin's word in the place of ours.
+                # Restore this controller's presence. It was overwritten by the late last will of an earlier session, or
+                # by another controller with the same name.
                 self.announce()
         if presence.controller == self.config.name:
             self._misquoted = payload != self.presence(online=True)[1]
@@ -412,10 +437,13 @@ class Brain:
     def _reject(self, who: str, what: str, message: Rejected | object) -> None:
         self.outbox.complain(who, events.rejected(who, what, message))
 
-    # --- leading -------------------------------------------------------------------------------------------------
+    # --- Leadership --------------------------------------------------------------------------------------------------
 
     def presence(self, *, online: bool) -> tuple[str, bytes]:
-        """Topic and payload of our own presence: retained, and with `online` false the last will."""
+        """Return the topic and payload of this controller's retained presence.
+
+        With `online=False`, it is the last will.
+        """
         presence = ControllerPresence(
             v=1,
             controller=self.config.name,
@@ -434,20 +462,23 @@ class Brain:
         self.outbox.publish(*self.presence(online=True))
 
     def add(self, node: str) -> None:
-        """A node that was none when we started."""
+        """Add a node that joined after the controller started."""
         self.removed.discard(node)
         self.fleet.expect(node)
         self.rosters.expect(node)
 
     def remove(self, node: str) -> None:
-        """All others forget it, and it them. What is known of it here goes with the next start."""
+        """Remove a node from all rosters, and send it a last roster without peers.
+
+        The core's own state for the node is cleared only by the next restart.
+        """
         last = self.rosters.remove(node)
         if last is not None and self.leadership.leads:
             self._send_roster(node, last)
         self.removed.add(node)
 
     def goodbye(self, now: float) -> None:
-        """The last word of this life. What is on trial goes on in the next."""
+        """Publish the final messages before shutdown. Moves that are on trial continue in the next run."""
         if self._settled and self.leadership.leads:
             self.drills.interrupt(events.STOPS, now)
             self.plans.flush()
@@ -476,7 +507,7 @@ class Brain:
             self.handover.leave(change.reason, now)
 
     def _begin_term(self, now: float) -> None:
-        """Everybody hears of the new epoch; what is under way, ours or our predecessor's, goes on."""
+        """Start leading: publish the new epoch, and resume unfinished work from this or the previous leader."""
         left = self.handover.inherit(self._predecessor.orders, now)
         self._predecessor.forget()
         self._assignments.begin_epoch()
@@ -489,7 +520,7 @@ class Brain:
         self.plans.resume([trial for trial in free if trial.pair not in begun], now)
         found = self.failover.take_found()
         for each in found:
-            # Taken over on trial too: the ends say whether it carries.
+            # Put these moves on trial as well, so that both nodes confirm that the path carries traffic.
             self.failover.intents.pop(each.pair, None)
         homes = {each.pair: self.fleet.paths_of(each.pair)[0] for each in found}
         self.plans.decided([replace(each, was=homes[each.pair], urgent=True) for each in found], now)
@@ -497,10 +528,13 @@ class Brain:
         for node in self.fleet.nodes:
             self._publish_desired(node)
 
-    # --- deciding ------------------------------------------------------------------------------------------------
+    # --- Decisions ---------------------------------------------------------------------------------------------------
 
     def tick(self, now: float, wall: float | None = None) -> None:
-        """Every `TICK_S`. `wall`: epoch seconds, for maintenance windows alone; None: the clock is not known."""
+        """Evaluate the fleet and act on the result. Call this every `TICK_S`.
+
+        `wall` is Unix time, used only for maintenance windows, or None if the time is unknown.
+        """
         self._wake(now)
         self.fleet.patience = self._local_health.tick(now)
         self._wall_ahead = None if wall is None else wall - now
@@ -516,7 +550,8 @@ class Brain:
         self.links.evaluate(self.fleet, now)
         self.quorum_verdict = self.quorum.evaluate(self.fleet, now)
         if self._settled and self._misquoted and now >= self._set_right_from:
-            # Perhaps an old word of ours, published again. A twin that leads says so once more.
+            # The foreign presence may only be an old message that was republished. If a second controller with this
+            # name really leads, it will announce itself again.
             self._misquoted, self._set_right_from = False, now + _SET_RIGHT_S
             self.leadership.doubt_twin()
             self.announce()
@@ -527,7 +562,8 @@ class Brain:
                 self._send_desired(node, self._assignments.told[node].payload)
             self._overwritten.clear()
             if self._greetings:
-                # What a broker retains of a leader does not prove to who comes new that it lives.
+                # A retained presence message does not prove to a newcomer that the leader is alive, so publish a fresh
+                # one.
                 self._greetings -= 1
                 self.announce()
             self.plans.tick(now)
@@ -536,7 +572,8 @@ class Brain:
             for node, why in self.rosters.settle():
                 self.outbox.complain(node, f"{node}: {why}")
             if self.rosters.members != members:
-                # For a backup: a controller restored without them would take their peers from the first nodes back.
+                # Save the members for backups. A controller restored without them would remove the peers of the first
+                # nodes that reconnect.
                 self.outbox.save()
             self.handover.tick(now)
             self.renew_permits(now)
@@ -559,7 +596,7 @@ class Brain:
         self.outbox.changed()
 
     def renew_permits(self, now: float) -> None:
-        """Grant or withdraw them by the guards as they are now."""
+        """Grant or withdraw failover permits according to the current guards."""
         leads = self._settled and self.leadership.leads
         if leads and self.failover.renew_permits(self.fleet, self.situation(now), now):
             for node in self.fleet.nodes:
@@ -599,15 +636,18 @@ class Brain:
         return state is None or state.observed is None or self._assignments.answered(state.observed)
 
     def members(self) -> frozenset[str]:
-        """The nodes whose etcd votes."""
+        """Return the nodes that run a voting etcd member."""
         return self.quorum.members(self.fleet)
 
-    # --- transaction.Checks --------------------------------------------------------------------------------------
+    # --- Checks for running plans (transaction.Checks) ---------------------------------------------------------------
 
     def preflight(self, plan: Plan, step: Decision, now: float) -> str:
-        """Why the step must not begin now; a person's plan heeds no guard but proof."""
+        """Return why a plan's step must not start now, or "" if it may.
+
+        Guards apply only to automatic steps. An operator's step needs only a proven target path.
+        """
         if self.failover.trying(step.pair, step.path):
-            # It was begun in an earlier life.
+            # This step was already started in a previous run.
             return ""
         if step.automatic:
             forbidden = self.failover.forbidden(self.fleet, self.situation(now), step.pair, now)
@@ -617,7 +657,10 @@ class Brain:
         return policy.limitation(target) if target else ""
 
     def dead(self, plan: Plan, step: Decision, now: float) -> bool:
-        """Whether the path that is left is nothing to go back to; one that was dead is so until an end says more."""
+        """Return whether the path that the step leaves is too broken to roll back to.
+
+        In an urgent plan, the path counts as dead until one end reports it alive.
+        """
         if step.was == step.path:
             return False
         left = self.links.judge(self.fleet, step.pair, step.was, now)
@@ -629,16 +672,16 @@ class Brain:
         return left.dead or (plan.urgent and not any(end is not None and end.link.state in ALIVE for end in left.ends))
 
     def silent(self, node: str, now: float) -> bool:
-        """Whether a node that was heard is not any more: it is late, or offline."""
+        """Return whether a node is unknown, offline or late with its reports."""
         state = self.fleet.nodes.get(node)
         if state is None or state.said_goodbye or state.lost_connection:
             return True
         return state.report_at is not None and now - state.report_at > self.fleet.late_after(state)
 
-    # --- telling -------------------------------------------------------------------------------------------
+    # --- Publishing to nodes -----------------------------------------------------------------------------------------
 
     def _publish_desired(self, node: str, *, anew: bool = False) -> Term | None:
-        """Tell a node its assignments, unless it has been told the same; the (epoch, generation) it must apply."""
+        """Publish a node's path assignments if they changed, and return the (epoch, generation) that it must apply."""
         renewed = self._assignments.renew(
             node, self.fleet, self.failover, self.leadership.epoch, self.handover.generation, anew=anew
         )

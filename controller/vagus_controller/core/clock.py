@@ -1,15 +1,16 @@
-"""What time it is, by a wall clock that may be wrong: a Raspberry Pi boots in 1970, in 2069, or hours off, until NTP
-answers.
+"""Estimates the time of day from a wall clock that may be wrong.
 
-Two clocks stand behind it that cannot jump: the machine's boot clock, and what an earlier life knew last.
+A Raspberry Pi can boot in 1970, in 2069, or hours off, until NTP answers. Two references cannot jump: the machine's
+boot clock, and the last time that the previous run saved.
 
-- A time that cannot be is not followed. We go on from the last one that we knew, by the boot clock.
-- Any other time is followed, also when it jumps. What was written since the clock was sure last moves with it, so that
-  the order of rows, and the ages of sessions, stay what they were.
-- Nothing is deleted as old by the wall clock alone: `aged` goes at most twice as fast as the boot clock. A clock that
-  is years ahead for an hour costs an hour of the oldest history; time in which the controller was off is caught up.
+- An impossible time is ignored. Time continues from the last known value, using the boot clock.
+- Any other time is followed, even if it jumps. Timestamps written since the clock was last trusted shift with it, which
+  preserves the order of rows and the ages of sessions.
+- The wall clock alone never expires data: `aged` advances at most twice as fast as the boot clock. A clock that is
+  years ahead for an hour costs only an hour of the oldest history, and the controller's downtime is caught up
+  gradually.
 
-Whether NTP has answered is not asked: the service's sandbox hides it, and many machines have none.
+The NTP status is not checked, because the service's sandbox hides it and many machines have no NTP.
 """
 
 from __future__ import annotations
@@ -18,21 +19,25 @@ from typing import Final, Literal, NamedTuple
 
 from msgspec import Struct
 
-# 2025-01-01: a clock that is earlier was never set.
+# 2025-01-01 as a Unix timestamp. A clock that shows an earlier time was never set.
 SET_SINCE: Final = 1_735_689_600.0
-# No controller is off for longer. Raising it believes more wrong clocks, lowering it fewer right ones.
+# Longest plausible downtime of a controller (ten years). Raising it accepts more wrong clocks; lowering it rejects more
+# correct ones.
 AHEAD_S: Final = 10 * 365.25 * 86_400
-# Of a machine that boots: `fake-hwclock` keeps the hour, and what we knew may be older by minutes.
+# Seconds by which the clock may lag behind the saved time after a boot. `fake-hwclock` saves the time only hourly.
 _BACK_S: Final = 3_600.0
-# Less is drift, which NTP takes out.
+# Smallest clock change in seconds that counts as a jump. Smaller changes are drift, which NTP corrects.
 JUMP_S: Final = 60.0
-# A clock that nobody has set for so long was right.
+# A clock that has not jumped for this many seconds is trusted to be correct.
 _STEADY_S: Final = 86_400.0
 
 
 class Known(Struct, frozen=True, kw_only=True):
-    """What the next life takes up. It was `at` when the machine's wall clock showed `shown`, and the boot clock of
-    `boot` was at `now`. `sure_at`, of the boot clock, and `rows`: what was written since moves with the clock."""
+    """The clock state that is saved for the next run.
+
+    The estimated time was `at` when the wall clock showed `shown` and the boot clock of boot `boot` showed `now`. Data
+    written since the boot-clock time `sure_at`, or from the row IDs `rows` on, shifts if the clock is corrected.
+    """
 
     at: float
     aged: float
@@ -46,9 +51,12 @@ class Known(Struct, frozen=True, kw_only=True):
 
 
 class Change(NamedTuple):
-    """The machine's clock is `wrong`, and not followed; it is `right` again; or it `jumped`, and is followed. `off_s`:
-    how far it is ahead of ours, was ahead of what is right, or jumped. `by_s`: how far our time moves; `rows`: whether
-    rows do too that were written since the clock was sure."""
+    """A change in the state of the machine's clock.
+
+    `what` is "wrong" (the clock is ignored), "right" (it is correct again) or "jumped" (it is followed). `off_s` is,
+    respectively, how far it is ahead of the estimate, how far it was ahead, or how far it jumped. `by_s` is how far the
+    estimated time moves. `rows` is True if the rows written since the clock was last trusted must move too.
+    """
 
     what: Literal["wrong", "right", "jumped"]
     off_s: float
@@ -57,9 +65,12 @@ class Change(NamedTuple):
 
 
 class Clock:
-    """`wall` and `now`: of the machine's wall clock and boot clock, everywhere. `offset`: what to add to the boot clock
-    for the time. `gap_s`: how much later it was at the start than an earlier life knew, if nothing proves that this is
-    how long the machine was off."""
+    """Tracks the estimated time of day.
+
+    In all methods, `wall` is the machine's wall clock and `now` its boot clock. The estimate is the boot clock plus
+    `offset`. `gap_s` is the difference between the time at startup and the last saved time, if a reboot makes it
+    impossible to verify that downtime.
+    """
 
     def __init__(self, wall: float, now: float, boot: str = "", known: Known | None = None) -> None:
         self._boot = boot
@@ -73,12 +84,13 @@ class Clock:
             return
         self.aged = known.aged
         if known.boot == boot != "" and known.now <= now:
-            # As if we had not ended: `read` sees what became of the clock meanwhile.
+            # The machine has not rebooted, so continue as if the controller had kept running. `read` detects any jump
+            # since.
             self.offset, self._shown = known.at - known.now, known.shown - known.now
             self.doubted = self._told = known.doubted
             self._read_at, self._steady_since = known.now, known.steady_since
             return
-        # If it is later by so much, the clock was wrong in that life.
+        # A saved time that is more than `AHEAD_S` in the future means that the previous run's clock was the wrong one.
         behind = known.aged - AHEAD_S < wall < known.aged - _BACK_S
         self.doubted = behind or self._cannot_be(wall)
         if self.doubted:
@@ -89,7 +101,7 @@ class Clock:
         return wall < SET_SINCE or wall > self.aged + AHEAD_S >= SET_SINCE + AHEAD_S
 
     def read(self, wall: float, now: float) -> Change | None:
-        """Once a second or so. What is news."""
+        """Update the estimate from both clocks, and return any change to report. Call this about once a second."""
         shown, before = wall - now, self._shown
         doubted_before, sure_before = self.doubted, self.is_sure
         self._shown = shown
@@ -114,7 +126,7 @@ class Clock:
 
     @property
     def is_sure(self) -> bool:
-        """Whether what is written now stays as it is, whatever becomes of the clock."""
+        """Return whether the clock is trusted, so that timestamps written now will never be corrected."""
         return not self.doubted and self._read_at - self._steady_since >= _STEADY_S
 
     def known(self, sure_at: float, rows: tuple[int, ...]) -> Known:

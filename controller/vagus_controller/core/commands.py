@@ -1,5 +1,7 @@
-"""What a person may ask of the brain. Commands raise `Refused` with what to do instead, `KeyError(name)` for unknown
-names."""
+"""The commands that operators can give to the controller's core.
+
+A command raises `Refused` with advice on what to do instead, or `KeyError(name)` for an unknown name.
+"""
 
 from __future__ import annotations
 
@@ -19,11 +21,15 @@ from vagus_controller.text import pauses, policy
 
 
 class _IsThere(Refused):
-    """The pair is on that path already."""
+    """The pair is already on the requested path."""
 
 
 class _Choice(Struct):
-    """The pairs of a plan: `steps` to make, `unfit`: why some of them should not be made, `skipped`: in words."""
+    """The pairs selected for a plan.
+
+    `steps` are the moves to make. `unfit` maps pairs to the reason why their target path is unsuitable. `skipped`
+    explains each pair that was left out.
+    """
 
     steps: list[Decision]
     unfit: dict[Pair, Candidate]
@@ -34,7 +40,7 @@ class Commands:
     def __init__(self, brain: Brain) -> None:
         self._brain = brain
 
-    # --- moves ---------------------------------------------------------------------------------------------------
+    # --- Moves -------------------------------------------------------------------------------------------------------
 
     def switchover(
         self, pair: str, path: str, now: float, *, who: str, reason: str, force: bool = False
@@ -54,7 +60,7 @@ class Commands:
         return self._by_hand(step, now, who, force=bool(limitation))
 
     def failback(self, pair: str, now: float, *, who: str, reason: str) -> LedgerEntry:
-        """Move a pair to its first path."""
+        """Move a pair back to its primary path."""
         self._must_lead()
         self._end_drill(who, now)
         known = self._known(pair)
@@ -82,7 +88,10 @@ class Commands:
         return self._by_hand(step, now, who)
 
     def plan(self, ask: PlanAsk, now: float, *, who: str) -> PlanView:
-        """Move many pairs, canary first, but those off a dead path at once; a rehearsal only says how."""
+        """Move several pairs in stages, starting with a canary. Pairs on a dead path move at once.
+
+        A dry run only returns the plan.
+        """
         self._must_lead()
         if not ask.dry_run:
             self._end_drill(who, now)
@@ -130,7 +139,8 @@ class Commands:
             try:
                 step = self._step(pair, ask.path, ask.reason)
             except Refused as refused:
-                # Who names a pair means it; who names a site means what can be moved there.
+                # A pair that was named explicitly must be movable. Pairs that were selected by scope are skipped if
+                # they are not.
                 if named and not isinstance(refused, _IsThere):
                     raise
                 choice.skipped.append(str(refused))
@@ -154,7 +164,7 @@ class Commands:
         return [pair for pair in fleet.pairs() if not nodes.isdisjoint(pair)]
 
     def _step(self, pair: Pair, path: str, reason: str) -> Decision:
-        """The move of a pair to `path`, "": home. Raises Refused when there is none to make."""
+        """Build the move of a pair to `path`, or to its primary path for "". Raises `Refused` if it cannot be made."""
         brain = self._brain
         paths = brain.fleet.paths_of(pair)
         if not paths or (path and path not in paths):
@@ -200,10 +210,10 @@ class Commands:
             raise Refused(text.not_moved(step.pair, state, why))
         return entry
 
-    # --- drills --------------------------------------------------------------------------------------------------
+    # --- Drills ------------------------------------------------------------------------------------------------------
 
     def drill(self, ask: DrillAsk, now: float, *, who: str) -> DrillView:
-        """Rehearse failover and failback of a pair, of a site's pairs or of all, one at a time."""
+        """Rehearse failover and failback for one pair, a site's pairs or all pairs, one pair at a time."""
         self._must_lead()
         if ask.scope == "pair":
             pairs, what = [self._known(ask.target)], "--".join(self._known(ask.target))
@@ -213,18 +223,18 @@ class Commands:
         return self._brain.drills.ask(pairs, what, now, who=who, reason=ask.reason, automatic=False)
 
     def scheduled_drill(self, now: float) -> None:
-        """A drill of the fleet is due; whoever does not lead leaves it to the one that does."""
+        """Start the scheduled drill of the whole fleet, if this controller is the leader."""
         if self._brain.leadership.leads:
             self._brain.drills.scheduled(now)
 
     def _end_drill(self, who: str, now: float) -> None:
-        """A person's command comes before a rehearsal."""
+        """Interrupt any running drill, because an operator's command takes priority."""
         self._brain.drills.interrupt(text.overruled(who), now)
 
-    # --- pauses --------------------------------------------------------------------------------------------------
+    # --- Pauses ------------------------------------------------------------------------------------------------------
 
     def pause(self, scope: str, target: str, now: float, *, who: str, reason: str, for_s: float) -> PauseView:
-        """Stop automatic moves of the fleet, a site or a node for a while, and what is under way there."""
+        """Block automatic moves for the fleet, a site or a node for `for_s` seconds, and stop those in progress."""
         self._must_lead()
         brain = self._brain
         pause = brain.pauses.add(brain.fleet, scope, target, reason, who, for_s, now)
@@ -238,7 +248,7 @@ class Commands:
         return pause.view(now)
 
     def resume(self, pause_id: int, now: float, *, who: str) -> None:
-        """End a pause."""
+        """End a pause, so that automatic moves are allowed again."""
         self._must_lead()
         pause = self._brain.pauses.end(pause_id)
         self._brain.handover.say_orders(now)
@@ -249,7 +259,7 @@ class Commands:
         self._brain.outbox.decision(who, action, subject, reason)
         self._brain.outbox.changed()
 
-    # --- what must be so -----------------------------------------------------------------------------------------
+    # --- Preconditions -----------------------------------------------------------------------------------------------
 
     def _must_lead(self) -> None:
         if not self._brain.leadership.leads:

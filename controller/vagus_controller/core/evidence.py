@@ -1,4 +1,4 @@
-"""What the brain knows now, as the plain data from which `survival.py` predicts."""
+"""Converts the core's current state into the plain data from which `survival.py` predicts the effect of failures."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from vagus_protocol.messages import PodLink
 
 
 def gather(brain: Brain, now: float, broker: str) -> survival.Evidence:
-    """`broker`: host:port of the controller's own connection."""
+    """Collect the input for a survival forecast. `broker` is the host:port that the controller is connected to."""
     fleet = brain.fleet
     context = brain.failover.context(fleet, brain.situation(now), now)
     relaying: dict[str, set[str]] = {name: {path for _, path in brain.links.relayed_by(name)} for name in fleet.nodes}
@@ -56,7 +56,7 @@ def _node(brain: Brain, state: NodeState, relaying: Collection[str], now: float)
         site=state.site,
         reports=not state.said_goodbye and now - (state.report_at or 0.0) <= brain.fleet.silent_after(state),
         reflex=presence.reflex,
-        # Older agents do not offer it: that they relay shows.
+        # Older agents do not advertise relaying, so also count the paths on which the node is seen relaying.
         relays=frozenset({offer.name for offer in presence.paths if offer.relay}.union(relaying)),
         broker_path=_primary(state) if is_tailscales(broker) else "",
         cluster_path=_primary(state) if listed and unprotected(brain.fleet, state.name, listed) else "",
@@ -67,7 +67,7 @@ def _node(brain: Brain, state: NodeState, relaying: Collection[str], now: float)
 
 
 def _pod_links(state: NodeState) -> dict[str, list[PodLink]] | None:
-    """By peer; None without a pod network of a kind that the agent knows."""
+    """Return a node's pod links by peer, or None if it has no pod network of a kind that the agent recognises."""
     if state.report is None or all(network.backend == "unknown" for network in state.report.pods):
         return None
     found: dict[str, list[PodLink]] = {}
@@ -92,7 +92,7 @@ def _connection(
     relays = {each.link.path: frozenset(each.link.connection.relays) & fleet.nodes.keys() for each in candidates}
     links = []
     for each in candidates:
-        # Tailscale that sends through the backup depends on the backup's relay.
+        # If Tailscale's packets travel through the backup, that link also depends on the backup's relay.
         through = relays.values() if each.link.condition is Condition.RIDING_BACKUP else [relays[each.link.path]]
         link = survival.Link(
             path=each.link.path, proven=each.proven, unusable=each.link.unusable, relays=frozenset().union(*through)
@@ -108,7 +108,7 @@ def _connection(
 
 
 def _members(brain: Brain, now: float) -> Iterator[survival.Member]:
-    """As etcd lists them; where no agent monitors etcd, as k3s labels its Nodes."""
+    """Yield etcd's voting members. If no agent monitors etcd, derive them from the labels of the k3s Nodes."""
     fleet, voters = brain.fleet, brain.quorum.findings.voters
     for voter in voters:
         works = {"reads": True, "electing": True, "failing": False, "unheard": None}[voter.standing]
@@ -123,7 +123,7 @@ def _members(brain: Brain, now: float) -> Iterator[survival.Member]:
 
 
 def _only_path(brain: Brain, name: str) -> str:
-    """The only path that carries the peer address of the node's member."""
+    """Return the only path that carries the peer address of the node's etcd member, or "" if it is not tied to one."""
     fleet, voters = brain.fleet, brain.quorum.findings.voters
     views = {voter.name: voter.etcd for voter in voters if voter.etcd is not None}
     if name not in views or len(voters) < 2:
@@ -144,7 +144,11 @@ def _service_addresses(fleet: Fleet, name: str) -> set[str]:
 
 
 def _broker_node(fleet: Fleet) -> str:
-    """The node whose agent connects over loopback; else the one that agents name, or whose address they use."""
+    """Return the node that hosts the broker, or "" if none is found.
+
+    Prefer the node whose agent connects over loopback, then the one that agents name as the broker's peer, then the one
+    whose address they connect to.
+    """
     used = {name: _host(state.report.broker) for name, state in fleet.nodes.items() if state.report is not None}
     found = [name for name, host in used.items() if _is_loopback(host)]
     found += [state.presence.broker_peer for state in fleet.nodes.values() if state.presence is not None]

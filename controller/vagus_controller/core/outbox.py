@@ -1,4 +1,4 @@
-"""The port through which the brain speaks to the world."""
+"""Defines the interface through which the controller's core sends all of its output."""
 
 from __future__ import annotations
 
@@ -11,33 +11,38 @@ from vagus_controller.records import LedgerEntry, Severity
 
 
 class Outbox(Protocol):
-    """What a brain does to the world. Every call returns at once and does not call the brain."""
+    """The side effects of the controller's core. Every method must return at once, without calling into the core."""
 
     def publish(self, topic: str, payload: bytes) -> None:
-        """Retained, QoS 1. Without a session it may be lost: the brain says it again when it has settled."""
+        """Publish a retained message at QoS 1.
+
+        It may be lost while there is no session; the core republishes it after reconnecting.
+        """
 
     def event(self, source: str, kind: str, subject: str, text: str, severity: Severity = ...) -> None:
-        """A line of history."""
+        """Record an event in the history."""
 
     def notices(self, notices: Iterable[Notice]) -> None:
-        """Lines of history."""
+        """Record each notice as an event in the history."""
 
     def complain(self, who: str, text: str) -> None:
-        """Bad input; it may come very often, and one line a minute is enough."""
+        """Warn about bad input. This may be called very often, so recording it once a minute is enough."""
 
     def decision(
         self, who: str, action: str, subject: str, reason: str, *, evidence: Sequence[str] = (), outcome: str = ...
     ) -> LedgerEntry:
-        """A line of the ledger."""
+        """Record a decision in the ledger, and return the new entry."""
 
     def outcome(self, entry: LedgerEntry, outcome: str) -> None:
-        """How the decision of that entry ended."""
+        """Update a ledger entry with the outcome of its decision."""
 
     def verdicts(self, verdicts: Iterable[Verdict]) -> None:
-        """Findings that may be news."""
+        """Report current verdicts, which may or may not have changed."""
 
     def save(self) -> None:
-        """What `Brain.saved` gives has changed in a way that a restart must not forget."""
+        """Request that the result of `Brain.saved` is written to disk, because it has a change that must survive a
+        restart.
+        """
 
     def changed(self) -> None:
-        """The picture that a snapshot draws is another."""
+        """Signal that the fleet's state has changed, so that live views take a new snapshot."""

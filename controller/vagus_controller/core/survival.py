@@ -1,8 +1,9 @@
-"""What would remain of the fleet if its overlay, a host or a site failed now.
+"""Predicts what would remain of the fleet if its overlay, a host or a site failed now.
 
-Only what packets have proven counts. A pair remains if a proven link outlives the failure and, where that is not the
-link in use, both ends would be moved to it. A relayed link outlives its relay if another relay has proven direct links
-to both ends. Quorum remains if one member reaches a majority. Nodes that do not report count as failed already.
+Only links that probes have proven count. A pair stays connected if a proven link survives the failure and, unless that
+link is already in use, both ends would move to it. A relayed link survives the loss of its relay if another relay has
+proven direct links to both ends. Quorum survives if one member can reach a majority. Nodes that are not reporting count
+as already failed.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from vagus_protocol.messages import Unprotected
 Answer = Literal["yes", "partly", "no", "unknown"]
 PodState = Literal["up", "down", "unknown"]
 
-# When the primary path fails, these risks cut pods off; the last one only resets their connections to other nodes.
+# Pod risks that cut pods off when the primary path fails. `RESETS_PODS` only resets their connections to other nodes.
 _CUT_PODS: Final = ("pods-not-steered", "pods-not-routed", "vxlan-bound")
 RESETS_PODS: Final = "pods-masqueraded"
 
@@ -31,21 +32,21 @@ class Node(Struct, frozen=True, kw_only=True):
     site: str = ""
     reports: bool = True
     reflex: str = "orphaned"
-    # The paths on which it offers to relay.
+    # The paths on which this node offers to relay traffic.
     relays: frozenset[str] = frozenset()
-    # The only path that carries its broker connection; "" if there is none such.
+    # The path on which the node's broker connection depends, or "" if it does not depend on a single one.
     broker_path: str = ""
-    # The only path that carries the address of its Kubernetes Node.
+    # The path on which the address of the node's Kubernetes Node depends, or "" if it is not tied to one.
     cluster_path: str = ""
     runs_api_server: bool = False
-    # The codes of `PodNetwork.risks`.
+    # The risk codes that the node reports in `PodNetwork.risks`.
     pod_risks: frozenset[str] = frozenset()
-    # Its other traffic that would not survive a move. None if its agent has not checked.
+    # The node's other traffic that would not survive a move, or None if its agent has not checked.
     unprotected: tuple[Unprotected, ...] | None = ()
 
 
 class Link(Struct, frozen=True, kw_only=True):
-    """`relays`: the nodes that it passes through."""
+    """One path between a pair of nodes. `relays` are the nodes that its traffic passes through."""
 
     path: str
     proven: bool
@@ -54,7 +55,11 @@ class Link(Struct, frozen=True, kw_only=True):
 
 
 class Connection(Struct, frozen=True, kw_only=True):
-    """A pair. `held`: the controller would not move it. `pods` None: it has no pod network that its agents know."""
+    """The links between a pair of nodes.
+
+    `held` is True if the controller would not move the pair. `pods` is None if the agents know of no pod network
+    between them.
+    """
 
     links: tuple[Link, ...]
     in_use: str
@@ -63,8 +68,10 @@ class Connection(Struct, frozen=True, kw_only=True):
 
 
 class Member(Struct, frozen=True, kw_only=True):
-    """A voting etcd member, named as its node if it has an agent. `works` None: not known. `path`: the only one that
-    carries its peer address."""
+    """A voting etcd member, named after its node if it has an agent.
+
+    `works` is None if its health is unknown. `path` is the only path that carries its peer address, or "".
+    """
 
     name: str
     works: bool | None = True
@@ -72,8 +79,11 @@ class Member(Struct, frozen=True, kw_only=True):
 
 
 class Evidence(Struct, frozen=True, kw_only=True):
-    """`controllers`: the node of each running controller, and `broker` that of the broker; "" outside the fleet.
-    `moves_left`: until the limit of automatic moves."""
+    """The state of the fleet from which a forecast is made.
+
+    `controllers` names the node of each running controller, and `broker` the broker's node; "" means a host outside the
+    fleet. `moves_left` is the number of automatic moves that the limit still allows.
+    """
 
     nodes: Mapping[str, Node]
     pairs: Mapping[Pair, Connection]
@@ -84,7 +94,7 @@ class Evidence(Struct, frozen=True, kw_only=True):
 
 
 class Failure(NamedTuple):
-    """`name`: of the path, host or site. `nodes`: those that fail with it."""
+    """A hypothetical failure of the path, host or site called `name`. `nodes` are the nodes that fail with it."""
 
     kind: Literal["path", "host", "site"]
     name: str
@@ -96,7 +106,7 @@ class Failure(NamedTuple):
 
 
 class Cause(StrEnum):
-    """Why a pair, its pods or its etcd connection would be lost."""
+    """The reason why a pair would lose its connection, its pod traffic or its etcd connection."""
 
     NO_BACKUP = "no-backup"
     UNPROVEN = "unproven"
@@ -111,15 +121,18 @@ class Cause(StrEnum):
 
 
 class Loss(NamedTuple):
-    """`subject`: the path, node or pod risk to blame, if there is one."""
+    """A predicted loss of connectivity. `subject` is the responsible path, node or pod risk, if there is one."""
 
     cause: Cause
     subject: str = ""
 
 
 class Quorum(NamedTuple):
-    """`left`: the most members that would work together for certain. `pinned`: members that would run, but whose
-    address would fail. `unknown`: members of which too little is known."""
+    """The predicted state of etcd's quorum after a failure.
+
+    `left` is the largest number of members that would certainly work together. `pinned` are members that would keep
+    running but lose their peer address. `unknown` are members whose health is not known.
+    """
 
     kept: bool | None
     left: int
@@ -134,9 +147,13 @@ class Quorum(NamedTuple):
 
 
 class Outcome(Struct, frozen=True, kw_only=True):
-    """`pairs` and `pod_pairs`: how many there are between the nodes that would still run. `pods_lost`: in addition to
-    those of lost pairs. `pods_reset`: their pods would have to connect to the other node again. `exposed`: pairs that
-    would remain, but lose their standby with its relay. `controlled`: a controller and the broker would remain."""
+    """The predicted result of one failure.
+
+    `pairs` and `pod_pairs` count the pairs among the surviving nodes. `pods_lost` lists pairs that stay connected but
+    lose their pod traffic, and `pods_reset` those whose pods would have to reconnect. `exposed` lists pairs that stay
+    connected but lose their standby along with its relay. `controlled` is True if a controller and the broker would
+    survive.
+    """
 
     failure: Failure
     nodes_left: int
@@ -150,13 +167,13 @@ class Outcome(Struct, frozen=True, kw_only=True):
     quorum: Quorum | None
     api_server_lost: bool
     controlled: bool
-    # Other traffic that the move would cut, with the remaining pairs that it belongs to.
+    # Other traffic that the failover would cut, mapped to the surviving pairs that it belongs to.
     unprotected: Mapping[UnprotectedAt, tuple[Pair, ...]] = {}
 
     @property
     def answer(self) -> Answer:
         quorum = True if self.quorum is None else self.quorum.kept
-        # Pods that never answered may only ignore pings.
+        # Pods that have never answered may just be ignoring pings, so they do not count as lost.
         unproven = sum(each.cause is Cause.PODS_UNPROVEN for each in self.pods_lost.values())
         dark = 0 < self.pairs == len(self.lost) or (self.pod_pairs and not self.pod_pairs_left + unproven)
         if quorum is False or self.api_server_lost or dark or not self.nodes_left:
@@ -168,7 +185,10 @@ class Outcome(Struct, frozen=True, kw_only=True):
 
 
 def failures(evidence: Evidence) -> list[Failure]:
-    """Each primary path; each host of a relay, the broker or a controller; each site. A node without a site is one."""
+    """List the failures to simulate: each primary path, each host of a relay, broker or controller, and each site.
+
+    A node without a site is simulated as a host.
+    """
     running = {name: node for name, node in evidence.nodes.items() if node.reports}
     primary = {each.links[0].path for each in evidence.pairs.values() if each.links}
     central = {evidence.broker, *evidence.controllers}
@@ -189,7 +209,7 @@ def predict(evidence: Evidence, failure: Failure) -> Outcome:
     pairs = {pair: each for pair, each in evidence.pairs.items() if after.down.isdisjoint(pair)}
     lost = {pair: loss for pair in pairs if (loss := after.loss(pair))}
     if len(after.moves) > evidence.moves_left:
-        # Nobody can tell which of them would move first.
+        # The limit would stop some of these moves, and their order is unpredictable, so count them all as lost.
         lost |= dict.fromkeys(after.moves, Loss(Cause.LIMIT))
     with_pods = [pair for pair, each in pairs.items() if each.pods is not None or after.loses_node_address(pair)]
     connected = [pair for pair in with_pods if pair not in lost]
@@ -213,7 +233,10 @@ def predict(evidence: Evidence, failure: Failure) -> Outcome:
 
 
 class _After:
-    """The fleet after the failure. `loss` collects in `moves` the pairs that only a controller would move."""
+    """The state of the fleet after a failure.
+
+    As a side effect, `loss` collects in `moves` the pairs that depend on a controller to move them.
+    """
 
     def __init__(self, evidence: Evidence, failure: Failure) -> None:
         self._evidence = evidence
@@ -251,7 +274,7 @@ class _After:
             if self._works(pair, current):
                 return None
             if not current.proven and not current.unusable:
-                # Nobody leaves a path that is not known to be bad.
+                # vagus never leaves a path that is not known to be bad, so the pair would stay on this unproven one.
                 return Loss(Cause.UNPROVEN, current.path)
         if any(self._works(pair, link) for link in links):
             return self._stuck(pair)
@@ -261,7 +284,10 @@ class _After:
         return Loss(Cause.UNPROVEN, left[0].path) if left else Loss(Cause.NO_BACKUP)
 
     def _stuck(self, pair: Pair) -> Loss | None:
-        """Why the pair would not be moved. An agent obeys a controller that it hears, and acts alone otherwise."""
+        """Return why the pair would not move to a working path, or None if it would.
+
+        An agent obeys a controller that it can reach, and acts on its own otherwise.
+        """
         led = [name for name in pair if self.controlled and self._reaches_broker(name)]
         for name in pair:
             reflex = self._evidence.nodes[name].reflex
@@ -283,7 +309,7 @@ class _After:
         return any(self._fails(self._evidence.nodes[name].cluster_path) for name in pair)
 
     def pod_loss(self, pair: Pair) -> Loss | None:
-        """Of a pair that remains."""
+        """Return why a pair that stays connected would lose its pod traffic, or None if it would not."""
         if self.loses_node_address(pair):
             return Loss(Cause.NODE_ADDRESS)
         if risk := next((each for each in _CUT_PODS if self.risks(pair, each)), None):
@@ -292,12 +318,12 @@ class _After:
         return None if state == "up" else Loss(Cause.PODS_DOWN if state == "down" else Cause.PODS_UNPROVEN)
 
     def risks(self, pair: Pair, risk: str) -> bool:
-        """Whether an end has that pod risk, and the pair's primary path fails."""
+        """Return whether the pair's primary path fails and one of its nodes has the pod risk `risk`."""
         primary = self._evidence.pairs[pair].links[0].path
         return self._fails(primary) and any(risk in self._evidence.nodes[name].pod_risks for name in pair)
 
     def unprotected(self, pairs: Iterable[Pair]) -> dict[UnprotectedAt, tuple[Pair, ...]]:
-        """Return the findings about the pairs whose primary path fails, and the pairs that each one concerns."""
+        """Return the unprotected traffic that a failing primary path would cut, with the affected pairs."""
         found: dict[UnprotectedAt, list[Pair]] = {}
         for pair in pairs:
             if self._fails(self._evidence.pairs[pair].links[0].path):

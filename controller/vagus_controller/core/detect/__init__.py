@@ -1,4 +1,4 @@
-"""Verdicts: which nodes, links, disks and etcd members are in trouble, and where load has jumped.
+"""Detectors that find trouble with nodes, links, disks and etcd members, and load spikes.
 
-`verdict.py` has what all of them say; each detector turns reports into it.
+Each detector turns reports into verdicts, which `verdict.py` defines.
 """

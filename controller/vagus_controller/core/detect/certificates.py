@@ -1,7 +1,7 @@
-"""Certificates of the MQTT connections that expire soon or have expired: one verdict for the fleet.
+"""Produces one fleet-wide verdict on MQTT certificates that have expired or will expire soon.
 
-Controller and agents each check what they use. An expired certificate keeps its node from reporting, so a silent node's
-last report still counts. etcd's certificates are part of the quorum's verdict.
+The controller and each agent check the certificates that they use. An expired certificate stops its node from
+reporting, so a silent node's last report still counts. etcd's certificates belong to the quorum's verdict instead.
 """
 
 from __future__ import annotations
@@ -17,14 +17,14 @@ from vagus_controller.text.phrases import some
 from vagus_protocol.messages import Certificate
 
 _WARN_S: Final = 14 * 86_400.0
-# Nobody runs on a certificate that ended so long ago; a Raspberry Pi's clock may be decades ahead.
+# A certificate that seems to have expired this long ago indicates a wrong clock; a Raspberry Pi's can be decades ahead.
 _CLOCK_WRONG_S: Final = 5 * 365 * 86_400.0
 
 
 def expiring(
     service: Literal["broker", "etcd"], node: str | None, certificates: Iterable[Certificate], age_s: float
 ) -> list[Expiring]:
-    """Those that need attention, `age_s` after they were reported."""
+    """Return the certificates that have expired or will expire soon, `age_s` seconds after they were reported."""
     found = []
     for each in certificates:
         if each.expires_s is not None and (left_s := each.expires_s - age_s) < _WARN_S:
@@ -34,7 +34,10 @@ def expiring(
 
 
 class Certificates:
-    """`verdict`, and `expired` by node (None: this controller): as of the last `evaluate`."""
+    """Tracks the MQTT certificates that the controller and the nodes report.
+
+    `evaluate` updates `verdict` and `expired`. `expired` is keyed by node, with None for this controller.
+    """
 
     def __init__(self, fleet: str, now: float) -> None:
         self._reported: dict[str | None, tuple[float, Sequence[Certificate]]] = {}
@@ -42,10 +45,11 @@ class Certificates:
         self.verdict = follow(None, "certificate", fleet, "valid", Severity.OK, text.VALID, (), now)
 
     def observe(self, node: str | None, certificates: Sequence[Certificate], now: float) -> None:
-        """`certificates`: all that expire soon, of a node or (None) of this controller."""
+        """Record all soon-to-expire certificates of a node, or of this controller if `node` is None."""
         before = self._reported.pop(node, None)
         if before is not None and _has_server(before[1]) and not _has_server(certificates):
-            # The broker's was renewed. Silent nodes cannot say so; the others repeat what is still true.
+            # The broker's certificate was renewed, so clear it for all nodes. Silent nodes cannot report the renewal,
+            # and the others will report the certificate again if it still applies.
             self._reported = {
                 name: (at, [each for each in found if each.role != "server"])
                 for name, (at, found) in self._reported.items()

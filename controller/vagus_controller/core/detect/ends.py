@@ -1,10 +1,10 @@
-"""What the newest reports of a link's two ends establish by themselves, for `link_judge.py`.
+"""Derives a link's basic state from the newest reports of its two ends, for `link_judge.py`.
 
-| one end | the other | the link |
+| one end | the other end | the link |
 | --- | --- | --- |
-| down | down, by its own report or as the first end hears over another path | is dead |
-| down, for `confirm_within_s` | is silent or never had a reply, and the first end does not hear otherwise | is dead |
-| has a reply within `proven_within_s` | the same; or it is silent, and its probes call the link up | answers |
+| down | down, by its own report or as the first end learns over another path | dead |
+| down for `confirm_within_s` | silent or never got a reply, and not known to see the link up | dead |
+| got a reply within `proven_within_s` | the same, or silent while its probes show the link as up | answers |
 """
 
 from __future__ import annotations
@@ -17,11 +17,13 @@ from vagus_controller.core.fleet.node import LinkSeen
 from vagus_protocol.messages import LinkState
 from vagus_protocol.usability import ALIVE, Usability, ceiling, is_black_hole
 
-# A link that is seldom probed is proven by a reply as old as this many of its intervals.
+# On a rarely probed link, a reply still counts as proof for this many probe intervals.
 _PROBES: Final = 2.5
-# Nor can a reply be newer than the report that has it, and large fleets report seldom.
+# Extra age allowed for a reply, in report intervals. A reply is at least as old as its report, and large fleets report
+# rarely.
 _REPORTS: Final = 1.5
-# An end is slow to answer when its agent is so late, so many tasks wait for each core, or CPU pressure is so high.
+# Thresholds at which a node counts as too busy to answer promptly: agent lag in seconds, runnable tasks per core, and
+# CPU pressure.
 _LATE_S: Final = 0.1
 _TASKS_PER_CORE: Final = 3.0
 _STARVED: Final = 0.6
@@ -71,7 +73,7 @@ def missing_proof(
 
 
 def _vouches(seen: LinkSeen | None, now: float, within_s: float) -> bool:
-    """Whether this end speaks for one that cannot reach the broker."""
+    """Return whether this end's report also proves the link for the other end, which cannot reach the broker."""
     if seen is None or seen.link.proven_s is None:
         return False
     return seen.link.state in ALIVE and seen.link.peer_state in ALIVE and seen.link.proven_s + now - seen.at < within_s
@@ -88,7 +90,10 @@ def _absence(fleet: Fleet, pair: Pair, path: str, index: int, now: float) -> Mis
 
 
 def worst_defect(fleet: Fleet, pair: Pair, ends: Ends) -> Defect | None:
-    """An end reports diverted traffic on the path in use, but no other path would get that traffic either."""
+    """Return the worst defect that either end reports for the link, or None.
+
+    An end reports diverted traffic only on the path in use, but the diversion affects its other paths too.
+    """
     found = []
     for index, seen in enumerate(ends):
         if seen is None:

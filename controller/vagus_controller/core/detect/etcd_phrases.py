@@ -1,4 +1,4 @@
-"""The phrases by which agents and etcd report what has no code. They are part of the protocol."""
+"""Error phrases from agents and etcd that have no error code. They are part of the protocol."""
 
 from __future__ import annotations
 
@@ -6,11 +6,11 @@ from enum import StrEnum
 
 
 class Phrase(StrEnum):
-    # An agent before its first read: neither success nor failure.
+    # Sent by an agent before its first etcd read, so it means neither success nor failure.
     UNTRIED = "not tried yet"
-    # etcd, to reads that wait while a leader is elected; the next one works.
+    # etcd's error for reads that were pending during a leader election. The next read succeeds.
     ELECTED = "leader changed"
-    # Agents of release 0.1, of a member that does not answer.
+    # Release 0.1 agents use these phrases for an etcd member that does not answer.
     NO_ANSWER = "no answer"
     REFUSED = "refused the connection"
     CONNECTION_REFUSED = "connection refused"

@@ -9,10 +9,11 @@ from vagus_controller.core.detect.facts.quorum import NearQuota
 from vagus_protocol.messages import Etcd
 
 _DEFAULT_QUOTA_BYTES: Final = 2 * 2**30
-# Shares of the quota at which the warning starts and ends.
+# Fractions of etcd's quota at which the warning starts and clears.
 _WARN: Final = 0.8
 _CLEAR: Final = 0.75
-# etcd overshoots its quota by little. A larger database proves that the quota is not the default.
+# etcd exceeds its quota only slightly, so a database above this multiple of the default proves that the quota was
+# raised.
 _OVERSHOOT: Final = 1.05
 
 

@@ -1,6 +1,6 @@
-"""Decides which of etcd's problems leads the headline, the incident and the notification.
+"""Decides which etcd problem is named first in the headline, the incident and the notification.
 
-The higher severity leads. Within one severity, the state of the quorum comes first, then the findings in `_ORDER`.
+The highest severity wins. At equal severity, the state of the quorum comes first, then the findings in `_ORDER`.
 """
 
 from __future__ import annotations

@@ -1,13 +1,13 @@
-"""The one classifier of how a link that answers is impaired, by what both ends count and measure.
+"""Classifies how a working link is impaired, from the counters and measurements of both ends.
 
-Each impairment has a threshold to enter and a lower one to leave. How long it must last before traffic moves is the
-policy's business (`failover/quality.py`).
+Each impairment starts at one threshold and ends at a lower one. `failover/quality.py` decides how long it must last
+before traffic moves.
 
-Of a link that is down it tells whether one direction still carries. A probe and its echo cannot tell which of the two
-was lost; both ends' counts of probes sent and heard can. Rates are compared, not counts, since reports are not of one
-moment.
+For a link that is down, the classifier also detects whether one direction still works. A missing echo does not show
+which direction lost the packet, but both ends' counts of sent and received probes do. It compares rates instead of
+counts, because the two reports are not simultaneous.
 
-Per link two sets of counters and two rates each: O(1) memory, whatever the time.
+Memory per link is constant: a set of counters and two rates for each end.
 """
 
 from __future__ import annotations
@@ -26,41 +26,47 @@ from vagus_controller.core.fleet.node import LinkSeen
 from vagus_controller.core.fleet.trip import Trip
 from vagus_protocol.messages import LinkState
 
-# Rates are means of about this long; they are trusted after it.
+# Time constant in seconds of the averaged probe rates. A rate is trusted only after it has been observed this long.
 _TAU_S: Final = 10.0
 _GAP_S: Final = 60.0
-# A direction loses if it loses this share at least, and the other one a quarter of it at most, and the difference is no
-# chance: so many standard deviations of that of two shares of equal size. Where both lose 20 %, one reads 4 times the
-# other of 80 probes now and then.
+# Loss is one-way if one direction loses at least `_LOSES`, the other at most `_OTHER` times as much, and the difference
+# is at least `_SURE` standard deviations. The last test is needed because, with 20 % loss in both directions and 80
+# probes, one direction sometimes shows four times the loss of the other.
 _LOSES: Final = 0.04
 _OTHER: Final = 0.25
 _SURE: Final = 3.5
-# Probes a second below which a direction is not judged.
+# Minimum probes per second for evaluating the loss in a direction.
 _LEAST_RATE: Final = 0.3
 _REORDERS: Final = (0.05, 0.02)
-# The mean share of those that arrive late is of about so many: of a link that is seldom probed, one says nothing.
+# The share of reordered probes is averaged over about this many probes, so one late probe on a rarely probed link does
+# not count.
 _MANY: Final = 40.0
-# A tunnel that switches to a faster connection overtakes its own packets. Both ends have reported that after this.
+# Seconds for which reordering is ignored after a tunnel switches connections. A faster connection overtakes packets in
+# flight, and both ends need this long to report that.
 _SWITCH_S: Final = 20.0
 _EXIT_SHARE: Final = 0.8
 _SLOW_FOR_S: Final = 15.0
-# Probes heard in one report's time while the link is down: it carries that way.
+# Number of probes that must arrive in one report interval to show that a down link still works in that direction.
 _HEARS: Final = 2
 
 
 class Impairment(Enum):
     LOSS = auto()
-    # The round trip is far above the link's baseline (`fleet/trip.py`).
+    # The round-trip time is far above the link's baseline (see `fleet/trip.py`).
     SLOW = auto()
     JITTER = auto()
-    # Through one of Tailscale's relays.
+    # Traffic goes through one of Tailscale's relays.
     RELAYED = auto()
-    # Between etcd members: a round trip too long for their timers.
+    # The link connects two etcd members, and its round-trip time is too long for their timers.
     ETCD_TIMERS = auto()
 
 
 class Direction(NamedTuple):
-    """Packets from the end with the index `source`: the `share` of them that is affected, and that of the way back."""
+    """An impairment in one direction of a link.
+
+    `source` is the index of the sending end. `share` is the fraction of its packets affected, and `back` the fraction
+    in the opposite direction.
+    """
 
     source: int
     share: float
@@ -68,30 +74,33 @@ class Direction(NamedTuple):
 
 
 class Excess(NamedTuple):
-    """Figures above an operator's thresholds, each as (value, threshold)."""
+    """The measurements that exceed the operator's thresholds, each as (value, threshold)."""
 
     loss: tuple[float, float] | None
     rtt_s: tuple[float, float] | None
 
 
 class Figures(NamedTuple):
-    # Of the newest report.
+    # Time of the newest report that these figures are based on.
     at: float = -math.inf
     reading: Reading | None = None
     impairments: tuple[Impairment, ...] = ()
-    # The longest round trip that etcd's timers bear; None: the ends are not both members.
+    # The longest round-trip time that etcd's timers tolerate, or None unless both ends are etcd members.
     etcd_limit_s: float | None = None
-    # The usual round trip and the present one, once the link has been slow for some seconds.
+    # The usual and the current round-trip time, set once the link has been slow for several seconds.
     step: tuple[float, float] | None = None
     excess: Excess | None = None
     one_way_loss: Direction | None = None
     reordering: Direction | None = None
-    # Of a link that is down at both ends: the only end that still hears the other.
+    # For a link that is down at both ends, the index of the only end that still receives the other's probes.
     hearing_end: int | None = None
 
 
 class _End:
-    """What one end counted, per second; `hears`: whether the other's probes arrive while it says down."""
+    """The probe counters and per-second rates of one end of a link.
+
+    `hears` is whether the other end's probes still arrive while this end reports the link as down.
+    """
 
     __slots__ = ("at", "disorder", "heard", "hears", "hears_rate", "known_s", "reordered", "sends_rate", "sent")
 
@@ -110,7 +119,7 @@ class _End:
         reordered = link.reordered - self.reordered
         self.at, self.sent, self.heard, self.reordered = seen.at, link.sent, link.heard, link.reordered
         if not link.sent or step > _GAP_S or min(sent, heard, reordered) < 0:
-            # It does not count, was not heard for long, or has started anew.
+            # Start over: the agent has no counters, was silent for too long, or has restarted.
             self.forget()
             return
         kept = math.exp(-step / _TAU_S)
@@ -126,20 +135,20 @@ class _End:
 
 
 class Classifier:
-    """Of one link. Reading the same reports again changes nothing."""
+    """Classifies the impairments of one link. Processing the same reports again has no effect."""
 
     def __init__(self, settings: config.Quality, trip: Trip) -> None:
         self.figures = Figures()
         self._settings = settings
         self._ends = (_End(), _End())
         self._trip = trip
-        # Loss is counted since the link came up.
+        # When the link last came up. Loss is counted only from then on.
         self._up_since = math.inf
         self._slow = Hysteresis(_SLOW_FOR_S, _SLOW_FOR_S)
         self._excess = Hysteresis(_SLOW_FOR_S, _SLOW_FOR_S)
 
     def count(self, ends: Sequence[LinkSeen | None]) -> None:
-        """Take both ends' counters of probes."""
+        """Update reordering and one-way loss from both ends' probe counters."""
         for end, seen in zip(self._ends, ends, strict=True):
             if seen is None:
                 end.forget()
@@ -158,7 +167,10 @@ class Classifier:
         )
 
     def measure(self, heard: Sequence[LinkSeen], every_s: float, limits: Limits, etcd_limit_s: float | None) -> None:
-        """Take the round trips and losses that the ends measured, with a probe `every_s`."""
+        """Update the impairments from the round-trip times and loss that the ends measured.
+
+        `every_s` is the interval between probes.
+        """
         before, links = self.figures, [seen.link for seen in heard]
         at = max((seen.at for seen in heard), default=-math.inf)
         if heard and (self._up_since > at or any(link.state in NOT_CONNECTED for link in links)):
@@ -190,7 +202,8 @@ class Classifier:
 
     def _classify(self, reading: Reading, etcd_limit_s: float | None) -> tuple[Impairment, ...]:
         settings, before = self._settings, self.figures.impairments
-        # Between members, half the loss counts. Loss that is over does not, though the last minute still shows it.
+        # Between etcd members, half the usual loss is enough. Loss that has stopped is ignored, even if the 60 s
+        # average still shows it.
         loss = reading.loss_60s * (1 if etcd_limit_s is None else 2) if reading.loss_10s else 0.0
         limit_s = math.inf if etcd_limit_s is None else etcd_limit_s
         found = []
@@ -216,13 +229,15 @@ class Classifier:
         return Direction(int(there < back), most, least)
 
     def _chance(self, share: float) -> float:
-        """The standard deviation of the difference between both directions, if each loses `share`: an average that
-        forgets with the time constant τ is worth the probes of 2 τ."""
+        """Return the standard deviation of the loss difference between the directions, if both really lose `share`.
+
+        An exponential average with time constant τ counts as a sample of the probes sent during 2τ.
+        """
         counted = sum(1.0 / end.sends_rate for end in self._ends) / (2.0 * _TAU_S)
         return math.sqrt(share * (1.0 - share) * counted)
 
     def _lost(self, index: int) -> float | None:
-        """The share that is lost of what the end sends; None: not known."""
+        """Return the fraction of the probes sent by end `index` that is lost, or None if there is too little data."""
         sender, hearer = self._ends[index], self._ends[1 - index]
         if min(sender.known_s, hearer.known_s) < _TAU_S or sender.sends_rate < _LEAST_RATE:
             return None

@@ -1,5 +1,7 @@
-"""The one judgement of a link: enums and facts, no words. `Links.judge` makes it; the policy, trials, drills, incidents
-and views read it; `text/link.py` renders it."""
+"""Defines `Judgement`, the single assessment of a link, as enums and facts without any text.
+
+`Links.judge` creates it. The policy, trials, drills, incidents and views read it, and `text/link.py` renders it.
+"""
 
 from __future__ import annotations
 
@@ -16,13 +18,13 @@ from vagus_controller.records import Severity
 from vagus_protocol.messages import LinkState
 from vagus_protocol.usability import Usability
 
-# In the order of the pair. None: that end is silent.
+# The reports of a link's two ends, in the order of the pair. None means that the end is silent.
 Ends = tuple[LinkSeen | None, LinkSeen | None]
 States = tuple[LinkState | None, LinkState | None]
 
 
 class Condition(StrEnum):
-    """A link's state in the API, from good to bad. docs/alerts.md explains each."""
+    """A link's state in the API, ordered from good to bad. docs/alerts.md explains each state."""
 
     UNKNOWN = "unknown"
     UP = "up"
@@ -44,21 +46,21 @@ class Condition(StrEnum):
 
 
 _RANK: Final[dict[str, int]] = {condition: rank for rank, condition in enumerate(Condition)}
-# Not even probes pass.
+# Link conditions in which not even probes get through.
 DEAD: Final = frozenset(each for each in _RANK if _RANK[each] >= _RANK[Condition.ONE_WAY])
-# Some or all of the pair's traffic does not pass.
+# Link conditions in which some or all of the pair's traffic does not get through.
 UNUSABLE: Final = frozenset(each for each in _RANK if _RANK[each] >= _RANK[Condition.BLOCKED])
-# Probes pass.
+# Link conditions in which probes get through.
 ANSWERING: Final = frozenset(_RANK) - DEAD - {Condition.UNKNOWN, Condition.UNPROVEN}
 
 
 def badness(state: str) -> int:
-    """How bad a link in that state is for traffic; 0: not at all, or no link's state."""
+    """Rank how bad a link state is for traffic. Return 0 for a harmless state, or a string that is no link state."""
     return max(_RANK.get(state, 0) - _RANK[Condition.UNPROVEN], 0)
 
 
 class Witness(Enum):
-    """What the other end adds when one end calls a link down."""
+    """The other end's evidence when one end reports a link as down."""
 
     AGREES = auto()
     AGREES_BY_PROBE = auto()
@@ -75,14 +77,14 @@ CONFIRMS: Final = (Witness.AGREES, Witness.AGREES_BY_PROBE, Witness.SILENT, Witn
 
 
 class Outage(NamedTuple):
-    """`end`: the index of the end that calls the link down."""
+    """A link outage. `end` is the index of the end that reports the link as down."""
 
     end: int
     witness: Witness
 
 
 class Lack(Enum):
-    """Why one end does not prove a link."""
+    """The reason why one end's report does not prove that a link works."""
 
     NEVER_REPORTED = auto()
     OFFLINE = auto()
@@ -94,7 +96,10 @@ class Lack(Enum):
 
 
 class MissingProof(NamedTuple):
-    """`age_s`: of the end's last report or reply; `limit_s`: how old a reply may be."""
+    """Describes why one end does not prove a link.
+
+    `age_s` is the age of the end's last report or reply, and `limit_s` the maximum age allowed for a reply.
+    """
 
     end: int
     lack: Lack
@@ -103,7 +108,7 @@ class MissingProof(NamedTuple):
 
 
 class Defect(NamedTuple):
-    """What stops real traffic although probes pass, as the end with that index reports it in `seen`."""
+    """A fault that stops real traffic although probes get through. The end with index `end` reported it in `seen`."""
 
     usability: Usability
     end: int
@@ -111,7 +116,7 @@ class Defect(NamedTuple):
 
 
 class Overload(NamedTuple):
-    """An end that is too busy to answer in time. `lag_s`: how late its agent is, if that matters."""
+    """A node that is too busy to answer probes in time. `lag_s` is its agent's lag, or None if that is negligible."""
 
     node: str
     load: float
@@ -123,15 +128,15 @@ class Judgement(Struct, frozen=True, gc=False, kw_only=True):
     pair: Pair
     path: str
     at: float
-    # What decides whether traffic may use the link.
+    # Decides whether traffic may use the link.
     usability: Usability
-    # The most important thing to say about it.
+    # The link's most important condition, which is shown as its state.
     condition: Condition
     severity: Severity
     ends: Ends
     # Each end's state, with `suspect` replaced by the state before it.
     states: States
-    # Empty when both ends have recent replies.
+    # The reasons why the link is not proven. It is empty when both ends have recent replies.
     missing: tuple[MissingProof, ...]
     outage: Outage | None
     defect: Defect | None
@@ -157,16 +162,22 @@ class Judgement(Struct, frozen=True, gc=False, kw_only=True):
 
     @property
     def is_failing(self) -> bool:
-        """Whether there is a first bad sign, confirmed or not. A suspicion is none: on a busy machine most pass."""
+        """Return whether the link shows any sign of failure, even an unconfirmed one.
+
+        The `suspect` state does not count, because on a busy machine most suspicions pass.
+        """
         return self.unusable or any(end is None or end.link.state is LinkState.DOWN for end in self.ends)
 
     @property
     def is_only_suspect(self) -> bool:
-        """Whether nothing but a suspicion keeps it from being proven."""
+        """Return whether the link would be proven if no end were in the `suspect` state."""
         lacking = [self.ends[each.end] for each in self.missing]
         suspects = all(end is not None and end.link.state is LinkState.SUSPECT for end in lacking)
         return bool(lacking) and suspects and self.usability is Usability.UNPROVEN and LinkState.DOWN not in self.states
 
     def can_replace(self, other: Judgement) -> bool:
-        """Whether traffic may move here from `other`: this link is proven, or it answers and is the lesser evil."""
+        """Return whether traffic may move from `other` to this link.
+
+        This link must be proven, or at least answer probes and be in better shape than an unusable `other`.
+        """
         return self.proven or (other.unusable and not self.missing and self.usability > other.usability)

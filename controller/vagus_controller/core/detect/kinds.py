@@ -1,7 +1,7 @@
-"""What a load spike comes of: kinds told apart by what else a report carries, the likeliest root first.
+"""Finds the causes of a load spike from the other data in a report, the most likely root cause first.
 
-No kind needs PSI, which Raspberry Pi kernels ship switched off. What began after the spike is told after what was
-there before: a processor that is throttled since the spike heated it is a consequence.
+No check requires PSI, which Raspberry Pi kernels disable by default. Conditions that began after the spike are listed
+last: a processor that is throttled because the spike heated it is a consequence, not a cause.
 """
 
 from __future__ import annotations
@@ -13,25 +13,30 @@ from vagus_controller.core.detect.facts.load import Finding
 from vagus_controller.core.fleet.connection import RELAYED
 from vagus_protocol.messages import Link, LinkState, Process, Report, System
 
-# Shares of time (PSI, CPU states, a disk's work), of memory; a core.
+# Thresholds as fractions: of time for I/O wait, disk activity, memory pressure and steal, and of total memory for
+# `_MEMORY_LEFT`.
 _IO_SHARE: Final = 0.2
 _DISK_BUSY: Final = 0.9
 _MEMORY_PRESSURE: Final = 0.1
 _MEMORY_LEFT: Final = 0.05
 _STEAL_SHARE: Final = 0.1
-# Of a core, and above what is usual for it.
+# A process is blamed if it uses at least `_PROCESS_CORES` cores, and `_PROCESS_MORE` cores more than usual.
 _PROCESS_CORES: Final = 0.5
 _PROCESS_MORE: Final = 0.3
-# Segments a second, and of all that were sent.
+# Thresholds for a TCP retransmission storm: segments per second, and their share of all segments sent.
 _RETRANSMITS: Final = 20.0
 _RETRANSMIT_SHARE: Final = 0.05
 _PROCESSES_NAMED: Final = 3
 
 
 class Context(NamedTuple):
-    """What a single report does not tell. `heated`: the firmware throttles since the spike, not before.
-    `retransmits`: TCP segments sent again a second, and their share of all that were sent; None: not known. `usual`:
-    cores that processes take by name. `hung`: tasks that wait, by load1, and neither run nor wait for a disk."""
+    """Information about a load spike that a single report does not contain.
+
+    `usual` maps process names to their usual CPU use in cores. `heated` is True if throttling began only after the
+    spike. `retransmits` is the number of TCP segments resent per second, and `retransmit_share` their share of all
+    segments; both are None if unknown. `hung` counts the tasks in load1 that are neither running nor waiting for a
+    disk.
+    """
 
     usual: Mapping[str, float]
     heated: bool = False
@@ -41,7 +46,7 @@ class Context(NamedTuple):
 
 
 def find(report: Report, system: System, context: Context) -> list[Finding]:
-    """Never empty."""
+    """Return the likely causes of a load spike, most likely first. The list is never empty."""
     found: list[Finding] = []
     throttling = system.throttling
     if throttling is not None:
@@ -74,18 +79,21 @@ def find(report: Report, system: System, context: Context) -> list[Finding]:
 
 
 def is_benign(report: Report, system: System, context: Context, election_s: float) -> bool:
-    """Return whether tasks only wait for a core, no link suffers, and etcd reads within its election timeout."""
+    """Return whether a load spike is harmless.
+
+    It is if tasks only wait for CPU, no link is degraded, and etcd answers reads within its election timeout.
+    """
     etcd = report.etcd
     if etcd is not None and (etcd.fault == "late" or etcd.read_error or (etcd.read_s or 0.0) >= election_s):
         return False
     if any(each.state is LinkState.DEGRADED for each in report.links):
         return False
-    # load1 lags behind a queue that drains, which then looks like blocked tasks.
+    # Ignore `hung`: load1 lags behind a draining run queue, and the difference looks like blocked tasks.
     return all(each.kind in ("cpu", "process", "steal") for each in find(report, system, context._replace(hung=0.0)))
 
 
 def throttled(system: System) -> bool:
-    """Whether the firmware says so now, of heat or voltage."""
+    """Return whether the firmware currently reports throttling or undervoltage."""
     flags = system.throttling
     return flags is not None and (
         flags.undervoltage or flags.throttled or flags.frequency_capped or flags.soft_temp_limit
@@ -101,7 +109,7 @@ def _short_of_memory(system: System) -> bool:
 
 
 def _waits(system: System, context: Context) -> Finding | None:
-    """Tasks that wait: for a disk of this machine, or for something that no disk explains."""
+    """Return a finding if tasks are blocked, either on a local disk or on something that no disk explains."""
     disk = max(system.disk_io, key=lambda each: (each.busy or 0.0, each.await_s or 0.0), default=None)
     works = disk is not None and (disk.busy or 0.0) >= _DISK_BUSY
     blocked = (system.blocked or 0) + context.hung
@@ -114,7 +122,7 @@ def _waits(system: System, context: Context) -> Finding | None:
         return None
     if many and not works and system.disk_io and all((each.busy or 0.0) < _IO_SHARE for each in system.disk_io):
         return Finding("blocked", blocked)
-    # A device that finishes nothing has no latency.
+    # A busy disk that reports no latency has completed no request, so it is stuck.
     return Finding("io", disk=disk, stuck=works and disk is not None and disk.await_s is None)
 
 
@@ -135,7 +143,7 @@ def _greedy(system: System, context: Context) -> list[Process]:
 
 
 def impaired(report: Report) -> list[Link]:
-    """Links that make software wait and retry: a hint at the cause, or at what suffers."""
+    """Return the node's relayed, degraded or down links, which may be a cause or a victim of a load spike."""
     return [
         each for each in report.links if each.relay in RELAYED or each.state in (LinkState.DEGRADED, LinkState.DOWN)
     ]

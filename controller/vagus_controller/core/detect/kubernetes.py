@@ -1,6 +1,6 @@
-"""What Kubernetes says of its Nodes, held against what packets say. One cluster per fleet.
+"""Compares the Node status that Kubernetes reports with what the probes measure. A fleet has one cluster.
 
-A broken pod network is reported also while nobody can read the Nodes: the API server may be its first victim.
+A broken pod network is reported even while no agent can read the Nodes, because it may have cut off the API server.
 """
 
 from __future__ import annotations
@@ -17,8 +17,8 @@ from vagus_controller.core.fleet.fleet import Fleet
 from vagus_protocol.messages import KUBERNETES_REPEAT_S, Kubernetes, KubernetesNode, PodNetwork, Report
 
 _EVERY_S: Final = 2.0
-# A difference counts after this long, since a failover takes a moment. A Node that comes or goes is noticed at the
-# agent's next reading.
+# Seconds for which a difference must last, because a failover takes a moment. Some kinds wait longer, because an added
+# or removed Node is noticed only at the agent's next poll.
 _HOLD_S: Final = 4.0
 _LONG_HOLD_S: Final = {Kind.STALE_ROUTE: 30.0, Kind.MISSING_ROUTE: 20.0, Kind.NOT_READY: 30.0}
 
@@ -31,8 +31,11 @@ class _Heard(NamedTuple):
 
 
 class Cluster:
-    """`nodes`: as they were read last, by the name of their agent or, without one, their own. They stay when nobody
-    can read them any more; `current` is then false, and `errors` has each agent's reason."""
+    """Tracks the Kubernetes Nodes and where their status differs from vagus's view.
+
+    `nodes` holds the Nodes last read, keyed by their agent's name, or by their own if they have no agent. When no agent
+    can read them, they are kept, `current` is False, and `errors` holds each agent's error.
+    """
 
     def __init__(self) -> None:
         self.nodes: dict[str, KubernetesNode] = {}
@@ -53,7 +56,7 @@ class Cluster:
     def evaluate(
         self, fleet: Fleet, liveness: Mapping[str, Verdict], links: Links, now: float
     ) -> list[tuple[Difference, bool]]:
-        """The differences that began (True) or ended since the last call."""
+        """Return the differences that began or ended since the last call, each paired with True if it began."""
         if not (self._heard or self._pods) or now < self._due:
             return []
         self._due = now + _EVERY_S
@@ -108,7 +111,7 @@ class Cluster:
             routed.update(*(network.other_subnets for network in networks))
             missing = {link.peer for link in links if link.state == "no-route"}
             if nodes and name in ready and any(network.backend in ("vxlan", "wireguard") for network in networks):
-                # Also routes that were lost before the agent could learn them.
+                # Also detect routes that were lost before the agent ever saw them.
                 peers = {peer for pair in fleet.pairs_of(name) for peer in pair if peer != name} & ready
                 missing |= {
                     peer for peer in peers if nodes[peer].pod_networks and routed.isdisjoint(nodes[peer].pod_networks)
@@ -123,7 +126,7 @@ class Cluster:
 
 
 def unprotected(fleet: Fleet, name: str, node: KubernetesNode) -> tuple[str, ...]:
-    """The Node's Tailscale addresses that its agent does not move to a backup."""
+    """Return the Kubernetes Node's Tailscale addresses that its agent would not move to a backup path."""
     state = fleet.nodes.get(name)
     if state is None or state.presence is None or not state.presence.addresses:
         return ()
@@ -135,12 +138,12 @@ def _key(difference: Difference) -> _Key:
 
 
 def _by_agent(fleet: Fleet, nodes: Iterable[KubernetesNode]) -> dict[str, KubernetesNode]:
-    """An agent belongs to the Node with its address, else to the one with its name."""
+    """Key the Kubernetes Nodes by agent name, matching first by address and then by name."""
     owners = {
         address: name for name, state in fleet.nodes.items() if state.presence for address in state.presence.addresses
     }
     found: dict[str, KubernetesNode] = {}
-    # Of two Nodes with one address, the one that is not Ready is left over from before a change of name.
+    # Match Ready Nodes first: if two Nodes share an address, the one that is not Ready is left over from a rename.
     for node in sorted(nodes, key=lambda each: (not each.ready, owners.keys().isdisjoint(each.addresses))):
         names = (*(owners.get(address, "") for address in node.addresses), node.name, node.name.partition(".")[0])
         agent = next((name for name in names if name in fleet.nodes and name not in found), None)
@@ -149,7 +152,7 @@ def _by_agent(fleet: Fleet, nodes: Iterable[KubernetesNode]) -> dict[str, Kubern
 
 
 def _cut_pairs(fleet: Fleet, links: Links, now: float) -> dict[str, list[str]]:
-    """Node → the peers with which it has no usable path, although both report."""
+    """Map each node to the peers that it cannot reach over the path in use, although both are reporting."""
     found: dict[str, list[str]] = {}
     for pair in links.dead():
         reporting = all(name in fleet.nodes and fleet.is_fresh(fleet.nodes[name], now) for name in pair)
@@ -162,6 +165,6 @@ def _cut_pairs(fleet: Fleet, links: Links, now: float) -> dict[str, list[str]]:
 
 
 def _in_use(fleet: Fleet, pair: tuple[str, str]) -> set[str]:
-    """The paths that the ends' kernels use."""
+    """Return the paths that the two nodes' kernels currently use for this pair."""
     observed = ((fleet.nodes[name].observed, peer) for name, peer in (pair, pair[::-1]))
     return {each.paths.get(peer, "") for each, peer in observed if each is not None} - {""}

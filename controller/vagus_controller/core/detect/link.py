@@ -1,7 +1,7 @@
-"""The judgements of all links, and the verdicts that announce them.
+"""Maintains the judgements and verdicts of all links.
 
-Most links are up at both ends, most of the time, and stay so until an end says otherwise or falls silent: such a pair
-is judged again only then. Every other pair is looked at each time; where they are many, in turn.
+Most links are up at both ends most of the time. Such a pair is re-evaluated when an end reports a change or goes
+silent, and otherwise only sampled. All other pairs are checked on every evaluation, or in turns if there are many.
 """
 
 from __future__ import annotations
@@ -26,12 +26,12 @@ from vagus_controller.text import link as text
 from vagus_protocol.messages import LinkState
 
 _HINDERED: Final = (Condition.UNPROVEN, Condition.RIDING_BACKUP)
-# Within this time an agent calls a new link up or down by itself.
+# Seconds within which an agent reports a new link as up or down.
 _STARTUP_S: Final = 60.0
-# Pairs that one evaluation looks at since their ends' words changed, and as many of those that are not well; some 20 µs
-# each. A fleet of thousands of nodes may change at one moment, and the event loop must not wait for all of it.
+# Maximum number of changed pairs, and of unhealthy pairs, checked per evaluation; each takes about 20 µs. Thousands of
+# nodes may change at once, and that must not block the event loop.
 _MOST: Final = 1000
-# Pairs whose figures one evaluation looks at though nothing changed: all of a small fleet's within 5 s.
+# Maximum number and share of unchanged pairs sampled per evaluation. A small fleet is fully covered every 5 s.
 _MOST_SAMPLED: Final = 100
 _SAMPLED_SHARE: Final = 0.1
 
@@ -39,7 +39,11 @@ Key = tuple[Pair, str]
 
 
 class _Memory:
-    """`well`: both ends saw the link up, with nothing in its way. `measured`: when its last classified reports came."""
+    """The cached state of one link.
+
+    `well` is True if both ends last saw the link up, with no obstacle. `measured` holds the arrival times of the last
+    classified reports.
+    """
 
     __slots__ = ("connection", "hindered", "judge", "measured", "verdict", "well")
 
@@ -52,8 +56,11 @@ class _Memory:
 
 
 class Links:
-    """`verdicts`: of every pair and path. `judged`: the pairs that the last `evaluate` looked at; `news`: those of
-    their verdicts that are not as they were. `members`, `timers`: etcd's, kept current by the owner."""
+    """Evaluates all links of the fleet.
+
+    `verdicts` has one entry per pair and path. `judged` lists the pairs that the last `evaluate` checked, and `news`
+    the verdicts that changed. The owner must keep etcd's `members` and `timers` up to date.
+    """
 
     def __init__(self, config: Config, thresholds: Thresholds = NO_THRESHOLDS) -> None:
         self._thresholds = thresholds
@@ -65,14 +72,14 @@ class Links:
         self._settings = config.failover
         self._quality = config.failover.quality
         self._memory: dict[Key, _Memory] = {}
-        # Pairs to look at, in this order: since something changed, and since they were not well.
+        # Ordered queues of pairs to check: those with a reported change, and those that were unhealthy last time.
         self._changed: dict[Pair, None] = {}
         self._again: dict[Pair, None] = {}
         self._dead: set[Pair] = set()
         self._hindered: set[Pair] = set()
         self._silent: set[str] = set()
         self._by_relay: dict[str, set[Key]] = {}
-        # those whose figures are looked at next
+        # The pairs that are still to be sampled in the current round.
         self._turn: list[Pair] = []
         self._stirs = 0
         self._topology = 0
@@ -81,13 +88,13 @@ class Links:
         self._settings = settings
 
     def judge(self, fleet: Fleet, pair: Pair, path: str, now: float) -> Judgement:
-        """The link by the newest reports. Asking changes nothing."""
+        """Return the link's judgement from the newest reports, without changing any state."""
         memory = self._memory.get((pair, path))
         judge = LinkJudge(pair, path, self._quality, Trip()) if memory is None else memory.judge
         return judge.judge(fleet, self._settings, now)
 
     def measure(self, fleet: Fleet, pair: Pair, path: str, now: float) -> Ends:
-        """Classify the link's newest figures now, without waiting for its turn."""
+        """Classify the link's newest measurements now, out of turn, and return both ends' reports."""
         memory = self._memory.get((pair, path))
         if memory is None:
             memory = self._memory[pair, path] = _Memory(LinkJudge(pair, path, self._quality, fleet.trip(pair, path)))
@@ -102,19 +109,22 @@ class Links:
         return both
 
     def dead(self) -> list[Pair]:
-        """The pairs with a path that is dead; sorted."""
+        """Return the pairs that have a dead path, sorted."""
         return sorted(self._dead)
 
     def hindered(self) -> list[Pair]:
-        """The pairs with a path that is unproven, rides the backup, or has a defect or an obstacle; sorted."""
+        """Return the pairs that have a hindered path, sorted.
+
+        A path is hindered if it is unproven, runs over the backup, or has a defect or an obstacle.
+        """
         return sorted(self._hindered)
 
     def relayed_by(self, relay: str) -> list[Key]:
-        """The working links that go through the relay; sorted."""
+        """Return the working links that go through `relay`, sorted."""
         return sorted(self._by_relay.get(relay, ()))
 
     def evaluate(self, fleet: Fleet, now: float, pair: Pair | None = None) -> dict[Key, Verdict]:
-        """`verdicts`, brought up to date; with a pair only that one, and only its own are returned."""
+        """Update and return the link verdicts. If `pair` is given, update and return only that pair's."""
         if pair is not None:
             return self._look_at(fleet, pair, now)
         if self._topology != fleet.topology:
@@ -135,7 +145,7 @@ class Links:
         return self.verdicts
 
     def _sample(self, fleet: Fleet, now: float) -> None:
-        """The figures of some pairs of which nobody said anything new, in turn."""
+        """Check the measurements of the next few unchanged pairs, in round-robin order."""
         if not self._turn:
             self._turn = fleet.pairs()[::-1]
         share = min(_MOST_SAMPLED, int(_SAMPLED_SHARE * len(fleet.pairs())) + 1)
@@ -171,7 +181,7 @@ class Links:
             self._hindered.add(pair)
         else:
             self._hindered.discard(pair)
-        # A silent end may still be believed for a while, by a late event.
+        # Keep checking a pair with a silent end: a late event can keep that end's state valid for a while longer.
         if not well or not self._silent.isdisjoint(pair):
             self._again[pair] = None
         else:
@@ -203,7 +213,8 @@ class Links:
 
 def _verdict(fleet: Fleet, link: Judgement, memory: _Memory) -> Verdict:
     healthy, obstructed, was_well = link.severity is Severity.OK, link.has_obstacle, memory.well
-    # Large probes that are lost become a black hole by figures alone, which stir nothing.
+    # Keep checking a link that loses large probes. It can become a black hole through measurements alone, which do not
+    # mark the pair as changed.
     doubt = obstructed or any(end is not None and end.link.large_lost_s is not None for end in link.ends)
     memory.well = healthy and link.states == (LinkState.UP, LinkState.UP) and not doubt
     memory.hindered = link.condition in _HINDERED or link.defect is not None or (healthy and obstructed)
@@ -211,7 +222,7 @@ def _verdict(fleet: Fleet, link: Judgement, memory: _Memory) -> Verdict:
         return memory.verdict
     last = memory.judge.trip.connection
     if not last.transport:
-        # It has not worked since this controller started.
+        # The link has not worked since this controller started, so use the connection that the ends report.
         last = claimed([seen.link for seen in link.ends if seen is not None])
     reason, brief = text.describe(link)
     facts = LinkFacts(

@@ -1,18 +1,18 @@
-"""Judges one link from what both ends report.
+"""Judges one link from the reports of both ends.
 
-| one end | the other | condition |
+| one end | the other end | condition |
 | --- | --- | --- |
-| down | down; or silent, or never had a reply | down |
-| down | up, and has said so since | one-way |
-| down | up, but said so before; or suspect | as before, until `confirm_within_s` is over; then down |
-| no reply ever | anything but down | unproven |
-| down, and hears the other's probes | down, and hears none | one-way |
-| down, and its Tailscale says direct | down | direct-but-dead |
-| up or degraded | up, degraded or silent | by its defect or impairment, else up |
+| down | down, silent, or never got a reply | down |
+| down | up, with replies since the outage began | one-way |
+| down | up, but only before the outage; or suspect | unchanged for `confirm_within_s`, then down |
+| never got a reply | anything but down | unproven |
+| down, but receives the other's probes | down, and receives none | one-way |
+| down, but Tailscale reports a direct connection | down | direct-but-dead |
+| up or degraded | up, degraded or silent | its defect or impairment, otherwise up |
 | silent | silent | unknown |
 
-`suspect` is an end that is still finding out: its last settled state stands. A link that is up although an end knows an
-obstacle (for the address family that is not probed, say) is a warning.
+An end in the state `suspect` is still verifying a failure, so its last settled state applies. A link that is up gets a
+warning if one end reports an obstacle, for example for the address family that is not probed.
 """
 
 from __future__ import annotations
@@ -44,18 +44,18 @@ from vagus_controller.records import Severity
 from vagus_protocol.messages import LinkState, Relay
 from vagus_protocol.usability import ALIVE, Usability
 
-# Tailscale trusts a path for 6.5 s after its last packet; an agent asks it every 5 s and reports every 2 s. Who says
-# direct after that is wrong.
+# Seconds after which Tailscale's claim of a direct connection on a dead link must be wrong. Tailscale trusts a path for
+# 6.5 s after its last packet, and an agent polls it every 5 s and reports every 2 s.
 _TRUSTED_S: Final = 15.0
-# After an outage Tailscale begins with its relay, until it has found a direct way again.
+# Seconds after an outage during which relaying is normal: Tailscale uses its relay until it finds a direct route again.
 _RECOVERS_S: Final = 60.0
-# A link that was impaired for longer before its end became busy is not impaired because of that.
+# An impairment that is older than this many seconds when a node becomes busy is not blamed on that node's load.
 _EXCUSED_S: Final = 30.0
 _EXCUSABLE: Final = (Condition.DEGRADED, Condition.SLOW, Condition.ONE_WAY_LOSS)
-# Where this much of an end's own probes is lost, the other end's burst may all be, too.
+# If an end loses this share of its own probes, the other end may have lost its whole confirmation burst by chance.
 _LOSES_NOW: Final = 0.1
-# One end alone makes a link dead after this, if it reaches its peer over another path meanwhile. An end that lost a
-# burst by chance needs over a second to call the link up again.
+# Seconds after which one end's report alone makes a link dead, provided that it reaches the peer over another path. An
+# end that lost a burst by chance needs more than a second to report the link as up again.
 _ONE_SIDED_S: Final = 3.0
 _OF_DEFECT: Final = {
     Usability.DIVERTED: Condition.DIVERTED,
@@ -65,7 +65,7 @@ _OF_DEFECT: Final = {
 
 
 class LinkJudge:
-    """`judge` only reads; `remember` notes a judgement for those that follow."""
+    """Judges one link. `judge` has no side effects; `remember` stores a judgement as input for later ones."""
 
     def __init__(self, pair: Pair, path: str, settings: config.Quality, trip: Trip) -> None:
         self.trip = trip
@@ -138,7 +138,7 @@ class LinkJudge:
         self._one_sided_since = min(self._one_sided_since, now) if one_sided else math.inf
 
     def _is_only_path_down(self, fleet: Fleet, ends: Ends, outage: Outage) -> bool:
-        """Whether the end still calls the link down, and has not lost its peer altogether."""
+        """Return whether the end still reports this link as down, while it reaches the peer over another path."""
         here = ends[outage.end]
         if here is None or here.link.state is not LinkState.DOWN:
             return False
@@ -152,7 +152,7 @@ class LinkJudge:
             return Outage(index, Witness.AGREES)
         if max(now - self._disagree_since, 0.0) < confirm_within_s:
             return Outage(index, Witness.AWAITED)
-        # A pair without traffic is seldom probed: that the other end had replies before says nothing.
+        # An idle pair is rarely probed, so replies that the other end got before the outage prove nothing.
         if there is None or there.at - (there.link.proven_s or 0.0) <= here.at - here.link.since_s + confirm_within_s:
             return Outage(index, Witness.NO_REPLY_SINCE)
         if (there.link.loss_10s or 0.0) >= _LOSES_NOW:
@@ -211,5 +211,5 @@ class LinkJudge:
 def _settled(seen: LinkSeen | None, before: LinkState | None) -> LinkState | None:
     if seen is None:
         return None
-    # Suspicion starts from a link that had replies.
+    # Only a link that had replies can become suspect, so assume "up" if the previous state is unknown.
     return (before or LinkState.UP) if seen.link.state is LinkState.SUSPECT else seen.link.state

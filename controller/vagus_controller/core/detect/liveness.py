@@ -1,23 +1,23 @@
-"""Which nodes live, and whether the controller is fit to say so.
+"""Decides which nodes are alive, and whether the controller is in a position to judge that.
 
-| a node's state | its reports | its peers |
+| node state | its reports | its peers |
 | --- | --- | --- |
-| fresh, late | in time; overdue by a little | not asked |
-| offline | ended by a clean goodbye | not asked |
-| cut off | silent | one still gets its probes answered |
-| node down | silent | all that probe it say down, on every path |
-| unknown | silent | none can tell, or the controller is in doubt about itself |
-| rebooted | in time, of another boot than before, and it had not said goodbye | not asked |
-| duplicate | of two agents of this name, by turns; or each silent for a while | not asked |
-| cloned | in time, of two machines with one machine id | not asked |
+| fresh, late | on time; slightly overdue | not consulted |
+| offline | ended with a clean goodbye | not consulted |
+| cut off | silent | at least one still gets replies to its probes |
+| node down | silent | all that probe it report it down, on every path |
+| unknown | silent | none has evidence, or the controller distrusts its own connection |
+| rebooted | on time, from a new boot that followed no goodbye | not consulted |
+| duplicate | alternate between two agents with this name, each silent at times | not consulted |
+| cloned | on time, from two machines with the same machine ID | not consulted |
 
 A node that stays offline or unknown becomes a warning, unless a pause or a maintenance window covers it.
 
-LocalHealth follows evidence, as in Lifeguard (memberlist): the more sites from which no path reaches a silent node, the
-sooner it is down; and a controller that is late with its own work waits longer for others (`Fleet.patience`).
+Timeouts adapt to the evidence, as in memberlist's Lifeguard. The more sites fail to reach a silent node on any path,
+the sooner it is declared down. A controller that is behind with its own work waits longer (`Fleet.patience`).
 
-The observer is doubted first: with its broker session gone, just back, or much of the fleet silent at one moment, the
-likelier cause is its own uplink, and no node is declared down.
+The controller suspects itself first. If its broker session is down or has only just returned, or much of the fleet went
+silent at once, its own uplink is the likelier cause, and no node is declared down.
 """
 
 from __future__ import annotations
@@ -49,19 +49,21 @@ from vagus_controller.text import liveness as text
 from vagus_protocol.messages import LinkState
 from vagus_protocol.usability import ALIVE
 
-# A silent node counts as alive when a peer had its reply within this, and two idle probes of a slow (metered) path.
+# A silent node counts as alive if a peer got a reply from it within this many seconds plus two probe intervals, which
+# are long on a metered path.
 _REACHED_WITHIN_S: Final = 5.0
-# Silences that began within so many report intervals of each other began at once.
+# Nodes that went silent within this many report intervals of each other count as going silent together.
 _AT_ONCE_INTERVALS: Final = 2.0
-# From so many sites, patience is the shortest: that of being late.
+# Once this many sites cannot reach a silent node, its timeout is at the minimum: the time after which a node is late.
 _MOST_WITNESSES: Final = 3
-# For so long, in report intervals, a new boot is not judged, nor after the earlier one has spoken again: two agents of
-# one name are told from a reboot by their turns.
+# Report intervals to wait after a new boot, or after a report from the previous boot, before reporting a reboot. Two
+# agents with the same name reveal themselves in that time by reporting alternately.
 _REBOOT_INTERVALS: Final = 3.5
 _REBOOTED_S: Final = 20.0
-# An upgrade or a reboot brings a stopped agent back within this.
+# Seconds before an offline node becomes a warning. An upgrade or a reboot brings an agent back within this time.
 _OFFLINE_S: Final = 120.0
-# A new controller runs for minutes before its nodes have an agent.
+# Seconds before a node that was never seen becomes a warning. A new controller runs for minutes before its nodes have
+# agents.
 _INSTALL_S: Final = 900.0
 
 _SEVERITY: Final = {
@@ -77,12 +79,13 @@ _SEVERITY: Final = {
 }
 _IN_CONTACT: Final = {Contact.CONNECTED: ("connected", Severity.OK), Contact.SETTLING: ("settling", Severity.INFO)}
 _IN_DOUBT: Final = ("blind", "settling")
-# Only replies count here: they show that a machine lives, also over a path that is unfit for traffic.
+# Link states without probe replies. Only replies matter for liveness: they prove that a machine is alive, even over a
+# path that is unfit for traffic.
 UNANSWERED: Final = (LinkState.DOWN, LinkState.SUSPECT)
 
 
 def witnesses(fleet: Fleet, node: str, now: float) -> tuple[bool | None, tuple[Witness, ...]]:
-    """Whether `node`'s fresh peers reach it (None: they cannot tell), and what each sees."""
+    """Return whether the reporting peers of `node` reach it (None if they cannot tell), and what each peer sees."""
     missed_at = _missed_at(fleet.nodes[node])
     found = tuple(
         Witness(peer.name, tuple(_sighting(peer, seen, missed_at, now) for seen in links))
@@ -102,13 +105,15 @@ def _sighting(peer: NodeState, seen: LinkSeen, missed_at: float | None, now: flo
 
 
 def _missed_at(state: NodeState) -> float | None:
-    """When the first report that did not come was due: until then it may have lived."""
+    """Return when the node's first missing report was due. The node may have been alive until then."""
     return None if state.report_at is None else state.report_at + state.interval_s
 
 
 def _is_old(witness: NodeState, seen: LinkSeen, missed_at: float | None, now: float) -> bool:
-    """Whether a link that is seldom probed had its last reply before the node's first report was missing: it tells
-    nothing of a node that fell silent since."""
+    """Return whether a rarely probed link's last reply predates the node's first missing report.
+
+    Such a reply is no evidence that the silent node is still alive.
+    """
     every_s = witness.every_s(seen.link.path, seen.link) or 0.0
     if every_s <= _REACHED_WITHIN_S or seen.link.state not in ALIVE:
         return False
@@ -116,7 +121,7 @@ def _is_old(witness: NodeState, seen: LinkSeen, missed_at: float | None, now: fl
 
 
 def answered(witness: NodeState, seen: LinkSeen, now: float) -> float | None:
-    """How long ago the witness had its newest reply over a path; None: it had none, or none that still counts."""
+    """Return the age in seconds of the witness's newest reply on a link, or None if there is no recent one."""
     if seen.link.proven_s is None:
         return None
     age = seen.link.proven_s + (now - seen.at)
@@ -125,11 +130,14 @@ def answered(witness: NodeState, seen: LinkSeen, now: float) -> float | None:
 
 
 def _patience(fleet: Fleet, state: NodeState, now: float) -> float:
-    """How long a node may be silent: as long as configured while nobody can tell, down to that of being late as
-    witnesses at more and more sites reach it on no path."""
+    """Return how many seconds a node may be silent before its peers' evidence decides its state.
+
+    Without evidence, this is the configured silence timeout. It shrinks towards the "late" timeout as more sites fail
+    to reach the node on any path.
+    """
     least, most = fleet.late_after(state) * fleet.patience, fleet.silent_after(state) * fleet.patience
     if state.lost_connection:
-        # A last will makes late silent at once; alone it proves nothing.
+        # After a last will, a late node counts as silent at once. The last will alone does not prove that it is down.
         return least
     sites = set()
     for witness in fleet.fresh_watchers(state.name, now):
@@ -141,15 +149,18 @@ def _patience(fleet: Fleet, state: NodeState, now: float) -> float:
         if any(link in ALIVE for link in links):
             return most
         if links and all(link in UNANSWERED for link in links):
-            # Of one site they share what may be wrong.
+            # Count each site only once, because witnesses at the same site may share a fault.
             sites.add(witness.site or witness.name)
     share = math.log(len(sites) + 1) / math.log(_MOST_WITNESSES + 1)
     return max(least, most - (most - least) * min(share, 1.0))
 
 
 class Liveness:
-    """`verdicts`: of every node, as of the last `evaluate`; `news`: those that it changed. `expired`: see
-    `Certificates`."""
+    """Tracks the liveness of every node, and the controller's own contact with the fleet.
+
+    `verdicts` holds each node's verdict from the last `evaluate`, and `news` those that changed. `expired` is set from
+    `Certificates.expired`.
+    """
 
     def __init__(self, config: Config) -> None:
         self._controller_name = config.name
@@ -157,9 +168,9 @@ class Liveness:
         self.verdicts: dict[str, Verdict] = {}
         self.news: list[Verdict] = []
         self.expired: Mapping[str | None, Expiring] = {}
-        # node → since when it is not fresh
+        # The time since which each node has not been fresh.
         self._not_fresh: dict[str, float] = {}
-        # those whose machine rebooted a moment ago
+        # Nodes whose machine has just rebooted.
         self._booted: set[str] = set()
         self._stirs = 0
         self._controller: Verdict | None = None
@@ -168,18 +179,20 @@ class Liveness:
     def reconfigure(self, blind_share: float) -> None:
         self._blind_share = blind_share
 
-    # --- nodes ---------------------------------------------------------------------------------------------------
+    # --- Node liveness -----------------------------------------------------------------------------------------------
 
     def evaluate(
         self, fleet: Fleet, now: float, excused: Callable[[str], bool] = lambda _node: False
     ) -> dict[str, Verdict]:
-        """`verdicts`, brought up to date. Work is done only for nodes that are, or may be, not fresh. `excused`:
-        whether a pause or a maintenance window covers a node."""
+        """Update and return the nodes' verdicts. Only nodes that changed or may not be fresh are checked.
+
+        `excused(node)` returns whether a pause or a maintenance window covers the node.
+        """
         doubt = self.controller(fleet, now)
         names, self._stirs = fleet.stirred(self._stirs)
         overdue = [state.name for state in fleet.overdue(now)]
         self.news = []
-        # A reboot is judged some seconds after it was seen.
+        # Include recently booted nodes, because a reboot is reported only several seconds after it was seen.
         for name in dict.fromkeys((*overdue, *self._not_fresh, *names, *self._booted)):
             before = self.verdicts.get(name)
             verdict = self._judge(fleet, fleet.nodes[name], before, doubt, excused, now)
@@ -212,7 +225,8 @@ class Liveness:
         name, facts = state.name, Facts()
         detail: Detail
         if state.duplicates is not None and state.duplicates.last(state.interval_s, now):
-            # Each is heard seldom, and what the last one says of itself is not what the other's peers see.
+            # Check for duplicates first: each of the two agents is heard only rarely, and the latest report may not be
+            # from the machine that the peers see.
             found, detail = State.DUPLICATE, Duplicate(name, state.duplicates.two_machines)
         elif fleet.is_fresh(state, now):
             found, detail = _reporting(fleet, state, now)
@@ -223,7 +237,8 @@ class Liveness:
         else:
             found, detail = _overdue(fleet, state, doubt, now)
         reason, evidence = text.describe(found, detail, doubt)
-        # An agent that restarts with an expired certificate cannot take back its goodbye.
+        # Include offline nodes: an agent that restarts with an expired certificate cannot reconnect to withdraw its
+        # goodbye.
         expired = self.expired.get(name)
         if expired is not None and found in (State.CUT_OFF, State.UNKNOWN, State.OFFLINE):
             reason += f"; {certificates.with_remedy(expired)}"
@@ -232,7 +247,10 @@ class Liveness:
         return follow(previous, "liveness", name, found.value, severity, reason, evidence, now, facts)
 
     def _lasts(self, state: NodeState, found: State, doubt: Verdict, now: float) -> bool:
-        """Whether it has been offline or unknown for too long. Starts that bring no report do not count as a return."""
+        """Return whether the node has been offline or unknown for long enough to warn.
+
+        An agent restart that produces no report does not reset the time.
+        """
         since = max(self._not_fresh.get(state.name, now), state.report_at or 0.0, state.first_seen or 0.0)
         if found is State.OFFLINE:
             return now - since >= _OFFLINE_S
@@ -241,10 +259,13 @@ class Liveness:
         limit_s = _INSTALL_S if state.first_seen is None else max(UNKNOWN_S, _AT_ONCE_INTERVALS * state.interval_s)
         return now - max(since, doubt.since) >= limit_s
 
-    # --- the observer --------------------------------------------------------------------------------------------
+    # --- The controller's contact with the fleet ---------------------------------------------------------------------
 
     def controller(self, fleet: Fleet, now: float) -> Verdict:
-        """connected, settling (just connected: too early to miss anyone) or blind."""
+        """Return the verdict on the controller's own contact with the fleet.
+
+        Its state is "connected", "settling" (connected too recently to miss any node) or "blind".
+        """
         if self._controller is None or self._controller_at != now:
             found = self._observe(fleet, now)
             state, severity = _IN_CONTACT.get(found.contact, ("blind", Severity.CRITICAL))
@@ -278,10 +299,12 @@ class Liveness:
         return Observer(Contact.CONNECTED)
 
     def _silent_at_once(self, fleet: Fleet, now: float) -> tuple[list[str], int] | None:
-        """The largest group of nodes whose silence began within one window, and of how many, when it is too large.
+        """Detect that too many nodes went silent together, which points to the controller's own connection.
 
-        They are counted as soon as they are late, and one of them would be missed: else some would be called down in
-        the seconds before the rest is."""
+        Return the largest such group and the number of nodes that were reporting before, or None. Nodes count as soon
+        as they are late, provided that one of them has timed out. Otherwise the first ones would be declared down
+        seconds before the rest went silent.
+        """
         silent = []
         for state in fleet.overdue(now):
             if _is_online(state) and now - _waited_since(fleet, state) > fleet.late_after(state):
@@ -296,7 +319,7 @@ class Liveness:
         for last, (heard, _, _) in enumerate(silent):
             while heard - silent[first][0] > window:
                 first += 1
-            # Those that were silent long before are no part of what fell silent at this moment.
+            # Nodes that went silent long before this group count towards neither the group nor the total.
             count, of = last - first + 1, talking + len(silent) - first
             if count >= 2 and count >= self._blind_share * of and (best is None or count > best[1] - best[0]):
                 best = (first, last + 1)
@@ -306,13 +329,13 @@ class Liveness:
         if not any(_is_missed(fleet, fleet.nodes[name], now) for name in names):
             return None
         if len(names) == 2 and all(witnesses(fleet, name, now)[0] is False for name in names):
-            # Two of three may well die at once, and the third says so.
+            # Two of three nodes can really fail together, so believe a remaining peer that confirms it.
             return None
         return names, talking + len(silent) - best[0]
 
 
 def _is_missed(fleet: Fleet, state: NodeState, now: float) -> bool:
-    """Whether it is silent for as long as is borne of it, or would be called down."""
+    """Return whether the node has exceeded its silence timeout, or would already be declared down."""
     waited = now - _waited_since(fleet, state)
     if waited > fleet.silent_after(state):
         return True
@@ -320,25 +343,25 @@ def _is_missed(fleet: Fleet, state: NodeState, now: float) -> bool:
 
 
 def _is_online(state: NodeState) -> bool:
-    """Whether its reports are to be expected."""
+    """Return whether the node is expected to send reports."""
     if state.first_seen is None or state.said_goodbye:
         return False
-    # A last will from before our time is no node that we lost.
+    # A node known only from a last will that predates this controller was never online during this run.
     return not (state.lost_connection and state.report_at is None)
 
 
 def _waited_since(fleet: Fleet, state: NodeState) -> float:
-    """From when the node's next report is due: when it was heard, or we connected."""
+    """Return when the wait for the node's next report began: at its last message, or at the broker connect."""
     return max(_heard(state), fleet.session_at or 0.0)
 
 
 def _heard(state: NodeState) -> float:
-    """When the node last reported; before its first report, when we first heard of it."""
+    """Return the time of the node's last report or, if there is none yet, of its presence message."""
     return (state.report_at if state.report_at is not None else state.presence_at) or 0.0
 
 
 def _reporting(fleet: Fleet, state: NodeState, now: float) -> tuple[State, Detail]:
-    """Of a node that reports in time."""
+    """Return the state of a node that reports on time: rebooted, cloned or fresh."""
     if state.rebooted_at is not None:
         told_at = state.rebooted_at + _REBOOT_INTERVALS * state.interval_s
         heard = state.rebooted_at if state.duplicates is None else max(state.rebooted_at, state.duplicates.heard_at)
@@ -349,7 +372,7 @@ def _reporting(fleet: Fleet, state: NodeState, now: float) -> tuple[State, Detai
 
 
 def _overdue(fleet: Fleet, state: NodeState, doubt: Verdict, now: float) -> tuple[State, Overdue]:
-    """Of a node that is not fresh, and has not said goodbye."""
+    """Return the state of a node whose report is overdue and that has not sent a goodbye."""
     silent_s = None if state.report_at is None else now - state.report_at
     found, patience = Overdue(silent_s, state.interval_s), _patience(fleet, state, now)
     if state.started_at is not None and now - state.started_at <= patience:

@@ -1,12 +1,14 @@
-"""Load spikes, with their cause: streaming, a few hundred bytes a node.
+"""Detects load spikes and their causes from the stream of reports, using a few hundred bytes per node.
 
-`surge.py` decides whether a node has much more to do than usual, `kinds.py` what that comes of; here reports become
-samples. The signal is the mean count of tasks that run or are blocked since the last report, or the count at its
-moment, or where there is neither what load1 says of it (`load1.py`). Tasks that wait for neither a core nor a disk are
-in load1 alone: what is there of them counts too, once three updates of it agree.
+This module turns reports into samples. `surge.py` decides whether a node is much busier than usual, and `kinds.py`
+finds the cause.
 
-What is usual for a node survives a restart: `saved` and `restore`. Of a node that is new, the kernel's three averages
-tell what there was before a rise that is still going on.
+The signal is the mean number of running or blocked tasks since the last report. If a report lacks that, the
+instantaneous count is used, or else the count derived from load1 (`load1.py`). Tasks that wait for neither a core nor a
+disk appear only in load1; they count too once three updates of load1 agree.
+
+Each node's baseline survives a restart through `saved` and `restore`. For a new node, the kernel's three load averages
+are used to estimate the load before a rise that is still in progress.
 """
 
 from __future__ import annotations
@@ -33,26 +35,27 @@ from vagus_controller.text import load as text
 from vagus_protocol.json_text import from_json
 from vagus_protocol.messages import Report, System
 
-# Signals beyond this add nothing; it keeps arithmetic on absurd reports finite.
+# Upper limit for the load signal, which keeps the arithmetic finite for absurd reports.
 _LEVEL_MOST: Final = 1e6
-# Three tasks at once are nothing, also on a single core: a machine has at least so many cores, and by the default
-# thresholds 4.5 tasks are no evidence anywhere.
+# Minimum core count used to normalise load, because three tasks at once are harmless even on a single core. With the
+# default thresholds, about 4.5 tasks are then tolerated on any machine.
 _LEAST_CORES: Final = 3.2
-# Up to this size, machines get no extra allowance for builds: there it would hide the smallest spikes.
+# Machines with up to this many cores get no extra allowance for builds, because it would hide the smallest spikes.
 _PI_CORES: Final = 4
-# After boot everything starts at once: so many tasks per core are excused, and fewer until it is up for so long.
+# Everything starts at once after boot, so `_STORM` tasks per core are ignored. The allowance falls to zero over
+# `_BOOT_S` seconds.
 _STORM: Final = 7.0
 _BOOT_S: Final = 180.0
-# A gap of more intervals than this between reports is no evidence of what went on in it.
+# A gap of more than this many report intervals discards the collected evidence, because the load during it is unknown.
 _GAP_INTERVALS: Final = 5.0
-# A normal verdict's words are renewed when the signal moved by this.
+# The text of a "normal" verdict is updated only when the load per core has changed by this much.
 _WORDS_STEP: Final = 0.25
-# What began so soon after the spike may have been there before.
+# Throttling that began within this many seconds after a spike may have been there before it.
 _TOGETHER_S: Final = 6.0
-# load1 shows tasks for up to this long after they ended.
+# Maximum number of seconds for which load1 still shows tasks that have ended.
 _LOAD1_LAG_S: Final = 12.0
-# What a process usually takes is the mean of one sample in so many seconds; it is known after five minutes, and later
-# ones change it slowly.
+# A process's usual CPU use is the mean of one sample every `_EVERY_S` seconds. It counts as known after `_ENOUGH`
+# samples (five minutes), and later samples change it only slowly.
 _EVERY_S: Final = 10.0
 _ENOUGH: Final = 30
 _SLOWLY: Final = 500
@@ -60,8 +63,10 @@ _PROCESSES: Final = 4
 
 
 class _Usual(msgspec.Struct, array_like=True):
-    """What a restart must not forget of a node: `Surge.average` and `Surge.minutes`, whether there was a spike, and
-    `Steal.episodes`."""
+    """A node's saved load baseline.
+
+    It holds `Surge.average`, `Surge.minutes`, whether a spike was in progress, and `Steal.episodes`.
+    """
 
     average: float
     minutes: bytes
@@ -70,14 +75,14 @@ class _Usual(msgspec.Struct, array_like=True):
 
 
 class _Saved(msgspec.Struct):
-    """`at`: by the monotonic clock, to which the minutes belong."""
+    """The saved baselines of all nodes. `at` is the time of saving on the monotonic clock, to which `minutes` refer."""
 
     at: float
     nodes: dict[str, _Usual]
 
 
 class _Series:
-    """What is kept of one node."""
+    """The load detector's state for one node."""
 
     __slots__ = (
         "at",
@@ -100,28 +105,28 @@ class _Series:
         self.steal = Steal()
         self.processes = _Processes()
         self.at: float | None = None
-        # when nothing last spoke against the spike's known cause
+        # The last time at which the reports were consistent with the spike's known cause.
         self.cause_at = -math.inf
-        # 0.0: it has not told any figures yet
+        # The node's last reported uptime, or 0.0 if it has not reported any system metrics yet.
         self.uptime = 0.0
         self.shown = -1.0
-        # the processes that the spike was found to come of
+        # The processes that were identified as the cause of the current spike.
         self.takers: tuple[str, ...] = ()
         self.verdict: Verdict | None = None
-        # since when the firmware throttles the processor
+        # When the firmware began to throttle the processor, or None if it is not throttling.
         self.throttled_at: float | None = None
-        # TCP's counters at the last report, and what they came to
+        # TCP's counters from the last report, and the retransmission rate derived from them.
         self.retransmits = _Rate()
 
 
 class _Processes:
-    """Cores that each named process takes while there is no spike."""
+    """Learns how many cores each monitored process uses while there is no spike."""
 
     __slots__ = ("_next", "_seen")
 
     def __init__(self) -> None:
         self._next = 0.0
-        # name → samples, and their mean
+        # Maps each process name to its number of samples and their mean.
         self._seen: dict[str, tuple[int, float]] = {}
 
     def learn(self, system: System, now: float) -> None:
@@ -140,7 +145,7 @@ class _Processes:
 
 
 class _Rate:
-    """TCP segments that are sent again, by two counters since boot."""
+    """Computes the TCP retransmission rate from the cumulative counters of resent and sent segments."""
 
     __slots__ = ("again", "per_s", "sent", "share")
 
@@ -161,7 +166,10 @@ class _Rate:
 
 
 class LoadDetector:
-    """`verdicts`: of every node that reported; `found`: what its spike comes of."""
+    """Detects load spikes on all nodes.
+
+    `verdicts` has an entry for every node that has reported. `found` holds the causes of each current spike.
+    """
 
     def __init__(self, config: Config, thresholds: Thresholds = NO_THRESHOLDS) -> None:
         self.verdicts: dict[str, Verdict] = {}
@@ -170,7 +178,7 @@ class LoadDetector:
         self._config = config
         self._news: list[Verdict] = []
         self._series: dict[str, _Series] = {}
-        # of nodes that told no figures yet in this life
+        # Restored baselines of nodes that have not reported system metrics yet in this run.
         self._usual: dict[str, _Usual] = {}
 
     def saved(self, now: float) -> bytes:
@@ -182,35 +190,38 @@ class LoadDetector:
         return msgspec.json.encode(_Saved(now, self._usual | nodes))
 
     def restore(self, saved: bytes, now: float) -> str:
-        """Take up what `saved` gave in an earlier life; "" or what is wrong with it, and then nothing is taken."""
+        """Restore the baselines that `saved` returned in a previous run.
+
+        Return "" on success. If the data is corrupt, restore nothing and return the error.
+        """
         try:
             before = from_json(saved, _Saved)
         except msgspec.MsgspecError as error:
             return str(error)
         self._usual = before.nodes
         if now < before.at:
-            # The machine was started anew, and its clock with it.
+            # The machine has rebooted, which reset the monotonic clock, so the per-minute baselines are misaligned.
             for each in self._usual.values():
                 each.minutes = b""
         return ""
 
     def reconfigure(self, config: Config) -> None:
-        """Other thresholds from now on; a spike that is told stays until it ends by them."""
+        """Apply new thresholds. A spike that was already reported continues until it ends by the new thresholds."""
         self._config = config
         for series in self._series.values():
             series.surge.reconfigure(config.load)
 
     def take_news(self) -> list[Verdict]:
-        """The verdicts that changed since it was called last."""
+        """Return the load verdicts that changed since the last call."""
         news, self._news = self._news, []
         return news
 
     def on_report(self, node: str, report: Report, now: float) -> Verdict:
-        """Take a report's sample; the node's verdict: normal, spike, or unknown without figures."""
+        """Process a report, and return the node's load verdict: "normal", "spike", or "unknown" without metrics."""
         return self._tell(node, self._judge(node, report, now))
 
     def on_presence(self, state: NodeState | None, now: float) -> None:
-        """An agent that said goodbye stopped, perhaps for good: its spike would last for ever."""
+        """End a node's spike when its agent says goodbye; without further reports, the spike would last forever."""
         series = self._series.get(state.name) if state is not None and state.said_goodbye else None
         if state is not None and series is not None and series.surge.active:
             self._tell(state.name, self._unknown(series, state.name, "stopped", now))
@@ -271,14 +282,14 @@ class LoadDetector:
         return series.verdict
 
     def _met(self, node: str, system: System) -> Surge:
-        """By a node's first figures in this life."""
+        """Create a node's `Surge` from its first metrics in this run, using its saved baseline if there is one."""
         known = self._usual.pop(node, None)
         if known is None:
             return Surge(self._config.load, _level(_before(system), system))
         surge = Surge(self._config.load, known.average)
         if len(known.minutes) == len(surge.minutes.tobytes()):
             surge.minutes = array("f", known.minutes)
-        # It was reported, and goes on.
+        # Continue a spike that was reported before the restart, if the load is still high.
         tasks = _level(_counted(system), system)
         surge.active = known.spike and tasks - surge.average > self._settings(node).exit_per_core
         return surge
@@ -297,11 +308,12 @@ class LoadDetector:
         return replace(settings, enter_per_core=enter, exit_per_core=leave)
 
     def _sample(self, series: _Series, node: str, report: Report, system: System, step: float, now: float) -> bool:
-        """Whether there is a spike."""
+        """Feed a report's load into the node's surge detector, and return whether there is a spike."""
         load1, surge = series.load1, series.surge
         stands = load1.take(system.load1, now)
         if system.runnable is None and system.active_mean is None:
-            # An update's count stands for the time since the one before, and is told once.
+            # Only load1 is available. Each of its updates is counted once, and covers the time since the previous
+            # update.
             tasks, step = load1.tasks, stands
             if step == 0.0 and not surge.active:
                 surge.level = _level(tasks, system)
@@ -314,7 +326,7 @@ class LoadDetector:
         benign = (
             (queued > 0.0 or level > settings.enter_per_core)
             and not surge.active
-            # A threshold that somebody set means what it says.
+            # Apply a threshold that an operator has set exactly, without allowances for harmless load.
             and self._thresholds.of(node).get("load_per_core") is None
             and kinds.is_benign(report, system, _context(series, system, now), self._election_s(report))
         )
@@ -327,7 +339,8 @@ class LoadDetector:
         level, usual = _per_core(surge, system)
         found = kinds.find(report, system, _context(series, system, began))
         known = {each.kind for each in self.found.get(node, found)}
-        # The end of any spike looks like plain CPU load or, by load1, like waiting tasks: these must last to count.
+        # The end of any spike looks like plain CPU load or, in load1, like blocked tasks. Accept these as a new cause
+        # only if they persist.
         doubtful = all(each.kind in ("cpu", "blocked", "io") and each.kind not in known for each in found)
         ending = surge.level <= surge.usual + self._settings(node).exit_per_core
         if ending or not doubtful:
@@ -338,7 +351,7 @@ class LoadDetector:
         if takers:
             series.takers = takers
         elif series.takers and found[-1].kind == "cpu":
-            # It takes less by now, or no report lists it any more; it is still what the spike came of.
+            # Keep blaming the process that caused the spike, even if it now uses less CPU or has left the reports.
             found[-1] = Finding("process", takers=series.takers)
         self.found[node] = tuple(found)
         evidence = text.evidence(system, kinds.impaired(report))
@@ -364,7 +377,7 @@ def _context(series: _Series, system: System, began: float) -> Context:
 
 
 def _counted(system: System) -> float:
-    """Tasks that run or are blocked: their mean since the last report, or as they are at this moment."""
+    """Return the number of running or blocked tasks: the mean since the last report, or else the current count."""
     mean = system.active_mean
     return mean if mean is not None else float((system.runnable or 0) + (system.blocked or 0))
 
@@ -374,21 +387,21 @@ def _level(tasks: float, system: System) -> float:
 
 
 def _per_core(surge: Surge, system: System) -> tuple[float, float]:
-    """Level and what is usual, of the cores that there are."""
+    """Return the current and the usual load per real core, undoing the `_LEAST_CORES` normalisation."""
     scale = max(system.cores, _LEAST_CORES) / system.cores
     return surge.level * scale, surge.usual * scale
 
 
 def _before(system: System) -> float:
-    """Tasks that there were before a rise that is still going on.
+    """Estimate the number of tasks before a rise in load that is still in progress.
 
-    Of a step by N tasks t seconds ago, N · exp(-t / 900 s) is still missing in load15 and N · exp(-t / 300 s) in load5:
-    both together give N.
+    After a step of N tasks t seconds ago, load15 still lacks N · exp(-t / 900 s) and load5 lacks N · exp(-t / 300 s).
+    Together, these two values give N.
     """
     tasks = _counted(system) if system.runnable is not None or system.active_mean is not None else system.load1
     missing_15, missing_5 = tasks - system.load15, tasks - system.load5
     if missing_15 <= 0.0:
         return tasks
-    # A quarter of an hour later nobody can tell it from what is usual.
+    # Cap the ratio, because after a quarter of an hour a rise cannot be distinguished from the usual load.
     ratio = missing_15 / missing_5 if missing_5 > 0.0 else 1.0
     return max(0.0, tasks - missing_15 * min(max(ratio, 1.0), math.exp(2.0)) ** 0.5)

@@ -1,9 +1,11 @@
-"""The tasks behind the load average.
+"""Recovers the current number of tasks from the one-minute load average.
 
-Every 5 s and a tick the kernel takes load1 ← load1 · e + tasks · (1 - e), e = 1884/2048 (kernel/sched/loadavg.c), and
-shows it with two decimals. Two values of it that follow each other give the tasks back, to about ± 0.12. A value that
-stays the same over an update is the count itself. What changes more often than that is no kernel's, but a smooth
-average over a minute (other systems, containers): that is undone as such.
+Every 5 s plus one tick, the kernel computes load1 ← load1 · e + tasks · (1 - e), with e = 1884/2048
+(kernel/sched/loadavg.c), and shows it with two decimals. Two consecutive values therefore give the task count to about
+± 0.12. If the value stays the same across an update, it equals the count.
+
+A value that changes more often is not Linux's, but a continuous one-minute average (other systems, containers), and is
+inverted as such.
 """
 
 from __future__ import annotations
@@ -13,24 +15,29 @@ from typing import Final
 
 UPDATE_S: Final = 5.004
 _KEPT: Final = 1884 / 2048
-# An update is missed when none was seen for so long: load1 has not moved by a hundredth.
+# If load1 has not changed for this many seconds, a kernel update must have happened and left it the same.
 _STILL_S: Final = 7.1
-# Updates that come sooner after each other than reports of every 2 s can make them seem.
+# Changes less than this many seconds apart indicate a continuous average. Kernel updates never appear that close
+# together with a report every 2 s.
 _SMOOTH_S: Final = 2.9
 _SMOOTH_TAU_S: Final = 60.0
-# Two reports that come together tell nothing apart.
+# A report that arrives within this many seconds of the previous one is ignored, because it adds no information.
 _AGAIN_S: Final = 0.1
-# After a longer silence there is nothing to work back.
+# After a gap of more than this many seconds, the previous load1 is too old to derive a task count from.
 _FORGET_S: Final = 60.0
 
 
 class Load1:
-    """`tasks`: at the newest update; `least`: of each of the three newest."""
+    """Derives task counts from successive load1 values.
+
+    `tasks` is the count at the newest update, and `least` holds the counts at the three newest updates.
+    """
 
     __slots__ = ("_at", "_seen", "_value", "least", "tasks")
 
     def __init__(self) -> None:
-        # load1; when an update of it was counted last, and when it was looked at last
+        # `_value` is the last load1, `_at` the time of the last counted update, and `_seen` the time of the last
+        # sample.
         self._value: float | None = None
         self._at = self._seen = 0.0
         self.tasks = 0.0
@@ -41,7 +48,10 @@ class Load1:
         self.least = (0.0, 0.0, 0.0)
 
     def take(self, load1: float, now: float) -> float:
-        """Seconds for which the newest count stands; 0.0: load1 tells nothing new."""
+        """Process a load1 sample.
+
+        Return the number of seconds that the new task count covers, or 0.0 if there is no new count.
+        """
         before, gap = self._value, now - self._seen
         if before is not None and 0.0 <= gap < _AGAIN_S:
             return 0.0
@@ -60,7 +70,8 @@ class Load1:
             if since < _SMOOTH_S:
                 stands, kept = since, math.exp(-since / _SMOOTH_TAU_S)
             else:
-                # An update before the last look left load1 alone. Its time is dropped: it had another count.
+                # Count only the updates since the last sample. An earlier update that left load1 unchanged had a
+                # different task count, so its time is dropped.
                 updates = max(1, round(gap / UPDATE_S))
                 stands, kept = updates * UPDATE_S, _KEPT if updates == 1 else _KEPT**updates
             tasks = max(0.0, (load1 - before * kept) / (1.0 - kept))

@@ -1,9 +1,10 @@
-"""What machines report of themselves that somebody should fix, whatever their load: a disk that takes no writes, too
-little voltage, heat, a network that holds packets, a device that does not answer, OOM kills; and a disk, memory
-or sensor above its threshold.
+"""Detects machine problems that an operator should fix, regardless of load.
 
-A network that holds packets shows at both ends of each pair. It is a finding of one node: of the one on Wi-Fi, else of
-that which has more such peers.
+These are an unwritable disk, undervoltage, heat, network stalls, an unresponsive device, OOM kills, and a disk, memory
+or sensor value above its threshold.
+
+Network stalls appear at both ends of a pair, but are attributed to one node: the one on Wi-Fi, or else the one that has
+stalls with more peers.
 """
 
 from __future__ import annotations
@@ -32,45 +33,47 @@ from vagus_controller.text import machine as text
 from vagus_protocol.messages import Report, Stalls, System
 from vagus_protocol.metrics import MEMORY_USED, SENSORS, memory_used
 
-# Voltage and heat come and go within seconds. Raising it joins more of these moments into one finding, which then ends
-# later.
+# Seconds without a symptom before a finding ends, because undervoltage and heat come and go within seconds. A higher
+# value merges more episodes into one finding, but ends it later.
 _CALM_S: Final = 60.0
-# Of undervoltage, one moment is a disk that starts.
+# Seconds for which undervoltage must last to be reported. A brief dip is only a disk spinning up.
 _DIP_S: Final = 10.0
-# A long job heats a Pi too: from here on it is its cooling. Less than incidents.py waits after a restart.
+# Seconds after which heat becomes a warning, because any long job heats a Pi but lasting heat means poor cooling. This
+# must be shorter than the time that `incidents.py` waits after a restart.
 _HOT_S: Final = 240.0
-# Packets that are held so often in a minute are no chance.
+# Minimum number of network stalls per minute that rules out chance.
 _STALLS: Final = 4
-# A disk that was above its threshold is, until it has this much less.
+# A disk counts as full until its usage is this far below the threshold.
 _FREED: Final = 0.02
 _WARM_S: Final = 60.0
-# Memory has to stay above its threshold for this long. It is freed by the same margin as a disk, for `_CALM_S`.
+# Seconds for which memory use must stay above its threshold. The finding ends after `_CALM_S` at `_FREED` below it.
 _LOW_MEMORY_S: Final = 30.0
-# Where no threshold is set. A Raspberry Pi's firmware lowers the clock from here on, and a Pi 5 does not report that.
+# Temperature limit in °C if none is configured. A Raspberry Pi's firmware throttles from here on, and a Pi 5 does not
+# report that.
 _DEFAULT_LIMIT_C: Final = 80.0
 
 _Finding = tuple[str, Severity, Problem]
 
 
 class Machines:
-    """`verdicts`: of every node that reported."""
+    """Tracks machine problems. `verdicts` has an entry for every node that has reported."""
 
     def __init__(self, thresholds: Thresholds = NO_THRESHOLDS) -> None:
         self._thresholds = thresholds
         self.verdicts: dict[str, Verdict] = {}
         self._news: list[Verdict] = []
-        # (node, what) → when it was reported first, and last
+        # Maps (node, symptom) to the times at which the symptom was first and last reported.
         self._spells: dict[tuple[str, str], tuple[float, float]] = {}
         self._on_wifi: set[str] = set()
-        # node → peer → packets that were held, of nodes that say so
+        # Network stalls by reporting node and then by peer.
         self._held: dict[str, dict[str, Stalls]] = {}
         self._oom: defaultdict[str, OomHistory] = defaultdict(OomHistory)
         self._low_memory: defaultdict[str, Hysteresis] = defaultdict(lambda: Hysteresis(_LOW_MEMORY_S, _CALM_S))
-        # Each node's latest figures above the threshold, which the warning shows until it ends.
+        # Each node's latest memory figures above the threshold, which the warning shows until it clears.
         self._shortage: dict[str, LowMemory] = {}
 
     def take_news(self) -> list[Verdict]:
-        """The verdicts that changed since it was called last."""
+        """Return the machine verdicts that changed since the last call."""
         news, self._news = self._news, []
         return news
 
@@ -84,7 +87,8 @@ class Machines:
         dim_s = self._lasted(node, "undervoltage", flags is not None and flags.undervoltage, calm_s, now)
         if dim_s is not None and dim_s >= _DIP_S:
             found.append(("undervoltage", Severity.WARNING, Undervoltage()))
-        # The firmware lowers the clock for either reason. Its soft limit is where a Pi 3B+ works all summer.
+        # The firmware throttles for both heat and undervoltage, so rule out the latter. The soft temperature limit is
+        # ignored, because a Pi 3B+ runs at it all summer.
         slowed = flags is not None and (flags.throttled or flags.frequency_capped) and dim_s is None
         hot_s = self._lasted(node, "heat", slowed, calm_s, now)
         if hot_s is not None:
@@ -96,7 +100,7 @@ class Machines:
             self._on_wifi.discard(node)
         stalls = self._stalls(node, report)
         unsteady_s = self._lasted(node, "stalls", bool(stalls), calm_s, now)
-        # Where nothing tells the two ends apart yet, other peers may in a moment.
+        # If both ends of a pair are equally suspect, wait: reports from other peers may soon show which one stalls.
         tied = all(self._rank(node)[:2] == self._rank(peer)[:2] for peer in stalls)
         if stalls and unsteady_s is not None and (not tied or unsteady_s >= _CALM_S):
             severity = Severity.WARNING if unsteady_s >= _HOT_S else Severity.INFO
@@ -126,7 +130,10 @@ class Machines:
             yield "low-memory", Severity.WARNING, self._shortage[node]
 
     def _beyond(self, node: str, system: System, calm_s: float, now: float, *, hot: bool) -> Iterator[_Finding]:
-        """What is above its threshold. `hot`: its heat is a finding already."""
+        """Yield the disks, sensors and temperature that are above their thresholds.
+
+        If `hot` is True, thermal throttling is already reported, so the temperature is skipped.
+        """
         limits = self._thresholds.of(node)
         for disk in system.disks if "disk_used" in limits else ():
             limit = limits["disk_used"]
@@ -149,7 +156,7 @@ class Machines:
             yield "high-temperature", Severity.WARNING if warm_s >= warn_s else Severity.INFO, Hot(celsius, most)
 
     def _stalls(self, node: str, report: Report) -> dict[str, Stalls]:
-        """By peer, those that are this node's, and not the other end's."""
+        """Record a report's network stalls, and return by peer those attributed to this node instead of the peer."""
         if not report.stalls and not self._held:
             return {}
         held = {each.peer: each for each in report.stalls if each.count >= _STALLS}
@@ -160,14 +167,14 @@ class Machines:
         return {peer: stalls for peer, stalls in self._around(node).items() if self._rank(node) > self._rank(peer)}
 
     def _around(self, node: str) -> dict[str, Stalls]:
-        """By peer, what either end tells."""
+        """Return the node's network stalls by peer, as reported by either end."""
         return {peer: held[node] for peer, held in self._held.items() if node in held} | self._held.get(node, {})
 
     def _rank(self, node: str) -> tuple[bool, int, str]:
         return node in self._on_wifi, len(self._around(node)), node
 
     def on_presence(self, state: NodeState | None, now: float) -> None:
-        """An agent that said goodbye stopped, perhaps for good: what it reported would last for ever."""
+        """Clear a node's findings when its agent says goodbye; without further reports, they would last forever."""
         if state is not None and state.said_goodbye and state.name in self.verdicts:
             self._held.pop(state.name, None)
             self._low_memory.pop(state.name, None)
@@ -175,7 +182,10 @@ class Machines:
             self._judge(state.name, [], now)
 
     def _lasted(self, node: str, what: str, shown: bool, calm_s: float, now: float) -> float | None:
-        """For how long it has come and gone; None: it does not."""
+        """Track an intermittent symptom, and return for how many seconds it has been recurring.
+
+        Return None if it has not been seen within `calm_s`.
+        """
         spell = self._spells.pop((node, what), None)
         if spell is not None and now - spell[1] > calm_s:
             spell = None
@@ -187,7 +197,7 @@ class Machines:
         return spell[1] - spell[0]
 
     def _judge(self, node: str, found: list[_Finding], now: float) -> None:
-        """The first that is found names the state."""
+        """Update the node's machine verdict. The first finding determines its state."""
         state = found[0][0] if found else "well"
         severity = max((each[1] for each in found), key=RANK.index, default=Severity.OK)
         reason = text.describe(each[2] for each in found)
@@ -204,7 +214,10 @@ def _stalled(stalls: dict[str, Stalls], wifi: str) -> Stalled:
 
 
 def own_disk(before: Verdict | None, controller: str, problems: Sequence[str], now: float) -> Verdict:
-    """Of the controller itself. `problems`: why its data are not on disk, with the remedy."""
+    """Return the verdict on the controller's own disk.
+
+    `problems` explains why data could not be saved, and how to fix that.
+    """
     saved = ("saved", Severity.OK, text.SAVED)
     state, severity, reason = ("unsaved", Severity.WARNING, problems[0]) if problems else saved
     return follow(before, "store", controller, state, severity, reason, tuple(problems[1:]), now)

@@ -1,9 +1,8 @@
-"""What is behind a quorum that is not well: the links between its members, their machines, their certificates, and who
-joined or left.
+"""Finds the causes of an unhealthy etcd quorum in the members' links, machines, certificates and membership changes.
 
-etcd's own timers are the measure of a link: its leader speaks every heartbeat, and a member that hears nothing for an
-election timeout starts an election. etcd's documentation wants a round trip of no more than a tenth of that; and TCP
-sends again after 0.2, 0.6 and 1.4 s, so three lost in a row are an election.
+Links are measured against etcd's own timers. The leader sends a heartbeat every interval, and a member that receives
+nothing for an election timeout starts an election. etcd's documentation asks for a round trip of at most a tenth of
+that timeout. TCP retransmits after 0.2, 0.6 and 1.4 s, so three consecutive losses cause an election.
 """
 
 from __future__ import annotations
@@ -46,25 +45,28 @@ from vagus_protocol.messages import Certificate, Etcd, EtcdMember, LinkState, Sy
 from vagus_protocol.metrics import MEMORY_USED, memory_used
 from vagus_protocol.usability import ALIVE
 
-# A write waits for the disk: so long for one is beyond a heartbeat, as etcd's own warnings have it.
+# Disk latency in seconds at which an etcd write takes longer than a heartbeat. etcd's own warnings use this limit.
 _DISK_S: Final = 0.1
 _TASKS_PER_CORE: Final = 4.0
 _PSI: Final = 0.6
-# etcd ends when it cannot write its log.
+# Usage at which a disk counts as full. etcd exits when it cannot write its log.
 _FULL: Final = 0.99
 _URGENT_S: Final = 2 * 86_400.0
 _REMEMBER_S: Final = 3600.0
 _MOST_CHANGES: Final = 20
 
 _ETCDS: Final = Timers(0.1, 1.0)
-# k3s and RKE2 set longer ones, and name a member after its host and eight digits.
+# k3s and RKE2 use longer timers than etcd's defaults. They name each member after its host plus eight hex digits.
 _K3S: Final = Timers(0.5, 5.0)
 _K3S_NAME: Final = re.compile(r".+-[0-9a-f]{8}")
 
 
 def timers(settings: Quality, listed: Iterable[EtcdMember] = (), told: Timers | None = None) -> Timers:
-    """As configured. Where the settings are etcd's defaults, as its members were started (`told`), or by what runs
-    them."""
+    """Return the etcd timers that apply to the cluster.
+
+    Configured values take precedence. If they equal etcd's defaults, use the timers that the agents found (`told`), or
+    k3s's timers if the member names indicate k3s.
+    """
     configured, names = Timers(settings.etcd_heartbeat_s, settings.etcd_election_s), [each.name for each in listed]
     # A member that was added and has not started yet has no name.
     names = list(filter(None, names))
@@ -87,7 +89,7 @@ def slowest_timers(settings: Quality, listed: Iterable[EtcdMember], reported: It
     return timers(settings, listed, max(reported, key=lambda each: each.election_s, default=None))
 
 
-# --- what explains it ------------------------------------------------------------------------------------------------
+# --- Causes of quorum trouble ----------------------------------------------------------------------------------------
 
 
 def causes(fleet: Fleet, voters: Sequence[Voter], timers: Timers, now: float) -> Causes:
@@ -102,7 +104,7 @@ def causes(fleet: Fleet, voters: Sequence[Voter], timers: Timers, now: float) ->
 
 
 def unbearable(fleet: Fleet, nodes: list[str], timers: Timers, now: float) -> list[Blamed]:
-    """The pairs whose path in use has a round trip or a loss that etcd's timers do not bear, the worst first."""
+    """Return the member links in use whose round-trip time or loss is too high for etcd's timers, worst first."""
     found = []
     for a, b, path in _paths(fleet, nodes):
         ends = [seen for node, peer in ((a, b), (b, a)) if (seen := fleet.believed(node, peer, path, now)) is not None]
@@ -119,7 +121,7 @@ def unbearable(fleet: Fleet, nodes: list[str], timers: Timers, now: float) -> li
 
 
 def impaired(fleet: Fleet, nodes: list[str], now: float) -> list[Impaired]:
-    """Links between members that an end does not call plainly up, one for each pair and path."""
+    """Return the links between etcd members that an end reports as relayed or not up, one per pair and path."""
     found = []
     for a, b, path in _paths(fleet, nodes):
         for node, peer in ((a, b), (b, a)):
@@ -135,7 +137,7 @@ def impaired(fleet: Fleet, nodes: list[str], now: float) -> list[Impaired]:
 
 
 def starved(fleet: Fleet, nodes: list[str], now: float) -> list[Starved]:
-    """Members whose machine keeps etcd waiting: for its disk, the CPU or memory."""
+    """Return the members whose machine slows etcd down through a slow disk, CPU load or low memory."""
     found = []
     for name in nodes:
         system = _system(fleet, name, now)
@@ -164,14 +166,14 @@ def _paths(fleet: Fleet, nodes: list[str]) -> Iterable[tuple[str, str, str]]:
 
 
 def _carries(fleet: Fleet, pair: tuple[str, str], path: str, ends: list[LinkSeen]) -> bool:
-    """Whether the pair's traffic goes by it: as its ends say, and the first path while none says so."""
+    """Return whether the pair's traffic uses `path`. If no end reports a path in use, assume the primary path."""
     if any(end.link.current for end in ends):
         return True
     every = [fleet.link(node, peer, each) for node, peer in (pair, pair[::-1]) for each in fleet.paths_of(pair)]
     return fleet.paths_of(pair)[0] == path and not any(seen is not None and seen.link.current for seen in every)
 
 
-# --- who is missing --------------------------------------------------------------------------------------------------
+# --- Missing members -------------------------------------------------------------------------------------------------
 
 
 def _missing(fleet: Fleet, voter: Voter, node: str, now: float) -> Missing:
@@ -195,20 +197,20 @@ def _system(fleet: Fleet, node: str, now: float) -> System | None:
 
 
 def absence(etcd: Etcd) -> Absence:
-    """Why a member does not answer, as far as its agent can tell."""
+    """Return why an etcd member does not answer, according to its agent: "stuck", "stopped", or "" if unknown."""
     if etcd.fault:
         return "stuck" if etcd.fault == "late" else "stopped" if etcd.fault == "refused" else ""
     return _absence_in_words(etcd.reason)
 
 
 def _absence_in_words(reason: str) -> Absence:
-    """Agents of release 0.1 send no code."""
+    """Derive why a member does not answer from the error text, because release 0.1 agents send no code."""
     if Phrase.NO_ANSWER in reason or "frozen" in reason:
         return "stuck"
     return "stopped" if Phrase.REFUSED in reason or Phrase.CONNECTION_REFUSED in reason else ""
 
 
-# --- what is trouble whatever the state ------------------------------------------------------------------------------
+# --- Problems that are independent of the quorum state ---------------------------------------------------------------
 
 
 def severity(found: Attention) -> Severity:
@@ -219,14 +221,17 @@ def severity(found: Attention) -> Severity:
     return Severity.CRITICAL if urgent else Severity.WARNING
 
 
-# Tailscale gives each node one of these addresses itself; they stay on it whatever moves.
+# The networks from which Tailscale assigns node addresses. By default, a failover does not move these addresses.
 _TAILSCALES: Final = (ip_network("100.64.0.0/10"), ip_network("fd7a:115c:a1e0::/48"))
 
 
 def unmoved(fleet: Fleet, listed: Sequence[EtcdMember], paths: Mapping[str, str]) -> list[Attention]:
-    """That members talk to each other by addresses that only one path carries. `paths`: that of a member, by its id."""
+    """Return a finding if etcd members use peer addresses that only one path carries, and so cannot fail over.
+
+    `paths` maps a member's ID to the only path that carries its address.
+    """
     moved = {each for state in fleet.nodes.values() if state.presence is not None for each in state.presence.addresses}
-    # An agent of release 0.1 does not tell.
+    # Also recognise Tailscale addresses directly, because release 0.1 agents do not report a member's path.
     tailscales = {each for member in listed for each in hosts(member) if is_tailscales(each)} - moved
     used = tailscales | {each for member in listed if member.id in paths for each in hosts(member)} - moved
     if not used or len(listed) < 2:
@@ -236,9 +241,10 @@ def unmoved(fleet: Fleet, listed: Sequence[EtcdMember], paths: Mapping[str, str]
 
 
 def needs_service_address(fleet: Fleet, listed: Sequence[EtcdMember], found: Unnamed) -> bool:
-    """Return whether the certificate needs the service address, given that all members' addresses can fail over.
+    """Return whether a member's certificate must include the node's service address.
 
-    Agents before release 0.4 report the address as missing even if the members only talk over a LAN.
+    Call this only if all members' addresses can fail over. Agents before release 0.4 report the address as missing even
+    if the members communicate only over a LAN.
     """
     used = {each for member in listed for each in hosts(member)}
     if not used or not _is_address(found.where.rpartition(":")[0].strip("[]")):
@@ -260,7 +266,7 @@ def hosts(member: EtcdMember) -> list[str]:
 
 
 def is_tailscales(host: str) -> bool:
-    """False also for a name: nobody here can look it up."""
+    """Return whether `host` is a Tailscale IP address. A host name gives False, because the core cannot resolve it."""
     try:
         return any(ip_address(host) in network for network in _TAILSCALES)
     except ValueError:
@@ -268,11 +274,14 @@ def is_tailscales(host: str) -> bool:
 
 
 class MemberCertificates:
-    """What each member's agent last read. An agent that starts beside a silent member does not know its peer port, and
-    cannot read the certificate that may be the cause: so what is known stays until the member answers again."""
+    """Remembers the certificates that each etcd member's agent last read.
+
+    An agent that starts while its member is down does not know the peer port, so it cannot read the certificate that
+    may be the cause. Known server certificates are therefore kept until the member answers again.
+    """
 
     def __init__(self) -> None:
-        # node → (role, where) → when it was reported, and the certificate
+        # Maps each node, and then (role, where), to the time of the report and the certificate.
         self._known: dict[str, dict[tuple[str, str], tuple[float, Certificate]]] = {}
 
     def check(self, node: str, etcd: Etcd, now: float) -> list[Attention]:
@@ -288,17 +297,20 @@ class MemberCertificates:
 
 
 def splits(follows: dict[tuple[int, str], list[str]], name_of: Callable[[str], str]) -> list[Split]:
-    """Members that follow different leaders; `follows`: (term, leader) → who does."""
+    """Return the groups of members that follow different leaders, or [] if they all agree.
+
+    `follows` maps each (term, leader ID) to the members that follow it.
+    """
     if len({leader for _, leader in follows}) < 2:
         return []
     return [Split(term, name_of(leader), tuple(names)) for (term, leader), names in sorted(follows.items())]
 
 
-# --- who joined and left ---------------------------------------------------------------------------------------------
+# --- Membership changes ----------------------------------------------------------------------------------------------
 
 
 class Changes:
-    """What became of the member list, for an hour. `news`: what nobody was told of yet."""
+    """Tracks changes to etcd's member list for an hour. `news` holds the changes that have not been reported yet."""
 
     def __init__(self) -> None:
         self.news: list[MemberChange] = []
@@ -306,7 +318,11 @@ class Changes:
         self._told: deque[tuple[float, MemberChange]] = deque(maxlen=_MOST_CHANGES)
 
     def observe(self, members: Iterable[EtcdMember], name_of: Callable[[str], str], now: float) -> None:
-        """`members`: as one that is part of a quorum has them; `name_of`: an id's node, still known when it is gone."""
+        """Compare the member list with the previous one, and record the differences.
+
+        `members` must come from a member that is part of a quorum. `name_of` maps a member ID to its node, even for a
+        removed member.
+        """
         before, self._known = self._known, {member.id: member for member in members}
         if before is None:
             return

@@ -1,29 +1,29 @@
-"""Whether etcd has a quorum, from every voter's own endpoint.
+"""Determines whether etcd has a quorum, from what each voting member's own endpoint reports.
 
-| state | when |
+| state | condition |
 | --- | --- |
 | none | no node runs etcd |
-| healthy | a majority does linearizable reads, and one more voter may fail (a lone member has none to spare) |
-| at-risk | quorum stands (or is just electing), but one more failure loses it |
-| churning | quorum stands, but its leader or term changed 3 times in 5 minutes; one election is normal |
-| lost | no voter can read, and those that fail are too many for the rest to be a majority |
-| unknown | too few voters are heard to say any of it, or too few agents can ask their member |
+| healthy | a majority serves linearizable reads, and one more voter may fail (or there is only one) |
+| at-risk | there is a quorum, or an election is running, but one more failure would lose it |
+| churning | there is a quorum, but its leader or term changed 3 times in 5 minutes |
+| lost | no voter can read, and too many are failing for the rest to form a majority |
+| unknown | too few voters report, or too few agents can query their member |
 
-Whatever the state, alarms, members that follow different leaders for longer than an election takes, nodes whose etcd is
-of another cluster, certificates that expire soon or do not name the service address, and members that use Tailscale's
-addresses are told, and are trouble.
-So is a database that is close to its quota. `members.py` says what is behind it, and `etcd_ranking.py` what leads.
+Some problems are reported in every state: alarms, members that follow different leaders for longer than an election
+takes, nodes whose etcd belongs to another cluster, certificates that expire soon or lack the service address, members
+that use Tailscale addresses, and a database close to its quota. `members.py` finds the causes, and `etcd_ranking.py`
+decides which problem is named first.
 
-"Unknown" is a warning after a minute, and critical if by then no member reads and one is known to fail or hang.
+"Unknown" becomes a warning after a minute. It becomes critical if by then no member serves reads and one is known to
+fail or hang.
 
 Reads also fail during an ordinary election. A member that answers therefore counts as failing only when its reads have
-failed for longer than an election takes with the cluster's timers. A member that is not running counts at once.
+failed for longer than an election takes with the cluster's timers. A member that is not running counts at once. A
+single election is normal, and the one that ends a loss of quorum does not count as churn.
 
-The election that ends a loss of quorum is the end of that, and no churn.
-
-A linearizable read succeeds only with a quorum behind it, so one is proof that there is one; its absence proves loss
-only where the silent voters could not be a majority of their own. A member that does not answer fails only when its
-agent has heard it before: else nobody knows that it is there at all, or that it is not well.
+A linearizable read succeeds only with a quorum, so one successful read proves that there is one. The lack of a
+successful read proves a loss only if the silent voters could not form a majority of their own. A member that does not
+answer counts as failing only if its agent has reached it before; otherwise it may not be at that endpoint at all.
 """
 
 from __future__ import annotations
@@ -70,11 +70,12 @@ from vagus_protocol.messages import Etcd, EtcdMember
 _CHURN_CHANGES: Final = 3
 _CHURN_WINDOW_S: Final = 300.0
 _HISTORY_S: Final = 3600.0
-# Bounds memory; far beyond what counts as churning.
+# Maximum number of leader changes remembered. This bounds memory, and is far above the threshold for churning.
 _MAX_CHANGES: Final = 1000
-# A lower term than the last one is believed (a restored cluster) when the higher one is unheard for this long.
+# A lower Raft term, as after restoring a cluster, is accepted once the higher term has not been seen for this many
+# seconds.
 _FORGET_TERM_S: Final = 60.0
-# k3s calls the member of node pi1 "pi1-3f2a91bc".
+# k3s appends a suffix to member names: the member on node pi1 is called "pi1-3f2a91bc".
 _K3S_SUFFIX: Final = re.compile(r"-[0-9a-f]{8}$")
 
 _SEVERITY: Final = {
@@ -101,16 +102,16 @@ _STATE: Final = {
 
 
 class Findings(msgspec.Struct, frozen=True):
-    """What the verdict rests on. `impaired`: links between members that are not up."""
+    """The facts on which the quorum verdict is based. `impaired` lists links between members that are not fully up."""
 
     voters: tuple[Voter, ...] = ()
     leader: str = ""
     term: int | None = None
     margin: int | None = None
-    # node (or, without an agent, the member's own name) of every member, learners too
+    # The node name of every member, including learners. A member without an agent appears under its own name.
     members: tuple[str, ...] = ()
     impaired: tuple[Impaired, ...] = ()
-    # the links, "a--b/path", that carry members' traffic in a way that etcd's timers do not bear
+    # The links ("a--b/path") that carry members' traffic but are too slow or lossy for etcd's timers.
     blamed: tuple[str, ...] = ()
 
 
@@ -119,35 +120,36 @@ class Quorum:
         self._subject = config.fleet
         self._quality = config.failover.quality
         self._verdict: Verdict | None = None
-        # the newest member list that a member gave, and of which cluster
+        # The newest member list that any member of the cluster has reported.
         self._membership: tuple[EtcdMember, ...] = ()
         self._reported_timers: list[Timers] = []
         # When the reads of each member were first seen to fail.
         self._reads_failing_since: dict[str, float] = {}
-        # member id → the only path that carries its peer address
+        # Maps a member ID to the only path that carries its peer address.
         self._path_of: dict[str, str] = {}
         self._cluster = ""
         self._node_of: dict[str, str] = {}
         self._joined = members.Changes()
         self._certificates = members.MemberCertificates()
         self._quota = QuotaWatch()
-        # node → the agent's session in which its member answered: agents of release 0.1 do not remember it themselves
+        # Maps each node to the agent session in which its member last answered. Release 0.1 agents do not track this
+        # themselves.
         self._answered: dict[str, str] = {}
         self._member_nodes: frozenset[str] = frozenset()
         self._leadership: tuple[str, int] | None = None
         self._leadership_at = 0.0
         self._changes: deque[float] = deque(maxlen=_MAX_CHANGES)
-        # those of them that no loss of quorum explains
+        # Times of the leader changes that were not caused by a loss of quorum.
         self._churn: deque[float] = deque(maxlen=_MAX_CHANGES)
         self._leaderless_since: float | None = None
-        # since when a member that is needed is electing
+        # The time since which some voting member has been waiting for an election.
         self._electing_since: float | None = None
-        # since when members follow different leaders
+        # The time since which members have been following different leaders.
         self._split_since: float | None = None
         self.findings = Findings()
 
     def members(self, fleet: Fleet) -> frozenset[str]:
-        """The nodes whose etcd votes, as of the last `evaluate`."""
+        """Return the nodes that run a voting etcd member, as of the last `evaluate`."""
         return self._member_nodes
 
     @property
@@ -160,7 +162,7 @@ class Quorum:
         return members.slowest_timers(self._quality, self._membership, self._reported_timers)
 
     def missing(self) -> frozenset[str]:
-        """Those of them that are no part of a quorum, as far as we know."""
+        """Return the nodes whose voting etcd member does not appear to be part of a quorum."""
         voters = self.findings.voters
         return frozenset(each.node for each in voters if each.node and each.standing != "reads" and not each.excused)
 
@@ -171,7 +173,8 @@ class Quorum:
             return self._verdict
         heard = {state.name: etcd for state in hosts if (etcd := _heard(fleet, state, now)) is not None}
         self._answered |= {name: fleet.nodes[name].session for name, etcd in heard.items() if etcd.answering}
-        # A host that died before this controller started does not tell of its etcd any more.
+        # Pass all nodes, not only known etcd hosts: a host that died before this controller started cannot report that
+        # it runs etcd.
         self._learn_membership(list(fleet.nodes.values()), heard, now)
         voters = self._allow_for_election(self._listen(fleet, hosts, now), now)
         self._member_nodes = frozenset(voter.node for voter in voters if voter.node is not None)
@@ -212,18 +215,18 @@ class Quorum:
             return Severity.CRITICAL if broken and "reads" not in standings else Severity.WARNING
         vacant = any(each.status is Status.VACANT for each in voters)
         if state == "unknown" and vacant and all(each.etcd is None for each in voters):
-            # etcd is down, or the endpoints are wrong: either is for a person.
+            # Either etcd is down or the configured endpoints are wrong. Both need an operator.
             return Severity.WARNING
         return _SEVERITY[state]
 
     def _unknown_s(self, fleet: Fleet, now: float) -> float:
-        """For how long the state has been unknown although the controller has its broker."""
+        """Return for how many seconds the quorum state has been unknown while the broker was connected."""
         if self._verdict is None or self._verdict.state != "unknown" or not fleet.connected:
             return 0.0
         return now - max(self._verdict.since, fleet.session_at or 0.0)
 
     def take_news(self) -> list[str]:
-        """Who joined the cluster or left it since it was called last."""
+        """Return a description of each etcd membership change since the last call."""
         news, self._joined.news = self._joined.news, []
         return [text.member_change(each) for each in news]
 
@@ -232,10 +235,10 @@ class Quorum:
         return self._changes[-1] if self._changes else None
 
     def changes_1h(self, now: float) -> int:
-        """Leader changes in the last hour."""
+        """Return the number of etcd leader changes in the last hour."""
         return sum(at > now - _HISTORY_S for at in self._changes)
 
-    # --- who votes -----------------------------------------------------------------------------------------------
+    # --- Voting members ----------------------------------------------------------------------------------------------
 
     def _learn_membership(self, nodes: list[NodeState], heard: dict[str, Etcd], now: float) -> None:
         lists = [etcd for etcd in heard.values() if etcd.answering and etcd.members]
@@ -246,26 +249,30 @@ class Quorum:
             newest = max(lists, key=lambda etcd: (etcd.read_s is not None, etcd.applied_index or 0))
             self._membership = newest.members
             if newest.read_s is not None:
-                # Only who is part of a quorum knows; names are asked for before those who left are forgotten.
+                # Only a member that is part of a quorum has a reliable list. Look up names now, before removed members
+                # are forgotten.
                 self._name_members(nodes)
                 self._joined.observe(self._membership, self._name, now)
-        # A member that does not answer now does not tell its id: what it told before stands while it is a member.
+        # A member that is not answering does not report its ID, so keep its known node for as long as it is listed.
         listed = {member.id for member in self._membership}
         self._node_of = {member: node for member, node in self._node_of.items() if member in listed}
-        # A member's neighbours in its LAN see none.
+        # Merge the paths from all reports, because members on the same LAN report no path for each other.
         self._path_of |= {member.id: member.path for etcd in lists for member in etcd.members if member.path}
         self._path_of = {member: path for member, path in self._path_of.items() if member in listed}
         self._name_members(nodes)
 
     def _choose_cluster(self, lists: list[Etcd]) -> str:
-        """That of most members. A node that began a cluster of its own reads, and is no proof of the one that it left:
-        of as many it is the one that we knew."""
+        """Return the ID of the etcd cluster to which most of the answering members belong.
+
+        On a tie, keep the known cluster: a node that started its own cluster can serve reads, but that proves nothing
+        about the one it left.
+        """
         backing = Counter(etcd.cluster_id for etcd in lists)
         reading = Counter(etcd.cluster_id for etcd in lists if etcd.read_s is not None)
         return max(backing, key=lambda each: (backing[each], each == self._cluster, reading[each], each))
 
     def _is_apart(self, etcd: Etcd) -> bool:
-        """Whether it says to be of another cluster."""
+        """Return whether a member reports a different cluster ID than the fleet's etcd cluster."""
         return bool(etcd.cluster_id and self._cluster and etcd.cluster_id != self._cluster)
 
     def _name_members(self, nodes: list[NodeState]) -> None:
@@ -280,7 +287,10 @@ class Quorum:
                     self._node_of[member.id] = node
 
     def _listen(self, fleet: Fleet, hosts: list[NodeState], now: float) -> list[Voter]:
-        """Every voter and how it stands; while no member list is known, every node that runs etcd counts as one."""
+        """Return every voting member with its status.
+
+        Until a member list is known, each node that runs etcd counts as a voter.
+        """
         voters = []
         if not self._membership:
             for state in hosts:
@@ -295,13 +305,14 @@ class Quorum:
                 voter = _stand(fleet, node or member.name or member.id, state_or_none, self._answered, now)
                 etcd = voter.etcd
                 if etcd is not None and (self._is_apart(etcd) or etcd.member_id not in ("", member.id)):
-                    # It answers and may read; but what it reads is none of this member's.
+                    # This node runs a different etcd member than the listed one, so its reads prove nothing about this
+                    # voter.
                     voter = Voter(voter.name, node, Status.OTHER_MEMBER)
                 voters.append(voter)
         return sorted(voters, key=lambda voter: voter.name)
 
     def _allow_for_election(self, voters: list[Voter], now: float) -> list[Voter]:
-        """Return the voters, counting those as electing whose failed reads an election can still explain."""
+        """Return the voters, treating a member as electing while an election can still explain its failed reads."""
         timers, before = self.election_timers, self._reads_failing_since
         self._reads_failing_since = {}
         found = []
@@ -317,7 +328,7 @@ class Quorum:
         return found
 
     def _strangers(self, heard: dict[str, Etcd]) -> list[Stranger]:
-        """Nodes whose etcd is not, or no longer, a member of the cluster."""
+        """Return the nodes whose etcd is not a member of the fleet's cluster."""
         listed = {member.id for member in self._membership}
         return [
             Stranger(node, etcd.cluster_id if self._is_apart(etcd) else None)
@@ -331,7 +342,7 @@ class Quorum:
         return tuple(sorted(self._name(member.id) for member in self._membership))
 
     def _name(self, member_id: str) -> str:
-        """The member's node; without an agent its own name, or its id."""
+        """Return the name of a member's node. Without an agent, fall back to the member's own name, and then its ID."""
         node = self._node_of.get(member_id)
         if node is not None:
             return node
@@ -349,7 +360,7 @@ class Quorum:
                 found.append(Learner(name, behind))
         return found
 
-    # --- what is behind it ---------------------------------------------------------------------------------------
+    # --- Additional problems -----------------------------------------------------------------------------------------
 
     def _split(self, voters: list[Voter], now: float) -> list[Split]:
         follows: dict[tuple[int, str], list[str]] = {}
@@ -363,16 +374,18 @@ class Quorum:
     def _attention(
         self, fleet: Fleet, voters: list[Voter], split: list[Split], strangers: list[Stranger], now: float
     ) -> list[Attention]:
-        """What is trouble whatever the state."""
+        """Return the etcd problems that matter in every quorum state, such as alarms and expiring certificates."""
         alarms = {alarm for voter in voters if voter.etcd is not None for alarm in voter.etcd.alarms}
         found: list[Attention] = [Alarm(each) for each in sorted(alarms)]
         found += [each for each in strangers if each.cluster is not None]
-        # The views of one moment are not of one moment: reports are two seconds apart.
+        # Report a split only if it lasts: the members' reports arrive up to two seconds apart, so they may briefly
+        # disagree.
         if self._split_since is not None and now - self._split_since >= self.election_timers.split_limit_s:
             found.append(split[-1])
         unmoved = members.unmoved(fleet, self._membership, self._path_of)
         found += unmoved
-        # Also of learners, and of members that do not answer: that may be why.
+        # Check the certificates of learners too, and of members that do not answer, where a certificate may be the
+        # cause.
         reports: dict[str, Etcd | None] = {}
         for name in self._all_members(voters):
             state = fleet.nodes.get(name)
@@ -388,10 +401,10 @@ class Quorum:
             if not isinstance(each, Unnamed) or unmoved or members.needs_service_address(fleet, self._membership, each)
         ]
 
-    # --- the leader ----------------------------------------------------------------------------------------------
+    # --- Leader changes ----------------------------------------------------------------------------------------------
 
     def _follow_leadership(self, voters: list[Voter], now: float) -> None:
-        """Count changes of (leader, term) as the most advanced member sees them."""
+        """Count changes of etcd's leader and term, as seen by the member with the highest term."""
         views = [
             (voter.etcd.term, voter.etcd.leader_id)
             for voter in voters
@@ -414,7 +427,7 @@ class Quorum:
             self._leadership, self._leadership_at = (leader, term), now
 
     def _is_election(self, voters: list[Voter], now: float) -> bool:
-        """Whether what is missing is but an election, and not for long."""
+        """Return whether the only reason that members cannot read is an election within its time limit."""
         missing = {voter.standing for voter in voters} - {"reads"}
         if "electing" not in missing:
             self._electing_since = None
@@ -423,7 +436,7 @@ class Quorum:
             self._electing_since = now
         return missing == {"electing"} and now - self._electing_since < self.election_timers.election_limit_s
 
-    # --- the finding ---------------------------------------------------------------------------------------------
+    # --- Quorum state ------------------------------------------------------------------------------------------------
 
     def _judge(self, voters: list[Voter], now: float) -> Tally:
         if not voters:
@@ -433,9 +446,10 @@ class Quorum:
         leaderless_since, self._leaderless_since = self._leaderless_since, None
         if not by["reads"]:
             if not any(each.etcd is not None or each.status is Status.GONE for each in voters):
-                # Whatever else speaks for it: that hosts are dead, say, as one sees it that may be cut off itself.
+                # No member is reporting, so the state is unknown. Reports that hosts are dead may come from a peer that
+                # is cut off itself.
                 return Tally(Outcome.NONE_HEARD)
-            # A member that accepts connections and says nothing has started without a quorum.
+            # A member that accepts connections but never answers has started without a quorum.
             hanging = sum(each.status is Status.VACANT and each.absence == "stuck" for each in voters)
             if by["unheard"] - hanging >= majority:
                 return Tally(Outcome.FEW_HEARD)
@@ -459,7 +473,10 @@ class Quorum:
 def _facts(
     tally: Tally, voters: list[Voter], causes: Causes, attentions: list[Attention], severity: Severity, timers: Timers
 ) -> QuorumFacts:
-    """`attentions` are ranked. `severity` is that of the state alone."""
+    """Build the facts for the quorum verdict.
+
+    `attentions` must be ranked. `severity` is that of the quorum state alone.
+    """
     cause = leading = etcd_ranking.leading(severity, attentions)
     if leading is None and not any(each.status is Status.NODE_DOWN for each in voters):
         cause = next((each for each in attentions if isinstance(each, Expiring) and each.stage is Stage.EXPIRED), None)
@@ -493,12 +510,15 @@ def _told(state: NodeState) -> Etcd | None:
 
 
 def _heard(fleet: Fleet, state: NodeState, now: float) -> Etcd | None:
-    """What the node says of its member, unless its word is late."""
+    """Return the node's report on its etcd member, or None if the node's reports are late."""
     return _told(state) if fleet.is_fresh(state, now) else None
 
 
 def _stand(fleet: Fleet, name: str, state: NodeState | None, answered: dict[str, str], now: float) -> Voter:
-    """`answered`: node → the agent's session in which its member did."""
+    """Determine the status of one voting member.
+
+    `answered` maps each node to the agent session in which its member last answered.
+    """
     if state is None:
         return Voter(name, None, Status.NO_AGENT)
     node, etcd = state.name, _heard(fleet, state, now)
@@ -526,7 +546,7 @@ def _unreported(fleet: Fleet, state: NodeState, now: float) -> Status:
 
 def _answering(etcd: Etcd) -> Status:
     if etcd.age_s > etcd.patience_s:
-        # The agent gives up a frozen member sooner: it is itself that gets no further.
+        # The agent would have timed out on a frozen member by now, so it is the agent itself that is stuck.
         return Status.STALE
     fails = etcd.read_s is None and etcd.read_error not in ("", Phrase.UNTRIED)
     if fails and etcd.read_error.endswith(Phrase.ELECTED):
@@ -539,7 +559,7 @@ def _answering(etcd: Etcd) -> Status:
 
 
 def _match(member: EtcdMember, nodes: list[NodeState]) -> str:
-    """The node of a member whose endpoint never told its id: by its name, or by its peer address; "" when none."""
+    """Find a member's node by name or peer address, for a member whose ID no agent reported. Return "" if none fits."""
     for state in nodes:
         if state.name in (member.name, _K3S_SUFFIX.sub("", member.name)):
             return state.name

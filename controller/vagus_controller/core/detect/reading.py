@@ -1,7 +1,8 @@
-"""A link's figures, and whether another link's are better.
+"""Holds a link's quality measurements, and compares them with another link's.
 
-That is one figure, `reach_s`: the time within which 99 of 100 small messages are across and answered, each lost one
-sent again as TCP does. It must be better by a margin, and beyond what chance makes of the lost probes of a minute.
+Links are compared by one number, `reach_s`: the time within which 99 of 100 small messages are answered, if lost ones
+are retransmitted as TCP does. A link is better only if it wins by a margin, and differences in loss count only beyond
+the random variation of one minute's probes.
 """
 
 from __future__ import annotations
@@ -13,17 +14,21 @@ from vagus_controller.core.fleet.connection import RELAYED
 from vagus_controller.core.fleet.trip import LEAST_EXCESS_S
 from vagus_protocol.messages import Link
 
-# Linux sends again after the round trip and four deviations (RFC 6298), and after 0.2 s at the least.
+# Linux retransmits after the round-trip time plus four deviations (RFC 6298), but no sooner than after 0.2 s.
 _LEAST_RTO_S: Final = 0.2
 _DEVIATIONS: Final = 4.0
 _UNANSWERED: Final = 0.01
-# Standard deviations within which a share of lost probes is chance: many paths are compared, for years.
+# A difference in loss within this many standard deviations counts as chance. The bar is high because many paths are
+# compared for years.
 _CHANCE: Final = 3.0
 
 
 class Reading(NamedTuple):
-    """What both ends measure of a path, the worse of the two; `baseline_s` None: not learned yet. `probes`: the number
-    that the loss of 60 s was counted on, at least."""
+    """A link's measurements, each the worse of the two ends' values.
+
+    `baseline_s` is None until the usual round-trip time has been learned. `probes` is a lower bound on the number of
+    probes behind `loss_60s`.
+    """
 
     rtt_s: float
     jitter_s: float
@@ -43,12 +48,16 @@ class Reading(NamedTuple):
             return worst
         if loss >= 1.0:
             return math.inf
-        # Sent n times, one in a hundred is still unanswered; each time waits twice as long as the one before.
+        # `sent` is the number of transmissions after which only 1 % of messages is unanswered. Each retransmission
+        # doubles the wait.
         sent = math.log(_UNANSWERED) / math.log(loss)
         return worst + max(worst, _LEAST_RTO_S) * (math.exp2(min(sent - 1.0, 30.0)) - 1.0)
 
     def better_than(self, other: Reading, margin: float) -> bool:
-        """Whether it reaches sooner by the share `margin`. A difference in loss that chance explains is none."""
+        """Return whether this link's `reach_s` is lower than `other`'s by the fraction `margin`.
+
+        A difference in loss that chance can explain is ignored.
+        """
         mine, theirs = self.loss_60s, other.loss_60s
         mean = (mine * self.probes + theirs * other.probes) / (self.probes + other.probes)
         deviation = math.sqrt(mean * (1 - mean) * (1 / self.probes + 1 / other.probes))
@@ -59,7 +68,7 @@ class Reading(NamedTuple):
 
 
 def read(links: list[Link], probes: int) -> Reading | None:
-    """The worse of what the ends say; None when neither has measured a round trip."""
+    """Combine both ends' measurements, taking the worse values. Return None if neither has a round-trip time."""
     trips = [link.rtt_s for link in links if link.rtt_s is not None]
     if not trips:
         return None

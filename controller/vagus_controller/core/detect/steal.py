@@ -1,8 +1,8 @@
-"""The queue that a virtual machine's usual work forms while its host takes the CPU.
+"""Estimates the run queue that a virtual machine's usual work builds up while its host steals CPU time.
 
-With usual demand d (in cores) and steal s, the remaining cores are busy for the share u = d / (cores · (1 - s)). A
-queue's mean length is u² / (1 - u) (M/M/1); a few times that is no new work. It is excused only where steal is routine,
-and not for long: the first episodes, and one that lasts, are reported.
+With a usual demand of d cores and a steal fraction s, the remaining cores have the utilisation u = d / (cores · (1 -
+s)). The mean queue length is u² / (1 - u) (M/M/1), and a few times that is not new work. This queue is ignored only
+where steal is routine, and only for a limited time: the first episodes, and any long one, are still reported.
 """
 
 from __future__ import annotations
@@ -12,20 +12,22 @@ from typing import Final
 
 from vagus_protocol.messages import System
 
-# An episode is steal of this share, with gaps shorter than the time in which its queue drains.
+# An episode is a period with at least this share of CPU steal. It ends after a gap of `_DRAIN_S`, in which the queue
+# drains.
 _SHARE: Final = 0.25
 _DRAIN_S: Final = 60.0
 _LONGEST_S: Final = 900.0
-# Steal is routine from the sixth episode within about a day.
+# CPU steal counts as routine from the sixth episode within about a day.
 _ROUTINE: Final = 5.0
 _FORGET_TAU_S: Final = 86_400.0
-# Raising it excuses more of a queue's random peaks, and hides larger spikes during steal.
+# Multiple of the mean queue length that is ignored during steal. A higher value tolerates more random peaks, but hides
+# larger spikes.
 _PEAKS: Final = 3.0
 _BUSIEST: Final = 0.95
 
 
 class Steal:
-    """`episodes`: their recent number; older ones count less."""
+    """Tracks CPU steal on one node. `episodes` counts recent steal episodes, with older ones weighted less."""
 
     __slots__ = ("_began", "_last", "_queue", "episodes")
 
@@ -34,10 +36,10 @@ class Steal:
         self._began = self._last = -math.inf
 
     def excused(self, system: System, tasks: float, usual_tasks: float, step: float, now: float) -> float:
-        """Take a sample; the number of tasks that routine steal explains."""
+        """Process a sample, and return the number of tasks that routine CPU steal explains."""
         self.episodes *= max(0.0, 1.0 - step / _FORGET_TAU_S)
         steal, calm = system.cpu_steal or 0.0, now - self._last > _DRAIN_S
-        # What has drained is not excused again.
+        # Shrink the allowance as the queue drains, so that it cannot hide new load.
         self._queue = 0.0 if calm else min(self._queue, tasks)
         if steal >= _SHARE:
             if calm:

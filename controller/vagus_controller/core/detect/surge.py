@@ -1,15 +1,15 @@
-"""How much more than its own a node has to do: streaming, in a few numbers a node.
+"""Detects that a node is much busier than usual, from a stream of samples and with constant memory.
 
-The signal is tasks that run or wait, for a core or a disk, per core: the load average's own raw material, without its
-minute of delay. A CUSUM (Page, 1954) sums what of it is above `usual` plus an allowance, second by second, and falls to
-0 when it is not; above its threshold it is a surge. One sample adds at most a part of the threshold, so that no single
-one is.
+The signal is the number of tasks per core that are running, or waiting for a core or a disk. This is the input of the
+load average, without its one-minute delay. A CUSUM (Page, 1954) accumulates the excess over `usual` plus an allowance,
+and falls back to 0 without excess. A sum above the threshold is a surge. One sample can add only part of the threshold,
+so no single sample causes a surge.
 
-`usual` is the average of the last quarter of an hour, and on top of it what came at this minute of the last hours, as
-cron's jobs do. Neither learns in the first minutes of a surge, so that none becomes usual. Such a job is short: what is
-above the average alone for longer is a surge too.
+`usual` is the average of the last 15 minutes, plus the extra load seen at this minute of recent hours, such as cron
+jobs. Neither part learns during the first minutes of a surge, so that a surge does not become the baseline. Hourly jobs
+are assumed to be short: load that stays above the plain average for longer is a surge too.
 
-Minutes are the monotonic clock's: where its hour begins does not matter, and no wall clock can jump.
+Minutes are counted on the monotonic clock, because the start of the hour is irrelevant and that clock cannot jump.
 """
 
 from __future__ import annotations
@@ -20,29 +20,35 @@ from typing import Final
 from vagus_controller.config import Load
 from vagus_controller.core.detect.verdict import Hysteresis
 
-# Time constant of the average. Longer: work that begins is a surge for longer.
+# Time constant of the baseline average in seconds. With a higher value, new work counts as a surge for longer.
 _USUAL_TAU_S: Final = 900.0
-# Tasks per core. A machine that is always this busy is at load, whatever is usual.
+# Upper limit of the baseline in tasks per core. A machine that is always this busy is overloaded, even if that is
+# usual.
 _USUAL_MOST: Final = 3.0
-# A surge of so long may be the node's new work: it begins to become usual.
+# After this many seconds, a surge may be the node's new normal, so the baseline starts to learn it.
 _LASTS_S: Final = 900.0
 _MINUTES: Final = 60
 _MINUTE_S: Final = 60.0
-# A job is what a minute has more than the one so many before it: work that stays is none.
+# An hourly job is measured as a minute's load above the load this many minutes earlier, so lasting work is not mistaken
+# for a job.
 _APART: Final = 3
-# What came at a minute counts so much an hour later: jobs are not as long each time, and the longest count.
+# Hourly decay factor for the remembered load of each minute. Jobs vary in length, so the longest recent run is kept.
 _KEPT: Final = 0.96
-# No job of a minute is so long.
+# Load above the plain average for this many seconds is a surge, because no hourly job is expected to last that long.
 _JOB_S: Final = 100.0
-# A sample adds at most this part of the threshold: two reports decide.
+# Largest fraction of the threshold that one sample can add, so that a surge needs at least two reports.
 _SAMPLE_SHARE: Final = 0.6
-# Builds run up to 1.5 jobs a core on purpose, beside the usual work: such load is no evidence while all of it stays
-# below this multiple of the allowance. Larger spikes are found as quickly.
+# Builds deliberately run up to 1.5 jobs per core on top of the usual work. Such load is ignored while the total stays
+# below this multiple of the allowance. Larger spikes are detected just as quickly.
 _BUILD: Final = 1.35
 
 
 class Surge:
-    """`level`, `usual`: tasks per core. `began`: since when there is evidence; None: there is none."""
+    """The surge detector for one node.
+
+    `level` and `usual` are in tasks per core. `began` is when evidence of a surge first appeared, or None if there is
+    none.
+    """
 
     __slots__ = (
         "_due", "_high_s", "_minute", "_minute_s", "_minute_sum", "_newest", "_rest", "_sum",
@@ -50,25 +56,25 @@ class Surge:
     )  # fmt: skip
 
     def __init__(self, settings: Load, average: float) -> None:
-        """`average`: what is known or guessed of it."""
+        """`average` is the node's known or estimated baseline, in tasks per core."""
         self.active = False
         self.level = self.usual = self.average = min(average, _USUAL_MOST)
         self.began: float | None = None
-        # what came at each minute of an hour
+        # The extra load that was seen at each minute of the hour.
         self.minutes = array("f", [0.0] * _MINUTES)
         self._rest = Hysteresis(settings.exit_for_s, settings.exit_for_s)
         self._sum = self._high_s = 0.0
-        # what the newest minutes had more than the average
+        # The load above the average in each of the last few minutes.
         self._newest = (0.0,) * _APART
         self._minute = -1
         self._minute_sum = self._minute_s = self._due = 0.0
 
     def reconfigure(self, settings: Load) -> None:
-        """Other thresholds from now on; what was learned stays."""
+        """Apply new thresholds, keeping the learned baseline."""
         self._rest.enter_s = self._rest.leave_s = settings.exit_for_s
 
     def forget(self) -> None:
-        """Drop the evidence: the samples had a gap. What is usual stays."""
+        """Discard the evidence of a surge, for example after a gap in the samples. The baseline is kept."""
         self._sum = self._high_s = 0.0
         self.began = None
         self._rest.forget()
@@ -76,8 +82,11 @@ class Surge:
     def update(
         self, settings: Load, level: float, step: float, now: float, *, excused: float = 0.0, builds: bool = False
     ) -> bool:
-        """Take a sample that stands for the last `step` seconds. `excused`: tasks per core that are no evidence now,
-        and nothing to learn from. `builds`: the load may be a build's."""
+        """Process a sample that covers the last `step` seconds, and return whether there is a surge.
+
+        `excused` is the number of tasks per core to ignore; while it is not 0, the baseline does not learn. `builds` is
+        True if the load may come from a build.
+        """
         self.level = level
         minute = int(now // _MINUTE_S) % _MINUTES
         if minute != self._minute:
@@ -88,7 +97,7 @@ class Surge:
         builds = builds and level < _BUILD * settings.enter_per_core
         if not excused and (not self.active or (self.began is not None and now - self.began > _LASTS_S)):
             self.average = min(self.average + more * min(step / _USUAL_TAU_S, 1.0), _USUAL_MOST)
-            # A build is no hourly job, and must not excuse a spike at its minute.
+            # Do not learn a build as an hourly job, or it would hide a spike at the same minute of a later hour.
             self._minute_sum += 0.0 if builds else more * step
             self._minute_s += step
         if self.active:
@@ -110,18 +119,19 @@ class Surge:
 
     def _ends(self, settings: Load, above: float, now: float) -> bool:
         if self.began is None:
-            # It has outlasted a gap, or a restart.
+            # The surge has continued across a gap in the samples or a restart, so its start time was lost.
             self.began = now
-        # Hysteresis that is not active yet: its condition is rest.
+        # `_rest` is inverted: it becomes active once the load has stayed low for long enough.
         if self._rest.update(above <= settings.exit_per_core, above > settings.exit_per_core, now):
             self.active = False
             self.forget()
         return self.active
 
     def _turn(self, minute: int) -> None:
-        """A minute is over: what it had more than the average is remembered for the next hours'."""
+        """Start a new minute, and remember the finished minute's extra load for the following hours."""
         minutes, before = self.minutes, self._minute
-        # A job comes some seconds sooner or later, and takes longer or not. What came in this hour is no excuse yet.
+        # Include the neighbouring minutes, because a job's start and length vary. Do this before storing the finished
+        # minute, so that only earlier hours count.
         self._due = max(minutes[minute - 1], minutes[minute], minutes[(minute + 1) % _MINUTES])
         if before >= 0 and self._minute_s > 0.0 and not self.active:
             was = self._minute_sum / self._minute_s
