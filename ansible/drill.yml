@@ -1,8 +1,8 @@
 ---
-# A drill by the controller's API: failover and failback, rehearsed pair by pair, and what came of it.
+# Runs a drill through the controller's API: rehearses failover and failback pair by pair, and prints the result.
 #   ansible-playbook drill.yml                              the whole fleet
 #   ansible-playbook drill.yml -e vagus_drill_pair=a--b     one pair
-#   ansible-playbook drill.yml -e vagus_drill_site=tokyo    pairs with an end there
+#   ansible-playbook drill.yml -e vagus_drill_site=tokyo    pairs with a node at that site
 - name: The inventory has a fleet
   ansible.builtin.import_playbook: playbooks/fleet.yml
 
@@ -11,7 +11,7 @@
   gather_facts: false
   become: true
   tasks:
-    # A name with a typing mistake would drill the whole fleet.
+    # Validate first: a misspelled variable name would be ignored, and the whole fleet would be drilled.
     - name: The inventory and its variables are valid
       vagus_fleet:
         do: read

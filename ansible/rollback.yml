@@ -1,6 +1,6 @@
 ---
-# The release that was active before, on all hosts or those of --limit, at once: for a release that turned out bad after
-# its rollout. docs/maintenance.md.
+# Reactivates the previous release on all hosts at once, or on those selected by --limit. Use it when a release turns
+# out to be bad after its rollout. See docs/maintenance.md.
 - name: The inventory has a fleet
   ansible.builtin.import_playbook: playbooks/fleet.yml
 
@@ -10,7 +10,7 @@
   become: true
   any_errors_fatal: true
   tasks:
-    # No mistake in the inventory is a reason to stay with a bad release.
+    # Read only the names and skip validation: an error in the inventory must not block a rollback.
     - name: Read the node names
       vagus_fleet:
         do: names
@@ -35,7 +35,7 @@
   gather_facts: false
   become: true
   tasks:
-    # First, while the release that made the tunnel can still remove it.
+    # Restore wg-quick before switching releases, while the release that created the tunnel can still remove it.
     - name: Releases before 0.3 get their wg-quick tunnel back
       ansible.builtin.script:
         cmd: roles/vagus_backup/files/restore-wg-quick {{ (_vagus_rollback_there.stdout | from_json).previous | quote }}
@@ -73,7 +73,7 @@
         controllers: "{{ ['vagus-controller'] if inventory_hostname in groups.vagus_controllers else [] }}"
       when: _vagus_rollback_done is changed or _vagus_rollback_tunnel is changed # noqa: no-handler
 
-# Asked on its own host also where --limit leaves that out: a restart that failed shows here alone.
+# Query the controller on its own host, even if --limit excludes that host. Only this play detects a failed restart.
 - name: Verify the rollback
   hosts: vagus_nodes:vagus_controllers
   gather_facts: false

@@ -1,6 +1,7 @@
 ---
-# The next release: controllers first, then one node, a few, all, those with a controller beside them last; each batch
-# goes back by itself when the controller does not find it healthy. docs/maintenance.md.
+# Upgrades the fleet to a new release: controllers first, then one node, a few nodes and the rest. Nodes that also run a
+# controller go last. A batch is rolled back automatically unless the controller reports it healthy.
+# See docs/maintenance.md.
 - name: The inventory has a fleet
   ansible.builtin.import_playbook: playbooks/fleet.yml
 
@@ -86,7 +87,8 @@
       ansible.builtin.include_tasks: tasks/keep_units.yml
       when: not ansible_check_mode
 
-# Not one whose host has an agent that is upgraded: a host has one active release, and goes as a whole, in its batch.
+# Skip controllers whose host also has an agent to upgrade. A host has only one active release, so both services are
+# upgraded together in that node's batch.
 - name: Upgrade the controllers, one by one
   hosts: vagus_controllers
   serial: 1
@@ -115,7 +117,7 @@
 
 - name: Upgrade the nodes, batch by batch
   hosts: _vagus_rollout_queue
-  # The default is that of variables.yml.
+  # This default must match vagus_rollout_batches in variables.yml.
   serial: "{{ vagus_rollout_batches | default(['1', '3', '100%']) | vagus_batches }}"
   gather_facts: false
   become: true

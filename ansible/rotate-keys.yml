@@ -1,6 +1,6 @@
 ---
-# New broker passwords, a new fleet key and so new node keys; docs/ansible.md. What was interrupted goes on when it is run
-# again: the keys to come are in the secrets file beside those in force, until every host has them.
+# Replaces the broker passwords, the fleet key and the node keys derived from it. See docs/ansible.md. Run it again to
+# resume after an interruption: the secrets file keeps the new keys next to the current ones until every host has them.
 - name: The inventory has a fleet
   ansible.builtin.import_playbook: playbooks/fleet.yml
 
@@ -50,7 +50,7 @@
       register: _vagus_common_plan
       no_log: true
 
-    # Read at the next connection; the one that stands is not touched.
+    # The client reads the password when it next connects. Its current connection is not affected.
     - name: The agent has its new password
       ansible.builtin.copy:
         content: "{{ _vagus_common_plan.node.password }}"
@@ -92,8 +92,8 @@
         mode: "0400"
       no_log: true
 
-    # It ends the sessions of the old ones, and they connect again. Also when the file is the same: a run that was
-    # interrupted here has written it, and the broker has not read it.
+    # The reload disconnects clients that used an old password, and they reconnect. Reload even if the file is
+    # unchanged: an interrupted run may have written the file without reloading the broker.
     - name: The broker loads the new passwords
       ansible.builtin.systemd_service:
         name: vagus-broker.service
@@ -147,8 +147,8 @@
       no_log: true
       when: inventory_hostname in groups.vagus_controllers
 
-    # One moment for all: between the first and the last of them, agents do not know one another's probes. Also who has the
-    # files from a run that was interrupted here: it still runs by the old key.
+    # Restart all hosts at once, because agents with different keys reject each other's probes. Restart even if the
+    # files are unchanged: after an interrupted run, a service may still be using the old key.
     - name: Switch to the new fleet key
       ansible.builtin.command: # noqa: command-instead-of-module
         argv: "{{ ['systemctl', 'restart'] + agents + controllers }}"

@@ -1,6 +1,6 @@
 ---
-# Everything from nothing, and again whenever the inventory has changed; docs/ansible.md. Nothing is changed anywhere
-# before all hosts and the whole inventory are fit; so no role validates its variables again.
+# Sets up the whole fleet. Run it again whenever the inventory changes; see docs/ansible.md. No host is changed until
+# all hosts and the whole inventory pass the preflight checks, so the roles skip their own variable validation.
 - name: The inventory has a fleet
   ansible.builtin.import_playbook: playbooks/fleet.yml
 

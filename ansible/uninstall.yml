@@ -1,6 +1,7 @@
 ---
-# Rules, routes, units, users, settings and state: all gone, the packages too that came with them; docs/ansible.md.
-# The secrets file stays. With --limit only from these hosts: then take them out of the inventory, and run site.yml.
+# Removes vagus: routing rules, routes, units, users, settings, state and the packages that it installed. The secrets
+# file is kept. See docs/ansible.md.
+# To remove only some hosts, use --limit, then delete them from the inventory and run site.yml.
 - name: The inventory has a fleet
   ansible.builtin.import_playbook: playbooks/fleet.yml
 
@@ -12,7 +13,7 @@
       prompt: Type the fleet's name to remove it from these hosts
       private: false
   tasks:
-    # Before what must not be logged, which says nothing of what is wrong either.
+    # Check this separately, because the next task uses no_log, which also hides its error messages.
     - name: Inventory and secrets file can be read
       vagus_fleet:
         do: read

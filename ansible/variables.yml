@@ -1,5 +1,5 @@
 ---
-# Variables that belong to playbooks and to no role, in the form of meta/argument_specs.yml.
+# Declares the variables that belong to playbooks rather than roles, in the format of meta/argument_specs.yml.
 argument_specs:
   uninstall:
     short_description: uninstall.yml

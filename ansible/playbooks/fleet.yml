@@ -1,5 +1,6 @@
 ---
-# Where an inventory cannot be read, Ansible warns, finds no host for any play, and is content.
+# Fails if the inventory is empty.
+# With an unreadable inventory, Ansible only warns, skips every play and exits with success.
 - name: Check the inventory
   hosts: localhost
   gather_facts: false

@@ -1,5 +1,5 @@
 ---
-# A release goes back with the units that it came with.
+# Saves the systemd units with each release, so that a rollback also restores the matching units.
 - name: The new release's units are saved with it
   ansible.builtin.copy:
     src: "{{ _vagus_common_plan.release_dir }}/systemd/{{ item }}.service"

@@ -1,5 +1,5 @@
 ---
-# What is active now runs, by the unit that belongs to it.
+# Restarts a service on the active release, with the systemd unit of that release.
 - name: The active release's unit is installed
   ansible.builtin.copy:
     src: /opt/vagus/current/{{ vagus_rollout_service }}.service

@@ -1,7 +1,9 @@
 ---
-# The hosts of this batch take the release. Variables: vagus_rollout_services, what is restarted on this host;
-# vagus_rollout_nodes, the nodes in the batch; vagus_rollout_controller, the version that the controller must have then, or
-# ""; vagus_rollout_asked, the controller's host.
+# Upgrades the hosts of one batch. Variables:
+#   vagus_rollout_services    the services to restart on this host
+#   vagus_rollout_nodes       the nodes in the batch
+#   vagus_rollout_controller  the version that the controller must report afterwards, or "" for any
+#   vagus_rollout_asked       the host of the controller that supervises the batch
 - name: The fleet is ready for this batch
   vagus_rollout:
     state: begin
@@ -17,7 +19,8 @@
 - name: The batch is upgraded
   when: not ansible_check_mode
   block:
-    # Whatever fails from here on, on any host of the batch, the controller is asked, and all of it goes back.
+    # Errors are ignored from here on, so that the health check always runs and a failure on any host rolls back the
+    # whole batch.
     - name: The new release is active
       ansible.builtin.command:
         argv:
@@ -44,7 +47,7 @@
         versions: "{{ dict(vagus_rollout_nodes | zip([_vagus_common_plan.version] * vagus_rollout_nodes | length)) }}"
         controller: "{{ vagus_rollout_controller }}"
         steady_s: "{{ _vagus_common_plan.vars.vagus_rollout_steady_s }}"
-        # Who did not switch needs no waiting for.
+        # Do not wait if a host failed to switch releases: the batch cannot become healthy.
         timeout_s: "{{ 0 if unswitched else _vagus_common_plan.vars.vagus_rollout_timeout_s }}"
         url: "{{ hostvars[vagus_rollout_asked]._vagus_common_plan.controller.url }}"
         token_file: "{{ hostvars[vagus_rollout_asked]._vagus_common_plan.controller.token_file }}"

@@ -1,4 +1,4 @@
-// ESLint and TypeScript on the page's scripts. Run it with scripts/check-js.
+// Runs ESLint and TypeScript on the page's scripts. Start it with scripts/check-js.
 
 import { readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -14,7 +14,7 @@ const untyped = readFileSync(here('untyped.txt'), 'utf8').split('\n').filter((li
 
 async function lint() {
   const rules = {
-    // TypeScript knows the browser's globals.
+    // Leave undefined names to TypeScript, which knows the browser's globals.
     'no-undef': 'off',
     'no-unused-vars': ['error', { argsIgnorePattern: '^_', ignoreRestSiblings: true }],
     eqeqeq: ['error', 'always', { null: 'ignore' }],

@@ -15,10 +15,10 @@ vagus_nodes:
       vagus_backup_addresses: [10.88.0.4, "fd88::4"]
       # One reachable node is enough: the others find each other through it, and it relays where they cannot connect.
       vagus_backup_endpoint: 203.0.113.7
-      # The broker is here. Agents reach it by the backup first, then by this address, then by the overlay.
+      # The broker runs on this host. Agents try the backup network first, then this address, then the overlay.
       vagus_broker_addresses: [203.0.113.7]
       vagus_overlay_addresses: [100.64.0.4]
-    # The homes are behind routers and need no forwarded port. ansible_host is any address at which your ssh reaches them.
+    # The home nodes are behind routers and need no port forwarding. ansible_host is any address that SSH can reach.
     tokyo:
       ansible_host: tokyo.example.org
       vagus_site: Tokyo
@@ -34,5 +34,5 @@ vagus_nodes:
       vagus_site: Berlin
       vagus_service_addresses: [10.99.0.3, "fd99::3"]
       vagus_backup_addresses: [10.88.0.3, "fd88::3"]
-      # A LAN behind this node, which moves along with it.
+      # A LAN behind this node. Its traffic fails over together with the node's.
       vagus_prefixes: [192.168.30.0/24]

@@ -11,7 +11,7 @@
     restart: "{{ _vagus_common_seen | vagus_active != _vagus_common_plan.version }}"
     reloads: "{{ not _vagus_agent_before | vagus_needs_restart(_vagus_common_plan.node.toml, 'agent') }}"
 
-# vagus-tunnel has adopted its interface, with peers and sessions.
+# vagus-tunnel has already taken over wg-quick's interface, including its peers and sessions.
 - name: The wg-quick unit of an earlier release is retired
   ansible.builtin.script:
     cmd: "{{ role_path }}/../vagus_backup/files/retire-wg-quick {{ _vagus_common_plan.vars.vagus_backup_interface | quote }}"

@@ -1,5 +1,5 @@
 ---
-# The tunnel is part of the agent's settings: the role vagus_agent sets it up.
+# This role only installs software. The tunnel is part of the agent's settings, so the vagus_agent role sets it up.
 - name: Run preflight checks
   ansible.builtin.include_role:
     name: vagus_common

@@ -1,5 +1,5 @@
 ---
-# Variable vagus_common_activate: false leaves the active release as it is.
+# Installs and activates the release. Set vagus_common_activate to false to install it without activating it.
 - name: Read the release's version
   ansible.builtin.set_fact:
     _vagus_common_version: "{{ _vagus_common_plan.version }}"

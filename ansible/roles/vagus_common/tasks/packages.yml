@@ -1,5 +1,6 @@
 ---
-# Variable vagus_common_packages: Debian packages. What came with them is noted, so that uninstall.yml takes away no more.
+# Installs the Debian packages in vagus_common_packages. Newly installed packages, including dependencies, are recorded
+# so that uninstall.yml removes only those.
 - name: Check what is installed
   ansible.builtin.command: # noqa: command-instead-of-module
     argv: [dpkg-query, --show, "--showformat=${db:Status-Abbrev}${Package}\\n"]
@@ -39,7 +40,7 @@
         group: root
         mode: "0755"
 
-    # All at once: a line each would be a minute on a host far away.
+    # Append all names in one command. One task per package would take a minute on a distant host.
     - name: The newly installed packages are recorded
       ansible.builtin.command:
         argv: [tee, --append, /etc/vagus/packages]

@@ -5,7 +5,7 @@
   changed_when: false
   failed_when: false
   ignore_unreachable: true
-  # A play that ends at any error would end here, before it is said what is wrong and what to do.
+  # With any_errors_fatal, the play would stop here, before the next task explains the problem and how to fix it.
   any_errors_fatal: false
   check_mode: false
 

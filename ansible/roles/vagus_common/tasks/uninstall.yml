@@ -12,7 +12,7 @@
   changed_when: false
   check_mode: false
 
-# As for installing them: there may be no python3-apt.
+# Call apt-get directly: Ansible's apt module needs python3-apt, which may be missing.
 - name: The packages that vagus installed are removed
   ansible.builtin.command: # noqa: command-instead-of-module
     argv: "{{ ['apt-get', 'purge', '--yes', '--quiet', '--option=DPkg::Lock::Timeout=120'] + ours }}"
@@ -21,7 +21,7 @@
   changed_when: true
   when: ours | length > 0
 
-# Debian's package leaves them behind, purged or not.
+# Debian's mosquitto package leaves its user behind, even when it is purged.
 - name: The mosquitto user is removed
   ansible.builtin.user:
     name: mosquitto

@@ -1,4 +1,5 @@
-// The controller's faults, as marks on nodes and sites. All words and severities are the controller's: views/faults.py.
+// Turns the controller's faults into status marks on nodes and sites.
+// The texts and severities come from views/faults.py.
 
 import { known, rank, sentence } from './format.js';
 
@@ -8,7 +9,7 @@ import { known, rank, sentence } from './format.js';
 const blamed = new WeakMap();
 
 /**
- * The worst fault that is blamed on each node.
+ * Return a map from each node's name to the worst fault attributed to that node.
  * @param {Api.FleetView} fleet
  */
 function byNode({ faults }) {
@@ -21,7 +22,7 @@ function byNode({ faults }) {
 }
 
 /**
- * A node's one state, for the map, the table and its own page.
+ * Return the single status that the map, the table and the node page show for a node.
  * @param {Api.FleetView} fleet
  * @param {Api.NodeView} node
  * @returns {Mark}
@@ -30,7 +31,7 @@ export function nodeMark(fleet, node) {
   if (fleet.observer.state === 'blind') return { severity: 'unknown', label: 'Unknown' };
   const fault = byNode(fleet).get(node.name);
   const marks = fault ? [{ severity: known(fault.severity), label: fault.label || 'Incident' }] : [];
-  // Verdicts that are too slight or too young for a fault.
+  // Also include verdicts that are too minor or too recent to have become a fault.
   for (const verdict of [node.liveness, node.load, node.machine]) {
     if (!verdict || verdict.severity === 'ok' || (fault && verdict.severity === 'unknown')) continue;
     const state = verdict.state.replaceAll('-', ' ');
@@ -40,26 +41,26 @@ export function nodeMark(fleet, node) {
 }
 
 /**
- * Whether a node answers no probes: its figures are old, and its links say nothing about the network.
+ * Return whether a node is down or offline. Its metrics are then stale, and its links say nothing about the network.
  * @param {Api.NodeView | undefined} node
  */
 export const isGone = (node) => node?.liveness.state === 'node down' || node?.liveness.state === 'offline';
 
 /**
- * Whether a fault stands for the state of a pair.
+ * Return whether a fault already explains the state of a pair.
  * @param {Api.FaultView} fault
  * @param {Api.PairView} pair
  * @param {string} sites the pair's two sites, as "x--y"
  */
 export function covers({ kind, scope, targets, nodes, pairs }, pair, sites) {
   if (kind !== 'link' && kind !== 'move' && kind !== 'liveness') return false;
-  // It lost the standby that these nodes relayed.
+  // The pair lost its standby path because the failed nodes were relaying it.
   if (kind === 'liveness' && pairs > 0 && !pair.paths[0]?.unusable && pair.paths.some(({ unusable }) => unusable)) return true;
   return scope === 'fleet' || targets.includes(scope === 'sites' ? sites : pair.name) || pair.nodes.some((node) => nodes.includes(node));
 }
 
 /**
- * Where to read more, or to act.
+ * Return a link to the page where the user can read about a fault or act on it, or null if there is none.
  * @param {Api.FaultView} fault
  * @returns {{href: string, words: string} | null}
  */

@@ -1,4 +1,4 @@
-// The top of the fleet page: the worst fault with its advice, then one row for each other fault.
+// Draws the top of the fleet page: the worst fault with its advice, then one row for each other fault.
 
 import { since } from './ages.js';
 import { h, icon, redraw } from './dom.js';
@@ -6,7 +6,7 @@ import { details } from './faults.js';
 import { closed, known, plural } from './format.js';
 import { MOODS } from './shell.js';
 
-// More rows would push the fleet off the first screen.
+// Maximum number of extra fault rows shown unfolded. More would push the fleet below the fold.
 const MOST_ROWS = 2;
 
 /**
@@ -16,7 +16,7 @@ const MOST_ROWS = 2;
 export function drawHeadline(target, fleet) {
   const severity = known(fleet.severity);
   const [first, ...rest] = fleet.faults;
-  // Pauses have rows of their own, with buttons.
+  // Leave out pauses, which are shown in separate rows with buttons.
   const others = rest.filter(({ kind }) => kind !== 'pause');
   const empty = fleet.nodes.length ? '' : firstStep();
   const signature = JSON.stringify(fleet.faults, (key, value) => (key === 'since_s' && value !== null ? Math.round(fleet.heard / 5000 - value / 5) : value));

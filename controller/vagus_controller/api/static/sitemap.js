@@ -1,5 +1,5 @@
-// The picture of the fleet: sites with their nodes, and the links between them. Every state has a shape or a line style
-// of its own, so colour is never the only sign.
+// Draws the fleet map: sites with their nodes, and the links between them. Every state has its own shape or line style,
+// so colour is never the only cue.
 
 import { h, icon, redraw } from './dom.js';
 import { nodeMark } from './faults.js';
@@ -17,10 +17,10 @@ import { labelPlace, linksOf, MOST_LINKED, NARROW, ring, sitesOf } from './sites
 
 /** @type {Record<State, string>} */
 const WORDS = { direct: 'direct', relayed: 'relayed', backup: 'on backup', impaired: 'impaired', dead: 'dead', unknown: 'unknown' };
-// Pixels, as in fleet.css.
+// Sizes in pixels. They must match fleet.css.
 const [HEIGHT, CARD_HEAD, NOTE, PILL, STRAND] = [384, 34, 17, 22, 6];
 const MOST_NOTES = 3;
-// A fleet of more nodes changes all the time, and takes long to go through.
+// Above this many nodes, redraws are throttled: such a fleet changes constantly and is slow to process.
 const LARGE = 200;
 const LARGE_EVERY_MS = 2000;
 
@@ -29,7 +29,7 @@ let drawnAt = -Infinity;
 /**
  * @param {HTMLElement} target
  * @param {Api.FleetView} fleet
- * @param {number} width of the target, in pixels of the usual text size
+ * @param {number} width the target's width in pixels, scaled to the default font size
  */
 export function drawMap(target, fleet, width) {
   if (fleet.nodes.length > LARGE && performance.now() - drawnAt < LARGE_EVERY_MS) return;
@@ -50,7 +50,7 @@ export function drawMap(target, fleet, width) {
  * @param {Api.FleetView} fleet
  * @param {Site} site
  * @param {Link[]} links
- * @param {boolean} linked whether lines show its links to other sites
+ * @param {boolean} linked whether the map draws lines between sites
  * @returns {Card}
  */
 function card(fleet, site, links, linked) {
@@ -73,7 +73,8 @@ function card(fleet, site, links, linked) {
     const bad = own.flatMap((link) => link?.strands ?? []).filter(({ severity }) => severity !== 'ok' && severity !== 'unknown');
     const [worst] = bad.sort((a, b) => rank(b.severity) - rank(a.severity));
     const pairs = bad.reduce((sum, strand) => sum + (strand.state === worst.state ? strand.pairs : 0), 0);
-    // Without lines, the pairs of another site's fault would mark every site.
+    // If the map has no lines, skip this note while a fault names nodes.
+    // Otherwise one site's fault would mark every site.
     if (worst && (linked || !fleet.faults.some(({ nodes }) => nodes.length))) notes.push({ severity: worst.severity, words: `${plural(pairs, 'pair')} ${WORDS[worst.state]}` });
   }
   if (members.length && !fleet.faults.some(({ kind, nodes }) => kind === 'quorum' && nodes.includes(marked[0]?.name))) {
@@ -85,7 +86,7 @@ function card(fleet, site, links, linked) {
 
 /**
  * @param {Api.FleetView} fleet
- * @param {Api.MemberView[]} members of one site
+ * @param {Api.MemberView[]} members the etcd members at one site
  */
 function etcdWords(fleet, members) {
   const down = members.filter((member) => memberState(member, fleet)[0] === 'down').length;
@@ -99,7 +100,7 @@ const isCrowded = (/** @type {Card} */ { dots }) => dots.length > 10;
 function cardBody(site) {
   const dot = (/** @type {Dot} */ { name, severity, label, role }) => {
     const words = `${name}: ${label}${role && `, etcd ${role}`}`;
-    // The keyboard reaches nodes in the table beside the picture.
+    // The dots are left out of the tab order, because keyboard users reach the nodes through the table next to the map.
     return h('a.dot', { href: nodeUrl(name), title: words, 'aria-label': words, 'data-etcd': role || null, 'data-key': name, tabindex: -1 }, icon(severity === 'ok' ? 'up' : severity, severity));
   };
   return h(
@@ -115,7 +116,7 @@ function cardBody(site) {
  * @param {Card[]} cards
  * @param {Link[]} links
  * @param {number} width
- * @param {boolean} single whether each card is a node
+ * @param {boolean} single whether each card shows a single node instead of a site
  */
 function picture(cards, links, width, single) {
   const cardWidth = Math.min(144, Math.floor(width * (cards.length > 6 ? 0.27 : 0.33)));
@@ -131,7 +132,7 @@ function picture(cards, links, width, single) {
   const ends = (/** @type {Link} */ { a, b }) => /** @type {[Box, Box]} */ ([boxes.get(a), boxes.get(b)]);
   const length = (/** @type {Link} */ link) => Math.hypot(ends(link)[0].x - ends(link)[1].x, ends(link)[0].y - ends(link)[1].y);
   const taken = [...boxes.values()];
-  // Short lines have the least room for their labels, and choose first.
+  // Place the labels of short lines first, because they have the least room.
   const pills = [...links].sort((a, b) => length(a) - length(b)).map((link) => {
     const { words, body } = pill(link, single);
     const box = labelPlace(...ends(link), { width: Math.round(14 + 7 * words), height: PILL }, taken, links.filter((other) => other !== link).map(ends));
@@ -155,7 +156,7 @@ function picture(cards, links, width, single) {
 const place = ({ x, y, width, height }, key, body) => h('foreignObject', { x: Math.round(x - width / 2), y: Math.round(y - height / 2), width, height, 'data-key': key }, body);
 
 /**
- * One line for each state that the link's pairs are in, side by side.
+ * Draw a link as parallel lines, one for each state that its pairs are in.
  * @param {Link} link
  * @param {Box} from
  * @param {Box} to
@@ -176,7 +177,7 @@ function strands(link, from, to) {
 const line = ({ state, severity }, d) => h(`g.strand.${state}.is-${severity}`, {}, h('path', { d }), state === 'backup' && h('path.core', { d }));
 
 /**
- * A link's label, and its width in letters.
+ * Return a link's label element (`body`) and its width in characters (`words`).
  * @param {Link} link
  * @param {boolean} single
  */

@@ -1,4 +1,4 @@
-// The fleet as sites and the links between them, and where each stands in the picture. No DOM.
+// Groups the fleet into sites and links, and computes their positions on the map. This module does not use the DOM.
 
 import { isGone } from './faults.js';
 import { rank } from './format.js';
@@ -6,25 +6,25 @@ import { dark, figures, mood, moved } from './pairs.js';
 
 /**
  * @typedef {'dead' | 'backup' | 'impaired' | 'relayed' | 'direct' | 'unknown'} State
- * @typedef {{state: State, severity: string, pairs: number}} Strand pairs of a link that are in one state
+ * @typedef {{state: State, severity: string, pairs: number}} Strand the pairs of a link that share one state
  * @typedef {{a: string, b: string, strands: Strand[], pairs: number, rtt: number | null}} Link
  * @typedef {{name: string, nodes: Api.NodeView[]}} Site
- * @typedef {{x: number, y: number, width: number, height: number}} Box by its centre
+ * @typedef {{x: number, y: number, width: number, height: number}} Box a rectangle whose centre is at x, y
  */
 
 /** @type {State[]} */
 const WORST_FIRST = ['dead', 'backup', 'impaired', 'relayed', 'direct', 'unknown'];
-// More sites get no lines: nobody could follow them.
+// Maximum number of sites for which the map draws lines. More lines would be unreadable.
 export const MOST_LINKED = 8;
 const NO_SITE = 'no site';
-// Pixels.
+// Below this width in pixels, the map uses its phone layout.
 export const NARROW = 480;
 
 /** @type {WeakMap<Api.PairView, {state: State, severity: string, rtt: number | null}>} */
 const states = new WeakMap();
 
 /**
- * How a pair's traffic travels now.
+ * Return the current state, severity and round-trip time of the path that carries a pair's traffic.
  * @param {Api.PairView} pair
  */
 function stateOf(pair) {
@@ -45,7 +45,8 @@ function stateOf(pair) {
 }
 
 /**
- * Sites by name. A few nodes at one site, or at none, each stand alone, so that their links show.
+ * Group nodes into sites, sorted by name. If a small fleet has only one site, or none, each node becomes its own site
+ * so that the links between nodes are visible.
  * @param {Api.NodeView[]} nodes
  * @returns {{sites: Site[], single: boolean}}
  */
@@ -63,8 +64,8 @@ export function sitesOf(nodes) {
 }
 
 /**
- * A link for every two sites that have pairs, and for each site with itself. Pairs of a node that is gone count only
- * where a link has no others: the node has the mark.
+ * Return one link for every two sites that share pairs, and one for the pairs within each site. Pairs with a down or
+ * offline node count only if the link has no other pairs, because the node itself already shows the failure.
  * @param {Api.FleetView} fleet
  * @param {Site[]} sites
  * @returns {Link[]}
@@ -98,14 +99,14 @@ export function linksOf(fleet, sites) {
 }
 
 /**
- * Centres on a ring that is stretched to fill the area.
+ * Return the centres of `count` boxes on a ring that is stretched to fill the area.
  * @param {number} count
  * @param {number} width
  * @param {number} height
- * @param {{width: number, height: number}} box the largest
+ * @param {{width: number, height: number}} box the size of the largest box
  */
 export function ring(count, width, height, box) {
-  // Of an odd number one is on top; an even number stands in rows of two.
+  // With an odd count, one box sits at the top. With an even count, the boxes form rows of two.
   const start = count % 2 ? 0 : -Math.PI / count;
   const angles = Array.from({ length: count }, (_, index) => start + (2 * Math.PI * index) / count);
   const spread = (/** @type {number[]} */ values, /** @type {number} */ size, /** @type {number} */ own) => {
@@ -114,13 +115,13 @@ export function ring(count, width, height, box) {
   };
   // Evenly spaced rows leave the lines between neighbours long enough for a label.
   const ys = spread(angles.map((angle) => Math.round(100 * Math.acos(Math.cos(angle)))), height, box.height);
-  // On a phone the sides move outwards, for the same reason.
+  // On a phone, push the boxes towards the edges to leave room for the labels.
   const xs = angles.map(Math.sin).map((x) => Math.sign(x) * Math.abs(x) ** (width < NARROW ? 0.4 : 0.85));
   return spread(xs.map((x) => Math.round(100 * x)), width, box.width).map((x, index) => ({ x, y: ys[index] }));
 }
 
 /**
- * The place on a line, nearest to its middle, where a label covers least of what is `taken`, and of other lines.
+ * Return the position on a line where a label overlaps the `taken` boxes and other lines least, preferring the middle.
  * @param {Box} from
  * @param {Box} to
  * @param {{width: number, height: number}} size

@@ -1,4 +1,4 @@
-// What vagus did: for how long the overlay was down, and for how long traffic was, over 24 hours or 30 days.
+// Draws the availability strip, which compares overlay downtime with traffic downtime over 24 hours or 30 days.
 
 import { call } from './api.js';
 import { h, redraw } from './dom.js';
@@ -7,11 +7,11 @@ import { duration, plural } from './format.js';
 /** @typedef {{name: string, field: 'overlay_down_s' | 'traffic_down_s' | 'nodes_down_s', severity: (seconds: number) => string}} Row */
 
 const EVERY_MS = 15_000;
-// The controller counts an outage at its next tick.
+// Milliseconds to wait before reloading after the faults change. The controller only counts an outage at its next tick.
 const COUNTED_MS = 1500;
-// A failover takes less; a longer gap is an outage.
+// Traffic gaps shorter than this many seconds count as a failover, and longer ones as an outage.
 const FAILOVER_S = 5;
-// Of a bar's full height: it tells the states apart without colour.
+// Bar height for each state, out of FULL. The heights distinguish the states without relying on colour.
 /** @type {Record<string, number>} */
 const HEIGHTS = { unknown: 2, ok: 7, warning: 14, critical: 18 };
 const FULL = 18;

@@ -1,4 +1,5 @@
-// Would it survive? One card for each failure, and the cluster's Nodes. The controller writes all sentences.
+// Draws the Survival page: one card for each failure scenario, and the Kubernetes Nodes.
+// All sentences come from the controller.
 
 import { call } from './api.js';
 import { h, icon, redraw } from './dom.js';
@@ -8,7 +9,8 @@ import { drawSoon } from './store.js';
 import { Table } from './table.js';
 
 const EVERY_MS = 5000;
-// A large fleet's answer costs the controller more: wait so many times as long as it took.
+// Wait this many times the duration of the last request before polling again, because large fleets are costly to
+// evaluate.
 const REST = 20;
 
 /** @param {string} id */
@@ -37,7 +39,7 @@ async function load() {
   drawSoon();
 }
 
-// Commands and settings stand between backticks.
+// Render text between backticks as code. The controller marks commands and settings that way.
 /** @param {string} sentence */
 const withCode = (sentence) => sentence.split('`').map((part, at) => (at % 2 ? h('code', {}, part) : part));
 

@@ -1,4 +1,4 @@
-// The offered release: which nodes lack it, and the rollout.
+// Shows the release that the controller offers, the nodes that do not run it yet, and the rollout's progress.
 
 import * as api from './api.js';
 import { ask } from './dialog.js';
@@ -22,7 +22,7 @@ export async function loadUpgrades() {
   drawSoon();
 }
 
-// The page's banner reports a controller that does not answer.
+// Ignore polling errors: the page's banner already reports an unreachable controller.
 setInterval(() => shown?.version && !document.hidden && loadUpgrades().catch(() => {}), REFRESH_MS);
 
 /** @param {string[]} names */

@@ -1,4 +1,5 @@
-// Time zones of windows and quiet hours. A moment is minutes since 1970: in UTC, or as a zone's clock shows it.
+// Time zone helpers for maintenance windows and quiet hours.
+// Times are minutes since 1970, in UTC or in a zone's local time.
 
 import { call } from './api.js';
 
@@ -6,7 +7,7 @@ import { call } from './api.js';
 const formats = new Map();
 
 /**
- * The name by which this browser knows a zone, or null.
+ * Return this browser's name for a time zone, or null if the browser does not know the zone.
  * @param {string} zone
  */
 function browserName(zone) {
@@ -20,7 +21,7 @@ function browserName(zone) {
 }
 
 /**
- * What the zone's clock shows at a minute of UTC. Zone "" is UTC.
+ * Convert a UTC minute to the zone's local time. The zone "" means UTC.
  * @param {number} minute
  * @param {string} zone
  */
@@ -32,7 +33,7 @@ export function onClock(minute, zone) {
 }
 
 /**
- * The minute of UTC at which the zone's clock shows `minute`.
+ * Convert a minute in the zone's local time to UTC.
  * @param {number} minute
  * @param {string} zone
  */
@@ -42,13 +43,13 @@ export function inUtc(minute, zone) {
 }
 
 /**
- * Canonical hours for people: they always name their time zone.
+ * Format a canonical schedule for display by appending "UTC" if it names no time zone.
  * @param {string} at
  */
 export const withZone = (at) => (at.includes('/') ? at : `${at} UTC`);
 
 /**
- * Fills the lists with the controller's zones, and selects the browser's own.
+ * Fill the select elements with the controller's time zones, and preselect the browser's zone.
  * @param {HTMLSelectElement[]} lists
  */
 export async function offerZones(lists) {

@@ -2,20 +2,20 @@
 ansible_user: root
 
 vagus_fleet: home
-# Made by scripts/build-release; relative to the playbooks.
+# scripts/build-release creates this directory. The path is relative to the playbooks.
 vagus_release_dir: ../dist/vagus-0.4.0
 vagus_backup_networks: [10.88.0.0/24, "fd88::/64"]
 
-# Watch before you trust: the controller says what it would move, and why. Then "auto".
+# In "recommend" mode, the controller only reports what it would move and why. Switch to "auto" once you trust it.
 vagus_controller_settings:
   failover:
     mode: recommend
-# On nodes that run a member of etcd, in their own host_vars: docs/k3s.md has the systemd drop-in that comes before.
+# Set this in the host_vars of each node that runs an etcd member. First add the systemd drop-in from docs/k3s.md.
 # vagus_agent_settings:
 #   etcd:
 #     endpoint: 127.0.0.1:2379
 #     ca_file: /run/credentials/vagus-agent.service/etcd-ca
 #     cert_file: /run/credentials/vagus-agent.service/etcd-cert
 #     key_file: /run/credentials/vagus-agent.service/etcd-key
-# Consent to `tailscale set` on the nodes; without it, site.yml only says what is to be done.
+# Allows site.yml to run `tailscale set` on the nodes. Otherwise it only reports the changes that are needed.
 # vagus_tailscale_manage: true
