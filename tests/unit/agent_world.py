@@ -1,5 +1,4 @@
-"""One agent's conduct in virtual time: links that are what a test says, a kernel that obeys or not, packets that come
-back or not."""
+"""Runs one agent's path selection (`Conduct`) in virtual time, with scripted links, kernel and verifications."""
 
 from __future__ import annotations
 
@@ -29,7 +28,7 @@ A = Config(
     peers=(Peer(name="b", addresses=()), Peer(name="c", addresses=())),
     checks=(Check(name="db", tcp="10.0.0.3:5432", peer="c"),),
 )
-# Between reports, which tick too.
+# Seconds between the agent's reports. Each report also ticks `Conduct`.
 REPORT_S = 2.0
 
 
@@ -42,15 +41,18 @@ class Word:
 
 @dataclass
 class World:
-    """`kernel_s`: how long the kernel takes; `proof_s`: how long a packet takes to come back, or to be missed."""
+    """One agent with a fake kernel and fake links.
+
+    `kernel_s` is the time that a route change takes. `proof_s` is the time until a verification succeeds or fails.
+    """
 
     config: Config = A
     kernel_s: float = 0.0
     proof_s: float = 0.1
     now: float = 1000.0
-    # peer → why the kernel does not give its override: it goes by its first path then
+    # Maps a peer to the error with which the kernel refuses its override. That peer then stays on its primary path.
     kernel_refuses: dict[str, str] = field(default_factory=dict)
-    # (peer, path) over which no packet comes back, and the checks that fail
+    # `silent` lists each (peer, path) whose verification fails; `failing_checks` names the failing service checks.
     silent: set[tuple[str, str]] = field(default_factory=set)
     failing_checks: tuple[str, ...] = ()
     notes: list[Note] = field(default_factory=list)
@@ -85,7 +87,7 @@ class World:
         self._next_report = self.now + REPORT_S
 
     def restart(self, kernel_is_empty: bool = False) -> None:
-        """The process dies and comes back, to links that are as they were."""
+        """Restart the agent with the same link states. `kernel_is_empty` also removes its routes, as a reboot does."""
         states = {(link.peer, link.path): link for links in self.links.values() for link in links}
         standing = {peer: path for peer, path in self.kernel.items() if path != "overlay"}
         self._start(None if kernel_is_empty else standing)
@@ -95,10 +97,10 @@ class World:
                 link.state, link.last_reply, link.peer_state = old.state, old.last_reply, old.peer_state
                 link.reason = old.reason
 
-    # --- what happens ------------------------------------------------------------------------------------------------
+    # --- inputs ------------------------------------------------------------------------------------------------------
 
     def say(self, term: tuple[int, int], *, within_s: float = 10.0, **words: str | Word) -> None:
-        """A desired from the controller; a bare path is confirmed."""
+        """Deliver a `Desired` message with one assignment per peer. A plain path name is a confirmed assignment."""
         assignments = {}
         for peer, saying in words.items():
             word = Word(saying) if isinstance(saying, str) else saying
@@ -162,7 +164,7 @@ class World:
         self.now = end
         self._reply()
 
-    # --- what is done ------------------------------------------------------------------------------------------------
+    # --- carrying out the agent's actions ----------------------------------------------------------------------------
 
     def follow(self) -> None:
         for peer, path in self.conduct.overrides.items():
@@ -203,22 +205,22 @@ class World:
         self.conduct.on_kernel(self.kernel, paths, "; ".join(refused.values()))
 
     def _reply(self) -> None:
-        """Every link that is not down has just answered."""
+        """Record a fresh reply on every link that is not down."""
         for links in self.links.values():
             for link in links:
                 if link.state is not LinkState.DOWN:
                     link.last_reply = self.now
 
-    # --- what can be seen --------------------------------------------------------------------------------------------
+    # --- outputs -----------------------------------------------------------------------------------------------------
 
     @property
     def paths(self) -> dict[str, str]:
-        """peer → where the kernel was told to send it."""
+        """A map from each peer to the path that the agent has asked the kernel to use."""
         return dict(self.kernel)
 
     @property
     def observed(self) -> Observed:
-        """What was published last."""
+        """The last `Observed` message that the agent published."""
         return self.published[-1]
 
     def verification(self, peer: str) -> Verification:

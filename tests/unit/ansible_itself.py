@@ -1,4 +1,4 @@
-"""The action `vagus_fleet` on an inventory that Ansible itself has read, in this process and without any host."""
+"""Runs the action `vagus_fleet` in this process, on an inventory parsed by real Ansible, without contacting hosts."""
 
 from __future__ import annotations
 
@@ -25,11 +25,11 @@ ACTIONS = REPOSITORY / "ansible/plugins/action"
 
 
 class Control:
-    """A control machine with `inventory`, and `extra` as -e gives it."""
+    """An Ansible control machine with an inventory. `extra` holds variables as given to the -e option."""
 
     def __init__(self, inventory: Path, *, extra: Sequence[str] = (), check: bool = False) -> None:
         context.CLIARGS = CLIArgs({"inventory": (str(inventory),), "extra_vars": tuple(extra), "check": check})
-        # One run of Ansible reads them once.
+        # Ansible caches the extra variables for the whole process, so reset the cache.
         load_extra_vars.extra_vars = None
         if AnsibleCollectionConfig.collection_finder is None:
             init_plugin_loader()
@@ -41,7 +41,10 @@ class Control:
         HostVars(self.inventory, self.variables, self.loader)
 
     def act(self, do: str, what: Sequence[str] = (), *, on: str = "", registered: Mapping[str, Any] = {}) -> Any:
-        """What `vagus_fleet` answers on the host `on`, else on the first; raises what a user would be shown."""
+        """Run `vagus_fleet` for the host `on` (default: the first) and return its result.
+
+        A failure raises the error that a user would see.
+        """
         source = {
             "hosts": "vagus_brokers:vagus_controllers:vagus_nodes",
             "gather_facts": False,

@@ -1,4 +1,4 @@
-"""An archive of charts, and nodes that report to it in virtual time."""
+"""Test helpers: the chart archive, and nodes that report to it in virtual time."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from vagus_controller.history import archive as archive_module
 from vagus_controller.history.archive import Archive
 from vagus_protocol.codec import encode
 
-# Two hours before six of them are over.
+# The start time is two hours before the end of a six-hour interval.
 START = 1_700_000_000 // 21600 * 21600 + 4 * 3600
 
 
@@ -26,7 +26,7 @@ def _breathless(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 class Site:
-    """A fleet whose nodes report every second of a clock that only the test moves, and its archive."""
+    """A fleet with its chart archive. The nodes report every second on a clock that only the test advances."""
 
     def __init__(self, place: Place, *nodes: str, **settings: float) -> None:
         self.place = place
@@ -38,7 +38,7 @@ class Site:
         self.path = "overlay"
         self.seq = 0
         self.open()
-        # Every node has been heard when its turn comes.
+        # Warm up, so that every node has reported before the archive first samples it.
         self.run(9)
 
     def open(self) -> None:
@@ -55,7 +55,7 @@ class Site:
         self.fleet.on_observed(observed(node, paths={peer: self.path}), self.now)
 
     def run(self, seconds: int, *, every: int = 1) -> None:
-        """So long, with the writer looking once a minute. The first second of all is START."""
+        """Advance `seconds` and run the archive's writer once a minute. A test's first second is `START`."""
         for _ in range(seconds):
             self.now += 1
             self.wall += 1
@@ -89,7 +89,7 @@ class Site:
 
 
 class Charts(Place):
-    """Beside the store's file, where another program looks."""
+    """The chart database, which lies next to the event store's file, as another program would open it."""
 
     def __init__(self, file: Path) -> None:
         super().__init__(file.with_name("vagus-history.db"))

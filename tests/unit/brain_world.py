@@ -1,4 +1,4 @@
-"""A brain that leads, its outbox in memory, and three nodes that answer as a test wants; in virtual time."""
+"""Test helpers: a leading controller core, an in-memory outbox, and three scripted nodes in virtual time."""
 
 from __future__ import annotations
 
@@ -86,7 +86,10 @@ class Outbox:
 
 
 class Floor:
-    """A brain that leads, and the nodes a, b and c: `dead` paths of pairs, and how each node answers a trial."""
+    """A leading controller core with the nodes a, b and c.
+
+    `dead` holds each (pair, path) that is down. `manner` sets how each node answers a trial.
+    """
 
     def __init__(self, outbox: Outbox | None = None, name: str = "brain", **failover: Any) -> None:
         settings = {"failback_hold_s": HOLD_S} | failover
@@ -97,7 +100,7 @@ class Floor:
         self.dead: set[tuple[str, str]] = set()
         self.manner: dict[str, str] = dict.fromkeys(NODES, "verified")
         self.start()
-        # Just connected, it is in doubt about itself.
+        # Wait, because a controller that has just connected does not yet trust its view of the fleet.
         self.run(10)
 
     def start(self, saved: bytes = b"", session: str = "s1") -> None:
@@ -145,7 +148,7 @@ class Floor:
         return self.desired(node).assignments[peer]
 
     def answer(self, *nodes: str) -> None:
-        """Each node takes its retained desired, as its manner is."""
+        """Let each node apply its retained `Desired` message and answer according to its `manner`."""
         for node in nodes or NODES:
             desired, manner = self.desired(node), self.manner[node]
             if manner == "silent":
@@ -196,7 +199,7 @@ class Floor:
         return [each for each in found if each.action == action and subject in ("", each.subject)]
 
     def steps(self, pair: str) -> list[tuple[str, str]]:
-        """Where each plan took the pair, and what came of that; the oldest first."""
+        """Return the (path, state) of every plan step for the pair, oldest first."""
         plans = sorted(self.brain.plans.views(self.now), key=lambda plan: plan.id)
         steps = (step for plan in plans for stage in plan.stages for step in stage.steps)
         return [(step.path, step.state) for step in steps if step.pair == pair]

@@ -1,10 +1,11 @@
-"""Hypothesis without deadlines (slow on a busy machine is not wrong) and without files in the repository."""
+"""Configures Hypothesis to write no files into the repository and to have no deadlines, which busy machines miss."""
 
 from hypothesis import settings
 
 from share import examples
 
-# In CI, Hypothesis would draw the same examples for ever; tests/conftest.py seeds it by the commit.
+# By default, Hypothesis draws the same examples in every CI run. Here tests/conftest.py seeds it from the commit
+# instead.
 settings.register_profile(
     "vagus", deadline=None, database=None, print_blob=True, derandomize=False, max_examples=examples(100)
 )

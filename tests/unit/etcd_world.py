@@ -1,4 +1,4 @@
-"""Three etcd members under a controller with notifications, in virtual time."""
+"""Test helpers: three etcd members and a controller that sends notifications, in virtual time."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ K3S_NAMES: dict[str, Any] = {"members": tuple(EtcdMember(id=f"id-{name}", name=f
 
 
 class Cluster(Pager):
-    """Three members that start healthy. `usual` is part of every member's report."""
+    """Three etcd members that start healthy. The fields in `usual` are part of every member's report."""
 
     def __init__(self, usual: dict[str, Any]) -> None:
         super().__init__()

@@ -1,4 +1,4 @@
-"""Short ways to say what nodes report, and a fleet on a virtual clock."""
+"""Builders for the messages that nodes send, and a fleet on a virtual clock."""
 
 from __future__ import annotations
 
@@ -104,7 +104,7 @@ def observed(node: str, **changes: Any) -> Observed:
 
 
 def member(node: str, *others: str, learners: tuple[str, ...] = (), **changes: Any) -> Etcd:
-    """A member's own endpoint that answers and reads; ids are "id-NODE", the leader is the first by name."""
+    """Return the status of a healthy etcd member. Member ids are "id-NODE", and the first node by name is leader."""
     names = sorted((node, *others, *learners))
     fields: dict[str, Any] = {
         "answering": True,
@@ -119,7 +119,7 @@ def member(node: str, *others: str, learners: tuple[str, ...] = (), **changes: A
 
 
 class World:
-    """A fleet whose nodes all know each other, connected at 100 s; `now` moves only when told."""
+    """A fully meshed fleet that connects at 100 s. `now` advances only when the test advances it."""
 
     def __init__(self, *names: str, **settings: Any) -> None:
         self.config = config(**settings)
@@ -150,7 +150,7 @@ class World:
         return notices
 
     def report(self, name: str, **changes: Any) -> list[Notice]:
-        """The node's next report; all its links are up unless told otherwise."""
+        """Deliver the node's next report. All its links are up unless `changes` overrides them."""
         self.seq[name] += 1
         said = {"links": links(*self.peers(name)), "event_seq": self.event_seq[name]}
         return self.tell(report(name, self.seq[name], **(said | changes)))
@@ -164,7 +164,7 @@ class World:
         return self.now
 
     def run(self, seconds: float, *names: str, **changes: Any) -> float:
-        """Time passes while these nodes (or all) report every 2 s, the last time at the end of it."""
+        """Advance `seconds` while the named nodes (default: all) report every 2 s and once at the very end."""
         end = self.now + seconds
         while self.now < end:
             self.now = min(self.now + 2.0, end)

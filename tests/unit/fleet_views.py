@@ -1,4 +1,4 @@
-"""Random views of a fleet."""
+"""A Hypothesis strategy that generates random `FleetView` objects."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ SAMPLES = (samples.calm(), samples.bad_hour(), samples.stuck(), samples.one_from
 
 
 def reported(fleet: FleetView, seq: int) -> FleetView:
-    """With reports of its own: two that differ have not one number."""
+    """Return the fleet with `seq` in every report, so that different reports never share a sequence number."""
     nodes = tuple(replace(node, report=node.report and replace(node.report, seq=seq)) for node in fleet.nodes)
     return replace(fleet, nodes=nodes)
 
@@ -22,7 +22,7 @@ PICTURES = tuple(reported(fleet, seq) for seq, fleet in enumerate(SAMPLES))
 
 @st.composite
 def fleets(draw: st.DrawFn) -> FleetView:
-    """Some of the nodes and pairs of the samples, each as one of the samples has it."""
+    """Draw a fleet view with a subset of the sample nodes and pairs, each taken from a random sample."""
     parts = {}
     for kind in ("nodes", "pairs"):
         versions = zip(*(getattr(picture, kind) for picture in PICTURES), strict=True)

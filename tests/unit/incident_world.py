@@ -1,4 +1,4 @@
-"""A fleet on a virtual clock, with the controller's detectors and incidents: say what breaks, and the rest follows."""
+"""Test helpers: a fleet on a virtual clock whose scripted faults feed the real detectors and incident logic."""
 
 from __future__ import annotations
 
@@ -26,12 +26,12 @@ TICK_S = 0.5
 EVERY_S = 2.0
 WALL = 1_900_000_000.0
 CITIES = {"austin": ("austin-1", "austin-2"), "tokyo": ("tokyo-1", "tokyo-2"), "berlin": ("berlin-1", "berlin-2")}
-# Messages never change, and a world says the same few again and again.
+# Cache the builders, because messages are immutable and a test sends the same few over and over.
 _link, _system, _member = cache(build.link), cache(build.system), cache(build.member)
 
 
 def coded(view: IncidentView) -> str:
-    """What it is and what came of it, by facts alone: whoever rewords a title changes no test."""
+    """Summarize an incident's cause and consequences from its facts, so that rewording a title breaks no test."""
     cause = view.cause
     where = "/".join(each for each in (cause.target or ("" if cause.kind == "quorum" else "*"), cause.path) if each)
     lasting = [each for each in view.troubles if not each.over] or view.troubles
@@ -42,13 +42,22 @@ def coded(view: IncidentView) -> str:
 
 
 class IncidentWorld:
-    """`sites`: site → its nodes; `pairs`: who knows whom (all, unless told). Nodes report every 2 s, and at once when a
-    link of theirs changes.
+    """A fleet whose nodes report every 2 s, and immediately when one of their links changes.
 
-    `dead`: (pair, path) that carry nothing; `sick`: those whose ends say otherwise; `down`: nodes that do nothing;
-    `mute`: nodes without a broker; `stopped`: agents that said goodbye; `busy`: nodes at load; `throttling` and
-    `unwritten`: what nodes report; `wifi`: those on Wi-Fi; `held`: pairs whose packets are held, and how often in a
-    minute as each end counts; `members`: of etcd; `unfit`: what failed its drill; `alarms`: of etcd.
+    `sites` maps each site to its nodes. `pairs` lists the nodes that are peers (default: all), and `members` the etcd
+    members. Tests inject faults through these attributes:
+
+        dead                   each (pair, path) that carries nothing
+        sick                   the state, other than "up", that both ends report for a (pair, path)
+        down                   nodes that are switched off
+        mute                   nodes that cannot reach the broker
+        stopped                agents that shut down cleanly
+        busy                   nodes under high load
+        throttling, unwritten  the values of these fields in a node's reports
+        wifi                   nodes on Wi-Fi
+        held                   the stalls per minute that each end of a pair counts
+        unfit                  pairs that failed their drill
+        alarms                 etcd's active alarms
     """
 
     def __init__(
@@ -119,10 +128,10 @@ class IncidentWorld:
         offers = tuple(PeerOffer(name=peer, addresses=(), paths=build.PATHS) for peer in self.peers[name])
         return build.presence(name, peers=offers, site=self.site_of[name], etcd_member=name in self.members)
 
-    # --- what is so ------------------------------------------------------------------------------------------------
+    # --- faults and reports ------------------------------------------------------------------------------------------
 
     def cut(self, path: str, *nodes: str) -> None:
-        """All links over the path, or those with an end in `nodes`."""
+        """Cut all links over `path`, or only those with an end in `nodes`."""
         self.dead |= {(pair, path) for pair in self.pairs if not nodes or set(nodes) & set(pair)}
 
     def heal(self) -> None:
@@ -214,11 +223,11 @@ class IncidentWorld:
         return told
 
     def heard(self, verdict: Verdict) -> Verdict:
-        """As the incidents hear of it."""
+        """Return the verdict to pass to the incident logic. Subclasses can override this to alter it."""
         return verdict
 
     def decide(self) -> None:
-        """Moves that need no proof of how: each begins and is confirmed at once."""
+        """Run the failover policy, and confirm every move immediately without a trial."""
         situation = Situation(
             controller=self.liveness.controller(self.fleet, self.now),
             quorum=self.quorum._verdict or next(iter(self.verdicts.values())),
@@ -253,7 +262,7 @@ class IncidentWorld:
                 each()
 
     def restart(self) -> None:
-        """The controller dies and comes back: its incidents from what it saved, everything else from what nodes say."""
+        """Restart the controller. It restores its saved incidents and relearns everything else from the reports."""
         saved = self.incidents.saved(self.now)
         self.links, self.liveness = Links(self.config), Liveness(self.config)
         self.failover.links = self.links
@@ -263,7 +272,7 @@ class IncidentWorld:
         self.incidents = self.life()
         assert self.incidents.restore(saved, self.now) == ""
 
-    # --- what is asked ---------------------------------------------------------------------------------------------
+    # --- queries -----------------------------------------------------------------------------------------------------
 
     @property
     def open(self) -> tuple[IncidentView, ...]:
@@ -275,7 +284,7 @@ class IncidentWorld:
 
     @property
     def found(self) -> list[str]:
-        """The open incidents, `coded`; sorted."""
+        """The open incidents as sorted `coded` summaries."""
         return sorted(coded(each) for each in self.open)
 
     def the_one(self) -> IncidentView:
@@ -283,7 +292,7 @@ class IncidentWorld:
         return self.open[0]
 
     def bad(self) -> set[tuple[str, str]]:
-        """Every verdict that is bad now, by the rule of what is."""
+        """Return the (kind, subject) of every current verdict that the incident logic judges as bad."""
         return {key for key, verdict in self.verdicts.items() if judge(verdict) == "bad"}
 
     def severities(self) -> dict[int, Severity]:

@@ -1,4 +1,4 @@
-"""A sound inventory, as the plugins see it, to break one thing in."""
+"""A valid inventory as the Ansible plugins see it, for tests that break one setting at a time."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from vagus_inventory import fleet, variables
 
 REPOSITORY = Path(__file__).parents[2]
 SHIPPED = REPOSITORY / "ansible/inventory.example"
-# The same fleet with service addresses and a LAN.
+# The fleet of the shipped inventory, extended with service addresses and a LAN.
 EXAMPLE = Path(__file__).with_name("inventory")
 KNOWN = variables.declared()
 
@@ -21,7 +21,7 @@ Given = dict[str, dict[str, Any]]
 
 
 def example(folder: Path = EXAMPLE) -> tuple[dict[str, list[str]], Given]:
-    """The example inventory as Ansible would read it: groups, and each host's variables of ours."""
+    """Return the example inventory's groups and each host's `vagus_*` variables, as Ansible would read them."""
     hosts = yaml.safe_load((folder / "hosts.yml").read_text())
     shared = yaml.safe_load((folder / "group_vars/all.yml").read_text())
     groups = {group: list(table["hosts"]) for group, table in hosts.items()}
@@ -36,7 +36,10 @@ def example(folder: Path = EXAMPLE) -> tuple[dict[str, list[str]], Given]:
 
 
 def read(changes: Mapping[str, Mapping[str, Any]] = {}, **groups: list[str]) -> tuple[fleet.Fleet | None, list[str]]:
-    """The example with `changes` (host → variable → value, None: left out) and other `groups`."""
+    """Parse the example inventory with `changes` and `groups` applied, and return the fleet and its problems.
+
+    `changes` maps a host to its new variable values; None removes a variable.
+    """
     theirs, given = example()
     for host, values in changes.items():
         own = given.setdefault(host, dict(given["vps"]))

@@ -1,4 +1,4 @@
-"""Probers on a network that delays and loses packets, in virtual time."""
+"""Test helpers: real probers on a simulated network that delays and loses packets, in virtual time."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def config(node: str, peers: tuple[str, ...], **probe: float) -> Config:
 
 @dataclass
 class Network:
-    """Nodes' probers over paths with delay and loss; time jumps from event to event."""
+    """Connects the nodes' probers over paths with delay and loss. Time jumps from one event to the next."""
 
     nodes: tuple[str, ...]
     seed: int = 0
@@ -77,7 +77,7 @@ class Network:
         for at, sender, path, data in self.waiting[node]:
             self.transmit(node, prober.received(data, sender, path, at, self.now, self.now - at))
         self.waiting[node].clear()
-        # As net/udp.py: a datagram that moves nothing that is due is followed by no look at what is.
+        # Like net/udp.py, skip the poll if the datagrams changed no deadline and none is due.
         if not prober.stale and self.now < self.due[node]:
             return
         self.transmit(node, prober.poll(self.now))

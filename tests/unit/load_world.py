@@ -1,4 +1,4 @@
-"""A machine whose load is judged, in virtual time."""
+"""Test helper: a machine that feeds the load detector in virtual time."""
 
 from __future__ import annotations
 
@@ -28,5 +28,5 @@ class Machine:
         return self.verdict
 
     def run(self, seconds: float, **figures: Any) -> list[str]:
-        """The states while it reports for so long."""
+        """Report the given figures for `seconds`, and return the verdict's state after each report."""
         return [self.sample(**figures).state for _ in range(int(seconds / 2))]

@@ -1,4 +1,4 @@
-"""A machine below a folder: real files, and a model of systemd, users, ip, Tailscale and ufw."""
+"""Test helper: a fake machine with real files under a folder, and models of systemd, users, ip, Tailscale and ufw."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ SITE_PACKAGES = "/opt/vagus/current/lib/python3.11/site-packages"
 
 
 class Machine(System):
-    """`did`: the commands that changed something. `breaks`: a command that fails once."""
+    """A fake machine. `did` records the commands that changed something; the command in `breaks` fails once."""
 
     def __init__(self, root):
         super().__init__(root)
@@ -34,7 +34,7 @@ class Machine(System):
         self.path(name).write_text(text)
 
     def files(self):
-        """What is in /etc, with modes."""
+        """Return the content and mode of each file under /etc, except installed.json."""
         found = (file for file in self.path("/etc").rglob("*") if file.is_file() and file.name != "installed.json")
         return {f"/{f.relative_to(self.root)}": (f.read_text(), stat.S_IMODE(f.stat().st_mode)) for f in found}
 

@@ -1,4 +1,4 @@
-"""Incidents and their notifications, in virtual time."""
+"""Test helpers for incidents and their notifications, in virtual time."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def channel(name: str = "ops", **changes: Any) -> Channel:
 
 
 class Desk:
-    """The world's incidents, told to channels. `wall`: what the clock says at the world's start."""
+    """Turns an `IncidentWorld`'s incidents into notifications. `wall` is the wall-clock time at the start."""
 
     def __init__(
         self,
@@ -39,7 +39,7 @@ class Desk:
         self.leads = True
         self.epoch = 1
         self.told: list[Notice] = []
-        # the same by facts: what is told, and of which incident
+        # A wording-independent summary of each notice in `told`: its type and its `coded` incident.
         self.found: list[str] = []
         self.notices = self.life()
 
@@ -72,7 +72,7 @@ class Desk:
         return self.told[before:]
 
     def hear(self, seconds: float) -> list[str]:
-        """What is told meanwhile, by facts; not that something is over."""
+        """Run for `seconds` and return the summaries of the new notices, leaving out resolutions."""
         before = len(self.found)
         self.run(seconds)
         return [each for each in self.found[before:] if not each.startswith("over: ")]
@@ -85,7 +85,7 @@ class Desk:
 
 
 class Feed(Desk):
-    """Takes verdicts from the test instead of the detectors, so that days pass quickly."""
+    """A `Desk` that takes verdicts from the test instead of the detectors, so that days pass quickly."""
 
     run = Desk.skip
 

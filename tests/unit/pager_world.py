@@ -1,4 +1,4 @@
-"""A brain with its incidents and one channel as shipped, in virtual time: from reports to notifications."""
+"""Test helper that covers the way from node reports to notifications, with default settings and in virtual time."""
 
 from __future__ import annotations
 
@@ -18,7 +18,11 @@ from vagus_controller.views.snapshot import summary
 
 
 class Pager(Floor):
-    """`extra`: more fields of each node's reports. `mute`: nodes that do not report; `stopped`: after a goodbye."""
+    """A controller core with incidents and one notification channel.
+
+    `extra` holds additional fields for each node's reports. Nodes in `mute` do not report, and nodes in `stopped` have
+    shut down cleanly.
+    """
 
     def __init__(self, **failover: Any) -> None:
         self.extra: dict[str, dict[str, Any]] = {}
@@ -67,7 +71,7 @@ class Pager(Floor):
             self.notices += self._channels.tick(self.incidents.tick(self.now, wall), self.now, wall, leads=True)
 
     def wait(self, seconds: float) -> list[str]:
-        """The notifications of that time."""
+        """Run for `seconds` and return the title and text of each notification sent in that time."""
         before = len(self.notices)
         self.run(seconds)
         return [f"{each.title}\n{each.text}" for each in self.notices[before:]]

@@ -1,4 +1,4 @@
-"""A pair of nodes that say what a test wants, in virtual time."""
+"""Test helper: the failover policy for one pair of nodes with scripted reports, in virtual time."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def policy(settings: config.Failover) -> Failover:
 
 
 class World:
-    """A pair a–b over overlay and backup; `say` is one report of one end."""
+    """A pair a–b with an overlay and a backup path. `say` delivers one report from one end."""
 
     def __init__(self, **failover: object) -> None:
         cfg = config.Config(fleet="t", name="c", mqtt=config.Mqtt(brokers=()), fleet_key_file="")
@@ -43,13 +43,13 @@ class World:
         self.planned: frozenset[tuple[str, str]] = frozenset()
         self.members: frozenset[str] = frozenset()
         self.wall: float | None = None
-        # path → what both ends measure of it, as fields of Link
+        # Maps a path to the `Link` fields that both ends report for it.
         self.figures: dict[str, dict[str, object]] = {}
         for node in PAIR:
             self.present(node)
 
     def present(self, node: str, *, automatic: bool = True) -> None:
-        """The node's birth."""
+        """Deliver the node's online presence message."""
         peer = "b" if node == "a" else "a"
         birth = Presence(
             v=1,
@@ -93,7 +93,7 @@ class World:
         self.say("b", overlay, backup)
 
     def decide(self) -> list[Decision]:
-        """What is decided now; every move succeeds at once."""
+        """Return the policy's current decisions, and confirm every move immediately."""
         decisions = self.wishes()
         for decision in decisions:
             if decision.moves:
@@ -102,7 +102,7 @@ class World:
         return decisions
 
     def wishes(self) -> list[Decision]:
-        """What is decided now; nothing is done about it."""
+        """Return the policy's current decisions without carrying them out."""
         self.failover.links.members = self.situation.members
         self.failover.links.evaluate(self.fleet, self.now, PAIR)
         return self.failover.evaluate(self.fleet, self.situation, self.now, [PAIR])
@@ -121,7 +121,7 @@ class World:
         )
 
     def pass_time(self, seconds: float, overlay: LinkState = UP, backup: LinkState = UP) -> list[Decision]:
-        """Both ends say the same every second for so long; what was decided meanwhile."""
+        """Let both ends report the same states every second for `seconds`, and return the decisions made."""
         decided = []
         for _ in range(round(seconds)):
             self.now += 1.0

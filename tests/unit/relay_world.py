@@ -1,4 +1,7 @@
-"""A VPS and homes behind routers, in virtual time. Carrier-grade NAT puts Lima's pairs with other homes on relays."""
+"""Test helper: a VPS and homes behind routers, in virtual time.
+
+Lima is behind carrier-grade NAT, so its pairs with other homes are relayed.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +32,7 @@ VIA_VPS = {"transport": "relayed", "relayed_by": "vps", "rtt_s": 0.16}
 
 
 class Homes(IncidentWorld):
-    """`fields`: (pair, path) → what both ends report instead of the usual."""
+    """A fleet with relayed links. `fields` maps a (pair, path) to link fields that replace the defaults."""
 
     def __init__(self, sites: dict[str, tuple[str, ...]] = FIVE, members: tuple[str, ...] = ()) -> None:
         self.fields: dict[tuple[Pair, str], dict[str, Any]] = {}
@@ -57,7 +60,7 @@ class Homes(IncidentWorld):
         super().restart()
 
     def view(self, at: float = 0.0) -> FleetView:
-        """What a controller shows after a few seconds of these reports."""
+        """Return the fleet view of a new controller that has received these reports for 15 seconds."""
         brain = Brain(self.config, KEY, "s1", Outbox(), 0.0)
         brain.on_session(True, "", 0.0)
         for name in self.names:

@@ -1,4 +1,4 @@
-"""A fleet whose agents stop and start on other versions, as the API shows it."""
+"""Test helper: a fleet whose agents stop and restart with other versions, as seen through the API."""
 
 from __future__ import annotations
 
@@ -15,7 +15,10 @@ OLD, NEW = "0.1.0", "0.2.0"
 
 
 class Fleet(Floor):
-    """Three nodes on 0.1.0 under a real brain. `lives`: of each agent; `gone`: agents that do not run."""
+    """Three nodes on version 0.1.0 under a real controller core.
+
+    `lives` counts each agent's starts, and `gone` holds the agents that are not running.
+    """
 
     def __init__(self, **failover: Any) -> None:
         self.lives = dict.fromkeys(NODES, 1)
@@ -76,7 +79,7 @@ class Fleet(Floor):
 
     @property
     def picture(self) -> dict[str, Any]:
-        """What the API answers, by its own encoding."""
+        """The fleet, plans and drills as the API would return them, after a JSON round trip."""
         whole = Snapshot(self.brain, self.now).whole()
         view = msgspec.structs.replace(whole, incidents=tuple(self.incidents), version=OLD)
         found = {

@@ -1,4 +1,4 @@
-"""Stores of events and decisions, and the place where they are kept."""
+"""Test helpers for the store of events and decisions, and for its database file."""
 
 from __future__ import annotations
 
@@ -18,24 +18,27 @@ from vagus_controller.views import EventEntry
 
 
 class Place:
-    """Where stores are: a file. tests/contract has another."""
+    """The SQLite file of a store. tests/contract has another implementation of this interface."""
 
     def __init__(self, file: Path) -> None:
         self.file = file
         self.url = f"sqlite:///{file}"
 
     def ask(self, sql: str) -> list[tuple[Any, ...]]:
-        """What another program finds there."""
+        """Run `sql` over a separate connection, as another program would, and return the rows."""
         with contextlib.closing(sqlite3.connect(self.file)) as other, other:
             return other.execute(sql).fetchall()
 
     def content(self) -> object:
-        """All of it, to be compared. Who only reads may leave an empty -wal, and a -shm."""
+        """Return the bytes of the database files, for comparison.
+
+        An empty -wal file and the -shm file are ignored, because a reader may leave them behind.
+        """
         files = {each: self.file.with_name(self.file.name + each) for each in ("", "-wal")}
         return {each: file.read_bytes() for each, file in files.items() if file.exists() and file.stat().st_size}
 
     def size(self) -> int:
-        """Bytes on disk."""
+        """Return the total size of the database's folder in bytes."""
         return sum(each.stat().st_size for each in self.file.parent.iterdir())
 
 
@@ -45,7 +48,7 @@ def event(store: Store, subject: str = "pi-1", *, at: float | None = None, text:
 
 
 def fill(ballast: Path) -> None:
-    """Takes all space that is left on a disk."""
+    """Write to `ballast` until its disk is full."""
     with ballast.open("wb", buffering=0) as stream, contextlib.suppress(OSError):
         while True:
             stream.write(b"x" * 4096)
@@ -53,7 +56,7 @@ def fill(ballast: Path) -> None:
 
 @pytest.fixture
 def opened(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[..., Store]]:
-    """Opens stores, and stops them at the end."""
+    """Yield a function that opens stores, and stop them all after the test."""
     monkeypatch.setattr(store_module, "_RETRY_S", 0.05)
     stores: list[Store] = []
 
@@ -72,6 +75,6 @@ Opener = Callable[..., Store]
 
 
 def saved(store: Store, value: bytes) -> bool:
-    """Whether the state is on disk in the end."""
+    """Save `value` as the controller's state, and return whether it reached the disk within 20 s."""
     store.keep_state("controller", value)
     return store.wait_for_state("controller", 20)

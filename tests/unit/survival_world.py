@@ -1,4 +1,4 @@
-"""A real brain that hears the five-node reference fleet, with k3s on it. Tests change what the nodes say."""
+"""Test helper: a real controller core that receives scripted reports from the five-node reference fleet with k3s."""
 
 from __future__ import annotations
 
@@ -22,24 +22,24 @@ RELAYED = ("a1--c1", "a2--c1", "b1--c1")
 
 
 class Homes:
-    """c1 is behind carrier-grade NAT. Set the attributes, then `run`."""
+    """The reference fleet, with c1 behind carrier-grade NAT. Set the attributes, then call `run`."""
 
     def __init__(self, sites: dict[str, str] = SITES, **failover: Any) -> None:
         self.sites = sites
         self.members = ("a1", "b1", "c1")
         self.silent: set[str] = set()
-        # (pair, path) → changes of that link at both ends
+        # Maps a (pair, path) to the link fields that both ends report differently from the default.
         self.links: dict[tuple[str, str], dict[str, Any]] = {
             (pair, "backup"): {"transport": "relayed", "relayed_by": "vps"} for pair in RELAYED
         }
-        # node → changes of its presence and of its reports
+        # Both map a node to fields that override the defaults of its presence or its reports.
         self.presences: dict[str, dict[str, Any]] = {}
         self.reports: dict[str, dict[str, Any]] = {"vps": {"broker": "127.0.0.1:8883"}}
-        # (node, peer) → the state of its pod link, if that is not up
+        # Maps (node, peer) to the state of their pod link. The default is "up".
         self.pod_states: dict[tuple[str, str], str] = {}
         self.pod_risks: dict[str, tuple[str, ...]] = {}
         self.other_subnets: dict[str, tuple[str, ...]] = {}
-        # What a1 reads.
+        # The Kubernetes nodes that a1 reads from the API server.
         self.nodes = {name: self.node(name) for name in sites}
         self.error = ""
         self.now, self._seq = 1000.0, 0
@@ -59,7 +59,7 @@ class Homes:
         return KubernetesNode(**(fields | {"control_plane": server, "etcd": server} | changes))
 
     def kill(self, path: str, *pairs: str) -> None:
-        """Default: of all pairs."""
+        """Report `path` as down for the given pairs, or for all pairs by default."""
         for pair in pairs or [f"{a}--{b}" for a in self.sites for b in self.sites if a < b]:
             self.links[pair, path] = {"state": "down"}
 
@@ -118,7 +118,7 @@ class Homes:
 
 
 def troubled() -> Homes:
-    """With something in most parts of both views."""
+    """Return a fleet with problems in most sections of the survival view and the Kubernetes view."""
     homes = Homes()
     homes.kill("backup", "a2--b1")
     homes.pod_risks["c1"] = ("vxlan-bound",)

@@ -1,5 +1,4 @@
-"""Who may come in, in virtual time: guesses are slow, sessions end, nobody is locked out, no change leaves it without
-an operator."""
+"""Tests login throttling, session expiry and the rules for users and tokens, in virtual time."""
 
 from __future__ import annotations
 
@@ -38,32 +37,32 @@ def session(name: str = "ines", at: float = 0.0) -> Session:
     return Session(user=name, origin="password", under="1", role="operator", made_at=at, used_at=at)
 
 
-# --- guessing ------------------------------------------------------------------------------------------------------
+# --- password guessing -----------------------------------------------------------------------------------------------
 
 
 def guesses(throttle: Throttle, seconds: int, account: str = "ines", address: str = "a", device: str = "") -> int:
-    """How many wrong passwords fit into so many seconds, one tried each second."""
+    """Try one wrong password per second for `seconds`, and return how many attempts were allowed."""
     return sum(throttle.begin(account, address, device, float(now)) == 0 for now in range(seconds))
 
 
-def test_guesses_from_one_address_are_slow() -> None:
+def test_password_guesses_from_one_address_are_throttled() -> None:
     burst, refill_s = ADDRESS
     assert guesses(Throttle(), 3600) == pytest.approx(burst + 3600 / refill_s, abs=1)
 
 
-def test_guesses_of_one_account_from_many_addresses_are_slow() -> None:
+def test_guesses_for_one_account_from_many_addresses_are_throttled() -> None:
     throttle, burst, refill_s = Throttle(), *ACCOUNT
     got = sum(throttle.begin("ines", f"address {now % 500}", "", float(now)) == 0 for now in range(3600))
     assert got == pytest.approx(burst + 3600 / refill_s, abs=1)
 
 
-def test_one_address_is_slow_whichever_account_it_tries() -> None:
+def test_one_address_is_throttled_across_all_accounts() -> None:
     throttle, burst, refill_s = Throttle(), *ADDRESS
     got = sum(throttle.begin(f"user {now}", "a", "", float(now)) == 0 for now in range(3600))
     assert got == pytest.approx(burst + 3600 / refill_s, abs=1)
 
 
-def test_an_attack_does_not_keep_out_the_browser_that_was_here_before() -> None:
+def test_password_attack_does_not_lock_out_a_known_browser() -> None:
     throttle = Throttle()
     for now in range(1000):
         throttle.begin("ines", "the office", "", float(now))
@@ -72,20 +71,20 @@ def test_an_attack_does_not_keep_out_the_browser_that_was_here_before() -> None:
     assert throttle.begin("ines", "the office", "her browser", 1000.0) == 0
 
 
-def test_a_stolen_device_mark_helps_little() -> None:
+def test_guesses_with_a_stolen_device_cookie_are_throttled() -> None:
     burst, refill_s = DEVICE
     assert guesses(Throttle(), 3600, device="hers") == pytest.approx(burst + 3600 / refill_s, abs=1)
 
 
-def test_who_knows_the_password_is_never_slowed() -> None:
+def test_successful_logins_are_never_throttled() -> None:
     throttle = Throttle()
     for now in range(1000):
         assert throttle.begin("ines", "a", "", now / 10) == 0
         throttle.succeeded("ines", "a", "", now / 10)
 
 
-def test_the_own_password_pays_for_no_guess_of_another() -> None:
-    """An attacker with an account cannot wash the address clean by signing in between."""
+def test_own_login_does_not_refill_guesses_for_another_account() -> None:
+    """An attacker with an account cannot reset the address's limit by signing in between guesses."""
     throttle, tried = Throttle(), 0
     for now in range(3600):
         tried += throttle.begin("ines", "a", "", float(now)) == 0
@@ -94,13 +93,13 @@ def test_the_own_password_pays_for_no_guess_of_another() -> None:
     assert tried == pytest.approx(ADDRESS[0] + 3600 / ADDRESS[1], abs=1)
 
 
-def test_attempts_count_from_their_beginning() -> None:
-    """A thousand at once, none of them answered yet."""
+def test_login_attempts_count_before_they_are_answered() -> None:
+    """A thousand attempts arrive at once, before any of them has been checked."""
     throttle = Throttle()
     assert sum(throttle.begin("ines", "a", "", 0.0) == 0 for _ in range(1000)) == ADDRESS[0]
 
 
-def test_the_wait_that_is_told_is_enough_and_not_too_long() -> None:
+def test_throttle_returns_the_exact_time_to_wait() -> None:
     throttle = Throttle()
     while (wait := throttle.begin("ines", "a", "", 0.0)) == 0:
         pass
@@ -109,7 +108,7 @@ def test_the_wait_that_is_told_is_enough_and_not_too_long() -> None:
 
 
 @given(st.lists(st.tuples(st.floats(0, 100), st.booleans()), max_size=60))
-def test_a_bucket_never_holds_more_than_it_may(steps: list[tuple[float, bool]]) -> None:
+def test_token_bucket_never_allows_more_than_burst_plus_refill(steps: list[tuple[float, bool]]) -> None:
     bucket, now, allowed = Buckets(3, 10), 0.0, 0
     for passed, give_back in steps:
         now += passed
@@ -122,7 +121,7 @@ def test_a_bucket_never_holds_more_than_it_may(steps: list[tuple[float, bool]]) 
     assert allowed <= 3 + now / 10 + 1e-6
 
 
-def test_buckets_are_bounded() -> None:
+def test_throttle_tracks_a_bounded_number_of_keys() -> None:
     bucket = Buckets(3, 1e9)
     for number in range(30_000):
         bucket.take(str(number), 0.0)
@@ -130,7 +129,7 @@ def test_buckets_are_bounded() -> None:
     assert bucket.wait_s("29999", 0.0) == 0
 
 
-def test_failures_fill_no_ledger() -> None:
+def test_failed_logins_are_summarized_once_a_minute_in_the_ledger() -> None:
     failures = Failures()
     lines = [line for now in range(600) if (line := failures.add("ines", "10.0.0.5", float(now)))]
     assert lines[0] == "failed as ines from 10.0.0.5"
@@ -141,7 +140,7 @@ def test_failures_fill_no_ledger() -> None:
 # --- sessions ------------------------------------------------------------------------------------------------------
 
 
-def test_a_session_ends_when_it_is_idle_and_in_any_case() -> None:
+def test_session_expires_when_idle_or_at_its_maximum_age() -> None:
     sessions = Sessions(DAY, 7 * DAY)
     sessions.begin("idle", session())
     sessions.begin("used", session())
@@ -151,11 +150,11 @@ def test_a_session_ends_when_it_is_idle_and_in_any_case() -> None:
         at += HOUR
     assert alive == 7 * DAY
     assert sessions.find("idle", DAY + 1) is None
-    # Ended is ended, also if the clock goes back.
+    # An expired session stays expired even if the clock goes back.
     assert sessions.find("used", HOUR) is None
 
 
-def test_a_clock_that_went_back_ends_nothing() -> None:
+def test_session_survives_the_clock_going_back() -> None:
     sessions = Sessions(DAY, 7 * DAY)
     sessions.begin("a", session(at=1e9))
     assert sessions.find("a", 1000.0) is not None
@@ -170,7 +169,7 @@ def test_expired_sessions_are_swept() -> None:
     assert set(sessions.notes.sessions) == {"new"}
 
 
-def test_one_person_pushes_nobody_out() -> None:
+def test_one_users_sessions_do_not_evict_another_users() -> None:
     sessions = Sessions(DAY, 7 * DAY)
     sessions.begin("hers", session("ines"))
     sessions.know_device("her browser", "ines", 0.0)
@@ -184,7 +183,7 @@ def test_one_person_pushes_nobody_out() -> None:
     assert f"his {3 * MAX_SESSIONS - 1}" in sessions.notes.sessions
 
 
-def test_a_use_costs_no_write_each() -> None:
+def test_session_use_is_saved_at_most_once_a_minute() -> None:
     sessions = Sessions(DAY, 7 * DAY)
     sessions.begin("a", session())
     sessions.changed = False
@@ -194,10 +193,10 @@ def test_a_use_costs_no_write_each() -> None:
     assert sessions.changed
 
 
-# --- the book ------------------------------------------------------------------------------------------------------
+# --- users and tokens ------------------------------------------------------------------------------------------------
 
 
-def test_users_are_made_changed_and_removed_with_their_tokens() -> None:
+def test_user_changes_are_described_and_removal_deletes_their_tokens() -> None:
     book = books.add_user(Book(), user("ines"))
     book = books.add_user(book, user("bob", "viewer"))
     book = books.add_token(book, token("ci", "bob"), 0)
@@ -215,7 +214,7 @@ def test_users_are_made_changed_and_removed_with_their_tokens() -> None:
     assert books.changes(left, book) == [("bob", "created as viewer")]
 
 
-def test_the_last_operator_stays() -> None:
+def test_last_operator_cannot_be_removed_or_demoted() -> None:
     book = books.add_user(books.add_user(Book(), user("ines")), user("bob", "viewer"))
     with pytest.raises(Refused, match="ines is the last operator"):
         books.remove_user(book, "ines")
@@ -225,7 +224,7 @@ def test_the_last_operator_stays() -> None:
 
 
 @pytest.mark.parametrize("name", ["", "Ines", "-", "1a", "a b", "ines@example.org", "a" * 33, "ïnes", "a\n", "../a"])
-def test_bad_names_of_users(name: str) -> None:
+def test_invalid_usernames_are_rejected(name: str) -> None:
     with pytest.raises(Refused, match="a username must be"):
         books.add_user(Book(), user(name))
 
@@ -241,29 +240,29 @@ def test_bad_names_of_users(name: str) -> None:
         ("correct horse", ""),
     ],
 )
-def test_passwords(password: str, words: str) -> None:
+def test_short_long_or_guessable_passwords_are_rejected(password: str, words: str) -> None:
     found = books.password_trouble(password, "operator-ines")
     assert words in found if words else found == ""
 
 
-def test_names_are_there_once() -> None:
+def test_duplicate_user_and_token_names_are_rejected() -> None:
     book = books.add_token(books.add_user(Book(), user("ines")), token("ci", ends=100), 0)
     with pytest.raises(Refused, match="user ines already"):
         books.add_user(book, user("ines"))
     with pytest.raises(Refused, match="you already have a token named ci"):
         books.add_token(book, token("ci"), 99)
-    # Its time is over.
+    # The name is free again once the first token has expired.
     assert len(books.add_token(book, token("ci"), 100).tokens) == 1
     with pytest.raises(KeyError):
         books.revoke_token(book, "another")
 
 
-def test_a_token_may_no_more_than_its_owner() -> None:
+def test_token_never_has_a_higher_role_than_its_owner() -> None:
     assert books.least("operator", "viewer") == books.least("viewer", "operator") == "viewer"
     assert books.least("operator", "operator") == "operator"
 
 
-def test_users_and_tokens_are_bounded() -> None:
+def test_number_of_users_and_tokens_is_limited() -> None:
     book = Book(users=tuple(user(f"u{number}") for number in range(books.MAX_USERS)))
     with pytest.raises(Refused, match="remove some"):
         books.add_user(book, user("one-more"))

@@ -1,4 +1,4 @@
-"""The agent's settings: every mistake is told, all at once, with file, key and what is allowed."""
+"""Tests that the agent reports all configuration errors at once, each with file, key and allowed values."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def written(directory: Path, raw: dict[str, Any] | str) -> Path:
 
 
 def mistakes(directory: Path, raw: dict[str, Any] | str, **options: bool) -> list[str]:
-    """What is told about `raw`, without the file's name, which every line must begin with."""
+    """Load `raw` and return its error lines without the file name, which every line must start with."""
     file = written(directory, raw)
     with pytest.raises(ConfigError) as error:
         load(file, **options)
@@ -59,7 +59,7 @@ def mistakes(directory: Path, raw: dict[str, Any] | str, **options: bool) -> lis
 
 
 @pytest.mark.parametrize("where", sorted(set(numbers(Config))))
-def test_no_number_may_be_negative_or_absurd(tmp_path: Path, where: str) -> None:
+def test_every_numeric_setting_rejects_negative_or_absurd_values(tmp_path: Path, where: str) -> None:
     for value in ABSURD:
         raw = tomllib.loads(FULL)
         change(raw, where, value)
@@ -68,7 +68,7 @@ def test_no_number_may_be_negative_or_absurd(tmp_path: Path, where: str) -> None
         assert any(f": {where}: " in line for line in error.value.mistakes), (value, error.value)
 
 
-def test_the_example_loads_and_shows_the_defaults(tmp_path: Path) -> None:
+def test_example_config_loads_and_shows_the_defaults(tmp_path: Path) -> None:
     config = load(written(tmp_path, FULL))
     assert (config.probe, config.steering) == (Probe(), Steering())
     assert config.addresses == (ip_address("10.99.0.1"), ip_address("fd99::1"))
@@ -76,7 +76,7 @@ def test_the_example_loads_and_shows_the_defaults(tmp_path: Path) -> None:
     assert config.peers[0].via == {"backup": (ip_address("10.88.0.2"), ip_address("fd88::2"))}
 
 
-def test_what_is_left_out_takes_the_default_of_the_struct(tmp_path: Path) -> None:
+def test_omitted_settings_take_their_defaults(tmp_path: Path) -> None:
     config = load(written(tmp_path, MINIMAL))
     assert config.probe == Probe()
     assert (config.etcd, config.tailscale, config.checks) == (None, None, ())
@@ -84,7 +84,7 @@ def test_what_is_left_out_takes_the_default_of_the_struct(tmp_path: Path) -> Non
 
 
 @pytest.mark.parametrize(("own", "expected"), [(None, 5.0), (0.5, 0.5)])
-def test_a_metered_path_probes_slowly_unless_it_says_otherwise(tmp_path: Path, own: float, expected: float) -> None:
+def test_metered_path_defaults_to_a_long_probe_interval(tmp_path: Path, own: float, expected: float) -> None:
     raw = tomllib.loads(MINIMAL)
     change(raw, "paths.1.metered", True)
     if own is not None:
@@ -92,7 +92,7 @@ def test_a_metered_path_probes_slowly_unless_it_says_otherwise(tmp_path: Path, o
     assert [path.idle_interval_s for path in load(written(tmp_path, raw)).paths] == [0.25, expected]
 
 
-def test_a_node_speaks_to_the_broker_under_its_own_name_unless_it_says_another(tmp_path: Path) -> None:
+def test_mqtt_username_defaults_to_node_name_when_password_is_set(tmp_path: Path) -> None:
     raw = tomllib.loads(MINIMAL)
     assert load(written(tmp_path, raw)).mqtt.username == ""
     change(raw, "mqtt.password_file", "/etc/vagus/agent/mqtt-password")
@@ -101,7 +101,7 @@ def test_a_node_speaks_to_the_broker_under_its_own_name_unless_it_says_another(t
     assert load(written(tmp_path, raw)).mqtt.username == "guest"
 
 
-# Where the sound file (FULL) is changed, to what (None: removed), and what must be told.
+# Each case has the key to change in the valid file `FULL`, its new value (None removes it), and the expected error.
 MISTAKES: list[tuple[str, Any, str]] = [
     ("fleet", None, 'fleet: is missing: text "…"'),
     ("fleet", "Home", 'fleet: "Home" is not a valid name: use 1 to 63 characters from a-z'),
@@ -252,14 +252,14 @@ MISTAKES: list[tuple[str, Any, str]] = [
 
 
 @pytest.mark.parametrize(("where", "value", "told"), MISTAKES, ids=lambda v: str(v)[:40])
-def test_a_mistake_is_told_with_its_key_and_what_is_allowed(tmp_path: Path, where: str, value: Any, told: str) -> None:
+def test_config_error_names_key_and_allowed_values(tmp_path: Path, where: str, value: Any, told: str) -> None:
     raw = tomllib.loads(FULL)
     change(raw, where, value)
     lines = mistakes(tmp_path, raw)
     assert any(told in line for line in lines), lines
 
 
-def test_a_peer_that_the_file_does_not_name_may_come_from_the_roster(tmp_path: Path) -> None:
+def test_unlisted_peer_may_be_referenced_only_with_a_roster(tmp_path: Path) -> None:
     raw = tomllib.loads(FULL)
     change(raw, "mqtt.brokers.0.peer", "oslo")
     change(raw, "checks.0.peer", "oslo")
@@ -271,7 +271,7 @@ def test_a_peer_that_the_file_does_not_name_may_come_from_the_roster(tmp_path: P
     ]
 
 
-def test_a_peer_of_the_other_family_only_is_told(tmp_path: Path) -> None:
+def test_peer_without_a_common_address_family_is_rejected(tmp_path: Path) -> None:
     raw = tomllib.loads(MINIMAL)
     change(raw, "peers.0.addresses", ["fd99::2"])
     change(raw, "peers.1.via.backup", ["fd88::3"])
@@ -282,7 +282,7 @@ def test_a_peer_of_the_other_family_only_is_told(tmp_path: Path) -> None:
     ]
 
 
-def test_all_mistakes_are_told_at_once(tmp_path: Path) -> None:
+def test_all_config_errors_are_reported_at_once(tmp_path: Path) -> None:
     raw = tomllib.loads(FULL)
     for where, value in {"node": "", "probe.burst": "5", "peers.1.via.backup": ["x"], "steering.table": 0}.items():
         change(raw, where, value)
@@ -291,12 +291,12 @@ def test_all_mistakes_are_told_at_once(tmp_path: Path) -> None:
     assert keys == {"report.mount", 'peers[2] "berlin".via.backup[1]', "node", "probe.burst", "steering.table"}
 
 
-def test_in_brief_it_is_the_first_mistake_and_how_many_more() -> None:
+def test_brief_config_error_shows_first_error_and_counts_the_rest() -> None:
     assert ConfigError(["a: is missing"]).brief == "a: is missing"
     assert ConfigError(["a: is missing", "b: unknown key", "c: unknown key"]).brief == "a: is missing (and 2 more)"
 
 
-def test_two_path_names_with_the_same_hash_are_told(tmp_path: Path) -> None:
+def test_path_names_with_the_same_hash_are_rejected(tmp_path: Path) -> None:
     seen: dict[int, str] = {}
     for number in range(1_000_000):
         name = f"p{number}"
@@ -308,14 +308,14 @@ def test_two_path_names_with_the_same_hash_are_told(tmp_path: Path) -> None:
     assert mistakes(tmp_path, raw) == [f"paths: {other} and {name} have the same hash in probes: rename one of them"]
 
 
-def test_more_paths_than_a_probe_can_tell_are_told(tmp_path: Path) -> None:
+def test_config_with_more_than_eight_paths_is_rejected(tmp_path: Path) -> None:
     raw = tomllib.loads(MINIMAL)
     raw["paths"] = [{"name": f"p{n}", "interface": f"i{n}"} for n in range(9)]
     raw["peers"] = []
     assert mistakes(tmp_path, raw) == ["paths: has 9 paths; the limit is 8"]
 
 
-def test_more_links_than_a_report_can_tell_are_told(tmp_path: Path) -> None:
+def test_config_with_more_than_160_links_is_rejected(tmp_path: Path) -> None:
     raw = tomllib.loads(MINIMAL)
     raw["peers"] = [{"name": f"n{each}", "addresses": [f"10.99.1.{each}"]} for each in range(81)]
     assert mistakes(tmp_path, raw) == [
@@ -325,13 +325,13 @@ def test_more_links_than_a_report_can_tell_are_told(tmp_path: Path) -> None:
     assert len(load(written(tmp_path, raw)).peers) == 80
 
 
-def test_certificates_without_tls_are_told(tmp_path: Path) -> None:
+def test_certificates_without_a_tls_broker_are_rejected(tmp_path: Path) -> None:
     raw = tomllib.loads(MINIMAL)
     change(raw, "mqtt.ca_file", "/etc/ca.pem")
     assert "mqtt.brokers: certificates are set, but no broker has tls = true" in mistakes(tmp_path, raw)[0]
 
 
-def test_a_service_address_inside_its_own_nodes_prefix_is_fine(tmp_path: Path) -> None:
+def test_service_address_inside_its_own_nodes_prefix_is_accepted(tmp_path: Path) -> None:
     raw = tomllib.loads(MINIMAL)
     change(raw, "peers.1.addresses", ["192.168.30.1"])
     assert load(written(tmp_path, raw)).peers[1].addresses == (ip_address("192.168.30.1"),)
@@ -347,18 +347,18 @@ def test_a_service_address_inside_its_own_nodes_prefix_is_fine(tmp_path: Path) -
         ("# " + "x" * (1 << 20), "larger than 1048576 bytes"),
     ],
 )
-def test_what_is_not_toml_is_told_with_line_and_column(tmp_path: Path, text: str, told: str) -> None:
+def test_invalid_or_oversized_toml_gives_a_config_error(tmp_path: Path, text: str, told: str) -> None:
     assert told in mistakes(tmp_path, text)[0]
 
 
-def test_what_is_not_text_is_told_with_its_line(tmp_path: Path) -> None:
+def test_invalid_utf8_is_reported_with_its_line_number(tmp_path: Path) -> None:
     file = tmp_path / "agent.toml"
     file.write_bytes(b'fleet = "home"\nnode = "\xff"\n')
     with pytest.raises(ConfigError, match="line 2 is not valid UTF-8"):
         load(file)
 
 
-def test_a_file_that_is_not_there_is_told(tmp_path: Path) -> None:
+def test_missing_config_file_or_directory_gives_a_clear_error(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match=r"/none\.toml: does not exist"):
         load(tmp_path / "none.toml")
     with pytest.raises(ConfigError, match="is a directory, not a file"):
@@ -370,7 +370,7 @@ SETTINGS = sorted({where for where, _, _ in MISTAKES})
 
 @given(where=st.sampled_from(SETTINGS), value=toml_values)
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture])
-def test_any_value_anywhere_gives_a_configuration_or_its_mistakes(tmp_path: Path, where: str, value: Any) -> None:
+def test_any_value_in_any_setting_loads_or_raises_config_error(tmp_path: Path, where: str, value: Any) -> None:
     raw = tomllib.loads(FULL)
     change(raw, where, value)
     with contextlib.suppress(ConfigError):
@@ -379,15 +379,15 @@ def test_any_value_anywhere_gives_a_configuration_or_its_mistakes(tmp_path: Path
 
 @given(text=st.text(st.characters(exclude_categories=["Cs"]), max_size=200))
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture])
-def test_any_text_gives_mistakes(tmp_path: Path, text: str) -> None:
+def test_arbitrary_text_raises_config_error(tmp_path: Path, text: str) -> None:
     assert mistakes(tmp_path, text)
 
 
-# --- files that the settings name ----------------------------------------------------------------------------------
+# --- files that the settings refer to --------------------------------------------------------------------------------
 
 
 def with_keys(directory: Path, text: str, mode: int = 0o600) -> Path:
-    """A sound file whose keys_file holds `text`."""
+    """Write a valid configuration whose `keys_file` contains `text`, and return its path."""
     keys = directory / "keys.toml"
     keys.write_text(text)
     keys.chmod(mode)
@@ -401,7 +401,7 @@ KEYS = f'node = "{NODE_KEY}"\nprobe = "{PROBE_KEY}"\n'
 
 
 @pytest.mark.parametrize("mode", [0o400, 0o600, 0o440, 0o640])
-def test_the_keys_load(tmp_path: Path, mode: int) -> None:
+def test_keys_file_loads_and_keys_stay_out_of_repr(tmp_path: Path, mode: int) -> None:
     keys = load_keys(load(with_keys(tmp_path, KEYS, mode)))
     assert (keys.node.hex(), keys.probe.hex()) == (NODE_KEY, PROBE_KEY)
     assert "11" not in f"{keys} {keys!r}"
@@ -423,9 +423,7 @@ def test_the_keys_load(tmp_path: Path, mode: int) -> None:
         (NODE_KEY, 0o600, "not valid TOML"),
     ],
 )
-def test_a_keys_file_that_is_wrong_is_told_without_showing_a_key(
-    tmp_path: Path, text: str, mode: int, told: str
-) -> None:
+def test_invalid_keys_file_is_reported_without_revealing_a_key(tmp_path: Path, text: str, mode: int, told: str) -> None:
     config = load(with_keys(tmp_path, text, mode))
     with pytest.raises(ConfigError) as error:
         load_keys(config)
@@ -435,13 +433,13 @@ def test_a_keys_file_that_is_wrong_is_told_without_showing_a_key(
 
 
 @pytest.mark.parametrize("host", ["10.88.0.2", "fd88::2", "fe80::2%eth0", "broker", "mqtt.example.org", "pi-1.local."])
-def test_a_broker_is_named_by_address_or_name(tmp_path: Path, host: str) -> None:
+def test_broker_host_may_be_an_address_or_a_host_name(tmp_path: Path, host: str) -> None:
     raw = tomllib.loads(FULL)
     change(raw, "mqtt.brokers.0.host", host)
     assert load(written(tmp_path, raw)).mqtt.brokers[0].host == host
 
 
-def test_files_that_are_named_must_be_there_when_asked_for(tmp_path: Path) -> None:
+def test_referenced_files_must_exist_only_when_file_checks_are_on(tmp_path: Path) -> None:
     raw = tomllib.loads(FULL)
     for where in ("keys_file", "mqtt.password_file", "mqtt.ca_file", "etcd.ca_file", "etcd.cert_file", "etcd.key_file"):
         change(raw, where, str(tmp_path / "none" / where))
@@ -451,16 +449,16 @@ def test_files_that_are_named_must_be_there_when_asked_for(tmp_path: Path) -> No
     assert all(line.endswith(": does not exist") for line in lines)
 
 
-# --- the command ---------------------------------------------------------------------------------------------------
+# --- the `check-config` command --------------------------------------------------------------------------------------
 
 
-def test_check_config_says_that_a_file_is_sound(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_check_config_confirms_a_valid_file(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["check-config", "--config", str(with_keys(tmp_path, KEYS))]) == 0
     assert "valid: node tokyo of fleet home, 2 peers, paths overlay, backup" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize("command", [["check-config"], ["run"], ["doctor"], ["routes", "show"]])
-def test_a_wrong_file_is_told_in_words_and_exits_2(
+def test_commands_print_config_errors_and_exit_with_2(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], command: list[str]
 ) -> None:
     file = written(tmp_path, "fleet = 1")
@@ -470,12 +468,12 @@ def test_a_wrong_file_is_told_in_words_and_exits_2(
     assert told.out == ""
 
 
-def test_check_config_of_another_machine_opens_no_files(capsys: pytest.CaptureFixture[str]) -> None:
+def test_check_config_with_no_files_option_skips_referenced_files(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["check-config", "--no-files", "--config", str(EXAMPLE)]) == 0
 
 
-def test_every_setting_is_in_the_example() -> None:
-    """What an example does not show, nobody finds."""
+def test_every_agent_setting_appears_in_the_example_config() -> None:
+    """Users discover settings through the example, so it must show all of them."""
     for kind in _tables(Config):
         for field in kind.__struct_fields__:
             assert f"{field} = " in FULL or f"[{field}]" in FULL or f"{field}]]" in FULL or f"{field}." in FULL, field
@@ -490,11 +488,11 @@ def _tables(kind: type[msgspec.Struct]) -> list[type[msgspec.Struct]]:
     return found
 
 
-def test_another_users_file_is_told_with_the_remedy(tmp_path: Path) -> None:
+def test_unreadable_config_error_names_the_current_user(tmp_path: Path) -> None:
     file = written(tmp_path, MINIMAL)
     file.chmod(0)
     is_root = os.geteuid() == 0
-    if is_root:  # whom no mode stops
+    if is_root:  # File modes do not stop root, so drop privileges.
         os.seteuid(65534)
     try:
         with pytest.raises(ConfigError, match=f"{wording.UNREADABLE} by user "):

@@ -1,4 +1,4 @@
-"""What the agent of a node is set to do, as the controller tells it."""
+"""Tests the controller's view of an agent's settings and steering state."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def heard(*said: Presence | Observed) -> Fleet:
     return fleet
 
 
-def test_it_tells_what_the_agent_was_born_with() -> None:
+def test_agent_view_shows_the_settings_from_the_presence_message() -> None:
     told = agent_view(heard(BORN), "a")
     assert (told.boot_id, told.version, told.reflex) == ("boot-1", "0.4.0", "always")
     assert not told.automatic
@@ -53,7 +53,7 @@ def test_it_tells_what_the_agent_was_born_with() -> None:
     assert told.steering is None
 
 
-def test_it_tells_what_became_of_the_assignments() -> None:
+def test_agent_view_shows_the_outcome_of_assignments() -> None:
     trial = Verification(path="lte", epoch=2, generation=5, state="failed", reason="no packet came back")
     said = Observed(
         v=1,
@@ -76,7 +76,7 @@ def test_it_tells_what_became_of_the_assignments() -> None:
     )
 
 
-def test_a_node_that_said_nothing_of_itself_is_told_as_such() -> None:
+def test_agent_view_is_empty_for_a_node_that_never_reported() -> None:
     fleet = Fleet(config(nodes=("a",)))
     told = agent_view(fleet, "a")
     assert (told.version, told.reflex, told.paths, told.peers, told.steering) == ("", "", (), (), None)

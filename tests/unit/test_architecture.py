@@ -1,4 +1,4 @@
-"""The shape of docs/architecture.md, as rules. Each ban has its reason; a new exception needs one too."""
+"""Enforces the rules of docs/architecture.md. Each ban states its reason, and a new exception needs one too."""
 
 from __future__ import annotations
 
@@ -26,7 +26,10 @@ PACKAGES = {
 
 
 class Import(NamedTuple):
-    """`module` imported by `importer` (dotted, both). `lazy`: inside a function, or for type checkers only."""
+    """An import of `module` by `importer`, both as dotted names.
+
+    `lazy` is true for an import inside a function or under `TYPE_CHECKING`.
+    """
 
     importer: str
     module: str
@@ -38,7 +41,7 @@ class Import(NamedTuple):
 
 
 def sources() -> dict[str, Path]:
-    """Every module of the packages, by its dotted name."""
+    """Map the dotted name of every module in the packages to its file."""
     return {
         ".".join(file.relative_to(root).with_suffix("").parts).removesuffix(".__init__"): file
         for package, root in PACKAGES.items()
@@ -76,7 +79,7 @@ def is_in(module: str, package: str) -> bool:
     return module == package or module.startswith(package + ".")
 
 
-# (importers, what they must not import, why, except these importers)
+# Each ban has the importing package, the modules it must not import, the reason, and the exempt importers.
 BANS: list[tuple[str, tuple[str, ...], str, tuple[str, ...]]] = [
     ("vagus_agent", ("vagus_controller",), "a node must run, and be tested, without any brain", ()),
     ("vagus_controller", ("vagus_agent",), "what both need is the contract: it belongs to vagus_protocol", ()),
@@ -230,7 +233,9 @@ BANS: list[tuple[str, tuple[str, ...], str, tuple[str, ...]]] = [
 
 
 @pytest.mark.parametrize(("importers", "banned", "reason", "exempt"), BANS, ids=lambda part: str(part)[:50])
-def test_banned_imports(importers: str, banned: tuple[str, ...], reason: str, exempt: tuple[str, ...]) -> None:
+def test_no_module_imports_what_the_architecture_bans(
+    importers: str, banned: tuple[str, ...], reason: str, exempt: tuple[str, ...]
+) -> None:
     found = [
         str(each)
         for each in imports()
@@ -241,7 +246,8 @@ def test_banned_imports(importers: str, banned: tuple[str, ...], reason: str, ex
     assert not found, f"{reason}: " + "; ".join(found)
 
 
-# Everything that neither does I/O nor reads a clock nor is random. An allow list: what is new must be thought about.
+# The modules that do no I/O, read no clock and use no randomness. This is an allow list, so that every new import gets
+# a review.
 _PURE = frozenset(
     {
         *(
@@ -316,8 +322,8 @@ PURE_PACKAGES = {
 
 
 @pytest.mark.parametrize("package", PURE_PACKAGES)
-def test_the_core_is_pure(package: str) -> None:
-    """Decisions are functions of state, observation and `now`: only so can a test replay any moment of any failure."""
+def test_core_packages_import_only_pure_modules(package: str) -> None:
+    """Decisions must depend only on state, observations and `now`, so that a test can replay any failure."""
     allowed = PURE_PACKAGES[package]
     found = [
         str(each)
@@ -325,19 +331,19 @@ def test_the_core_is_pure(package: str) -> None:
         if is_in(each.importer, package)
         and each.module.split(".")[0] not in _PURE
         and not any(is_in(each.module, part) for part in allowed)
-        # `from vagus_agent import config` is seen as vagus_agent too
+        # `from vagus_agent import config` also counts as an import of `vagus_agent`, so allow parent packages.
         and not any(part.startswith(each.module + ".") for part in allowed)
     ]
     assert not found, "only pure modules are allowed here: " + "; ".join(found)
 
 
-# From what the nodes said to what is done about it: the packages of the controller's core, and what each may build on.
+# The packages of the controller's core, in order from reports to actions. Each may import only earlier ones.
 _DECIDES = ("fleet", "detect", "failover", "moves", "leader")
 CORE = {name: _DECIDES[:turn] for turn, name in enumerate(_DECIDES)}
 CORE["incidents"] = _DECIDES[:3]
 
 
-def test_each_package_of_the_core_builds_on_those_before_it() -> None:
+def test_controller_core_packages_import_only_earlier_layers() -> None:
     core = "vagus_controller.core"
     assert {path.name for path in (PACKAGES["vagus_controller"] / "vagus_controller/core").glob("[a-z]*/")} == set(CORE)
     found = [
@@ -370,7 +376,8 @@ def test_importing_the_agent_loads_no_heavy_library(module: str) -> None:
     assert not loaded & {*LAZY, "google.protobuf", "sqlite3", "sqlalchemy", "litestar", "difflib", "unittest"}
 
 
-# The wall clock, however it is spelled. A Pi has no clock battery: its clock jumps at boot, and no decision may follow.
+# Every way to read the wall clock. A Pi has no clock battery, so its clock jumps at boot and no decision may depend on
+# it.
 _WALL_CLOCK = {"time.time", "time.time_ns", "time.CLOCK_REALTIME", "datetime.now", "datetime.utcnow", "datetime.today"}
 WALL_CLOCK_FOR = {
     "vagus_agent.net.udp": "the age of a kernel receive timestamp, which has no monotonic form",
@@ -404,7 +411,7 @@ def test_no_decision_reads_the_wall_clock() -> None:
     assert not found, "node clocks jump; use the monotonic `now`: " + "; ".join(found)
 
 
-# What holds a sentence, by its name, and what takes one apart or looks for words in it.
+# The names of variables that hold human-readable text, and the methods that parse or search text.
 _SENTENCES = {"reason", "brief", "evidence", "title", "why", "doubts", "did", "said", "remedy"}
 _READS = {
     *("partition", "rpartition", "split", "rsplit", "splitlines", "startswith", "endswith", "find", "index", "count"),
@@ -416,7 +423,7 @@ READS_FOR = {
 
 
 def readings(code: ast.AST) -> Iterator[tuple[str, int, str]]:
-    """(function, line, code) of each place that decides by the words of a sentence."""
+    """Yield (function, line, code) for each place that parses or compares human-readable text."""
 
     def holds(node: ast.AST) -> bool:
         name = node.attr if isinstance(node, ast.Attribute) else node.id if isinstance(node, ast.Name) else ""
@@ -441,8 +448,8 @@ def readings(code: ast.AST) -> Iterator[tuple[str, int, str]]:
                 yield function.name, node.lineno, ast.unparse(node)
 
 
-def test_no_module_reads_a_sentence() -> None:
-    """Who rewords one must not decide who is woken up: decide by state and facts, and write text last."""
+def test_controller_never_parses_human_readable_text() -> None:
+    """Rewording a message must not change who is paged, so decide by state and facts, and render text last."""
     found, needed = [], set()
     for module, tree in trees().items():
         if not any(is_in(module, f"vagus_controller.{name}") for name in ("core", "text", "views")):
@@ -457,7 +464,7 @@ def test_no_module_reads_a_sentence() -> None:
 
 
 def _strings(code: ast.AST) -> Iterator[ast.Constant]:
-    """String literals, but for docstrings and messages to programmers: those of `assert` and ValueError."""
+    """Yield all string literals except docstrings and the messages of `assert` and `ValueError`."""
     match code:
         case ast.Expr(ast.Constant()) | ast.Assert() | ast.Raise(ast.Call(ast.Name("ValueError"))):
             return
@@ -468,7 +475,7 @@ def _strings(code: ast.AST) -> Iterator[ast.Constant]:
 
 
 def codes(code: ast.AST) -> Iterator[str]:
-    """The values of Literal types and enums."""
+    """Yield the string values of `Literal` types and enums."""
     for node in ast.walk(code):
         match node:
             case ast.Subscript(ast.Name("Literal")):
@@ -478,7 +485,7 @@ def codes(code: ast.AST) -> Iterator[str]:
 
 
 def prose(code: ast.AST, known: set[str]) -> list[ast.Constant]:
-    """Literals with a word and a space, except the `known` codes."""
+    """Return the string literals that contain a letter and a space, except the `known` codes."""
     return [
         each
         for each in _strings(code)
@@ -486,7 +493,7 @@ def prose(code: ast.AST, known: set[str]) -> list[ast.Constant]:
     ]
 
 
-def test_the_controllers_core_has_no_prose() -> None:
+def test_controller_core_contains_no_human_readable_text() -> None:
     core = {module: tree for module, tree in trees().items() if is_in(module, "vagus_controller.core")}
     known = {code for tree in (*core.values(), trees()["vagus_controller.records"]) for code in codes(tree)}
     found = [f"{module}:{each.lineno}: {each.value!r}" for module, tree in core.items() for each in prose(tree, known)]
@@ -505,13 +512,13 @@ def test_the_controllers_core_has_no_prose() -> None:
         ("x = 'word', f'{a}: {b:.0f}'", []),
     ],
 )
-def test_the_scanner_tells_prose_from_codes(source: str, expected: list[str]) -> None:
+def test_prose_scanner_distinguishes_sentences_from_codes(source: str, expected: list[str]) -> None:
     tree = ast.parse(source)
     assert [each.value for each in prose(tree, set(codes(tree)))] == expected
 
 
-def test_every_exception_is_still_needed() -> None:
-    """An exception that nobody uses is a door left open."""
+def test_every_exemption_from_an_import_ban_is_still_used() -> None:
+    """An unused exemption would let a banned import return unnoticed."""
     unused = [
         f"{module} does not import {' or '.join(banned)}"
         for _, banned, _, exempt in BANS
@@ -521,8 +528,8 @@ def test_every_exception_is_still_needed() -> None:
     assert not unused
 
 
-def test_the_rules_see_what_they_forbid() -> None:
-    """The scanner itself, on a known piece of code: a rule that sees nothing passes for ever."""
+def test_architecture_scanners_detect_known_violations() -> None:
+    """A scanner that finds nothing would pass forever, so run each one on code with known violations."""
     code = "import a.b\nfrom c import d\ndef f():\n    import e\nif TYPE_CHECKING:\n    from g import h\n"
     reading = "def f(a, reason):\n a.reason.partition(';')\n X.search(reason)\n 'x' in a.why\n a.reason == _WELL\n"
     assert [line for _, line, _ in readings(ast.parse(reading))] == [2, 3, 4, 5]

@@ -1,4 +1,4 @@
-"""Charts on real SQLite files, with a wall clock of the test's own."""
+"""Tests the chart archive on real SQLite files, with a fake wall clock."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from vagus_controller.history.archive import SCHEMA_VERSION, beside
 __all__ = ["_breathless", "place", "site"]
 
 
-def test_one_figure_in_ten_seconds_at_once_and_on_disk(site: Make) -> None:
+def test_ten_second_samples_are_readable_before_and_after_being_written(site: Make) -> None:
     here = site("a")
     here.run(60)
     assert here.loads(START, START + 60, 10) == [1.0] * 6, "nothing is on disk yet"
@@ -26,14 +26,14 @@ def test_one_figure_in_ten_seconds_at_once_and_on_disk(site: Make) -> None:
     assert here.loads(START, START + 70, 10) == [1.0] * 7, "a minute on disk, the next in memory"
 
 
-def test_a_node_that_reports_seldom_is_not_taken_twice(site: Make) -> None:
+def test_archive_does_not_sample_the_same_report_twice(site: Make) -> None:
     here = site()
     here.run(120, every=30)
     taken = [each for each in here.loads(START, START + 120, 10) if each is not None]
     assert len(taken) == 5, "four, and the one from before"
 
 
-def test_minutes_and_hours_are_made_as_they_end(site: Make) -> None:
+def test_samples_are_rolled_up_into_minutes_and_hours(site: Make) -> None:
     here = site("a")
     for value in (1.0, 3.0):
         here.load = value
@@ -50,7 +50,7 @@ def test_minutes_and_hours_are_made_as_they_end(site: Make) -> None:
     assert (column.low, column.high) == ([1.0], [3.0])
 
 
-def test_every_step_shows_the_newest_figures(site: Make) -> None:
+def test_charts_include_the_newest_samples_at_every_resolution(site: Make) -> None:
     here = site()
     here.run(3600 + 700)
     now = int(here.wall)
@@ -61,7 +61,7 @@ def test_every_step_shows_the_newest_figures(site: Make) -> None:
 
 
 @pytest.mark.parametrize("crash", [False, True])
-def test_a_restart_forgets_nothing_but_the_last_minute_of_a_crash(site: Make, crash: bool) -> None:
+def test_restart_loses_no_samples_and_crash_only_the_last_minute(site: Make, crash: bool) -> None:
     here = site()
     here.run(1750)
     here.restart(crash=crash)
@@ -74,7 +74,7 @@ def test_a_restart_forgets_nothing_but_the_last_minute_of_a_crash(site: Make, cr
     assert hours == [pytest.approx((1750 * 1.0 + 1850 * 2.0) / 3600, abs=0.02)]
 
 
-def test_days_of_standstill_are_a_gap(site: Make) -> None:
+def test_days_of_downtime_appear_as_a_gap_in_charts(site: Make) -> None:
     here = site()
     here.run(1750)
     here.restart()
@@ -86,7 +86,7 @@ def test_days_of_standstill_are_a_gap(site: Make) -> None:
     assert shown[72] == 1.0
 
 
-def test_a_clock_that_is_set_back_overwrites_nothing_and_goes_on(site: Make) -> None:
+def test_clock_set_back_merges_samples_instead_of_overwriting_them(site: Make) -> None:
     here = site()
     here.run(7200)
     here.load = 5.0
@@ -102,7 +102,7 @@ def test_a_clock_that_is_set_back_overwrites_nothing_and_goes_on(site: Make) -> 
     assert here.loads(START + 7260, START + 8940, 60) == [5.0] * 28, "and after the hour that came twice, all is new"
 
 
-def test_a_clock_that_was_years_ahead_spoils_neither_what_was_nor_what_comes(site: Make) -> None:
+def test_clock_years_ahead_damages_neither_old_nor_new_samples(site: Make) -> None:
     here = site()
     here.run(3600)
     here.wall += 70 * 365 * 86400
@@ -117,7 +117,7 @@ def test_a_clock_that_was_years_ahead_spoils_neither_what_was_nor_what_comes(sit
     assert here.loads(START, START + 3600, 3600) == [1.0]
 
 
-def test_old_rows_go_by_the_age_of_their_level(site: Make, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_old_rows_are_pruned_by_each_resolutions_retention(site: Make, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(archive_module, "_PRUNE_EVERY_S", 0.0)
     here = site("a", raw_hours=0.5, minute_days=0.25, hour_days=1.0)
     here.run(9 * 3600, every=5)
@@ -131,7 +131,7 @@ def test_old_rows_go_by_the_age_of_their_level(site: Make, monkeypatch: pytest.M
     assert here.rows("hour") == 1, "the six hours in which it stopped"
 
 
-def test_the_oldest_go_when_there_are_too_many_bytes(site: Make, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_oldest_rows_are_pruned_when_archive_exceeds_size_limit(site: Make, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(archive_module, "_PRUNE_EVERY_S", 0.0)
     here = site("a", "b", max_mb=10.0)
     here.archive._most_bytes = 130_000
@@ -142,7 +142,7 @@ def test_the_oldest_go_when_there_are_too_many_bytes(site: Make, monkeypatch: py
     assert recent == [1.0] * 10, "what is new is kept"
 
 
-def test_a_pair_over_time(site: Make) -> None:
+def test_pair_history_shows_path_shares_and_round_trip_times(site: Make) -> None:
     here = site()
     here.run(1800)
     here.path = "backup"
@@ -157,7 +157,7 @@ def test_a_pair_over_time(site: Make) -> None:
         assert end.paths[1].rtt_s.mean == [0.01]
 
 
-def test_sparklines_come_back_after_a_restart(site: Make) -> None:
+def test_sparklines_are_restored_after_a_restart(site: Make) -> None:
     here = site()
     here.run(3600)
     before = here.archive.sparklines()
@@ -170,7 +170,7 @@ def test_sparklines_come_back_after_a_restart(site: Make) -> None:
     assert after[-1] == 1.0
 
 
-def test_the_finest_step_that_is_kept(site: Make) -> None:
+def test_best_step_is_the_finest_resolution_kept_for_the_range(site: Make) -> None:
     here = site()
     here.run(1)
     now = int(here.wall)
@@ -185,10 +185,10 @@ def test_the_finest_step_that_is_kept(site: Make) -> None:
     assert now / best(0, now) <= 1500
 
 
-# --- a disk that does not work ----------------------------------------------------------------------------------------
+# --- disk failures ---------------------------------------------------------------------------------------------------
 
 
-def test_a_disk_that_never_works_takes_bounded_memory(site: Make, tmp_path: Path) -> None:
+def test_archive_memory_stays_bounded_while_disk_is_broken(site: Make, tmp_path: Path) -> None:
     here = site()
     database = here.archive._database
     database._url = database._url.set(database=str(tmp_path / "missing/vagus-history.db"))
@@ -199,7 +199,7 @@ def test_a_disk_that_never_works_takes_bounded_memory(site: Make, tmp_path: Path
     assert here.loads(here.wall - 600, here.wall, 60)[5] == 1.0
 
 
-def test_a_damaged_row_is_left_out(site: Make, caplog: pytest.LogCaptureFixture) -> None:
+def test_corrupt_chart_row_is_skipped_and_logged(site: Make, caplog: pytest.LogCaptureFixture) -> None:
     here = site("a")
     here.run(250)
     here.place.ask(
@@ -211,7 +211,7 @@ def test_a_damaged_row_is_left_out(site: Make, caplog: pytest.LogCaptureFixture)
     assert "corrupt" in caplog.text
 
 
-def test_a_newer_file_stays_as_it_is_and_another_is_kept_meanwhile(site: Make) -> None:
+def test_archive_with_newer_schema_is_left_untouched_and_another_used(site: Make) -> None:
     here = site("a")
     here.run(120)
     here.restart()
@@ -232,14 +232,14 @@ def test_a_newer_file_stays_as_it_is_and_another_is_kept_meanwhile(site: Make) -
     assert here.loads(START, START + 120, 10) == before
 
 
-def test_where_it_is_kept() -> None:
+def test_archive_uses_a_sibling_sqlite_file_or_the_same_postgresql() -> None:
     assert beside("sqlite:////var/lib/vagus-controller/vagus.db").database == (
         "/var/lib/vagus-controller/vagus-history.db"
     )
     assert beside("postgresql://u@h/vagus").render_as_string() == "postgresql://u@h/vagus"
 
 
-def test_the_writer_thread_writes_what_waits_at_the_end(place: Place) -> None:
+def test_archive_writes_pending_samples_when_it_stops(place: Place) -> None:
     here = Site(place)
     here.run(5)
     here.say("a")

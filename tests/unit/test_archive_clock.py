@@ -1,4 +1,4 @@
-"""Charts of a time in which the clock was wrong, after it was set."""
+"""Tests that chart samples taken with a wrong clock move to the right time once the clock is set."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ HOUR = 3600
 
 @pytest.mark.parametrize("by_s", [3 * HOUR, -3 * HOUR, 43 * 365 * 24 * HOUR, 300, -300])
 @pytest.mark.parametrize("restarts", [False, True])
-def test_figures_are_where_they_belong_when_the_clock_was_set(site: Make, by_s: int, restarts: bool) -> None:
+def test_chart_samples_move_to_the_right_time_when_clock_is_set(site: Make, by_s: int, restarts: bool) -> None:
     here = site("a")
     here.run(25 * 60)
     if restarts:
@@ -33,7 +33,7 @@ def test_figures_are_where_they_belong_when_the_clock_was_set(site: Make, by_s: 
     assert here.archive.problem == ""
 
 
-def test_older_figures_stay(site: Make) -> None:
+def test_samples_from_before_the_clock_was_wrong_are_not_moved(site: Make) -> None:
     here = site("a")
     here.run(25 * 60)
     wrong_since = here.wall

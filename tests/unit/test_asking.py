@@ -1,6 +1,6 @@
-"""What hangs costs its own answer alone.
+"""Tests that a hanging system call loses only its own result.
 
-A FIFO that nobody writes to blocks whoever opens it, as a network disk does whose server is gone.
+The tests use a FIFO without a writer, which blocks on open like a network disk whose server is gone.
 """
 
 import asyncio
@@ -26,12 +26,12 @@ def questions(asker: Asker, *files: Path) -> Callable[[], list[str | None]]:
 
 
 def answer(asker: Asker, fifo: Path, text: str) -> None:
-    """Write to who hangs, and wait until it is known that it answered."""
+    """Write to the FIFO, and wait until `asker` has noticed that the hanging call returned."""
     fifo.write_text(text)
     until(lambda: fifo.name not in asker.hanging)
 
 
-def test_what_hangs_is_left_out_until_it_answers(tmp_path: Path, fifo: Path) -> None:
+def test_hanging_read_is_skipped_until_it_returns(tmp_path: Path, fifo: Path) -> None:
     (tmp_path / "one").write_text("1")
     (tmp_path / "two").write_text("2")
 
@@ -40,7 +40,7 @@ def test_what_hangs_is_left_out_until_it_answers(tmp_path: Path, fifo: Path) -> 
         read = questions(asker, tmp_path / "one", fifo, tmp_path / "two")
         assert await asker.run(read) == ["1", None, "2"]
         assert list(asker.hanging) == ["nas"]
-        # Nobody opens it again meanwhile: each call would leave a thread behind.
+        # The FIFO must not be opened again while it hangs, because each attempt would leak a thread.
         assert await asker.run(read) == ["1", None, "2"]
         await asyncio.to_thread(answer, asker, fifo, "late")
         writer = asyncio.ensure_future(asyncio.to_thread(fifo.write_text, "back"))
@@ -50,7 +50,7 @@ def test_what_hangs_is_left_out_until_it_answers(tmp_path: Path, fifo: Path) -> 
     asyncio.run(story())
 
 
-def test_several_that_hang_are_each_left_out(tmp_path: Path) -> None:
+def test_several_hanging_reads_are_each_skipped(tmp_path: Path) -> None:
     files = [tmp_path / name for name in ("a", "b", "c")]
     for file in files[:2]:
         os.mkfifo(file)
@@ -66,7 +66,7 @@ def test_several_that_hang_are_each_left_out(tmp_path: Path) -> None:
     asyncio.run(story())
 
 
-def test_a_machine_that_is_slow_between_questions_is_waited_for() -> None:
+def test_slow_work_between_reads_does_not_count_as_hanging() -> None:
     async def story() -> None:
         asker, slow = Asker(patience_s=0.01), asyncio.Event()
         loop = asyncio.get_running_loop()
@@ -82,7 +82,7 @@ def test_a_machine_that_is_slow_between_questions_is_waited_for() -> None:
     asyncio.run(story())
 
 
-def test_an_error_is_the_askers(tmp_path: Path) -> None:
+def test_error_in_a_read_is_raised_to_the_caller(tmp_path: Path) -> None:
     asker = Asker()
     with pytest.raises(FileNotFoundError):
         asyncio.run(asker.run(partial(asker.ask, "file", (tmp_path / "file").read_text)))

@@ -1,4 +1,4 @@
-"""What nodes are told, what is taken over from the leader before, and why a pair waits."""
+"""Tests the assignments sent to nodes, their takeover from the previous leader, and why a pair waits."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def told(payload: bytes) -> Desired:
     return desired
 
 
-def test_a_node_is_told_again_only_when_something_changed() -> None:
+def test_assignments_are_republished_only_when_they_change() -> None:
     world = World()
     board = Assignments("t", "c", KEY)
     first = board.renew("a", world.fleet, world.failover, 3)
@@ -35,7 +35,7 @@ def test_a_node_is_told_again_only_when_something_changed() -> None:
     assert board.renew("nobody", world.fleet, world.failover, 3) is None
 
 
-def test_a_peer_that_is_offered_by_no_path_is_assigned_none() -> None:
+def test_peer_without_any_path_gets_no_assignment() -> None:
     world = World()
     offers = (
         PeerOffer(name="b", addresses=(), paths=()),
@@ -47,7 +47,7 @@ def test_a_peer_that_is_offered_by_no_path_is_assigned_none() -> None:
     assert told(renewed[0].payload).assignments == {"c": Assignment(path="backup")}
 
 
-def test_a_move_is_told_as_a_trial_then_as_confirmed_with_its_origin() -> None:
+def test_move_is_published_as_trial_then_confirmed_with_its_origin() -> None:
     world = World()
     board = Assignments("t", "c", KEY)
     board.renew("a", world.fleet, world.failover, 3)
@@ -66,7 +66,7 @@ def test_a_move_is_told_as_a_trial_then_as_confirmed_with_its_origin() -> None:
 
 
 def heard(*words: tuple[str, int, Assignment]) -> Predecessor:
-    """Of (node, generation, what it was told of its only peer)."""
+    """Return a `Predecessor` that has seen one `Desired` message per (node, generation, assignment)."""
     predecessor = Predecessor()
     for node, generation, word in words:
         peer = "b" if node == "a" else "a"
@@ -77,20 +77,20 @@ def heard(*words: tuple[str, int, Assignment]) -> Predecessor:
 
 
 @pytest.mark.parametrize("origin", ["operator", "reflex", "auto"])
-def test_origins_are_taken_over(origin: Origin) -> None:
+def test_new_leader_inherits_the_origin_of_each_move(origin: Origin) -> None:
     world = World()
     word = Assignment(path="backup", origin=origin, reason="r")
     assert heard(("a", 1, word), ("b", 2, word)).inherit(world.fleet, world.failover, world.now) == {PAIR}
     assert world.failover.intents[PAIR] == Intent(path="backup", origin=origin, reason="r", since=world.now)
 
 
-def test_an_older_leader_that_told_no_origin_moved_by_itself() -> None:
+def test_inherited_move_without_origin_counts_as_automatic() -> None:
     world = World()
     heard(("a", 1, Assignment(path="backup"))).inherit(world.fleet, world.failover, world.now)
     assert world.failover.intents[PAIR].origin == "auto"
 
 
-def test_the_newest_word_of_both_ends_counts_and_a_trial_is_taken_over_as_one() -> None:
+def test_new_leader_inherits_newest_assignment_including_its_trial_state() -> None:
     world = World()
     trial = Assignment(path="backup", origin="auto", trial=True)
     predecessor = heard(("a", 7, trial), ("b", 3, Assignment(path="overlay")))
@@ -102,26 +102,26 @@ def test_the_newest_word_of_both_ends_counts_and_a_trial_is_taken_over_as_one() 
     assert world.failover.intents[PAIR].trial_from == ""
 
 
-def test_what_was_sent_home_is_at_home() -> None:
+def test_inherited_failback_replaces_an_older_saved_move() -> None:
     world = World()
     world.failover.intents[PAIR] = Intent(path="backup", origin="auto")
     heard(("a", 1, Assignment(path="overlay"))).inherit(world.fleet, world.failover, world.now)
     assert world.failover.intent(world.fleet, PAIR) == Intent(path="overlay")
 
 
-def test_what_an_agent_did_alone_since_is_not_overruled() -> None:
+def test_inherited_assignment_does_not_override_a_later_reflex_move() -> None:
     world = World()
     world.fleet.on_observed(build.observed("a", session="s", paths={"b": "backup"}, reflex={"b": "backup"}), world.now)
     predecessor = heard(("a", 1, Assignment(path="overlay")))
     assert predecessor.inherit(world.fleet, world.failover, world.now) == set()
 
 
-def test_a_path_that_nobody_offers_any_more_is_not_taken_over() -> None:
+def test_assignment_to_an_unknown_path_is_not_inherited() -> None:
     world = World()
     assert heard(("a", 1, Assignment(path="gone"))).inherit(world.fleet, world.failover, world.now) == set()
 
 
-def test_a_waiting_pair_says_briefly_why() -> None:
+def test_waiting_pair_has_a_brief_reason_until_it_recovers() -> None:
     world = World()
     world.both(DOWN, DOWN)
     world.decide()

@@ -1,4 +1,4 @@
-"""What Home Assistant is told of a fleet."""
+"""Tests the MQTT discovery messages and states that the controller publishes for Home Assistant."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from vagus_controller.config import HomeAssistant
 from vagus_controller.views.home_assistant import MAX_PAIRS, _id, owns, retained
 
 PREFIX = "homeassistant"
-# What its documentation asks for, of the components that we use.
+# The discovery keys that Home Assistant's documentation lists for the components that vagus uses.
 _ENTITY = {"unique_id", "state_topic", "name", "device", "origin", "value_template", "availability_topic"}
 _OPTIONAL = {
     *("availability_template", "device_class", "options", "state_class", "suggested_display_precision"),
@@ -28,7 +28,7 @@ def configs(messages: dict[str, bytes]) -> dict[str, dict[str, Any]]:
     return {topic: json.loads(payload) for topic, payload in messages.items() if topic.endswith("/config")}
 
 
-def test_every_entity_is_one_that_home_assistant_takes() -> None:
+def test_every_entity_has_a_valid_home_assistant_discovery_config() -> None:
     view = samples.bad_hour()
     messages = retained(view, PREFIX)
     found = configs(messages)
@@ -44,7 +44,7 @@ def test_every_entity_is_one_that_home_assistant_takes() -> None:
     assert all(owns(view.fleet, PREFIX, topic) for topic in messages)
 
 
-def test_states_are_those_of_the_fleet() -> None:
+def test_home_assistant_states_match_the_fleet_view() -> None:
     view = samples.bad_hour()
     states = {topic: json.loads(payload) for topic, payload in retained(view, PREFIX).items()}
     root = f"vagus/1/{view.fleet}/assistant"
@@ -62,13 +62,13 @@ def test_states_are_those_of_the_fleet() -> None:
     assert json.loads(retained(away, PREFIX)[f"{root}/nodes/{node.name}"]) == {"online": False, "load": None}
 
 
-def test_nothing_hostile_gets_into_a_topic() -> None:
+def test_node_names_are_escaped_into_distinct_topic_ids() -> None:
     for name, thing in (("a.b", "a_db"), ("a_b", "a__b"), ("a_.b", "a___db"), ("a._b", "a_d__b")):
         assert _id(name) == thing
     assert len({_id(name) for name in ("a.b", "a_b", "a_db", "a__b", "a-b", "a_.b", "a._b")}) == 7
 
 
-def test_a_large_mesh_is_bounded() -> None:
+def test_large_fleet_publishes_no_pair_entities() -> None:
     large = samples.large()
     assert len(large.pairs) > MAX_PAIRS
     assert not [topic for topic in retained(large, PREFIX) if "pair" in topic]
@@ -86,12 +86,12 @@ def test_a_large_mesh_is_bounded() -> None:
         ("vagus/1/home/nodes/assistant/report", False),
     ],
 )
-def test_only_our_own_topics_are_ours(topic: str, ours: bool) -> None:
+def test_controller_claims_only_its_own_fleets_home_assistant_topics(topic: str, ours: bool) -> None:
     assert owns("home", PREFIX, topic) is ours
 
 
 class Broker:
-    """What it retains; `closed`: it lets nothing through."""
+    """A fake broker that retains messages and echoes them. While `closed` is true, it drops everything."""
 
     def __init__(self) -> None:
         self.retained: dict[str, bytes] = {}
@@ -122,7 +122,7 @@ def connected(broker: Broker, *, enabled: bool = True) -> Assistant:
     return broker.connect(Assistant(fleet, HomeAssistant(enabled=enabled), broker.publish))
 
 
-def test_only_news_is_published_and_what_others_removed_comes_back() -> None:
+def test_only_changed_or_externally_deleted_topics_are_republished() -> None:
     broker, view = Broker(), samples.bad_hour()
     assistant = connected(broker)
     assistant.keep(view)
@@ -138,7 +138,7 @@ def test_only_news_is_published_and_what_others_removed_comes_back() -> None:
     assert broker.published == before + 1 + (gone != f"vagus/1/{view.fleet}/assistant/fleet")
 
 
-def test_a_node_that_went_while_no_controller_ran_is_removed() -> None:
+def test_entities_of_node_removed_during_controller_downtime_are_deleted() -> None:
     broker, view = Broker(), samples.bad_hour()
     connected(broker).keep(view)
     fewer = replace(view, nodes=view.nodes[1:], pairs=())
@@ -146,7 +146,7 @@ def test_a_node_that_went_while_no_controller_ran_is_removed() -> None:
     assert broker.retained == retained(fewer, PREFIX)
 
 
-def test_switched_off_everything_goes_and_then_it_is_idle() -> None:
+def test_disabling_home_assistant_deletes_all_its_topics() -> None:
     broker, view = Broker(), samples.bad_hour()
     connected(broker).keep(view)
     off = connected(broker, enabled=False)
@@ -156,7 +156,7 @@ def test_switched_off_everything_goes_and_then_it_is_idle() -> None:
     assert off.idle
 
 
-def test_a_large_fleet_is_told_in_rounds() -> None:
+def test_large_fleet_is_published_in_batches_of_at_most_200() -> None:
     broker, large = Broker(), samples.large()
     assistant = connected(broker)
     rounds = 0
@@ -169,7 +169,7 @@ def test_a_large_fleet_is_told_in_rounds() -> None:
     assert rounds > 1
 
 
-def test_a_broker_that_lets_nothing_through_is_told_and_left_alone(caplog: pytest.LogCaptureFixture) -> None:
+def test_rejected_publishes_log_acl_hint_and_stop_until_reconnect(caplog: pytest.LogCaptureFixture) -> None:
     broker, view = Broker(), samples.bad_hour()
     broker.closed = True
     assistant = connected(broker)

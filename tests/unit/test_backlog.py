@@ -10,7 +10,7 @@ def event(seq: int, age_s: float = 0.0) -> Event:
 
 
 def send_all(backlog: Backlog, now: float, first_number: int = 1) -> list[int]:
-    """The seq of everything that the backlog lets out now, sent under rising numbers."""
+    """Send every event that the backlog releases, under increasing message numbers, and return their `seq`."""
     seqs: list[int] = []
     while (next_event := backlog.peek(now)) is not None:
         backlog.sent(first_number + len(seqs))
@@ -18,7 +18,7 @@ def send_all(backlog: Backlog, now: float, first_number: int = 1) -> list[int]:
     return seqs
 
 
-def test_an_event_that_waited_carries_its_age() -> None:
+def test_queued_event_is_sent_with_its_age() -> None:
     backlog = Backlog(limit=10)
     backlog.add(100.0, event(1))
     backlog.add(103.5, event(2, age_s=1.0))
@@ -32,7 +32,7 @@ def test_an_event_that_waited_carries_its_age() -> None:
     assert (second.seq, second.age_s) == (2, 1.5)
 
 
-def test_the_oldest_goes_first_when_there_are_too_many_and_is_counted() -> None:
+def test_full_backlog_drops_and_counts_the_oldest_events() -> None:
     backlog = Backlog(limit=3)
     for seq in range(5):
         backlog.add(0.0, event(seq))
@@ -40,7 +40,7 @@ def test_the_oldest_goes_first_when_there_are_too_many_and_is_counted() -> None:
     assert send_all(backlog, 0.0) == [2, 3, 4]
 
 
-def test_only_a_window_is_unconfirmed_and_a_confirmation_opens_it() -> None:
+def test_backlog_limits_unacknowledged_events_to_its_window() -> None:
     backlog = Backlog(limit=100, window=2)
     for seq in range(4):
         backlog.add(0.0, event(seq))
@@ -51,7 +51,7 @@ def test_only_a_window_is_unconfirmed_and_a_confirmation_opens_it() -> None:
     assert len(backlog) == 3
 
 
-def test_what_was_not_confirmed_goes_again_in_order_with_its_whole_age() -> None:
+def test_unacknowledged_events_are_resent_in_order_with_full_age() -> None:
     backlog = Backlog(limit=100, window=3)
     for seq in range(4):
         backlog.add(10.0, event(seq))
@@ -65,7 +65,7 @@ def test_what_was_not_confirmed_goes_again_in_order_with_its_whole_age() -> None
 
 
 @given(st.lists(st.sampled_from(["add", "send", "ack", "lose"]), max_size=200), st.integers(1, 8), st.integers(1, 4))
-def test_every_event_is_confirmed_waiting_or_counted_as_dropped(steps: list[str], limit: int, window: int) -> None:
+def test_every_event_is_acknowledged_queued_or_counted_as_dropped(steps: list[str], limit: int, window: int) -> None:
     backlog, added, confirmed, number, flying = Backlog(limit, window), 0, 0, 0, list[int]()
     for step in steps:
         if step == "add":

@@ -1,4 +1,4 @@
-"""Probes without echoes: they save packets, and must not cost time or raise false alarms."""
+"""Tests beats, which are probes that get no reply. They must save packets without delays or false alarms."""
 
 import random
 import statistics
@@ -40,7 +40,7 @@ def watch(network, *watchers):
 
 
 def found_after(seed, trip_s, senders):
-    """Until both ends call the link down."""
+    """Drop the overlay packets of `senders`, and return the seconds until both ends report the link down."""
     network = calm(seed, trip_s)
     at = network.now
     network.lost = lambda sender, to, path: path == "overlay" and sender in senders
@@ -51,9 +51,7 @@ def found_after(seed, trip_s, senders):
 
 @pytest.mark.parametrize("trip_s", [0.002, 0.04, 0.16, 0.28])
 @pytest.mark.parametrize(("senders", "later_s"), [("ab", 0.01), ("a", 0.135), ("b", 0.135)])
-def test_a_cut_is_found_as_soon_as_with_echoes_and_one_way_half_an_interval_later(
-    monkeypatch, trip_s, senders, later_s
-):
+def test_beats_detect_cuts_at_most_half_an_interval_later_than_echoes(monkeypatch, trip_s, senders, later_s):
     assert calm(0, trip_s).beating() == {"a", "b"}
     beats = [found_after(seed, trip_s, senders) for seed in range(20)]
     monkeypatch.setattr(pace, "may_beat", lambda *_: False)
@@ -62,14 +60,14 @@ def test_a_cut_is_found_as_soon_as_with_echoes_and_one_way_half_an_interval_late
     assert max(beats) <= max(echoes) + later_s
 
 
-def test_an_agent_of_an_earlier_release_gets_neither_beats_nor_promises(monkeypatch):
+def test_agent_of_an_older_release_gets_only_ordinary_probes(monkeypatch):
     monkeypatch.setattr(prober, "own_boot", lambda boot: boot)
     network = calm()
     assert not network.beating()
     assert all(link.promised_at == float("inf") for each in network.probers.values() for link in each.links)
 
 
-def test_an_end_that_watches_alone_needs_its_echoes():
+def test_probes_are_answered_when_only_one_end_watches_the_link():
     network = calm()
     watch(network, "a")
     network.run(1)
@@ -77,7 +75,7 @@ def test_an_end_that_watches_alone_needs_its_echoes():
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_a_change_of_pace_breaks_no_promise(seed):
+def test_changing_the_probe_rate_causes_no_false_alarm(seed):
     network, rng = calm(seed, 0.04), random.Random(seed)
     for _ in range(30):
         watch(network, *rng.choice(["ab", "ab", "a", "b", ""]))
@@ -88,7 +86,7 @@ def test_a_change_of_pace_breaks_no_promise(seed):
     assert not network.changes
 
 
-def test_one_lost_beat_is_noticed_and_then_every_probe_is_answered_for_a_while():
+def test_one_lost_beat_makes_link_suspect_and_reenables_replies():
     network = calm()
     link = network.probers["a"].links[0]
     if link.beats == pace.BEATS:
@@ -106,7 +104,7 @@ def test_one_lost_beat_is_noticed_and_then_every_probe_is_answered_for_a_while()
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_loss_that_begins_among_beats_is_measured(seed):
+def test_packet_loss_during_beats_marks_the_link_degraded(seed):
     network = calm(seed)
     network.lost = lambda sender, to, path: path == "overlay" and network.random.random() < 0.08
     network.run(60)
@@ -114,7 +112,7 @@ def test_loss_that_begins_among_beats_is_measured(seed):
     assert not network.beating()
 
 
-def test_a_late_reader_does_not_miss_beats_that_wait_in_its_socket():
+def test_stalled_agent_reads_queued_beats_before_calling_them_overdue():
     network = calm()
     network.stalled_until["b"] = network.now + 0.3
     network.run(2)

@@ -1,4 +1,4 @@
-"""Queues under routine steal, and builds, are no spikes unless something suffers."""
+"""Tests that routine CPU steal and build jobs do not count as load spikes unless they cause harm."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def oversold() -> Machine:
     return machine
 
 
-def test_routine_steal_is_excused_across_a_restart_and_not_for_ever() -> None:
+def test_routine_cpu_steal_is_tolerated_for_a_while_even_after_restart() -> None:
     machine = oversold()
     saved, machine.detector = machine.detector.saved(machine.now), LoadDetector(config())
     assert not machine.detector.restore(saved, machine.now)
@@ -33,11 +33,11 @@ def test_routine_steal_is_excused_across_a_restart_and_not_for_ever() -> None:
 
 
 @pytest.mark.parametrize("more", [DEGRADED, {"cpu_iowait": 0.25}, {"cpu_steal": 0.4}, {"cpu_steal": 0.0}])
-def test_what_steal_does_not_explain_or_what_harms_is_found_at_once(more: dict[str, Any]) -> None:
+def test_harmful_load_or_load_beyond_routine_steal_is_detected_quickly(more: dict[str, Any]) -> None:
     assert "spike" in oversold().run(6, **(QUEUED | more))
 
 
-def test_a_queue_may_drain_but_not_stay() -> None:
+def test_run_queue_that_outlasts_cpu_steal_becomes_a_spike() -> None:
     machine = oversold()
     machine.run(100, **QUEUED)
     assert "spike" not in machine.run(40, **(QUEUED | {"cpu_steal": 0.0}))
@@ -47,14 +47,14 @@ def test_a_queue_may_drain_but_not_stay() -> None:
 @pytest.mark.parametrize(
     ("more", "spike"), [({}, False), (DEGRADED, True), ({"cpu_iowait": 0.3}, True), ({"runnable": 17}, True)]
 )
-def test_twelve_jobs_on_eight_cores(more: dict[str, Any], spike: bool) -> None:
+def test_parallel_build_is_a_spike_only_if_harmful_or_excessive(more: dict[str, Any], spike: bool) -> None:
     machine = Machine()
     machine.run(60, cores=8, load1=1.0)
     assert ("spike" in machine.run(600, **({"cores": 8, "runnable": 14} | more))) is spike
 
 
-def test_a_spike_keeps_its_cause_while_it_ends() -> None:
-    """Causes are notified once: the calm after one must not pass for another."""
+def test_load_spike_keeps_its_cause_while_it_decays() -> None:
+    """Each new cause triggers a notification, so the decay of a spike must not look like another cause."""
     machine = Machine()
     machine.run(60)
     machine.run(120, runnable=25, load1=25.0, cpu_steal=0.6)

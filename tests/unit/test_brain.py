@@ -1,4 +1,4 @@
-"""The brain between messages, clock and commands: three nodes that answer as a test wants, in virtual time."""
+"""Tests the controller's core with messages, ticks and commands from three scripted nodes, in virtual time."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ from vagus_protocol.messages import (
 )
 
 
-def test_a_dead_path_is_left_in_the_call_that_tells_of_it_and_confirmed_when_both_ends_verified() -> None:
+def test_failover_starts_without_a_tick_and_is_confirmed_by_both_ends() -> None:
     floor = Floor()
     floor.kill("overlay", "a--b")
     floor.event("a", "b")
@@ -56,7 +56,7 @@ def test_a_dead_path_is_left_in_the_call_that_tells_of_it_and_confirmed_when_bot
     assert "overlay is down" in entry.reason
 
 
-def test_going_home_goes_canary_first() -> None:
+def test_failback_moves_one_canary_pair_before_the_others() -> None:
     floor = Floor()
     floor.kill()
     floor.report()
@@ -79,7 +79,7 @@ def test_going_home_goes_canary_first() -> None:
     assert len(floor.entries("failback")) == 3
 
 
-def test_a_canary_that_fails_keeps_the_others_where_they_are() -> None:
+def test_failed_canary_keeps_the_other_pairs_on_the_backup() -> None:
     floor = Floor()
     floor.kill()
     floor.report()
@@ -101,7 +101,7 @@ def test_a_canary_that_fails_keeps_the_others_where_they_are() -> None:
     assert {floor.pair(name).assigned for name in ("a--b", "a--c", "b--c")} == {"overlay"}
 
 
-def test_what_dies_while_it_is_tried_is_left_in_the_call_that_tells_of_it() -> None:
+def test_trial_rolls_back_immediately_when_its_path_dies() -> None:
     floor = Floor()
     floor.run(2)
     floor.commands.switchover("a--b", "backup", floor.now, who="eva", reason="work")
@@ -114,7 +114,7 @@ def test_what_dies_while_it_is_tried_is_left_in_the_call_that_tells_of_it() -> N
     assert floor.word("b", "a").path == "overlay"
 
 
-def test_what_dies_while_it_is_tried_is_not_left_for_what_is_dead_too() -> None:
+def test_trial_on_dead_path_does_not_roll_back_to_another_dead_path() -> None:
     floor = Floor()
     floor.run(2)
     floor.dead.add(("a--b", "overlay"))
@@ -127,7 +127,7 @@ def test_what_dies_while_it_is_tried_is_not_left_for_what_is_dead_too() -> None:
     assert floor.word("a", "b").path == "backup"
 
 
-def test_a_trial_that_fails_goes_back_and_is_not_tried_again_at_once() -> None:
+def test_failed_trial_rolls_back_and_cannot_be_retried_immediately() -> None:
     floor = Floor()
     floor.manner["b"] = "failed"
     floor.commands.switchover("a--b", "backup", floor.now, who="ann", reason="work")
@@ -141,8 +141,8 @@ def test_a_trial_that_fails_goes_back_and_is_not_tried_again_at_once() -> None:
         floor.commands.switchover("a--b", "backup", floor.now + 1, who="ann", reason="work")
 
 
-def test_what_is_confirmed_is_told_before_it_is_left_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    """An agent whose controller dies now goes back to where the pair was, and not to where it was before that."""
+def test_confirmation_is_published_before_the_next_trial_starts(monkeypatch: pytest.MonkeyPatch) -> None:
+    """If the controller dies during the second trial, agents must roll back to the path confirmed last."""
     floor = Floor()
     told = []
     publish = floor.outbox.publish
@@ -159,8 +159,8 @@ def test_what_is_confirmed_is_told_before_it_is_left_again(monkeypatch: pytest.M
     assert told == [("backup", True), ("backup", False), ("overlay", True)]
 
 
-def test_a_node_that_comes_while_the_leader_is_away_is_told() -> None:
-    """After a restart the leader knows of it only a last will, which offers nothing; then it comes, unheard."""
+def test_node_that_connects_while_leader_is_offline_gets_its_assignments() -> None:
+    """The restarted leader knows none of the node's paths, and misses its arrival while disconnected."""
     floor = Floor()
     birth = encode(build.presence("c", "a", "b"))
     floor.outbox.retained.clear()
@@ -179,8 +179,8 @@ def test_a_node_that_comes_while_the_leader_is_away_is_told() -> None:
     assert floor.desired("c").epoch == floor.brain.leadership.epoch
 
 
-def test_who_stood_still_hears_the_fleet_before_it_decides() -> None:
-    """Stopped and woken: what waits for it was true then."""
+def test_stalled_controller_waits_for_fresh_reports_before_deciding() -> None:
+    """Messages that queued up during the stall may be outdated."""
     floor = Floor()
     floor.kill("overlay", "a--b")
     floor.now += 17.0
@@ -194,7 +194,7 @@ def test_who_stood_still_hears_the_fleet_before_it_decides() -> None:
     assert floor.word("a", "b").path == "backup", "it is still so"
 
 
-def test_its_doubt_about_itself_ends_in_its_time_and_not_with_the_next_tick() -> None:
+def test_settling_after_reconnect_ends_on_time_even_between_ticks() -> None:
     floor = Floor()
     floor.brain.on_session(False, "cut off", floor.now)
     floor.connect()
@@ -208,8 +208,8 @@ def test_its_doubt_about_itself_ends_in_its_time_and_not_with_the_next_tick() ->
     assert floor.word("a", "b").path == "backup"
 
 
-def test_who_stands_by_has_no_pair_that_waits() -> None:
-    """Nobody evaluates it there any more, so that it would wait, and be an incident, for ever."""
+def test_demoted_controller_forgets_its_waiting_and_stuck_pairs() -> None:
+    """A standby does not evaluate pairs, so a waiting pair would otherwise remain an incident forever."""
     floor = Floor()
     floor.kill("overlay", "a--b")
     floor.kill("backup", "a--b")
@@ -224,7 +224,7 @@ def test_who_stands_by_has_no_pair_that_waits() -> None:
     assert floor.brain.failover.waiting(("a", "b")) is None
 
 
-def test_who_stood_still_hears_what_became_of_a_trial_before_it_ends_it() -> None:
+def test_stalled_controller_reads_trial_results_before_timing_out_the_trial() -> None:
     floor = Floor()
     floor.commands.switchover("a--b", "backup", floor.now, who="ann", reason="work")
     floor.now += 7.0
@@ -236,7 +236,7 @@ def test_who_stood_still_hears_what_became_of_a_trial_before_it_ends_it() -> Non
     assert (word.path, word.trial) == ("backup", False)
 
 
-def test_an_old_agent_is_not_sent_back_onto_a_dead_path() -> None:
+def test_old_agent_that_cannot_verify_is_not_rolled_back_to_dead_path() -> None:
     floor = Floor()
     floor.manner = dict.fromkeys(NODES, "old")
     floor.kill("overlay", "a--b")
@@ -252,7 +252,7 @@ def test_an_old_agent_is_not_sent_back_onto_a_dead_path() -> None:
     assert wording.NOT_VERIFIED in back.outcome
 
 
-def test_a_restarted_brain_resumes_a_trial_under_its_new_epoch() -> None:
+def test_restarted_controller_resumes_a_trial_under_its_new_epoch() -> None:
     floor = Floor()
     floor.kill("overlay", "a--b")
     floor.report()
@@ -272,7 +272,7 @@ def test_a_restarted_brain_resumes_a_trial_under_its_new_epoch() -> None:
     assert "resuming" in floor.entries("failover")[-1].reason
 
 
-def test_a_brain_without_its_disk_takes_over_assignments_trials_and_origins_from_the_retained_desireds() -> None:
+def test_controller_without_database_recovers_its_state_from_retained_messages() -> None:
     floor = Floor()
     floor.commands.switchover("a--c", "backup", floor.now, who="ann", reason="work")
     floor.answer()
@@ -308,7 +308,7 @@ def test_a_brain_without_its_disk_takes_over_assignments_trials_and_origins_from
     assert other.pair("a--c").assigned == "backup", "what a person decided stays"
 
 
-def test_what_agents_did_alone_is_taken_over_on_trial() -> None:
+def test_controller_adopts_an_agents_reflex_move_through_a_trial() -> None:
     floor = Floor()
     before = floor.desired("a").epoch
     floor.outbox.retained = {
@@ -338,7 +338,7 @@ def test_what_agents_did_alone_is_taken_over_on_trial() -> None:
     assert entry.outcome.startswith(wording.MOVE_DONE)
 
 
-def test_while_the_session_is_away_no_trial_is_judged() -> None:
+def test_trial_does_not_time_out_while_controller_is_disconnected() -> None:
     floor = Floor()
     floor.commands.switchover("a--b", "backup", floor.now, who="ann", reason="work")
     floor.brain.on_session(False, "gone", floor.now)
@@ -352,7 +352,7 @@ def test_while_the_session_is_away_no_trial_is_judged() -> None:
     assert floor.entries("switchover")[0].outcome.startswith(wording.MOVE_DONE)
 
 
-def test_a_plan_of_many_pairs_goes_in_stages_and_its_rehearsal_says_so() -> None:
+def test_fleet_plan_runs_in_the_stages_that_its_dry_run_shows() -> None:
     floor = Floor()
     dry = floor.plan("ann", path="backup", scope="fleet", reason="work", dry_run=True)
     assert dry.state == "dry run"
@@ -378,7 +378,7 @@ def test_a_plan_of_many_pairs_goes_in_stages_and_its_rehearsal_says_so() -> None
     assert floor.pair("b--c").assigned == "backup"
 
 
-def test_who_has_nothing_to_lose_waits_for_no_canary() -> None:
+def test_plan_moves_pairs_on_a_dead_path_before_the_canary() -> None:
     floor = Floor(mode="recommend")
     floor.kill("overlay", "a--c")
     floor.report()
@@ -396,7 +396,7 @@ def test_who_has_nothing_to_lose_waits_for_no_canary() -> None:
     assert len(floor.plan("ann", **ask, dry_run=True).stages) == 1
 
 
-def test_a_plan_whose_canary_fails_moves_nobody_else() -> None:
+def test_plan_stops_without_moving_others_when_its_canary_fails() -> None:
     floor = Floor()
     floor.manner["b"] = "failed"
     floor.plan("ann", path="backup", scope="fleet", reason="work")
@@ -407,7 +407,7 @@ def test_a_plan_whose_canary_fails_moves_nobody_else() -> None:
     assert {floor.pair(name).assigned for name in ("a--b", "a--c", "b--c")} == {"overlay"}
 
 
-def test_an_urgent_move_does_not_wait_for_a_plan() -> None:
+def test_urgent_failover_takes_its_pair_out_of_a_running_plan() -> None:
     floor = Floor()
     floor.manner = dict.fromkeys(NODES, "silent")
     floor.plan("ann", path="backup", scope="fleet", reason="work")
@@ -420,7 +420,7 @@ def test_an_urgent_move_does_not_wait_for_a_plan() -> None:
     assert {step.pair: step.state for stage in view.stages for step in stage.steps}["b--c"] == "taken out"
 
 
-def test_plans_that_make_no_sense_are_refused_with_what_to_do_instead() -> None:
+def test_invalid_plans_are_refused_with_a_helpful_message() -> None:
     floor = Floor()
     with pytest.raises(Refused, match="available: overlay, backup"):
         floor.plan("ann", path="satellite", pairs=("a--b",))
@@ -440,7 +440,7 @@ def test_plans_that_make_no_sense_are_refused_with_what_to_do_instead() -> None:
     assert not floor.outbox.ledger
 
 
-def test_an_unproven_path_is_refused_shown_by_the_rehearsal_and_forced_with_a_reason() -> None:
+def test_move_to_unproven_path_requires_force_and_a_reason() -> None:
     floor = Floor()
     floor.kill("backup", "a--c")
     floor.run(1)
@@ -452,7 +452,7 @@ def test_an_unproven_path_is_refused_shown_by_the_rehearsal_and_forced_with_a_re
     for reason in ("", " "):
         with pytest.raises(Refused, match="requires a reason"):
             floor.plan("ann", path="backup", scope="fleet", reason=reason, force=True)
-        # Whether it is proven may change between the look and the word.
+        # Forcing needs a reason even for a proven path, which may become unproven before the command arrives.
         for pair in ("a--c", "a--b"):
             with pytest.raises(Refused, match="requires a reason"):
                 floor.commands.switchover(pair, "backup", floor.now, who="ann", reason=reason, force=True)
@@ -461,7 +461,7 @@ def test_an_unproven_path_is_refused_shown_by_the_rehearsal_and_forced_with_a_re
     assert f"I know (forced although backup {wording.NOT_PROVEN}" in entry.reason
 
 
-def test_a_recommendation_waits_for_a_person_and_is_carried_out_when_approved() -> None:
+def test_recommended_failover_runs_only_after_operator_approval() -> None:
     floor = Floor(mode="recommend")
     with pytest.raises(Refused, match="nothing is recommended"):
         floor.commands.approve("a--b", floor.now, who="ann", reason="")
@@ -478,8 +478,8 @@ def test_a_recommendation_waits_for_a_person_and_is_carried_out_when_approved() 
     assert floor.pair("a--b").origin == "auto"
 
 
-def test_an_epoch_that_was_anothers_is_left() -> None:
-    """The broker forgot everything, and so did we: what agents follow tells that our epoch had been given before."""
+def test_leader_raises_its_epoch_when_agents_show_it_was_used() -> None:
+    """If broker and controller both lost their state, only the agents' reports reveal a reused epoch."""
     floor = Floor()
     epoch = floor.desired("a").epoch
     told = floor.desired("a").generation
@@ -501,7 +501,7 @@ def test_an_epoch_that_was_anothers_is_left() -> None:
 
 
 class Narrow(Floor):
-    """Backups lose packets as large as traffic's."""
+    """A fleet whose backup links lose full-size packets."""
 
     def links(self, node: str) -> tuple[Any, ...]:
         return tuple(
@@ -510,7 +510,7 @@ class Narrow(Floor):
         )
 
 
-def test_a_path_that_swallows_large_packets_is_not_called_proven_and_still_better_than_a_dead_one() -> None:
+def test_path_that_drops_large_packets_is_unproven_but_beats_a_dead_one() -> None:
     floor = Narrow()
     paths = {path.path: path for path in Snapshot(floor.brain, floor.now).pair(("a", "b")).paths}
     assert paths["overlay"].proven
@@ -522,7 +522,7 @@ def test_a_path_that_swallows_large_packets_is_not_called_proven_and_still_bette
 
 
 class Riding(Floor):
-    """Tailscale has moved its own tunnel onto the backup network."""
+    """A fleet in which Tailscale has moved its own tunnel onto the backup network."""
 
     def links(self, node: str) -> tuple[Any, ...]:
         return tuple(
@@ -531,14 +531,14 @@ class Riding(Floor):
         )
 
 
-def test_pairs_whose_paths_fail_together_are_not_called_protected() -> None:
+def test_summary_calls_pairs_unprotected_when_tailscale_uses_the_backup() -> None:
     floor = Riding()
     head = Snapshot(floor.brain, floor.now).head
     assert head.summary == "Tailscale uses the backup network for the whole fleet; 3 pairs are not protected"
     assert head.severity is Severity.WARNING
 
 
-def test_the_sentence_of_the_fleet_is_not_that_all_is_well_while_an_incident_lasts() -> None:
+def test_fleet_summary_shows_an_ongoing_incident_instead_of_all_is_well() -> None:
     floor = Floor()
     lasts = msgspec.structs.replace(
         brief(spike_of_last_week()), title="overlay between a and b is degraded", troubles=1
@@ -551,7 +551,7 @@ def test_the_sentence_of_the_fleet_is_not_that_all_is_well_while_an_incident_las
 
     assert head(quiet)[0].startswith("All is well")
     assert head(lasts, quiet) == ("Overlay between a and b is degraded", lasts.severity)
-    # What is told with its own words is not told twice, nor worse than it is.
+    # If the summary already describes a fault, its incident neither repeats it nor raises the severity.
     floor.kill("overlay", "a--b")
     floor.run(5)
     dead = msgspec.structs.replace(
@@ -563,7 +563,7 @@ def test_the_sentence_of_the_fleet_is_not_that_all_is_well_while_an_incident_las
     assert head(dead) == ("The overlay of a ↔ b is down; traffic moved to the backup", Severity.WARNING)
 
 
-def test_a_node_at_load_that_says_goodbye_is_at_load_no_more() -> None:
+def test_load_fault_clears_when_the_agent_shuts_down() -> None:
     floor = Floor()
     for _ in range(10):
         floor.now += 2.0
@@ -577,7 +577,7 @@ def test_a_node_at_load_that_says_goodbye_is_at_load_no_more() -> None:
     assert "load" not in [each.kind for each in Snapshot(floor.brain, floor.now).head.faults]
 
 
-def test_who_comes_new_hears_that_the_leader_lives() -> None:
+def test_leader_republishes_presence_when_an_agent_or_standby_connects() -> None:
     floor = Floor()
     topic, _ = floor.brain.presence(online=True)
     said = floor.outbox.published.count(topic)
@@ -593,8 +593,8 @@ def test_who_comes_new_hears_that_the_leader_lives() -> None:
     assert floor.outbox.published.count(topic) == said + 2
 
 
-def test_a_leader_that_is_back_at_the_broker_greets_who_was_there_before_it() -> None:
-    """A node may have announced itself before the leader could hear it, and subscribed after the leader did."""
+def test_reconnected_leader_republishes_presence_for_a_limited_time() -> None:
+    """A node may have published its presence before the leader subscribed, yet missed the leader's presence."""
     floor = Floor()
     topic, _ = floor.brain.presence(online=True)
     floor.run(5)
@@ -610,7 +610,7 @@ def test_a_leader_that_is_back_at_the_broker_greets_who_was_there_before_it() ->
     assert floor.outbox.published.count(topic) == greeted, "it does not go on for ever"
 
 
-def test_who_loses_the_lead_ends_no_trial() -> None:
+def test_demoted_controller_does_not_finish_its_running_trial() -> None:
     floor = Floor()
     floor.commands.switchover("a--b", "backup", floor.now, who="ann", reason="work")
     epoch = floor.desired("a").epoch
@@ -630,7 +630,7 @@ def test_who_loses_the_lead_ends_no_trial() -> None:
         floor.commands.switchover("a--c", "backup", floor.now, who="ann", reason="")
 
 
-def test_a_pair_says_how_often_the_slower_end_of_a_path_probes_and_whether_it_is_metered() -> None:
+def test_pair_view_shows_slower_ends_probe_interval_and_metered_flag() -> None:
     floor = Floor()
     lte = PathOffer(name="backup", metered=True, idle_interval_s=5.0)
     overlay = PathOffer(name="overlay", idle_interval_s=0.25)
@@ -640,7 +640,7 @@ def test_a_pair_says_how_often_the_slower_end_of_a_path_probes_and_whether_it_is
     assert [path.metered for path in floor.pair("b--c").paths] == [False, False]
 
 
-def test_what_an_agent_warns_of_is_a_warning_here() -> None:
+def test_agent_event_flagged_as_warning_is_logged_as_warning() -> None:
     floor = Floor()
     kinds = (EventKind.STEERING, EventKind.SERVICE, EventKind.DRIFT)
     for warning, expected in ((True, Severity.WARNING), (False, Severity.INFO)):
@@ -651,8 +651,8 @@ def test_what_an_agent_warns_of_is_a_warning_here() -> None:
         assert [floor.outbox.severities[f"{kind} a: words"] for kind in kinds] == [expected] * 3
 
 
-def test_a_suspicion_that_came_to_nothing_is_no_history() -> None:
-    """An agent tells that the link is up again, for whoever decides."""
+def test_link_event_without_a_state_change_is_not_logged() -> None:
+    """An agent also reports "up" after a false suspicion, but only the failover policy needs that event."""
     floor = Floor()
     for text, state in (("1", "up"), ("2", "up"), ("3", "down"), ("4", "up"), ("5", "up")):
         floor.seq += 1
@@ -662,9 +662,9 @@ def test_a_suspicion_that_came_to_nothing_is_no_history() -> None:
     assert noted == [f"link a--b/overlay: {text}" for text in "134"]
 
 
-def test_a_brain_that_is_late_with_its_own_work_waits_longer_for_others() -> None:
+def test_overloaded_controller_waits_longer_before_declaring_a_node_down() -> None:
     def silent_for(step_s: float) -> float:
-        """How long, until it is called down, by a brain whose ticks come so far apart."""
+        """Return the seconds until a controller that ticks every `step_s` declares a silent node down."""
         floor = Floor()
         floor.kill("overlay", "a--c", "b--c")
         floor.kill("backup", "a--c", "b--c")
@@ -679,7 +679,7 @@ def test_a_brain_that_is_late_with_its_own_work_waits_longer_for_others() -> Non
     assert silent_for(4 * TICK_S) > 1.5 * silent_for(TICK_S)
 
 
-def test_k3s_whose_members_use_tailscales_addresses() -> None:
+def test_k3s_etcd_gets_k3s_timers_and_warning_about_tailscale_addresses() -> None:
     floor = Floor()
     assert floor.brain.links.timers == (0.1, 1.0)
     listed = tuple(
@@ -696,7 +696,7 @@ def test_k3s_whose_members_use_tailscales_addresses() -> None:
 
 
 @pytest.mark.parametrize(("takes_s", "least_reading"), [(0.01, 0.97), (0.4, 0.74), (1.0, 0.59)])
-def test_slow_ticks_leave_most_of_the_time_to_messages(takes_s: float, least_reading: float) -> None:
+def test_slow_ticks_are_spaced_out_to_leave_time_for_messages(takes_s: float, least_reading: float) -> None:
     due = 0.0
     for _ in range(100):
         before, due = due, next_tick(due, due, due + takes_s)

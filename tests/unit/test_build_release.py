@@ -1,4 +1,4 @@
-"""What a release is built from: locks that agree with pyproject.toml and each other, files for the right target."""
+"""Tests that a release's lock files agree with pyproject.toml and each other, and select the right wheels."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ SHA = "ab" * 32
 
 
 def wishes(part: str) -> list[Wish]:
-    """What pyproject.toml asks for, extras of our own followed."""
+    """Return the requirements of `part` in pyproject.toml, with vagus's own extras expanded."""
     project = tomllib.loads((REPOSITORY / "pyproject.toml").read_text())["project"]
     found = []
     for line in project["dependencies"] if part == "agent" else project["optional-dependencies"][part]:
@@ -35,8 +35,8 @@ def wishes(part: str) -> list[Wish]:
 
 @pytest.mark.parametrize("target", ALL, ids=str)
 @pytest.mark.parametrize("part", PARTS)
-def test_each_lock_has_what_pyproject_asks_for(target: Target, part: str) -> None:
-    """It fails when pyproject.toml has changed: scripts/build-release --lock."""
+def test_each_lock_satisfies_the_requirements_in_pyproject(target: Target, part: str) -> None:
+    """If this fails after a change to pyproject.toml, run `scripts/build-release --lock`."""
     pins = {canonicalize_name(each.name): each for each in read(target.lock) if part in each.parts}
     for wish in wishes(part):
         pin = pins.get(canonicalize_name(wish.name))
@@ -44,13 +44,13 @@ def test_each_lock_has_what_pyproject_asks_for(target: Target, part: str) -> Non
         assert wish.specifier.contains(pin.version), f"{target}: {pin.name} {pin.version} is not {wish.specifier}"
 
 
-def test_armv7l_has_the_pythons_that_can_be_compiled_for(capsys: pytest.CaptureFixture[str]) -> None:
+def test_armv7l_release_supports_only_debians_python_versions(capsys: pytest.CaptureFixture[str]) -> None:
     assert [target.python for target in ALL if target.platform == "armv7l"] == list(SUITES)
     assert main(["--platform", "armv7l", "--python", "3.12"]) == 1
     assert "--python 3.11 or --python 3.13" in capsys.readouterr().err
 
 
-def test_a_fleet_has_one_version_of_everything() -> None:
+def test_all_targets_lock_the_same_version_of_each_package() -> None:
     versions: dict[str, set[str]] = {}
     for target in ALL:
         for each in read(target.lock):
@@ -59,7 +59,7 @@ def test_a_fleet_has_one_version_of_everything() -> None:
 
 
 @pytest.mark.parametrize("target", ALL, ids=str)
-def test_each_lock_brings_pip_and_the_right_wheels(target: Target) -> None:
+def test_each_lock_includes_pip_and_wheels_for_its_platform(target: Target) -> None:
     lock = read(target.lock)
     assert [each.name for each in lock if TOOL in each.parts] == ["pip"]
     assert len({each.name for each in lock}) == len(lock)
@@ -71,13 +71,13 @@ def test_each_lock_brings_pip_and_the_right_wheels(target: Target) -> None:
             assert each.file.endswith(("-any.whl", f"_{target.platform}.whl")), each.file
 
 
-def test_etcd3_is_the_version_that_wheels_alone_would_not_bring() -> None:
+def test_etcd3_is_locked_at_0_12_and_built_from_source() -> None:
     assert {(each.version, each.build) for target in ALL for each in read(target.lock) if each.name == "etcd3"} == {
         ("0.12.0", "pure")
     }
 
 
-def test_a_line_of_a_lock_is_read_as_it_was_written() -> None:
+def test_lock_line_survives_a_round_trip() -> None:
     for one in (
         Requirement("etcd3", "0.12.0", SHA, ("etcd",), "etcd3-0.12.0.tar.gz", "pure"),
         Requirement("pyroute2.minimal", "0.9.7", SHA, ("agent", "etcd"), "pyroute2_minimal-0.9.7-py3-none-any.whl"),
@@ -85,7 +85,7 @@ def test_a_line_of_a_lock_is_read_as_it_was_written() -> None:
         assert read_lock(line_of(one), "lock") == [one]
 
 
-def test_what_uv_writes_is_read() -> None:
+def test_pins_are_parsed_from_uv_output() -> None:
     text = (
         "greenlet==3.5 ; python_full_version < '3.14' and platform_machine == 'x86_64' \\\n"
         f"    --hash=sha256:{SHA} \\\n"
@@ -98,12 +98,12 @@ def test_what_uv_writes_is_read() -> None:
     assert [greenlet.holds(Target(platform, "3.11")) for platform in PLATFORMS] == [True, False, False]
 
 
-def test_what_is_no_pin_is_refused() -> None:
+def test_unpinned_requirement_is_refused() -> None:
     with pytest.raises(Refused, match="idna>=3"):
         read_pins("idna>=3\n")
 
 
-def test_markers_are_those_of_the_target_and_not_of_this_machine() -> None:
+def test_environment_markers_describe_the_target_not_the_build_machine() -> None:
     assert environment(Target("armv7l", "3.13")) == {
         **environment(Target("armv7l", "3.13")),
         "platform_machine": "armv7l",
@@ -117,25 +117,26 @@ def test_markers_are_those_of_the_target_and_not_of_this_machine() -> None:
     [
         (["a-1-py3-none-any.whl"], (2, 0)),
         (["a-1-cp311-cp311-manylinux2014_aarch64.manylinux_2_17_aarch64.whl"], (2, 17)),
-        # Several tags: the oldest that it claims.
+        # For a wheel with several tags, the oldest glibc counts.
         (["a-1-cp311-cp311-manylinux_2_27_x86_64.manylinux_2_28_x86_64.whl"], (2, 27)),
         (["a-1-cp36-abi3-manylinux2010_x86_64.whl", "b-1-cp39-abi3-manylinux_2_34_x86_64.whl"], (2, 34)),
-        # Compiled here, on a Debian that has Python 3.11, whatever else the wheel is good for.
+        # A locally compiled wheel needs the glibc of the Debian with Python 3.11, whatever its ABI tag says.
         (["a-1-cp311-cp311-linux_armv7l.whl"], (2, 36)),
         (["a-1-cp36-abi3-linux_armv7l.whl"], (2, 36)),
     ],
 )
-def test_the_c_library_that_wheels_need(wheels: list[str], glibc: tuple[int, int]) -> None:
+def test_required_glibc_is_derived_from_wheel_tags(wheels: list[str], glibc: tuple[int, int]) -> None:
     assert needed_glibc(wheels, "3.11") == glibc
 
 
-def test_what_is_compiled_needs_the_c_library_of_its_debian() -> None:
+def test_compiled_wheel_needs_the_glibc_of_its_debian_release() -> None:
     assert needed_glibc(["a-1-cp36-abi3-linux_armv7l.whl"], "3.13") == (2, 41)
 
 
-def test_what_was_compiled_for_an_older_python_is_taken_where_it_holds_for_newer_ones(tmp_path: Path) -> None:
-    """Else two targets have wheels of one name and different bytes, and the lock of one of them asks for a file that
-    the release does not hold."""
+def test_abi3_wheel_compiled_for_older_python_is_reused_for_newer(tmp_path: Path) -> None:
+    """Otherwise two targets would have different wheels with the same name, and one target's lock would require a file
+    that the release does not contain.
+    """
     house = Wheelhouse(tmp_path / "cache", lambda text: None)
     old, new = Target("armv7l", "3.11"), Target("armv7l", "3.13")
 
@@ -160,8 +161,8 @@ def test_what_was_compiled_for_an_older_python_is_taken_where_it_holds_for_newer
     assert compiled_wheel(house, msgspec, new) is None
 
 
-def test_what_a_backend_asks_for_while_it_builds_is_locked_too(tmp_path: Path) -> None:
-    """Nothing is fetched while something is compiled."""
+def test_build_requirements_include_tools_that_the_backend_requests(tmp_path: Path) -> None:
+    """They must be locked in advance, because nothing is downloaded during compilation."""
     house = Wheelhouse(tmp_path / "cache", lambda text: None)
     for backend, more in (("scikit_build_core.build", ["cmake", "ninja"]), ("setuptools.build_meta", [])):
         project = f'[build-system]\nrequires = ["wanted"]\nbuild-backend = "{backend}"\n'
@@ -173,7 +174,7 @@ def test_what_a_backend_asks_for_while_it_builds_is_locked_too(tmp_path: Path) -
         assert build_requires(house, source) == ["wanted", *more]
 
 
-def test_all_that_compiling_needs_is_locked_for_each_target_that_needs_it() -> None:
+def test_build_tools_are_locked_for_every_target_that_compiles() -> None:
     pins = read_pins((LOCKS / "compile.txt").read_text())
     for target in ALL:
         if any(each.build == "compile" for each in read(target.lock)):

@@ -1,4 +1,4 @@
-"""Who takes the CPU is found in rounds, a few processes at a time."""
+"""Tests the search for the busiest processes, which scans a few processes per call."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from vagus_agent.probes.busiest import AT_ONCE, Busiest, Look
 
 
 class Machine:
-    """`cores`: of each pid. `looked`: how often one was looked at."""
+    """A fake /proc. `cores` maps each PID to the cores that it uses, and `looked` counts the process reads."""
 
     def __init__(self, proc: Path, cores: dict[int, float]) -> None:
         self.proc = proc
@@ -39,13 +39,13 @@ class Machine:
         return [(each.name, round(each.cpu, 2)) for each in self.busiest.found]
 
 
-def test_the_busiest_are_known_after_two_rounds(tmp_path: Path) -> None:
+def test_busiest_processes_are_known_after_two_scans(tmp_path: Path) -> None:
     machine = Machine(tmp_path, {1: 0.01, 2: 1.5, 3: 0.9, 4: 0.4, 5: 0.35, 6: 0.0})
     assert machine.run(1) == []
     assert machine.run(2) == [("p2", 1.5), ("p3", 0.9), ("p4", 0.4)]
 
 
-def test_one_call_looks_at_a_few_only(tmp_path: Path) -> None:
+def test_each_step_reads_a_limited_number_of_processes(tmp_path: Path) -> None:
     machine = Machine(tmp_path, {pid: 1.0 if pid == 7 else 0.0 for pid in range(1, 3 * AT_ONCE)})
     before = 0
     for _ in range(8):
@@ -55,14 +55,14 @@ def test_one_call_looks_at_a_few_only(tmp_path: Path) -> None:
     assert machine.run(1) == [("p7", 1.0)]
 
 
-def test_a_name_is_one_however_many_processes_have_it(tmp_path: Path) -> None:
+def test_processes_with_the_same_name_are_summed(tmp_path: Path) -> None:
     machine = Machine(tmp_path, dict.fromkeys(range(1, 20), 0.1))
     machine.names = dict.fromkeys(range(1, 20), "worker")
     assert machine.run(4) == [("worker", 1.9)]
     assert machine.busiest.found[0].count == 19
 
 
-def test_a_reused_pid_is_another_process(tmp_path: Path) -> None:
+def test_reused_pid_counts_as_a_new_process(tmp_path: Path) -> None:
     machine = Machine(tmp_path, {1: 2.0, 2: 0.0})
     machine.run(2)
     machine.started[1] = 99
@@ -70,7 +70,7 @@ def test_a_reused_pid_is_another_process(tmp_path: Path) -> None:
     assert machine.run(2) == []
 
 
-def test_it_forgets_when_the_load_is_over(tmp_path: Path) -> None:
+def test_busiest_processes_are_forgotten_when_load_ends(tmp_path: Path) -> None:
     machine = Machine(tmp_path, {1: 2.0})
     assert machine.run(3) == [("p1", 2.0)]
     looked = machine.looked
@@ -80,7 +80,7 @@ def test_it_forgets_when_the_load_is_over(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("gone", [True, False])
-def test_processes_and_proc_itself_may_vanish(tmp_path: Path, gone: bool) -> None:
+def test_scan_tolerates_vanished_processes_and_missing_proc(tmp_path: Path, gone: bool) -> None:
     machine = Machine(tmp_path, {1: 2.0, 2: 2.0})
     machine.run(1)
     del machine.cores[2]

@@ -1,4 +1,4 @@
-"""The policy inside the brain: what flaps, what is forbidden, and what a restart must not forget."""
+"""Tests flap damping and maintenance windows in the controller's core, including across a restart."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def moves(floor: Floor) -> list[str]:
     return [entry.action for entry in floor.outbox.ledger.values() if entry.action in ("failover", "failback")]
 
 
-def test_a_pair_whose_overlay_flaps_settles_on_the_backup_and_the_others_stay_at_home() -> None:
+def test_flapping_pair_stays_on_backup_while_others_stay_on_primary() -> None:
     floor = Floor()
     flap(floor, 45)
     assert moves(floor) == ["failover", "failback", "failover"]
@@ -41,11 +41,11 @@ def test_a_pair_whose_overlay_flaps_settles_on_the_backup_and_the_others_stay_at
     }
     assert "damped" in floor.entries("hold", NAME)[-1].reason
     assert floor.pair(NAME).status == "waiting"
-    assert not floor.brain.failover.stuck()  # calm is no emergency
+    assert not floor.brain.failover.stuck()  # A damped pair waits but does not count as stuck.
     assert checks(floor)["flap damping"][0] == "block"
 
 
-def test_a_restart_does_not_set_a_damped_pair_free() -> None:
+def test_flap_damping_survives_a_controller_restart() -> None:
     floor = Floor()
     flap(floor, 5)
     before = moves(floor)
@@ -55,7 +55,7 @@ def test_a_restart_does_not_set_a_damped_pair_free() -> None:
     assert checks(floor)["flap damping"][0] == "block"
 
 
-def test_a_damped_pair_leaves_a_dead_path_all_the_same() -> None:
+def test_damped_pair_still_leaves_a_dead_path() -> None:
     floor = Floor()
     flap(floor, 5)
     floor.kill("backup", NAME)
@@ -63,7 +63,7 @@ def test_a_damped_pair_leaves_a_dead_path_all_the_same() -> None:
     assert floor.pair(NAME).assigned == "overlay"
 
 
-def test_a_person_moves_a_damped_pair() -> None:
+def test_operator_can_fail_back_a_damped_pair() -> None:
     floor = Floor()
     flap(floor, 5)
     floor.commands.failback(NAME, floor.now, who="ann", reason="the router was replaced")
@@ -72,7 +72,7 @@ def test_a_person_moves_a_damped_pair() -> None:
     assert floor.pair(NAME).assigned == "overlay"
 
 
-def test_in_a_maintenance_window_nothing_moves_by_itself_and_it_does_when_it_is_over() -> None:
+def test_maintenance_window_delays_automatic_failover_until_it_ends() -> None:
     floor = Floor(windows=(Window(at="sun 02:00-04:00", scope="node", target="a", reason="new disk"),))
     floor.kill("overlay", NAME, "b--c")
     floor.report()
@@ -84,7 +84,7 @@ def test_in_a_maintenance_window_nothing_moves_by_itself_and_it_does_when_it_is_
     assert "new disk" in hold.reason
 
 
-def test_why_is_asked_of_pairs_that_there_are() -> None:
+def test_explain_accepts_either_node_order_and_rejects_unknown_pairs() -> None:
     floor = Floor()
     assert checks(floor)["assigned"] == ("info", "overlay (default)")
     assert explain_pair(floor.brain, "b--a", floor.now) == explain_pair(floor.brain, NAME, floor.now)

@@ -1,4 +1,7 @@
-"""The controller passes on only what is well formed of a card, and compares addresses and keys by value."""
+"""Tests how the controller validates a card, in which a node publishes its addresses and keys for the roster.
+
+Only well-formed parts are passed on, and addresses and keys are compared by value.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +30,7 @@ TOKYO, ANNA = member("tokyo", 2), member("anna", 3)
 
 
 def settled(other: Member, inherited: bool) -> tuple[tuple[Member, ...], list[str]]:
-    """The members once `other` has come beside tokyo, and the nodes that were complained about."""
+    """Add `other` to a roster that has tokyo, and return the members and the nodes that caused a warning."""
     rosters = Rosters("home", (), lambda _node: KEY)
     rosters.follow((other, TOKYO) if inherited else (TOKYO,))
     if not inherited:
@@ -52,7 +55,7 @@ pytestmark = pytest.mark.parametrize("inherited", [False, True], ids=["card", "o
         *(member("anna", 3, key=key) for key in ("tokyo".ljust(42, "A") + "B=", "", "é" * 43 + "=", "A" * 44)),
     ],
 )
-def test_a_malformed_or_taken_address_or_key_is_refused(anna: Member, inherited: bool) -> None:
+def test_member_with_malformed_or_duplicate_address_or_key_is_refused(anna: Member, inherited: bool) -> None:
     assert settled(anna, inherited) == ((TOKYO,), ["anna"])
 
 
@@ -64,16 +67,16 @@ def test_a_malformed_or_taken_address_or_key_is_refused(anna: Member, inherited:
         *(f"{host}:51820" for host in ("a\0b", "a b", "127.0.0.1", "localhost", "0x7f000001", "192.0.2.256")),
     ],
 )
-def test_a_malformed_endpoint_is_left_out(endpoint: str, inherited: bool) -> None:
+def test_malformed_endpoint_is_left_out_of_the_roster(endpoint: str, inherited: bool) -> None:
     assert settled(member("anna", 3, endpoint=endpoint, relay=True), inherited) == ((ANNA, TOKYO), ["anna"])
 
 
-def test_a_malformed_lan_address_is_left_out(inherited: bool) -> None:
+def test_malformed_lan_address_is_left_out_of_the_roster(inherited: bool) -> None:
     members, _ = settled(member("anna", 3, lan=("eth0", "192.168.1.5")), inherited)
     assert members[0].tunnels["backup"].lan == ("192.168.1.5",)
 
 
 @pytest.mark.parametrize("endpoint", ["192.0.2.10:1", "[2001:db8::1]:65535", "Zürich.example.:51820", "pi_1:51820"])
-def test_a_sound_card_is_passed_on_unchanged(endpoint: str, inherited: bool) -> None:
+def test_valid_member_enters_the_roster_unchanged(endpoint: str, inherited: bool) -> None:
     anna = member("anna", 3, endpoint=endpoint, relay=True, port=51820, lan=("192.168.1.5",))
     assert settled(anna, inherited) == ((anna, TOKYO), [])

@@ -1,4 +1,4 @@
-"""One root cause, and the chain of what came of it, in words."""
+"""Tests how an incident explains its root cause, the consequences, and what remains unknown."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def trouble(kind: Kind, subject: str, state: str, facts: Facts, at: float) -> Tr
     return Trouble(Verdict(kind, subject, state, Severity.WARNING, "in other words", (), at, facts), at)
 
 
-def test_the_chain_reads_from_cause_to_consequence() -> None:
+def test_incident_explanation_runs_from_cause_to_consequence() -> None:
     relayed = LinkFacts(relay=Relay.DERP, step=(0.038, 0.21))
     link = trouble("link", "austin--tokyo/overlay", "relayed", relayed, 100.0)
     quorum = trouble("quorum", "test", "churning", QuorumFacts(leader_changes=4), 160.0)
@@ -40,7 +40,7 @@ def test_the_chain_reads_from_cause_to_consequence() -> None:
 
 
 class Story(IncidentWorld):
-    """`relayed`: pairs whose overlay is; `takers`: node → the processes that take its CPU."""
+    """Three etcd members. `relayed` holds the pairs on DERP, and `takers` maps a node to its busiest processes."""
 
     def __init__(self, **changes: Any) -> None:
         self.relayed: set[tuple[str, str]] = set()
@@ -79,7 +79,7 @@ class Story(IncidentWorld):
             self.run(6.0)
 
 
-def test_a_relay_then_elections_then_load_is_one_incident_whose_root_is_the_relay() -> None:
+def test_relay_followed_by_elections_and_load_is_one_link_incident() -> None:
     world = Story()
     world.run(130.0)
     world.relayed = {PAIR}
@@ -96,7 +96,7 @@ def test_a_relay_then_elections_then_load_is_one_incident_whose_root_is_the_rela
     assert words.index("relayed") < words.index("leader changes") < words.index("on tokyo, from etcd and tailscaled")
 
 
-def test_load_by_something_else_is_no_consequence_of_a_relay() -> None:
+def test_load_from_unrelated_process_is_a_separate_incident() -> None:
     world = Story()
     world.relayed = {PAIR}
     world.run(20.0)
@@ -105,7 +105,7 @@ def test_load_by_something_else_is_no_consequence_of_a_relay() -> None:
     assert world.found == ["link austin--tokyo/overlay relayed", "load tokyo spike"]
 
 
-def test_load_by_a_process_that_is_named_like_etcd_is_no_consequence_either() -> None:
+def test_load_from_process_named_like_etcd_is_a_separate_incident() -> None:
     world = Story()
     world.relayed = {PAIR}
     world.run(20.0)
@@ -114,8 +114,8 @@ def test_load_by_a_process_that_is_named_like_etcd_is_no_consequence_either() ->
     assert len(world.open) == 2
 
 
-def test_other_words_change_no_incident() -> None:
-    """Whoever rewords a sentence decides nothing."""
+def test_rewording_verdicts_does_not_change_incidents() -> None:
+    """Incidents must depend only on a verdict's state and facts, never on its text."""
 
     class Reworded(Story):
         def heard(self, verdict: Verdict) -> Verdict:
@@ -134,7 +134,7 @@ def test_other_words_change_no_incident() -> None:
         world.run(60.0)
         world.etcd = dict.fromkeys(world.names, "fails")
         world.run(60.0)
-        # Other words are shown, so an incident may come again with the same facts.
+        # Remove duplicates, because a change of text alone can republish an incident with the same facts.
         return list(
             dict.fromkeys((each.id, each.state, each.severity, each.cause, each.quorum_lost) for each in world.told)
         )
@@ -143,9 +143,7 @@ def test_other_words_change_no_incident() -> None:
 
 
 @pytest.mark.parametrize(("before", "root"), [(5.0, "load"), (60.0, "quorum")])
-def test_load_by_nobody_knows_whom_is_a_consequence_only_of_what_was_there_long_before(
-    before: float, root: str
-) -> None:
+def test_unexplained_load_is_root_cause_unless_quorum_failed_long_before(before: float, root: str) -> None:
     world = Story()
     world.etcd = dict.fromkeys(world.names, "fails")
     world.run(before)
@@ -154,7 +152,7 @@ def test_load_by_nobody_knows_whom_is_a_consequence_only_of_what_was_there_long_
     assert world.the_one().cause.kind == root
 
 
-def test_a_hog_on_a_member_is_the_root_of_the_elections_that_follow() -> None:
+def test_cpu_hog_on_etcd_member_is_root_cause_of_later_elections() -> None:
     world = Story()
     world.takers = {"berlin": ("stress",)}
     world.run(10.0)
@@ -166,7 +164,7 @@ def test_a_hog_on_a_member_is_the_root_of_the_elections_that_follow() -> None:
     assert "leader changes" in found.why
 
 
-def test_a_dead_node_says_what_is_not_known_and_what_would_tell() -> None:
+def test_dead_node_incident_states_what_is_unknown_and_how_to_tell() -> None:
     world = Story()
     world.down = {"tokyo"}
     world.run(40.0)
@@ -177,21 +175,21 @@ def test_a_dead_node_says_what_is_not_known_and_what_would_tell() -> None:
     assert any("no power" in doubt and "boot ID" in doubt for doubt in found.doubts)
 
 
-def test_a_link_between_two_that_reach_others_is_between_them() -> None:
+def test_dead_link_incident_notes_that_both_ends_reach_other_nodes() -> None:
     world = Story()
     world.dead = {(PAIR, "overlay")}
     world.run(20.0)
     assert any("both reach other nodes over overlay" in doubt for doubt in world.the_one().doubts)
 
 
-def test_two_nodes_alone_cannot_tell_whose_end_it_is() -> None:
+def test_two_node_fleet_cannot_tell_which_end_is_failing() -> None:
     world = IncidentWorld({"x": ("a",), "y": ("b",)})
     world.dead = {(("a", "b"), "overlay")}
     world.run(20.0)
     assert any("which end is failing" in doubt for doubt in world.the_one().doubts)
 
 
-def test_what_is_not_decided_by_time_is_said() -> None:
+def test_incident_notes_when_order_of_cause_and_effect_is_unclear() -> None:
     world = Story()
     world.takers = {"berlin": ("stress",)}
     world.run(4.0)
@@ -202,7 +200,7 @@ def test_what_is_not_decided_by_time_is_said() -> None:
     assert any("came first" in doubt for doubt in found.doubts), found.doubts
 
 
-def test_what_was_said_stands_over_a_restart_and_at_the_end() -> None:
+def test_incident_explanation_survives_restart_and_resolution() -> None:
     world = Story()
     world.down = {"tokyo"}
     world.run(40.0)
@@ -224,7 +222,7 @@ def test_what_was_said_stands_over_a_restart_and_at_the_end() -> None:
         (None, "the state of etcd on db-3, because no agent reports it"),
     ],
 )
-def test_a_missing_member_says_what_is_not_known_of_it(reason: str | None, doubt: str) -> None:
+def test_quorum_incident_states_what_is_unknown_about_a_missing_member(reason: str | None, doubt: str) -> None:
     world = build.World("db-1", "db-2", "db-3")
     quorum = Quorum(world.config)
     for name in world.names:
@@ -246,5 +244,5 @@ def test_a_missing_member_says_what_is_not_known_of_it(reason: str | None, doubt
 
 
 @pytest.mark.parametrize(("wall", "words"), [(0.0, "00:00:00"), (86_399.9, "23:59:59"), (-1.0, "23:59:59")])
-def test_time_of_day(wall: float, words: str) -> None:
+def test_time_of_day_formats_timestamps_as_hours_minutes_seconds(wall: float, words: str) -> None:
     assert time_of_day(wall) == words

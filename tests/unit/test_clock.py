@@ -1,4 +1,4 @@
-"""The time of day, by a machine's clock that jumps at any moment."""
+"""Tests the controller's timekeeping on a machine whose wall clock can jump at any moment."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ TRUE = 1_797_000_000.0  # December 2026
 
 
 class Machine:
-    """`ahead`: how wrong its wall clock is. The boot clock begins anew with each boot."""
+    """A machine's clocks. `ahead` is the wall clock's error in seconds. The boot clock restarts at each boot."""
 
     def __init__(self) -> None:
         self.true = TRUE
@@ -45,7 +45,7 @@ class Machine:
 
 
 class Life:
-    """A controller's: its store and its clock, which it looks at every second."""
+    """One run of a controller, reduced to its store and its `Timekeeper`, which is polled every second."""
 
     def __init__(self, machine: Machine, file: Path) -> None:
         self.machine = machine
@@ -84,7 +84,7 @@ def file(tmp_path: Path) -> Iterator[Path]:
 
 
 def kept(file: Path) -> dict[str, float]:
-    """What the next one finds: each event's text, and by how much its time is wrong when that text is the time."""
+    """Reopen the store and map each event's text to its stored time, newest first."""
     store = Store(f"sqlite:///{file}", 36500.0, 10_000)
     store.start()
     found = store.events(Wanted(1000))
@@ -93,7 +93,7 @@ def kept(file: Path) -> dict[str, float]:
 
 
 @pytest.mark.parametrize("ahead", [43 * YEAR, -56 * YEAR, 80 * YEAR, 3 * YEAR, 200 * DAY, 5 * HOUR, -2 * HOUR])
-def test_a_boot_with_a_wrong_clock_deletes_nothing_and_is_put_right(file: Path, ahead: float) -> None:
+def test_boot_with_wrong_clock_deletes_nothing_and_times_get_corrected(file: Path, ahead: float) -> None:
     machine = Machine()
     life = Life(machine, file)
     life.write("before")
@@ -121,7 +121,7 @@ def test_a_boot_with_a_wrong_clock_deletes_nothing_and_is_put_right(file: Path, 
     assert f"{wording.TIMES_CORRECTED} 10 min were corrected" in life.told[-1]
 
 
-def test_a_clock_that_cannot_be_is_told_and_not_followed(file: Path) -> None:
+def test_implausible_clock_jump_is_reported_and_ignored(file: Path) -> None:
     machine = Machine()
     life = Life(machine, file)
     life.run(20)
@@ -137,7 +137,7 @@ def test_a_clock_that_cannot_be_is_told_and_not_followed(file: Path) -> None:
     assert right.startswith("this machine's clock is now correct: it was 43 years ahead")
 
 
-def test_old_rows_go_by_a_clock_that_is_right(file: Path) -> None:
+def test_old_events_are_pruned_when_the_clock_is_correct(file: Path) -> None:
     machine = Machine()
     life = Life(machine, file)
     life.write("old")
@@ -150,8 +150,8 @@ def test_old_rows_go_by_a_clock_that_is_right(file: Path) -> None:
     assert list(kept(file)) == ["newest", "new"]
 
 
-def test_time_off_does_not_make_history_old_at_once(file: Path) -> None:
-    """100 days in a drawer look like a clock that is 100 days ahead, until the controller has run for as long."""
+def test_long_power_off_does_not_expire_history_immediately(file: Path) -> None:
+    """Being off for 100 days looks like a clock that is 100 days ahead, until the controller has run that long."""
     machine = Machine()
     life = Life(machine, file)
     life.write("old")
@@ -168,7 +168,7 @@ def test_time_off_does_not_make_history_old_at_once(file: Path) -> None:
     assert life.clock.aged() == pytest.approx(life.clock(), abs=2)
 
 
-def test_a_controller_that_restarts_meanwhile_still_puts_its_rows_right(file: Path) -> None:
+def test_event_times_are_corrected_across_a_controller_restart(file: Path) -> None:
     machine = Machine()
     machine.ahead = 5 * HOUR
     life = Life(machine, file)
@@ -188,7 +188,7 @@ def test_a_controller_that_restarts_meanwhile_still_puts_its_rows_right(file: Pa
     assert abs(found["second"] - began - 103) < 2
 
 
-def test_the_first_boot_of_all_may_be_in_1970(file: Path) -> None:
+def test_events_from_a_first_boot_in_1970_get_corrected(file: Path) -> None:
     machine = Machine()
     machine.ahead = 20 - TRUE
     life = Life(machine, file)
@@ -202,8 +202,8 @@ def test_the_first_boot_of_all_may_be_in_1970(file: Path) -> None:
     assert abs(kept(file)["first"] - TRUE) < 10
 
 
-def test_what_was_written_by_a_steady_clock_stays_when_it_jumps(file: Path) -> None:
-    """A virtual machine that was stopped for an hour, or somebody who sets the clock."""
+def test_events_from_a_long_stable_clock_keep_their_time_after_jump(file: Path) -> None:
+    """Such a jump comes from a virtual machine that was suspended, or from an operator who sets the clock."""
     machine = Machine()
     life = Life(machine, file)
     life.run(5)
@@ -217,7 +217,7 @@ def test_what_was_written_by_a_steady_clock_stays_when_it_jumps(file: Path) -> N
     assert life.told == [f"{wording.CLOCK_SET} forward by 1 h"]
 
 
-def test_a_session_is_as_old_as_before_when_the_clock_is_set() -> None:
+def test_session_keeps_its_age_when_the_clock_is_set() -> None:
     sessions = Sessions(HOUR, DAY, Notes())
     sessions.begin("a", Session(user="a", origin="password", under="", role="viewer", made_at=TRUE, used_at=TRUE))
     sessions.move(43 * YEAR)
@@ -226,7 +226,7 @@ def test_a_session_is_as_old_as_before_when_the_clock_is_set() -> None:
     assert sessions.find("a", TRUE + HOUR * 2) is None
 
 
-def test_a_token_that_a_wrong_clock_made_ends_when_it_should(tmp_path: Path) -> None:
+def test_token_created_with_wrong_clock_expires_at_the_right_time(tmp_path: Path) -> None:
     async def check() -> None:
         now = TRUE + 43 * YEAR
         access, _ = door(tmp_path, "a-token", clock=lambda: now)
@@ -246,8 +246,8 @@ def test_a_token_that_a_wrong_clock_made_ends_when_it_should(tmp_path: Path) -> 
 
 
 @pytest.mark.parametrize("seed", share(range(40)))
-def test_no_order_of_jumps_makes_time_run_away(seed: int) -> None:
-    """Whatever the machine's clock did in a day: it is right soon after it is, and never was old rows' end."""
+def test_random_clock_jumps_never_make_retention_time_run_away(seed: int) -> None:
+    """After any jumps, the time must be right once the machine's clock is, and old rows must not expire early."""
     rng = random.Random(seed)
     machine = Machine()
     clock = Clock(*machine(), "0")
@@ -273,7 +273,7 @@ def test_no_order_of_jumps_makes_time_run_away(seed: int) -> None:
     assert abs(machine()[1] + clock.offset - machine.true) < 1
 
 
-def test_what_an_earlier_release_wrote_in_2069_comes_back(file: Path) -> None:
+def test_future_event_times_written_by_an_older_release_are_repaired(file: Path) -> None:
     machine = Machine()
     store = Store(f"sqlite:///{file}", 36500.0, 10_000)
     store.start()
@@ -288,8 +288,8 @@ def test_what_an_earlier_release_wrote_in_2069_comes_back(file: Path) -> None:
     assert kept(file) == {"right": began, "wrong": began, "wrong too": began + 60, "right again": began + 300}
 
 
-def test_an_older_database_is_believed_when_the_clock_is_behind(file: Path) -> None:
-    """The first start of this release, on a Raspberry Pi that boots at the date of its systemd."""
+def test_existing_database_keeps_its_times_when_the_clock_is_behind(file: Path) -> None:
+    """This is the first start of this release on a Raspberry Pi, which boots at systemd's build date."""
     machine = Machine()
     store = Store(f"sqlite:///{file}", 36500.0, 10_000)
     store.start()
@@ -307,8 +307,8 @@ def test_an_older_database_is_believed_when_the_clock_is_behind(file: Path) -> N
     assert abs(found["new"] - TRUE) < 2
 
 
-def test_a_database_that_opens_late_keeps_its_rows(file: Path) -> None:
-    """After a power cut the database's server may be back later than a controller in 2069."""
+def test_database_that_opens_late_is_not_pruned_by_a_wrong_clock(file: Path) -> None:
+    """After a power cut, the database server may start later than a controller whose clock shows 2069."""
     machine = Machine()
     life = Life(machine, file)
     life.write("old")
@@ -331,6 +331,6 @@ def test_a_database_that_opens_late_keeps_its_rows(file: Path) -> None:
     assert set(kept(file)) == {"old", "new"}
 
 
-def test_the_clocks_are_those_of_this_machine(file: Path) -> None:
+def test_timekeeper_uses_the_system_clock_by_default(file: Path) -> None:
     store = Store(f"sqlite:///{file}", 90.0, 1000)
     assert abs(Timekeeper(store)() - time.time()) < 1

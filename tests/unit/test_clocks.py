@@ -1,4 +1,4 @@
-"""Clocks that jump, and machines that sleep."""
+"""Tests that the agent detects wall-clock jumps and system sleep."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def told(*moments: tuple[float, float, float]) -> list[str]:
         ((4602.0, 3612.0, 12.0), "this machine slept for 3600 s"),
     ],
 )
-def test_a_jump_is_told_once(then: tuple[float, float, float], words: str) -> None:
+def test_clock_jump_or_sleep_is_reported_once(then: tuple[float, float, float], words: str) -> None:
     first, second, third = told((1000.0, 10.0, 10.0), then, tuple(each + 2.0 for each in then))  # type: ignore[arg-type]
     assert first == ""
     assert second.startswith(words)
@@ -32,7 +32,7 @@ def test_a_jump_is_told_once(then: tuple[float, float, float], words: str) -> No
     assert third == ""
 
 
-def test_sleep_alone_is_no_jump_of_the_clock() -> None:
+def test_system_sleep_is_not_reported_as_a_clock_jump() -> None:
     assert "jumped" not in told((1000.0, 10.0, 10.0), (4602.0, 3612.0, 12.0))[1]
 
 
@@ -40,5 +40,5 @@ times = st.floats(-1e12, 1e12)
 
 
 @given(st.lists(st.tuples(times, times, times), max_size=10))
-def test_it_never_raises(moments: list[tuple[float, float, float]]) -> None:
+def test_clock_jump_detector_accepts_any_readings_without_raising(moments: list[tuple[float, float, float]]) -> None:
     assert len(told(*moments)) == len(moments)

@@ -1,4 +1,4 @@
-"""The pure parts of the agent's package `cluster`."""
+"""Tests the pure modules of the agent's `cluster` package."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ CHAINS = (plan.INPUT, plan.FORWARD)
         ("\0\0\0", []),
     ],
 )
-def test_flannels_file(text: str, expected: list[PodNetwork]) -> None:
+def test_flannel_subnet_file_is_parsed_and_invalid_content_ignored(text: str, expected: list[PodNetwork]) -> None:
     assert list(pods.parse(text)) == expected
 
 
@@ -52,12 +52,12 @@ def learned(known: pods.Owners, network: PodNetwork, **advertised: list) -> dict
     return {subnet: owner.peer for subnet, owner in pods.learn(known, [network], CONFIG.peers, advertised).items()}
 
 
-def test_only_a_nodes_share_of_the_pod_network_is_taken_from_tailscale() -> None:
+def test_only_peers_pod_subnets_are_learned_from_tailscale_routes() -> None:
     others = [ip_network(text) for text in ("192.168.1.0/24", "10.42.0.0/16", "10.42.3.0/25", "fd42::/64")]
     assert learned({}, ROUTED, b=[OF_B, *others], c=[OWN], stranger=[OF_C]) == {OF_B: "b"}
 
 
-def test_a_subnet_is_remembered_until_something_else_is_known() -> None:
+def test_pod_subnet_owner_is_remembered_until_contradicted() -> None:
     known = {OF_B: Owner("b", "tailscale")}
     assert learned(known, ROUTED) == {OF_B: "b"}
     assert learned(known, ROUTED, c=[OF_B]) == {OF_B: "c"}
@@ -66,20 +66,20 @@ def test_a_subnet_is_remembered_until_something_else_is_known() -> None:
     assert pods.learn(known, [], CONFIG.peers[1:], {}) == {}
 
 
-def test_a_device_without_entries_has_lost_them_and_one_with_others_has_removed_a_node() -> None:
+def test_empty_flannel_device_keeps_subnets_but_missing_entry_removes_one() -> None:
     known = pods.learn({}, [VXLAN], CONFIG.peers, {})
     assert learned(known, but(VXLAN, device=but(VXLAN.device, remotes={}))) == {OF_B: "b", OF_C: "c"}
     assert learned(known, but(VXLAN, device=but(VXLAN.device, remotes={B: OF_B}))) == {OF_B: "b"}
-    # While the device is missing, its subnets do not become Tailscale's.
+    # While flannel's device is missing, its subnets must not count as routed by Tailscale.
     assert pods.routed_by_tailscale([ROUTED], pods.learn(known, [ROUTED], CONFIG.peers, {})) == {}
 
 
-def test_subnets_of_machines_that_are_not_peers_are_reported_apart() -> None:
+def test_pod_subnets_of_non_peers_are_listed_separately() -> None:
     assert pods.other_subnets(VXLAN, pods.learn({}, [VXLAN], CONFIG.peers[:1], {})) == [OF_C]
     assert pods.other_subnets(ROUTED, {}) == []
 
 
-def test_routed_subnets_become_prefixes_unless_the_settings_have_them() -> None:
+def test_routed_pod_subnets_become_peer_prefixes_without_duplicates() -> None:
     by_hand = replace(CONFIG, peers=(replace(CONFIG.peers[0], prefixes=(OF_B,)), CONFIG.peers[1]))
     for start in (CONFIG, by_hand):
         assert [peer.prefixes for peer in pods.join(start, {OF_B: "b", OF_C: "c"}).peers] == [(OF_B,), (OF_C,)]
@@ -88,12 +88,12 @@ def test_routed_subnets_become_prefixes_unless_the_settings_have_them() -> None:
 @pytest.mark.parametrize(
     "settings", [replace(CONFIG, cluster=config.Cluster()), replace(CONFIG, steering=config.Steering(enabled=False))]
 )
-def test_by_default_and_on_a_node_that_only_watches_nothing_is_changed(settings: config.Config) -> None:
+def test_no_cluster_changes_are_planned_by_default_or_without_steering(settings: config.Config) -> None:
     assert plan.wanted(settings, plan.switches(settings), [VXLAN], CHAINS) == plan.Changes()
     assert pods.join(settings, {OF_B: "b"}) == settings
 
 
-def test_the_firewall_is_touched_only_where_it_drops_our_addresses() -> None:
+def test_firewall_exceptions_are_added_only_to_chains_that_drop_traffic() -> None:
     def chains(settings: config.Config, has_pods: bool, dropping: tuple[str, ...]) -> list[tuple[str, str]]:
         return sorted(plan.admissions(settings, plan.EVERYTHING, has_pods, dropping))
 
@@ -103,13 +103,13 @@ def test_the_firewall_is_touched_only_where_it_drops_our_addresses() -> None:
     assert chains(replace(CONFIG, addresses=(ip_address("10.99.0.1"),)), True, CHAINS) == []
 
 
-def test_a_lan_behind_a_peer_is_not_translated() -> None:
+def test_snat_rules_exclude_the_lan_behind_a_peer() -> None:
     peer = replace(CONFIG.peers[0], prefixes=(ip_network("192.168.30.0/24"), OF_B))
     rules = plan.snat_rules(replace(CONFIG, peers=(peer,)), plan.EVERYTHING, [ROUTED])
     assert [rule.network for rule in rules if rule.match == "to"] == [ip_network(B), OF_B]
 
 
-def test_each_risk_ends_with_its_change() -> None:
+def test_each_pod_network_risk_disappears_once_its_fix_is_applied() -> None:
     owners = {OF_B: Owner("b", "tailscale")}
     assert [*plan.risks(CONFIG, VXLAN, {}, plan.Changes())] == ["vxlan-bound", "pods-masqueraded", "tailscale-in-pods"]
     assert [*plan.risks(CONFIG, ROUTED, owners, plan.Changes())] == ["pods-masqueraded", "pods-not-routed"]
@@ -120,14 +120,14 @@ def test_each_risk_ends_with_its_change() -> None:
         assert [*plan.risks(settings, network, owners, plan.wanted(settings, plan.EVERYTHING, [network], ()))] == []
 
 
-def test_flannel_on_other_addresses_is_named_and_left_alone() -> None:
+def test_flannel_on_non_service_addresses_is_reported_and_left_unchanged() -> None:
     network = but(VXLAN, device=but(VXLAN.device, local=ip_address("192.168.1.5"), lower="eth0"))
     wanted = plan.wanted(CONFIG, plan.EVERYTHING, [network], ())
     assert not wanted.rebound
     assert [*plan.risks(CONFIG, network, {}, wanted)] == ["pods-not-steered"]
 
 
-def test_the_doctor_names_the_setting_that_is_off() -> None:
+def test_doctor_names_the_disabled_setting_that_fixes_a_pod_risk() -> None:
     lost = messages.PodLink(peer="b", subnet=str(OF_B), state="no-route")
     network = messages.PodNetwork(
         network="10.42.0.0/16", subnet="", backend="vxlan", risks=("vxlan-bound",), links=(lost,)
@@ -138,7 +138,7 @@ def test_the_doctor_names_the_setting_that_is_off() -> None:
 
 
 def states(proof: Proof, start: int, seconds: int, *, answers: bool = False, routed: bool = True) -> list[str]:
-    """Each state once."""
+    """Run the subnet's ping check for `seconds`, and return its distinct states in order of appearance."""
     seen = []
     for now in range(start, start + seconds):
         if proof.is_due("overlay", now):
@@ -149,7 +149,7 @@ def states(proof: Proof, start: int, seconds: int, *, answers: bool = False, rou
     return list(dict.fromkeys(seen))
 
 
-def test_a_subnet_is_down_only_if_it_answered_before() -> None:
+def test_pod_subnet_is_down_only_if_it_answered_before() -> None:
     proof = Proof()
     assert states(proof, 0, 100) == ["unknown"]
     assert states(proof, 100, 40, answers=True)[-1] == "up"
@@ -158,7 +158,7 @@ def test_a_subnet_is_down_only_if_it_answered_before() -> None:
     assert states(proof, 191, 45, routed=False) == ["up", "no-route"]
 
 
-def test_a_proven_subnet_is_pinged_seldom_and_after_each_move() -> None:
+def test_proven_pod_subnet_is_pinged_rarely_and_after_each_move() -> None:
     proof = Proof()
     states(proof, 0, 1, answers=True)
     assert not proof.is_due("overlay", EVERY_S - 1)

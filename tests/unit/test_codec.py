@@ -1,4 +1,4 @@
-"""The codec: what goes in comes out; what is wrong comes back as one Rejected, whatever it is."""
+"""Tests that valid messages survive the codec, and that any invalid payload decodes to `Rejected`."""
 
 from __future__ import annotations
 
@@ -53,13 +53,13 @@ def test_every_message_survives_the_round_trip_and_unknown_fields_are_ignored(
 
 @pytest.mark.parametrize("kind", KINDS)
 @given(payload=st.binary(max_size=200))
-def test_any_bytes_give_a_value(kind: type[Payload], payload: bytes) -> None:
+def test_decoding_arbitrary_bytes_never_raises(kind: type[Payload], payload: bytes) -> None:
     assert isinstance(decode(payload, kind), kind | Rejected)
 
 
 @pytest.mark.parametrize("kind", KINDS)
 @given(data=st.data())
-def test_any_json_in_any_field_gives_a_value(kind: type[Payload], data: st.DataObject) -> None:
+def test_decoding_any_json_value_in_any_field_never_raises(kind: type[Payload], data: st.DataObject) -> None:
     body = as_json(data.draw(messages(kind)))
     body[data.draw(st.sampled_from(sorted(kind.__struct_fields__)))] = data.draw(json_values)
     assert isinstance(decode(msgspec.json.encode(body), kind), kind | Rejected)
@@ -67,14 +67,14 @@ def test_any_json_in_any_field_gives_a_value(kind: type[Payload], data: st.DataO
 
 @pytest.mark.parametrize("kind", KINDS)
 @given(data=st.data())
-def test_a_damaged_message_gives_a_value(kind: type[Payload], data: st.DataObject) -> None:
+def test_decoding_a_corrupted_message_never_raises(kind: type[Payload], data: st.DataObject) -> None:
     payload = bytearray(encode(data.draw(messages(kind))))
     for _ in range(data.draw(st.integers(1, 4))):
         payload[data.draw(st.integers(0, len(payload) - 1))] = data.draw(st.integers(0, 255))
     assert isinstance(decode(bytes(payload[: data.draw(st.integers(0, len(payload)))]), kind), kind | Rejected)
 
 
-def test_a_payload_above_the_limit_is_not_even_parsed() -> None:
+def test_oversized_payload_is_rejected_by_its_size() -> None:
     padding = MAX_PAYLOAD - len(report(extra=""))
     assert isinstance(decode(report(extra="x" * padding), Report), Report)
     assert "65537 bytes, more than the 65536 allowed" in rejected(report(extra="x" * (padding + 1)))
@@ -105,7 +105,7 @@ def test_a_payload_above_the_limit_is_not_even_parsed() -> None:
         ({"system": {"cores": 2**70, "load1": 0, "load5": 0, "load15": 0, "uptime_s": 0}}, "$.system.cores"),
     ],
 )
-def test_a_wrong_field_is_named(changes: dict[str, Any], field: str) -> None:
+def test_rejection_names_the_invalid_field(changes: dict[str, Any], field: str) -> None:
     assert field in rejected(report(**changes))
 
 
@@ -113,7 +113,7 @@ def test_a_wrong_field_is_named(changes: dict[str, Any], field: str) -> None:
     "value",
     [b"NaN", b"Infinity", b"-Infinity", b"1e999", b"1" + b"0" * 400, b"1" + b"0" * 5000, b"0x10", b"01", b"'2'"],
 )
-def test_what_is_no_finite_number_is_refused(value: bytes) -> None:
+def test_non_finite_or_malformed_numbers_are_rejected(value: bytes) -> None:
     rejected(report().replace(b"2.0", value))
 
 
@@ -125,29 +125,29 @@ def test_what_is_no_finite_number_is_refused(value: bytes) -> None:
         pytest.param(b'{"a":' * 10_000 + b"1" + b"}" * 10_000, id="objects"),
     ],
 )
-def test_deep_nesting_is_refused_also_in_a_field_nobody_reads(value: bytes) -> None:
+def test_deep_nesting_is_rejected_even_in_unknown_fields(value: bytes) -> None:
     rejected(report()[:-1] + b',"new":' + value + b"}")
 
 
 @pytest.mark.parametrize(
     "text", [rb'"\ud800"', rb'"\udc00\ud800"', b'"\xff"', b'"\xed\xa0\x80"', b'"\xc0\xaf"', b'"\x00"']
 )
-def test_text_that_is_no_unicode_is_refused(text: bytes) -> None:
+def test_invalid_unicode_in_a_message_is_rejected(text: bytes) -> None:
     rejected(report()[:-1] + b',"broker":' + text + b"}")
 
 
 @pytest.mark.parametrize(
     "payload", [b"", b"null", b"[]", b'"x"', b"1", b"{}", b'{"v":1}', b"\x00", b"{", b"\xef\xbb\xbf{}"]
 )
-def test_what_is_no_report_is_refused(payload: bytes) -> None:
+def test_payload_that_is_not_a_report_is_rejected(payload: bytes) -> None:
     rejected(payload)
 
 
-def test_the_last_will_is_small_and_says_who_and_why() -> None:
+def test_last_will_encodes_only_node_session_state_and_reason() -> None:
     will = Presence(v=1, node="tokyo", session="7f", online=False, reason="connection lost")
     assert encode(will) == b'{"v":1,"node":"tokyo","session":"7f","online":false,"reason":"connection lost"}'
     assert decode(encode(will), Presence) == will
 
 
-def test_defaults_do_not_travel() -> None:
+def test_default_values_are_omitted_from_encoded_messages() -> None:
     assert encode(Link(peer="b", path="overlay", state=LinkState.UP)) == b'{"peer":"b","path":"overlay","state":"up"}'

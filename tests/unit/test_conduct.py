@@ -1,4 +1,7 @@
-"""What an agent decides: acceptance, reflex, restart; in virtual time. Trials: test_trial.py."""
+"""Tests an agent's path selection in virtual time: accepting assignments, reflex moves and restarts.
+
+Trials are tested in test_trial.py.
+"""
 
 from __future__ import annotations
 
@@ -14,14 +17,14 @@ from vagus_protocol.messages import ControllerPresence, EventKind, LinkState, Ob
 UP, DOWN, SUSPECT = LinkState.UP, LinkState.DOWN, LinkState.SUSPECT
 
 
-def test_at_first_every_peer_goes_by_its_first_path_and_that_is_said() -> None:
+def test_new_agent_uses_and_reports_primary_path_for_every_peer() -> None:
     world = World()
     assert world.paths == {"b": "overlay", "c": "overlay"}
     assert world.observed.paths == {"b": "overlay", "c": "overlay"}
     assert (world.observed.epoch, world.observed.generation) == (0, 0)
 
 
-def test_a_confirmed_word_moves_at_once_and_is_said_once_the_kernel_has_it() -> None:
+def test_confirmed_assignment_is_reported_only_after_kernel_applies_it() -> None:
     world = World(kernel_s=0.05)
     world.say((1, 1), b="backup")
     assert world.conduct.overrides["b"] == "backup"
@@ -33,14 +36,14 @@ def test_a_confirmed_word_moves_at_once_and_is_said_once_the_kernel_has_it() -> 
     assert world.disk.assignments == {"b": "backup"}
 
 
-def test_a_peer_that_is_not_named_goes_by_its_first_path() -> None:
+def test_peer_without_an_assignment_uses_its_primary_path() -> None:
     world = World()
     world.say((1, 1), b="backup")
     world.say((1, 2), c="backup")
     assert world.paths == {"b": "overlay", "c": "backup"}
 
 
-def test_an_older_term_changes_nothing_and_is_reported() -> None:
+def test_outdated_assignment_is_refused_and_reported() -> None:
     world = World()
     world.say((2, 2), b="backup")
     world.say((2, 1), b="overlay")
@@ -56,7 +59,7 @@ def test_an_older_term_changes_nothing_and_is_reported() -> None:
     assert len(world.said(EventKind.REFUSED)) == 2
 
 
-def test_a_good_word_ends_the_refusal() -> None:
+def test_valid_assignment_clears_the_refused_state() -> None:
     world = World()
     world.conduct.on_rejected("a wrong signature", world.now)
     world.follow()
@@ -65,7 +68,7 @@ def test_a_good_word_ends_the_refusal() -> None:
     assert world.observed.state is ObservedState.APPLIED
 
 
-def test_what_the_kernel_cannot_do_is_said() -> None:
+def test_route_change_refused_by_the_kernel_is_reported() -> None:
     world = World()
     world.kernel_refuses["b"] = "the kernel has no wg0"
     world.say((1, 1), b="backup")
@@ -81,10 +84,10 @@ def test_what_the_kernel_cannot_do_is_said() -> None:
     assert levels["routes and rules are correct again"] == "info"
 
 
-# --- alone -----------------------------------------------------------------------------------------------------------
+# --- without a controller --------------------------------------------------------------------------------------------
 
 
-def test_an_agent_that_nobody_leads_is_orphaned_after_its_time_and_saves_its_link() -> None:
+def test_agent_without_leader_fails_over_after_the_orphan_timeout() -> None:
     world = World()
     world.led(False)
     world.break_link("b", "overlay")
@@ -97,8 +100,8 @@ def test_an_agent_that_nobody_leads_is_orphaned_after_its_time_and_saves_its_lin
     assert wording.ORPHANED in world.said(EventKind.REFLEX)[0]
 
 
-def test_a_leader_that_only_the_broker_remembers_is_none() -> None:
-    """Leader and broker may have died together: then nobody published the last will."""
+def test_retained_leader_presence_alone_does_not_prevent_orphaning() -> None:
+    """If leader and broker died together, no last will was published and the retained presence is stale."""
     world = World()
     leader = ControllerPresence(v=1, controller="x", session="1", online=True, leader=True)
     world.conduct.on_session(False, world.now)
@@ -122,14 +125,14 @@ def test_a_leader_that_only_the_broker_remembers_is_none() -> None:
     assert world.conduct.orphaned(world.now), "in the new session, it was not"
 
 
-def test_a_led_agent_waits_for_its_controller() -> None:
+def test_agent_with_leader_and_no_permit_does_not_fail_over() -> None:
     world = World()
     world.break_link("b", "overlay")
     world.run(60)
     assert world.paths["b"] == "overlay"
 
 
-def test_a_leader_without_a_broker_leads_nobody() -> None:
+def test_agent_without_broker_is_orphaned_until_a_leader_is_heard() -> None:
     world = World()
     world.conduct.on_session(False, world.now)
     world.follow()
@@ -140,7 +143,7 @@ def test_a_leader_without_a_broker_leads_nobody() -> None:
     assert world.conduct.orphaned(world.now), "a session alone is no leader: its word is retained, and comes"
 
 
-def test_the_controller_s_word_takes_a_reflex_over() -> None:
+def test_reflex_move_ends_when_controller_assigns_the_same_path() -> None:
     world = World()
     world.led(False)
     world.break_link("b", "overlay")
@@ -153,7 +156,7 @@ def test_the_controller_s_word_takes_a_reflex_over() -> None:
     assert world.paths["b"] == "backup"
 
 
-def test_a_reflex_lets_go_when_its_path_dies_and_the_first_lives() -> None:
+def test_reflex_returns_to_healthy_primary_when_the_backup_dies() -> None:
     world = World()
     world.led(False)
     world.break_link("b", "overlay")
@@ -202,7 +205,7 @@ def live(world: World, history: list[tuple[object, ...]]) -> None:
 
 
 @given(steps, terms, words)
-def test_an_older_term_is_never_accepted(
+def test_agent_never_accepts_an_older_epoch_or_generation(
     history: list[tuple[object, ...]], term: tuple[int, int], saying: dict[str, Word]
 ) -> None:
     world = World()
@@ -215,7 +218,7 @@ def test_an_older_term_is_never_accepted(
 
 
 @given(steps)
-def test_the_same_desired_twice_does_nothing(history: list[tuple[object, ...]]) -> None:
+def test_repeated_desired_message_changes_nothing(history: list[tuple[object, ...]]) -> None:
     world = World()
     live(world, [*history, ("say", (4, 1), {"b": Word("backup", True), "c": Word("lte", False)})])
     world.run(20)
@@ -225,7 +228,7 @@ def test_the_same_desired_twice_does_nothing(history: list[tuple[object, ...]]) 
 
 
 @given(steps)
-def test_a_restart_moves_nothing(history: list[tuple[object, ...]]) -> None:
+def test_agent_restart_moves_no_traffic(history: list[tuple[object, ...]]) -> None:
     world = World()
     live(world, history)
     before = world.conduct.overrides
@@ -235,7 +238,7 @@ def test_a_restart_moves_nothing(history: list[tuple[object, ...]]) -> None:
 
 
 @given(steps)
-def test_a_reboot_brings_back_what_was_decided(history: list[tuple[object, ...]]) -> None:
+def test_agent_restores_its_paths_after_a_reboot(history: list[tuple[object, ...]]) -> None:
     world = World()
     live(world, history)
     before = world.conduct.overrides
@@ -245,7 +248,7 @@ def test_a_reboot_brings_back_what_was_decided(history: list[tuple[object, ...]]
 
 @settings(max_examples=examples(50))
 @given(steps)
-def test_every_peer_has_one_path_that_is_offered_and_what_is_said_is_what_is(history: list[tuple[object, ...]]) -> None:
+def test_every_peer_has_one_valid_path_that_is_reported_correctly(history: list[tuple[object, ...]]) -> None:
     world = World()
     live(world, history)
     world.run(0.1)
@@ -253,13 +256,13 @@ def test_every_peer_has_one_path_that_is_offered_and_what_is_said_is_what_is(his
     assert world.observed == world.conduct.observed
     for peer, path in world.conduct.overrides.items():
         assert path in ("overlay", "backup", "lte")
-        # Where the kernel ever refused, only the next look tells that it does not any more.
+        # Skip peers whose route the kernel ever refused: their report is only corrected at the next route check.
         if peer not in world.kernel_refuses:
             assert world.observed.paths[peer] == path
 
 
 @pytest.mark.parametrize("lead", ["nobody", "offline", "standby"])
-def test_only_a_leader_that_is_there_leads(lead: str) -> None:
+def test_agent_is_orphaned_when_controller_is_absent_offline_or_standby(lead: str) -> None:
     world = World()
     world.led(False, how=lead)
     world.run(A.orphaned_after_s)

@@ -1,4 +1,4 @@
-"""The controller's settings and keys: every mistake is told; key files are made and read with care."""
+"""Tests that the controller reports configuration errors, and creates and reads key files safely."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def written(directory: Path, raw: dict[str, Any] | str) -> Path:
     return file
 
 
-def test_the_example_loads_and_shows_the_defaults() -> None:
+def test_example_config_loads_and_shows_the_defaults() -> None:
     config = load(EXAMPLE)
     assert (config.http, config.store, config.liveness, config.load, config.failover) == (
         Http(),
@@ -218,7 +218,7 @@ MISTAKES: list[tuple[str, Any, str]] = [
 
 
 @pytest.mark.parametrize(("where", "value", "told"), MISTAKES, ids=lambda v: str(v)[:40])
-def test_a_mistake_is_told_with_its_key_and_what_is_allowed(tmp_path: Path, where: str, value: Any, told: str) -> None:
+def test_config_error_names_key_and_allowed_values(tmp_path: Path, where: str, value: Any, told: str) -> None:
     raw = tomllib.loads(FULL)
     change(raw, where, value)
     file = written(tmp_path, raw)
@@ -228,7 +228,7 @@ def test_a_mistake_is_told_with_its_key_and_what_is_allowed(tmp_path: Path, wher
 
 
 @pytest.mark.parametrize("where", sorted(set(numbers(Config))))
-def test_no_number_may_be_negative_or_absurd(tmp_path: Path, where: str) -> None:
+def test_every_numeric_setting_rejects_negative_or_absurd_values(tmp_path: Path, where: str) -> None:
     for value in ABSURD:
         raw = tomllib.loads(FULL) | ({"join": dict(JOIN)} if where.startswith("join.") else {})
         change(raw, where, value)
@@ -237,7 +237,7 @@ def test_no_number_may_be_negative_or_absurd(tmp_path: Path, where: str) -> None
         assert any(f": {where}: " in line for line in error.value.mistakes), (value, error.value)
 
 
-def test_windows_load(tmp_path: Path) -> None:
+def test_maintenance_windows_are_loaded_from_the_config(tmp_path: Path) -> None:
     raw = tomllib.loads(FULL)
     change(raw, "failover.windows", [WINDOW, WINDOW | {"scope": "site", "target": "tokyo"}])
     config = load(written(tmp_path, raw))
@@ -248,13 +248,15 @@ def test_windows_load(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("url", ["sqlite:////tmp/x.db", "postgresql://u@h/db", "postgresql+psycopg://u:p@h:5432/db"])
-def test_stores(tmp_path: Path, url: str) -> None:
+def test_store_accepts_sqlite_and_postgresql_urls(tmp_path: Path, url: str) -> None:
     raw = tomllib.loads(FULL)
     change(raw, "store.url", url)
     assert load(written(tmp_path, raw)).store.url == url
 
 
-def test_postgresql_without_its_driver(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_postgresql_driver_error_shows_the_install_command(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setitem(sys.modules, "psycopg", None)
     raw = tomllib.loads(FULL)
     change(raw, "store.url", "postgresql://u@h/db")
@@ -267,7 +269,7 @@ def test_postgresql_without_its_driver(tmp_path: Path, monkeypatch: pytest.Monke
 
 @given(where=st.sampled_from(sorted({where for where, _, _ in MISTAKES})), value=toml_values)
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture])
-def test_any_value_anywhere_gives_a_configuration_or_its_mistakes(tmp_path: Path, where: str, value: Any) -> None:
+def test_any_value_in_any_setting_loads_or_raises_config_error(tmp_path: Path, where: str, value: Any) -> None:
     raw = tomllib.loads(FULL)
     change(raw, where, value)
     with contextlib.suppress(ConfigError):
@@ -278,7 +280,7 @@ def test_any_value_anywhere_gives_a_configuration_or_its_mistakes(tmp_path: Path
 
 
 def fleet(directory: Path, key: str = KEY.hex(), mode: int = 0o600) -> Path:
-    """A sound configuration whose fleet key is `key`."""
+    """Write a valid configuration whose fleet key file contains `key`, and return its path."""
     file = directory / "fleet.key"
     file.write_text(key)
     file.chmod(mode)
@@ -287,7 +289,7 @@ def fleet(directory: Path, key: str = KEY.hex(), mode: int = 0o600) -> Path:
     return written(directory, raw)
 
 
-def test_the_fleet_key_loads(tmp_path: Path) -> None:
+def test_fleet_key_loads_from_a_hex_file(tmp_path: Path) -> None:
     assert load_fleet_key(load(fleet(tmp_path, KEY.hex() + "\n"))) == KEY
 
 
@@ -304,7 +306,7 @@ def test_the_fleet_key_loads(tmp_path: Path) -> None:
         ("", 0o600, "this one has 0"),
     ],
 )
-def test_a_wrong_fleet_key_is_told(tmp_path: Path, key: str, mode: int, told: str) -> None:
+def test_invalid_fleet_key_is_reported_without_revealing_it(tmp_path: Path, key: str, mode: int, told: str) -> None:
     config = load(fleet(tmp_path, key, mode))
     with pytest.raises(ConfigError) as error:
         load_fleet_key(config)
@@ -312,7 +314,7 @@ def test_a_wrong_fleet_key_is_told(tmp_path: Path, key: str, mode: int, told: st
     assert KEY.hex()[:16] not in str(error.value)
 
 
-def test_new_key_makes_a_key_of_its_own_and_never_overwrites(
+def test_new_key_creates_a_unique_private_file_and_never_overwrites(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     first, second = tmp_path / "a.key", tmp_path / "b.key"
@@ -328,12 +330,12 @@ def test_new_key_makes_a_key_of_its_own_and_never_overwrites(
     assert before.strip() not in told.out + told.err
 
 
-def test_new_key_where_nothing_can_be_written_is_told(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_new_key_reports_a_missing_directory(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["new-key", str(tmp_path / "none/a.key")]) == 1
     assert "No such file or directory" in capsys.readouterr().err
 
 
-def test_an_agent_reads_the_keys_that_node_keys_writes(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_agent_can_load_the_files_that_node_keys_writes(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     fleet(tmp_path)
     key_file = str(tmp_path / "fleet.key")
     assert main(["node-keys", "tokyo", "austin", "--key-file", key_file, "--out", str(tmp_path)]) == 0
@@ -353,25 +355,27 @@ def test_an_agent_reads_the_keys_that_node_keys_writes(tmp_path: Path, capsys: p
     ]
 
 
-def test_node_keys_prints_one_file_a_node(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_node_keys_command_prints_the_keys_as_toml(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["node-keys", "tokyo", "--config", str(fleet(tmp_path))]) == 0
     printed = tomllib.loads(capsys.readouterr().out)
     assert printed == {"node": node_key(KEY, "tokyo").hex(), "probe": probe_key(KEY).hex()}
 
 
-def test_node_keys_of_what_is_no_name_is_told(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_node_keys_command_rejects_an_invalid_node_name(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["node-keys", "../tokyo", "--config", str(fleet(tmp_path))]) == 2
     assert "'../tokyo' is not a valid node name" in capsys.readouterr().err
 
 
-def test_check_config(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_check_config_accepts_the_example_and_reports_missing_files(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     assert main(["check-config", "--no-files", "--config", str(EXAMPLE)]) == 0
     assert "valid: controller brain of fleet home, 3 nodes, mode auto" in capsys.readouterr().out
     assert main(["check-config", "--config", str(fleet(tmp_path))]) == 2
     assert "mqtt.ca_file: /etc/vagus/ca.pem: does not exist" in capsys.readouterr().err
 
 
-def test_check_config_opens_a_channels_file_and_tells_nothing_of_it(tmp_path: Path) -> None:
+def test_check_config_validates_channel_url_file_without_revealing_it(tmp_path: Path) -> None:
     secret = tmp_path / "hook"
     raw = tomllib.loads(FULL) | {"notify": {"channel": [{"name": "ops", "url_file": str(secret)}]}}
     change(raw, "http.url", "https://vagus.example.org")

@@ -1,4 +1,4 @@
-"""The controller's configuration, read again: what counts at once, what waits, and what is not forgotten."""
+"""Tests reloading the controller's configuration: which settings apply at once, and that state is kept."""
 
 from __future__ import annotations
 
@@ -50,27 +50,27 @@ LATER: dict[str, dict[str, Any]] = {
 
 
 @pytest.mark.parametrize("name", AT_ONCE)
-def test_this_counts_at_once(name: str) -> None:
+def test_reloadable_setting_applies_without_a_restart(name: str) -> None:
     read = replace(RUNNING, **AT_ONCE[name])
     assert plan(RUNNING, read) == (read, (name,), ())
 
 
 @pytest.mark.parametrize("name", LATER)
-def test_this_needs_a_restart_and_is_told_by_its_name(name: str) -> None:
+def test_setting_that_needs_a_restart_is_named_and_not_applied(name: str) -> None:
     assert plan(RUNNING, replace(RUNNING, **LATER[name])) == (RUNNING, (), (name,))
 
 
-def test_every_table_is_one_or_the_other() -> None:
+def test_every_config_section_is_classified_as_reloadable_or_not() -> None:
     told = {name.partition(".")[0] for name in (*AT_ONCE, *LATER)}
     assert told == {field.name for field in msgspec.structs.fields(Config)}
 
 
-def test_of_a_file_with_both_each_is_told() -> None:
+def test_reload_reports_applied_and_deferred_settings_separately() -> None:
     read = replace(RUNNING, http=config.Http(port=1), load=config.Load(exit_for_s=1.0))
     assert plan(RUNNING, read) == (replace(RUNNING, load=read.load), ("load.exit_for_s",), ("http.port",))
 
 
-def test_a_shorter_hold_counts_for_a_pair_that_waits_already() -> None:
+def test_shorter_failback_hold_applies_to_an_already_waiting_pair() -> None:
     world = World(failback_hold_s=60.0)
     world.both(DOWN)
     assert [decision.path for decision in world.decide() if decision.moves] == ["backup"]
@@ -84,7 +84,7 @@ def test_a_shorter_hold_counts_for_a_pair_that_waits_already() -> None:
     assert [decision.path for decision in world.decide() if decision.moves] == ["overlay"]
 
 
-def test_moves_that_were_made_still_count_against_a_new_limit() -> None:
+def test_earlier_moves_count_against_a_reloaded_move_limit() -> None:
     world = World(failback_hold_s=0.0)
     world.both(DOWN)
     assert world.decide()
@@ -95,7 +95,7 @@ def test_moves_that_were_made_still_count_against_a_new_limit() -> None:
         assert not [decision for decision in world.decide() if decision.moves], "the one move was made already"
 
 
-def test_a_spike_ends_by_the_new_threshold() -> None:
+def test_ongoing_load_spike_ends_under_a_reloaded_threshold() -> None:
     machine = Machine()
     machine.run(60.0, runnable=1)
     assert machine.run(20.0, runnable=14)[-1] == "spike"
@@ -105,7 +105,7 @@ def test_a_spike_ends_by_the_new_threshold() -> None:
     assert machine.run(10.0, runnable=14)[-1] == "normal"
 
 
-def test_the_brain_goes_on_with_all_it_knows() -> None:
+def test_reload_keeps_the_controllers_knowledge_of_nodes_and_pairs() -> None:
     floor = Floor()
     floor.run(5)
     before = Snapshot(floor.brain, floor.now).whole()
@@ -116,7 +116,7 @@ def test_the_brain_goes_on_with_all_it_knows() -> None:
     assert after.nodes == before.nodes
 
 
-def test_the_brain_waits_as_long_for_the_other_end_as_it_is_told_now() -> None:
+def test_reloaded_timeout_for_the_other_ends_report_takes_effect() -> None:
     def state(confirm_within_s: float) -> str:
         floor = Floor()
         changed = config.Failover(confirm_within_s=confirm_within_s, failback_hold_s=HOLD_S)
@@ -134,7 +134,7 @@ def test_the_brain_waits_as_long_for_the_other_end_as_it_is_told_now() -> None:
     assert state(1.0) != "up"
 
 
-def test_the_brain_doubts_itself_by_the_new_share() -> None:
+def test_reloaded_blind_share_changes_when_controller_distrusts_itself() -> None:
     def observer(blind_share: float) -> str:
         floor = Floor()
         floor.brain.reconfigure(replace(floor.config, liveness=config.Liveness(blind_share=blind_share)))
@@ -147,7 +147,7 @@ def test_the_brain_doubts_itself_by_the_new_share() -> None:
     assert (observer(0.6), observer(1.0)) == ("blind", "connected")
 
 
-def test_the_brain_finds_load_by_the_new_threshold() -> None:
+def test_controller_detects_load_with_the_reloaded_threshold() -> None:
     def load(enter_per_core: float) -> str:
         floor = Floor()
         floor.brain.reconfigure(replace(floor.config, load=config.Load(enter_per_core=enter_per_core)))

@@ -1,4 +1,4 @@
-"""Tables for terminals of any width."""
+"""Tests that vagusctl's tables fit terminals of any width."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def drawn(width: int, *rows: tuple[str, ...]) -> list[str]:
     return out.getvalue().splitlines()
 
 
-def test_what_matters_least_leaves_first_and_a_sentence_goes_beneath() -> None:
+def test_narrow_table_drops_minor_columns_and_moves_long_text_below() -> None:
     row = ("tokyo-1--austin-2", "down", "120 ms", "100 %", "no probe gets through in either direction")
     assert drawn(90, row)[0].split() == ["PAIR", "STATE", "RTT", "LOSS", "REASON"]
     assert drawn(64, row)[0].split() == ["PAIR", "STATE", "RTT", "REASON"]
@@ -32,7 +32,7 @@ def test_what_matters_least_leaves_first_and_a_sentence_goes_beneath() -> None:
     ]
 
 
-def test_a_name_without_room_has_a_line_of_its_own() -> None:
+def test_name_too_wide_for_the_table_gets_its_own_line() -> None:
     name = "austin-raspberry-pi-4--tokyo-raspberry-pi-5"
     assert drawn(46, (name, "down", "120 ms", "9 %", "")) == [
         "PAIR",
@@ -42,11 +42,11 @@ def test_a_name_without_room_has_a_line_of_its_own() -> None:
     ]
 
 
-def test_nothing() -> None:
+def test_empty_table_prints_the_placeholder_text() -> None:
     assert drawn(80) == ["nothing"]
 
 
-def test_every_width_fits_and_keeps_the_state() -> None:
+def test_table_fits_any_width_and_keeps_essential_columns() -> None:
     draw = random.Random(7)
     for _ in range(2000):
         widest = [draw.choice((3, 9, 20, 60, 130)) for _ in COLUMNS]

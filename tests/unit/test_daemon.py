@@ -1,4 +1,4 @@
-"""The controller put together, and not started."""
+"""Tests the controller daemon's wiring, without starting the daemon."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from vagus_controller.records import Severity
 from vagus_controller.views import Wanted
 
 
-def test_a_store_that_does_not_work_is_an_event_once_when_it_begins(tmp_path: Path) -> None:
+def test_broken_store_is_reported_as_a_single_warning_event(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     url = f"sqlite:///{tmp_path}/file/vagus.db"
     controller = Controller(tmp_path / "controller.toml", replace(config(), store=Store(url=url)), b"k" * 32)
@@ -34,20 +34,18 @@ def test_a_store_that_does_not_work_is_an_event_once_when_it_begins(tmp_path: Pa
         controller._store.stop()
 
 
-def test_the_open_incidents_are_in_the_picture_and_in_all_changes_of_it(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_open_incidents_appear_in_fleet_view_and_snapshot_head(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     controller = Controller(
         tmp_path / "controller.toml", replace(config(), store=Store(url=f"sqlite:///{tmp_path}/vagus.db")), b"k" * 32
     )
     briefs = (incident_samples.brief(incident_samples.overlay_of_osaka()),)
     monkeypatch.setattr(controller.incident_service.incidents, "briefs", lambda _now: briefs)
     assert controller.fleet().incidents == briefs
-    # What each change of the stream begins with.
+    # Every change in the web page's stream starts with this head.
     assert controller.snapshot().head.incidents == briefs
 
 
-def test_a_clock_that_jumps_moves_all_that_it_stamped_and_is_an_event(tmp_path: Path) -> None:
+def test_clock_jump_corrects_stored_timestamps_and_logs_an_event(tmp_path: Path) -> None:
     controller = Controller(
         tmp_path / "controller.toml", replace(config(), store=Store(url=f"sqlite:///{tmp_path}/vagus.db")), b"k" * 32
     )
@@ -73,7 +71,7 @@ def test_a_clock_that_jumps_moves_all_that_it_stamped_and_is_an_event(tmp_path: 
         controller._store.stop()
 
 
-def test_what_load_is_usual_for_a_node_survives_a_restart(tmp_path: Path) -> None:
+def test_load_baselines_survive_a_controller_restart(tmp_path: Path) -> None:
     settings = replace(config(), store=Store(url=f"sqlite:///{tmp_path}/vagus.db"))
     before, after = (Controller(tmp_path / "controller.toml", settings, b"k" * 32) for _ in range(2))
     before._store.start()

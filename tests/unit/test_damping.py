@@ -1,4 +1,4 @@
-"""Flap damping and the hold before failback, in virtual time."""
+"""Tests flap damping and the hold time before a failback, in virtual time."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def test_a_link_that_flaps_for_an_hour_settles_on_the_backup(half_cycle_s: int, 
     assert world.failover.damping.reusable_in(PAIR, world.now) > 0
 
 
-def test_it_goes_home_when_the_flapping_is_over_and_says_until_then_why_not() -> None:
+def test_damped_pair_explains_the_wait_and_fails_back_after_flapping_ends() -> None:
     world = World(failback_hold_s=5.0)
     for _ in range(45):
         world.pass_time(20, DOWN)
@@ -56,13 +56,13 @@ def test_it_goes_home_when_the_flapping_is_over_and_says_until_then_why_not() ->
     assert [decision.kind for decision in moves(world.pass_time(30))] == ["failback"]
 
 
-def test_one_outage_is_not_damped() -> None:
+def test_single_outage_does_not_trigger_flap_damping() -> None:
     world = World(failback_hold_s=60.0)
     assert [decision.kind for decision in moves(world.pass_time(30, DOWN))] == ["failover"]
     assert [decision.kind for decision in moves(world.pass_time(62, UP))] == ["failback"]
 
 
-def test_a_damped_pair_of_members_leaves_an_impaired_path_when_quorum_is_lost_and_no_other_pair_does() -> None:
+def test_damped_pair_leaves_an_impaired_path_only_when_quorum_is_lost() -> None:
     for quorum in (False, True):
         world = World(failback_hold_s=0.0, quorum_lost_for_s=3.0)
         for _ in range(30):
@@ -92,7 +92,7 @@ def test_a_damped_pair_leaves_a_dead_path_at_once() -> None:
         assert (decision.urgent, decision.path, world.path) == (True, path, path)
 
 
-def test_the_hold_doubles_with_each_failback_that_does_not_last_and_is_forgotten_by_one_that_does() -> None:
+def test_failback_hold_doubles_after_short_lived_failbacks_and_later_resets() -> None:
     world = World(failback_hold_s=10.0, damping=config.Damping(half_life_s=1.0))
     for hold in (10, 20, 40, 80, 160, 320, 640, 1280, 2560, 3600, 3600):
         world.pass_time(5, DOWN)
@@ -104,7 +104,7 @@ def test_the_hold_doubles_with_each_failback_that_does_not_last_and_is_forgotten
     assert [decision.kind for decision in moves(world.pass_time(12, UP))] == ["failback"]
 
 
-def test_a_failback_that_is_taken_back_is_none_that_did_not_last() -> None:
+def test_rolled_back_failback_does_not_double_the_hold() -> None:
     world = World(failback_hold_s=10.0, damping=config.Damping(half_life_s=1.0))
     world.pass_time(5, DOWN)
     world.pass_time(10)
@@ -119,7 +119,7 @@ def test_a_failback_that_is_taken_back_is_none_that_did_not_last() -> None:
     assert [decision.kind for decision in moves(world.pass_time(12))] == ["failback"]
 
 
-def test_deaths_of_home_count_only_when_it_had_been_well() -> None:
+def test_primary_failure_adds_a_penalty_only_after_it_had_recovered() -> None:
     world = World(failback_hold_s=60.0)
     world.pass_time(1, DOWN)
     before = world.failover.damping.penalty(PAIR, world.now)
@@ -130,7 +130,7 @@ def test_deaths_of_home_count_only_when_it_had_been_well() -> None:
     assert world.failover.damping.penalty(PAIR, world.now) > before
 
 
-def test_a_person_s_moves_cost_nothing() -> None:
+def test_operator_moves_add_no_flap_penalty() -> None:
     world = World()
     world.both()
     for path in ("backup", "overlay") * 10:
@@ -140,14 +140,14 @@ def test_a_person_s_moves_cost_nothing() -> None:
     assert world.failover.damping.penalty(PAIR, world.now) == 0
 
 
-def test_a_restart_forgets_nothing() -> None:
+def test_damping_state_survives_a_controller_restart() -> None:
     world = World(failback_hold_s=5.0, max_moves=7)
     for _ in range(3):
         world.pass_time(20, DOWN)
         world.pass_time(20, UP)
     saved = msgspec.json.encode(world.failover.snapshot(world.now))
     other = Failover(world.failover.settings, world.failover.links)
-    # Another life of the machine: its monotonic clock begins anew.
+    # Restore at time 3.0, because the monotonic clock starts over after a reboot.
     other.restore(msgspec.json.decode(saved, type=Memory), 3.0)
     before, after = world.failover.damping, other.damping
     assert after.penalty(PAIR, 3.0) == pytest.approx(before.penalty(PAIR, world.now))
@@ -158,7 +158,7 @@ def test_a_restart_forgets_nothing() -> None:
     assert other.snapshot(3.0) == world.failover.snapshot(world.now)
 
 
-def test_what_is_over_is_not_kept() -> None:
+def test_expired_damping_state_is_not_saved() -> None:
     damping = Damping(SETTINGS, 60.0)
     damping.moved(PAIR, 0.0, home=False)
     damping.moved(PAIR, 100.0, home=True)
@@ -170,7 +170,7 @@ def test_what_is_over_is_not_kept() -> None:
     st.lists(st.tuples(st.sampled_from(["home", "away", "death"]), st.floats(0, 4000, allow_nan=False)), max_size=80),
     st.sampled_from([SETTINGS, config.Damping(half_life_s=900.0), config.Damping(longest_s=700.0)]),
 )
-def test_a_penalty_is_bounded_decays_and_is_never_damped_for_longer_than_it_says(
+def test_flap_penalty_is_bounded_and_damping_ends_when_predicted(
     story: list[tuple[str, float]], chosen: config.Damping
 ) -> None:
     damping = Damping(chosen, 60.0)
@@ -197,7 +197,7 @@ STATES = st.sampled_from([UP, DOWN, DEGRADED, SUSPECT, LinkState.UNKNOWN])
 
 
 @given(st.lists(st.tuples(STATES, STATES, st.integers(1, 90)), max_size=60), st.integers(1, 12))
-def test_under_any_schedule_the_moves_of_a_pair_are_bounded_by_the_limit_and_leave_nothing_alive_in_haste(
+def test_moves_respect_the_limit_and_are_urgent_only_from_dead_paths(
     story: list[tuple[LinkState, LinkState, int]], max_moves: int
 ) -> None:
     world = World(failback_hold_s=0.0, max_moves=max_moves, moves_window_s=3600.0)
@@ -216,8 +216,8 @@ def test_under_any_schedule_the_moves_of_a_pair_are_bounded_by_the_limit_and_lea
 
 @settings(max_examples=examples(15))
 @given(st.lists(st.tuples(st.integers(1, 10), st.integers(1, 300)), min_size=1, max_size=8))
-def test_however_a_path_comes_and_goes_a_pair_moves_few_times_an_hour(cycles: list[tuple[int, int]]) -> None:
-    """With damping alone: no hold before failback, and none that doubles."""
+def test_damping_limits_moves_per_hour_for_any_flapping_pattern(cycles: list[tuple[int, int]]) -> None:
+    """The failback hold and its doubling are turned off, so that only damping limits the moves."""
     world = World(failback_hold_s=0.0, max_moves=100_000, damping=config.Damping(longest_hold_s=0.0))
     made: list[float] = []
     began = world.now
@@ -227,7 +227,7 @@ def test_however_a_path_comes_and_goes_a_pair_moves_few_times_an_hour(cycles: li
                 world.now += 2
                 world.both(state)
                 made += [world.now for decision in world.decide() if decision.moves]
-    # Free with at most `suppress`, a pair is damped by the third move; it is free again below `reuse`, 425 s of decay
-    # later at the soonest, and damped by the second move then.
+    # An undamped pair has a penalty of at most `suppress`, so its third move damps it. It is released when the penalty
+    # falls below `reuse`, which takes at least 425 s, and two more moves then damp it again.
     most = 3 + 2 * math.ceil(3600 / (SETTINGS.half_life_s * math.log2(SETTINGS.suppress / SETTINGS.reuse)))
     assert all(sum(begin <= at < begin + 3600 for at in made) <= most for begin in made)

@@ -1,4 +1,4 @@
-"""What a page is told of a fleet that changes: what matters at once, the rest when a person would see it."""
+"""Tests the fleet changes that are streamed to the web page: state changes at once, measurements when noticeable."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ BERLIN_OSAKA = f"{BERLIN}--{OSAKA}"
 
 
 class Page:
-    """What a page does with what it is told."""
+    """A fake web page that applies the fleet changes it receives."""
 
     def __init__(self) -> None:
         self.nodes: dict[str, NodeView] = {}
@@ -42,14 +42,14 @@ class Page:
 
 
 def opened(fleet: FleetView) -> tuple[Deltas, Page]:
-    """A page that was given the whole picture at 0 s."""
+    """Return a `Deltas` and a page that received the whole fleet at 0 s."""
     deltas, page = Deltas(), Page()
     page.take(deltas.rest(Whole(fleet), 0.0, _ALL))
     return deltas, page
 
 
 def at(fleet: FleetView, now: float) -> Whole:
-    """The fleet as it is at `now`, when it was so at 0 s."""
+    """Return a snapshot of the fleet with all its ages advanced from 0 s to `now`."""
     return Whole(samples.aged(fleet, now))
 
 
@@ -71,16 +71,16 @@ def rtt(pair: PairView) -> float:
     return link.rtt_s
 
 
-def test_nothing_is_told_twice() -> None:
+def test_unchanged_nodes_and_pairs_are_not_sent_again() -> None:
     deltas, _ = opened(samples.calm())
     assert deltas.look(at(samples.calm(), 0.5), 0.5) is None
     later = deltas.look(at(samples.calm(), 5.0), 5.0)
-    # Only the head, whose ages a page may want to set right.
+    # Only the head is sent, so that the page can correct the ages it shows.
     assert later is not None
     assert (later.nodes, later.pairs) == ((), ())
 
 
-def test_what_changed_in_kind_is_told_at_the_next_look_and_nothing_else() -> None:
+def test_state_change_sends_only_the_affected_nodes_and_pairs() -> None:
     deltas, page = opened(samples.calm())
     change = deltas.look(at(samples.bad_hour(), 0.25), 0.25)
     assert change is not None
@@ -94,7 +94,7 @@ def test_what_changed_in_kind_is_told_at_the_next_look_and_nothing_else() -> Non
     assert page.pairs[BERLIN_OSAKA].observed == ("backup", "backup")
 
 
-def test_figures_wait_until_the_last_ones_were_seen() -> None:
+def test_changed_measurements_are_sent_only_after_a_minimum_interval() -> None:
     deltas, _ = opened(samples.calm())
     change = deltas.look(at(with_rtt(samples.calm(), BERLIN_OSAKA, 0.5), 0.5), 0.5)
     assert change is None
@@ -114,7 +114,7 @@ def test_figures_wait_until_the_last_ones_were_seen() -> None:
     ],
     ids=lambda each: next(iter(each)),
 )
-def test_what_is_said_of_a_path_is_told(changes: dict[str, object]) -> None:
+def test_changed_path_attributes_reach_the_page(changes: dict[str, object]) -> None:
     fleet = samples.calm()
     deltas, page = opened(fleet)
     first, *others = fleet.pairs
@@ -125,7 +125,7 @@ def test_what_is_said_of_a_path_is_told(changes: dict[str, object]) -> None:
     assert {name: getattr(shown, name) for name in changes} == changes
 
 
-def test_small_steps_never_add_up_to_a_lie() -> None:
+def test_slowly_drifting_round_trip_time_stays_accurate_on_the_page() -> None:
     fleet = samples.calm()
     deltas, page = opened(fleet)
     told = 0
@@ -144,7 +144,7 @@ def _pair(fleet: FleetView) -> PairView:
 
 
 @pytest.mark.parametrize("picture", [samples.calm, samples.bad_hour])
-def test_what_goes_is_told_and_what_comes_back_is_new(picture: Callable[[], FleetView]) -> None:
+def test_removed_nodes_leave_the_page_and_are_resent_on_return(picture: Callable[[], FleetView]) -> None:
     whole = picture()
     deltas, page = opened(whole)
     without = replace(
@@ -163,7 +163,7 @@ def test_what_goes_is_told_and_what_comes_back_is_new(picture: Callable[[], Flee
     assert page.pairs.keys() == {pair.name for pair in whole.pairs}
 
 
-def test_a_picture_is_what_was_told_and_only_the_rest_is_drawn_in_steps() -> None:
+def test_full_view_renders_only_unsent_items_in_bounded_batches() -> None:
     fleet = samples.large(60, dead=0)
     deltas, page = Deltas(), Page()
     page.take(deltas.look(Counting(Whole(fleet)), 0.0))
@@ -182,14 +182,14 @@ def test_a_picture_is_what_was_told_and_only_the_rest_is_drawn_in_steps() -> Non
     assert snapshot.drawn == 0
 
 
-def test_who_asks_for_a_picture_tells_the_others_how_the_fleet_is() -> None:
+def test_request_for_full_view_also_updates_the_other_pages() -> None:
     deltas, page = opened(samples.calm())
     page.take(deltas.rest(at(samples.bad_hour(), 0.5), 0.5, _ALL))
     assert page.summary == samples.bad_hour().summary
 
 
 class Counting:
-    """A Snapshot that counts what is drawn of it, of which nothing says that it stirred."""
+    """Wraps a `Snapshot`, counts the nodes and pairs rendered from it, and marks nothing as changed."""
 
     def __init__(self, snapshot: Snapshot) -> None:
         self._snapshot = snapshot
@@ -210,7 +210,7 @@ class Counting:
         return (), (), since
 
 
-def test_a_look_at_a_large_fleet_is_bounded_and_all_have_their_turn() -> None:
+def test_large_fleet_is_polled_in_bounded_batches_that_cover_all_pairs() -> None:
     quiet = samples.large(60, dead=0)
     deltas, page = opened(quiet)
     hit = replace(
@@ -226,7 +226,7 @@ def test_a_look_at_a_large_fleet_is_bounded_and_all_have_their_turn() -> None:
     assert all(pair.status == "held" for pair in page.pairs.values())
 
 
-def test_what_stirred_is_told_before_its_turn() -> None:
+def test_pair_marked_as_changed_is_sent_ahead_of_its_turn() -> None:
     quiet = samples.large(60, dead=0)
     deltas, page = opened(quiet)
     last = quiet.pairs[-1]
@@ -241,9 +241,9 @@ def test_what_stirred_is_told_before_its_turn() -> None:
     assert page.pairs[last.name].assigned == "backup"
 
 
-def test_what_stirred_before_a_picture_was_drawn_is_not_drawn_again_and_what_stirs_after_is() -> None:
+def test_only_nodes_changed_after_the_full_view_are_rendered_early() -> None:
     fleet = samples.large(60, dead=0)
-    # One after another, each at its own count.
+    # The nodes changed one after another, so each has its own change counter.
     counts = {node.name: count for count, node in enumerate(fleet.nodes, 1)}
 
     class Stirring(Counting):
@@ -270,7 +270,7 @@ def test_what_stirred_before_a_picture_was_drawn_is_not_drawn_again_and_what_sti
 @given(
     st.lists(st.tuples(st.sampled_from(["calm", "bad", "stuck", "risk", "blind"]), st.floats(0.01, 3.0)), max_size=12)
 )
-def test_a_page_that_was_told_everything_shows_what_is(steps: list[tuple[str, float]]) -> None:
+def test_page_matches_the_fleet_after_any_sequence_of_changes(steps: list[tuple[str, float]]) -> None:
     pictures = {
         "calm": samples.calm(),
         "bad": samples.bad_hour(),

@@ -1,11 +1,11 @@
-"""What keeps the agent small. What it weighs in the end, bench/footprint measures."""
+"""Tests the measures that keep the agent's memory use low. bench/footprint measures the result."""
 
 from __future__ import annotations
 
 import subprocess
 import sys
 
-# As `vagus-agent run` imports them, without its daemon.
+# These are the imports of `vagus-agent run`, without starting the daemon.
 IMPORTS = "import vagus_agent.__main__, vagus_agent.daemon, pyroute2, sys"
 
 
@@ -15,31 +15,31 @@ def python(program: str) -> str:
     return result.stdout.strip()
 
 
-def test_what_no_part_of_the_agent_uses_is_not_loaded() -> None:
+def test_agent_does_not_load_unused_standard_library_modules() -> None:
     loaded = set(python(f"{IMPORTS}; print(*sys.modules)").split())
     assert {"pyroute2", "paho.mqtt.client", "urllib.request"} <= loaded, "imported in name"
     unwanted = {"http.client", "email", "email.parser", "importlib.metadata", "tempfile", "pickle", "zipfile"}
     assert not loaded & unwanted
 
 
-def test_a_postponed_module_loads_at_its_first_use() -> None:
+def test_lazily_imported_module_loads_on_first_use() -> None:
     program = (
         f"{IMPORTS}; from urllib.request import Request; print(Request('http://a/b').selector, 'email' in sys.modules)"
     )
     assert python(program) == "/b True"
 
 
-def test_all_threads_share_one_heap() -> None:
+def test_all_threads_share_one_malloc_heap() -> None:
     program = "from vagus_runtime import memory; print(memory.one_heap())"
     assert python(program) == "True"
 
 
-def test_what_exists_after_the_start_is_not_looked_at_again() -> None:
+def test_startup_objects_are_hidden_from_the_garbage_collector() -> None:
     program = f"{IMPORTS}, gc; from vagus_runtime import memory; memory.settle(); print(len(gc.get_objects()) < 1000)"
     assert python(program) == "True"
 
 
-def test_garbage_is_collected_again_after_imports_that_the_collector_does_not_walk() -> None:
+def test_garbage_collector_is_reenabled_after_imports_and_skips_their_objects() -> None:
     program = """
 import gc
 from vagus_runtime import memory

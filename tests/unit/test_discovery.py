@@ -1,4 +1,4 @@
-"""The discovery ping, and the aliases of relays. Both are formats that releases must agree on."""
+"""Tests discovery pings and relay aliases, whose formats must stay compatible between releases."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ PINGS = st.builds(Ping, NUMBERS, NUMBERS, st.booleans(), st.booleans(), st.none(
 
 
 @given(PINGS, st.integers(0, MAX_PACKET))
-def test_a_ping_opens_unchanged_and_only_for_its_receiver(ping, at):
+def test_ping_unpacks_only_if_unmodified_and_for_the_right_receiver(ping, at):
     data = pack(ping, *TO)
     assert len(data) <= MAX_PACKET
     assert unpack(data, *TO) == ping
@@ -36,13 +36,13 @@ def test_a_ping_opens_unchanged_and_only_for_its_receiver(ping, at):
 
 
 @given(st.binary(min_size=1, max_size=6))
-def test_a_members_malformed_ping_is_dropped(rest):
+def test_malformed_ping_with_a_valid_signature_is_dropped(rest):
     body = MAGIC + b"\x0c" + bytes(16) + rest
     assert unpack(body + discovery._tag(body, *TO), *TO) is None
 
 
 @given(PINGS, NUMBERS)
-def test_the_counter_is_an_entry_that_older_releases_ignore(ping, counter):
+def test_ping_counter_is_ignored_by_older_releases(ping, counter):
     data = pack(ping, *TO, counter)
     assert len(data) <= MAX_PACKET
     # `unpack` reads what release 0.3 reads.
@@ -51,7 +51,7 @@ def test_the_counter_is_an_entry_that_older_releases_ignore(ping, counter):
     assert counter_in(pack(ping, *TO)) is None
 
 
-def test_the_formats_stay():
+def test_ping_wire_format_and_relay_aliases_do_not_change():
     ping = Ping(1, 2, pong=True, observed=Endpoint(ip_address("192.0.2.1"), 51820), candidates=())
     assert pack(ping, *TO).hex() == "766764310d0000000000000001000000000000000204c0000201ca6c346ebbe9ce7ab691d7b342a1"
     assert pack(Ping(1, 2, pong=True), *TO, 3)[4:-12].hex() == f"11{1:016x}{2:016x}10{3:032x}0000"
@@ -68,7 +68,7 @@ def test_the_formats_stay():
         ("oslo", lambda now: 0, True, []),
     ],
 )
-def test_one_end_resets_a_reachable_peer_that_has_no_session(peer, handshake, answers, times):
+def test_one_end_resets_reachable_peer_without_a_wireguard_handshake(peer, handshake, answers, times):
     there, mesh, resets = Endpoint(ip_address("192.0.2.1"), 51820), Mesh("tokyo", "backup", KEY, 0, {}), []
     mesh.configure(Host(51820), [Member(peer, None, 51820, (there,))], 0.0)
     for now in range(250):
@@ -82,7 +82,7 @@ def test_one_end_resets_a_reachable_peer_that_has_no_session(peer, handshake, an
     assert resets == times
 
 
-def test_only_two_fresh_pongs_from_the_pinged_endpoint_move_a_peer():
+def test_peer_endpoint_changes_only_after_two_fresh_pongs_from_it():
     there, elsewhere = (Endpoint(ip_address(f"192.0.2.{last}"), 51820) for last in (1, 2))
     mesh = Mesh("tokyo", "backup", KEY, 0, {})
     mesh.configure(Host(51820), [Member("oslo", None, 51820, (there,))], 0.0)

@@ -1,4 +1,4 @@
-"""The documents tell the truth: every setting, with the default that the code has; links lead somewhere."""
+"""Tests that the documentation matches the code: settings, defaults, links, messages and commands."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ _ROW = re.compile(r"^\| `([^`]+)` \| (?:`(.*?)`|(\w+)) \|", re.MULTILINE)
 
 
 def documented(section: str) -> dict[str, str]:
-    """key → default, as docs/configuration.md has them under `section`."""
+    """Map each key under `section` of docs/configuration.md to its documented default."""
     text = (REPOSITORY / "docs/configuration.md").read_text().split(f"\n## {section}\n")[1].split("\n## ")[0]
     return {key: default or word for key, default, word in _ROW.findall(text)}
 
@@ -49,7 +49,7 @@ def actual(kind: type[msgspec.Struct], within: str = "") -> dict[str, str]:
 
 
 def _struct(kind: Any) -> tuple[type[msgspec.Struct] | None, bool]:
-    """The struct that a field holds, if any, and whether many."""
+    """Return the struct type that a field holds (or None), and whether the field holds several of them."""
     parts = getattr(kind, "__args__", ())
     for part in (kind, *parts):
         if isinstance(part, type) and not isinstance(part, types.GenericAlias) and issubclass(part, msgspec.Struct):
@@ -71,7 +71,7 @@ def _shown(default: Any, key: str) -> str:
     ("section", "kind"), [("The agent", AgentConfig), ("The controller", ControllerConfig)], ids=["agent", "controller"]
 )
 def test_every_setting_is_documented_with_its_default(section: str, kind: type[msgspec.Struct]) -> None:
-    # These have a table of their own: test_metrics.py.
+    # The sensor thresholds have their own table, which test_metrics.py checks.
     sensors = {f"thresholds[].{each.key}" for each in SENSORS}
     assert documented(section) == {key: default for key, default in actual(kind).items() if key not in sensors}
 
@@ -84,7 +84,7 @@ every_document = pytest.mark.parametrize(
 
 
 @every_document
-def test_nothing_of_a_merge_is_left(document: Path) -> None:
+def test_docs_contain_no_merge_conflict_markers(document: Path) -> None:
     assert not re.findall(r"^(?:<<<<<<<|>>>>>>>) .*", (REPOSITORY / document).read_text(), re.MULTILINE)
 
 
@@ -92,7 +92,7 @@ TEXTS = ("", ".py", ".toml", ".yml", ".service", ".conf", ".cfg")
 
 
 def anchors(document: Path) -> set[str]:
-    """The anchors that GitHub gives the headings of a page."""
+    """Return the anchors that GitHub generates for the headings of a page."""
     found: set[str] = set()
     prose = re.sub(r"^```.*?^```", "", document.read_text(), flags=re.MULTILINE | re.DOTALL)
     for heading in re.findall(r"^#+ +(.+)$", prose, re.MULTILINE):
@@ -104,7 +104,7 @@ def anchors(document: Path) -> set[str]:
 
 
 @every_document
-def test_links_lead_somewhere(document: Path) -> None:
+def test_links_in_docs_point_to_existing_files_and_anchors(document: Path) -> None:
     missing = []
     for link in re.findall(r"\]\(([^)\s]+)\)", (REPOSITORY / document).read_text()):
         target, _, anchor = link.partition("#")
@@ -116,26 +116,26 @@ def test_links_lead_somewhere(document: Path) -> None:
     assert not missing
 
 
-def test_every_page_is_in_the_table_of_the_readme() -> None:
+def test_readme_links_to_every_docs_page() -> None:
     table = re.findall(r"\]\((?:https://[^)#\s]+/)?((?:docs/)?[\w.-]+)\)", (REPOSITORY / "README.md").read_text())
     pages = {path.relative_to(REPOSITORY).as_posix() for path in REPOSITORY.glob("docs/*.md")}
     assert not pages - set(table)
 
 
 def modules() -> list[Path]:
-    """Everything in the tree that is ours."""
+    """Return the paths of the project's Python files, relative to the repository."""
     roots = ("protocol", "runtime", "agent", "controller", "install", "demo", "ansible", "packaging", "tests", "bench")
     return [path.relative_to(REPOSITORY) for root in roots for path in (REPOSITORY / root).rglob("*.py")]
 
 
-def test_the_map_of_the_architecture_names_modules_that_exist() -> None:
+def test_architecture_doc_names_only_existing_modules() -> None:
     known = "\0".join(f"/{path}" for path in modules()) + "\0"
     named = re.findall(r"`([\w./]+(?:\.py|/))`", (REPOSITORY / "docs/architecture.md").read_text())
     assert len(named) > 50
     assert not [each for each in named if f"/{each}" + ("" if each.endswith("/") else "\0") not in known]
 
 
-def test_pages_that_programs_name_exist() -> None:
+def test_docs_pages_referenced_from_code_exist() -> None:
     roots = (
         "protocol",
         "runtime",
@@ -158,11 +158,11 @@ def test_pages_that_programs_name_exist() -> None:
     assert not [(page, anchor) for page, anchor in named if anchor and anchor not in anchors(REPOSITORY / page)]
 
 
-# --- error texts that are quoted, and commands ----------------------------------------------------------------------
+# --- quoted error messages and commands ------------------------------------------------------------------------------
 
 
 def quoted() -> list[str]:
-    """The messages that the manual explains: what stands in backticks at the beginning of a row of their tables."""
+    """Return the messages that the manual explains: the first column of its troubleshooting tables."""
     tables = [
         table
         for page in (REPOSITORY / "docs").glob("*.md")
@@ -175,7 +175,7 @@ def quoted() -> list[str]:
     return rows
 
 
-def test_every_message_that_the_manual_quotes_is_one_that_can_be_seen() -> None:
+def test_every_message_quoted_in_the_manual_exists_in_the_code() -> None:
     known = texts()
     missing = []
     for quote in quoted():
@@ -185,9 +185,9 @@ def test_every_message_that_the_manual_quotes_is_one_that_can_be_seen() -> None:
     assert not missing
 
 
-# Where programs put what is wrong: the call, and which argument of it has the words.
+# The calls that report a problem, each with the index of the argument that holds the message.
 TROUBLES = {"Obstacle": 2, "Finding": 2, "warning": 0, "error": 0, "critical": 0, "complain": 1}
-# Nobody needs to do anything; or what follows has a row of its own.
+# These messages need no row in the manual: they require no action, or the text that they wrap has its own row.
 HARMLESS = (
     'on_stop = "clear": removed …',
     'keeping overrides (on_stop = "keep"): …; vagus-agent routes clear removes them',
@@ -204,7 +204,7 @@ HARMLESS = (
 
 
 def spoken(words: ast.expr, function: ast.AST) -> list[str]:
-    """What the expression may say, as `texts` has it."""
+    """Return the strings that an expression may evaluate to, with "…" for each variable part."""
     match words:
         case ast.Constant(value=str(value)):
             return [re.sub(r"%[-.0-9]*[sdgfr]", "…", value)]
@@ -231,7 +231,7 @@ def troubles() -> Iterator[str]:
     yield from (words for words, _ in machine._DISK.values())
 
 
-def test_the_manual_has_every_message_about_trouble() -> None:
+def test_manual_explains_every_warning_and_error_message() -> None:
     found = {text for text in troubles() if len(re.findall(r"[\w']{2,}", text)) >= 3}
     assert len(found) > 60
     known = [re.compile(".*".join(re.escape(part) for part in quote.split("…")), re.DOTALL) for quote in quoted()]
@@ -252,7 +252,7 @@ PARSERS = {
 
 
 def commands() -> Iterator[tuple[str, list[str]]]:
-    """Every command of ours in the documents, in blocks and in sentences, as a shell would split it."""
+    """Yield (document name, arguments) for every vagus command in the docs' code blocks and inline code."""
     for document in DOCUMENTS:
         text = document.read_text()
         blocks = re.findall(r"^```(?:sh)?\n(.*?)^```", text, re.MULTILINE | re.DOTALL)
@@ -266,14 +266,14 @@ def commands() -> Iterator[tuple[str, list[str]]]:
 
 
 def variables() -> set[str]:
-    """Every variable that playbooks and roles know."""
+    """Return the names of all variables that the playbooks and roles declare."""
     files = [REPOSITORY / "ansible/variables.yml", *(REPOSITORY / "ansible/roles").glob("*/meta/argument_specs.yml")]
     specs = [yaml.safe_load(file.read_text())["argument_specs"] for file in files if file.exists()]
     return {name for spec in specs for each in spec.values() for name in each.get("options", {})}
 
 
 def behind(program: str, arguments: list[str]) -> list[Path]:
-    """The Python program that a script of ours starts, if any; the simulation has options of its own."""
+    """Return the Python files that define a script's options. The simulation defines its own in conftest.py."""
     if program == "scripts/test" and "sim" in arguments:
         return [REPOSITORY / "tests/sim/conftest.py"]
     name = Path(program).name.replace("-", "_") + ".py"
@@ -281,7 +281,7 @@ def behind(program: str, arguments: list[str]) -> list[Path]:
 
 
 def wrong(command: list[str]) -> str:
-    """Why it is no command of ours; "" when it is one."""
+    """Return why `command` is invalid, or "" if it is valid."""
     program, *arguments = command
     if program == "vagusctl":
         try:
@@ -297,7 +297,7 @@ def wrong(command: list[str]) -> str:
     if "/" in program:
         if not (REPOSITORY / program).is_file():
             return "there is no such script"
-        # What a script takes is said in the program that it starts, or in itself.
+        # An option must appear in the script itself or in the Python program that it starts.
         takes = "".join(file.read_text() for file in (REPOSITORY / program, *behind(program, arguments)))
         options = [each for each in arguments if each.startswith("--") and each != "--"]
         unknown = [each for each in options if not re.search(rf"{each}(?![\w-])", takes)]
@@ -309,7 +309,7 @@ def wrong(command: list[str]) -> str:
     return f"{missing} {unknown}" if missing or unknown else ""
 
 
-def test_every_command_in_the_documents_is_one() -> None:
+def test_every_command_in_the_docs_is_valid() -> None:
     found = list(commands())
     assert len(found) > 50
     assert not [(where, command, why) for where, command in found if (why := wrong(command))]

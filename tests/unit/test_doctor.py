@@ -1,4 +1,4 @@
-"""When the doctor calls a standby proven, why a pair behind NAT has none, and which remedy fits which installation."""
+"""Tests the doctor's verdict on standby paths, its diagnosis of NAT problems, and its choice of remedies."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def link(name: str, path: str, state: str = "up", **more: Any) -> Link:
 
 
 def facts(settings: Config, dead: str = "", fault: str = "", **changes: Any) -> Facts:
-    """The backup is dead to the peers named in `dead`, and everything else works."""
+    """Return facts in which the backup is dead to the peers named in `dead`, and everything else works."""
     links, ends = [], []
     for each in settings.peers:
         silent = each.name in dead.split()
@@ -72,34 +72,36 @@ def causes(settings: Config, known: Facts) -> dict[str, str]:
         (node(PI, peer("b", 4), backup=REACHABLE), "", "relay", "relay-refused", "modprobe"),
     ],
 )
-def test_the_cause_is_named_first(settings: Config, dead: str, fault: str, code: str, remedy: str) -> None:
+def test_root_cause_of_dead_backup_is_listed_first_with_its_remedy(
+    settings: Config, dead: str, fault: str, code: str, remedy: str
+) -> None:
     found = causes(settings, facts(settings, dead, fault))
     assert next(iter(found)) == code
     assert remedy in found[code]
     assert causes(settings, facts(settings)) == {}
 
 
-def test_the_first_reply_ends_a_cause_of_silence() -> None:
+def test_obstacle_that_explains_silence_clears_once_the_link_is_up() -> None:
     found = obstacles.of_link(node(PI), PI, BACKUP, facts(node(PI), "pi", devices={"backup": Device(True, 1200)}))
     assert [each.code for each in obstacles.current(found, LinkState.DOWN)] == ["no-reachable-node", "small-mtu"]
     assert [each.code for each in obstacles.current(found, LinkState.UP)] == ["small-mtu"]
 
 
-def test_nat_is_not_blamed_for_a_peer_that_is_off_or_that_wireguard_hears() -> None:
+def test_nat_is_not_blamed_if_peer_is_off_or_wireguard_hears_it() -> None:
     settings = node(PI)
     assert causes(settings, facts(settings, "pi", answering=frozenset())) == {}
     assert causes(settings, facts(settings, "pi", tunnels=facts(settings).tunnels)) == {}
 
 
 @pytest.mark.parametrize("fault", ["discovery", "relay"])
-def test_a_fault_that_harms_no_pair_is_no_obstacle(fault: str) -> None:
+def test_mesh_fault_that_affects_no_pair_is_not_an_obstacle(fault: str) -> None:
     settings = node(PI, VPS, backup=REACHABLE)
     assert causes(settings, facts(settings, fault=fault)) == {}
 
 
 @pytest.mark.parametrize("installed", ["vagus-tunnel", "wg-quick", "own"])
 @pytest.mark.parametrize("device", [None, Device(False, 1200)])
-def test_remedies_name_only_what_is_installed(installed: str, device: Device | None) -> None:
+def test_remedies_mention_only_the_installed_tunnel_manager(installed: str, device: Device | None) -> None:
     settings = node(replace(PI, tunnels={}), backup=replace(BACKUP, tunnel=None))
     if installed == "vagus-tunnel":
         settings = node(VPS)
@@ -119,7 +121,7 @@ def test_remedies_name_only_what_is_installed(installed: str, device: Device | N
         (link("pi", "overlay", "down"), link("pi", "backup", current=True)),
     ],
 )
-def test_fewer_than_two_working_paths_are_a_problem(links: tuple[Link, ...]) -> None:
+def test_doctor_reports_a_problem_with_fewer_than_two_working_paths(links: tuple[Link, ...]) -> None:
     [found] = doctor.standbys(node(PI), Status(links=links))
     assert (found.state, found.code) == ("problem", "standby-unproven")
 
@@ -131,13 +133,13 @@ def test_a_path_that_worked_before_is_not_blamed_on_the_firewall(proven_s: float
     assert remedy in found.remedy
 
 
-def test_no_peer_goes_unjudged() -> None:
+def test_doctor_fails_without_an_agent_peers_or_a_standby_path() -> None:
     agent = Status(links=(link("pi", "overlay"),))
     for settings, status in ((node(PI), None), (node(), agent), (node(replace(PI, paths=("overlay",))), agent)):
         assert next(doctor.standbys(settings, status)).state == "problem"
 
 
-def test_a_proven_standby_shows_how_each_path_is_carried() -> None:
+def test_proven_standby_finding_shows_each_paths_transport() -> None:
     relayed = link("pi", "backup", transport="relayed", relayed_by="vps", proven_s=4.0)
     [found] = doctor.standbys(node(PI), Status(links=(link("pi", "overlay", transport="lan", proven_s=1.0), relayed)))
     assert found.state == "ok"

@@ -1,4 +1,4 @@
-"""What the doctor knows, the controller knows: a new check in the one fails here until the other has it."""
+"""Tests that every problem that the doctor can find also reaches the controller."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from types import ModuleType
 from vagus_agent import doctor
 from vagus_agent.core import obstacles
 
-# The doctor's functions that word a problem themselves → how the controller learns of it.
+# Maps each doctor function that reports its own problems to how the controller learns of the same problem.
 OTHERWISE = {
     "_problems": "Link.obstacles",
     "_managed": "Link.obstacles",
@@ -24,7 +24,7 @@ OTHERWISE = {
     "_keys": "a running agent has its keys; one that cannot start is offline",
     "_cgnat": "only that the doctor cannot read the firewall; probes show the effect",
 }
-# Obstacles that the doctor finds in its own, stricter way.
+# Maps each obstacle check that the doctor skips to the stricter doctor function that replaces it.
 STRICTER = {"address": "_addresses", "unrouted": "_routes"}
 
 
@@ -37,7 +37,7 @@ def calls(*code: ast.AST) -> list[ast.Call]:
     return [node for each in code for node in ast.walk(each) if isinstance(node, ast.Call)]
 
 
-def test_agent_and_doctor_run_every_check() -> None:
+def test_agent_and_doctor_both_run_every_obstacle_check() -> None:
     defined = functions(obstacles)
     checks = {
         name for name, each in defined.items() if name[0] != "_" and ast.unparse(each.returns) == "Iterator[Obstacle]"
@@ -48,7 +48,7 @@ def test_agent_and_doctor_run_every_check() -> None:
     assert {name for name in checks if f"obstacles.{name}" not in by_doctor} == STRICTER.keys()
 
 
-def test_every_other_problem_has_its_way_to_the_controller() -> None:
+def test_every_doctor_problem_is_also_reported_to_the_controller() -> None:
     own = {
         name
         for name, code in functions(doctor).items()

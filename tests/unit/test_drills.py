@@ -1,4 +1,4 @@
-"""Drills: failover and failback rehearsed, measured and taken back, in virtual time."""
+"""Tests drills, which rehearse and measure a failover and failback, in virtual time."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ SUNDAY = datetime(2026, 11, 22, 3, 59, 30, tzinfo=UTC).timestamp()
 
 
 class Ground(Floor):
-    """A floor whose agents measure a gap: `gap_s` is what every end tells with its verification."""
+    """A `Floor` whose agents report a traffic gap of `gap_s` seconds with every drill verification."""
 
     def __init__(self, **failover: Any) -> None:
         self.gap_s: float | None = 0.04
@@ -73,7 +73,7 @@ def floor() -> Ground:
     return ground
 
 
-def test_a_drill_goes_out_stays_and_comes_back_and_everything_is_as_it_was(floor: Ground) -> None:
+def test_drill_moves_to_backup_and_back_and_records_the_gaps(floor: Ground) -> None:
     floor.drill()
     for end, peer in (AB, AB[::-1]):
         word = floor.word(end, peer)
@@ -101,7 +101,7 @@ def test_a_drill_goes_out_stays_and_comes_back_and_everything_is_as_it_was(floor
     assert floor.path() == "overlay"
 
 
-def test_nothing_but_the_way_back_is_ever_confirmed(floor: Ground) -> None:
+def test_drill_never_confirms_the_backup_path(floor: Ground) -> None:
     floor.drill()
     confirmed = set()
     for _ in range(40):
@@ -113,7 +113,7 @@ def test_nothing_but_the_way_back_is_ever_confirmed(floor: Ground) -> None:
     assert confirmed == {"overlay"}
 
 
-def test_who_does_not_measure_is_drilled_all_the_same_and_the_gap_is_not_known(floor: Ground) -> None:
+def test_drill_succeeds_when_agents_cannot_measure_the_gap(floor: Ground) -> None:
     floor.gap_s = None
     floor.drill()
     for _ in range(40):
@@ -124,7 +124,7 @@ def test_who_does_not_measure_is_drilled_all_the_same_and_the_gap_is_not_known(f
     assert "the gap was not measured" in floor.last().words
 
 
-def test_a_fleet_goes_pair_by_pair(floor: Ground) -> None:
+def test_fleet_drill_moves_one_pair_at_a_time(floor: Ground) -> None:
     floor.drill("fleet", "")
     seen = set()
     for _ in range(160):
@@ -139,7 +139,7 @@ def test_a_fleet_goes_pair_by_pair(floor: Ground) -> None:
     assert whole.outcome == "done: 3 of 3 pairs drilled"
 
 
-def test_a_failed_verification_reverts_and_ends_the_whole(floor: Ground) -> None:
+def test_failed_verification_rolls_back_and_stops_the_fleet_drill(floor: Ground) -> None:
     floor.manner["b"] = "failed"
     floor.drill("fleet", "")
     floor.answer()
@@ -157,7 +157,7 @@ def test_a_failed_verification_reverts_and_ends_the_whole(floor: Ground) -> None
     assert floor.brain.drills.unfit() == {}
 
 
-def test_a_backup_that_dies_in_mid_drill_reverts_with_the_word_of_it(floor: Ground) -> None:
+def test_drill_rolls_back_immediately_when_the_backup_dies(floor: Ground) -> None:
     floor.drill()
     floor.answer()
     floor.run(2)
@@ -171,7 +171,7 @@ def test_a_backup_that_dies_in_mid_drill_reverts_with_the_word_of_it(floor: Grou
     assert floor.brain.drills.unfit() == {}, "the link itself tells"
 
 
-def test_nobody_is_sent_back_onto_an_overlay_that_died_in_the_drill(floor: Ground) -> None:
+def test_pair_stays_on_backup_if_overlay_dies_during_a_drill(floor: Ground) -> None:
     floor.drill()
     floor.answer()
     floor.run(2)
@@ -188,7 +188,7 @@ def test_nobody_is_sent_back_onto_an_overlay_that_died_in_the_drill(floor: Groun
     assert floor.path() == "backup"
 
 
-def test_an_overlay_that_dies_on_the_way_back_is_failed_over_at_once(floor: Ground) -> None:
+def test_overlay_dying_during_drill_failback_triggers_immediate_failover(floor: Ground) -> None:
     floor.drill()
     floor.answer()
     floor.until_on_the_way_back()
@@ -200,7 +200,7 @@ def test_an_overlay_that_dies_on_the_way_back_is_failed_over_at_once(floor: Grou
 
 
 @pytest.mark.parametrize("what", ["pause", "switchover", "plan"])
-def test_a_person_comes_first(floor: Ground, what: str) -> None:
+def test_operator_command_stops_a_running_drill(floor: Ground, what: str) -> None:
     floor.drill()
     floor.answer()
     floor.run(1)
@@ -217,7 +217,7 @@ def test_a_person_comes_first(floor: Ground, what: str) -> None:
     assert "eva" in floor.newest().outcome
 
 
-def test_ends_that_fall_silent_in_a_drill_are_told_to_go_back_before_they_would_themselves(floor: Ground) -> None:
+def test_drill_with_slow_agents_ends_within_its_maximum_duration(floor: Ground) -> None:
     floor.drill()
     began = floor.now
     floor.run(4.4)
@@ -227,7 +227,7 @@ def test_ends_that_fall_silent_in_a_drill_are_told_to_go_back_before_they_would_
     assert floor.now - began <= LONGEST_DRILL_S + 0.6
 
 
-def test_refused_with_what_to_do_instead(floor: Ground) -> None:
+def test_refused_drill_explains_why_and_what_to_do(floor: Ground) -> None:
     pause = floor.commands.pause("node", "c", floor.now, who="eva", reason="new disk", for_s=60)
     with pytest.raises(Refused, match=f"node c is paused by eva.*vagusctl resume {pause.id}"):
         floor.drill()
@@ -253,7 +253,7 @@ def test_refused_with_what_to_do_instead(floor: Ground) -> None:
         floor.drill("pair", "a--c")
 
 
-def test_pairs_that_are_not_fit_are_skipped_and_told(floor: Ground) -> None:
+def test_fleet_drill_skips_pairs_with_an_unproven_backup(floor: Ground) -> None:
     floor.dead.add(("a--b", "backup"))
     floor.run(3)
     floor.drill("fleet", "")
@@ -263,7 +263,7 @@ def test_pairs_that_are_not_fit_are_skipped_and_told(floor: Ground) -> None:
     assert [pair.state for pair in floor.newest().pairs] == ["skipped", "ok", "ok"]
 
 
-def test_a_controller_that_dies_in_it_sends_it_back_in_its_next_life(floor: Ground) -> None:
+def test_restarted_controller_rolls_back_an_interrupted_drill(floor: Ground) -> None:
     floor.drill()
     floor.answer()
     floor.run(2)
@@ -274,7 +274,7 @@ def test_a_controller_that_dies_in_it_sends_it_back_in_its_next_life(floor: Grou
     assert (word.path, word.trial) == ("overlay", False)
 
 
-def test_one_that_takes_over_sends_it_back_too(floor: Ground) -> None:
+def test_controller_without_saved_state_rolls_back_an_inherited_drill(floor: Ground) -> None:
     floor.drill()
     floor.answer()
     floor.run(2)
@@ -284,7 +284,7 @@ def test_one_that_takes_over_sends_it_back_too(floor: Ground) -> None:
     assert (word.path, word.trial) == ("overlay", False)
 
 
-def test_a_controller_that_stops_takes_it_back_first(floor: Ground) -> None:
+def test_controller_rolls_back_a_running_drill_before_shutting_down(floor: Ground) -> None:
     floor.drill()
     floor.answer()
     floor.run(2)
@@ -293,7 +293,7 @@ def test_a_controller_that_stops_takes_it_back_first(floor: Ground) -> None:
     assert (word.path, word.trial) == ("overlay", False)
 
 
-def test_the_last_drill_survives_a_restart(floor: Ground) -> None:
+def test_last_drill_result_survives_a_controller_restart(floor: Ground) -> None:
     floor.drill()
     for _ in range(40):
         floor.answer()
@@ -304,7 +304,7 @@ def test_the_last_drill_survives_a_restart(floor: Ground) -> None:
     assert floor.last() == before
 
 
-def test_a_schedule_is_due_once_each_time_in_utc() -> None:
+def test_drill_schedule_fires_once_per_occurrence_in_utc() -> None:
     schedule = Schedule("0 4 * * 0")
     assert not schedule.due(SUNDAY)
     assert not schedule.due(SUNDAY + 29)
@@ -313,7 +313,7 @@ def test_a_schedule_is_due_once_each_time_in_utc() -> None:
     assert schedule.due(SUNDAY + 30 + 7 * 86400)
 
 
-def test_a_clock_that_jumps_begins_no_drill() -> None:
+def test_clock_jump_does_not_start_a_scheduled_drill() -> None:
     schedule = Schedule("0 4 * * 0")
     assert not schedule.due(SUNDAY)
     assert not schedule.due(SUNDAY + 30 * 86400), "it is not made up for"
@@ -321,8 +321,8 @@ def test_a_clock_that_jumps_begins_no_drill() -> None:
     assert schedule.due(SUNDAY - 28 * 86400 + 30)
 
 
-def test_when_neither_path_of_its_pair_answers_it_ends_at_once(floor: Ground) -> None:
-    """An end has died, and there is nothing to wait for."""
+def test_drill_stops_immediately_when_both_paths_die(floor: Ground) -> None:
+    """Two dead paths mean that a node has died, so there is nothing to wait for."""
     floor.drill()
     floor.answer()
     floor.run(1)
@@ -332,7 +332,7 @@ def test_when_neither_path_of_its_pair_answers_it_ends_at_once(floor: Ground) ->
     assert (floor.newest().state, floor.path()) == ("stopped", "overlay")
 
 
-def test_none_begins_while_another_node_is_down(floor: Ground) -> None:
+def test_drill_is_refused_while_any_node_is_down(floor: Ground) -> None:
     floor.kill("overlay", "a--c", "b--c")
     floor.kill("backup", "a--c", "b--c")
     for _ in range(60):
@@ -349,24 +349,24 @@ def test_none_begins_while_another_node_is_down(floor: Ground) -> None:
 
 
 @pytest.mark.parametrize("wrong", ["", "every sunday", "61 * * * *", "* * * *", "* * * * * *", "0 4 30 2 *"])
-def test_no_cron_expression(wrong: str) -> None:
+def test_drill_schedule_rejects_invalid_cron_expressions(wrong: str) -> None:
     with pytest.raises(ValueError, match=r"Bad|5 fields"):
         Schedule(wrong)
 
 
-def test_a_clock_that_was_never_set_begins_no_drill() -> None:
+def test_unset_clock_does_not_start_a_scheduled_drill() -> None:
     schedule = Schedule("* * * * *")
     assert not any(schedule.due(float(second)) for second in range(300))
 
 
-def test_what_is_due_is_drilled(floor: Ground) -> None:
+def test_scheduled_drill_covers_the_whole_fleet(floor: Ground) -> None:
     floor.commands.scheduled_drill(floor.now)
     assert (floor.newest().who, floor.newest().what) == ("schedule", "fleet")
     assert len(floor.newest().pairs) == len(NODES)
     assert floor.path() == "backup"
 
 
-def test_what_is_due_and_must_not_be_is_skipped_with_a_line(floor: Ground) -> None:
+def test_scheduled_drill_during_pause_is_skipped_with_a_ledger_entry(floor: Ground) -> None:
     floor.commands.pause("fleet", "", floor.now, who="eva", reason="party", for_s=600)
     floor.commands.scheduled_drill(floor.now)
     assert floor.brain.drills.views(floor.now) == ()

@@ -1,4 +1,7 @@
-"""Two agents of one name throw each other out of the broker: that is told first, and once; a reboot is still one."""
+"""Tests two agents with the same name, which keep disconnecting each other from the broker.
+
+The controller must report the duplicate once, before any follow-on fault, and still recognize a real reboot.
+"""
 
 from __future__ import annotations
 
@@ -15,14 +18,16 @@ from vagus_protocol.brokers import Rotation
 
 NAME = "austin-1"
 CLONE = "clone-s1"
-# Connecting to a broker, with TLS, over the sea.
+# Seconds to connect to a broker on another continent with TLS.
 CONNECT_S = 0.3
 STEP_S = 0.05
 
 
 class Agent:
-    """One of a name: its session with the broker, as its uplink seeks and loses it. `brokers`: one or two, which know
-    nothing of each other; the controller is at the first."""
+    """One agent's broker session, with the real reconnect logic.
+
+    `brokers` is the number of independent brokers, one or two. The controller uses the first.
+    """
 
     def __init__(self, session: str, boot_id: str, brokers: int, rng: Random, now: float) -> None:
         self.session, self.boot_id = session, boot_id
@@ -31,12 +36,12 @@ class Agent:
         self.alive = True
         self.seq = 0
         self.report_at = now + rng.random() * EVERY_S
-        # the broker that it connects to, and when it is there
+        # The broker that the agent is connecting to, and the time at which the connection completes.
         self.coming: tuple[int, float] | None = None
 
 
 class Brokers:
-    """Each lets one client of a name in, and publishes the will of the one that it throws out. As mosquitto does."""
+    """Fake brokers that, like mosquitto, allow one client per name and publish the will of the one they evict."""
 
     def __init__(self, world: IncidentWorld, count: int, seed: int) -> None:
         self.world = world
@@ -94,7 +99,7 @@ class Brokers:
         self._publish(broker, said, now)
 
     def foreign(self):  # type: ignore[no-untyped-def]
-        """What a clone sees from elsewhere: nobody answers it."""
+        """Return the links that a clone on another network reports: all down, because no peer answers it."""
         return build.links(*self.world.peers[NAME], state="down")
 
     def _publish(self, broker: int, message, now: float) -> None:  # type: ignore[no-untyped-def]
@@ -104,14 +109,14 @@ class Brokers:
 
 
 class Place(IncidentWorld):
-    """A world of which one node is what its agents, one or two, say at the broker."""
+    """An `IncidentWorld` in which one node's messages come from one or two agents through fake brokers."""
 
     def __init__(self, brokers: int = 1, seed: int = 1) -> None:
         self.brokers: Brokers | None = None
         super().__init__({"austin": (NAME,), "berlin": ("berlin-1",), "tokyo": ("tokyo-1",)})
         self.brokers = Brokers(self, brokers, seed)
         self.first = self.brokers.start(f"{NAME}-s1", f"{NAME}-b1", self.now)
-        # It goes on where it was.
+        # Continue the node's report sequence where the base class stopped.
         self.first.seq = self.world.seq[NAME]
         self.mute.add(NAME)
         self.run(20.0)
@@ -136,7 +141,7 @@ def desk(brokers: int = 1, seed: int = 1) -> tuple[Desk, Place]:
 
 
 def states(place: Place, desk: Desk, seconds: float) -> list[str]:
-    """What was said of the node, without repetition."""
+    """Run for `seconds` and return the node's liveness states, without consecutive repeats."""
     seen: list[str] = []
     for _ in range(round(seconds / TICK_S)):
         desk.run(TICK_S)
@@ -147,7 +152,7 @@ def states(place: Place, desk: Desk, seconds: float) -> list[str]:
 
 
 @pytest.mark.parametrize("seed", share(range(8)))
-def test_two_agents_of_one_name_are_told_first_and_once_until_it_is_over(seed: int) -> None:
+def test_duplicate_agents_are_notified_once_until_the_clone_stops(seed: int) -> None:
     told, place = desk(seed=seed)
     assert place.brokers is not None
     clone = place.clone()
@@ -164,7 +169,7 @@ def test_two_agents_of_one_name_are_told_first_and_once_until_it_is_over(seed: i
 
 
 @pytest.mark.parametrize("seed", share(range(4)))
-def test_the_one_that_was_there_first_may_be_the_one_that_goes(seed: int) -> None:
+def test_original_agent_stopping_is_not_mistaken_for_a_reboot(seed: int) -> None:
     told, place = desk(seed=seed)
     assert place.brokers is not None
     place.clone()
@@ -181,8 +186,8 @@ def test_the_one_that_was_there_first_may_be_the_one_that_goes(seed: int) -> Non
 
 
 @pytest.mark.parametrize("seed", share(range(4)))
-def test_agents_that_find_a_broker_each_and_meet_once_a_minute_are_told_as_long_as_they_do(seed: int) -> None:
-    """The first meeting cannot be told from a reboot; from the second on it is."""
+def test_duplicate_agents_on_two_brokers_remain_one_open_incident(seed: int) -> None:
+    """The agents collide once a minute. The first collision looks like a reboot; the second reveals the duplicate."""
     told, place = desk(brokers=2, seed=seed)
     place.clone()
     told.run(150.0)
@@ -194,8 +199,8 @@ def test_agents_that_find_a_broker_each_and_meet_once_a_minute_are_told_as_long_
     assert told.found == found
 
 
-def test_agents_of_one_name_that_are_started_again_and_again_are_no_reboots() -> None:
-    """As by systemd, of a program that ends: each life is a new session, and each boot has been heard before."""
+def test_restart_loop_of_duplicate_agents_is_not_reported_as_reboots() -> None:
+    """When systemd restarts a failing agent, each run has a new session but a boot ID that is already known."""
     told, place = desk()
     assert place.brokers is not None
     first, clone = place.first, place.clone()
@@ -212,12 +217,12 @@ def test_agents_of_one_name_that_are_started_again_and_again_are_no_reboots() ->
 
 
 @pytest.mark.parametrize("away_s", [1.0, 3.0, 6.0])
-def test_a_fast_reboot_is_told_soon_and_once(away_s: float) -> None:
+def test_fast_reboot_is_notified_once_within_15_seconds(away_s: float) -> None:
     told, place = desk()
     assert place.brokers is not None
     place.brokers.agents.remove(place.first)
     told.run(away_s)
-    # The broker sees by the new connection that the old one is dead.
+    # The broker learns that the old connection is dead only when the new one arrives.
     place.brokers.start(f"{NAME}-s2", f"{NAME}-b2", place.now)
     began = place.now
     while not told.told:
@@ -228,7 +233,7 @@ def test_a_fast_reboot_is_told_soon_and_once(away_s: float) -> None:
     assert whats(told.told) == ["began", "over"]
 
 
-def test_a_report_that_was_on_its_way_makes_no_second_agent_of_a_reboot() -> None:
+def test_late_report_from_before_a_reboot_is_not_a_duplicate_agent() -> None:
     told, place = desk()
     assert place.brokers is not None
     place.brokers.agents.remove(place.first)

@@ -1,4 +1,4 @@
-"""How long something lasts, in words."""
+"""Tests the formatting of durations for display."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ UNITS = {"ms": 0.001, "s": 1, "min": 60, "h": 3600, "d": 86400}
         (1000 * 86_400, "1000 d"),
     ],
 )
-def test_words(value: float, words: str) -> None:
+def test_duration_is_rounded_to_readable_units(value: float, words: str) -> None:
     assert duration(value) == words
 
 
-def test_no_words_are_far_from_the_truth() -> None:
-    """ "Ends in 1 h" is no answer with nearly two hours left."""
+def test_formatted_duration_stays_close_to_the_real_value() -> None:
+    """For example, the text must not say "ends in 1 h" when nearly two hours are left."""
     draw = random.Random(5)
     for _ in range(5000):
         value = 10 ** draw.uniform(0.5, 8)

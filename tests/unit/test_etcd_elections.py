@@ -1,4 +1,4 @@
-"""Every deadline for an etcd election follows the cluster's timers."""
+"""Tests that every deadline for an etcd election scales with the cluster's timers."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def test_election_among_running_members_sends_no_notification() -> None:
     assert not cluster.notices
 
 
-def test_stopped_majority_is_lost_at_once() -> None:
+def test_quorum_is_lost_immediately_when_a_majority_is_stopped() -> None:
     cluster = Cluster(K3S)
     cluster.stop_etcd("ab")
     cluster.set("c", **TIMED_OUT)
@@ -49,26 +49,28 @@ def test_stopped_majority_is_lost_at_once() -> None:
 
 
 @pytest.mark.parametrize(("reported_s", "lost_after_s"), [(None, 22.5), (600.0, 0.5)])
-def test_election_that_does_not_end_is_lost(reported_s: float | None, lost_after_s: float) -> None:
+def test_endless_election_counts_as_lost_quorum_after_the_deadline(
+    reported_s: float | None, lost_after_s: float
+) -> None:
     """A controller that has just started does not wait again if the agents report how long reads have failed."""
     cluster = Cluster(K3S)
     cluster.set("abc", reads_failing_s=reported_s, **NO_LEADER)
     assert cluster.seconds_until_lost(60) == lost_after_s
 
 
-def test_slowest_member_sets_the_deadline() -> None:
+def test_slowest_members_timers_set_the_election_deadline() -> None:
     cluster = Cluster(K3S)
     cluster.set("a", **NO_LEADER)
     cluster.set("bc", election_s=10.0, **NO_LEADER)
     assert cluster.seconds_until_lost(60) == 42.5
 
 
-def test_joining_member_without_a_name_does_not_hide_k3s() -> None:
+def test_k3s_is_still_recognized_while_an_unnamed_member_joins() -> None:
     cluster = Cluster({"members": (*K3S_NAMES["members"], EtcdMember(id="new", name="", learner=True))})
     assert cluster.brain.quorum.election_timers == (0.5, 5.0)
 
 
-def test_deposed_leader_has_time_to_step_down() -> None:
+def test_deposed_etcd_leader_gets_time_to_step_down_before_split_warning() -> None:
     cluster = Cluster(K3S)
     cluster.set("bc", leader_id="id-b", term=3)
     cluster.run(20)
@@ -77,7 +79,7 @@ def test_deposed_leader_has_time_to_step_down() -> None:
     assert cluster.brain.quorum_verdict.facts.problems == ("split",)
 
 
-def test_leader_is_not_called_kept_while_an_election_could_still_start() -> None:
+def test_summary_says_leader_kept_only_after_an_election_is_ruled_out() -> None:
     cluster = Cluster(K3S)
     cluster.kill("overlay", "a--b")
     cut_at = cluster.now

@@ -1,4 +1,4 @@
-"""The most serious of etcd's problems leads `why quorum`, the headline and the notification, alone and in pairs."""
+"""Tests that the most serious etcd problem comes first in `why quorum`, the headline and the notification."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def churn(cluster: Cluster) -> None:
 
 
 def unknown(fields: dict[str, Any]) -> Step:
-    """Only the agent of a can ask its member."""
+    """Return a step after which only a's agent can query its etcd member, which reports `fields`."""
 
     def apply(cluster: Cluster) -> None:
         change("bc", answering=False, absence="unasked", reason="no certificate")(cluster)
@@ -57,9 +57,11 @@ def unknown(fields: dict[str, Any]) -> Step:
 
 
 class Problem(NamedTuple):
-    """`title` is in the headline and the notification's title if the problem leads, `reason` starts `why quorum`.
+    """One etcd problem, with the step that causes it and the expected texts.
 
-    `code` is that of a finding, and "" for a state. `wait_s` is how long the problem takes to reach its severity.
+    If this is the most serious problem, `title` appears in the headline and the notification's title, and `why quorum`
+    starts with `reason`. `code` is the finding's code, or "" for a quorum state. `wait_s` is how long the problem takes
+    to reach its severity.
     """
 
     name: str
@@ -71,7 +73,7 @@ class Problem(NamedTuple):
     wait_s: float = SETTLED_S
 
 
-# The most serious first.
+# The etcd problems, ordered from most to least serious.
 PROBLEMS = (
     Problem("lost", change("abc", **NO_LEADER), CRITICAL, "lost", "none of 3 members serves reads"),
     Problem("unknown, failing", unknown(NO_LEADER), CRITICAL, "is unknown", "only 1 of 3 members", wait_s=70),
@@ -93,7 +95,8 @@ PROBLEMS = (
     Problem("unmoved", change("abc", members=ON_TAILSCALE), WARNING, "cannot fail over", "its members use", "unmoved"),
     Problem("unnamed", certificate(5, 90, "10.9.0.1"), WARNING, "service address", "the certificate of a", "unnamed"),
 )
-# Pairs that three members cannot show together. Two states never can, apart from churning with a member missing.
+# Pairs of problems that cannot occur together with three members. Two quorum states also exclude each other, except for
+# "churning" with a missing member.
 EXCLUSIVE = (
     *({state, "split"} for state in ("lost", "unknown, failing", "unknown", "stranger")),
     *({state, "stranger"} for state in ("unknown, failing", "unknown")),
@@ -118,13 +121,13 @@ def assert_leads(cluster: Cluster, problem: Problem) -> None:
     assert verdict.severity is severity is notice.severity is problem.severity
 
 
-def test_table_has_every_kind_of_finding() -> None:
+def test_problem_table_covers_every_kind_of_etcd_finding() -> None:
     kinds = {each.__name__ for each in get_args(Attention) if each is not Expiring} | {each.name for each in Stage}
     assert {each.code for each in PROBLEMS} - {""} == {each.lower() for each in kinds}
 
 
 @pytest.mark.parametrize("problem", PROBLEMS, ids=lambda each: each.name)
-def test_each_problem_leads_when_it_is_alone(problem: Problem) -> None:
+def test_each_etcd_problem_alone_sets_headline_and_notification(problem: Problem) -> None:
     cluster = healthy()
     problem.apply(cluster)
     cluster.run(problem.wait_s)
@@ -134,13 +137,14 @@ def test_each_problem_leads_when_it_is_alone(problem: Problem) -> None:
 
 
 @pytest.mark.parametrize(("first", "second"), PAIRS, ids=lambda each: each.name)
-def test_more_serious_of_two_problems_leads(first: Problem, second: Problem) -> None:
+def test_more_serious_of_two_etcd_problems_is_reported_first(first: Problem, second: Problem) -> None:
     cluster = healthy()
     for problem in sorted((second, first), key=lambda each: each.name != "churning"):
         problem.apply(cluster)
     wait_s = max(first.wait_s, second.wait_s)
     if wait_s > SETTLED_S:
-        # A problem that shows after the first notification comes with an update, which is slower while etcd churns.
+        # A problem that appears after the first notification is sent as an update, which takes longer while etcd keeps
+        # changing its leader.
         wait_s += 120 if first.name == "churning" else 30
     cluster.run(wait_s)
     assert_leads(cluster, first)
@@ -151,7 +155,7 @@ def test_more_serious_of_two_problems_leads(first: Problem, second: Problem) -> 
 
 
 @pytest.mark.parametrize("node_dies_first", [False, True])
-def test_refused_writes_lead_beside_a_dead_node(node_dies_first: bool) -> None:
+def test_etcd_refusing_writes_is_reported_ahead_of_a_dead_node(node_dies_first: bool) -> None:
     def node_dies(cluster: Cluster) -> None:
         cluster.mute.add("c")
         for path in ("overlay", "backup"):
@@ -170,14 +174,14 @@ def test_refused_writes_lead_beside_a_dead_node(node_dies_first: bool) -> None:
     assert "`etcdctl alarm disarm`" in notice.text
 
 
-def test_election_does_not_replace_a_standing_warning() -> None:
+def test_etcd_election_does_not_replace_an_existing_warning() -> None:
     cluster = Cluster(K3S | {"members": ON_TAILSCALE})
     cluster.set("abc", **NO_LEADER)
     cluster.run(10)
     assert cluster.summary[0] == "etcd needs attention: its members use Tailscale addresses, which cannot fail over"
 
 
-def test_learner_that_does_not_answer_is_only_a_note() -> None:
+def test_unresponsive_etcd_learner_is_a_note_not_a_warning() -> None:
     cluster = Cluster({"learners": ("d",)})
     assert "d is a learner, does not answer: it does not vote" in cluster.brain.quorum_verdict.evidence
     assert cluster.summary[1] is Severity.OK
@@ -193,7 +197,9 @@ def test_learner_that_does_not_answer_is_only_a_note() -> None:
         (3, None, ""),
     ],
 )
-def test_database_is_compared_with_the_real_quota(db_gib: float, quota_gib: int | None, words: str) -> None:
+def test_etcd_database_size_is_compared_with_the_configured_quota(
+    db_gib: float, quota_gib: int | None, words: str
+) -> None:
     cluster = Cluster({"db_bytes": int(db_gib * GIB), "quota_bytes": quota_gib and quota_gib * GIB})
     assert cluster.summary[1] is (WARNING if words else Severity.OK)
     assert words in cluster.brain.quorum_verdict.reason

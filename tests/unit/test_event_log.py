@@ -1,4 +1,4 @@
-"""Which verdicts are written down as events."""
+"""Tests which verdicts are recorded as events."""
 
 from __future__ import annotations
 
@@ -28,14 +28,14 @@ def verdict(state: str, severity: Severity, reason: str = "because") -> Verdict:
 
 
 def told(store: Store, *verdicts: Verdict) -> list[EventEntry]:
-    """The events, oldest first, of a controller that comes to these verdicts one after the other."""
+    """Pass the verdicts to an event log in order, and return the stored events, oldest first."""
     event_log = EventLog(store, ChangeFeed())
     for each in verdicts:
         event_log.verdicts([each])
     return store.events(Wanted(100))[::-1]
 
 
-def test_good_news_is_told_only_after_bad_and_the_same_state_once(store: Store) -> None:
+def test_only_state_changes_and_recoveries_become_events(store: Store) -> None:
     up, down = verdict("up", Severity.OK), verdict("down", Severity.CRITICAL)
     events = told(store, up, up, down, verdict("down", Severity.CRITICAL, "for longer"), up)
     assert [(each.text, each.severity) for each in events] == [
@@ -44,13 +44,13 @@ def test_good_news_is_told_only_after_bad_and_the_same_state_once(store: Store) 
     ]
 
 
-def test_an_unproven_standby_is_told_at_first_sight_as_a_warning(store: Store) -> None:
+def test_first_verdict_of_an_unproven_standby_is_a_warning_event(store: Store) -> None:
     [event] = told(store, verdict("unproven", Severity.WARNING, "no reply ever, because a: the firewall drops it"))
     assert event.severity is Severity.WARNING
     assert event.text == "unproven: no reply ever, because a: the firewall drops it"
 
 
-def test_an_obstacle_on_a_path_that_stays_up_is_told_when_it_comes_and_when_it_goes(store: Store) -> None:
+def test_obstacle_on_working_path_is_logged_when_it_appears_and_clears(store: Store) -> None:
     up, hindered = verdict("up", Severity.OK), verdict("up", Severity.WARNING, "up, but a: MTU")
     assert [(each.text, each.severity) for each in told(store, up, hindered, hindered, up)] == [
         ("up: up, but a: MTU", Severity.WARNING),
@@ -58,7 +58,7 @@ def test_an_obstacle_on_a_path_that_stays_up_is_told_when_it_comes_and_when_it_g
     ]
 
 
-def test_what_a_node_says_is_one_line_of_the_log_and_kept_as_it_came(
+def test_multiline_event_is_logged_on_one_line_but_stored_unchanged(
     store: Store, caplog: pytest.LogCaptureFixture
 ) -> None:
     with caplog.at_level("INFO", "vagus"):

@@ -1,4 +1,4 @@
-"""`vagus-agent example` and `vagus-controller example`: what a user starts from, and what the release holds of it."""
+"""Tests the commands `vagus-agent example` and `vagus-controller example`, and the files that they print."""
 
 from __future__ import annotations
 
@@ -27,7 +27,9 @@ Program = Callable[[list[str]], int]
 
 
 @every_program
-def test_without_a_name_it_lists_all_in_80_columns(program: Program, capsys: pytest.CaptureFixture[str]) -> None:
+def test_example_command_without_name_lists_all_examples_in_80_columns(
+    program: Program, capsys: pytest.CaptureFixture[str]
+) -> None:
     assert program(["example"]) == 0
     lines = capsys.readouterr().out.splitlines()
     assert {line.split()[0] for line in lines} == EXAMPLES[program]
@@ -35,7 +37,7 @@ def test_without_a_name_it_lists_all_in_80_columns(program: Program, capsys: pyt
 
 
 @every_program
-def test_a_name_prints_that_file_as_it_is(program: Program, capsys: pytest.CaptureFixture[str]) -> None:
+def test_example_command_prints_the_named_file_unchanged(program: Program, capsys: pytest.CaptureFixture[str]) -> None:
     folder = Path(__import__(program.__module__, fromlist=["x"]).__file__).with_name("examples")
     for name in EXAMPLES[program]:
         assert program(["example", name]) == 0
@@ -43,14 +45,16 @@ def test_a_name_prints_that_file_as_it_is(program: Program, capsys: pytest.Captu
 
 
 @every_program
-def test_what_is_no_example_is_told_with_those_there_are(program: Program, capsys: pytest.CaptureFixture[str]) -> None:
+def test_unknown_example_name_is_an_error_that_lists_available_ones(
+    program: Program, capsys: pytest.CaptureFixture[str]
+) -> None:
     assert program(["example", "../__main__.py"]) == 2
     told = capsys.readouterr()
     assert told.out == ""
     assert "../__main__.py: no such example; available: " in told.err
 
 
-def test_the_brokers_files_take_what_a_fleet_sets() -> None:
+def test_mosquitto_files_are_rendered_with_the_fleets_settings() -> None:
     settings = mosquitto.settings(port=9883, connections=7).splitlines()
     assert {"listener 9883", "max_connections 7"} < set(settings)
     unit = mosquitto.unit(memory="1G", connections=7).splitlines()

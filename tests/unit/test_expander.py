@@ -1,4 +1,4 @@
-"""Compressed reports: the controller takes each once, and the leader passes it on as it was."""
+"""Tests that the controller processes a compressed report once, and that the leader republishes it uncompressed."""
 
 import zlib
 
@@ -15,7 +15,7 @@ PLAIN, COMPRESSED = topics.node("test", "a", "report"), topics.compressed("test"
 
 
 @pytest.mark.parametrize("leads", [True, False])
-def test_a_report_is_taken_once_and_only_the_leader_publishes_it(leads):
+def test_compressed_report_is_processed_once_and_republished_only_by_leader(leads):
     floor, published = Floor(), []
     floor.brain.leadership.leads = leads
     expander = Expander(floor.brain, lambda *message: published.append(message))
@@ -38,7 +38,7 @@ def test_a_report_is_taken_once_and_only_the_leader_publishes_it(leads):
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
-def test_what_cannot_be_expanded_is_refused_in_words(payload, words):
+def test_invalid_compressed_report_is_dropped_with_a_warning(payload, words):
     floor, published, complaints = Floor(), [], []
     floor.outbox.complain = lambda *complaint: complaints.append(complaint)
     expander = Expander(floor.brain, lambda *message: published.append(message))

@@ -1,4 +1,4 @@
-"""`why`: what is told of a pair is what decides about it."""
+"""Tests that the explanation from `vagusctl why` matches what the failover policy decides for a pair."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def looked_at(world: World) -> dict[str, CheckView]:
     return found
 
 
-def test_a_pair_that_is_well_passes_everything() -> None:
+def test_explanation_of_a_healthy_pair_passes_every_check() -> None:
     world = World()
     world.both()
     world.decide()
@@ -37,7 +37,7 @@ def test_a_pair_that_is_well_passes_everything() -> None:
     ]
 
 
-def test_an_unproven_way_out_says_which_end_misses_what() -> None:
+def test_explanation_names_the_end_that_sees_the_backup_down() -> None:
     world = World()
     world.both(DOWN, DOWN)
     world.decide()
@@ -49,7 +49,7 @@ def test_an_unproven_way_out_says_which_end_misses_what() -> None:
     assert checks["next move"].result == "block"
 
 
-def test_each_guard_says_that_it_blocks_and_why() -> None:
+def test_explanation_gives_the_reason_for_each_blocking_guard() -> None:
     world = World(max_moves=0, windows=(Window(at="* 00:00-24:00", reason="new routers"),))
     world.controller, world.paused, world.wall = BLIND, "works", 1_800_000_000.0
     world.present("b", automatic=False)
@@ -67,7 +67,7 @@ def test_each_guard_says_that_it_blocks_and_why() -> None:
         assert words in checks[guard].text
 
 
-def test_the_way_home_a_failed_trial_and_damping_say_when() -> None:
+def test_explanation_shows_failback_hold_trial_retry_and_damping() -> None:
     world = World(failback_hold_s=60.0)
     world.both(DOWN)
     (away,) = world.decide()
@@ -87,11 +87,11 @@ def test_the_way_home_a_failed_trial_and_damping_say_when() -> None:
     checks = looked_at(world)
     assert checks["backup trials"].text == f"failed its last trial, 4.0 s ago: b had no echo; {wording.RETRY_IN} 6.0 s"
     assert checks["backup proven"].result == "block"
-    assert checks["flap damping"].result == "pass"  # what leaves a dead path is not damped
+    assert checks["flap damping"].result == "pass"  # Damping never blocks a move off a dead path.
     assert wording.DAMPED in checks["flap damping"].text
 
 
-def test_it_says_who_must_approve_and_what_it_waits_for() -> None:
+def test_explanation_mentions_required_approval_and_a_running_plan() -> None:
     world = World(mode="recommend", failback_hold_s=0.0)
     world.both(DOWN)
     world.busy = True
@@ -112,7 +112,7 @@ STATES = st.sampled_from([UP, DOWN, DEGRADED, SUSPECT, LinkState.UNKNOWN])
     st.booleans(),
     st.integers(0, 3),
 )
-def test_what_is_told_is_what_is_decided_and_telling_changes_nothing(
+def test_explanation_matches_the_decision_and_has_no_side_effects(
     words: list[tuple[str, LinkState, LinkState, int]], paused: str, busy: bool, automatic: bool, max_moves: int
 ) -> None:
     world = World(failback_hold_s=10.0, max_moves=max_moves)
@@ -121,7 +121,7 @@ def test_what_is_told_is_what_is_decided_and_telling_changes_nothing(
     for node, overlay, backup, wait in words:
         world.now += wait
         world.say(node, overlay, backup)
-        # Taken in by an evaluation whose decisions nobody carries out.
+        # Let the policy evaluate the report, but do not carry out its decisions yet.
         wished = {decision.pair: decision for decision in world.wishes()}.get(PAIR)
         before = msgspec.json.encode(world.failover.snapshot(world.now))
         checks = looked_at(world)

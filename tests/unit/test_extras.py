@@ -1,4 +1,4 @@
-"""What somebody reads who has installed vagus, and not all of it."""
+"""Tests the error messages that a user sees when an optional part of vagus is not installed."""
 
 from __future__ import annotations
 
@@ -13,26 +13,28 @@ from vagus_controller.ctl.client import CtlError
 from vagus_runtime import extras
 
 
-def test_pip_is_named_by_the_interpreter_that_runs(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_install_hint_runs_pip_with_the_current_interpreter(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr(sys, "prefix", str(tmp_path))
     monkeypatch.setattr(sys, "executable", "/home/pi/my env/bin/python")
     assert extras.remedy("oidc") == "install it: '/home/pi/my env/bin/python' -m pip install 'vagus[oidc]'"
 
 
-def test_a_release_gets_its_parts_from_the_release(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_install_hint_in_a_release_points_to_install_release(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     (tmp_path / "vagus-release.json").touch()
     monkeypatch.setattr(sys, "prefix", str(tmp_path))
     assert extras.remedy("etcd").endswith("./install-release --release . --parts etcd")
     assert extras.remedy("postgresql").startswith("releases do not include it")
 
 
-def test_a_module_of_vagus_that_is_missing_is_no_extra() -> None:
+def test_missing_vagus_module_is_not_reported_as_a_missing_extra() -> None:
     error = ModuleNotFoundError("No module named 'vagus_controller.lost'", name="vagus_controller.lost")
     with pytest.raises(ModuleNotFoundError):
         extras.missing("vagusctl", "controller", error)
 
 
-def test_vagusctl_without_any_controller_says_where_to_begin(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_vagusctl_without_a_controller_suggests_vagus_url_or_the_demo(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
     ctl = importlib.import_module("vagus_controller.ctl.main")
     monkeypatch.delenv("VAGUS_TOKEN", raising=False)
     monkeypatch.setattr(ctl, "DEFAULT_TOKEN_FILE", tmp_path / "vagus-controller" / "token")

@@ -1,4 +1,4 @@
-"""Failover policy and leadership, in virtual time, on a fleet that says what the test wants."""
+"""Tests the failover policy and leader election in virtual time, with scripted node reports."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from vagus_controller.text.policy import limitation
 from vagus_protocol.messages import ControllerPresence, LinkState, Observed, ObservedState, Relay
 
 
-def test_overlay_down_at_both_ends_and_backup_proven_moves() -> None:
+def test_pair_fails_over_when_both_ends_see_overlay_down() -> None:
     world = World()
     world.both(DOWN)
     (decision,) = world.decide()
@@ -33,7 +33,7 @@ def test_overlay_down_at_both_ends_and_backup_proven_moves() -> None:
     assert world.decide() == []
 
 
-def test_one_end_alone_is_not_enough() -> None:
+def test_no_failover_when_only_one_end_sees_overlay_down() -> None:
     world = World()
     world.say("a", DOWN, peer_overlay=UP)
     world.say("b", UP)
@@ -41,14 +41,14 @@ def test_one_end_alone_is_not_enough() -> None:
     assert world.path == "overlay"
 
 
-def test_one_end_that_hears_the_other_agree_is_enough() -> None:
+def test_failover_when_one_end_reports_that_its_peer_agrees() -> None:
     world = World()
     world.say("b", UP)
     world.say("a", DOWN, peer_overlay=DOWN)
     assert world.kinds() == ["failover"]
 
 
-def test_an_end_that_cannot_reach_us_is_spoken_for_by_its_peer() -> None:
+def test_peer_reports_on_behalf_of_an_end_that_is_silent() -> None:
     world = World()
     world.both()
     world.now += 60
@@ -57,7 +57,7 @@ def test_an_end_that_cannot_reach_us_is_spoken_for_by_its_peer() -> None:
 
 
 @pytest.mark.parametrize("backup", [DOWN, SUSPECT, LinkState.UNKNOWN])
-def test_an_unproven_backup_holds_and_says_why(backup: LinkState) -> None:
+def test_unproven_backup_blocks_failover_with_a_reason(backup: LinkState) -> None:
     world = World()
     world.both(DOWN, backup)
     (decision,) = world.decide()
@@ -65,13 +65,13 @@ def test_an_unproven_backup_holds_and_says_why(backup: LinkState) -> None:
     assert f"backup {wording.NOT_PROVEN}" in decision.reason
     assert world.path == "overlay"
     world.now += 0.5
-    assert world.decide() == []  # told once
+    assert world.decide() == []  # A blocked failover is reported only once.
     assert world.failover.waiting(PAIR) is not None
     world.both(DOWN, UP)
     assert world.kinds() == ["failover"]
 
 
-def test_an_old_proof_is_none() -> None:
+def test_stale_proof_of_the_backup_blocks_failover() -> None:
     world = World()
     world.say("a", DOWN, proven_s=30)
     world.say("b", DOWN)
@@ -81,7 +81,7 @@ def test_an_old_proof_is_none() -> None:
 @pytest.mark.parametrize(
     ("field", "value", "guard"), [("controller", BLIND, "controller"), ("paused", "works", "pause")]
 )
-def test_doubt_and_pause_hold(field: str, value: object, guard: str) -> None:
+def test_blind_controller_or_pause_blocks_failover(field: str, value: object, guard: str) -> None:
     world = World()
     setattr(world, field, value)
     world.both(DOWN)
@@ -90,14 +90,14 @@ def test_doubt_and_pause_hold(field: str, value: object, guard: str) -> None:
     assert world.path == "overlay"
 
 
-def test_recommend_only_says() -> None:
+def test_recommend_mode_recommends_a_failover_without_moving() -> None:
     world = World(mode="recommend")
     world.both(DOWN)
     assert world.kinds() == ["recommend"]
     assert world.path == "overlay"
 
 
-def test_the_limit_of_moves_holds() -> None:
+def test_move_limit_blocks_further_moves() -> None:
     world = World(max_moves=1, failback_hold_s=10.0)
     world.both(DOWN)
     assert world.kinds() == ["failover"]
@@ -108,7 +108,7 @@ def test_the_limit_of_moves_holds() -> None:
 
 
 @pytest.mark.parametrize(("nodes", "asked", "most"), [(5, 200, 200), (18, 200, 612), (18, 150, 150)])
-def test_a_limit_that_nobody_chose_lets_a_large_fleet_leave_and_come_home(nodes: int, asked: int, most: int) -> None:
+def test_default_move_limit_grows_with_the_fleet_size(nodes: int, asked: int, most: int) -> None:
     fleet = fleet_builders.World(*(f"n{number:02}" for number in range(nodes))).fleet
 
     def limit(moves: int) -> guards.Guard:
@@ -120,7 +120,7 @@ def test_a_limit_that_nobody_chose_lets_a_large_fleet_leave_and_come_home(nodes:
     assert "investigate first" in describe(limit(most))
 
 
-def test_failback_after_an_unbroken_hold() -> None:
+def test_failback_waits_for_an_uninterrupted_hold_time() -> None:
     world = World(failback_hold_s=10.0)
     world.both(DOWN)
     world.decide()
@@ -140,7 +140,7 @@ def test_failback_after_an_unbroken_hold() -> None:
     assert (decision.kind, decision.path, decision.origin) == ("failback", "overlay", "default")
 
 
-def test_a_suspicion_that_comes_to_nothing_delays_the_failback_and_does_not_restart_its_hold() -> None:
+def test_false_suspicion_delays_failback_without_restarting_the_hold() -> None:
     world = World(failback_hold_s=10.0)
     world.both(DOWN)
     world.decide()
@@ -153,7 +153,7 @@ def test_a_suspicion_that_comes_to_nothing_delays_the_failback_and_does_not_rest
     assert world.kinds() == ["failback"]
 
 
-def test_one_outage_costs_one_penalty_however_many_trials_it_takes() -> None:
+def test_one_outage_adds_one_flap_penalty_despite_repeated_trials() -> None:
     world = World()
     for _ in range(4):
         world.both(DOWN)
@@ -166,7 +166,7 @@ def test_one_outage_costs_one_penalty_however_many_trials_it_takes() -> None:
         world.now += 10
 
 
-def test_a_person_s_switchover_stays_until_its_path_dies() -> None:
+def test_operator_switchover_stays_until_its_path_dies() -> None:
     world = World(failback_hold_s=5.0)
     world.both()
     world.failover.record(
@@ -180,7 +180,7 @@ def test_a_person_s_switchover_stays_until_its_path_dies() -> None:
     assert [(d.kind, d.path) for d in world.decide()] == [("failback", "overlay")]
 
 
-def test_a_reflex_is_adopted_or_sent_back() -> None:
+def test_reflex_move_is_adopted_or_reverted_as_configured() -> None:
     for adopt, kind, path in ((True, "adopt", "backup"), (False, "revert", "overlay")):
         world = World(adopt_reflex=adopt)
         world.both()
@@ -201,7 +201,7 @@ def test_a_reflex_is_adopted_or_sent_back() -> None:
         assert (decision.kind, decision.path) == (kind, path)
 
 
-def test_quorum_lost_moves_impaired_members_after_a_while() -> None:
+def test_lost_quorum_moves_members_off_degraded_path_after_a_delay() -> None:
     world = World(quorum_lost_for_s=3.0)
     world.both(DEGRADED)
     assert world.decide() == []
@@ -215,7 +215,7 @@ def test_quorum_lost_moves_impaired_members_after_a_while() -> None:
 
 
 @pytest.mark.parametrize("backup", [DEGRADED, DOWN])
-def test_quorum_lost_moves_nobody_to_a_path_that_is_no_better(backup: LinkState) -> None:
+def test_lost_quorum_moves_members_only_to_a_better_path(backup: LinkState) -> None:
     world = World(quorum_lost_for_s=0.0)
     world.quorum_lost_since = world.now - 10
     world.both(DEGRADED, backup)
@@ -240,7 +240,7 @@ STATES = st.sampled_from([UP, DOWN, DEGRADED, SUSPECT, LinkState.UNKNOWN])
     ),
     st.sampled_from(["", "paused by a test"]),
 )
-def test_never_to_an_unproven_path_and_never_while_paused(
+def test_policy_never_moves_to_an_unproven_path_or_while_paused(
     words: list[tuple[str, LinkState, LinkState, LinkState | None, float]], paused: str
 ) -> None:
     world = World(failback_hold_s=10.0)
@@ -285,7 +285,7 @@ def test_a_second_controller_stands_by_and_takes_over_when_the_first_is_gone() -
     assert change.epoch == 9
 
 
-def test_an_old_leader_that_wakes_stands_by() -> None:
+def test_old_leader_steps_down_when_it_sees_a_newer_epoch() -> None:
     leadership = Leadership("c", "s1")
     leadership.tick(0.0, True)
     change = leadership.saw_presence(presence("d", "s2", 2))
@@ -294,7 +294,7 @@ def test_an_old_leader_that_wakes_stands_by() -> None:
     assert leadership.tick(50.0, True) is None
 
 
-def test_twins_on_one_epoch_part() -> None:
+def test_two_leaders_with_same_name_and_epoch_resolve_to_one() -> None:
     one, two = Leadership("c", "s1"), Leadership("c", "s2")
     one.tick(0.0, True)
     two.tick(0.0, True)
@@ -305,7 +305,7 @@ def test_twins_on_one_epoch_part() -> None:
     assert (one.leads, two.leads) == (False, True)
 
 
-def test_a_leader_that_only_the_broker_remembers_is_waited_for_and_then_followed() -> None:
+def test_standby_takes_over_if_retained_leader_does_not_respond() -> None:
     leadership = Leadership("d", "s2")
     leadership.saw_presence(presence("c", "s1", 8), fresh=False)
     assert leadership.tick(0.0, True) is None
@@ -319,7 +319,7 @@ def test_a_leader_that_only_the_broker_remembers_is_waited_for_and_then_followed
     assert "is not responding" in change.reason
 
 
-def test_of_two_that_wait_one_leads_first() -> None:
+def test_two_standby_controllers_take_over_at_staggered_times() -> None:
     one, two = Leadership("c", "s1"), Leadership("d", "s2")
     one.saw_presence(ControllerPresence(v=1, controller="d", session="s2", online=True))
     two.saw_presence(ControllerPresence(v=1, controller="c", session="s1", online=True))
@@ -330,16 +330,16 @@ def test_of_two_that_wait_one_leads_first() -> None:
     assert one.tick(2 * TAKEOVER_S, True) is not None, "the other may be hanging"
 
 
-def test_a_leader_that_lost_its_disk_catches_up_with_the_agents() -> None:
+def test_leader_without_saved_state_raises_its_epoch_above_the_agents() -> None:
     leadership = Leadership("c", "s1")
     leadership.tick(0.0, True)
     change = leadership.was_refused(1, 41)
     assert change is not None
     assert (change.leads, change.epoch) == (True, 42)
-    assert leadership.was_refused(1, 41) is None  # about an epoch that is over
+    assert leadership.was_refused(1, 41) is None  # A refusal of an earlier epoch is ignored.
 
 
-def test_intents_default_to_the_first_path() -> None:
+def test_pair_is_assigned_its_primary_path_by_default() -> None:
     world = World()
     world.both()
     assert world.failover.intent(world.fleet, PAIR) == Intent(path="overlay")
@@ -360,7 +360,7 @@ def _uses(world: World, node: str, path: str, *, alone: bool = False) -> None:
     world.fleet.on_observed(observed, world.now)
 
 
-def test_what_stands_is_followed_and_told_once_by_the_one_that_takes_the_lead() -> None:
+def test_new_leader_adopts_the_path_in_use_and_records_it_once() -> None:
     world = World()
     _uses(world, "a", "backup", alone=True)
     _uses(world, "b", "backup")
@@ -373,7 +373,7 @@ def test_what_stands_is_followed_and_told_once_by_the_one_that_takes_the_lead() 
     assert world.path == "backup"
 
 
-def test_what_went_home_again_is_no_news() -> None:
+def test_new_leader_records_nothing_for_a_pair_back_on_primary() -> None:
     world = World()
     for path in ("backup", "overlay"):
         _uses(world, "a", path)
@@ -383,7 +383,7 @@ def test_what_went_home_again_is_no_news() -> None:
     assert world.path == "overlay"
 
 
-def test_a_reflex_is_not_followed_where_policy_is_to_send_it_home() -> None:
+def test_new_leader_ignores_reflex_move_when_adoption_is_off() -> None:
     world = World(adopt_reflex=False)
     _uses(world, "a", "backup", alone=True)
     world.failover.follow(world.fleet, world.now)
@@ -391,7 +391,7 @@ def test_a_reflex_is_not_followed_where_policy_is_to_send_it_home() -> None:
     assert world.path == "overlay"
 
 
-def test_an_absurd_claim_of_an_epoch_is_not_outbid_but_a_signed_one_is() -> None:
+def test_leader_ignores_absurd_epoch_claims_but_outbids_plausible_ones() -> None:
     leadership = Leadership("c", "s")
     leadership.heard_epoch(2**63 - 1)
     change = leadership.tick(0.0, True)
@@ -412,7 +412,7 @@ def test_a_move_on_trial_is_left_alone_until_it_is_confirmed_or_rolled_back() ->
     world.both(DOWN)
     (decision,) = world.wishes()
     assert (decision.was, decision.urgent, decision.automatic) == ("overlay", True, True)
-    assert world.path == "overlay"  # nothing is recorded yet
+    assert world.path == "overlay"  # The decision has not been recorded yet.
     world.failover.record(decision, world.now)
     intent = world.failover.intents[PAIR]
     assert (intent.path, intent.trial_from) == ("backup", "overlay")
@@ -424,10 +424,10 @@ def test_a_move_on_trial_is_left_alone_until_it_is_confirmed_or_rolled_back() ->
     assert world.kinds() == ["failback"]
 
 
-def test_a_failed_trial_restores_path_and_origin_and_waits_twice_as_long_each_time() -> None:
+def test_failed_trial_restores_the_path_and_doubles_the_retry_delay() -> None:
     world = World()
     world.both(DOWN)
-    # On a dead path it waits no longer than a minute.
+    # While the current path is dead, the retry delay is capped at a minute.
     for expected in (10, 20, 40, 60, 60, 60, 60, 60):
         (decision,) = world.wishes()
         world.failover.record(decision, world.now)
@@ -446,7 +446,7 @@ def test_a_failed_trial_restores_path_and_origin_and_waits_twice_as_long_each_ti
         assert wording.TRIAL_FAILED in limitation(world.failover.limitation(world.fleet, PAIR, "backup", world.now))
         world.now += 1
         world.both(DOWN)
-    # Else it may be ten.
+    # While the current path works, the retry delay may reach ten minutes.
     world.now += 530
     world.both()
     assert f"{wording.RETRY_IN} 10 s" in limitation(world.failover.limitation(world.fleet, PAIR, "backup", world.now))
@@ -455,7 +455,7 @@ def test_a_failed_trial_restores_path_and_origin_and_waits_twice_as_long_each_ti
     assert not world.failover.limitation(world.fleet, PAIR, "backup", world.now)
 
 
-def test_a_trial_that_succeeds_clears_the_memory_of_those_that_failed() -> None:
+def test_successful_trial_resets_the_retry_delay() -> None:
     world = World(failback_hold_s=0.0)
     world.both(DOWN)
     for _ in range(3):
@@ -474,7 +474,7 @@ def test_a_trial_that_succeeds_clears_the_memory_of_those_that_failed() -> None:
     assert world.kinds() == ["failover"]
 
 
-def test_a_person_s_choice_comes_back_as_such_when_leaving_it_failed() -> None:
+def test_rollback_to_an_operators_path_keeps_the_operator_origin() -> None:
     world = World()
     world.both()
     switch = Decision(kind="switchover", pair=PAIR, path="backup", origin="operator", reason="works", was="overlay")
@@ -486,7 +486,7 @@ def test_a_person_s_choice_comes_back_as_such_when_leaving_it_failed() -> None:
     assert (world.path, world.failover.intents[PAIR].origin) == ("backup", "operator")
 
 
-def test_while_a_plan_is_under_way_only_what_is_urgent_moves() -> None:
+def test_only_urgent_moves_happen_while_a_plan_is_running() -> None:
     world = World(failback_hold_s=0.0)
     world.both(DOWN)
     world.decide()
@@ -501,7 +501,7 @@ def test_while_a_plan_is_under_way_only_what_is_urgent_moves() -> None:
     assert (decision.kind, decision.urgent) == ("failback", True)
 
 
-def test_a_pair_that_waits_in_the_plan_under_way_is_no_hold() -> None:
+def test_pair_queued_in_the_running_plan_is_not_reported_as_blocked() -> None:
     world = World(failback_hold_s=0.0)
     world.both(DOWN)
     world.decide()
