@@ -17,20 +17,20 @@ __all__ = ["_breathless", "site"]
 
 # Tests that concern files and disks run only in tests/unit.
 SUITE: tuple[Callable[..., None], ...] = (
-    suite.test_one_figure_in_ten_seconds_at_once_and_on_disk,
-    suite.test_minutes_and_hours_are_made_as_they_end,
-    suite.test_every_step_shows_the_newest_figures,
-    suite.test_a_restart_forgets_nothing_but_the_last_minute_of_a_crash,
-    suite.test_days_of_standstill_are_a_gap,
-    suite.test_a_clock_that_is_set_back_overwrites_nothing_and_goes_on,
-    suite.test_a_clock_that_was_years_ahead_spoils_neither_what_was_nor_what_comes,
-    suite.test_old_rows_go_by_the_age_of_their_level,
-    test_archive_clock.test_older_figures_stay,
-    suite.test_a_pair_over_time,
-    suite.test_sparklines_come_back_after_a_restart,
-    suite.test_a_damaged_row_is_left_out,
-    suite.test_a_newer_file_stays_as_it_is_and_another_is_kept_meanwhile,
-    suite.test_the_writer_thread_writes_what_waits_at_the_end,
+    suite.test_ten_second_samples_are_readable_before_and_after_being_written,
+    suite.test_samples_are_rolled_up_into_minutes_and_hours,
+    suite.test_charts_include_the_newest_samples_at_every_resolution,
+    suite.test_restart_loses_no_samples_and_crash_only_the_last_minute,
+    suite.test_days_of_downtime_appear_as_a_gap_in_charts,
+    suite.test_clock_set_back_merges_samples_instead_of_overwriting_them,
+    suite.test_clock_years_ahead_damages_neither_old_nor_new_samples,
+    suite.test_old_rows_are_pruned_by_each_resolutions_retention,
+    test_archive_clock.test_samples_from_before_the_clock_was_wrong_are_not_moved,
+    suite.test_pair_history_shows_path_shares_and_round_trip_times,
+    suite.test_sparklines_are_restored_after_a_restart,
+    suite.test_corrupt_chart_row_is_skipped_and_logged,
+    suite.test_archive_with_newer_schema_is_left_untouched_and_another_used,
+    suite.test_archive_writes_pending_samples_when_it_stops,
 )
 globals().update({test.__name__: test for test in SUITE})
 
