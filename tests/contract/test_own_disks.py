@@ -232,6 +232,8 @@ def test_hanging_disk_blocks_only_a_limited_number_of_readers(
         card.hang(False)
     for reader in readers:
         reader.join(PATIENCE_S)
+    # The writer hung too, and the store reads nothing from disk until that thread has finished its turn.
+    until(lambda: not store.problem, lambda: store.problem)
     assert len(card.inside(lambda: store.events(Wanted(10)))) == 1
     store.stop()
 
