@@ -13,6 +13,7 @@ from rich.console import Console
 from browser import incident_samples, samples
 from browser.samples import BERLIN, LISBON, OSAKA
 from share import examples
+from vagus_controller.ctl import tables
 from vagus_controller.ctl.picture import Picture, heard, with_entries
 from vagus_controller.ctl.screen import draw, share
 from vagus_controller.ctl.signs import PLAIN, SIGNS, Signs
@@ -99,7 +100,7 @@ def test_troubled_fleet_is_shown_completely_at_every_screen_size(width: int, hei
 def test_link_row_shows_state_active_path_latency_and_standby_proof() -> None:
     screen = shown(picture(bad_hour()))
     moved = line_of(f"{BERLIN}--{OSAKA} ", screen)
-    assert "○ ✗ down 100 %" in moved
+    assert "○ ! down 100 %" in moved
     assert "▶ ✓ direct 244 ms" in moved
     assert "» on backup 41 s" in moved
     at_home = line_of(f"{BERLIN}--{LISBON} ", screen)
@@ -134,8 +135,40 @@ def test_path_used_by_only_one_end_gets_its_own_marker() -> None:
 def test_node_row_shows_load_pressure_temperature_and_throttling() -> None:
     screen = shown(picture(bad_hour()), 160, 50)
     words = line_of("! spike", screen)
-    for each in (OSAKA, "6.28", "100%/42%/0%", "81 °C!", "78 %", "under-voltage; throttled"):
+    for each in (OSAKA, "6.28", "100%/42%/0%", "81 °C", "78 %", "under-voltage; throttled"):
         assert each in words
+
+
+@pytest.mark.parametrize(("celsius", "state", "is_marked"), [(82.0, None, False), (71.0, "high-temperature", True)])
+def test_temperature_is_marked_only_above_the_nodes_own_threshold(celsius, state, is_marked):
+    fleet = samples.calm()
+    node = fleet.nodes[0]
+    machine = samples.verdict("machine", node.name, state, Severity.WARNING, "too hot") if state else None
+    report = replace(node.report, system=replace(node.report.system, temperature_c=celsius))
+    screen = shown(picture(replace(fleet, nodes=(replace(node, report=report, machine=machine),))), 160, 50)
+    assert f"{celsius:.0f} °C" in screen
+    assert ("°C!" in screen) is is_marked
+
+
+def test_dead_path_is_critical_only_while_traffic_uses_it():
+    fleet = bad_hour()
+    moved = next(pair for pair in fleet.pairs if pair.assigned == "backup")
+    for observed, sign in ((("backup", "backup"), "!"), (("overlay", "backup"), "✗")):
+        screen = shown(picture(replace(fleet, pairs=(replace(moved, observed=observed),))))
+        assert f"{sign} down 100 %" in screen
+
+
+def test_figures_of_a_dead_node_are_not_shown():
+    def figures(fleet):
+        node = next(each for each in fleet.nodes if each.name == samples.VPS)
+        console = Console(file=io.StringIO(), width=160)
+        tables.nodes(console, [node])
+        watched = shown(picture(replace(fleet, nodes=(node,))), 160, 50)
+        system = node.report.system
+        return f"{system.load1:.1f}/" in console.file.getvalue(), f" {system.load1 / system.cores:.2f} " in watched
+
+    assert figures(samples.calm()) == (True, True)
+    assert figures(samples.silent_node()) == (False, False)
 
 
 def test_quorum_at_risk_warning_names_failed_member_and_slow_disk() -> None:
@@ -194,8 +227,8 @@ def test_site_matrix_counts_impaired_links_between_sites() -> None:
     head = next(number for number, line in enumerate(lines) if line.startswith("by site"))
     column = lines[head].index("berlin")
     osaka = next(line for line in lines[head:] if line.startswith("osaka "))
-    assert osaka[column:].startswith(f"✗ {between} ")
-    assert f"✗ berlin and osaka: {between} of 289 links impaired or moved" in shown(picture(fleet), 80, 24)
+    assert osaka[column:].startswith(f"! {between} ")
+    assert f"! berlin and osaka: {between} of 289 links impaired or moved" in shown(picture(fleet), 80, 24)
 
 
 def test_narrow_screen_counts_the_path_columns_it_omits() -> None:
@@ -208,13 +241,13 @@ def test_watch_screen_is_readable_without_colour() -> None:
     assert "\x1b[31" in coloured or "\x1b[1;31" in coloured
     without = shown(seen, colour=True, environment={"NO_COLOR": "1"})
     assert not any(f"{code}m" in without for code in ("[31", ";31", "[32", "[33", ";33", "[34"))
-    for words in ("✗ down", "✓ direct", "! spike", "! WARNING", "» on backup"):
+    for words in ("! down", "✓ direct", "! spike", "! WARNING", "» on backup"):
         assert words in plain
 
 
 def test_plain_mode_uses_ascii_status_symbols() -> None:
     screen = shown(picture(bad_hour()), signs=PLAIN)
-    assert "- X down 100 %" in screen
+    assert "- ! down 100 %" in screen
     assert "T + direct 244 ms" in screen
     assert "s + direct 51 ms" in screen
 

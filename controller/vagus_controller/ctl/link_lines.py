@@ -14,6 +14,7 @@ from vagus_controller.ctl.signs import GAP, Signs, counted, head, plural, rank, 
 from vagus_controller.ctl.tables import duration, percent, slower, text, transport
 from vagus_controller.records import Severity
 from vagus_controller.views import FleetView, PairView, PathView
+from vagus_controller.views.severity import is_cut_off, path_severity
 
 _NAME_AT_MOST: Final = 40
 _CELL_AT_LEAST, _CELL_AT_MOST = 13, 28
@@ -35,7 +36,9 @@ def moved(pair: PairView) -> bool:
 
 def mood(pair: PairView) -> Severity:
     """Return the worst severity among the pair's paths and its move status."""
-    found = [path.verdict.severity for path in pair.paths]
+    if is_cut_off(pair):
+        return Severity.CRITICAL
+    found = [path_severity(pair, path) for path in pair.paths]
     if pair.status in ("waiting", "recommended"):
         found.append(Severity.WARNING)
     elif moved(pair) or pair.status != "settled":
@@ -120,17 +123,17 @@ def _cell(pair: PairView, path: PathView, width: int, signs: Signs) -> Text:
     """
     senders = pair.observed.count(path.path)
     mark = (signs.proven if path.proven else signs.bare, signs.half, signs.traffic)[senders]
-    verdict = path.verdict
+    severity = path_severity(pair, path)
     loss = slower(path, "loss_10s")
     rtt = slower(path, "rtt_s")
     figures = " ".join(
         (*((duration(rtt),) if rtt is not None else ()), *((percent(loss),) if loss and loss >= 0.005 else ()))
     )
     room = max(width - 5 - len(figures), 1)
-    state = text(_state(path, room), verdict.severity)
+    state = text(_state(path, room), severity)
     state.truncate(room, overflow="ellipsis")
     found = Text().append(f"{mark} ", style="" if senders or path.proven else "yellow")
-    found.append_text(text(f"{signs.severity[verdict.severity]} ", verdict.severity)).append_text(state)
+    found.append_text(text(f"{signs.severity[severity]} ", severity)).append_text(state)
     return found.append(f" {figures}" if figures else "")
 
 

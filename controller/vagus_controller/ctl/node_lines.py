@@ -11,10 +11,9 @@ from vagus_controller.ctl.signs import GAP, Signs, counted, head, rank, rest, ro
 from vagus_controller.ctl.tables import ABSENT, duration, percent, relaying, text
 from vagus_controller.records import Severity
 from vagus_controller.views import FleetView, NodeView
+from vagus_controller.views.severity import current_system, is_hot
 from vagus_protocol.messages import Pressure, System, Unread
 
-# The temperature at which a Raspberry Pi 4 starts to throttle.
-_HOT_C: Final = 80.0
 _NAME_AT_MOST: Final = 24
 
 
@@ -85,7 +84,7 @@ def _state(node: NodeView, severity: Severity, signs: Signs) -> Text:
 
 
 def _figures(node: NodeView) -> tuple[Text | str, ...]:
-    system = node.report.system if node.report is not None else None
+    system = current_system(node)
     if system is None:
         return (ABSENT,) * 5
     memory = disk = ABSENT
@@ -94,7 +93,7 @@ def _figures(node: NodeView) -> tuple[Text | str, ...]:
     if system.disks:
         disk = percent(max(each.used for each in system.disks))
     load = text(f"{system.load1 / system.cores:.2f}", node.load.severity if _is_bad(node.load.severity) else None)
-    return load, _pressure(system), _temperature(system), memory, disk
+    return load, _pressure(system), _temperature(system, hot=is_hot(node)), memory, disk
 
 
 def _is_bad(severity: Severity) -> bool:
@@ -110,10 +109,9 @@ def _share(pressure: Pressure | None) -> str:
     return ABSENT if pressure is None else f"{pressure.some * 100:.0f}%"
 
 
-def _temperature(system: System) -> Text:
+def _temperature(system: System, *, hot: bool) -> Text:
     if system.temperature_c is None:
         return text(ABSENT)
-    hot = system.temperature_c >= _HOT_C
     return text(f"{system.temperature_c:.0f} °C{'!' if hot else ''}", Severity.WARNING if hot else None)
 
 
@@ -121,7 +119,7 @@ def _notes(node: NodeView, age: float) -> Text:
     found: list[str] = []
     if node.liveness.state != "fresh" and node.report_age_s is not None:
         found.append(f"last seen {duration(node.report_age_s + age)} ago")
-    system = node.report.system if node.report is not None else None
+    system = current_system(node)
     found += _power(system)
     found += [_missing(each) for each in system.unread] if system is not None else []
     found += [each.reason for each in node.verdicts if each.severity is not Severity.OK]

@@ -9,6 +9,7 @@ import time
 from collections.abc import Iterable, Sequence
 from typing import Final
 
+from msgspec.structs import replace
 from rich.console import Console
 from rich.text import Text
 
@@ -29,6 +30,7 @@ from vagus_controller.views import (
     WhyView,
     WindowView,
 )
+from vagus_controller.views.severity import current_system, path_severity
 from vagus_protocol.metrics import SENSORS, Sensor
 
 _STYLES: Final = {
@@ -122,7 +124,9 @@ def status(console: Console, fleet: FleetView) -> None:
     troubled: list[VerdictView] = [fleet.observer, fleet.quorum.verdict]
     for node in fleet.nodes:
         troubled += node.verdicts
-    troubled += [path.verdict for pair in fleet.pairs for path in pair.paths]
+    troubled += [
+        replace(path.verdict, severity=path_severity(pair, path)) for pair in fleet.pairs for path in pair.paths
+    ]
     verdicts(
         console,
         [each for each in troubled if each.severity in _URGENT],
@@ -170,11 +174,12 @@ def nodes(console: Console, found: Sequence[NodeView]) -> None:
 
 
 def _readings(node: NodeView) -> dict[str, float]:
-    return node.report.system.sensors if node.report is not None and node.report.system is not None else {}
+    system = current_system(node)
+    return system.sensors if system is not None else {}
 
 
 def _node_row(node: NodeView, sensors: Sequence[Sensor]) -> tuple[Text | str, ...]:
-    system = node.report.system if node.report is not None else None
+    system = current_system(node)
     load = memory = disk = temperature = ABSENT
     if system is not None:
         load = f"{system.load1:.1f}/{system.cores}"
@@ -226,7 +231,7 @@ def _link_row(pair: PairView, path: PathView) -> tuple[Text | str, ...]:
         *(
             pair.name if first else "",
             f"{path.path} (metered)" if path.metered else path.path,
-            text(path.verdict.state, path.verdict.severity),
+            text(path.verdict.state, path_severity(pair, path)),
             transport(path) or ABSENT,
         ),
         *(duration(slower(path, "rtt_s")), percent(slower(path, "loss_10s"))),
