@@ -291,7 +291,7 @@ class Heartbeat(Section, frozen=True, kw_only=True):
 
 
 class Join(Section, frozen=True, kw_only=True):
-    """Settings for adding nodes with a join command that an operator runs on the new machine."""
+    """Settings for adding nodes with a join line that an operator runs on the new machine."""
 
     # Host name or address at which new machines reach this controller, and nodes reach its broker.
     address: str
@@ -343,6 +343,6 @@ class Config(Section, frozen=True, kw_only=True):
     home_assistant: HomeAssistant = HomeAssistant()
     notify: Notify = Notify()
     heartbeat: Heartbeat | None = None
-    # None disables the join command, so nodes come only from the settings.
+    # None disables the join line, so nodes come only from the settings.
     join: Join | None = None
     log_level: Literal["debug", "info", "warning", "error"] = "info"

@@ -72,7 +72,7 @@ def server(ca: Mapping[str, str], hosts: Iterable[str], key: str = "") -> Pair:
 
 
 def pinned(ca: Mapping[str, str], host: str, old: str = "") -> str:
-    """Return one PEM file with a certificate, its key, and the public key pin that join commands use.
+    """Return one PEM file with a certificate, its key, and the public key pin that join lines use.
 
     The key from the `old` file is reused, so the pin stays the same.
     """

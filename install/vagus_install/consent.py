@@ -23,7 +23,7 @@ def asker(*, yes: bool) -> Ask:
 def _at_the_terminal(question: str) -> bool:
     """Ask a yes/no question on the terminal. Return False if there is no terminal.
 
-    This reads /dev/tty, because standard input carries the join command's script.
+    This reads /dev/tty, because standard input carries the join line's script.
     """
     if not sys.stdout.isatty():
         return False

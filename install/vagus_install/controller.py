@@ -44,7 +44,7 @@ address = "{address}"
 
 
 class Fleet(NamedTuple):
-    """Options for a new fleet whose nodes are added with the join command.
+    """Options for a new fleet whose nodes are added with the join line.
 
     `address` is where nodes reach this machine. With `keep`, nodes keep their Tailscale addresses. If `backup_network`
     is "", the first network that is free on this machine is used.

@@ -1,4 +1,4 @@
-"""The script behind the join command. It runs on a new node with the system's Python.
+"""The script behind the join line. It runs on a new node with the system's Python.
 
 It downloads the release from the controller, installs it and generates the machine's WireGuard key. Only then does it
 use up the join token, so the same command can be run again after an earlier failure.
@@ -31,7 +31,7 @@ from vagus_install.machine import AGENT, AGENT_TOML, CURRENT, ETC, TUNNEL_KEY, F
 from vagus_install.system import System
 
 # Set by the controller: url, ca, node, fleet, keep (whether to keep the Tailscale addresses), networks, asked (the
-# settings given for this join command), and the release's version and digest.
+# settings given for this join line), and the release's version and digest.
 PARAMETERS: dict[str, Any] = {}
 
 INTERFACE = "wg-vagus"
@@ -94,7 +94,7 @@ def look(system: System, ask_person: consent.Ask) -> None:
             "Install Tailscale, run `tailscale up`, then run the same line again"
         )
     if (told := present_settings(system)) is not None:
-        # This machine is already set up. Continue only if the join command is for the same node and fleet.
+        # This machine is already set up. Continue only if the join line is for the same node and fleet.
         same = (told.get("node"), told.get("fleet")) == (PARAMETERS["node"], PARAMETERS["fleet"])
         if not same or not system.path(TUNNEL_KEY).exists():
             raise Failed(
@@ -221,7 +221,7 @@ def claim(system: System, claimant: str) -> Node:
 def keep_edits(run: Run, offered: Node) -> tuple[Node, list[str]]:
     """Merge the offered settings into an agent.toml that the user has edited. Also return any manual steps.
 
-    Only the addresses and the settings given for this join command are changed.
+    Only the addresses and the settings given for this join line are changed.
     """
     system, present = run.system, run.system.read(AGENT_TOML)
     if present in (None, offered.settings) or not run.is_edited(AGENT_TOML, record.read(system.path(ETC))):

@@ -61,7 +61,7 @@ class Node(NamedTuple):
 
 
 class Controller(NamedTuple):
-    """The desired state of a controller. `joins` means that nodes can be added with the join command."""
+    """The desired state of a controller. `joins` means that nodes can be added with the join line."""
 
     settings: str
     authority: str = ""

@@ -163,7 +163,7 @@ def controller(controller: Controller, shipped: Shipped, found: Found) -> Plan:
     ]
     units = [CONTROLLER]
     if controller.joins:
-        # Never replace an existing join certificate, because join commands contain its public key pin.
+        # Never replace an existing join certificate, because join lines contain its public key pin.
         pinned = _secret(CONTROLLER, "", controller.join_certificate)
         files.append(pinned._replace(path=controller.join_certificate_file, existing="keep"))
         files += [_unit(f"vagus-provision.{kind}", shipped) for kind in ("service", "path")]

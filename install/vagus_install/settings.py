@@ -1,4 +1,4 @@
-"""Generates, inspects and amends the content of agent.toml for the join command and Ansible. Does no I/O."""
+"""Generates, inspects and amends the content of agent.toml for the join line and Ansible. Does no I/O."""
 
 from __future__ import annotations
 

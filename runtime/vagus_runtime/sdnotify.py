@@ -18,7 +18,7 @@ class Notifier:
         # The address is a path, or starts with "@" for the abstract namespace, where the kernel expects a leading NUL.
         self._address = "\0" + address[1:] if address.startswith("@") else address
         self.watchdog_interval_s = _watchdog_interval_s(environ)
-        """How often `watchdog()` must be called: half of what systemd waits. None: systemd does not wait for it."""
+        """Seconds between calls of `watchdog()`, which is half of systemd's timeout. None if the watchdog is off."""
 
     def ready(self) -> None:
         self._send("READY=1")

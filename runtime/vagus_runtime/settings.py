@@ -24,7 +24,7 @@ Address = ipaddress.IPv4Address | ipaddress.IPv6Address
 Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 S = TypeVar("S", bound=msgspec.Struct)
 Say = Callable[[str, str], None]
-"""say(key, what): `key` is within the table that is checked, "" the table itself."""
+"""Reports an error as (key, message). The key is relative to the checked table; "" is the table itself."""
 Check = Callable[[Any, Say], None]
 
 _BAD: Final = object()

@@ -167,7 +167,7 @@ def test_manifest_and_install_record_of_earlier_release_are_readable(release: Pa
     tree.write_record(made.version, this_node(), noted["parts"], noted["wheels"])
 
 
-# --- A fleet whose nodes were added with the join command ------------------------------------------------------------
+# --- A fleet whose nodes were added with the join line ------------------------------------------------------------
 
 
 @pytest.fixture(params=sorted(record.STORED.glob("*/joined.json")), ids=lambda path: path.parent.name)

@@ -1,4 +1,4 @@
-"""Tests that a node added with the join command coexists with a VPN, systemd-networkd and NetworkManager."""
+"""Tests that a node added with the join line coexists with a VPN, systemd-networkd and NetworkManager."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """Follows docs/install.md on three fresh hosts, up to a failover and its notification, without editing a file.
 
 The tests depend on each other and run in the order of the manual. They use the web page in Chromium, and paste each
-join command exactly as the page or `vagusctl nodes add` shows it.
+join line exactly as the page or `vagusctl nodes add` shows it.
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ class Person:
     def follow(self, page: str, title: str, **replaced: str) -> str:
         """Run the commands under the heading `title` of a docs page on austin, and return their output.
 
-        The example join command is skipped, because the controller generates the real one.
+        The example join line is skipped, because the controller generates the real one.
         """
         steps = [
             step for step in manual.steps(page, title, ("austin", "machine")) if "pinnedpubkey" not in step.commands
@@ -85,7 +85,7 @@ class Person:
         return shown
 
     def add(self, name: str, *options: str) -> str:
-        """Add a node with `vagusctl nodes add` and return its join command."""
+        """Add a node with `vagusctl nodes add` and return its join line."""
         return self.hosts["austin"].ssh(["vagusctl", "nodes", "add", name, *options]).stdout.strip()
 
     def paste(self, name: str, line: str) -> tuple[int, str]:
@@ -188,7 +188,7 @@ def test_one_command_sets_up_the_controller_and_can_be_repeated(person: Person) 
 
 
 def test_three_machines_join_with_commands_from_the_web_page(person: Person, page: Page) -> None:
-    """Every path must be proven by the time a join command finishes."""
+    """Every path must be proven by the time a join line finishes."""
     leave_k3s_files(person.hosts["austin"])
     person.hosts["berlin"].ssh("mkdir -p /var/lib/rancher/k3s/server")
     for number, name in enumerate(NODES):

@@ -214,7 +214,7 @@ def places(config: Config) -> dict[str, frozenset[str]]:
 def address_units(config: Config) -> dict[str, str]:
     """Map each of this node's service addresses to the systemd unit that adds it to `lo`.
 
-    The join command and manual installs use `vagus-address@`. Ansible uses `vagus-addresses`.
+    The join line and manual installs use `vagus-address@`. Ansible uses `vagus-addresses`.
     """
     return {str(own): unit for own in config.addresses for unit in _address_units(own) if _in_use(unit)}
 

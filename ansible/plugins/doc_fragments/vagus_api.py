@@ -11,7 +11,7 @@ options:
     type: str
     default: http://127.0.0.1:8118
   token_file:
-    description: Its token, on its host.
+    description: The file with the controller's API token, on the controller's host.
     type: path
     default: /var/lib/vagus-controller/token
 """

@@ -65,7 +65,7 @@ class Node:
     def port(self) -> int:
         """Return WireGuard's listen port.
 
-        Behind NAT, the default port is derived from the node's backup address, as for nodes added with a join command.
+        Behind NAT, the default port is derived from the node's backup address, as for nodes added with a join line.
         """
         if self.host["backup_endpoint"] or "vagus_backup_port" in self.host.explicit or not self.backup:
             return int(self.host["backup_port"])

@@ -1,4 +1,4 @@
-"""Handles nodes that were added with a join command instead of a playbook, as recorded on the controller's host."""
+"""Handles nodes that were added with a join line instead of a playbook, as recorded on the controller's host."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from vagus_inventory.fleet import Fleet
 def nodes(seen: Mapping[str, Mapping[str, str]]) -> list[Entry]:
     """Return the nodes in the controllers' registries. `seen` maps each host to its facts (`hosts.facts`).
 
-    Nodes whose join command has not been run yet are included, because they already have a broker account.
+    Nodes whose join line has not been run yet are included, because they already have a broker account.
     """
     found: dict[str, Entry] = {}
     for said in seen.values():

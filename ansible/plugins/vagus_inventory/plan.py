@@ -34,7 +34,7 @@ def host_plan(
     """Return everything that the Ansible roles need to know about one host.
 
     `kept` holds the complete secrets. `given_ca` is the user's own CA certificate, or "". `joined` lists the nodes that
-    were added with a join command.
+    were added with a join line.
     """
     plan: dict[str, Any] = {"fleet": fleet.name, "vars": dict(host.values), "parts": _parts(fleet, host)}
     plan["ca"] = given_ca or kept.get("ca", {}).get("certificate", "")

@@ -71,7 +71,7 @@ def completed(
 
     `hosts` are the names and addresses that the broker's certificate must cover, or None if the user supplies the
     certificate. The certificate is renewed when they change; no other existing secret is ever changed. `joined` names
-    the nodes that were added with a join command, which keep their current password.
+    the nodes that were added with a join line, which keep their current password.
     """
     whole = copy.deepcopy(dict(secrets))
     users = list(users)
@@ -123,7 +123,7 @@ def with_next(secrets: Mapping[str, Any], what: Sequence[str]) -> Secrets:
 
 
 def joined_password(secrets: Mapping[str, Any], node: str) -> str:
-    """Return the broker password that the controller derived for a node added with a join command."""
+    """Return the broker password that the controller derived for a node added with a join line."""
     return signing.broker_password(bytes.fromhex(secrets["fleet_key"]), node)
 
 

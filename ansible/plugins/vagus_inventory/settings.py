@@ -200,7 +200,7 @@ def warnings(fleet: Fleet) -> list[str]:
     found = []
     with TemporaryDirectory(prefix="vagus-") as directory:
         file = Path(directory, "controller.toml")
-        # Skip the check if nodes can be added with a join command, because those nodes are not in the inventory.
+        # Skip the check if nodes can be added with a join line, because those nodes are not in the inventory.
         for name in fleet.controllers if fleet.join is None else ():
             file.write_text(toml(controller(fleet, fleet.hosts[name])))
             found += [f"{name}: {each}" for each in unmatched(vagus_controller.config_file.load(file), sites)]

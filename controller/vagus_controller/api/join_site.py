@@ -1,6 +1,6 @@
-"""The HTTPS site through which new machines join. Its four endpoints all require the secret from a join command.
+"""The HTTPS site through which new machines join. Its four endpoints all require the secret from a join line.
 
-    GET  /SECRET                  returns the script that the join command pipes to sh
+    GET  /SECRET                  returns the script that the join line pipes to sh
     GET  /SECRET/release/FILE     returns a file of the release
     POST /SECRET/claim            uses up the secret, and returns the machine's keys and settings
     GET  /SECRET/state            returns the new node's progress

@@ -1,4 +1,4 @@
-"""Routes for adding nodes with a join command and for removing them, under /api/v1/joining."""
+"""Routes for adding nodes with a join line and for removing them, under /api/v1/joining."""
 
 from __future__ import annotations
 

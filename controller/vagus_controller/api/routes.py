@@ -421,7 +421,7 @@ async def _why(operator: Operator, history: History, subject: str) -> WhyView:
         pairs = tuple(snapshot.pair(pair) for pair in snapshot.pairs if subject in pair)
         asked = subject
     elif "--" not in name:
-        # A machine that ran a join command but never reported appears only in the ledger.
+        # A machine that ran a join line but never reported appears only in the ledger.
         told = await asyncio.to_thread(history.ledger, Wanted(_HISTORY_OF_WHY, subject=subject))
         if not any(entry.action == "add node" for entry in told):
             raise unknown("node", name, snapshot.names)

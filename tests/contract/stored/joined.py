@@ -1,4 +1,4 @@
-"""Records a fleet whose nodes were added with the join command.
+"""Records a fleet whose nodes were added with the join line.
 
 joined.json holds the fleet's files by their usual paths, and the API's responses. backup.tar.gz is that fleet's backup.
 

@@ -1,4 +1,4 @@
-"""A lab whose sites are homes behind routers, with agents configured exactly as the join command configures them.
+"""A lab whose sites are homes behind routers, with agents configured exactly as the join line configures them.
 
 Hosts of a site without a router have a public address. Every host has a firewall that denies by default. The agents
 create the backup network themselves. The overlay is the lab's stand-in for Tailscale, which passes the routers through
