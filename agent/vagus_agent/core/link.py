@@ -618,8 +618,8 @@ class Link:
         """
         if self.state is not SUSPECT or self.rtt is None or other.rtt is None:
             return
-        # The last condition holds if nothing has arrived on this link that the peer sent after its unanswered packet
-        # left this node.
+        # The last condition means that everything received on this link left the peer before this node sent the packet
+        # that the peer is missing.
         if self._is_outlived_by(other, now) and other.on_time and self._peer_sent < other._peer_sent - self.rtt / 2:
             whole = (self._settings.burst - 1) * self._settings.burst_interval_s + self._last_wait
             self._overdue_at = min(self._overdue_at, now + whole - min(other.rtt, self.rtt))

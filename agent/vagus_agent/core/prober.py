@@ -781,8 +781,8 @@ class Prober:
     def _scheduled_probe(self, link: Link, now: float) -> Send:
         if not (pace.may_beat(link, now) and knows_beats(self._peers[link.peer].boot)):
             return self._probe(link, now)
-        # Send a beat only if it was promised, or the peer would not miss it. The peer must be promising its probes too,
-        # or this node needs the echoes.
+        # Send a beat only if it was promised, because the peer cannot notice the loss of any other. The peer must be
+        # promising its probes too; otherwise this node needs the echoes to detect a failure.
         beat = link.promised_at < inf and link in self._outstanding and link.beats < pace.BEATS
         return self._probe(link, now, promise=True, beat=beat)
 

@@ -78,9 +78,9 @@ def decide(
 def _is_urgent(link: Link) -> bool:
     """Return whether the link is certainly dead and in use.
 
-    The link is certainly dead if both ends report it down, or if it was flawless before. On a lossy link, the peer's
-    suspicion is too common to count. It is in use if either end has seen traffic, since one end notices new traffic
-    before the other.
+    A link that is down here is certainly dead if the peer also reports it down, or if it was flawless before. On a
+    lossy link, the peer's suspicion is too common to count. The link is in use if either end has seen traffic, since
+    one end notices new traffic before the other.
     """
     certain = link.state is LinkState.DOWN and (link.peer_state is LinkState.DOWN or link.was_flawless)
     return certain and (link.in_use or link.peer_every_s <= BUSY_S)

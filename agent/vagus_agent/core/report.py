@@ -36,8 +36,8 @@ _BYTES_PER_S: Final = 1500
 FEW_LINKS: Final = 8
 # A load change counts as significant if it reaches all three: this many tasks, tasks per core, and share of the
 # previous load. Reports then go out at full rate for `_NEWS_S`, as they do after a change in etcd, so that the
-# controller gets a series to judge. A load spike starts at 1.5 times these values (4.5 tasks, 1.4 per core), while an
-# idle machine varies by one or two tasks.
+# controller gets a series to judge. The values lie below the default start of a load spike (4.5 tasks, 1.4 per core),
+# and above the one or two tasks by which an idle machine varies.
 _NEWS_TASKS, _NEWS_PER_CORE, _NEWS_SHARE = 3.0, 0.75, 0.5
 _NEWS_S: Final = 30.0
 # The budget for extra reports about load changes: an allowance in bytes, and its refill rate in bytes per second.
