@@ -26,7 +26,8 @@ _LOOK_EVERY_S: Final = 2.0
 # After a change to this node's network, wait until it has been quiet for 1 s, so that vagus's own repairs have
 # finished. Wait 10 s at most.
 _SETTLED_S, _UNSETTLED_S = 1.0, 10.0
-# Network changes trigger a check of healthy links at most once in this many seconds, because pods come and go all day.
+# Network changes trigger a check of links without a known obstacle at most once in this many seconds, because pods come
+# and go all day.
 _ALL_EVERY_S: Final = 15.0
 _DEAD: Final = (LinkState.UNKNOWN, LinkState.DOWN)
 

@@ -30,9 +30,9 @@ _PROBE_BYTES, _INNER_PROBE_BYTES = 160, 100
 # keepalives and handshakes produce.
 _LEAST_BYTES: Final = 4_000
 _WITHIN_S: Final = 8.0
-# Tailscale's per-peer counters are normally polled rarely. If the interface's total rate jumps by `_SUDDEN_BYTES` per
-# second plus the share `_SUDDEN`, they are polled every second for `_CURIOUS_S`, because a rate needs more than one
-# sample.
+# Tailscale's per-peer counters are normally polled rarely. If the interface's bytes per second exceed
+# (1 + _SUDDEN) × their recent peak + _SUDDEN_BYTES, the counters are polled at once and then every second for
+# `_CURIOUS_S`, because a rate needs more than one sample.
 _SUDDEN_BYTES: Final = 1_000
 _SUDDEN: Final = 0.25
 _CURIOUS_S: Final = 3.0

@@ -397,7 +397,7 @@ class Uplink:
     def _serve(self, index: int, client: _Client) -> tuple[int, _Client | None]:
         """Run one session until it ends.
 
-        Return the next broker's index and client; the client is None unless handed over.
+        If a preferred broker takes over, return its index and its connected client. Otherwise return `index` and None.
         """
         session = Session(index, self._settings.brokers[index])
         with self._lock:

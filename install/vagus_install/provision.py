@@ -113,7 +113,7 @@ def _new_addresses(config: Config, broker: Path) -> Sequence[str]:
 def _lacks(certificate: str, host: str, broker: Path) -> bool:
     """Return whether the certificate is missing, or was issued by our CA for another host.
 
-    A certificate that the user supplied is never replaced.
+    Return False for a certificate that the user supplied, so that it is not replaced automatically.
     """
     if not certificate:
         return True

@@ -10,7 +10,7 @@ meaningful only if both paths are alive. A failure starts an inquiry with these 
 | open | blocked |
 | closed, because the service is stopped | unchanged |
 | also failing | unreachable everywhere; no path is blamed |
-| unknown, because the paths are dead | blocked, if the service exists and was not unreachable everywhere |
+| unknown, because the paths are dead | blocked, if the service is known to exist and was not unreachable everywhere |
 
 One accepted SYN ends the inquiry and clears the finding.
 """

@@ -498,7 +498,7 @@ class Mesh:
             peer.handshake = peer.sent = peer.received = 0
 
     def _unstall(self, peer: _Peer, now: float) -> None:
-        """Try another endpoint for a peer that gets no WireGuard traffic through, so has none to lose."""
+        """Try another endpoint for a stalled peer. No WireGuard traffic gets through, so a wrong guess loses none."""
         if peer.current is not None and peer.member.port and not peer.failed:
             if peer.relayed:
                 # The relay stalls too, so the direct endpoints were not the cause. Unblock them.

@@ -488,7 +488,7 @@ class _Reconciler:
 
 
 def _apply(interface: str, changes: Sequence[Change]) -> None:
-    """Apply every change, even if the device rejects one. The last error is raised at the end."""
+    """Apply every change, even if the device rejects one, then raise the last error. A timeout aborts at once."""
     failed = None
     for change in changes:
         try:
