@@ -644,7 +644,7 @@ class Brain:
     def preflight(self, plan: Plan, step: Decision, now: float) -> str:
         """Return why a plan's step must not start now, or "" if it may.
 
-        Guards apply only to automatic steps. An operator's step needs only a proven target path.
+        Guards apply only to automatic steps. Every step needs a target that can replace the current path.
         """
         if self.failover.trying(step.pair, step.path):
             # This step was already started in a previous run.

@@ -39,7 +39,7 @@ _CALM_S: Final = 60.0
 # Seconds for which undervoltage must last to be reported. A brief dip is only a disk spinning up.
 _DIP_S: Final = 10.0
 # Seconds after which heat becomes a warning, because any long job heats a Pi but lasting heat means poor cooling. This
-# must be shorter than the time that `incidents.py` waits after a restart.
+# must be shorter than `_CHURN_S` in `incidents/lifecycle.py`, the time that incidents wait after a restart.
 _HOT_S: Final = 240.0
 # Minimum number of network stalls per minute that rules out chance.
 _STALLS: Final = 4

@@ -1,8 +1,9 @@
 """Estimates the run queue that a virtual machine's usual work builds up while its host steals CPU time.
 
-With a usual demand of d cores and a steal fraction s, the remaining cores have the utilisation u = d / (cores · (1 -
-s)). The mean queue length is u² / (1 - u) (M/M/1), and a few times that is not new work. This queue is ignored only
-where steal is routine, and only for a limited time: the first episodes, and any long one, are still reported.
+With a usual demand of d cores and a steal fraction s, the remaining cores have the utilisation
+u = d / (cores · (1 - s)). The mean queue length is u² / (1 - u) (M/M/1), and a queue of a few times that length does
+not indicate new work. This queue is ignored only where steal is routine, and only for a limited time: the first
+episodes, and any long one, are still reported.
 """
 
 from __future__ import annotations

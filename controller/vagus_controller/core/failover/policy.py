@@ -535,7 +535,7 @@ class Failover:
     # --- moves by an operator ----------------------------------------------------------------------------------------
 
     def limitation(self, fleet: Fleet, pair: Pair, path: str, now: float) -> Candidate | None:
-        """Check an operator's move to `path`. Return the target if it cannot replace the current path, else None."""
+        """Check a move to `path`. Return the target if it cannot replace the current path, else None."""
         paths = self.candidates(fleet, pair, now)
         target = paths.get(path) or Candidate(self.links.judge(fleet, pair, path, now), None)
         return None if target.can_replace(self._in_use(fleet, pair, paths, now).link) else target

@@ -511,7 +511,7 @@ class Fleet:
         Two agents on the same machine also share a boot ID, so they do not count as clones.
         """
         for machine in {before.machine if before is not None else "", after.machine} - {""}:
-            # The machine ID may be missing: a duplicate session's presence is accepted later without passing here.
+            # `_machines` may lack this ID: a duplicate session's presence is accepted later without passing here.
             known = self._machines.setdefault(machine, set())
             if machine == after.machine:
                 known.add(after.node)

@@ -347,10 +347,10 @@ class Correlation:
     def _of_quorum(self, trouble: Trouble) -> Iterator[tuple[Key, Because]]:
         """Yield the possible causes of a quorum trouble, most likely first.
 
-        The candidates are troubles of the missing members, or of all members if none is missing. Recent troubles come
-        before a member that has been silent for a long time. Among recent ones, the order is: those that began after
-        the quorum's previous state, then dead nodes, then the earliest. An etcd alarm or a certificate problem has no
-        such cause.
+        The candidates are troubles of the missing members, or of all members if none is missing or the state is
+        "churning". Recent troubles come before a member that has been silent for a long time. Among recent ones, the
+        order is: those that began after the quorum's previous state was detected, then dead nodes, then the earliest.
+        An etcd alarm or a certificate problem has no such cause.
         """
         if isinstance(trouble.facts, QuorumFacts) and trouble.facts.alone:
             return

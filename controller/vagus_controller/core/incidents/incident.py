@@ -497,8 +497,9 @@ def _reported_grade(trouble: Trouble) -> str:
 def _severity(trouble: Trouble, in_use: set[Key], *, stopped: bool) -> Severity:
     """Return the severity that a trouble contributes to its incident.
 
-    Only a current loss of traffic is critical. A dead path that carries no traffic needs fixing but should not page
-    anyone. `stopped` is true if an agent was stopped; its paths then answer no probes but still carry traffic.
+    A link or stuck pair is critical only while traffic is being lost. A dead path that carries no traffic needs fixing
+    but should not page anyone. `stopped` is true if an agent was stopped; its paths then answer no probes but still
+    carry traffic.
     """
     kind = trouble.key[0]
     if trouble.severity is not Severity.CRITICAL or kind not in ("link", "stuck"):

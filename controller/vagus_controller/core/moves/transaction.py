@@ -52,9 +52,9 @@ StepState = Literal["waits", "on trial", "confirmed", "rolled back", "refused", 
 class Plan(Struct, frozen=True, kw_only=True):
     """A sequence of stages that move pairs, and who requested it.
 
-    `urgent` plans react to a path that is already dead and skip the preflight checks. `force` means that an operator
-    overrides those checks. `resumed` is true if the plan began under an earlier epoch, and `before` counts the pairs
-    that it moved then. `drill` names the leg if the plan is part of a drill.
+    `urgent` plans skip the preflight checks, because the old path is unusable or the traffic is moving anyway. `force`
+    means that an operator overrides those checks. `resumed` is true if the plan began under an earlier epoch, and
+    `before` counts the pairs that it moved then. `drill` names the leg if the plan is part of a drill.
     """
 
     id: int
