@@ -298,7 +298,8 @@ class Join(Section, frozen=True, kw_only=True):
     # Each new node gets the next free address from these networks.
     service_networks: tuple[Network, ...]
     backup_networks: tuple[Network, ...]
-    # Whether nodes keep their Tailscale addresses and protect their pods. The addresses must lie in `service_networks`.
+    # Whether nodes keep their Tailscale addresses, which must lie in `service_networks`. Their agents then also get the
+    # `[cluster]` settings turned on, so that pod traffic fails over too.
     keep_addresses: bool = False
     # Address and port of the TLS listener for new machines. It uses the certificate that `provision` creates.
     host: str = "0.0.0.0"

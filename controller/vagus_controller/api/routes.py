@@ -67,11 +67,11 @@ Problems = Callable[[], list[str]]
 _HISTORY_OF_WHY: Final = 20
 _MAX_PAIRS: Final = 1000
 # Limits for hints about an unknown name: its minimum length for substring matching, and the maximum length of the list
-# of known names.
+# of known names. Both are in characters.
 _A_PART: Final = 3
 _HINT_LETTERS: Final = 200
-# Body size limit for a plan. It fits twice the allowed number of longest pair names, so that such a request gets a
-# specific error.
+# Body size limit for a plan, in bytes. It has room for twice `_MAX_PAIRS` names of maximum length, so that a request
+# with too many or invalid pairs gets a specific error instead of being rejected for its size.
 _MAX_PLAN: Final = 2 * _MAX_PAIRS * 140
 
 Reason = Annotated[str, Meta(max_length=LONGEST_REASON)]

@@ -14,7 +14,6 @@ from vagus_controller.ctl.output import Json, show
 from vagus_controller.views import AddedView, JoiningView, LineView, NodeView
 
 # The `vagusctl nodes` command group. Without a subcommand it lists the nodes.
-
 nodes = typer.Typer(
     help="List nodes with their state and load; add or remove a node.",
     invoke_without_command=True,

@@ -242,7 +242,8 @@ class Joiner:
             endpoint=endpoints.guess(join, client, claim.addresses, here=here, port=port),
             own=claim.addresses,
             ipv6=claim.ipv6,
-            # This counts only if the first broker runs here, because nodes reach that broker over the backup.
+            # Mark the node as `here` only if this controller runs the first broker, which is the one that nodes reach
+            # over the backup network.
             here=here and join.brokers[:1] in ((), (join.address,)),
             kept=claim.tailscale_addresses if join.keep_addresses else None,
         )
