@@ -69,7 +69,7 @@ class Person:
         return self.hosts.logs()
 
     def follow(self, page: str, title: str, **replaced: str) -> str:
-        """Run the commands under the heading `title` of a docs page on austin, and return their output.
+        """Run the commands of the manual's section `title` on the host austin, and return their output.
 
         The example join line is skipped, because the controller generates the real one.
         """

@@ -297,7 +297,7 @@ def test_link_is_proven_only_while_both_ends_have_recent_replies() -> None:
         (None, "tokyo-1 reports no link to austin-1 over overlay"),
     ],
 )
-def test_unproven_reason_names_the_node_and_missing_evidence(told: Link | None, why: str) -> None:
+def test_reason_for_an_unproven_link_names_the_node_and_missing_evidence(told: Link | None, why: str) -> None:
     world = Watch()
     world.both(view(B, "up"), told)
     assert world.proven() == (False, why)

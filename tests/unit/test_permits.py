@@ -66,7 +66,7 @@ def test_pair_has_no_permit_during_trial_or_after_failed_trial() -> None:
     assert permits(floor) == ALL
 
 
-def test_permitted_move_reported_before_peer_confirms_is_a_failover() -> None:
+def test_agents_early_move_is_recorded_as_a_failover() -> None:
     floor = Floor()
     told = floor.desired("a")
     floor.kill("overlay", "a--b")

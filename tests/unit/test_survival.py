@@ -115,7 +115,7 @@ def test_a_cluster_on_addresses_that_vagus_does_not_move_fails_with_tailscale() 
     assert homes.scenario("b").answer == "yes"
 
 
-def test_paused_pairs_cannot_fail_over_unless_both_reflexes_are_always() -> None:
+def test_paused_pair_fails_over_only_if_both_agents_may_always_move_traffic() -> None:
     homes = Homes()
     homes.presences = {"a2": {"reflex": "always"}, "b1": {"reflex": "always"}}
     Commands(homes.run().brain).pause("node", "a2", homes.now, who="me", reason="moving house", for_s=600)

@@ -132,7 +132,7 @@ def _container_lines(rules: Sequence[str]) -> Iterator[Line]:
 
 
 def _of_installation(config: Config) -> Iterator[Line]:
-    """Yield what the address units and `vagus-agent tunnel up` create, and the agent maintains."""
+    """Yield a line for each service address and each part of a tunnel that the agent keeps in place."""
 
     def line(change: str, setting: str, present: object) -> Line:
         return Line(change, setting, "ok" if present else "missing")

@@ -119,7 +119,7 @@ def _with_links(peers: Collection[str]) -> Callable[[str], bool]:
 
 
 def _about(peer: str) -> Callable[[str], bool]:
-    """Return a filter for the keys about the links to `peer` and the route that traffic to it takes."""
+    """Return a filter that selects the metric keys of the links and the route to `peer`."""
 
     def wanted(key: str) -> bool:
         metric, _, which = key.partition(":")

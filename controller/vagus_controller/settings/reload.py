@@ -10,7 +10,7 @@ from msgspec.structs import fields, replace
 from vagus_controller.config import Config
 
 # Settings that a reload applies at once. All others were used to open sessions, sockets and databases.
-# `failover.quality` also needs a restart, because minutes of path measurements in many places depend on it.
+# `failover.quality` also needs a restart, because measurements that were collected over minutes depend on it.
 _LIVE: Final = frozenset(
     {"liveness", "load", "thresholds", "failover", "drill", "report", "notify", "heartbeat", "log_level"}
 )

@@ -20,7 +20,7 @@ from vagus_controller.core.detect.reading import Reading
 from vagus_controller.core.detect.verdict import Hysteresis
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 
-# An impairment between etcd members counts after at most this many election timeouts.
+# The longest time, in election timeouts, that a link between etcd members must be impaired before its pair moves.
 _ELECTIONS: Final = 10.0
 # Samples that are further apart than this give no information about the time between them.
 _MOST_STEP_S: Final = 60.0

@@ -650,7 +650,7 @@ class Incidents:
 
 
 def _differ(old: Facts, new: Facts) -> bool:
-    """Return whether the facts differ in something that the incident shows, ignoring measurements."""
+    """Return whether a verdict's `new` facts would change the incident's text. Changed measurements do not count."""
     if causes := spikes.causes(new, every=True):
         return set(causes) != set(spikes.causes(old, every=True))
     if isinstance(old, QuorumFacts) and isinstance(new, QuorumFacts) and _lead(old) != _lead(new):
