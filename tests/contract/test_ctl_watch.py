@@ -111,7 +111,7 @@ def test_watch_screen_follows_fleet_changes_resizes_and_restarts(
     watching.until("PAUSED  site lisbon")
     moved = next(pair for pair in samples.bad_hour().pairs if pair.assigned == "backup")
     [line] = [line for line in watching.screen.splitlines() if line.startswith(moved.name)]
-    assert "✗ down" in line
+    assert "! down" in line
     assert "▶ ✓ direct" in line
     running.publish("event", running.event("pi-1", "the overlay is down"))
     watching.until("pi-1: the overlay is down")
