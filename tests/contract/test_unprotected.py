@@ -55,6 +55,8 @@ MASQUERADING = {
         "iptables -t nat -A POSTROUTING -s 172.17.0.2 -d 172.17.0.2 -p tcp --dport 80 -j MASQUERADE; " + DOCKER,
         "172.17.0.0/16",
     ),
+    # An older connection gets another port after a move, unless the agent has adopted its conntrack entry.
+    "random-ports": (DOCKER + " --random-fully", "172.17.0.0/16"),
     "docker-ipv6": ("ip6tables -t nat -A POSTROUTING -s fd17::/64 ! -o br0 -j MASQUERADE", "fd17::/64"),
     "docker-nftables": (
         """nft 'table ip docker-bridges { chain out-br0 { oifname != "br0" ip saddr 172.17.0.0/16 masquerade; }
