@@ -171,7 +171,9 @@ class Invariants:
         permitted = peer in self._permits.get((member.name, *book.term, book.voice), ())
         if member.config.reflex != "always" and not member.orphaned and not permitted:
             self.fail("permit-needed", f"{member.name} moves {peer} under {book.term}")
-        if permitted:
+        # A permit covers only a move off a dead path. With `reflex = "always"`, an agent also leaves a path that merely
+        # blocks a port, and the controller may adopt that move.
+        if permitted and member.has_dead_link(peer):
             self._permitted_moves[member.name, peer] = (self._world.engine.now, book.term[0], book.voice)
 
     def adopted(self, chief: Chief, subject: str) -> None:

@@ -26,6 +26,7 @@ from vagus_protocol import messages, topics
 from vagus_protocol.codec import Rejected, decode, encode
 from vagus_protocol.messages import ControllerPresence, Etcd, Event, EventKind, Report
 from vagus_protocol.signing import open_sealed
+from vagus_protocol.usability import Usability
 
 Trace = Callable[[str, str], None]
 
@@ -311,6 +312,9 @@ class Member:
         self.process.after(_REPORT_S, self._report)
 
     # --- actions that path selection requests ------------------------------------------------------------------------
+
+    def has_dead_link(self, peer: str) -> bool:
+        return any(link.usability is Usability.DEAD for link in self._links[peer])
 
     def _work(self) -> None:
         """Carry out the actions that `Conduct` has queued. Call this after every call into it."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
-from sim.schedule import Fault, Schedule
+from sim.schedule import Fault, Schedule, draw
 from sim.settings import CONTROLLERS, NODES
 
 
@@ -116,5 +116,8 @@ REGRESSIONS: Final[dict[str, Schedule]] = {
         opted_out="a",
         twins=True,
         adopts=False,
+    ),
+    "a move off a blocked path that an operator had chosen was counted as a move by permit": draw(
+        5784, only=(1, 7, 14, 15)
     ),
 }
