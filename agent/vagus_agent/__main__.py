@@ -33,7 +33,12 @@ lazy.postpone(
 )
 
 from vagus_agent.config import Config  # noqa: E402
-from vagus_agent.config_file import ConfigError, check_contents, load, load_keys  # noqa: E402
+from vagus_agent.settings.loader import (
+    ConfigError,  # noqa: E402
+    check_contents,  # noqa: E402
+    load,  # noqa: E402
+    load_keys,  # noqa: E402
+)
 from vagus_runtime.output import written_by  # noqa: E402
 from vagus_runtime.service_user import acting_as  # noqa: E402
 from vagus_runtime.settings import read_toml  # noqa: E402
@@ -79,17 +84,17 @@ def main(arguments: Sequence[str] | None = None) -> int:
         if options.command == "tunnel":
             return _tunnel(config, options.action)
         if config.roster is not None:
-            from vagus_agent.membership import with_roster
+            from vagus_agent.uplink.membership import with_roster
 
             config = with_roster(config)
         from vagus_agent.cluster.service import with_pods
 
         config = with_pods(config)
         if options.command == "doctor":
-            from vagus_agent import doctor
+            from vagus_agent.diagnostics import doctor
 
             return doctor.run(config, json=options.json)
-        from vagus_agent import routes_command
+        from vagus_agent.diagnostics import routes_command
 
         if options.action == "show":
             return routes_command.show(config, json=options.json)
@@ -178,7 +183,7 @@ def _install(options: argparse.Namespace) -> int:
 
 
 def _bug_report(settings: Path, file: Path) -> int:
-    from vagus_agent import bug_report
+    from vagus_agent.diagnostics import bug_report
 
     try:
         bug_report.collect(settings.absolute(), file, _say)
@@ -212,7 +217,7 @@ def _check_config(path: Path, *, files: bool) -> int:
         f"{', '.join(p.name for p in config.paths)}"
     )
     if config.etcd is not None:
-        from vagus_agent.probes import etcd
+        from vagus_agent.collectors import etcd
 
         if trouble := etcd.unimportable():
             # This is only a note, because the agent still runs and reports etcd as unknown.

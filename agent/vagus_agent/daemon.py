@@ -1,6 +1,6 @@
 """The running agent, which connects the probes, MQTT, path selection and routing.
 
-All decisions are made in core/conduct.py.
+All decisions are made in failover/selector.py.
 
   probes ─► report ─► uplink        links, verifications ─► ┐
                       uplink ─► desired (signed) ─────────► conduct ─► steering, observed, events, state on disk
@@ -25,42 +25,43 @@ from typing import Final
 
 import msgspec
 
-from vagus_agent import status
 from vagus_agent.cluster.service import ClusterService
+from vagus_agent.collectors.certificates import reported
+from vagus_agent.collectors.clock import moment
+from vagus_agent.collectors.clock_jumps import Clocks
+from vagus_agent.collectors.etcd import EtcdProbe
+from vagus_agent.collectors.kubernetes import KubernetesProbe
+from vagus_agent.collectors.services import ServiceChecks
+from vagus_agent.collectors.system import SystemProbe, boot_id, machine
 from vagus_agent.config import METERED_REPORT_FACTOR, Address, Config, Network, Peer
 from vagus_agent.config import Report as OwnReport
-from vagus_agent.config_file import ConfigError, Keys, load, load_keys, report_keys
-from vagus_agent.conntrack_flush import ConntrackFlush
-from vagus_agent.core import fleet_settings, reload, report
-from vagus_agent.core.clocks import Clocks
-from vagus_agent.core.complaints import Complaints
-from vagus_agent.core.conduct import Conduct
-from vagus_agent.core.link import Change, Link
-from vagus_agent.core.obstacles import Status
-from vagus_agent.core.pace import Watch
-from vagus_agent.core.prober import Gap, Prober, Proof, starved
-from vagus_agent.core.tailscale import Connection
-from vagus_agent.membership import Membership
-from vagus_agent.net import addresses
-from vagus_agent.net import facts as read_facts
-from vagus_agent.net.netlink import Netlink, SteeringError
-from vagus_agent.net.steering import Interfaces, Outcome, Steering
-from vagus_agent.net.udp import ProbeSockets
-from vagus_agent.obstacle_watch import ObstacleWatch
+from vagus_agent.diagnostics import facts as read_facts
+from vagus_agent.diagnostics import status
+from vagus_agent.diagnostics.obstacle_watch import ObstacleWatch
+from vagus_agent.diagnostics.obstacles import Status
+from vagus_agent.failover.saver import Saver, why
+from vagus_agent.failover.selector import Conduct
+from vagus_agent.failover.state_file import State, StateFile
+from vagus_agent.kernel import addresses
+from vagus_agent.kernel.routes import Netlink, SteeringError
+from vagus_agent.links.link import Change, Link
+from vagus_agent.links.pace import Watch
+from vagus_agent.links.prober import Gap, Prober, Proof, starved
+from vagus_agent.links.traffic_watch import TrafficWatch
+from vagus_agent.links.udp import ProbeSockets
+from vagus_agent.overlay.checks import Connection
+from vagus_agent.overlay.localapi import TailscaleProbe
 from vagus_agent.ports.service import Ports
-from vagus_agent.probes.certificates import reported
-from vagus_agent.probes.clock import moment
-from vagus_agent.probes.etcd import EtcdProbe
-from vagus_agent.probes.kubernetes import KubernetesProbe
-from vagus_agent.probes.services import ServiceChecks
-from vagus_agent.probes.system import SystemProbe, boot_id, machine
-from vagus_agent.probes.tailscale import TailscaleProbe
-from vagus_agent.restorer import Restorer
-from vagus_agent.saver import Saver, why
-from vagus_agent.state import State, StateFile
-from vagus_agent.traffic_watch import TrafficWatch
+from vagus_agent.routing.conntrack_flush import ConntrackFlush
+from vagus_agent.routing.restorer import Restorer
+from vagus_agent.routing.steering import Interfaces, Outcome, Steering
+from vagus_agent.settings import fleet as fleet_settings
+from vagus_agent.settings import reload
+from vagus_agent.settings.loader import ConfigError, Keys, load, load_keys, report_keys
 from vagus_agent.unprotected.service import UnprotectedTraffic
-from vagus_agent.uplink import Session, Uplink
+from vagus_agent.uplink import report
+from vagus_agent.uplink.client import Session, Uplink
+from vagus_agent.uplink.membership import Membership
 from vagus_agent.wireguard.service import WireGuard
 from vagus_protocol import __version__, messages, topics
 from vagus_protocol.codec import Rejected, decode, encode
@@ -81,6 +82,7 @@ from vagus_protocol.messages import (
 from vagus_protocol.signing import open_redirect, open_sealed
 from vagus_protocol.usability import ALIVE
 from vagus_runtime import certificates, logs, memory, threads
+from vagus_runtime.rate_limit import Complaints
 from vagus_runtime.sdnotify import Notifier
 
 log = logging.getLogger("vagus")

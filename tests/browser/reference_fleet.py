@@ -27,7 +27,7 @@ from sim.links import CoarseLinks
 from sim.member import Member
 from sim.network import Network
 from vagus_agent import config as agent
-from vagus_agent.core.tailscale import Connection
+from vagus_agent.overlay.checks import Connection
 from vagus_controller import config as controller
 from vagus_controller.core.brain import TICK_S
 from vagus_controller.history.availability import Availability, Meter, Sample

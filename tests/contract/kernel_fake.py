@@ -11,8 +11,8 @@ from dataclasses import dataclass, replace
 from ipaddress import ip_address, ip_network
 
 from vagus_agent.config import Steering
-from vagus_agent.core.ladder import Route, Rule, Stray
-from vagus_agent.net.netlink import Interface, Lookup, SteeringError, Table
+from vagus_agent.kernel.routes import Interface, Lookup, SteeringError, Table
+from vagus_agent.routing.layout import Route, Rule, Stray
 
 _LOCAL, _MAIN = 255, 254
 

@@ -14,12 +14,12 @@ import pytest
 
 import wording
 from contract.netns import Netns
-from vagus_agent import discovery_problem, doctor, routes_command, status
+from vagus_agent.collectors.etcd import EtcdProbe
 from vagus_agent.config import Config, Etcd, Mqtt, Path, Peer
-from vagus_agent.core.obstacles import Status
-from vagus_agent.net.netlink import Netlink
-from vagus_agent.net.steering import Steering
-from vagus_agent.probes.etcd import EtcdProbe
+from vagus_agent.diagnostics import discovery_problem, doctor, routes_command, status
+from vagus_agent.diagnostics.obstacles import Status
+from vagus_agent.kernel.routes import Netlink
+from vagus_agent.routing.steering import Steering
 from vagus_protocol import messages
 from vagus_protocol.messages import EtcdMember
 

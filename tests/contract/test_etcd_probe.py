@@ -23,9 +23,10 @@ from patience import PATIENCE_S, until
 from ports import free_port
 from unit.agent_world import A
 from unit.pager_world import Pager
-from vagus_agent import config, doctor
-from vagus_agent.probes import etcd as etcd_probe
-from vagus_agent.probes.etcd import EtcdProbe
+from vagus_agent import config
+from vagus_agent.collectors import etcd as etcd_probe
+from vagus_agent.collectors.etcd import EtcdProbe
+from vagus_agent.diagnostics import doctor
 from vagus_protocol.messages import Etcd, EtcdMember
 
 TIMEOUT_S = 0.5

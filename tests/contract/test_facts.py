@@ -12,11 +12,10 @@ import pytest
 import wording
 from contract.netns import Netns
 from vagus_agent.config import Config, Mqtt, Path, Peer, Tailscale
-from vagus_agent.core import obstacles
-from vagus_agent.core.obstacles import Device, Facts
-from vagus_agent.net import facts
-from vagus_agent.net.netlink import Netlink
-from vagus_agent.net.steering import Steering
+from vagus_agent.diagnostics import facts, obstacles
+from vagus_agent.diagnostics.obstacles import Device, Facts
+from vagus_agent.kernel.routes import Netlink
+from vagus_agent.routing.steering import Steering
 
 OVERLAY, BACKUP = Path(name="overlay", interface="overlay0"), Path(name="backup", interface="backup0")
 FAR = "100.64.0.2"

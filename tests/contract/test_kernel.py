@@ -20,9 +20,9 @@ from contract.netns import Netns
 from patience import PATIENCE_S, eventually
 from vagus_agent.config import Config, Mqtt, Path, Peer, Tailscale
 from vagus_agent.config import Steering as Settings
-from vagus_agent.core.ladder import Route, Rule, Stray, our_rule, wanted
-from vagus_agent.net.netlink import Kernel, Netlink, SteeringError
-from vagus_agent.net.steering import Outcome, Steering, clear
+from vagus_agent.kernel.routes import Kernel, Netlink, SteeringError
+from vagus_agent.routing.layout import Route, Rule, Stray, our_rule, wanted
+from vagus_agent.routing.steering import Outcome, Steering, clear
 
 # The periodic recheck never runs during a test, so every repair must come from a kernel event.
 SETTINGS = Settings(recheck_s=3600.0)

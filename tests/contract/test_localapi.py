@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from vagus_agent import config
-from vagus_agent.core.tailscale import Connection, Own, Services
-from vagus_agent.probes.tailscale import MAX_ANSWER, TailscaleProbe, own, services
+from vagus_agent.overlay.checks import Connection, Own, Services
+from vagus_agent.overlay.localapi import MAX_ANSWER, TailscaleProbe, own, services
 from vagus_protocol.messages import Relay, Tailscale
 
 PEERS = {"pi-2": (ip_address("10.118.0.2"),)}

@@ -16,9 +16,9 @@ from contract.controller import TOKEN, Controller, events
 from contract.disks import Card, Memory, Server
 from contract.mosquitto import Mosquitto, Watcher
 from patience import PATIENCE_S, until
-from vagus_agent import saver
-from vagus_agent.saver import Saver
-from vagus_agent.state import State, StateFile
+from vagus_agent.failover import saver
+from vagus_agent.failover.saver import Saver
+from vagus_agent.failover.state_file import State, StateFile
 from vagus_controller.history import database
 from vagus_controller.history.store import Store
 from vagus_controller.records import Severity
@@ -242,7 +242,7 @@ def test_disk_usage_is_found_among_many_pod_mounts(memory: Memory, folder: Path)
     pods = 'for pod in $(seq 150); do mkdir "$0/$pod"; mount -t tmpfs -o size=4k tmpfs "$0/$pod"; done'
     memory.run("sh", "-ec", f'{pods}; echo >"$0/150/full"', str(folder))
     probe = (
-        "from vagus_agent.config import Report; from vagus_agent.probes.system import SystemProbe;"
+        "from vagus_agent.config import Report; from vagus_agent.collectors.system import SystemProbe;"
         f"print([disk.used for disk in SystemProbe(Report(mounts=('{folder}/150',))).read(0.0).disks])"
     )
     assert memory.run(sys.executable, "-c", probe) == "[1.0]"

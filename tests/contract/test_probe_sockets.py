@@ -14,8 +14,8 @@ import pytest
 import wording
 from contract.netns import Netns
 from vagus_agent.config import Config, Mqtt, Path, Peer, Tailscale
-from vagus_agent.core.prober import Prober
-from vagus_agent.net import udp
+from vagus_agent.links import udp
+from vagus_agent.links.prober import Prober
 
 
 @pytest.mark.parametrize("address", ["127.0.0.1", "::1"])

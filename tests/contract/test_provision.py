@@ -16,8 +16,8 @@ import pytest
 
 from patience import PATIENCE_S
 from ports import free_port
-from vagus_agent.config_file import load as load_agent
-from vagus_agent.config_file import load_keys
+from vagus_agent.settings.loader import load as load_agent
+from vagus_agent.settings.loader import load_keys
 from vagus_controller.__main__ import main
 from vagus_controller.joining import book
 from vagus_controller.joining.registry import Entry, Registry

@@ -12,8 +12,8 @@ from msgspec.structs import replace
 from patience import eventually
 from ports import free_port
 from vagus_agent.config import Config, Mqtt, Path, Peer, Probe, Roster
-from vagus_agent.core.prober import Prober
-from vagus_agent.net.udp import ProbeSockets
+from vagus_agent.links.prober import Prober
+from vagus_agent.links.udp import ProbeSockets
 
 
 def test_node_without_peers_receives_a_redirect() -> None:

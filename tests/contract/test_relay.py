@@ -22,7 +22,7 @@ from msgspec.structs import replace
 from contract.netns import Netns
 from patience import until
 from vagus_agent.config import Peer, PeerTunnel
-from vagus_agent.config_file import load
+from vagus_agent.settings.loader import load
 from vagus_agent.wireguard import device, endpoints
 from vagus_agent.wireguard.service import WireGuard
 from vagus_runtime import names

@@ -186,7 +186,7 @@ def test_agent_without_etcd_part_reports_unknown_and_a_working_remedy(
     assert found.returncode == 0, found.stderr
     assert "note: etcd: this node's member cannot be monitored: etcd3 cannot be imported" in found.stderr
     # Reports from agents without the etcd part must not count as a lost quorum.
-    look = "import msgspec; from vagus_agent.config import Etcd; from vagus_agent.probes.etcd import EtcdProbe\n"
+    look = "import msgspec; from vagus_agent.config import Etcd; from vagus_agent.collectors.etcd import EtcdProbe\n"
     told = ask("python", "-c", look + "print(msgspec.json.encode(EtcdProbe(Etcd()).look()).decode())")
     world = World("a", "b", "c")
     for name in world.names:

@@ -13,8 +13,8 @@ import pytest
 
 from contract.clients import signed_in
 from contract.fleet_samples import Running
-from vagus_agent.core.conduct import State
-from vagus_agent.state import StateFile
+from vagus_agent.failover.selector import State
+from vagus_agent.failover.state_file import StateFile
 from vagus_controller.accounts import passwords
 from vagus_controller.accounts.passwords import is_password
 

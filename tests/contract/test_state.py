@@ -5,8 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 
 import wording
-from vagus_agent.core.trial import Kept
-from vagus_agent.state import State, StateFile
+from vagus_agent.failover.state_file import State, StateFile
+from vagus_agent.failover.trial import Kept
 
 
 def test_saved_agent_state_is_loaded_unchanged(tmp_path: Path) -> None:

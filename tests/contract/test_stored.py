@@ -33,9 +33,9 @@ from install_release import RECORD, Release, Tree, read_lock, this_node
 from patience import until
 from ports import free_port
 from vagus_agent.cluster.service import ClusterService
-from vagus_agent.config_file import load
-from vagus_agent.membership import with_roster
-from vagus_agent.state import StateFile
+from vagus_agent.failover.state_file import StateFile
+from vagus_agent.settings.loader import load
+from vagus_agent.uplink.membership import with_roster
 from vagus_controller.accounts import files
 from vagus_controller.accounts.access import Access
 from vagus_controller.accounts.book import Book

@@ -14,9 +14,9 @@ from pyroute2.netlink.generic.wireguard import wgmsg
 
 from contract.netns import Netns
 from patience import until
+from vagus_agent.kernel import connections
+from vagus_agent.kernel.connections import connected
 from vagus_agent.ports import usage
-from vagus_agent.probes import traffic
-from vagus_agent.probes.traffic import connected
 from vagus_agent.wireguard.device import parse_kernel, parse_uapi
 from vagus_agent.wireguard.peers import PeerState
 from vagus_protocol.discovery import Endpoint
@@ -32,7 +32,7 @@ def far(address: str) -> bytes:
 @pytest.fixture(params=["sock_diag", "/proc/net"])
 def either_source(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
     unsupported = {socket.IPPROTO_TCP, socket.IPPROTO_UDP} if request.param == "/proc/net" else set()
-    monkeypatch.setattr(traffic, "_unsupported_protocols", unsupported)
+    monkeypatch.setattr(connections, "_unsupported_protocols", unsupported)
 
 
 @pytest.mark.usefixtures("either_source")
@@ -98,8 +98,8 @@ def test_a_missing_diag_module_is_queried_only_once(monkeypatch: pytest.MonkeyPa
             protocols.append(protocol)
             return super().pack(family, 253 if protocol == socket.IPPROTO_UDP else protocol, *rest)
 
-    monkeypatch.setattr(traffic, "_REQUEST", Request(traffic._REQUEST.format))
-    monkeypatch.setattr(traffic, "_unsupported_protocols", set())
+    monkeypatch.setattr(connections, "_REQUEST", Request(connections._REQUEST.format))
+    monkeypatch.setattr(connections, "_unsupported_protocols", set())
     with closing(Netns()) as host, host.inside(), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as datagrams:
         datagrams.connect((FAR, 9))
         assert [connected() for _ in range(3)] == [{far(FAR): False}] * 3
@@ -110,11 +110,11 @@ def test_a_temporary_error_does_not_disable_sock_diag(monkeypatch: pytest.Monkey
     def out_of_memory(*_: int) -> None:
         raise OSError(errno.ENOBUFS, "No buffer space available")
 
-    monkeypatch.setattr(traffic, "_query", out_of_memory)
-    monkeypatch.setattr(traffic, "_unsupported_protocols", set())
+    monkeypatch.setattr(connections, "_query", out_of_memory)
+    monkeypatch.setattr(connections, "_unsupported_protocols", set())
     with pytest.raises(OSError, match="No buffer space"):
         connected()
-    assert not traffic._unsupported_protocols
+    assert not connections._unsupported_protocols
 
 
 def test_wireguard_go_traffic_counters_are_parsed() -> None:

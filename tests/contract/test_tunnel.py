@@ -19,8 +19,8 @@ import pytest
 from contract.netns import Netns
 from patience import eventually
 from vagus_agent import config
-from vagus_agent.config_file import load
-from vagus_agent.restorer import Restorer
+from vagus_agent.routing.restorer import Restorer
+from vagus_agent.settings.loader import load
 from vagus_agent.wireguard import device, service
 from vagus_agent.wireguard.peers import Change
 from vagus_agent.wireguard.service import WireGuard
@@ -162,7 +162,7 @@ def restore(netns: Netns, tunnel: Tunnel, tmp_path: Path, monkeypatch: pytest.Mo
 
     A systemd unit counts as running while a file with its name exists in `tmp_path`.
     """
-    monkeypatch.setattr("vagus_agent.net.facts._RUNNING", f"{tmp_path}/")
+    monkeypatch.setattr("vagus_agent.diagnostics.facts._RUNNING", f"{tmp_path}/")
     netns.ip("address add 10.99.0.4 dev lo")
     tunnel.command("up")
     settings = partial(load, tmp_path / "agent.toml", files=False)

@@ -14,7 +14,7 @@ from contract.netns import Netns
 from patience import PATIENCE_S
 from vagus_agent import config as settings
 from vagus_agent.cluster import changes
-from vagus_agent.core.tailscale import Services
+from vagus_agent.overlay.checks import Services
 from vagus_agent.unprotected import findings, tailscale_ports
 from vagus_agent.unprotected.firewall import Context, FirewallCheck
 

@@ -17,7 +17,7 @@ from paho.mqtt.enums import CallbackAPIVersion
 from contract.mosquitto import PATIENCE_S, Mosquitto, Relay, Seen, Watcher, certificates
 from patience import until
 from vagus_agent import config
-from vagus_agent.uplink import Session, Uplink
+from vagus_agent.uplink.client import Session, Uplink
 from vagus_protocol import brokers, compression, topics
 from vagus_protocol.codec import decode, encode
 from vagus_protocol.messages import Event, EventKind, Presence

@@ -13,10 +13,9 @@ import pytest
 
 from contract.netns import Netns
 from vagus_agent import config
-from vagus_agent.core import obstacles
-from vagus_agent.net import facts
-from vagus_agent.net.netlink import Netlink
-from vagus_agent.net.steering import Outcome, Steering
+from vagus_agent.diagnostics import facts, obstacles
+from vagus_agent.kernel.routes import Netlink
+from vagus_agent.routing.steering import Outcome, Steering
 
 # The rule commands that wg-quick runs.
 UP = ("rule add not fwmark 51820 table 51820", "rule add table main suppress_prefixlength 0")

@@ -28,12 +28,12 @@ import pytest
 import wording
 from contract.netns import Netns
 from vagus_agent import config as settings
-from vagus_agent import doctor, routes_command
 from vagus_agent.config import Config, Mqtt, Peer
-from vagus_agent.core.prober import Prober, Proof
-from vagus_agent.net.netlink import Netlink
-from vagus_agent.net.steering import Outcome, Steering
-from vagus_agent.net.udp import ProbeSockets
+from vagus_agent.diagnostics import doctor, routes_command
+from vagus_agent.kernel.routes import Netlink
+from vagus_agent.links.prober import Prober, Proof
+from vagus_agent.links.udp import ProbeSockets
+from vagus_agent.routing.steering import Outcome, Steering
 from vagus_protocol.messages import LinkState
 
 LOG = logging.getLogger("lab")

@@ -20,8 +20,8 @@ from sim.defects import Shown
 from sim.kernel import run
 from sim.ways import Ways
 from sim.words import Words
-from vagus_agent.core.conduct import State
-from vagus_agent.net import steering
+from vagus_agent.failover.selector import State
+from vagus_agent.routing import steering
 from vagus_protocol import topics
 from vagus_protocol.codec import Rejected
 from vagus_protocol.messages import Desired

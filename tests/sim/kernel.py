@@ -12,9 +12,9 @@ from typing import Any, TypeVar
 
 from contract.kernel_fake import FakeKernel
 from vagus_agent.config import Config
-from vagus_agent.core import ladder
-from vagus_agent.core.ladder import Route, Rule
-from vagus_agent.net.netlink import SteeringError
+from vagus_agent.kernel.routes import SteeringError
+from vagus_agent.routing import layout
+from vagus_agent.routing.layout import Route, Rule
 
 T = TypeVar("T")
 
@@ -82,7 +82,7 @@ class SimKernel(FakeKernel):
         answer = run(self.lookup(str(found.addresses[0]), str(self._config.addresses[0])))
         if answer.table != self._config.steering.table:
             return ""
-        return ladder.path_of(self._config, found, 4, answer.device, answer.gateway)
+        return layout.path_of(self._config, found, 4, answer.device, answer.gateway)
 
     def ours(self) -> tuple[list[Route], list[Rule]]:
         """Return every route and rule that carries vagus's protocol number."""

@@ -16,8 +16,8 @@ from sim import settings
 from sim.engine import Engine, Process
 from sim.network import Network
 from vagus_agent.config import Config
-from vagus_agent.core.link import DEGRADED, DOWN, SUSPECT, UNKNOWN, UP, Change, Link
-from vagus_agent.core.prober import Gap, Prober, Proof, Send
+from vagus_agent.links.link import DEGRADED, DOWN, SUSPECT, UNKNOWN, UP, Change, Link
+from vagus_agent.links.prober import Gap, Prober, Proof, Send
 from vagus_protocol.messages import LinkState
 
 Key = tuple[str, str, str]  # A link as (node, peer, path).

@@ -15,13 +15,13 @@ from sim.engine import Engine, Fuse, Process
 from sim.kernel import SimKernel, run
 from sim.links import Links
 from vagus_agent.config import Config
-from vagus_agent.core import report
-from vagus_agent.core.backlog import Backlog
-from vagus_agent.core.conduct import Conduct, State
-from vagus_agent.core.link import Change, Link
-from vagus_agent.core.prober import Gap, Proof
-from vagus_agent.core.tailscale import Connection
-from vagus_agent.net.steering import Outcome, Steering
+from vagus_agent.failover.selector import Conduct, State
+from vagus_agent.links.link import Change, Link
+from vagus_agent.links.prober import Gap, Proof
+from vagus_agent.overlay.checks import Connection
+from vagus_agent.routing.steering import Outcome, Steering
+from vagus_agent.uplink import report
+from vagus_agent.uplink.backlog import Backlog
 from vagus_protocol import messages, topics
 from vagus_protocol.codec import Rejected, decode, encode
 from vagus_protocol.messages import ControllerPresence, Etcd, Event, EventKind, Report

@@ -16,8 +16,8 @@ from msgspec import structs
 
 from sim import chief, member, run, schedule, settings
 from sim.invariants import SENTENCES
-from vagus_agent.core import conduct, desired, ladder, reflex
-from vagus_agent.net import steering
+from vagus_agent.failover import fencing, reflex, selector
+from vagus_agent.routing import layout, steering
 from vagus_controller.core.detect import ends, judgement, link_judge
 from vagus_controller.core.failover import agent_moves, damping, guards, pauses, permits, policy, windows
 from vagus_controller.core.fleet import fleet
@@ -37,26 +37,26 @@ _SEEDS = 1500
 
 def _takes_any_word(patch: pytest.MonkeyPatch) -> None:
     """Break fencing, so that an agent accepts a message regardless of its epoch and generation."""
-    judge = desired.judge
+    judge = fencing.judge
 
-    def mutant(message: Desired, last: desired.Accepted, config: Any) -> Any:
-        return judge(message, desired.Accepted(-1, -1, last.assignments, last.trials), config)
+    def mutant(message: Desired, last: fencing.Accepted, config: Any) -> Any:
+        return judge(message, fencing.Accepted(-1, -1, last.assignments, last.trials), config)
 
-    patch.setattr(desired, "judge", mutant)
+    patch.setattr(fencing, "judge", mutant)
 
 
 def _follows_what_it_refuses(patch: pytest.MonkeyPatch) -> None:
     """Make an agent apply the paths of an outdated message while keeping its newer epoch and generation."""
-    judge = desired.judge
+    judge = fencing.judge
 
-    def mutant(message: Desired, last: desired.Accepted, config: Any) -> Any:
+    def mutant(message: Desired, last: fencing.Accepted, config: Any) -> Any:
         verdict = judge(message, last, config)
-        if isinstance(verdict, desired.Refusal) and (message.epoch, message.generation) < last.term:
+        if isinstance(verdict, fencing.Refusal) and (message.epoch, message.generation) < last.term:
             paths = {peer: word.path for peer, word in message.assignments.items()}
-            return desired.Accepted(last.epoch, last.generation, paths, {}, last.author)
+            return fencing.Accepted(last.epoch, last.generation, paths, {}, last.author)
         return verdict
 
-    patch.setattr(desired, "judge", mutant)
+    patch.setattr(fencing, "judge", mutant)
 
 
 def _reads_no_address(patch: pytest.MonkeyPatch) -> None:
@@ -70,14 +70,14 @@ def _reads_no_address(patch: pytest.MonkeyPatch) -> None:
 
 def _never_counts_epochs_up(patch: pytest.MonkeyPatch) -> None:
     """Make a new leader reuse the previous epoch, and make agents ignore which controller sent a message."""
-    judge = desired.judge
+    judge = fencing.judge
 
-    def trusting(message: Desired, last: desired.Accepted, config: Any) -> Any:
+    def trusting(message: Desired, last: fencing.Accepted, config: Any) -> Any:
         known = replace(last, author="")
         verdict = judge(message, known, config)
         return last if verdict is known else verdict
 
-    patch.setattr(desired, "judge", trusting)
+    patch.setattr(fencing, "judge", trusting)
     lead = leadership.Leadership._lead
 
     def mutant(self: leadership.Leadership, reason: str) -> Any:
@@ -219,15 +219,15 @@ def _lets_go_without_looking(patch: pytest.MonkeyPatch) -> None:
 
 
 def _takes_the_default_route(patch: pytest.MonkeyPatch) -> None:
-    real = ladder.destinations
-    patch.setattr(ladder, "destinations", lambda peer: (*real(peer), ip_network("0.0.0.0/0")))
+    real = layout.destinations
+    patch.setattr(layout, "destinations", lambda peer: (*real(peer), ip_network("0.0.0.0/0")))
 
 
 def _forgets_the_deadline(patch: pytest.MonkeyPatch) -> None:
     def mutant(self: Any, peer: str, trial: Any) -> None:
         trial.deadline += 3600.0
 
-    patch.setattr(conduct.Conduct, "_time_is_over", mutant)
+    patch.setattr(selector.Conduct, "_time_is_over", mutant)
 
 
 def _leaves_what_is_not_an_override(patch: pytest.MonkeyPatch) -> None:
@@ -252,12 +252,12 @@ def _cannot_bear_a_repetition(patch: pytest.MonkeyPatch) -> None:
 
 
 def _believes_what_the_broker_remembers(patch: pytest.MonkeyPatch) -> None:
-    on_controller = conduct.Conduct.on_controller
+    on_controller = selector.Conduct.on_controller
 
     def mutant(self: Any, controller: str, presence: Any, now: float, *, retained: bool = False) -> None:
         on_controller(self, controller, presence, now)
 
-    patch.setattr(conduct.Conduct, "on_controller", mutant)
+    patch.setattr(selector.Conduct, "on_controller", mutant)
 
 
 def _never_sees_that_all_is_well(patch: pytest.MonkeyPatch) -> None:

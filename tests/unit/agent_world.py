@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from vagus_agent.config import Check, Config, Mqtt, Path, Peer, Probe
-from vagus_agent.core.conduct import Conduct, Note, State
-from vagus_agent.core.link import Link
-from vagus_agent.core.prober import Proof
+from vagus_agent.failover.selector import Conduct, Note, State
+from vagus_agent.links.link import Link
+from vagus_agent.links.prober import Proof
 from vagus_protocol.messages import (
     Assignment,
     ControllerPresence,

@@ -10,8 +10,8 @@ from dataclasses import dataclass, field
 import msgspec
 
 from vagus_agent.config import Config, Mqtt, Path, Peer, Probe
-from vagus_agent.core.link import Change
-from vagus_agent.core.prober import Prober, Send
+from vagus_agent.links.link import Change
+from vagus_agent.links.prober import Prober, Send
 from vagus_protocol.messages import LinkState
 
 KEY = b"k" * 32
@@ -77,7 +77,7 @@ class Network:
         for at, sender, path, data in self.waiting[node]:
             self.transmit(node, prober.received(data, sender, path, at, self.now, self.now - at))
         self.waiting[node].clear()
-        # Like net/udp.py, skip the poll if the datagrams changed no deadline and none is due.
+        # Like links/udp.py, skip the poll if the datagrams changed no deadline and none is due.
         if not prober.stale and self.now < self.due[node]:
             return
         self.transmit(node, prober.poll(self.now))

@@ -19,7 +19,7 @@ from strategies import toml_values
 from toml_text import ABSURD, change, numbers, to_toml, uncommented
 from vagus_agent.__main__ import main
 from vagus_agent.config import Config, Probe, Steering
-from vagus_agent.config_file import ConfigError, load, load_keys
+from vagus_agent.settings.loader import ConfigError, load, load_keys
 from vagus_protocol.probe import path_hash
 
 EXAMPLE = Path(__file__).parents[2] / "agent/vagus_agent/examples/agent.toml"

@@ -117,36 +117,36 @@ BANS: list[tuple[str, tuple[str, ...], str, tuple[str, ...]]] = [
     ("vagus_controller", ("vagus_controller.daemon",), "as in the agent", ("vagus_controller.__main__",)),
     (
         "vagus_agent",
-        ("vagus_agent.uplink",),
+        ("vagus_agent.uplink.client",),
         "steering and probing must work without any broker",
-        ("vagus_agent.daemon", "vagus_agent.broker_check"),
+        ("vagus_agent.daemon", "vagus_agent.diagnostics.broker_check"),
     ),
     *(
         (f"vagus_controller.core.detect.{name}", ("vagus_controller.text",), "a link is judged by facts alone", ())
         for name in ("judgement", "link_judge", "ends", "impairments", "reading")
     ),
-    ("vagus_agent.probes", ("vagus_agent.net",), "probes observe; only steering writes", ()),
+    ("vagus_agent.collectors", ("vagus_agent.net",), "probes observe; only steering writes", ()),
     (
         "vagus_agent",
         ("etcd3", "grpc"),
         "18 MB that a node without etcd must not pay; etcd3's pin stays behind one module",
-        ("vagus_agent.probes.etcd",),
+        ("vagus_agent.collectors.etcd",),
     ),
     (
         "vagus_agent",
         ("pyroute2",),
         "one writer of routes; its import costs more than the rest of the agent",
         (
-            "vagus_agent.net.netlink",
-            "vagus_agent.net.conntrack",
+            "vagus_agent.kernel.routes",
+            "vagus_agent.kernel.conntrack",
         ),
     ),
-    ("vagus_agent", ("paho",), "one place knows the MQTT library", ("vagus_agent.uplink",)),
+    ("vagus_agent", ("paho",), "one place knows the MQTT library", ("vagus_agent.uplink.client",)),
     (
         "vagus_agent",
         ("psutil",),
         "one place knows how the machine is asked",
-        ("vagus_agent.probes.system", "vagus_agent.net.facts"),
+        ("vagus_agent.collectors.system", "vagus_agent.diagnostics.facts"),
     ),
     (
         "vagus_agent",
@@ -159,7 +159,7 @@ BANS: list[tuple[str, tuple[str, ...], str, tuple[str, ...]]] = [
         ("subprocess",),
         "a node at load 25 must not fork to save itself; netlink and /proc tell all (facts only explain, rarely; the "
         "tunnel starts wireguard-go; an upgrade is a command of its own)",
-        ("vagus_agent.net.facts", "vagus_agent.wireguard.interface", "vagus_agent.upgrade"),
+        ("vagus_agent.diagnostics.facts", "vagus_agent.wireguard.interface", "vagus_agent.upgrade"),
     ),
     (
         "vagus_agent",
@@ -380,11 +380,11 @@ def test_importing_the_agent_loads_no_heavy_library(module: str) -> None:
 # it.
 _WALL_CLOCK = {"time.time", "time.time_ns", "time.CLOCK_REALTIME", "datetime.now", "datetime.utcnow", "datetime.today"}
 WALL_CLOCK_FOR = {
-    "vagus_agent.net.udp": "the age of a kernel receive timestamp, which has no monotonic form",
-    "vagus_agent.net.facts": "WireGuard tells its last handshake as a date; it only explains a link that is dead",
+    "vagus_agent.links.udp": "the age of a kernel receive timestamp, which has no monotonic form",
+    "vagus_agent.diagnostics.facts": "WireGuard tells its last handshake as a date; it only explains a link that is dead",
     "vagus_runtime.certificates": "a certificate ends at a date; only the seconds left travel, for display",
-    "vagus_agent.probes.clock": "that it jumped is told, for display",
-    "vagus_agent.probes.tailscale": "Tailscale tells key expiry as a date; only the seconds left travel, for display",
+    "vagus_agent.collectors.clock": "that it jumped is told, for display",
+    "vagus_agent.overlay.localapi": "Tailscale tells key expiry as a date; only the seconds left travel, for display",
     "vagus_controller.timekeeper": "it judges the wall clock, and gives all others the time",
     "vagus_controller.history.event_log": "`at` of what is stored",
     "vagus_controller.history.incident_service": "`at` of what is stored, and quiet hours",

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from patience import until
-from vagus_agent.probes.asking import Asker
+from vagus_agent.collectors.hang_guard import Asker
 
 
 @pytest.fixture

@@ -1,7 +1,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from vagus_agent.core.backlog import Backlog
+from vagus_agent.uplink.backlog import Backlog
 from vagus_protocol.messages import Event, EventKind
 
 

@@ -6,7 +6,7 @@ import statistics
 import pytest
 
 from unit.link_world import DEGRADED, SUSPECT, Network
-from vagus_agent.core import pace, prober
+from vagus_agent.links import pace, prober
 from vagus_protocol.probe import Kind
 
 

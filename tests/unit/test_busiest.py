@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from vagus_agent.probes.busiest import AT_ONCE, Busiest, Look
+from vagus_agent.collectors.top_processes import AT_ONCE, Busiest, Look
 
 
 class Machine:

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from vagus_agent.core.clocks import Clocks
+from vagus_agent.collectors.clock_jumps import Clocks
 
 
 def told(*moments: tuple[float, float, float]) -> list[str]:

@@ -15,8 +15,8 @@ from hypothesis import strategies as st
 
 from strategies import toml_values
 from toml_text import ABSURD, change, numbers, to_toml
-from vagus_agent.config_file import load as load_agent
-from vagus_agent.config_file import load_keys
+from vagus_agent.settings.loader import load as load_agent
+from vagus_agent.settings.loader import load_keys
 from vagus_controller.__main__ import main
 from vagus_controller.config import Config, Failover, Http, Liveness, Load, Store, Window
 from vagus_controller.config_file import ConfigError, load, load_fleet_key

@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from vagus_agent import config, doctor
+from vagus_agent import config
 from vagus_agent.config import Config, Mqtt, Path, Peer, PeerTunnel
-from vagus_agent.core import obstacles
-from vagus_agent.core.obstacles import Device, Facts, Status, Tunnel, TunnelPeer
+from vagus_agent.diagnostics import doctor, obstacles
+from vagus_agent.diagnostics.obstacles import Device, Facts, Status, Tunnel, TunnelPeer
 from vagus_protocol.messages import Link, LinkState
 
 OVERLAY = Path(name="overlay", interface="tailscale0")

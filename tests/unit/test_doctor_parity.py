@@ -6,8 +6,7 @@ import ast
 import inspect
 from types import ModuleType
 
-from vagus_agent import doctor
-from vagus_agent.core import obstacles
+from vagus_agent.diagnostics import doctor, obstacles
 
 # Maps each doctor function that reports its own problems to how the controller learns of the same problem.
 OTHERWISE = {
@@ -55,4 +54,4 @@ def test_every_doctor_problem_is_also_reported_to_the_controller() -> None:
         for call in calls(code)
         if ast.unparse(call.func) == "Finding" and ast.unparse(call.args[0]) not in ("'ok'", "'note'")
     }
-    assert own == OTHERWISE.keys(), "make it an obstacle in core/obstacles.py, or say here how it is reported"
+    assert own == OTHERWISE.keys(), "make it an obstacle in diagnostics/obstacles.py, or say here how it is reported"

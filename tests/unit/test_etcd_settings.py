@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from vagus_agent.probes import etcd_settings, etcd_timers
+from vagus_agent.collectors import etcd_settings, etcd_timers
 
 K3S = ("k3s-server", "/usr/local/bin/k3s server")
 K3S_UNIT = """[Service]

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from unit.agent_world import World
 from unit.link_world import Network, healthy
-from vagus_agent.core.prober import Gap, Send
+from vagus_agent.links.prober import Gap, Send
 from vagus_protocol.messages import Assignment, Desired
 
 EVERY_S = 0.02

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from vagus_agent.state import JsonFile, State, StateFile
+from vagus_agent.failover.state_file import JsonFile, State, StateFile
 from vagus_controller import kept_files
 from vagus_controller.accounts.book import Book
 from vagus_controller.ctl import client

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from sources import REPOSITORY
 from unit.inventory_samples import sound
 from unit.machine_world import SITE_PACKAGES, Machine
-from vagus_agent.config_file import load
+from vagus_agent.settings.loader import load
 from vagus_controller.config import Join
 from vagus_controller.joining.registry import Entry
 from vagus_controller.joining.settings import agent_toml

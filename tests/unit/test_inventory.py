@@ -22,7 +22,7 @@ from hypothesis import strategies as st
 import wording
 from share import examples
 from unit.inventory_samples import KNOWN, REPOSITORY, example, read, sound
-from vagus_agent.config_file import load
+from vagus_agent.settings.loader import load
 from vagus_controller.ctl.nodes import as_inventory
 from vagus_controller.joining.registry import Entry, Registry
 from vagus_controller.views import AddedView

@@ -12,7 +12,7 @@ import wording
 from unit.inventory_samples import KNOWN, SHIPPED, example, sound
 from vagus_agent.cluster.plan import EVERYTHING
 from vagus_agent.config import Cluster
-from vagus_agent.core.tailscale import is_tailscales
+from vagus_agent.overlay.checks import is_tailscales
 from vagus_inventory import calm, fleet, reload, settings, tailscale
 
 RUNNING = {"BackendState": "Running", "Self": {"AllowedIPs": ["100.64.0.1/32", "10.99.0.1/32"]}}

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from vagus_agent.cluster.plan import EVERYTHING
 from vagus_agent.config import Cluster
-from vagus_agent.config_file import load
+from vagus_agent.settings.loader import load
 from vagus_controller.config import Join
 from vagus_controller.ctl.nodes import as_inventory
 from vagus_controller.joining import book, endpoints, registry

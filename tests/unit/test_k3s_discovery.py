@@ -12,7 +12,7 @@ import pytest
 
 from unit.inventory_samples import sound
 from unit.machine_world import Machine
-from vagus_agent import discovery_problem
+from vagus_agent.diagnostics import discovery_problem
 from vagus_install import cluster, k3s, node, playbook, remove
 from vagus_install.apply import Run
 from vagus_install.machine import (

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 import wording
 from vagus_agent.config import Config, Mqtt, Path, Peer, PeerTunnel, Steering, Tailscale, Tunnel
-from vagus_agent.core.ladder import Route, Rule, diff, packet_limits, path_of, wanted, wanted_rules
+from vagus_agent.routing.layout import Route, Rule, diff, packet_limits, path_of, wanted, wanted_rules
 
 UP = {"overlay": 3, "backup": 5, "lte": 7}
 

@@ -15,8 +15,8 @@ import wording
 from share import examples, share
 from unit.link_world import DEGRADED, DOWN, KEY, SUSPECT, UNKNOWN, UP, Network, config, healthy
 from vagus_agent.config import Path
-from vagus_agent.core.link import TRANSITIONS
-from vagus_agent.core.prober import Prober, Proof, Send, starved
+from vagus_agent.links.link import TRANSITIONS
+from vagus_agent.links.prober import Prober, Proof, Send, starved
 from vagus_protocol.messages import LinkState, Pressure, System
 from vagus_protocol.probe import MAX_PACKET, Kind, Packet, unpack
 

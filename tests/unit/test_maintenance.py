@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from vagus_agent.config import Broker, Mqtt, Report
-from vagus_agent.core import fleet_settings
+from vagus_agent.settings import fleet as fleet_settings
 from vagus_controller.config import Join
 from vagus_controller.joining import registry
 from vagus_controller.joining.registry import Entry, Line, Registry

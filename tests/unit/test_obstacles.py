@@ -16,12 +16,12 @@ from msgspec import structs
 
 import wording
 from vagus_agent.config import Config, Mqtt, Path, Peer, Probe, Tailscale
-from vagus_agent.core import obstacles
-from vagus_agent.core.ladder import Rule
-from vagus_agent.core.link import Link
-from vagus_agent.core.obstacles import Device, Facts, Obstacle, Rounds, Tunnel, TunnelPeer, Way
-from vagus_agent.core.tailscale import Own
-from vagus_agent.net.facts import tunnel_of
+from vagus_agent.diagnostics import obstacles
+from vagus_agent.diagnostics.facts import tunnel_of
+from vagus_agent.diagnostics.obstacles import Device, Facts, Obstacle, Rounds, Tunnel, TunnelPeer, Way
+from vagus_agent.links.link import Link
+from vagus_agent.overlay.checks import Own
+from vagus_agent.routing.layout import Rule
 from vagus_agent.wireguard.device import parse_uapi
 from vagus_protocol import messages
 from vagus_protocol.messages import LinkState

@@ -9,8 +9,8 @@ from share import share
 from unit.agent_world import A
 from unit.link_world import Network
 from vagus_agent.config import Peer
-from vagus_agent.core import volume
-from vagus_agent.core.pace import MOST_WATCHED, Watch
+from vagus_agent.diagnostics import volume
+from vagus_agent.links.pace import MOST_WATCHED, Watch
 from vagus_protocol.messages import LinkState
 
 NAMES = tuple(f"n{number:02}" for number in range(18))

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 import wording
 from unit.fleet_builders import World, goodbye, link, links, member, presence, report, system
-from vagus_agent.probes import etcd_timers
+from vagus_agent.collectors import etcd_timers
 from vagus_controller.config import Failover, Quality
 from vagus_controller.core.detect import members
 from vagus_controller.core.detect.quorum import Quorum

@@ -14,7 +14,7 @@ import sqlalchemy as sa
 from sources import REPOSITORY
 from toml_text import change, to_toml, uncommented
 from vagus_agent import config as agent
-from vagus_agent import config_file as agent_file
+from vagus_agent.settings import loader as agent_file
 from vagus_controller import config as controller
 from vagus_controller import config_file as controller_file
 from vagus_controller.__main__ import main

@@ -9,9 +9,9 @@ from hypothesis import strategies as st
 
 import wording
 from vagus_agent.config import Config, Mqtt, Path, Peer, Probe
-from vagus_agent.core.desired import Accepted, Refusal, judge
-from vagus_agent.core.link import Link
-from vagus_agent.core.reflex import Step, decide, heed
+from vagus_agent.failover.fencing import Accepted, Refusal, judge
+from vagus_agent.failover.reflex import Step, decide, heed
+from vagus_agent.links.link import Link
 from vagus_protocol.messages import Assignment, Desired, LinkState
 
 UP, DOWN, SUSPECT, DEGRADED = LinkState.UP, LinkState.DOWN, LinkState.SUSPECT, LinkState.DEGRADED

@@ -29,8 +29,8 @@ from vagus_agent.config import (
     Tailscale,
     Tunnel,
 )
-from vagus_agent.core.prober import Prober, Send
-from vagus_agent.core.reload import plan
+from vagus_agent.links.prober import Prober, Send
+from vagus_agent.settings.reload import plan
 from vagus_protocol.messages import EventKind, LinkState
 
 PATHS = (Path(name="overlay", interface="o0"), Path(name="backup", interface="b0"))

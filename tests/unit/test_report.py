@@ -7,8 +7,8 @@ from msgspec.structs import replace
 
 from unit.agent_world import A
 from vagus_agent.config import Probe
-from vagus_agent.core import report
-from vagus_agent.core.link import Link as Probed
+from vagus_agent.links.link import Link as Probed
+from vagus_agent.uplink import report
 from vagus_protocol.codec import MAX_LINKS, MAX_PAYLOAD, decode, encode
 from vagus_protocol.messages import Etcd, Link, LinkState, Presence, Relay, Relayed, Report, Service, System
 

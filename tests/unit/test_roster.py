@@ -16,7 +16,7 @@ from unit.brain_world import KEY, Floor, Outbox
 from unit.fleet_builders import presence
 from vagus_agent.config import Config, Mqtt, Path, Peer, PeerTunnel, Roster, Tailscale
 from vagus_agent.config import Tunnel as OwnTunnel
-from vagus_agent.core import roster
+from vagus_agent.uplink import roster
 from vagus_agent.wireguard import peers
 from vagus_agent.wireguard.peers import Change, PeerState, Wanted
 from vagus_protocol import messages, topics

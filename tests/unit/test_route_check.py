@@ -9,8 +9,8 @@ from itertools import count
 import pytest
 
 from vagus_agent.config import Probe
-from vagus_agent.core.link import Link
-from vagus_agent.core.route_check import RouteChecks
+from vagus_agent.links.link import Link
+from vagus_agent.links.route_check import RouteChecks
 
 
 def play(passes: Callable[[bool, float], bool], seconds: int, every_s: float = 0.25) -> tuple[list[float], int]:

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 
 from share import examples, share
 from unit.link_world import DEGRADED, DOWN, SUSPECT, UP, Network
-from vagus_agent.core import reflex
+from vagus_agent.failover import reflex
 
 BOUND_S = 0.295
 # When a stall ends, one path's packets are released this many seconds after the other's.

@@ -6,7 +6,7 @@ import pytest
 
 from unit.incident_world import CITIES, IncidentWorld
 from unit.link_world import DOWN, KEY, UNKNOWN, UP, Network, config, healthy
-from vagus_agent.core.prober import Prober
+from vagus_agent.links.prober import Prober
 
 
 def start(network: Network, nodes: str = "ab", *, first: bool, carrier: str = "overlay") -> Network:

@@ -8,9 +8,9 @@ from pathlib import Path
 import psutil
 import pytest
 
+from vagus_agent.collectors.container import ContainerLoad
+from vagus_agent.collectors.system import PID_SLICES, RESCAN_S, SystemProbe, boot_id
 from vagus_agent.config import Report
-from vagus_agent.probes.container import ContainerLoad
-from vagus_agent.probes.system import PID_SLICES, RESCAN_S, SystemProbe, boot_id
 from vagus_protocol.messages import NetIo, Pressure, System, Throttling, Unread
 
 PI_STAT = """\
@@ -409,7 +409,7 @@ def test_directory_hidden_by_systemd_is_reported_as_inaccessible(host: Host, tmp
 
 def test_container_reports_its_own_load_instead_of_the_hosts(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
     """lxcfs shows the container's CPU time, but the running task count of the whole host."""
-    monkeypatch.setattr("vagus_agent.probes.system._same_device", lambda _file, _directory: False)
+    monkeypatch.setattr("vagus_agent.collectors.system._same_device", lambda _file, _directory: False)
     probe = host.probe()
     probe.read(0.0)
     host.put("proc/stat", PI_STAT.replace("1000 200 300 8000 400 10 20 70", "1050 200 300 8750 400 10 20 70", 1))
@@ -475,7 +475,7 @@ def test_zombie_process_is_not_reported(host: Host) -> None:
 def test_importing_the_probe_imports_nothing_heavy() -> None:
     code = (
         "import sys;"
-        "from vagus_agent.probes import etcd, services, system, tailscale;"
+        "from vagus_agent.collectors import etcd, services, system, tailscale;"
         "sys.exit(', '.join({'grpc', 'etcd3', 'google.protobuf', 'pyroute2', 'http.client'} & sys.modules.keys()) or 0)"
     )
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=60, check=False)

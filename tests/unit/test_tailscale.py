@@ -11,8 +11,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from vagus_agent.core.tailscale import Connection
-from vagus_agent.probes.tailscale import SESSION_S, interpret
+from vagus_agent.overlay.checks import Connection
+from vagus_agent.overlay.localapi import SESSION_S, interpret
 from vagus_protocol.codec import decode, encode
 from vagus_protocol.messages import Relay, Report, Tailscale
 

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from vagus_agent import config_file as agent_file
 from vagus_agent.__main__ import main
+from vagus_agent.settings import loader as agent_file
 from vagus_controller import config_file as controller_file
 from vagus_controller.accounts import access, passwords
 from vagus_controller.config import Channel

@@ -9,10 +9,10 @@ import pytest
 from msgspec.structs import replace
 
 from unit.agent_world import A
-from vagus_agent import traffic_watch
 from vagus_agent.config import Check, Config, Peer, Probe
-from vagus_agent.core.link import Link
-from vagus_agent.traffic_watch import TrafficWatch
+from vagus_agent.links import traffic_watch
+from vagus_agent.links.link import Link
+from vagus_agent.links.traffic_watch import TrafficWatch
 from vagus_agent.wireguard.device import Device
 from vagus_agent.wireguard.peers import PeerState
 from vagus_protocol.messages import Etcd, EtcdMember, LinkState

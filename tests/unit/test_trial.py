@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 import wording
 from unit.agent_world import Word, World
-from vagus_agent.core.conduct import State
+from vagus_agent.failover.selector import State
 from vagus_protocol.messages import EventKind, LinkState, ObservedState
 
 UP, DOWN, DEGRADED, SUSPECT = LinkState.UP, LinkState.DOWN, LinkState.DEGRADED, LinkState.SUSPECT

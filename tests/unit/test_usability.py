@@ -10,8 +10,8 @@ from msgspec.structs import replace
 from unit.brain_world import Floor
 from unit.pair_world import DOWN, PAIR, UP, World
 from vagus_agent.config import Probe
-from vagus_agent.core import reflex
-from vagus_agent.core.link import Link
+from vagus_agent.failover import reflex
+from vagus_agent.links.link import Link
 from vagus_controller.core.commands import Commands
 from vagus_controller.core.failover.decision import Decision
 from vagus_controller.records import DrillAsk, Refused, Severity

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from unit.link_world import KEY, Network, config
-from vagus_agent.core.prober import Prober, Send
+from vagus_agent.links.prober import Prober, Send
 from vagus_protocol.messages import LinkState
 from vagus_protocol.probe import MAX_PACKET, unpack
 

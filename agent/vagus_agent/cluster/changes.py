@@ -14,10 +14,12 @@ from vagus_agent.cluster import containers, firewall, flannel, plan, snat
 from vagus_agent.cluster.plan import Changes
 from vagus_agent.cluster.pods import PodNetwork
 from vagus_agent.config import Cluster, Config
-from vagus_agent.core.ladder import KEEP_OUT_PRIORITY
-from vagus_agent.core.obstacles import CGNAT
-from vagus_agent.net import facts, host, nftables
+from vagus_agent.diagnostics import facts
+from vagus_agent.diagnostics.obstacles import CGNAT
+from vagus_agent.kernel import interfaces as host
+from vagus_agent.kernel import nftables
 from vagus_agent.netfilter import host as netfilter_host
+from vagus_agent.routing.layout import KEEP_OUT_PRIORITY
 from vagus_agent.wireguard import endpoints, relay
 
 

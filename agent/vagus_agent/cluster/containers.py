@@ -13,13 +13,13 @@ from typing import Final
 from vagus_agent.cluster import snat
 from vagus_agent.cluster.plan import SnatRule
 from vagus_agent.config import Config, Network
-from vagus_agent.core import ladder
-from vagus_agent.net import nftables as nft
+from vagus_agent.kernel import nftables as nft
+from vagus_agent.kernel.netlink import attribute
 from vagus_agent.netfilter import masquerade, ruleset
 from vagus_agent.netfilter.host import HostNetworks
 from vagus_agent.netfilter.masquerade import Masquerade
 from vagus_agent.netfilter.ruleset import Ruleset
-from vagus_agent.wireguard.netlink import attribute
+from vagus_agent.routing import layout
 
 TABLE: Final = "vagus-containers"
 # The maximum number of source networks, which keeps the table within one netlink message.
@@ -28,7 +28,7 @@ _MAX_SOURCES: Final = 256
 
 def read_rulesets(config: Config, host: HostNetworks) -> dict[int, Ruleset]:
     """Return the nftables ruleset for each IP version that this node forwards and has a service address for."""
-    return {version: ruleset.read(version) for version in sorted(host.forwarded) if ladder.own_address(config, version)}
+    return {version: ruleset.read(version) for version in sorted(host.forwarded) if layout.own_address(config, version)}
 
 
 def masqueraded(
@@ -37,7 +37,7 @@ def masqueraded(
     """Return the networks that the host masquerades towards its peers, except pods (see `cluster.snat_pods`)."""
     found = []
     for version, rules in rulesets.items():
-        destinations = [each for peer in config.peers for each in ladder.destinations(peer) if each.version == version]
+        destinations = [each for peer in config.peers for each in layout.destinations(peer) if each.version == version]
         local = {network: interface for network, interface in host.local.items() if network.version == version}
         ignored = [each for each in pod_networks if each.version == version]
         found += masquerade.find(rules.source_nat, host.paths[config.paths[0].name], destinations, local, ignored)
@@ -77,7 +77,7 @@ def reconcile(config: Config, masquerades: Sequence[Masquerade], *, adopt: bool)
 
 def _translations(config: Config, group: Masquerade) -> Iterator[SnatRule]:
     for destination in group.destinations:
-        if (own := ladder.own_address(config, destination.version)) is not None:
+        if (own := layout.own_address(config, destination.version)) is not None:
             yield SnatRule("to", destination, own)
 
 

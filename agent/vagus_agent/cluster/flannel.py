@@ -17,10 +17,10 @@ from typing import Final, NamedTuple
 from vagus_agent.cluster import masquerading, pods
 from vagus_agent.cluster.pods import Device, PodNetwork
 from vagus_agent.config import Address, Network
-from vagus_agent.net import facts, host
+from vagus_agent.diagnostics import facts
+from vagus_agent.kernel import interfaces, netlink
+from vagus_agent.kernel.netlink import ACK, DUMP, attribute, attributes, nested
 from vagus_agent.wireguard import device as wireguard
-from vagus_agent.wireguard import netlink
-from vagus_agent.wireguard.netlink import ACK, DUMP, attribute, attributes, nested
 
 # Constants from linux/rtnetlink.h, if_link.h and neighbour.h.
 _NEW_LINK, _GET_LINK, _GET_NEIGHBOUR = 16, 18, 30
@@ -82,7 +82,7 @@ def _with_device(network: PodNetwork, places: dict[Address, str]) -> PodNetwork:
 
 
 def _vxlan(name: str) -> _Vxlan | None:
-    if host.link(name) is None:
+    if interfaces.link(name) is None:
         return None
     [reply] = _ask(_GET_LINK, ACK, _LINK_HEAD.pack(0), attribute(_NAME, name))
     link = dict(attributes(reply[_LINK_HEAD.size :]))
@@ -126,8 +126,8 @@ def rebound() -> frozenset[str]:
 
 def rebind(name: str) -> None:
     """Bind the vxlan device `name` to lo. The device keeps its MTU, routes and forwarding entries."""
-    if (vxlan := _vxlan(name)) is not None and vxlan.lower != host.LOOPBACK:
-        _bind(vxlan, host.LOOPBACK, _REBOUND + socket.if_indextoname(vxlan.lower))
+    if (vxlan := _vxlan(name)) is not None and vxlan.lower != interfaces.LOOPBACK:
+        _bind(vxlan, interfaces.LOOPBACK, _REBOUND + socket.if_indextoname(vxlan.lower))
 
 
 def bind_back(name: str) -> None:
@@ -136,7 +136,7 @@ def bind_back(name: str) -> None:
     If that interface is missing, the device stays on lo until flannel's next start replaces it.
     """
     if (vxlan := _vxlan(name)) is not None:
-        before = host.link(vxlan.alias.removeprefix(_REBOUND))
+        before = interfaces.link(vxlan.alias.removeprefix(_REBOUND))
         _bind(vxlan, before.number if before else vxlan.lower, "")
 
 

@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Final
 
 from vagus_agent.config import Network
-from vagus_agent.net import nftables as nft
-from vagus_agent.wireguard.netlink import attributes
+from vagus_agent.kernel import nftables as nft
+from vagus_agent.kernel.netlink import attributes
 
 # NFPROTO_IPV4 and NFPROTO_IPV6, by IP version.
 _FAMILIES: Final = {4: 2, 6: 10}

@@ -21,8 +21,8 @@ from typing import Final, Literal, NamedTuple
 from vagus_agent.cluster import pods
 from vagus_agent.cluster.pods import Owners, PodNetwork
 from vagus_agent.config import Address, Cluster, Config, Network
-from vagus_agent.core import ladder
-from vagus_agent.core.tailscale import is_tailscales
+from vagus_agent.overlay.checks import is_tailscales
+from vagus_agent.routing import layout
 
 INPUT, FORWARD = "ts-input", "ts-forward"
 EVERYTHING: Final = Cluster(
@@ -104,7 +104,7 @@ def admissions(config: Config, on: Cluster, has_pods: bool, dropping: Collection
 def snat_rules(config: Config, on: Cluster, networks: Sequence[PodNetwork]) -> Iterator[SnatRule]:
     """Yield SNAT rules for exactly the connections to peers that flannel and kube-proxy would masquerade."""
     for version in (4, 6) if on.snat_pods else ():
-        own, family = ladder.own_address(config, version), [n for n in networks if n.network.version == version]
+        own, family = layout.own_address(config, version), [n for n in networks if n.network.version == version]
         if own is None or not family:
             continue
         for peer in config.peers:

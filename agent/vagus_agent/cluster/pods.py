@@ -11,7 +11,7 @@ from typing import Literal, NamedTuple
 from msgspec.structs import replace
 
 from vagus_agent.config import Address, Config, Network, Peer
-from vagus_agent.core import ladder
+from vagus_agent.routing import layout
 
 Backend = Literal["vxlan", "wireguard", "tailscale", "unknown"]
 
@@ -137,10 +137,10 @@ def join(config: Config, routed: Mapping[Network, str]) -> Config:
     if not (routed and config.cluster.route_pods and config.steering.enabled):
         return config
     taken = [*map(ip_network, config.addresses), *(network for path in config.paths for network in path.networks)]
-    taken += [destination for peer in config.peers for destination in ladder.destinations(peer)]
+    taken += [destination for peer in config.peers for destination in layout.destinations(peer)]
     added: dict[str, list[Network]] = {}
     for subnet in sorted(routed, key=str):
-        if ladder.own_address(config, subnet.version) and not any(subnet.overlaps(other) for other in taken):
+        if layout.own_address(config, subnet.version) and not any(subnet.overlaps(other) for other in taken):
             added.setdefault(routed[subnet], []).append(subnet)
     peers = (replace(peer, prefixes=(*peer.prefixes, *added.get(peer.name, ()))) for peer in config.peers)
     return replace(config, peers=tuple(peers))

@@ -18,9 +18,9 @@ from vagus_agent.cluster.ping import Pinger
 from vagus_agent.cluster.pods import Owner, Owners, PodNetwork
 from vagus_agent.cluster.proof import Proof
 from vagus_agent.config import Address, Cluster, Config, Network
-from vagus_agent.core.tailscale import is_tailscales
-from vagus_agent.state import JsonFile
-from vagus_agent.wireguard import netlink
+from vagus_agent.failover.state_file import JsonFile
+from vagus_agent.kernel import netlink
+from vagus_agent.overlay.checks import is_tailscales
 from vagus_agent.wireguard.sockets import source_for
 from vagus_protocol import messages
 from vagus_runtime import threads

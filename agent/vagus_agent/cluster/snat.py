@@ -19,10 +19,10 @@ from typing import Final
 
 from vagus_agent.cluster.plan import SnatRule
 from vagus_agent.config import Address
-from vagus_agent.core.translations import Translation
-from vagus_agent.net import nftables as nft
-from vagus_agent.wireguard import netlink
-from vagus_agent.wireguard.netlink import ACK, CREATE, DUMP, EXCLUSIVE, attribute, attributes, nested
+from vagus_agent.kernel import netlink
+from vagus_agent.kernel import nftables as nft
+from vagus_agent.kernel.netlink import ACK, CREATE, DUMP, EXCLUSIVE, attribute, attributes, nested
+from vagus_agent.routing.nat_entries import Translation
 
 TABLE: Final = "vagus-pods"
 

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from vagus_agent.config import Config, Network
-from vagus_agent.net import facts
+from vagus_agent.diagnostics import facts
 from vagus_agent.netfilter.trace import Interface
 
 

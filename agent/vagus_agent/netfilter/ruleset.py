@@ -9,7 +9,8 @@ import struct
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
-from vagus_agent.net import nftables as nft
+from vagus_agent.kernel import nftables as nft
+from vagus_agent.kernel.netlink import attribute, attributes
 from vagus_agent.netfilter.trace import (
     INTERFACE_NAME_BYTES,
     Action,
@@ -20,7 +21,6 @@ from vagus_agent.netfilter.trace import (
     Rule,
     host_order,
 )
-from vagus_agent.wireguard.netlink import attribute, attributes
 
 _GET_CHAIN, _GET_SET_ELEMENTS = 4, 13
 _FORWARD, _POSTROUTING = 2, 4

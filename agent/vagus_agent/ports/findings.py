@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from vagus_agent.core.obstacles import Obstacle
+from vagus_agent.diagnostics.obstacles import Obstacle
 from vagus_protocol.ports import Firewall
 
 _KNOWN: Final = ("ufw", "firewalld", "nftables", "iptables")

@@ -16,14 +16,14 @@ from typing import Final
 import msgspec
 
 from vagus_agent.config import Config, Peer
-from vagus_agent.core.link import Link
-from vagus_agent.core.obstacles import Obstacle, Status
-from vagus_agent.net import facts
-from vagus_agent.net.udp import ProbeSockets
+from vagus_agent.diagnostics import facts
+from vagus_agent.diagnostics.obstacles import Obstacle, Status
+from vagus_agent.failover.state_file import JsonFile
+from vagus_agent.links.link import Link
+from vagus_agent.links.udp import ProbeSockets
 from vagus_agent.ports import findings, firewall, syn, usage
 from vagus_agent.ports.findings import Block
 from vagus_agent.ports.proof import Health, Outcome, Paths, PortProof, Remembered, Syn, Target
-from vagus_agent.state import JsonFile
 from vagus_protocol.messages import Etcd, LinkState
 from vagus_protocol.ports import Answer, Firewall, Query, TrafficAnswer, TrafficQuery
 from vagus_runtime import threads

@@ -12,9 +12,9 @@ from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 
 from vagus_agent.config import Config
-from vagus_agent.core.ladder import own_address
+from vagus_agent.kernel import connections as traffic
 from vagus_agent.ports.proof import Target
-from vagus_agent.probes import traffic
+from vagus_agent.routing.layout import own_address
 from vagus_protocol.messages import Etcd
 from vagus_runtime import names
 

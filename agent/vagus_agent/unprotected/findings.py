@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Final
 
 from vagus_agent.config import Config
-from vagus_agent.core import ladder
-from vagus_agent.core.obstacles import Obstacle
+from vagus_agent.diagnostics.obstacles import Obstacle
+from vagus_agent.routing import layout
 from vagus_protocol.messages import FirewallRule, Unprotected
 from vagus_protocol.messages import UnprotectedCode as Code
 
@@ -27,7 +27,7 @@ def describe(config: Config, found: Unprotected) -> Obstacle:
             if config.cluster.snat_containers:
                 remedy = "cluster.snat_containers is on but not applied: see journalctl -u vagus-agent"
         case Code.TRANSLATED:
-            subject, own = "containers", ladder.own_address(config, 6 if six else 4)
+            subject, own = "containers", layout.own_address(config, 6 if six else 4)
             text = f"a move may reset connections from {networks} to other nodes: vagus cannot replace their NAT rule"
             remedy = f"for traffic to other nodes, use SNAT to {own} instead of masquerading (docs/networks.md)"
         case Code.FORWARDING_BLOCKED if found.rule is not None:

@@ -11,15 +11,15 @@ from typing import NamedTuple
 
 from vagus_agent.cluster import containers, plan, snat
 from vagus_agent.config import Address, Config, Network, Peer
-from vagus_agent.core import ladder
-from vagus_agent.core.translations import Translation
-from vagus_agent.net import nftables
+from vagus_agent.kernel import nftables
 from vagus_agent.netfilter import forwarding, host
 from vagus_agent.netfilter.forwarding import Flow
 from vagus_agent.netfilter.host import HostNetworks
 from vagus_agent.netfilter.masquerade import Masquerade
 from vagus_agent.netfilter.ruleset import Ruleset
 from vagus_agent.netfilter.trace import Action, Interface, Packet, Verdict, address_range, trace
+from vagus_agent.routing import layout
+from vagus_agent.routing.nat_entries import Translation
 from vagus_agent.wireguard.sockets import source_for
 from vagus_protocol.messages import MAX_UNPROTECTED_ITEMS, FirewallRule, Unprotected, UnprotectedCode
 
@@ -92,7 +92,7 @@ class FirewallCheck:
         config = context.config
         if source == translated or _any_contains(context.pod_networks, source, target):
             return False
-        if not any(_any_contains(ladder.destinations(peer), target) for peer in config.peers):
+        if not any(_any_contains(layout.destinations(peer), target) for peer in config.peers):
             return False
         if any(
             _any_contains(each.sources, source) and _any_contains(each.destinations, target)
@@ -150,7 +150,7 @@ def _forwarding(
 def _prefix_flows(context: Context, networks: HostNetworks, peer: Peer) -> Iterator[Flow]:
     for prefix in context.prefixes.get(peer.name, ()):
         if (interface := _interface_to(prefix, networks)) is not None:
-            remotes = (each for each in ladder.destinations(peer) if each.version == prefix.version)
+            remotes = (each for each in layout.destinations(peer) if each.version == prefix.version)
             yield from (
                 Flow(prefix, interface, each) for each in remotes if not any(map(each.overlaps, context.pod_networks))
             )

@@ -15,9 +15,9 @@ from typing import Final
 import msgspec
 
 from vagus_agent.config import Config, Network, Peer
-from vagus_agent.core.tailscale import Services
+from vagus_agent.overlay import localapi
+from vagus_agent.overlay.checks import Services
 from vagus_agent.ports.proof import Target
-from vagus_agent.probes import tailscale
 from vagus_agent.unprotected import tailscale_ports
 from vagus_agent.unprotected.firewall import Context, FirewallCheck
 from vagus_agent.unprotected.peers import PeerExchange
@@ -113,7 +113,7 @@ class UnprotectedTraffic:
         if slow:
             self._slow_check_at = now
             if config.tailscale is not None:
-                self._services = await tailscale.services(config.tailscale) or self._services
+                self._services = await localapi.services(config.tailscale) or self._services
         prefixes = {name: own for name, each in self._exchanges.items() if (own := each.own_prefixes(now))}
         context = Context(config, tuple(self._pod_networks()), prefixes, self._services.translates_subnets)
         found = await threads.run("unprotected", partial(self._firewall.run, context))

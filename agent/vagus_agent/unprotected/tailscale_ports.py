@@ -12,7 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from vagus_agent.core.tailscale import Services
+from vagus_agent.overlay.checks import Services
 from vagus_agent.ports import usage
 from vagus_protocol.messages import MAX_UNPROTECTED_ITEMS, Unprotected, UnprotectedCode
 

@@ -10,9 +10,9 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import quote, urlsplit
 
-from vagus_agent.config_file import load, load_keys
-from vagus_agent.membership import with_roster
+from vagus_agent.settings.loader import load, load_keys
 from vagus_agent.upgrade import UpgradeError
+from vagus_agent.uplink.membership import with_roster
 from vagus_protocol import upgrades
 from vagus_protocol.codec import Rejected
 from vagus_protocol.upgrades import Answer, State, Status

@@ -17,8 +17,8 @@ from ipaddress import ip_address, ip_network
 from typing import Final, NamedTuple
 
 from vagus_agent.config import Network
-from vagus_agent.wireguard import netlink
-from vagus_agent.wireguard.netlink import attribute, attributes, nested
+from vagus_agent.kernel import netlink
+from vagus_agent.kernel.netlink import attribute, attributes, nested
 from vagus_agent.wireguard.peers import Change, PeerState
 from vagus_protocol.discovery import Endpoint
 

@@ -18,9 +18,9 @@ from time import monotonic, sleep
 from typing import Final
 
 from vagus_agent.config import Config, Path, Tunnel
-from vagus_agent.core.ladder import KEEP_OUT_PRIORITY
-from vagus_agent.net import host
-from vagus_agent.net.host import Repair
+from vagus_agent.kernel import interfaces
+from vagus_agent.kernel.interfaces import Repair
+from vagus_agent.routing.layout import KEEP_OUT_PRIORITY
 from vagus_agent.wireguard import device, peers, relay
 from vagus_runtime.settings import ConfigError, read_line
 from vagus_runtime.text import trimmed
@@ -55,9 +55,9 @@ def _down(config: Config, say: Callable[[str], None]) -> None:
     for path, tunnel in _tunnels(config):
         with locked(path.interface):
             for address in _addresses(path, tunnel):
-                host.remove_keep_out(address.network)
-            if (link := host.link(path.interface)) is not None:
-                host.remove_link(link.number)
+                interfaces.remove_keep_out(address.network)
+            if (link := interfaces.link(path.interface)) is not None:
+                interfaces.remove_link(link.number)
         relay.remove(path.interface)
         say(f"{path.interface}: removed")
 
@@ -80,7 +80,9 @@ def locked(interface: str) -> Iterator[None]:
 
 def was_deleted(path: Path, tunnel: Tunnel) -> bool:
     """Return whether something other than `tunnel down` deleted the interface, leaving its keep-out rules behind."""
-    return host.link(path.interface) is None and any(host.has_keep_out(a.network) for a in _addresses(path, tunnel))
+    return interfaces.link(path.interface) is None and any(
+        interfaces.has_keep_out(a.network) for a in _addresses(path, tunnel)
+    )
 
 
 def read_key(tunnel: Tunnel) -> str:
@@ -92,7 +94,7 @@ def read_key(tunnel: Tunnel) -> str:
 
 def configure(interface: str, key: str, port: int, mark: int) -> None:
     """Set the interface's key, port and mark, creating the interface if it is missing."""
-    if host.link(interface) is None:
+    if interfaces.link(interface) is None:
         _make(interface)
     device.configure(interface, key, port, mark)
 
@@ -100,21 +102,23 @@ def configure(interface: str, key: str, port: int, mark: int) -> None:
 def repairs(path: Path, tunnel: Tunnel) -> Iterator[Repair]:
     """Yield the repairs that an existing interface needs, in the order in which to apply them."""
     name = path.interface
-    if (link := host.link(name)) is None:
+    if (link := interfaces.link(name)) is None:
         return
     if link.mtu != tunnel.mtu:
-        yield Repair(f"MTU {tunnel.mtu} of {name}", partial(host.set_mtu, link.number, tunnel.mtu))
-    present = host.addresses(link.number)
+        yield Repair(f"MTU {tunnel.mtu} of {name}", partial(interfaces.set_mtu, link.number, tunnel.mtu))
+    present = interfaces.addresses(link.number)
     for address in _addresses(path, tunnel):
         # Add the keep-out rule before the address. Otherwise Tailscale would start using the tunnel, and both networks
         # would fail together.
-        if not host.has_keep_out(address.network):
-            yield Repair(f"rule {KEEP_OUT_PRIORITY} to {address.network}", partial(host.add_keep_out, address.network))
+        if not interfaces.has_keep_out(address.network):
+            yield Repair(
+                f"rule {KEEP_OUT_PRIORITY} to {address.network}", partial(interfaces.add_keep_out, address.network)
+            )
         # IPv6 cannot have one address with two prefix lengths.
         if not any(each == address or (each.version == 6 and each.ip == address.ip) for each in present):
-            yield Repair(f"address {address} on {name}", partial(host.add_address, link.number, address))
+            yield Repair(f"address {address} on {name}", partial(interfaces.add_address, link.number, address))
     if not link.up:
-        yield Repair(f"state up of {name}", partial(host.set_up, link.number))
+        yield Repair(f"state up of {name}", partial(interfaces.set_up, link.number))
 
 
 def _tunnels(config: Config) -> Iterator[tuple[Path, Tunnel]]:
@@ -124,7 +128,7 @@ def _tunnels(config: Config) -> Iterator[tuple[Path, Tunnel]]:
     yield from found
 
 
-def _addresses(path: Path, tunnel: Tunnel) -> Iterator[host.Assigned]:
+def _addresses(path: Path, tunnel: Tunnel) -> Iterator[interfaces.Assigned]:
     for address in tunnel.addresses:
         length = next(network.prefixlen for network in path.networks if address in network)
         yield ip_interface(f"{address}/{length}")
@@ -133,7 +137,7 @@ def _addresses(path: Path, tunnel: Tunnel) -> Iterator[host.Assigned]:
 def _make(interface: str) -> None:
     """Create a kernel WireGuard interface, or start wireguard-go if the kernel lacks it, as in many containers."""
     try:
-        host.add_link(interface, "wireguard")
+        interfaces.add_link(interface, "wireguard")
         return
     except OSError as error:
         if error.errno != errno.EOPNOTSUPP:

@@ -20,10 +20,10 @@ from ipaddress import IPv4Address
 from typing import Final
 
 from vagus_agent.config import Network
-from vagus_agent.net import nftables as nft
-from vagus_agent.wireguard import netlink
+from vagus_agent.kernel import netlink
+from vagus_agent.kernel import nftables as nft
+from vagus_agent.kernel.netlink import ACK, CREATE, attribute, nested
 from vagus_agent.wireguard.endpoints import Aliases
-from vagus_agent.wireguard.netlink import ACK, CREATE, attribute, nested
 
 _META_PROTOCOL: Final = 1
 # Offsets in the IPv4 header.

@@ -19,9 +19,9 @@ from time import monotonic
 from typing import Final
 
 from vagus_agent.config import KEEPALIVE_S, Address, Config, Network, Path, Peer
-from vagus_agent.core.link import Link
-from vagus_agent.net import facts
-from vagus_agent.state import JsonFile
+from vagus_agent.diagnostics import facts
+from vagus_agent.failover.state_file import JsonFile
+from vagus_agent.links.link import Link
 from vagus_agent.wireguard import device, endpoints, peers, relay
 from vagus_agent.wireguard.device import Device
 from vagus_agent.wireguard.mesh import Host, Member, Mesh

@@ -12,7 +12,7 @@ from typing import Any
 
 import tomli_w
 
-import vagus_agent.config_file
+import vagus_agent.settings.loader
 import vagus_controller.config_file
 from vagus_controller.settings.targets import unmatched
 from vagus_install.machine import ETC
@@ -183,7 +183,7 @@ def mistakes(fleet: Fleet) -> list[str]:
         for host in fleet.hosts.values():
             node = fleet.node_on(host.name)
             if node is not None:
-                judged = _judged(agent(fleet, node), "agent", vagus_agent.config_file.load, directory)
+                judged = _judged(agent(fleet, node), "agent", vagus_agent.settings.loader.load, directory)
                 found |= {mistake: found.get(mistake, host.name) for mistake in judged}
             if host.name in fleet.controllers:
                 judged = _judged(controller(fleet, host), "controller", vagus_controller.config_file.load, directory)

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from ipaddress import ip_network
 from typing import Any, Final
 
-from vagus_agent.core.tailscale import Own, is_tailscales, not_given, unadvertised, unapproved
+from vagus_agent.overlay.checks import Own, is_tailscales, not_given, unadvertised, unapproved
 
 # The value for "on" in Tailscale's `preftype.NetfilterMode`.
 _NETFILTER_ON: Final = 2

@@ -1,0 +1,603 @@
+"""Monitors this node's etcd member with the etcd3 library, in a dedicated thread.
+
+etcd3 is synchronous and depends on grpc (about 18 MB). The thread imports both, so a node without etcd never loads
+them. Every RPC has a deadline, and no caller waits for the thread: `latest` returns its last result.
+
+`answering` means that the Status RPC returned, which needs no quorum. A linearizable read does need a quorum; see
+`read_s`. IDs are hexadecimal, as etcdctl prints them, and `leader_id` is "" while there is no leader. If the member is
+answering, `reason` describes any request that failed, such as a rejected login or a member list that needs more
+privileges. A member that denies this user the status still counts as answering. `term` is then None, and the read shows
+whether there is a quorum.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import re
+import socket
+import sys
+import threading
+import time
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import ExitStack
+from enum import Enum, auto
+from ipaddress import ip_address
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+
+from vagus_agent import config
+from vagus_agent.collectors import etcd_settings, etcd_timers
+from vagus_agent.collectors.certificates import reported
+from vagus_protocol.messages import Certificate, Etcd, EtcdMember
+from vagus_runtime import certificates, extras, memory, settings, tls
+from vagus_runtime.text import Unusable
+
+if TYPE_CHECKING:
+    from etcd3 import Etcd3Client
+
+log = logging.getLogger(__name__)
+
+# The key for test reads. It does not exist, so reading it costs etcd one ReadIndex request and no data.
+READ_KEY: Final = b"\0vagus"
+# Fields that etcd sends and etcd3 0.12's generated messages lack; protobuf keeps them as unknown fields.
+# Source: etcd's api/etcdserverpb/rpc.proto, StatusResponse and Member.
+_STATUS_APPLIED_INDEX: Final = 7
+_STATUS_ERRORS: Final = 8
+_STATUS_IS_LEARNER: Final = 10
+# Sent by etcd 3.6 and later.
+_STATUS_QUOTA: Final = 12
+_MEMBER_IS_LEARNER: Final = 5
+# Matches an alarm (the text of an AlarmMember) in the status's errors. Listing alarms with their own RPC would add an
+# entry to every member's log each time.
+_ALARM: Final = re.compile(rb"memberID:(\d+) alarm:(\w+)")
+_CHANNEL: Final = (
+    # Connect to the local member directly, even if the environment configures a proxy.
+    ("grpc.enable_http_proxy", 0),
+    # Without this option, a new channel may reuse the previous channel's dead connection.
+    ("grpc.use_local_subchannel_pool", 1),
+    # grpc's default backoff grows to 2 minutes, but the next probe must notice a member that has recovered.
+    ("grpc.initial_reconnect_backoff_ms", 100),
+    ("grpc.max_reconnect_backoff_ms", 500),
+    # Despite its name, this is the connection timeout, and our own deadline must expire first. A member that started
+    # without a quorum accepts connections but stays silent, which must be reported as "no answer" rather than as a
+    # probe error.
+    ("grpc.min_reconnect_backoff_ms", 600_000),
+)
+_REASON_LENGTH: Final = 300
+# Fetch the member list only once in this many probes, or immediately after an election. Each RPC wakes grpc's threads
+# about ten times, and membership changes only when an operator changes it.
+_THOROUGH_EVERY: Final = 5
+# A linearizable read involves all members, and the leader's read proves the quorum for everyone. A follower therefore
+# reads only once in `_READ_EVERY` probes, unless one of the last `_DOUBT_PROBES` probes raised doubt.
+_READ_EVERY, _DOUBT_PROBES = 5, 15
+# Seconds between certificate checks while one is faulty or unreadable, because an operator may be fixing it.
+_CERTIFICATES_AGAIN_S: Final = 60.0
+
+
+class _Unusable(Exception):
+    """The probe cannot send any request. The message gives the cause and the fix."""
+
+
+class _Fault(Enum):
+    """The ways in which an RPC can fail."""
+
+    LATE = auto()
+    REFUSED = auto()
+    CERTIFICATE = auto()
+    CLOSED = auto()
+    # Any other error, usually one that etcd itself returned.
+    TOLD = auto()
+
+
+def unimportable() -> str:
+    """Return why etcd3 cannot be imported and how to fix that, or "" if the import works."""
+    try:
+        import etcd3  # noqa: F401
+    except Exception as error:
+        # Catch more than ImportError: with protobuf 4 or later, etcd3's generated modules raise a multi-line TypeError.
+        return f"etcd3 cannot be imported ({str(error).partition(chr(10))[0][:80]}); {extras.remedy('etcd')}"
+    return ""
+
+
+class EtcdProbe:
+    """Polls the local etcd member in a background thread.
+
+    `on_change` is called in that thread when `answering`, the leader or the term changes. `addresses` are the node's
+    service addresses, which the member's peer certificate must name. `only_path` is the function from `diagnostics/facts.py`.
+    """
+
+    def __init__(
+        self,
+        etcd: config.Etcd,
+        on_change: Callable[[Etcd], None] = lambda _: None,
+        addresses: Sequence[str] = (),
+        only_path: Callable[[str], str] = lambda _: "",
+    ) -> None:
+        self._config = etcd
+        self._on_change = on_change
+        self._addresses = addresses
+        self._only_path = only_path
+        # Maps host:port ("" for our client files) to the time of the last read and the certificates found.
+        self._certificates: dict[str, tuple[float, list[Certificate]]] = {}
+        self._certificates_due = 0.0
+        # The member's TLS peer addresses from the latest member list, or None before the first list.
+        self._peers: tuple[str, ...] | None = None
+        self._stop = threading.Event()
+        self._thread = threading.Thread(target=self._run, name="etcd-probe", daemon=True)
+        # Always replaced as a whole, so that other threads never see a partial update.
+        self._latest: tuple[float, Etcd] | None = None
+        self._client: Etcd3Client | None = None
+        self._until_thorough = 0
+        # Set by the caller: the number of other members to which this node has a working path and an active connection.
+        self.reached = 0
+        self._calm_probes = 0
+        # The member's heartbeat interval and election timeout. None means that they must be read again, because the
+        # member may have restarted.
+        self._timers: tuple[float | None, float | None] | None = None
+        self._quota_bytes: int | None = None
+        # The start time of the first read in the current series of failed reads.
+        self._reads_failing_since: float | None = None
+        # The latest member list, and this member's ID.
+        self._membership: tuple[Sequence[EtcdMember], str] = (), ""
+        # The error message from the last request for the member list, or "".
+        self._refusal = ""
+        # Whether the endpoint has ever answered. Silence indicates a failed member only if it has.
+        self._answered = False
+
+    def start(self) -> None:
+        self._thread.start()
+
+    def stop(self) -> None:
+        """Stop the thread and cancel any running RPC. Returns within a second."""
+        self._stop.set()
+        if self._client is not None:
+            self._client.close()
+        if self._thread.is_alive():
+            self._thread.join(1.0)
+
+    def look(self) -> Etcd:
+        """Probe the member once in the calling thread and return the result. This call blocks."""
+        self._probe()
+        self._close()
+        assert self._latest is not None
+        return self._latest[1]
+
+    def latest(self, now: float) -> Etcd | None:
+        """Return the latest observation without blocking, or None if there is none yet.
+
+        Its age is computed from `now`, a `time.monotonic` value.
+        """
+        latest = self._latest
+        if latest is None:
+            return None
+        at, etcd = latest
+        return msgspec.structs.replace(etcd, age_s=max(0.0, now - at))
+
+    def _run(self) -> None:
+        # Stop grpc from printing handshake errors to stderr. We report them in `reason`.
+        os.environ.setdefault("GRPC_VERBOSITY", "NONE")
+        # Use grpc's older polling engine. The newer one wakes four extra threads 17 times per RPC, while the older one
+        # wakes only the caller, 6 times.
+        os.environ.setdefault("GRPC_EXPERIMENTS", "-event_engine_client")
+        while not self._stop.is_set():
+            started = time.monotonic()
+            try:
+                self._probe()
+            except Exception as error:
+                log.error("etcd probe: %s: %s", type(error).__name__, error)
+            self._stop.wait(max(0.0, self._config.interval_s - (time.monotonic() - started)))
+        self._close()
+
+    def _probe(self) -> None:
+        """Probe the member and publish the result in two steps.
+
+        The status is published first, because the remaining requests may run until their deadline if there is no
+        quorum.
+        """
+        try:
+            client = self._client = self._client or self._open()
+            trouble = self._authenticate(client)
+            status, refusal = self._status(client)
+        except Exception as error:
+            # Close the channel, so that the next probe loads renewed certificates and does not reuse a dead TCP
+            # connection.
+            self._close()
+            self._timers = self._reads_failing_since = None
+            fault = None if isinstance(error, _Unusable) else _fault(error)
+            absence = "unasked"
+            if fault in (_Fault.LATE, _Fault.REFUSED):
+                absence = "gone" if self._answered else "never"
+            if not self._stop.is_set():
+                how = {_Fault.LATE: "late", _Fault.REFUSED: "refused"}.get(fault, "") if fault is not None else ""
+                silent = Etcd(answering=False, reason=self._words(error), absence=absence, fault=how)
+                self._publish(silent)
+                if fault is not _Fault.REFUSED:
+                    # An expired certificate may have caused the failure.
+                    self._look_at_certificates()
+                    self._publish(silent)
+            return
+        self._answered = True
+        last = self._latest[1] if self._latest is not None else Etcd(answering=False)
+        untried = last.read_s is None and not last.read_error
+        self._publish(
+            msgspec.structs.replace(
+                status,
+                alarms=_named(status.alarms, last.members),
+                members=last.members,
+                read_s=last.read_s,
+                read_error="not tried yet" if untried else last.read_error,
+            )
+        )
+        members = last.members
+        self._until_thorough -= 1
+        elected = (last.leader_id, last.term) != (status.leader_id, status.term)
+        if elected or not members or self._until_thorough <= 0:
+            try:
+                members = self._placed(self._members(client), members)
+                self._until_thorough = _THOROUGH_EVERY
+                self._refusal = ""
+            except Exception as error:
+                self._refusal = f"members: {self._words(error)}"
+        if self._timers is None:
+            name = next((member.name for member in members if member.id == status.member_id), "")
+            self._timers = etcd_timers.read(member=name)
+            self._quota_bytes = etcd_settings.find(name).get(etcd_settings.QUOTA_BYTES)
+        trouble = refusal or trouble or self._refusal
+        follows = status.leader_id not in ("", status.member_id) and not elected
+        calm = follows and last.read_s is not None and self.reached >= len(members) - 1 > 0
+        self._calm_probes = self._calm_probes + 1 if calm else 0
+        skips = self._calm_probes > _DOUBT_PROBES and self._calm_probes % _READ_EVERY
+        read_s, read_error = (last.read_s, "") if skips else self._read(client)
+        if members:
+            if self._membership != (members, status.member_id):
+                self._membership, self._certificates_due = (members, status.member_id), 0.0
+            urls = [url for member in members if member.id == status.member_id for url in member.peer_urls]
+            self._peers = tuple(url.removeprefix("https://") for url in urls if url.startswith("https://"))
+            self._look_at_certificates()
+        if not self._stop.is_set():
+            self._publish(
+                msgspec.structs.replace(
+                    status,
+                    alarms=_named(status.alarms, members),
+                    members=members,
+                    read_s=read_s,
+                    read_error=read_error,
+                    reason=trouble[:_REASON_LENGTH],
+                )
+            )
+
+    def _look_at_certificates(self) -> None:
+        """Check the member's client and peer certificates and our own client certificate, normally once an hour."""
+        now, settings = time.monotonic(), self._config
+        if now < self._certificates_due or not (settings.ca_file or self._peers):
+            return
+        known, peers, complete = self._certificates, self._peers or (), self._peers is not None
+        self._certificates = {"": (now, [reported(each) for each in certificates.of_client(settings)])}
+        for where in dict.fromkeys((*[settings.endpoint] * bool(settings.ca_file), *peers)):
+            host, _, port = where.partition("/")[0].rpartition(":")
+            host = host.strip("[]")
+            wanted = self._named_by(host) if where in peers else ()
+            found = certificates.of_server(host, int(port), settings, settings.timeout_s) if port.isdecimal() else []
+            complete = complete and bool(found)
+            if found:
+                self._certificates[where] = time.monotonic(), [reported(each, host, wanted) for each in found]
+            elif where in known:
+                self._certificates[where] = known[where]
+        well = complete and not any(map(_needs_attention, self._known_certificates(now)))
+        self._certificates_due = now + (certificates.CHECK_EVERY_S if well else _CERTIFICATES_AGAIN_S)
+
+    def _known_certificates(self, now: float) -> tuple[Certificate, ...]:
+        """Return the certificates to report.
+
+        The member's own are always included. To keep reports short, its CA and our client certificate are included only
+        if they need attention.
+        """
+        aged = (_aged(each, now - at) for at, found in self._certificates.values() for each in found)
+        kept = {(each.role, each.where): each for each in aged if each.role == "server" or _needs_attention(each)}
+        return tuple(kept.values())
+
+    def _named_by(self, host: str) -> Sequence[str]:
+        """Return the service addresses that the certificate at `host` should name. Naming one of them is enough."""
+        try:
+            dialled = ip_address(host)
+        except ValueError:
+            return self._addresses
+        same = [each for each in self._addresses if ip_address(each) == dialled]
+        return same or (self._addresses if needs_service_address(*self._membership, self._addresses) else ())
+
+    def _publish(self, etcd: Etcd) -> None:
+        now, last = time.monotonic(), self._latest[1] if self._latest is not None else None
+        etcd = msgspec.structs.replace(
+            etcd,
+            certificates=self._known_certificates(now),
+            patience_s=self._config.interval_s + 3 * self._config.timeout_s,
+            heartbeat_s=self._timers[0] if self._timers is not None else None,
+            election_s=self._timers[1] if self._timers is not None else None,
+            reads_failing_s=None if self._reads_failing_since is None else now - self._reads_failing_since,
+            quota_bytes=(etcd.quota_bytes or self._quota_bytes) if etcd.answering else None,
+        )
+        self._latest = now, etcd
+        if last is not None and (last.answering, last.fault) != (etcd.answering, etcd.fault):
+            # The member may have restarted with different certificates, so check them again.
+            self._certificates_due = 0.0
+        if last is None or (last.answering, last.leader_id, last.term) != (etcd.answering, etcd.leader_id, etcd.term):
+            self._on_change(etcd)
+
+    def _open(self) -> Etcd3Client:
+        """Create an etcd3 client without connecting yet. Raises `_Unusable`."""
+        its = self._config
+        if (its.cert_file or its.key_file) and not its.ca_file:
+            raise _Unusable("etcd.cert_file and etcd.key_file need etcd.ca_file: without it etcd3 does not use TLS")
+        if bool(its.cert_file) != bool(its.key_file):
+            raise _Unusable("etcd.cert_file and etcd.key_file: set both or neither")
+        with ExitStack() as files:
+            named: dict[str, str | None] = {}
+            for key in ("ca_file", "cert_file", "key_file"):
+                path = getattr(its, key)
+                try:
+                    named[key] = files.enter_context(tls.pem(path)) if path else None
+                except Unusable as error:
+                    raise _Unusable(f"etcd.{key}: {path} {error}") from None
+            first = "etcd3" not in sys.modules
+            if trouble := unimportable():
+                raise _Unusable(trouble)
+            import etcd3
+
+            if first:
+                memory.settle()
+            host, _, port = its.endpoint.rpartition(":")
+            return etcd3.client(
+                host,
+                port,
+                ca_cert=named["ca_file"],
+                cert_cert=named["cert_file"],
+                cert_key=named["key_file"],
+                timeout=its.timeout_s,
+                grpc_options=_CHANNEL,
+            )
+
+    def _close(self) -> None:
+        if self._client is not None:
+            self._client.close()
+            self._client = None
+
+    def _authenticate(self, client: Etcd3Client) -> str:
+        """Fetch an auth token if we have none. Return an error message, or "" on success.
+
+        etcd answers most requests without a token. A new token needs a quorum, so logging in through etcd3's
+        constructor would make the whole client fail without one.
+        """
+        its = self._config
+        if not its.username or client.metadata is not None:
+            return ""
+        import grpc
+        from etcd3 import etcdrpc
+
+        try:
+            password = settings.read_line(Path(its.password_file)) if its.password_file else ""
+        except settings.ConfigError as error:
+            raise _Unusable(f"etcd.password_file: {error}") from None
+        request = etcdrpc.AuthenticateRequest(name=its.username, password=password)
+        try:
+            token = etcdrpc.AuthStub(client.channel).Authenticate(request, its.timeout_s).token
+        except grpc.RpcError as error:
+            if error.code() is grpc.StatusCode.FAILED_PRECONDITION:
+                # etcd answered "authentication is not enabled", so no token is needed.
+                return ""
+            return f"queried without etcd.username {its.username!r}: {self._words(error)}"
+        client.metadata = (("token", token),)
+        return ""
+
+    def _status(self, client: Etcd3Client) -> tuple[Etcd, str]:
+        """Return the member's status, and an error message if etcd denied the request.
+
+        A member that denies the request still counts as answering. Alarms identify members by ID.
+        """
+        # Use the gRPC stub, because client.status() drops the member's own ID, the applied index and the learner flag.
+        import grpc
+        from etcd3 import etcdrpc
+
+        try:
+            status = client.maintenancestub.Status(
+                etcdrpc.StatusRequest(), self._config.timeout_s, metadata=client.metadata
+            )
+        except grpc.RpcError as error:
+            if error.code() not in _refusals():
+                raise
+            if error.code() is not grpc.StatusCode.PERMISSION_DENIED:
+                client.metadata = None
+            remedy = "set etcd.username; etcd 3.4.42, 3.5.28 to 3.5.31 and 3.6.0 to 3.6.11 require root"
+            return Etcd(answering=True), f"the status request was refused: {self._words(error)}: {remedy}"
+        etcd = Etcd(
+            answering=True,
+            version=status.version,
+            cluster_id=f"{status.header.cluster_id:x}",
+            member_id=f"{status.header.member_id:x}",
+            leader_id=f"{status.leader:x}" if status.leader else "",
+            term=status.raftTerm,
+            raft_index=status.raftIndex,
+            applied_index=_unknown_integer(status, _STATUS_APPLIED_INDEX),
+            db_bytes=status.dbSize,
+            # A negative quota, which turns the limit off, arrives as an unsigned number.
+            quota_bytes=min(_unknown_integer(status, _STATUS_QUOTA) or 0, sys.maxsize) or None,
+            learner=bool(_unknown_integer(status, _STATUS_IS_LEARNER)),
+            alarms=tuple(
+                f"{kind.decode()} on {int(member):x}"
+                for field in status.UnknownFields()
+                if field.field_number == _STATUS_ERRORS
+                for member, kind in _ALARM.findall(field.data)
+            ),
+        )
+        return etcd, ""
+
+    def _members(self, client: Etcd3Client) -> tuple[EtcdMember, ...]:
+        from etcd3 import etcdrpc
+
+        answer = client.clusterstub.MemberList(
+            etcdrpc.MemberListRequest(), self._config.timeout_s, metadata=client.metadata
+        )
+        return tuple(
+            EtcdMember(
+                id=f"{member.ID:x}",
+                name=member.name,
+                peer_urls=tuple(member.peerURLs),
+                learner=bool(_unknown_integer(member, _MEMBER_IS_LEARNER)),
+            )
+            for member in answer.members
+        )
+
+    def _placed(self, members: Iterable[EtcdMember], before: Iterable[EtcdMember]) -> tuple[EtcdMember, ...]:
+        """Return the members with `path` filled in. A member keeps its known path while that interface is missing."""
+        known = {(member.id, member.peer_urls): member.path for member in before}
+        return tuple(
+            msgspec.structs.replace(
+                member,
+                path=next(filter(None, (self._only_path(_host(url)) for url in member.peer_urls)), "")
+                or known.get((member.id, member.peer_urls), ""),
+            )
+            for member in members
+        )
+
+    def _read(self, client: Etcd3Client) -> tuple[float | None, str]:
+        """Perform a linearizable read. Return (latency, "") on success, or (None, error message).
+
+        etcd contacts the quorum before it checks permissions (see Range in server/v3_server.go), so a denied read
+        counts as a success.
+        """
+        import grpc
+
+        started = time.monotonic()
+        try:
+            client.get_response(READ_KEY)
+        except Exception as error:
+            refusal = _rpc_error(error)
+            code = refusal.code() if refusal is not None else None
+            if code not in _refusals():
+                if self._reads_failing_since is None:
+                    self._reads_failing_since = started
+                return None, self._words(error)
+            if code is not grpc.StatusCode.PERMISSION_DENIED:
+                # The token has expired or predates a restart. Fetch a new one at the next probe.
+                client.metadata = None
+        self._reads_failing_since = None
+        return time.monotonic() - started, ""
+
+    def _words(self, error: Exception) -> str:
+        """Return a readable error message that names the affected endpoint or file."""
+        endpoint = self._config.endpoint
+        if isinstance(error, _Unusable):
+            return str(error)[:_REASON_LENGTH]
+        rpc = _rpc_error(error)
+        if rpc is None:
+            return f"{endpoint}: {type(error).__name__}: {error}"[:_REASON_LENGTH]
+        details, fault = _details(rpc), _fault(rpc)
+        if fault is _Fault.LATE:
+            return f"no answer from {endpoint} in {self._config.timeout_s:g} s"
+        if fault is _Fault.REFUSED:
+            return f"{endpoint} refused the connection"
+        if fault is _Fault.CERTIFICATE:
+            return f"{endpoint}: its certificate is not signed by etcd.ca_file, has expired, or is for another host"
+        if fault is _Fault.CLOSED:
+            if self._latest is not None and self._latest[1].answering:
+                return f"{endpoint} closed the connection"
+            if not self._config.ca_file:
+                return f"{endpoint} closed the connection: does it require TLS (etcd.ca_file)?"
+            cause = details.rpartition("last error: ")[2]
+            return f"{endpoint}: TLS failed: does it use TLS, and trust etcd.cert_file? ({cause})"[:_REASON_LENGTH]
+        return f"{endpoint}: {details}"[:_REASON_LENGTH]
+
+
+def needs_service_address(members: Sequence[EtcdMember], own_id: str, addresses: Sequence[str]) -> bool:
+    """Return whether a member that listens on another address needs a service address in its peer certificate.
+
+    It does if it dials a peer from that address, because etcd checks the source address against the certificate. It
+    also does if the members have to move to their service addresses. Members that talk over a LAN need neither.
+    """
+    if len(members) > 1 and any(member.path for member in members):
+        return True
+    others = (_host(url) for member in members if member.id != own_id for url in member.peer_urls)
+    return any(_source_address(host) in addresses for host in others)
+
+
+def _source_address(host: str) -> str:
+    """Return the address from which the kernel would reach `host`; "" for a name, or if there is no route."""
+    try:
+        family = socket.AF_INET6 if ip_address(host).version == 6 else socket.AF_INET
+        with socket.socket(family, socket.SOCK_DGRAM) as udp:
+            # Connecting a UDP socket chooses the route and sends nothing.
+            udp.connect((host, 9))
+            return str(udp.getsockname()[0])
+    except (OSError, ValueError):
+        return ""
+
+
+def _host(url: str) -> str:
+    """Return the host of a URL such as "https://10.99.0.1:2380"."""
+    return url.partition("//")[2].rpartition(":")[0].strip("[]")
+
+
+def _fault(error: BaseException) -> _Fault:
+    """Classify an RPC error. grpc uses one code for all connection failures, so this inspects the details text."""
+    rpc = _rpc_error(error)
+    details = _details(rpc) if rpc is not None else ""
+    if rpc is not None and rpc.code().name == "DEADLINE_EXCEEDED":
+        return _Fault.LATE
+    if "Connection refused" in details:
+        return _Fault.REFUSED
+    if "CERTIFICATE_VERIFY_FAILED" in details:
+        return _Fault.CERTIFICATE
+    if any(sign in details for sign in ("Socket closed", "Connection reset", "TSI_", "handshake")):
+        return _Fault.CLOSED
+    return _Fault.TOLD
+
+
+def _details(rpc: Any) -> str:
+    return str(rpc.details() or rpc.code().name).removeprefix("etcdserver: ")
+
+
+def _refusals() -> tuple[Any, ...]:
+    """Return the gRPC codes with which etcd rejects a user: no permission, invalid or expired token, missing token."""
+    from grpc import StatusCode
+
+    return StatusCode.PERMISSION_DENIED, StatusCode.UNAUTHENTICATED, StatusCode.INVALID_ARGUMENT
+
+
+def _named(alarms: Sequence[str], members: Sequence[EtcdMember]) -> tuple[str, ...]:
+    """Replace the member IDs in alarms with member names, as in "NOSPACE on pi-1"."""
+    names = {member.id: member.name for member in members}
+    told = (alarm.rpartition(" ") for alarm in alarms)
+    return tuple(sorted(f"{kind} {names.get(member) or member}" for kind, _, member in told))
+
+
+def _needs_attention(certificate: Certificate) -> bool:
+    return bool(certificate.missing) or (certificate.expires_s or 0.0) < certificates.SOON_S
+
+
+def _aged(certificate: Certificate, seconds: float) -> Certificate:
+    """Return the certificate with its remaining lifetime reduced by `seconds`."""
+    if certificate.expires_s is None:
+        return certificate
+    return msgspec.structs.replace(certificate, expires_s=certificate.expires_s - seconds)
+
+
+def _rpc_error(error: BaseException | None) -> Any:
+    """Return the underlying grpc error, or None. etcd3 wraps some errors and drops their details."""
+    import grpc
+
+    while error is not None and not isinstance(error, grpc.RpcError):
+        error = error.__context__
+    return error
+
+
+def _unknown_integer(message: Any, number: int) -> int | None:
+    """Return an integer field that the protobuf message's class does not define, or None if it is absent.
+
+    proto3 omits fields that are zero or false.
+    """
+    for field in message.UnknownFields():
+        if field.field_number == number and isinstance(field.data, int):
+            return field.data
+    return None

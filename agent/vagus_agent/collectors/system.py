@@ -1,0 +1,561 @@
+"""Reads the machine's load, memory, disks, temperature and configured processes from psutil, /proc and /sys.
+
+This runs for every report, so it must be cheap. Counters are read once and compared with the previous read, and
+searches for PIDs and sensors are spread over many reads. A value that the machine does not provide is omitted, never
+reported as 0. Rates are also omitted on the first read and after a counter went backwards. psutil reads from
+`psutil.PROCFS_PATH`.
+
+Reads that may hang go through an `Asker` (collectors/hang_guard.py). Per-process files never hang.
+"""
+
+from __future__ import annotations
+
+import errno
+import glob
+import hashlib
+import os
+import re
+import threading
+from collections.abc import Callable, Iterable
+from functools import partial
+from time import monotonic
+from typing import Any, Final, NamedTuple, TypeVar
+
+import psutil
+
+from vagus_agent import config
+from vagus_agent.collectors.container import ContainerLoad
+from vagus_agent.collectors.hang_guard import Asker
+from vagus_agent.collectors.sensors import Sensors, integer
+from vagus_agent.collectors.top_processes import Busiest, Look
+from vagus_protocol.messages import Disk, DiskIo, NetIo, Pressure, Process, System, Unread
+
+# Each read checks the names of only 1 in this many PIDs, to spread the cost. A new process is therefore found within
+# this many reads (16 s at the default interval).
+PID_SLICES: Final = 8
+# Seconds between searches for new devices and sensors.
+RESCAN_S: Final = 60.0
+# Start searching for the busiest processes when this many tasks per core are running or blocked.
+_BUSY_PER_CORE: Final = 2
+# Task count samples per report interval. More samples give a more accurate average load.
+_SAMPLES: Final = 4
+# The kernel truncates a process name to 15 bytes (TASK_COMM_LEN minus the terminating zero).
+COMM_LENGTH: Final = 15
+_OCTAL: Final = re.compile(r"\\([0-7]{3})")
+_OOM_KILL: Final = re.compile(r"oom_kill +([0-9]{1,15})\b")
+_TICKS: Final = os.sysconf("SC_CLK_TCK")
+_PAGE: Final = os.sysconf("SC_PAGE_SIZE")
+
+T = TypeVar("T")
+
+
+def boot_id(proc: str = "/proc") -> str:
+    """Return the kernel's boot ID, or "" if it cannot be read."""
+    return (_read(f"{proc}/sys/kernel/random/boot_id") or "").strip()
+
+
+def machine(path: str = "/etc/machine-id") -> str:
+    """Return a hash of the machine ID, or "" if there is none. machine-id(5) says not to expose the ID itself."""
+    found = (_read(path) or "").strip()
+    return hashlib.blake2b(found.encode(), key=b"vagus", digest_size=8).hexdigest() if found else ""
+
+
+class _Cpu(NamedTuple):
+    """CPU times from the first line of /proc/stat, in ticks. iowait sometimes runs backwards; see proc(5)."""
+
+    user: int
+    system: int
+    iowait: int
+    steal: int
+    idle: int
+
+
+class _Ticks(NamedTuple):
+    """The counters of one process. `started` distinguishes processes that reuse a PID."""
+
+    started: int
+    cpu: int
+    rss_bytes: int
+
+
+class _Device(NamedTuple):
+    ops: int
+    read_bytes: int
+    written_bytes: int
+    wait_ms: int
+    busy_ms: int
+
+
+class SystemProbe:
+    """Collects this machine's metrics.
+
+    Call `answers` once per report. Rates cover the time since the previous call. A single count of tasks is noisy, so
+    call `sample` a few times between reports to get an average. `expect` and `awake` take those samples when the agent
+    is awake anyway, because an extra wake-up costs ten times as much as a sample.
+    """
+
+    def __init__(
+        self, report: config.Report, proc: str = "/proc", sys: str = "/sys", interfaces: Iterable[str] = ()
+    ) -> None:
+        """`interfaces` lists the interfaces whose traffic is reported in addition to the physical ones."""
+        self._report = report
+        self._paths = frozenset(interfaces)
+        self._proc = proc
+        self._sys = sys
+        self._asker = Asker()
+        self._sensors = Sensors(sys, self._text)
+        self._container = ContainerLoad(proc)
+        # False in a container whose /proc/stat comes from lxcfs and shows the host's task counts.
+        self._own_tasks = True
+        self._wifi = ""
+        self._names = {name[:COMM_LENGTH]: name for name in report.processes}
+        self._read_at: float | None = None
+        self._scanned_at: float | None = None
+        self._turn = 0
+        self._cores = os.cpu_count() or 1
+        self._cpu: _Cpu | None = None
+        self._pids: dict[int, str] = {}
+        self._ticks: dict[int, _Ticks] = {}
+        self._devices: dict[str, _Device] = {}
+        self._disks: frozenset[str] = frozenset()
+        # The received and sent byte counters of each interface at the last read.
+        self._traffic: dict[str, tuple[int, int]] = {}
+        self._interfaces = self._paths
+        # Guards the task counts: `sample` runs in the event loop while `read` runs in a worker thread.
+        self._counting = threading.Lock()
+        # The sum of all samples of running and blocked tasks since the last report.
+        self._active = 0
+        self._samples = 0
+        # The times at which to sample before the next report, earliest last.
+        self._moments: list[float] = []
+        self._busiest = Busiest(proc, self._look)
+
+    def expect(self, due: float, interval: float) -> None:
+        """Spread samples evenly over the `interval` before `due`, when the next `read` takes the last sample."""
+        self._moments = [due - left * interval / _SAMPLES for left in range(1, _SAMPLES)]
+
+    def awake(self, now: float) -> None:
+        """Take a sample if one is due. Call this whenever the agent is awake anyway."""
+        if self._moments and now >= self._moments[-1]:
+            self._moments.pop()
+            self.sample(now)
+
+    def sample(self, now: float) -> None:
+        """Count the tasks that are running or blocked right now. Never raises."""
+        if not self._own_tasks:
+            return
+        stat = _read(f"{self._proc}/stat") or ""
+        tail = stat[stat.rfind("procs_running") :].split(maxsplit=4) if "procs_running" in stat else []
+        if len(tail) >= 4 and tail[2] == "procs_blocked":
+            self._count(integer(tail[1]), integer(tail[3]), max(1, self._cores), now)
+
+    def _count(self, running: int | None, blocked: int | None, cores: int, now: float) -> None:
+        if running is None:
+            return
+        # Subtract the agent, which is itself running during this read.
+        active = max(0, running - 1) + (blocked or 0)
+        with self._counting:
+            self._active += active
+            self._samples += 1
+            self._busiest.step(now, active >= _BUSY_PER_CORE * cores)
+
+    def _mean(self) -> float | None:
+        """Return the mean of the task samples since the last call, or None if there were none."""
+        with self._counting:
+            active = self._active / self._samples if self._samples else None
+            self._active = self._samples = 0
+            return active
+
+    def reconfigure(self, report: config.Report) -> None:
+        """Change which processes and mounts are monitored."""
+        self._report = report
+        self._names = {name[:COMM_LENGTH]: name for name in report.processes}
+        # Make the next read scan all processes again.
+        self._pids, self._turn = {}, 0
+
+    async def answers(self, now: float) -> System:
+        """Run `read` in a worker thread and return its result."""
+        return await self._asker.run(partial(self.read, now))
+
+    def read(self, now: float) -> System:
+        """Return the machine's metrics at `now` (monotonic seconds). Never raises; unreadable values are omitted."""
+        if self._scanned_at is None or now - self._scanned_at >= RESCAN_S:
+            self._find_devices()
+            self._scanned_at = now
+        elapsed = now - self._read_at if self._read_at is not None else 0.0
+        self._read_at = now
+
+        stat = _Stat.parse(self._text(f"{self._proc}/stat") or "")
+        cpu = _shares(self._cpu, stat.cpu)
+        self._cpu = stat.cpu
+        self._cores = stat.cores or os.cpu_count() or 1
+        if self._own_tasks:
+            load1, load5, load15 = self._load()
+            self._count(stat.running, stat.blocked, self._cores, now)
+            active = self._mean()
+        else:
+            stat = stat._replace(running=None, blocked=None)
+            active = self._container.take(self._cores, cpu[4], elapsed)
+            load1, load5, load15 = self._container.averages
+            self._busiest.step(now, active >= _BUSY_PER_CORE * self._cores)
+        segments = _tcp(self._text(f"{self._proc}/net/snmp"))
+        net = self._net()
+        wrong = [nic for name, nic in net.items() if name != "lo"]
+        memory = self._memory()
+        disks, unread = self._usage()
+        return System(
+            cores=self._cores,
+            load1=load1,
+            load5=load5,
+            load15=load15,
+            uptime_s=self._uptime(),
+            # Subtract the agent, which is itself running during this read.
+            runnable=None if stat.running is None else max(0, stat.running - 1),
+            blocked=stat.blocked,
+            active_mean=active,
+            cpu_user=cpu[0],
+            cpu_system=cpu[1],
+            cpu_iowait=cpu[2],
+            cpu_steal=cpu[3],
+            cpu_idle=cpu[4],
+            psi_cpu=_pressure(self._text(f"{self._proc}/pressure/cpu")),
+            psi_io=_pressure(self._text(f"{self._proc}/pressure/io")),
+            psi_memory=_pressure(self._text(f"{self._proc}/pressure/memory")),
+            memory_bytes=memory.total,
+            memory_available_bytes=memory.available,
+            swap_bytes=memory.swap_total,
+            swap_used_bytes=memory.swap_used,
+            oom_kills=_oom_kills(self._text(f"{self._proc}/vmstat")),
+            disks=disks,
+            disk_io=self._disk_io(elapsed),
+            net_io=self._net_io(net, elapsed),
+            # These are totals since boot, for both directions.
+            net_errors=sum(nic.errin + nic.errout for nic in wrong) if wrong else None,
+            net_drops=sum(nic.dropin + nic.dropout for nic in wrong) if wrong else None,
+            tcp_retransmits=segments.get("RetransSegs"),
+            tcp_segments=segments.get("OutSegs"),
+            temperature_c=self._sensors.temperature(),
+            temperature_limit_c=self._sensors.limit_c,
+            throttling=self._sensors.throttling(),
+            sensors=self._sensors.readings(now),
+            processes=self._processes(elapsed),
+            busiest=self._busiest.found,
+            wifi=self._wifi,
+            unread=unread + self._hanging(),
+        )
+
+    def _text(self, path: str) -> str | None:
+        return self._asker.ask(path, partial(_read, path))
+
+    def _hanging(self) -> tuple[Unread, ...]:
+        now = monotonic()
+        found = sorted(self._asker.hanging.items())
+        return tuple(Unread(what=what, cause="hangs", since_s=max(0.0, now - since)) for what, since in found)
+
+    def _load(self) -> tuple[float, float, float]:
+        try:
+            one, five, fifteen = (self._text(f"{self._proc}/loadavg") or "").split()[:3]
+            return float(one), float(five), float(fifteen)
+        except ValueError:
+            return os.getloadavg()
+
+    def _uptime(self) -> float:
+        try:
+            return float((self._text(f"{self._proc}/uptime") or "").split()[0])
+        except (IndexError, ValueError):
+            return 0.0
+
+    def _memory(self) -> _Memory:
+        found = self._ask("meminfo", lambda: (psutil.virtual_memory(), psutil.swap_memory()))
+        if found is None:
+            return _Memory(None, None, None, None)
+        memory, swap = found
+        # Report None rather than 0 bytes if the machine has no swap.
+        return _Memory(memory.total, memory.available, swap.total or None, swap.used if swap.total else None)
+
+    def _ask(self, file: str, question: Callable[[], T]) -> T | None:
+        """Run a psutil query that reads `file` in /proc. Return None if it fails or hangs."""
+
+        def answer() -> T | None:
+            try:
+                return question()
+            except (OSError, ValueError, KeyError, NotImplementedError):
+                return None
+
+        return self._asker.ask(f"{self._proc}/{file}", answer)
+
+    def _usage(self) -> tuple[tuple[Disk, ...], tuple[Unread, ...]]:
+        """Return the usage of each configured mount, and the mounts whose usage is unknown.
+
+        A directory with nothing mounted on it counts as unknown, because it would show another disk's figures.
+        """
+        disks, unread = [], []
+        mounted = _mount_points(_read(f"{self._proc}/self/mountinfo"))
+        for mount in self._report.mounts:
+            found = self._asker.ask(mount, partial(_usage, mount, mounted))
+            if isinstance(found, Disk):
+                disks.append(found)
+            elif found is not None:
+                unread.append(Unread(what=mount, cause=found))
+        return tuple(disks), tuple(unread)
+
+    def _disk_io(self, elapsed: float) -> tuple[DiskIo, ...]:
+        last = self._devices
+        self._devices = {}
+        counters = self._ask("diskstats", lambda: psutil.disk_io_counters(perdisk=True, nowrap=False)) or {}
+        rates = []
+        for name in sorted(self._disks.intersection(counters)):
+            io = counters[name]
+            device = self._devices[name] = _Device(
+                io.read_count + io.write_count,
+                io.read_bytes,
+                io.write_bytes,
+                io.read_time + io.write_time,
+                io.busy_time,
+            )
+            before = last.get(name)
+            if before is None or elapsed <= 0 or any(new < old for new, old in zip(device, before, strict=True)):
+                continue
+            ops = device.ops - before.ops
+            rates.append(
+                DiskIo(
+                    device=name,
+                    busy=min(1.0, (device.busy_ms - before.busy_ms) / 1000 / elapsed),
+                    read_bps=(device.read_bytes - before.read_bytes) / elapsed,
+                    write_bps=(device.written_bytes - before.written_bytes) / elapsed,
+                    await_s=(device.wait_ms - before.wait_ms) / 1000 / ops if ops else None,
+                )
+            )
+        return tuple(rates)
+
+    def _net(self) -> dict[str, Any]:
+        """Return the cumulative counters of each network interface."""
+        return self._ask("net/dev", lambda: psutil.net_io_counters(pernic=True, nowrap=False)) or {}
+
+    def _net_io(self, counters: dict[str, Any], elapsed: float) -> tuple[NetIo, ...]:
+        last, self._traffic = self._traffic, {}
+        rates = []
+        for name in sorted(self._interfaces.intersection(counters)):
+            received, sent = self._traffic[name] = counters[name].bytes_recv, counters[name].bytes_sent
+            before = last.get(name)
+            # A recreated interface restarts its counters at 0, so skip this interval.
+            if before is None or elapsed <= 0 or received < before[0] or sent < before[1]:
+                continue
+            rates.append(
+                NetIo(
+                    interface=name,
+                    received_bps=(received - before[0]) / elapsed,
+                    sent_bps=(sent - before[1]) / elapsed,
+                )
+            )
+        return tuple(rates)
+
+    def _processes(self, elapsed: float) -> tuple[Process, ...]:
+        """Return the CPU and memory use for each configured process name.
+
+        A process is included from its second read onwards, because computing its CPU share needs two reads.
+        """
+        self._find_pids()
+        last = self._ticks
+        self._ticks = {}
+        found: dict[str, Process] = {}
+        for pid, name in list(self._pids.items()):
+            ticks = _parse_ticks(_read(f"{self._proc}/{pid}/stat") or "")
+            before = last.get(pid)
+            if ticks is None or (before is not None and before.started != ticks.started):
+                # The process has exited or its PID was reused. The next scan picks up any replacement.
+                self._pids.pop(pid, None)
+                continue
+            self._ticks[pid] = ticks
+            if before is None or elapsed <= 0 or ticks.cpu < before.cpu:
+                continue
+            group = found.get(name)
+            found[name] = Process(
+                name=name,
+                count=1 + (group.count if group else 0),
+                cpu=(ticks.cpu - before.cpu) / _TICKS / elapsed + (group.cpu if group else 0.0),
+                rss_bytes=ticks.rss_bytes + (group.rss_bytes if group else 0),
+            )
+        return tuple(found[name] for name in self._report.processes if name in found)
+
+    def _look(self, pid: str) -> Look | None:
+        stat = _read(f"{self._proc}/{pid}/stat") or ""
+        ticks = _parse_ticks(stat)
+        if ticks is None:
+            return None
+        name = stat[stat.find("(") + 1 : stat.rfind(")")]
+        return Look(name, ticks.started, ticks.cpu / _TICKS, ticks.rss_bytes)
+
+    def _find_pids(self) -> None:
+        if not self._names:
+            return
+        try:
+            entries = os.listdir(self._proc)
+        except OSError:
+            return
+        first = self._turn == 0
+        share = self._turn % PID_SLICES
+        self._turn += 1
+        for entry in entries:
+            if not entry.isdecimal():
+                continue
+            pid = int(entry)
+            if (first or pid % PID_SLICES == share) and pid not in self._pids:
+                comm = (_read(f"{self._proc}/{entry}/comm") or "").rstrip("\n")
+                # k3s renames its process to k3s-server or k3s-agent.
+                name = self._names.get(comm) or self._names.get(comm.removesuffix("-server").removesuffix("-agent"))
+                if name is not None:
+                    self._pids[pid] = name
+
+    def _find_devices(self) -> None:
+        """Discover physical disks, physical interfaces and sensors.
+
+        Virtual devices (loop, zram, dm, md, veth, bridges) are recognized by their lack of a `device` link in sysfs.
+        """
+        self._disks = self._with_device("block")
+        self._interfaces = self._paths | self._with_device("class/net")
+        self._sensors.find()
+        stat = f"{self._proc}/stat"
+        self._own_tasks = self._asker.ask(stat, partial(_same_device, stat, self._proc)) is not False
+        self._wifi = self._find_wifi()
+
+    def _find_wifi(self) -> str:
+        routes = [line.split() for line in (self._text(f"{self._proc}/net/route") or "").splitlines()]
+        devices = [fields[0] for fields in routes if fields[1:2] == ["00000000"]]
+        return next((name for name in devices if glob.glob(f"{self._sys}/class/net/{name}/phy80211")), "")
+
+    def _with_device(self, kind: str) -> frozenset[str]:
+        return frozenset(path.split("/")[-2] for path in glob.glob(f"{self._sys}/{kind}/*/device"))
+
+
+class _Memory(NamedTuple):
+    total: int | None
+    available: int | None
+    swap_total: int | None
+    swap_used: int | None
+
+
+class _Stat(NamedTuple):
+    cpu: _Cpu | None
+    cores: int
+    running: int | None
+    blocked: int | None
+
+    @classmethod
+    def parse(cls, text: str) -> _Stat:
+        """Parse /proc/stat. Missing values are None, except `cores`, which is 0."""
+        cpu, cores, running, blocked = None, 0, None, None
+        for line in text.splitlines():
+            if line.startswith("cpu "):
+                try:
+                    ticks = [int(field) for field in line.split()[1:9]]
+                    user, nice, system, idle, iowait, irq, softirq, steal = ticks
+                except ValueError:
+                    continue
+                cpu = _Cpu(user + nice, system + irq + softirq, iowait, steal, idle)
+            elif line.startswith("cpu"):
+                cores += 1
+            elif line.startswith("procs_running"):
+                running = integer(line[13:])
+            elif line.startswith("procs_blocked"):
+                blocked = integer(line[13:])
+        return cls(cpu, cores, running, blocked)
+
+
+def _shares(before: _Cpu | None, after: _Cpu | None) -> tuple[float | None, ...]:
+    """Return each CPU state's share of the time between two readings, in the order of `_Cpu`.
+
+    A state whose counter ran backwards is None.
+    """
+    if before is None or after is None:
+        return (None,) * len(_Cpu._fields)
+    deltas = [new - old for new, old in zip(after, before, strict=True)]
+    total = sum(delta for delta in deltas if delta > 0)
+    return tuple(delta / total if total > 0 and delta >= 0 else None for delta in deltas)
+
+
+def _pressure(text: str | None) -> Pressure | None:
+    """Parse a file in /proc/pressure, which holds percentages such as `some avg10=1.53`.
+
+    The cpu file has no `full` line before kernel 5.13.
+    """
+    shares: dict[str, float] = {}
+    for line in (text or "").splitlines():
+        fields = line.split()
+        try:
+            shares[fields[0]] = min(1.0, max(0.0, float(fields[1].removeprefix("avg10=")) / 100))
+        except (IndexError, ValueError):
+            continue
+    return Pressure(some=shares["some"], full=shares.get("full")) if "some" in shares else None
+
+
+def _oom_kills(vmstat: str | None) -> int | None:
+    """Return the `oom_kill` counter from /proc/vmstat, or None on kernels before 4.13."""
+    found = _OOM_KILL.search(vmstat or "")
+    return int(found[1]) if found else None
+
+
+def _tcp(text: str | None) -> dict[str, int]:
+    """Parse the TCP counters in /proc/net/snmp, which has one line of names and one line of values."""
+    rows = [line.split()[1:] for line in (text or "").splitlines() if line.startswith("Tcp:")]
+    if len(rows) != 2:
+        return {}
+    return {name: count for name, value in zip(*rows, strict=False) if (count := integer(value)) is not None}
+
+
+def _parse_ticks(stat: str) -> _Ticks | None:
+    """Parse /proc/PID/stat. Return None for a zombie or dead process.
+
+    The process name may contain any character, so fields are counted from the last closing parenthesis.
+    """
+    fields = stat.rpartition(")")[2].split()
+    if len(fields) < 22 or fields[0] in "ZX":
+        return None
+    # In proc(5), which counts from 1 and includes pid and comm: utime is field 14, stime 15, starttime 22, rss 24.
+    return _Ticks(int(fields[19]), int(fields[11]) + int(fields[12]), int(fields[21]) * _PAGE)
+
+
+def _same_device(file: str, directory: str) -> bool | None:
+    try:
+        return os.stat(file).st_dev == os.stat(directory).st_dev
+    except OSError:
+        return None
+
+
+def _mount_points(mountinfo: str | None) -> dict[str, str]:
+    """Map each mount point to the file system directory that was most recently mounted on it.
+
+    These are fields 5 and 4 of mountinfo; see proc(5). Whitespace and backslashes are escaped in octal.
+    """
+    lines = (line.split(" ", 5) for line in (mountinfo or "").split("\n"))
+    return {_OCTAL.sub(lambda found: chr(int(found[1], 8)), line[4]): line[3] for line in lines if len(line) > 4}
+
+
+def _usage(mount: str, mounted: dict[str, str]) -> Disk | str:
+    """Return a mount's usage, or the reason why it is unknown. This call may hang forever."""
+    try:
+        source = mounted.get(os.path.realpath(mount, strict=True), "")
+        if mounted and not source:
+            return "not-mounted"
+        # systemd's sandbox hides a directory by mounting an empty one from /run over it. We would get /run's figures.
+        if source.endswith("/inaccessible/dir"):
+            return "EACCES"
+        usage = psutil.disk_usage(mount)
+    except OSError as error:
+        return errno.errorcode.get(error.errno or 0, "error")
+    return Disk(mount=mount, used=min(1.0, usage.percent / 100), free_bytes=usage.free)
+
+
+def _read(path: str) -> str | None:
+    """Return the content of a file in /proc or /sys, or None if it is missing or unreadable."""
+    try:
+        fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+    except OSError:
+        return None
+    try:
+        # Read until EOF, because the kernel returns only one page at a time.
+        return b"".join(iter(partial(os.read, fd, _PAGE), b"")).decode("utf-8", "replace")
+    except OSError:
+        return None
+    finally:
+        os.close(fd)

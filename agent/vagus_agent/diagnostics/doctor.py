@@ -1,0 +1,481 @@
+"""`vagus-agent doctor` checks whether this node can fail over. It prints each finding, with remedies for problems."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import sys
+from collections.abc import AsyncIterator, Iterable, Iterator, Mapping
+from dataclasses import dataclass, replace
+from functools import partial
+from pathlib import Path
+from typing import Final, Literal
+
+import msgspec
+
+from vagus_agent.cluster import findings as pod_findings
+from vagus_agent.collectors.etcd import EtcdProbe
+from vagus_agent.config import Config, Etcd, Peer
+from vagus_agent.diagnostics import broker_check, discovery_problem, obstacles, status, volume
+from vagus_agent.diagnostics import facts as read_facts
+from vagus_agent.diagnostics.obstacles import Facts, Obstacle, Status
+from vagus_agent.diagnostics.routes_command import wanted_now
+from vagus_agent.kernel.routes import Kernel, Netlink, SteeringError
+from vagus_agent.links import pace
+from vagus_agent.routing import layout
+from vagus_agent.routing.steering import rules_ahead
+from vagus_agent.settings import loader
+from vagus_agent.unprotected import findings as unprotected_findings
+from vagus_protocol.messages import EtcdMember, Link, LinkState, Transport, UnprotectedCode
+from vagus_runtime import threads
+
+_CAP_NET_ADMIN: Final = 12
+# Seconds to wait for links whose state is still undecided, as after a start. The agent is asked once per second.
+_SETTLE_S: Final = 10
+
+
+@dataclass(frozen=True, slots=True)
+class Finding:
+    """The result of one check. A `problem` makes the doctor exit with 1, while a `note` is only informational."""
+
+    state: Literal["ok", "problem", "note"]
+    subject: str
+    text: str
+    remedy: str = ""
+    # The obstacle's code, as listed in docs/interfaces.md.
+    code: str = ""
+
+
+def run(config: Config, *, json: bool = False) -> int:
+    """Print all findings. Return 1 if any of them is a problem, otherwise 0."""
+    findings = asyncio.run(examine(config))
+    problems = sum(finding.state == "problem" for finding in findings)
+    if json:
+        told = {"node": config.node, "fit": not problems, "findings": findings}
+        sys.stdout.write(msgspec.json.encode(told).decode() + "\n")
+        return 1 if problems else 0
+    for finding in findings:
+        sys.stdout.write(f"{finding.state:<8} {finding.subject:<18} {finding.text}\n")
+        if finding.remedy:
+            sys.stdout.write(f"{'':<27} → {finding.remedy}\n")
+    verdict = "ready to fail over"
+    if problems:
+        verdict = f"{problems} problem{'' if problems == 1 else 's'}"
+    elif any(finding.code in set(UnprotectedCode) for finding in findings):
+        verdict += ", except for the traffic that the notes above name"
+    sys.stdout.write(f"\n{verdict}\n")
+    return 1 if problems else 0
+
+
+async def examine(config: Config) -> list[Finding]:
+    """Run all checks and return the findings without printing them."""
+    agent = await _ask_agent(config)
+    places = await threads.run("facts", partial(read_facts.places, config))
+    findings = [*_keys(config), *_addresses(config, places), *_privilege(), *_pressure(), *_networkd(), _volume(config)]
+    findings += await brokers(config)
+    if config.etcd is not None:
+        findings += await threads.run("etcd", partial(etcd, config, config.etcd))
+    if problem := discovery_problem.read():
+        findings.append(Finding("note", "k3s", problem.text, problem.remedy, problem.code))
+    if config.steering.flush_conntrack:
+        findings.append(await threads.run("conntrack", _conntrack))
+    kernel = Netlink(config.steering)
+    try:
+        await kernel.open()
+        facts = await read_facts.read(
+            config, kernel, [(peer, path) for peer in config.peers for path in config.paths_to(peer)]
+        )
+        if agent is not None:
+            facts = replace(facts, agent=agent, answering=agent.answering)
+        findings += _interfaces(config, facts)
+        if config.steering.enabled:
+            findings += [finding async for finding in _routes(config, kernel, facts)]
+            findings += _reverse_paths(config, facts)
+        else:
+            findings.append(Finding("note", "steering", "is disabled in the configuration: this node only monitors"))
+    except SteeringError as error:
+        findings.append(Finding("problem", "kernel", str(error), "does the kernel have policy routing?"))
+        return findings
+    finally:
+        await kernel.close()
+    findings += _traffic(config, facts)
+    findings += [*_tunnels(config, facts), *_tailscale(config, facts), *_apart(config, facts)]
+    findings += [*_cgnat(config, facts), *_managed(config, facts), *pods(config, agent), *unprotected(config, agent)]
+    return [*findings, *standbys(config, agent)]
+
+
+async def _ask_agent(config: Config) -> Status | None:
+    for _ in range(_SETTLE_S):
+        agent = await threads.run("status", partial(status.ask, config))
+        if agent is None or not any(link.state in (LinkState.UNKNOWN, LinkState.SUSPECT) for link in agent.links):
+            break
+        await asyncio.sleep(1)
+    return agent
+
+
+async def brokers(config: Config) -> list[Finding]:
+    """Test the login to each broker.
+
+    An unreachable broker is only a note, provided that another broker works without the primary path.
+    """
+    mqtt = config.mqtt
+    files = (mqtt.password_file, mqtt.ca_file, mqtt.cert_file, mqtt.key_file)
+    if any(file.startswith("/run/credentials/") and not os.access(file, os.R_OK) for file in files):
+        text = "not tested: only the service can read its systemd credentials"
+        return [Finding("note", "broker", text, "systemctl status vagus-agent shows its broker")]
+    results = await broker_check.check(config)
+    spare = any(failure is None and broker.path != config.paths[0].name for broker, failure in results.items())
+    return [
+        Finding("ok", "broker", f"{broker.host}:{broker.port} accepts this node{' over TLS' if broker.tls else ''}")
+        if bad is None
+        else Finding("note" if spare and not bad.lasting else "problem", "broker", bad.cause, bad.remedy, bad.code)
+        for broker, bad in results.items()
+    ]
+
+
+def pods(config: Config, agent: Status | None) -> Iterator[Finding]:
+    for network in agent.pods if agent is not None else ():
+        yield from _problems(pod_findings.problems(config, network))
+        for each in pod_findings.notes(network):
+            yield Finding("note", each.subject, each.text, each.remedy, each.code)
+        if proven := [link.peer for link in network.links if link.state == "up"]:
+            yield Finding("ok", f"pods {network.network}", f"{network.backend}: proven to {', '.join(proven)}")
+
+
+def unprotected(config: Config, agent: Status | None) -> Iterator[Finding]:
+    """Yield a finding for each kind of traffic that would not survive a move."""
+    for found in agent.unprotected if agent is not None and config.steering.enabled else ():
+        each = unprotected_findings.describe(config, found)
+        is_problem = found.code in unprotected_findings.PROBLEMS
+        yield Finding("problem" if is_problem else "note", each.subject, each.text, each.remedy, each.code)
+
+
+def standbys(config: Config, agent: Status | None) -> Iterator[Finding]:
+    """Check that each peer answers probes over two paths: one for its traffic and one to fail over to."""
+    if agent is None:
+        remedy = "run the doctor as root; systemctl restart vagus-agent if the agent is stopped, or was just upgraded"
+        yield Finding("problem", "agent", "is not responding, so no standby is proven", remedy, "agent-silent")
+        return
+    peers = {peer.name: peer for peer in config.peers}
+    for name in sorted({link.peer for link in agent.links} - peers.keys()):
+        remedy = "systemctl reload vagus-agent; if the peer comes from the roster, check the disk of state_dir"
+        yield Finding("problem", f"peer {name}", "is known to the running agent, but not in this node's files", remedy)
+    if not peers:
+        yield Finding("note", "standby", "this node has no peers yet")
+    yield from _problems(each for _, _, each in agent.blocked)
+    yield from (Finding("note", each.subject, each.text, each.remedy, each.code) for each in agent.port_notes)
+    for peer in peers.values():
+        yield _standby(config, peer, agent)
+
+
+def _standby(config: Config, peer: Peer, agent: Status) -> Finding:
+    links = [agent.link(peer, path) for path in config.paths_to(peer)]
+    answering = [link for link in links if link.state in obstacles.ANSWERS]
+    blocked = {path for name, path, _ in agent.blocked if name == peer.name}
+    shown = "; ".join(_link(link, link.path in blocked) for link in links)
+    if sum(link.large_lost_s is None and link.path not in blocked for link in answering) > 1:
+        return Finding("ok", f"peer {peer.name}", f"standby proven: {shown}")
+    if len(links) < 2:
+        remedy = "add a second network to [[paths]] on both nodes"
+    elif any(link not in agent.links for link in links):
+        remedy = "the agent is running with older settings: systemctl restart vagus-agent"
+    elif not answering:
+        remedy = f"check that {peer.name} is up and its agent is running"
+    elif blocked:
+        remedy = "open the firewall as shown above"
+    elif len(answering) > 1:
+        remedy = (
+            "check that the lines of both nodes carry packets of 1360 bytes; without Tailscale, lower the MTU of that "
+            "path's interface on both nodes (mtu in [paths.tunnel], if vagus manages it)"
+        )
+    elif answered := [link.path for link in links if link not in answering and link.proven_s is not None]:
+        remedy = f"restore {answered[0]}, which worked before: see any problem above, or run the doctor on {peer.name}"
+    else:
+        remedy = (
+            f"fix any problem above, then run vagus-agent doctor on {peer.name}; both firewalls must allow every "
+            f"path's interface (probes use UDP port {config.probe.port})"
+        )
+    return Finding("problem", f"peer {peer.name}", f"no proven standby: {shown}", remedy, "standby-unproven")
+
+
+def _link(link: Link, blocked: bool) -> str:
+    if link.state not in obstacles.ANSWERS:
+        return f"{link.path} {'never answered' if link.proven_s is None else link.state}"
+    transport = "LAN" if link.transport == Transport.LAN else link.transport
+    details = [
+        f"{transport} by {link.relayed_by}" if link.relayed_by else transport,
+        "" if link.large_lost_s is None else "loses large packets",
+        "TCP ports blocked" if blocked else "",
+        f"reply {link.proven_s or 0:.0f} s ago",
+    ]
+    return f"{link.path} {link.state} ({', '.join(filter(None, details))})"
+
+
+def _managed(config: Config, facts: Facts) -> Iterator[Finding]:
+    """Check the WireGuard peers that the agent manages.
+
+    A fault is only a note if it affects no peer, or only a peer that may simply be switched off.
+    """
+    all_running = replace(facts, answering=frozenset(peer.name for peer in config.peers))
+    for path in config.paths:
+        certain: list[Obstacle] = []
+        possible = [*obstacles.faults(config, path, facts)]
+        for peer in config.peers:
+            certain += [*obstacles.faults(config, path, facts, peer), *obstacles.unreachable(config, peer, path, facts)]
+            possible += obstacles.unreachable(config, peer, path, all_running)
+        for each in dict.fromkeys(possible):
+            yield Finding("problem" if each in certain else "note", each.subject, each.text, each.remedy, each.code)
+
+
+def _problems(found: Iterable[Obstacle]) -> list[Finding]:
+    """Convert obstacles to problem findings, without duplicates."""
+    return [Finding("problem", each.subject, each.text, each.remedy, each.code) for each in dict.fromkeys(found)]
+
+
+def _keys(config: Config) -> Iterator[Finding]:
+    try:
+        loader.load_keys(config)
+    except loader.ConfigError as error:
+        yield Finding("problem", "keys", str(error))
+    else:
+        yield Finding("ok", "keys", f"{config.keys_file} has both keys, and only its owner can read it")
+
+
+def _addresses(config: Config, places: Mapping[str, frozenset[str]]) -> Iterator[Finding]:
+    units = read_facts.address_units(config)
+    for own in config.addresses:
+        found = obstacles.misplaced(own, places[str(own)], units.get(str(own), ""))
+        if found is None:
+            yield Finding("ok", "service address", f"{own} is on lo")
+        else:
+            yield from _problems([found])
+
+
+def _privilege() -> Iterator[Finding]:
+    status = Path("/proc/self/status").read_text()
+    effective = next(int(line.split()[1], 16) for line in status.splitlines() if line.startswith("CapEff:"))
+    if effective >> _CAP_NET_ADMIN & 1:
+        yield Finding("ok", "privilege", "CAP_NET_ADMIN is available")
+    else:
+        yield Finding("problem", "privilege", "CAP_NET_ADMIN is missing: routes cannot be changed", "run as root")
+
+
+def _pressure() -> Iterator[Finding]:
+    try:
+        Path("/proc/pressure/cpu").read_text()
+    except OSError:
+        yield Finding(
+            "note",
+            "pressure",
+            "the kernel does not report pressure (PSI): load spikes are detected without it",
+            "psi=1 on the kernel command line (Raspberry Pi: /boot/firmware/cmdline.txt)",
+        )
+    else:
+        yield Finding("ok", "pressure", "the kernel reports pressure (PSI)")
+
+
+def _volume(config: Config) -> Finding:
+    quiet = volume.reports_mb(config) + sum(volume.probes_mb(config, peer, watched=False) for peer in config.peers)
+    more = max((volume.probes_mb(config, peer, watched=True) for peer in config.peers), default=0.0)
+    text = f"vagus sends and receives about {quiet:.0f} MB a day"
+    if more:
+        text += f", and {more:.0f} MB more for each peer with traffic"
+    if len(config.peers) > pace.MOST_WATCHED:
+        beyond = max(volume.probes_mb(config, peer, watched=False, busy=True) for peer in config.peers)
+        text += f" ({beyond:.0f} MB after the first {pace.MOST_WATCHED})"
+    return Finding("ok", "volume", text)
+
+
+def _conntrack() -> Finding:
+    """Check that NAT entries can be flushed. This call blocks."""
+    found = _problems(obstacles.unflushed(read_facts.conntrack_error()))
+    return found[0] if found else Finding("ok", "conntrack", "NAT entries can be flushed after a move")
+
+
+def etcd(config: Config, settings: Etcd) -> list[Finding]:
+    """Check the node's etcd member. This call blocks.
+
+    A member that does not answer is only a note, because failover does not depend on etcd.
+    """
+    found = EtcdProbe(settings, only_path=partial(read_facts.only_path, config)).look()
+    if not found.answering:
+        return [Finding("note", "etcd", f"cannot be monitored, and is reported as unknown: {found.reason}")]
+    if found.reason or found.read_error:
+        return [Finding("note", "etcd", f"its member answers, but {found.reason or f'reads fail: {found.read_error}'}")]
+    own = next((member for member in found.members if member.id == found.member_id), EtcdMember(id="", name=""))
+    if own.path and len(found.members) > 1:
+        text = f"its member's peer address {own.peer_urls[0]} is on path {own.path} only, and cannot fail over"
+        return [
+            Finding(
+                "problem",
+                "etcd",
+                text,
+                "use that address as the service address, or rejoin the member with the current service address",
+            )
+        ]
+    return [Finding("ok", "etcd", f"its member at {settings.endpoint} answers and serves reads")]
+
+
+def _networkd() -> Iterator[Finding]:
+    if not Path("/run/systemd/netif/state").exists():
+        return
+    files = [Path("/etc/systemd/networkd.conf"), *sorted(Path("/etc/systemd/networkd.conf.d").glob("*.conf"))]
+    text = "".join(file.read_text(errors="replace") + "\n" for file in files if file.is_file())
+    settings = {line.replace(" ", "").lower() for line in text.splitlines()}
+    for setting in ("ManageForeignRoutes", "ManageForeignRoutingPolicyRules"):
+        if f"{setting}=no".lower() not in settings:
+            yield Finding(
+                "note",
+                "systemd-networkd",
+                f"is running, and may delete our rules and routes when it reloads: {setting} is not off",
+                f"{setting}=no in the [Network] section of /etc/systemd/networkd.conf.d/vagus.conf",
+            )
+
+
+def _interfaces(config: Config, facts: Facts) -> Iterator[Finding]:
+    for path in config.paths:
+        found = [*obstacles.interface(path, facts), *obstacles.small(config, path, facts)]
+        yield from _problems(found)
+        if not found:
+            yield Finding("ok", f"path {path.name}", f"interface {path.interface} is up")
+
+
+async def _routes(config: Config, kernel: Kernel, facts: Facts) -> AsyncIterator[Finding]:
+    rules = await kernel.rules()
+    table = await kernel.routes()
+    wanted = await wanted_now(config, kernel)
+    start = "systemctl start vagus-agent (a running agent repairs this automatically)"
+    for rule in sorted(layout.wanted_rules(config, kernel.families), key=str):
+        if rule in rules:
+            yield Finding("ok", "rule", str(rule))
+        else:
+            yield Finding("problem", "rule", f"is missing: {rule}", start)
+    ahead = await rules_ahead(kernel, config, rules)
+    for rule in sorted(ahead & rules, key=str):
+        yield Finding("ok", "rule", f"{rule}, before a full-tunnel VPN's rules")
+    clear = f"{start}, or vagus-agent routes clear if no agent should run here"
+    for rule in sorted(rules - ahead - layout.wanted_rules(config, kernel.families), key=str):
+        if rule.protocol == config.steering.protocol:
+            yield Finding("problem", "rule", f"is left over: {rule}", clear)
+    for stray in sorted(await kernel.strays(), key=str):
+        yield Finding("problem", "ladder", f"is left over: {stray}", clear)
+    add, remove = layout.diff(wanted.routes, table.ours)
+    for route in add:
+        yield Finding("problem", "ladder", f"is missing: {route}", start)
+    for route in remove:
+        yield Finding("problem", "ladder", f"is unexpected: {route}", start)
+    places = {route.key for route in wanted.routes}
+    for route in sorted(table.foreign, key=str):
+        if route.key in places:
+            text = f"another protocol's route conflicts with ours: {route}"
+            yield Finding("problem", "ladder", text, "remove it, or choose another steering.table")
+    if not (add or remove):
+        yield Finding("ok", "ladder", f"{len(wanted.routes)} routes in table {config.steering.table}, as expected")
+    if add or any(rule not in rules for rule in layout.wanted_rules(config, kernel.families)):
+        return  # further findings would only be consequences of the missing routes or rules
+    for conditional in (rule for rules in facts.shadowing.values() for rule in rules if rule.selector or rule.mask):
+        text = f"{conditional} ({conditional.owner}) comes before our rule: traffic that matches it bypasses vagus"
+        yield Finding("note", "rule", text)
+    for peer in config.peers:
+        misrouted = [*obstacles.misrouted(config, peer, facts)]
+        for finding in _problems([*obstacles.shadowed(config, peer, facts), *misrouted]):
+            yield finding
+        for address in peer.addresses:
+            way = facts.ways.get(str(address))
+            if way is None or way.table not in (0, config.steering.table):
+                continue
+            if way.table and way.path:
+                yield Finding("ok", f"peer {peer.name}", f"{address} goes via {way.path}")
+            elif not misrouted:
+                yield Finding("problem", f"peer {peer.name}", f"{address}: {way.error or 'no path of ours'}", start)
+
+
+def _traffic(config: Config, facts: Facts) -> list[Finding]:
+    found: list[Obstacle] = []
+    for peer in config.peers:
+        found += [*obstacles.overlapping(config, peer, facts), *obstacles.without_ipv6(config, peer, facts)]
+        for path in config.paths_to(peer):
+            found += [*obstacles.diverted(config, peer, path, facts), *obstacles.behind_vpn(peer, path, facts)]
+    return _problems(found)
+
+
+def _reverse_paths(config: Config, facts: Facts) -> Iterator[Finding]:
+    dropped: dict[str, Obstacle] = {}
+    for peer in config.peers:
+        for path in config.paths_to(peer):
+            for found in obstacles.reverse_path(peer, path, facts):
+                dropped.setdefault(path.interface, found)
+    yield from _problems(dropped.values())
+    if facts.drops and not dropped:
+        yield Finding("ok", "rp_filter", "accepts peers' packets on every path")
+
+
+def _tunnels(config: Config, facts: Facts) -> Iterator[Finding]:
+    first = config.paths[0]
+    for path in config.paths:
+        peers = [peer for peer in config.peers if path in config.paths_to(peer)]
+        if path.interface in facts.tunnels:
+            missing = _problems(each for peer in peers for each in obstacles.allowed(config, peer, path, facts))
+            yield from missing
+            if peers and not missing:
+                yield Finding("ok", f"path {path.name}", "WireGuard's AllowedIPs include every peer's addresses")
+        if path is first:
+            continue
+        yield from _problems([each for peer in peers for each in obstacles.swallowed(config, peer, path, facts)][:1])
+        # The doctor does not know here whether the peers are running, so it assumes that they are and reports only
+        # notes.
+        asked = replace(facts, answering=frozenset(peer.name for peer in peers))
+        for silent in dict.fromkeys(each for peer in peers for each in obstacles.moved(peer, path, asked)):
+            yield Finding("note", silent.subject, silent.text, silent.remedy)
+        if facts.devices.get(path.name) is None:
+            continue
+        if path.interface not in facts.tunnels:
+            text = f"cannot tell whether {first.name} captures the packets of {path.interface}: it is not WireGuard"
+            yield Finding("note", f"path {path.name}", text)
+            continue
+        captured = _problems(obstacles.captured(config, path, facts))
+        yield from captured
+        if not captured:
+            yield Finding("ok", f"path {path.name}", f"its endpoints are reached outside {first.interface}")
+
+
+def _tailscale(config: Config, facts: Facts) -> Iterator[Finding]:
+    if config.tailscale is None:
+        return
+    if facts.tailscale is None:
+        text = f"tailscaled is not responding at {config.tailscale.socket}"
+        yield Finding("note", "tailscale", text, "systemctl status tailscaled")
+        return
+    found = _problems(each for path in config.paths for each in obstacles.overlaid(config, path, facts))
+    yield from found
+    if not found:
+        yield Finding(
+            "ok", "tailscale", "it advertises this node's service addresses, and accepts the other nodes' routes"
+        )
+    for soon in (each for path in config.paths for each in obstacles.expiring(config, path, facts)):
+        yield Finding("note", soon.subject, soon.text, soon.remedy, soon.code)
+
+
+def _apart(config: Config, facts: Facts) -> Iterator[Finding]:
+    if not facts.tailscale_exits:
+        return
+    ends = [(peer, path) for peer in config.peers for path in config.paths_to(peer)]
+    found = _problems(each for peer, path in ends for each in obstacles.shared(config, peer, path, facts))
+    yield from found
+    if not found:
+        yield Finding("ok", "tailscale", "its own packets stay out of the other paths' tunnels")
+
+
+def _cgnat(config: Config, facts: Facts) -> Iterator[Finding]:
+    if not obstacles.inside_cgnat(config.peers):
+        return
+    if facts.firewall is None:
+        text = f"cannot read the firewall: does Tailscale drop {obstacles.CGNAT} on other interfaces?"
+        yield Finding("problem", "cgnat", text, "install nftables, run as root")
+        return
+    found = [
+        each for path in config.paths for peer in config.peers for each in obstacles.cgnat(config, peer, path, facts)
+    ]
+    yield from _problems(found[:1])
+    if not found:
+        yield Finding("ok", "cgnat", f"no firewall rule drops {obstacles.CGNAT} on other interfaces that vagus uses")

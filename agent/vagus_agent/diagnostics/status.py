@@ -1,0 +1,69 @@
+"""The socket from which `vagus-agent doctor` reads the running agent's status as one JSON document.
+
+The socket is abstract, so it needs no disk and disappears with the agent. It has no file permissions, so each end
+checks the other's user id. The agent reads nothing from the socket.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import socket
+import struct
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from vagus_agent.config import Config
+from vagus_agent.diagnostics.obstacles import Status
+
+log = logging.getLogger("vagus")
+
+_TIMEOUT_S: Final = 10.0
+_RETRY_S: Final = 60.0
+_CREDENTIALS: Final = struct.Struct("iII")
+
+
+async def serve(config: Config, status: Callable[[], Status]) -> None:
+    """Serve the agent's status until cancelled. Socket errors are logged and do not stop the agent."""
+    loop = asyncio.get_running_loop()
+    while True:
+        try:
+            with socket.socket(socket.AF_UNIX) as server:
+                server.bind(_address(config))
+                server.listen()
+                server.setblocking(False)
+                while True:
+                    client, _ = await loop.sock_accept(server)
+                    with client, suppress(OSError):
+                        if _user(client) in (0, os.geteuid()):
+                            async with asyncio.timeout(_TIMEOUT_S):
+                                await loop.sock_sendall(client, msgspec.json.encode(status()))
+                    # Rate-limit clients, because any local user can connect and must not be able to delay the probes.
+                    await asyncio.sleep(0.05)
+        except OSError as error:
+            log.warning("cannot answer the doctor: %s", error.strerror)
+            await asyncio.sleep(_RETRY_S)
+
+
+def ask(config: Config) -> Status | None:
+    """Return the running agent's status, or None if no agent answers this user. This call blocks."""
+    with socket.socket(socket.AF_UNIX) as agent, suppress(OSError, msgspec.MsgspecError):
+        agent.settimeout(_TIMEOUT_S)
+        agent.connect(_address(config))
+        if (user := _user(agent)) in (0, os.geteuid()) or user == Path(config.state_dir).stat().st_uid:
+            with agent.makefile("rb") as answer:
+                return msgspec.json.decode(answer.read(), type=Status)
+    return None
+
+
+def _address(config: Config) -> str:
+    return f"\0vagus-agent/{config.node}/{config.probe.port}"
+
+
+def _user(connection: socket.socket) -> int:
+    return int(_CREDENTIALS.unpack(connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size))[1])

@@ -1,0 +1,41 @@
+"""Estimates an agent's daily traffic from its configuration, in MB on the wire including tunnel overhead."""
+
+from __future__ import annotations
+
+from vagus_agent.config import Config, Peer
+from vagus_agent.links import pace
+from vagus_agent.uplink import report
+
+_DAY_S = 86400.0
+_MB = 1e6
+# The size in bytes of a probe or echo, including WireGuard's overhead.
+_PROBE_BYTES = 176
+# A report's size in bytes: a base for the machine, plus an amount per link. TLS and TCP add the factor `_GROWS`.
+_REPORT_BYTES, _LINK_BYTES = 900, 230
+_GROWS = 1.15
+# The share of a report's size that remains after compression, including the MQTT pings between reports.
+_COMPRESSED = 0.4
+
+
+def reports_mb(config: Config) -> float:
+    links = sum(len(config.paths_to(peer)) for peer in config.peers)
+    size = _REPORT_BYTES + _LINK_BYTES * links
+    share = _COMPRESSED if links > report.FEW_LINKS and config.mqtt.protocol == "5" else 1.0
+    return size * share * _GROWS / report.interval(config.report.interval_s, size) * _DAY_S / _MB
+
+
+def probes_mb(config: Config, peer: Peer, *, watched: bool, busy: bool = False) -> float:
+    """Return the MB per day of both ends' probes and echoes to `peer`, over all paths."""
+    total = 0.0
+    for place, path in enumerate(config.paths_to(peer)):
+        every_s = pace.interval(
+            path.idle_interval_s,
+            config.probe.quiet_interval_s,
+            watched=watched,
+            carries=place == 0,
+            down=False,
+            busy=busy,
+        )
+        echoes = 1 / (1 + pace.BEATS) if every_s <= pace.BUSY_S else 1
+        total += 2 * (1 + echoes) * _PROBE_BYTES * _DAY_S / every_s
+    return total / _MB

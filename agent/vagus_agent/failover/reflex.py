@@ -1,0 +1,118 @@
+"""Decides when the agent moves a peer's traffic on its own (a reflex), and when it releases the peer again.
+
+The agent leaves a link if its own probes find the link down, the peer does not report it as up, and another path has
+answered since the failure began. The reply on the other path shows that the path died and not the peer. The peer sees
+the same and moves too. The agent does not move if the peer disagrees, or has just started and knows nothing yet.
+
+The agent also leaves a link that answers but drops large packets or new connections. Only the sender can detect that,
+so the peer is not consulted, and moves only if its own direction is affected too.
+
+While a controller leads, the agent acts only with that controller's permit, and only to move active traffic from a dead
+path to a proven one. Quiet pairs lose nothing by waiting, and would delay the others when a whole overlay fails.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Literal
+
+from vagus_agent.links.link import Link
+from vagus_agent.links.pace import BUSY_S
+from vagus_protocol.messages import LinkState
+from vagus_protocol.usability import ALIVE, Usability
+
+Mode = Literal["orphaned", "always", "off"]
+
+
+@dataclass(frozen=True, slots=True)
+class Step:
+    """A reflex move. A `path` of None releases the peer, so that it uses its assigned path again."""
+
+    peer: str
+    path: str | None
+    reason: str
+
+
+def decide(
+    mode: Mode,
+    orphaned: bool,
+    peer: str,
+    links: Sequence[Link],
+    assigned: str,
+    held: str | None,
+    permitted: bool = False,
+) -> Step | None:
+    """Return the move that the agent should make on its own for `peer`, or None.
+
+    `links` are the peer's links in path order. `assigned` is the path that the controller or the configuration gives
+    it. `held` is the path that an earlier reflex chose, if any. `permitted` is whether the controller has given its
+    permit.
+    """
+    by_path = {link.path: link for link in links}
+    current = by_path.get(held or assigned)
+    if current is None or not current.usability.unusable:
+        return None
+    if held is not None and assigned in by_path and by_path[assigned].can_replace(current):
+        return Step(peer, None, f"{failure(current)} and {assigned} answers")
+    if mode == "off":
+        return None
+    dead = current.usability is Usability.DEAD
+    if dead and current.peer_state in (*ALIVE, LinkState.UNKNOWN):
+        return None
+    better = [link for link in links if link.can_replace(current) and (not dead or _answered_since(link, current))]
+    best = max(better, key=lambda link: link.usability, default=None)
+    if best is None:
+        return None
+    if mode == "always":
+        right = "reflex is set to always"
+    elif orphaned:
+        right = "no controller is reachable"
+    elif permitted and held is None and _is_urgent(current) and best.usability is Usability.PROVEN:
+        right = "the controller has permitted the move"
+    else:
+        return None
+    return Step(peer, best.path, f"{failure(current)}, {best.path} answers, and {right}")
+
+
+def _is_urgent(link: Link) -> bool:
+    """Return whether the link is certainly dead and in use.
+
+    A link that is down here is certainly dead if the peer also reports it down, or if it was flawless before. On a
+    lossy link, the peer's suspicion is too common to count. The link is in use if either end has seen traffic, since
+    one end notices new traffic before the other.
+    """
+    certain = link.state is LinkState.DOWN and (link.peer_state is LinkState.DOWN or link.was_flawless)
+    return certain and (link.in_use or link.peer_every_s <= BUSY_S)
+
+
+def failure(link: Link) -> str:
+    """Describe why the link is unusable, for use in events."""
+    match link.usability:
+        case Usability.BLACK_HOLE:
+            return f"{link.path} drops large packets"
+        case Usability.BLOCKED:
+            return f"{link.path} blocks new connections to TCP port {link.blocked_ports[0]}"
+    return f"{link.path} is down ({link.reason})"
+
+
+def heed(accepted: Mapping[str, str], held: Mapping[str, str], links: Mapping[str, Sequence[Link]]) -> dict[str, str]:
+    """Return the reflex moves in `held` that remain in effect after the controller's `accepted` assignments.
+
+    An assignment ends a reflex move, unless it would put traffic on an unusable link while the reflex's link is better.
+    """
+    remaining = {}
+    for peer, path in held.items():
+        by_path = {link.path: link for link in links.get(peer, ())}
+        word = accepted.get(peer)
+        doomed = word in by_path and path in by_path and by_path[path].can_replace(by_path[word])
+        if word is None or doomed:
+            remaining[peer] = path
+    return remaining
+
+
+def _answered_since(link: Link, dead: Link) -> bool:
+    """Return whether the peer was heard on `link` after it was last heard on `dead`, and so is still alive."""
+    if link.last_reply is None or dead.last_reply is None:
+        return link.last_reply is not None
+    return link.last_reply > dead.last_reply or (link.on_time and link.heard_at > max(dead.last_reply, dead.heard_at))

@@ -1,0 +1,505 @@
+"""An agent's path selection: accepts the controller's decisions, runs trials, and fails over by reflex.
+
+A driver (the daemon, or a simulation in virtual time) feeds in events:
+
+    conduct = Conduct(config, {peer: its links in path order}, session, now)
+    conduct.restore(saved state, overrides in the kernel or None, now)    once, at the start
+    conduct.on_session, on_controller, on_desired, on_rejected            input from the broker
+    conduct.on_links                        a link's state or the peer's view of it has changed
+    conduct.on_kernel                       after every route write or check: the request and the result
+    conduct.on_proof, on_checks, on_gap     the results of a verification, in any order
+    conduct.tick                            at `deadline`, and with every report
+
+After each event, the driver handles these outputs in order:
+
+    overrides        each peer's path; install any that differ from the last request, then call `on_kernel`
+    take_measure()   call `Prober.measure` for each, and pass the `Gap` to `on_gap`
+    take_verify()    call `Prober.verify` for each, and pass the `Proof` to `on_proof`; also run the peer's
+                     service checks, if it has any, and pass the result to `on_checks`
+    take_notes()     events to publish
+    take_observed()  the message to publish; None if unchanged, or while routes still have to be written
+    take_state()     the state to save; None if unchanged
+
+Invariant: a peer uses the path that this agent's reflex holds it on, otherwise the path of its running trial, otherwise
+its last confirmed path, otherwise its primary path. A restart moves no traffic.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping, Sequence
+from typing import Literal, NamedTuple
+
+from msgspec import Struct
+
+from vagus_agent.config import Config
+from vagus_agent.failover import fencing, reflex
+from vagus_agent.failover.trial import Kept, Trial
+from vagus_agent.links.link import Link
+from vagus_agent.links.prober import Gap, Proof
+from vagus_protocol.messages import (
+    ControllerPresence,
+    Desired,
+    EventKind,
+    Observed,
+    ObservedState,
+)
+from vagus_runtime.rate_limit import Complaints
+
+
+class State(Struct, frozen=True):
+    """The state that survives a restart: the last accepted `Desired` message and the agent's own moves.
+
+    `assignments` maps each peer to its last confirmed path. `trials` holds the trials of that message. `reflex` maps
+    each peer that the agent moved on its own to its path.
+    """
+
+    epoch: int = 0
+    generation: int = 0
+    author: str = ""
+    assignments: dict[str, str] = {}
+    reflex: dict[str, str] = {}
+    trials: dict[str, Kept] = {}
+
+
+class Note(NamedTuple):
+    """An event for the driver to log and publish."""
+
+    kind: EventKind
+    text: str
+    level: Literal["info", "warning", "error"] = "info"
+    peer: str = ""
+
+
+class Verify(NamedTuple):
+    """A request to verify that packets to `peer` use `path` and are answered.
+
+    It replaces any earlier request for the same peer.
+    """
+
+    peer: str
+    path: str
+
+
+class Measure(NamedTuple):
+    """A request to measure the interruption of traffic when `peer` moves to `path`, starting before the move."""
+
+    peer: str
+    path: str
+
+
+class Conduct:
+    def __init__(self, config: Config, links: Mapping[str, Sequence[Link]], session: str, now: float) -> None:
+        self._config = config
+        self._links = links
+        self._session = session
+        self._accepted = fencing.Accepted()
+        self._trials: dict[str, Trial] = {}
+        # Maps each peer that this agent moved by reflex to the path that it chose.
+        self._held: dict[str, str] = {}
+        self._permits: set[str] = set()
+        self._reasons: dict[str, str] = {}
+        self._refusal: tuple[int, int, str] | None = None
+        self._connected = False
+        self._leaders: dict[str, bool] = {}
+        self._alone_since: float | None = now
+        self._orphan = False
+        self._asked: dict[str, str] = {}
+        self._paths: dict[str, str] = {}
+        self._failed = ""
+        self._drift: tuple[str, ...] = ()
+        self._complaints = Complaints()
+        self._checked_peers = _checked_peers(config)
+        self._notes: list[Note] = []
+        self._verify: list[Verify] = []
+        self._measure: list[Measure] = []
+        self._told: Observed | None = None
+        self._unsaved = False
+
+    # --- outputs -----------------------------------------------------------------------------------------------------
+
+    @property
+    def overrides(self) -> dict[str, str]:
+        """Map every peer to the path that it should use now."""
+        return {peer: self._held.get(peer) or self._assigned(peer) for peer in self._links}
+
+    @property
+    def moved(self) -> dict[str, str]:
+        """Return the entries of `overrides` for the peers that are not on their primary path."""
+        return {peer: path for peer, path in self.overrides.items() if path != self._first_path(peer)}
+
+    @property
+    def paths(self) -> Mapping[str, str]:
+        """Map each peer to the path from the kernel's last route lookup, or to "" if that is not a vagus path."""
+        return self._paths
+
+    @property
+    def on_trial(self) -> set[str]:
+        """Return the peers whose current path has not been confirmed yet."""
+        return {peer for peer, trial in self._trials.items() if trial.running}
+
+    @property
+    def term(self) -> tuple[int, int]:
+        """Return the epoch and generation of the last accepted `Desired` message."""
+        return self._accepted.term
+
+    @property
+    def state(self) -> State:
+        return State(
+            epoch=self._accepted.epoch,
+            generation=self._accepted.generation,
+            author=self._accepted.author,
+            assignments=dict(self._accepted.assignments),
+            reflex=dict(self._held),
+            trials={peer: trial.kept() for peer, trial in self._trials.items()},
+        )
+
+    @property
+    def observed(self) -> Observed:
+        refusal = self._refusal
+        state = ObservedState.APPLIED
+        if refusal is not None:
+            state = ObservedState.REFUSED
+        elif self._failed:
+            state = ObservedState.FAILED
+        return Observed(
+            v=1,
+            node=self._config.node,
+            session=self._session,
+            epoch=self._accepted.epoch,
+            generation=self._accepted.generation,
+            state=state,
+            paths=dict(self._paths),
+            reflex=dict(self._held),
+            verifications={peer: trial.wire() for peer, trial in self._trials.items()},
+            reason=refusal[2] if refusal is not None else self._failed,
+            drift=self._drift,
+            refused_epoch=refusal[0] if refusal is not None else 0,
+            refused_generation=refusal[1] if refusal is not None else 0,
+        )
+
+    @property
+    def deadline(self) -> float:
+        """Return the time at which `tick` must be called next, or infinity if no timer is pending."""
+        due = min((trial.deadline for trial in self._trials.values() if trial.running), default=math.inf)
+        return due if self._orphan else min(due, self._orphaned_from)
+
+    @property
+    def _orphaned_from(self) -> float:
+        return math.inf if self._alone_since is None else self._alone_since + self._config.orphaned_after_s
+
+    def orphaned(self, now: float) -> bool:
+        """Return whether the agent has been without a leading controller long enough to act on its own."""
+        return now >= self._orphaned_from
+
+    def reason(self, peer: str) -> str:
+        """Return the reason that was given for the peer's current path, or "" if there is none."""
+        return self._reasons.get(peer, "")
+
+    def take_verify(self) -> list[Verify]:
+        taken, self._verify = self._verify, []
+        return taken
+
+    def take_measure(self) -> list[Measure]:
+        taken, self._measure = self._measure, []
+        return taken
+
+    def take_notes(self) -> list[Note]:
+        taken, self._notes = self._notes, []
+        return taken
+
+    def take_observed(self) -> Observed | None:
+        if self.overrides != self._asked:
+            return None
+        observed = self.observed
+        if observed == self._told:
+            return None
+        self._told = observed
+        return observed
+
+    def take_state(self) -> State | None:
+        if not self._unsaved:
+            return None
+        self._unsaved = False
+        return self.state
+
+    # --- inputs ------------------------------------------------------------------------------------------------------
+
+    def restore(self, state: State, standing: Mapping[str, str] | None, now: float) -> None:
+        """Adopt the kernel's current routes, so that a restart moves no traffic.
+
+        `standing` holds the overrides found in the kernel. It is None if the kernel has no vagus routes, as after a
+        reboot, and then the saved `state` decides.
+        """
+        on_trial = {peer: kept.path for peer, kept in state.trials.items()}
+        self._accepted = fencing.Accepted(state.epoch, state.generation, state.assignments, on_trial, state.author)
+        self._trials = {peer: Trial.resumed(kept, now) for peer, kept in state.trials.items()}
+        for peer, kept in self._trials.items():
+            if kept.running and not self._offers(peer, kept.path):
+                kept.revert(f"{kept.path} to {peer} is no longer in the configuration")
+        if standing is None:
+            self._held = {peer: path for peer, path in state.reflex.items() if self._offers(peer, path)}
+        else:
+            self._held = {}
+            for peer in self._links:
+                # Without an override in the kernel, a peer is on its primary path. That may be a saved reflex move, or
+                # no decision at all.
+                uses = standing.get(peer, self._first_path(peer))
+                trial = self._trials.get(peer)
+                if trial is not None and trial.running and uses != trial.path:
+                    trial.revert(f"{peer} was no longer routed via {trial.path} when the agent started")
+                if uses != self._assigned(peer) and (peer in standing or state.reflex.get(peer) == uses):
+                    self._held[peer] = uses
+        for peer in self._held.keys() & self._trials.keys():
+            self._trials[peer].running = False
+        self._asked = self.overrides
+
+    def reconfigure(self, config: Config, now: float) -> None:
+        """Apply new settings. The caller must have updated `links` to match.
+
+        As after a restart, each peer stays on its path if that path is still configured.
+        """
+        self._config = config
+        self._checked_peers = _checked_peers(config)
+        for peer, trial in self._trials.items():
+            if trial.running and not self._offers(peer, trial.path):
+                trial.revert(f"{trial.path} to {peer} is no longer in the configuration")
+        self._held = {peer: path for peer, path in self._held.items() if self._offers(peer, path)}
+        self._unsaved = True
+        self._react(now)
+
+    def on_session(self, connected: bool, now: float) -> None:
+        """Record that a broker session started or ended."""
+        self._connected = connected
+        if not connected:
+            self._leaders.clear()
+        self._company_changed(now)
+
+    def on_controller(
+        self, controller: str, presence: ControllerPresence | None, now: float, *, retained: bool = False
+    ) -> None:
+        """Record a controller's presence message. `presence` is None if the message was cleared.
+
+        A `retained` message does not prove that a leader is alive: it may have died together with the broker, so that
+        no last will was published. A live leader announces itself to new agents, and gets `orphaned_after_s` to do so.
+        """
+        leads = presence is not None and presence.online and presence.leader
+        if leads and retained and not self._leaders.get(controller):
+            self._alone_since = now
+            leads = False
+        self._leaders[controller] = leads
+        self._company_changed(now)
+
+    def on_desired(self, message: Desired, now: float) -> None:
+        """Process a `Desired` message whose signature has been verified."""
+        verdict = fencing.judge(message, self._accepted, self._config)
+        if isinstance(verdict, fencing.Refusal):
+            self._refuse(message.epoch, message.generation, verdict.reason, now)
+            return
+        self._refusal = None
+        # Permits are not saved to disk, because the same `Desired` message delivers them again after a restart.
+        self._permits = {peer for peer, word in message.assignments.items() if word.permit}
+        if verdict is self._accepted:
+            return
+        self._accepted = verdict
+        self._unsaved = True
+        self._reasons = {
+            peer: f"on trial: {word.reason}" if word.trial else word.reason
+            for peer, word in message.assignments.items()
+        }
+        again = {
+            peer: trial
+            for peer, trial in self._trials.items()
+            if verdict.trials.get(peer) == trial.path and trial.epoch == message.epoch
+        }
+        # A repeated trial is not a new assignment, so it does not end a reflex move, even one that the trial caused.
+        words = {peer: path for peer, path in {**verdict.assignments, **verdict.trials}.items() if peer not in again}
+        self._held = reflex.heed(words, self._held, self._links)
+        self._trials = again
+        for peer, path in verdict.trials.items():
+            if peer in again:
+                continue
+            within_s = message.confirm_within_s
+            trial = self._trials[peer] = Trial(path, message.epoch, message.generation, within_s, now + within_s)
+            if peer in self._held:
+                trial.running = False
+                failure = reflex.failure(next(link for link in self._links[peer] if link.path == path))
+                self._trial_failed(peer, trial, f"{failure}, and {self._held[peer]} answers: staying on it")
+            elif message.assignments[peer].drill:
+                self._measure.append(Measure(peer, path))
+        self._begin()
+
+    def on_rejected(self, reason: str, now: float) -> None:
+        """Record that a message on the `desired` topic was malformed or not signed for this node."""
+        self._refuse(0, 0, reason, now)
+
+    def on_links(self, now: float) -> None:
+        """Re-evaluate the paths after a link's state, or the peer's view of it, has changed."""
+        self._react(now)
+
+    def on_kernel(
+        self,
+        asked: Mapping[str, str],
+        paths: Mapping[str, str],
+        failed: str = "",
+        drift: tuple[str, ...] = (),
+    ) -> None:
+        """Record the result of writing or checking the kernel's routes.
+
+        `asked` holds the `overrides` that were last requested for all peers, and `paths` the path that the kernel
+        reports for each peer. `failed` describes an error, and `drift` describes the changes that other programs had
+        made.
+        """
+        before, self._asked = self._asked, dict(asked)
+        self._paths, self._drift = dict(paths), drift
+        self._notes += [Note(EventKind.DRIFT, f"drift: {line}", "warning") for line in drift]
+        if failed and failed != self._failed:
+            self._notes.append(Note(EventKind.STEERING, failed, "error"))
+        elif self._failed and not failed:
+            self._notes.append(Note(EventKind.STEERING, "routes and rules are correct again"))
+        self._failed = failed
+        for peer, path in self._asked.items():
+            if peer in self._links and before.get(peer) != path:
+                text = f"{peer} goes via {paths.get(peer) or 'none of our paths'} ({self.reason(peer)})"
+                self._notes.append(Note(EventKind.STEERING, text, peer=peer))
+        self._begin()
+
+    def on_proof(self, proof: Proof) -> None:
+        trial = self._trials.get(proof.peer)
+        if trial is None or not trial.begun or trial.state != "pending" or trial.path != proof.path:
+            return
+        if proof.ok:
+            trial.proven(proof.reason)
+        else:
+            self._trial_failed(proof.peer, trial, proof.reason)
+
+    def on_gap(self, gap: Gap) -> None:
+        trial = self._trials.get(gap.peer)
+        if trial is not None and trial.path == gap.path:
+            trial.gap_s = gap.seconds
+
+    def on_checks(self, peer: str, path: str, failed: tuple[str, ...]) -> None:
+        """Record the service checks of `peer` over `path`.
+
+        `failed` lists those that passed before the move but fail now.
+        """
+        trial = self._trials.get(peer)
+        if trial is None or not trial.begun or trial.checked or trial.path != path:
+            return
+        trial.tried(failed)
+        if failed:
+            text = f"{peer} via {trial.path}: {', '.join(failed)} passed before the move, but not now"
+            self._notes.append(Note(EventKind.TRIAL, text, "warning", peer))
+
+    def tick(self, now: float) -> None:
+        for peer, trial in self._trials.items():
+            if trial.running and now >= trial.deadline:
+                self._time_is_over(peer, trial)
+        self._react(now)
+
+    # --- trials ------------------------------------------------------------------------------------------------------
+
+    def _begin(self) -> None:
+        """Start verifying each trial whose route is installed, and fail each trial whose route is not."""
+        for peer, trial in self._trials.items():
+            if not trial.running or self._asked.get(peer) != trial.path or trial.state == "failed":
+                continue
+            goes_by = self._paths.get(peer)
+            if goes_by is None:
+                continue
+            if goes_by != trial.path:
+                says = self._failed or f"the kernel routes it via {goes_by or 'none of our paths'}"
+                self._trial_failed(peer, trial, f"{trial.path} cannot carry {peer}: {says}")
+            elif not trial.begun:
+                trial.begin()
+                trial.checked = peer not in self._checked_peers
+                self._verify.append(Verify(peer, trial.path))
+
+    def _trial_failed(self, peer: str, trial: Trial, reason: str) -> None:
+        trial.fail(reason)
+        self._notes.append(
+            Note(EventKind.TRIAL, f"{peer} via {trial.path} failed its trial: {reason}", "warning", peer)
+        )
+
+    def _time_is_over(self, peer: str, trial: Trial) -> None:
+        """Revert an unconfirmed trial, unless the confirmed path is unusable and the trial's path is better."""
+        self._unsaved = True
+        home = self._confirmed(peer)
+        if trial.path == home:
+            trial.running = False
+            return
+        links = {link.path: link for link in self._links[peer]}
+        late = f"not confirmed within {trial.within_s:g} s"
+        dead = links.get(home)
+        if dead is not None and links[trial.path].can_replace(dead):
+            trial.running = False
+            trial.reason = f"{late}, but {reflex.failure(dead)}: staying on it"
+            self._held[peer] = trial.path
+            self._reasons[peer] = f"reflex: {trial.reason}"
+            self._notes.append(Note(EventKind.TRIAL, f"{peer} by {trial.path}: {trial.reason}", "warning", peer))
+            return
+        why = late if trial.state != "failed" else f"{late}, and it failed: {trial.reason}"
+        trial.revert(why)
+        self._reasons[peer] = f"the trial of {trial.path} was {late}"
+        self._notes.append(
+            Note(EventKind.TRIAL, f"{peer} rolls back from {trial.path} to {home}: {why}", "warning", peer)
+        )
+
+    # --- acting without the controller -------------------------------------------------------------------------------
+
+    def _company_changed(self, now: float) -> None:
+        """Track how long the agent has been without a leading controller, and re-evaluate the paths."""
+        if self._connected and any(self._leaders.values()):
+            self._alone_since = None
+        elif self._alone_since is None:
+            self._alone_since = now
+        self._react(now)
+
+    def _react(self, now: float) -> None:
+        """Evaluate the reflex for every peer, and apply its moves."""
+        self._orphan = self.orphaned(now)
+        for peer, links in self._links.items():
+            assigned = self._assigned(peer)
+            held, permitted = self._held.get(peer), peer in self._permits and self._config.automatic
+            step = reflex.decide(self._config.reflex, self._orphan, peer, links, assigned, held, permitted)
+            if step is None:
+                continue
+            trial = self._trials.get(peer)
+            if trial is not None and trial.running:
+                # The trial's path has failed. Revert the trial, so that the confirmed path is the assigned one again.
+                trial.revert(step.reason)
+            if step.path is None or step.path == self._assigned(peer):
+                self._held.pop(peer, None)
+            else:
+                self._held[peer] = step.path
+            self._reasons[peer] = f"reflex: {step.reason}"
+            text = f"{peer} → {step.path or assigned}: {step.reason}"
+            self._notes.append(Note(EventKind.REFLEX, text, "warning", peer))
+            self._unsaved = True
+
+    def _refuse(self, epoch: int, generation: int, reason: str, now: float) -> None:
+        text = f"desired refused: {reason}"
+        prefix = self._complaints.worth("desired", text, now)
+        if prefix is not None:
+            self._notes.append(Note(EventKind.REFUSED, prefix + text, "warning"))
+            self._refusal = (epoch, generation, reason)
+
+    # --- helpers -----------------------------------------------------------------------------------------------------
+
+    def _assigned(self, peer: str) -> str:
+        """Return the path that the controller has assigned to `peer`, ignoring any reflex move."""
+        trial = self._trials.get(peer)
+        return trial.path if trial is not None and trial.running else self._confirmed(peer)
+
+    def _confirmed(self, peer: str) -> str:
+        return self._accepted.assignments.get(peer) or self._first_path(peer)
+
+    def _first_path(self, peer: str) -> str:
+        return self._links[peer][0].path
+
+    def _offers(self, peer: str, path: str) -> bool:
+        return any(link.path == path for link in self._links.get(peer, ()))
+
+
+def _checked_peers(config: Config) -> set[str]:
+    return {check.peer for check in config.checks if check.peer}

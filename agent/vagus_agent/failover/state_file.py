@@ -1,0 +1,154 @@
+"""Stores the agent's state and roster on disk, so that they survive a restart."""
+
+from __future__ import annotations
+
+import os
+import threading
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, Generic, TypeVar
+
+import msgspec
+
+from vagus_agent.failover.selector import State
+from vagus_protocol.json_text import from_json
+from vagus_runtime import text
+
+__all__ = ["JsonFile", "RosterFile", "State", "StateFile"]
+
+T = TypeVar("T")
+
+# A disk with fewer free bytes than this counts as full.
+_ROOM: Final = 1 << 16
+
+
+class _Term(msgspec.Struct):
+    epoch: int
+    generation: int
+    author: str = ""
+
+
+class StateFile:
+    def __init__(self, directory: str) -> None:
+        self._path = Path(directory) / "state.json"
+        # A lock is needed because a write keeps running after its caller has timed out.
+        self._writing = threading.Lock()
+
+    def __str__(self) -> str:
+        return str(self._path)
+
+    def load(self) -> tuple[State, str]:
+        """Return the saved state and an error message, which is "" on success.
+
+        A damaged file is moved aside rather than overwritten, and its epoch and generation are recovered if possible.
+        """
+        try:
+            data, _ = text.read(self._path)
+        except text.Missing:
+            return State(), ""
+        except text.Unusable as error:
+            return State(), f"{self._path} {error}"
+        try:
+            return from_json(text.decode(data), State), ""
+        except (msgspec.MsgspecError, text.Unusable) as error:
+            left, aside = _left_of(data), self._path.with_suffix(".damaged")
+            try:
+                self._path.replace(aside)
+            except OSError as failed:
+                return left, f"{self._path} is damaged ({error}) and could not be moved aside: {failed.strerror}"
+            why = f"{self._path} was damaged, or written by a newer release ({error})"
+            return left, f"{why}; moved it to {aside.name} and started with fresh state"
+
+    def save(self, state: State) -> None:
+        """Write the state and sync it to disk. Raises OSError."""
+        with self._writing:
+            _write(self._path, msgspec.json.encode(state))
+
+    def is_doubtful(self) -> bool:
+        """Return whether writes to the disk are likely to fail, without writing anything."""
+        folder = self._path.parent
+        try:
+            if not os.access(folder, os.W_OK, effective_ids=True):
+                return True
+            disk = os.statvfs(folder)
+            # fsync reaches the device. It fails on an ext4 that errors have made read-only, even though the mount flags
+            # still show "rw".
+            _sync(self._path)
+        except OSError:
+            return True
+        return disk.f_bavail * disk.f_frsize < _ROOM or (disk.f_files > 0 and disk.f_favail == 0)
+
+
+class RosterFile:
+    """Stores the newest roster exactly as received, so that its signature can be verified again on loading."""
+
+    def __init__(self, directory: str) -> None:
+        self._path = Path(directory) / "roster.json"
+
+    def __str__(self) -> str:
+        return str(self._path)
+
+    def load(self) -> bytes:
+        """Return the saved roster, or empty bytes if it is missing or unreadable."""
+        try:
+            return text.read(self._path)[0]
+        except text.Unusable:
+            return b""
+
+    def save(self, payload: bytes) -> None:
+        """Write the roster and sync it to disk. Raises OSError."""
+        _write(self._path, payload)
+
+
+class JsonFile(Generic[T]):
+    """A JSON file that caches a mapping. The agent still works if the file is lost."""
+
+    def __init__(self, directory: str, name: str, kind: type[dict[str, T]]) -> None:
+        self._path = Path(directory) / name
+        self._kind = kind
+        self._stored: dict[str, T] = {}
+
+    def load(self) -> dict[str, T]:
+        """Return the saved mapping, or an empty one if the file cannot be read."""
+        with suppress(text.Unusable, msgspec.MsgspecError):
+            self._stored = from_json(text.read(self._path)[0], self._kind)
+        return dict(self._stored)
+
+    def save(self, content: dict[str, T]) -> None:
+        """Write `content` and sync it to disk, unless it is unchanged. Raises OSError."""
+        if content != self._stored:
+            _write(self._path, msgspec.json.encode(content))
+            self._stored = content
+
+
+def _write(path: Path, data: bytes) -> None:
+    """Replace `path` atomically, syncing first the file and then its directory."""
+    temporary = path.with_suffix(".new")
+    path.parent.mkdir(parents=True, exist_ok=True)
+    with temporary.open("wb") as file:
+        file.write(data)
+        file.flush()
+        os.fsync(file.fileno())
+    temporary.replace(path)
+    _sync(path.parent)
+
+
+def _sync(path: Path) -> None:
+    descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
+
+
+def _left_of(data: bytes) -> State:
+    """Recover the epoch and generation from a state file that cannot be fully decoded, as after a rollback.
+
+    This keeps the agent refusing older decisions. The generation is lowered by one, so that the last decision is
+    accepted again and restores the assignments.
+    """
+    try:
+        term = from_json(data, _Term)
+    except msgspec.MsgspecError:
+        return State()
+    return State(epoch=term.epoch, generation=max(term.generation - 1, 0), author=term.author)

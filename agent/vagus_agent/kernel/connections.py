@@ -1,0 +1,103 @@
+"""Lists the addresses that this machine has connections to, using sock_diag(7) like `ss` does.
+
+Forwarded traffic, such as that of pods or a site's LAN, has no local socket and is not listed.
+"""
+
+from __future__ import annotations
+
+import errno
+import socket
+import struct
+from collections.abc import Iterator
+from typing import Final
+
+from vagus_agent.kernel import proc_sockets
+
+# Constants from linux/netlink.h, linux/sock_diag.h and linux/inet_diag.h.
+_NETLINK_SOCK_DIAG: Final = 4
+_SOCK_DIAG_BY_FAMILY: Final = 20
+_NLMSG_ERROR, _NLMSG_DONE = 2, 3
+_REQUEST_DUMP: Final = 0x301
+_HEADER: Final = struct.Struct("=IHHII")
+# struct inet_diag_req_v2: family, protocol, extensions, states, and a socket ID that stays empty for a dump.
+_REQUEST: Final = struct.Struct("=BBBxI48x")
+# Socket state bits. A UDP socket counts as established once it is connected.
+_ESTABLISHED, _SYN_SENT = 1 << 1, 1 << 2
+# Half-open incoming connections are excluded, so that a peer's port probe does not count as traffic.
+_TALKING: Final = _ESTABLISHED | _SYN_SENT
+# Offset of the remote address in inet_diag_msg. It follows four status bytes, two ports and the local address.
+_FAR: Final = 24
+# The idiag_timer value for retransmission. With other timers, idiag_retrans counts keepalives and window probes, which
+# do not indicate loss.
+_RETRANSMIT_TIMER: Final = 1
+_FAMILIES: Final[dict[int, int]] = {socket.AF_INET: 4, socket.AF_INET6: 16}
+_MAPPED: Final = bytes(10) + b"\xff\xff"
+# These errors mean that the kernel lacks the protocol's sock_diag module, or lacks sock_diag altogether.
+_UNSUPPORTED: Final = (errno.ENOENT, errno.EINVAL, errno.EOPNOTSUPP, errno.EPROTONOSUPPORT, errno.EAFNOSUPPORT)
+
+# Protocols that sock_diag cannot list. They are never queried again, because the kernel starts modprobe for every such
+# query. Raspberry Pi kernels have no udp_diag.
+_unsupported_protocols: set[int] = set()
+
+
+def flows() -> dict[str, int]:
+    """Return the total bytes that each interface has received and sent.
+
+    Raises OSError, ValueError or IndexError if /proc/net/dev is unreadable or malformed.
+    """
+    with open("/proc/net/dev", encoding="ascii", errors="replace") as file:
+        lines = [line.partition(":") for line in file][2:]
+    # Each line has eight receive counters followed by the transmit counters. Both groups start with bytes.
+    return {name.strip(): int(counts.split()[0]) + int(counts.split()[8]) for name, _, counts in lines}
+
+
+def connected() -> dict[bytes, bool]:
+    """Map the packed remote address of each connection to whether TCP is retransmitting to that address.
+
+    Raises OSError if the kernel cannot list sockets.
+    """
+    found: dict[bytes, bool] = {}
+    for protocol in (socket.IPPROTO_TCP, socket.IPPROTO_UDP):
+        for message in sockets(protocol, _TALKING):
+            family, _, timer, timeouts = message[:4]
+            # A dual-stack server's IPv4 connections appear as IPv4-mapped IPv6 addresses.
+            far = message[_FAR : _FAR + _FAMILIES[family]].removeprefix(_MAPPED)
+            found[far] = found.get(far, False) or (timer == _RETRANSMIT_TIMER and timeouts > 0)
+    return found
+
+
+def sockets(protocol: int, states: int) -> Iterator[bytes]:
+    """Yield an inet_diag_msg for each socket whose state's bit is in `states`. Raises OSError."""
+    if protocol not in _unsupported_protocols:
+        try:
+            yield from _query(protocol, states)
+        except OSError as error:
+            if error.errno not in _UNSUPPORTED:
+                raise
+            _unsupported_protocols.add(protocol)
+        else:
+            return
+    yield from proc_sockets.sockets(protocol, states)
+
+
+def _query(protocol: int, states: int) -> Iterator[bytes]:
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, _NETLINK_SOCK_DIAG) as kernel:
+        kernel.settimeout(1.0)
+        for family in _FAMILIES:
+            request = _REQUEST.pack(family, protocol, 0, states)
+            kernel.send(_HEADER.pack(_HEADER.size + len(request), _SOCK_DIAG_BY_FAMILY, _REQUEST_DUMP, 1, 0) + request)
+            yield from _answers(kernel)
+
+
+def _answers(kernel: socket.socket) -> Iterator[bytes]:
+    while True:
+        data = kernel.recv(65536)
+        while len(data) >= _HEADER.size:
+            length, kind, _, _, _ = _HEADER.unpack_from(data)
+            if kind in (_NLMSG_DONE, _NLMSG_ERROR):
+                # If a kernel module is missing, the error arrives in the dump's final message.
+                if code := -struct.unpack_from("=i", data, _HEADER.size)[0]:
+                    raise OSError(code, "the kernel lists no sockets")
+                return
+            yield data[_HEADER.size : length]
+            data = data[(length + 3) & ~3 :]

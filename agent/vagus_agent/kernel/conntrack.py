@@ -1,0 +1,92 @@
+"""Accesses the kernel's connection tracking over netlink. All calls block, so run them in a thread."""
+
+from __future__ import annotations
+
+import errno
+import socket
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from ipaddress import ip_address
+from typing import Any, Final
+
+from vagus_agent.config import Address
+from vagus_agent.routing.nat_entries import Translation
+
+
+class ConntrackError(Exception):
+    """A conntrack operation failed. The message gives the reason."""
+
+
+# The source NAT status bit, from linux/netfilter/nf_conntrack_common.h.
+_IPS_SRC_NAT: Final = 1 << 4
+_FAMILIES: Final = ((socket.AF_INET, "CTA_IP_V4"), (socket.AF_INET6, "CTA_IP_V6"))
+_REASONS: Final = {
+    errno.EPERM: "not permitted: needs CAP_NET_ADMIN",
+    # nfnetlink returns EINVAL if the conntrack subsystem is missing.
+    **dict.fromkeys(
+        (errno.EINVAL, errno.EOPNOTSUPP, errno.EPROTONOSUPPORT, errno.EAFNOSUPPORT),
+        "this kernel has no nf_conntrack_netlink",
+    ),
+}
+
+
+def check() -> None:
+    """Raise ConntrackError if conntrack entries cannot be deleted on this machine."""
+    with _table(socket.AF_INET) as table:
+        table.count()
+
+
+def forget(whose: Callable[[Translation], str]) -> Counter[str]:
+    """Delete the source-translated connections for which `whose` returns a peer. Raises ConntrackError.
+
+    Return the number of deleted connections for each peer.
+    """
+    forgotten: Counter[str] = Counter()
+    for family, prefix in _FAMILIES:
+        with _table(family) as table:
+            # Check the status again, because kernels older than 5.15 ignore the dump's filter.
+            found = [
+                (owner, entry)
+                for entry in table.dump(status=_IPS_SRC_NAT, status_mask=_IPS_SRC_NAT)
+                if entry.get_attr("CTA_STATUS") & _IPS_SRC_NAT and (owner := whose(_translation(entry, prefix)))
+            ]
+            for owner, entry in found:
+                forgotten[owner] += _delete(table, entry)
+    return forgotten
+
+
+def _translation(entry: Any, prefix: str) -> Translation:
+    def end(direction: str, which: str) -> Address:
+        addresses = entry.get_attr(f"CTA_TUPLE_{direction}").get_attr("CTA_TUPLE_IP")
+        return ip_address(addresses.get_attr(f"{prefix}_{which}"))
+
+    return Translation(source=end("ORIG", "SRC"), translated=end("REPLY", "DST"), target=end("REPLY", "SRC"))
+
+
+def _delete(table: Any, entry: Any) -> int:
+    """Delete `entry` and return 1, or return 0 if it has already ended or been replaced."""
+    from pyroute2.netlink.exceptions import NetlinkError
+
+    zone = entry.get_attr("CTA_ZONE")
+    where = {} if zone is None else {"zone": zone}
+    try:
+        table.entry("del", tuple_orig=entry.get_attr("CTA_TUPLE_ORIG"), id=entry.get_attr("CTA_ID"), **where)
+    except NetlinkError as error:
+        if error.code != errno.ENOENT:
+            raise
+        return 0
+    return 1
+
+
+@contextmanager
+def _table(family: int) -> Iterator[Any]:
+    from pyroute2 import NFCTSocket
+    from pyroute2.netlink.exceptions import NetlinkError
+
+    try:
+        with NFCTSocket(nfgen_family=family) as table:
+            yield table
+    except (NetlinkError, OSError) as error:
+        code = error.code if isinstance(error, NetlinkError) else error.errno
+        raise ConntrackError(_REASONS.get(code or 0, str(error))) from error

@@ -1,0 +1,148 @@
+"""Manages interfaces, addresses and keep-out rules over raw netlink.
+
+A keep-out rule stops Tailscale from sending its own packets into a network. Every call blocks briefly and may raise
+OSError.
+"""
+
+from __future__ import annotations
+
+import errno
+import socket
+import struct
+from collections.abc import Callable
+from contextlib import suppress
+from ipaddress import IPv4Interface, IPv6Interface, ip_address, ip_interface, ip_network
+from typing import Final, NamedTuple
+
+from vagus_agent.config import Network
+from vagus_agent.kernel import netlink
+from vagus_agent.kernel.netlink import ACK, CREATE, DUMP, EXCLUSIVE, REPLACE, attribute, attributes, nested
+from vagus_agent.routing.layout import KEEP_OUT_PRIORITY
+
+Assigned = IPv4Interface | IPv6Interface
+LOOPBACK: Final = 1
+
+# Constants from linux/rtnetlink.h, if_link.h, if_addr.h and fib_rules.h.
+_NEW_LINK, _DELETE_LINK, _GET_LINK = 16, 17, 18
+_NEW_ADDRESS, _DELETE_ADDRESS, _GET_ADDRESS = 20, 21, 22
+_NEW_RULE, _DELETE_RULE, _GET_RULE = 32, 33, 34
+_NAME, _MTU, _LINK_INFO, _KIND, _UP = 3, 4, 18, 1, 1
+_ADDRESS, _LOCAL, _NO_DAD = 1, 2, 2
+_TO, _PRIORITY, _MARK, _MASK, _PROTOCOL, _IP_PROTOCOL, _PROHIBIT = 1, 6, 10, 16, 21, 22, 8
+_LINK_HEAD: Final = struct.Struct("=4xiII")
+_ADDRESS_HEAD: Final = struct.Struct("=BBBxI")
+_RULE_HEAD: Final = struct.Struct("=BB5xB4x")
+_U32: Final = struct.Struct("=I")
+_FAMILIES: Final = {4: socket.AF_INET, 6: socket.AF_INET6}
+_TAILSCALE_MARK, _TAILSCALE_MASK = 0x80000, 0xFF0000
+
+
+class Repair(NamedTuple):
+    what: str
+    apply: Callable[[], None]
+
+
+class Link(NamedTuple):
+    number: int
+    up: bool
+    mtu: int
+
+
+def link(name: str) -> Link | None:
+    try:
+        [reply] = _ask(_GET_LINK, ACK, _LINK_HEAD.pack(0, 0, 0), attribute(_NAME, name))
+    except OSError as error:
+        if error.errno == errno.ENODEV:
+            return None
+        raise
+    index, flags, _ = _LINK_HEAD.unpack_from(reply)
+    return Link(index, bool(flags & _UP), *_U32.unpack(dict(attributes(reply[_LINK_HEAD.size :]))[_MTU]))
+
+
+def add_link(name: str, kind: str) -> None:
+    info = nested(_LINK_INFO, attribute(_KIND, kind))
+    _ask(_NEW_LINK, ACK | CREATE | EXCLUSIVE, _LINK_HEAD.pack(0, 0, 0), attribute(_NAME, name), info)
+
+
+def remove_link(index: int) -> None:
+    _ask(_DELETE_LINK, ACK, _LINK_HEAD.pack(index, 0, 0))
+
+
+def set_up(index: int) -> None:
+    _ask(_NEW_LINK, ACK, _LINK_HEAD.pack(index, _UP, _UP))
+
+
+def set_mtu(index: int, mtu: int) -> None:
+    _ask(_NEW_LINK, ACK, _LINK_HEAD.pack(index, 0, 0), attribute(_MTU, _U32.pack(mtu)))
+
+
+def addresses(index: int) -> list[Assigned]:
+    found = []
+    for reply in _ask(_GET_ADDRESS, DUMP, bytes(_ADDRESS_HEAD.size)):
+        family, length, _, owner = _ADDRESS_HEAD.unpack_from(reply)
+        if owner == index and family in _FAMILIES.values():
+            its = dict(attributes(reply[_ADDRESS_HEAD.size :]))
+            found.append(ip_interface(f"{ip_address(its.get(_LOCAL) or its[_ADDRESS])}/{length}"))
+    return found
+
+
+def add_address(index: int, address: Assigned) -> None:
+    _address(_NEW_ADDRESS, CREATE | REPLACE, index, address)
+
+
+def remove_address(index: int, address: Assigned) -> None:
+    _address(_DELETE_ADDRESS, 0, index, address)
+
+
+def _address(command: int, flags: int, index: int, address: Assigned) -> None:
+    head = _ADDRESS_HEAD.pack(
+        _FAMILIES[address.version], address.network.prefixlen, _NO_DAD * (address.version == 6), index
+    )
+    _ask(command, ACK | flags, head, attribute(_LOCAL, address.packed), attribute(_ADDRESS, address.packed))
+
+
+def has_keep_out(network: Network, protocol: int = 0) -> bool:
+    """Return whether the rule that keeps Tailscale's own packets out of `network` is installed."""
+    head, wanted = _keep_out(network, protocol)
+    return any(
+        _RULE_HEAD.unpack_from(reply) == _RULE_HEAD.unpack(head)
+        and set(attributes(wanted)) <= set(attributes(reply[_RULE_HEAD.size :]))
+        for reply in _ask(_GET_RULE, DUMP, bytes(_RULE_HEAD.size))
+    )
+
+
+def keep_outs(protocol: int) -> frozenset[Network]:
+    """Return the networks of the keep-out rules that were added with this protocol number."""
+    found = set()
+    for reply in _ask(_GET_RULE, DUMP, bytes(_RULE_HEAD.size)):
+        _, length, action = _RULE_HEAD.unpack_from(reply)
+        rule = dict(attributes(reply[_RULE_HEAD.size :]))
+        ours = action, rule.get(_PRIORITY), rule.get(_PROTOCOL)
+        if ours == (_PROHIBIT, _U32.pack(KEEP_OUT_PRIORITY), bytes([protocol])) and _TO in rule:
+            found.add(ip_network((rule[_TO], length), strict=False))
+    return frozenset(found)
+
+
+def add_keep_out(network: Network, protocol: int = 0) -> None:
+    with suppress(FileExistsError):
+        _ask(_NEW_RULE, ACK | CREATE | EXCLUSIVE, *_keep_out(network, protocol))
+
+
+def remove_keep_out(network: Network, protocol: int = 0) -> None:
+    while has_keep_out(network, protocol):
+        _ask(_DELETE_RULE, ACK, *_keep_out(network, protocol))
+
+
+def _keep_out(network: Network, protocol: int) -> tuple[bytes, bytes]:
+    numbers = {_PRIORITY: KEEP_OUT_PRIORITY, _MARK: _TAILSCALE_MARK, _MASK: _TAILSCALE_MASK}
+    body = b"".join(attribute(kind, _U32.pack(value)) for kind, value in numbers.items())
+    head = _RULE_HEAD.pack(_FAMILIES[network.version], network.prefixlen, _PROHIBIT)
+    if protocol:
+        # This rule is for a pod network. Block only UDP, because tailscaled may need TCP to a pod, for `tailscale
+        # serve` or for a headscale server in the cluster.
+        body += attribute(_PROTOCOL, bytes([protocol])) + attribute(_IP_PROTOCOL, bytes([socket.IPPROTO_UDP]))
+    return head, body + attribute(_TO, network.network_address.packed)
+
+
+def _ask(command: int, flags: int, *parts: bytes) -> list[bytes]:
+    return netlink.request(netlink.ROUTE, netlink.message(command, flags, *parts))

@@ -1,0 +1,156 @@
+"""Builds nftables expressions, commits transactions and lists rules over raw netlink.
+
+Calls block and may raise OSError. Attributes are identified by number, following the enums in
+linux/netfilter/nf_tables.h.
+"""
+
+from __future__ import annotations
+
+import errno
+from collections.abc import Iterator
+from math import inf
+from typing import Final, NamedTuple
+
+from vagus_agent.config import Network
+from vagus_agent.kernel import netlink
+from vagus_agent.kernel.netlink import ACK, APPEND, CREATE, attribute, attributes, nested
+
+INET, IPV4, NETDEV, IPV6 = 1, 2, 5, 10
+NEW_TABLE, DELETE_TABLE, NEW_CHAIN, DELETE_CHAIN, NEW_RULE, DELETE_RULE = 0, 2, 3, 5, 6, 8
+# A pseudo-command: NEW_RULE, but the new rule is inserted before the rule that the message refers to.
+INSERT_RULE: Final = -NEW_RULE
+DROP, JUMP, GOTO, RETURN = 0, -3, -4, -5
+REGISTER: Final = 1
+NETWORK_HEADER, TRANSPORT_HEADER = 1, 2
+
+_SUBSYSTEM, _BEGIN, _END = 10, 16, 17
+_GET_RULE, _GET_GENERATION = 7, 16
+_FLAGS: Final = {DELETE_TABLE: 0, DELETE_CHAIN: 0, DELETE_RULE: 0, INSERT_RULE: CREATE}
+# These errors mean that the object does not exist, or that this kernel does not support it.
+_ABSENT: Final = (errno.ENOENT, errno.EINVAL, errno.EOPNOTSUPP, errno.EPROTONOSUPPORT, errno.EAFNOSUPPORT)
+
+Step = tuple[int, bytes]
+
+
+class Rule(NamedTuple):
+    handle: bytes
+    expressions: bytes
+    comment: str
+
+
+def commit(family: int, *steps: Step) -> None:
+    """Apply the steps as one atomic transaction."""
+    begin, end = (netlink.message(kind, 0, _SUBSYSTEM.to_bytes(4)) for kind in (_BEGIN, _END))
+    messages = (
+        _message(family, abs(command), _FLAGS.get(command, CREATE | APPEND) | ACK * (turn == len(steps)), body)
+        for turn, (command, body) in enumerate(steps, 1)
+    )
+    netlink.request(netlink.NETFILTER, begin, *messages, end)
+
+
+def emptied(table: str) -> list[Step]:
+    return [(command, attribute(1, table)) for command in (NEW_TABLE, DELETE_TABLE, NEW_TABLE)]
+
+
+def remove_table(family: int, table: str) -> None:
+    try:
+        commit(family, (DELETE_TABLE, attribute(1, table)))
+    except OSError as error:
+        if error.errno not in _ABSENT:
+            raise
+
+
+def rules(family: int, table: str, chain: str = "") -> list[Rule]:
+    """Return the rules in evaluation order, or an empty list if the table or chain does not exist."""
+    where = attribute(1, table) + (attribute(2, chain) if chain else b"")
+    found = dump(family, _GET_RULE, where)
+    return [Rule(each[3], each.get(4, b""), each.get(7, b"")[2:-1].decode(errors="replace")) for each in found]
+
+
+def dump(family: int, command: int, where: bytes = b"", *, max_bytes: float = inf) -> list[dict[int, bytes]]:
+    """Return the attributes of each object that a GET command lists, or nothing if the table does not exist."""
+    try:
+        replies = netlink.request(
+            netlink.NETFILTER, _message(family, command, netlink.DUMP, where), max_bytes=max_bytes
+        )
+    except OSError as error:
+        if error.errno not in _ABSENT:
+            raise
+        return []
+    return [dict(attributes(reply[4:])) for reply in replies]
+
+
+def generation() -> int:
+    """Return a number that changes whenever any program changes the ruleset."""
+    try:
+        [reply] = netlink.request(netlink.NETFILTER, _message(0, _GET_GENERATION, ACK, b""))
+    except OSError as error:
+        if error.errno not in _ABSENT:
+            raise
+        return 0
+    return int.from_bytes(dict(attributes(reply[4:]))[1])
+
+
+def rule(table: str, chain: str, expressions: bytes, comment: str = "") -> bytes:
+    note = attribute(7, bytes([0, len(comment) + 1]) + comment.encode() + b"\0") if comment else b""
+    return attribute(1, table) + attribute(2, chain) + nested(4, expressions) + note
+
+
+def meta(key: int) -> bytes:
+    return expression("meta", u32(1, REGISTER), u32(2, key))
+
+
+def payload(offset: int, length: int, header: int = NETWORK_HEADER) -> bytes:
+    return expression("payload", u32(1, REGISTER), u32(2, header), u32(3, offset), u32(4, length))
+
+
+def masked(mask: bytes) -> bytes:
+    values = nested(4, attribute(1, mask)), nested(5, attribute(1, bytes(len(mask))))
+    return expression("bitwise", u32(1, REGISTER), u32(2, REGISTER), u32(3, len(mask)), *values)
+
+
+def equals(value: bytes, *, negated: bool = False) -> bytes:
+    return expression("cmp", u32(1, REGISTER), u32(2, int(negated)), nested(3, attribute(1, value)))
+
+
+def address_in(network: Network, *, source: bool, negated: bool = False) -> bytes:
+    """Return expressions that match a source or destination address in `network`.
+
+    The caller must make sure that the packet has the same address family as `network`.
+    """
+    mask = network.netmask.packed
+    offset = (12 if network.version == 4 else 8) + (0 if source else len(mask))
+    return payload(offset, len(mask)) + masked(mask) + equals(network.network_address.packed, negated=negated)
+
+
+def load(value: bytes) -> bytes:
+    return expression("immediate", u32(1, REGISTER), nested(2, attribute(1, value)))
+
+
+def verdict(code: int, chain: str = "") -> bytes:
+    target = attribute(2, chain) if chain else b""
+    return expression("immediate", u32(1, 0), nested(2, nested(2, u32(1, code), target)))
+
+
+def expression(name: str, *parts: bytes) -> bytes:
+    return nested(1, attribute(1, name), nested(2, *parts))
+
+
+def parts(rule: Rule, name: str) -> list[dict[int, bytes]]:
+    """Return the attributes of each expression in `rule` that has this name."""
+    return [data for found, data in expressions(rule) if found == name]
+
+
+def expressions(rule: Rule) -> Iterator[tuple[str, dict[int, bytes]]]:
+    """Yield the name and the attributes of each of the rule's expressions."""
+    for _, each in attributes(rule.expressions):
+        expression = dict(attributes(each))
+        yield expression[1].rstrip(b"\0").decode(), dict(attributes(expression.get(2, b"")))
+
+
+def u32(kind: int, value: int) -> bytes:
+    return attribute(kind, value.to_bytes(4, signed=True))
+
+
+def _message(family: int, command: int, flags: int, body: bytes) -> bytes:
+    return netlink.message(_SUBSYSTEM << 8 | command, flags, bytes([family, 0, 0, 0]), body)

@@ -1,0 +1,480 @@
+"""Reads and writes the kernel's routes and rules. `Kernel` is the interface and `Netlink` implements it.
+
+pyroute2 is imported only when `Netlink` opens, because the import costs megabytes and most of a second.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import fcntl
+import logging
+import socket
+import struct
+from collections.abc import AsyncIterator, Awaitable, Callable
+from dataclasses import dataclass
+from functools import cache, partial
+from ipaddress import ip_address
+from typing import Any, Final, Protocol, cast
+
+from vagus_agent.config import Steering as Settings
+from vagus_agent.kernel import route_socket
+from vagus_agent.routing.layout import Route, Rule, Stray
+
+
+class SteeringError(Exception):
+    """The kernel rejected or does not support a routing request. The message names the request and the reason."""
+
+
+# After these two events from `Kernel.events`, any table may hold a stray route of ours, so all tables are searched.
+ROUTE_CHANGED: Final = "a route was changed"
+EVENTS_LOST: Final = "events were lost"
+
+
+@dataclass(frozen=True, slots=True)
+class Interface:
+    """The state of a network interface.
+
+    `addressed` is whether it has an IPv4 address. When the last one is removed, the kernel deletes every IPv4 route
+    through the interface.
+    """
+
+    index: int
+    up: bool
+    addressed: bool = True
+
+
+@dataclass(frozen=True, slots=True)
+class Table:
+    """The contents of vagus's routing table. `foreign` holds other protocols' routes, which vagus never changes."""
+
+    ours: frozenset[Route]
+    foreign: frozenset[Route]
+
+
+@dataclass(frozen=True, slots=True)
+class Lookup:
+    """The result of a kernel route lookup. If there is no route, `error` explains why."""
+
+    device: str | None = None
+    gateway: str | None = None
+    table: int = 0
+    error: str = ""
+
+
+class Kernel(Protocol):
+    """Access to the kernel's routes and rules.
+
+    All methods may raise SteeringError. Only routes and rules with our protocol number are ever written.
+    """
+
+    @property
+    def families(self) -> tuple[int, ...]:
+        """The IP versions that this host supports: 4, 6 or both. Available after `open`."""
+
+    async def open(self) -> None: ...
+
+    async def close(self) -> None: ...
+
+    async def interface(self, name: str) -> Interface | None: ...
+
+    async def routes(self) -> Table: ...
+
+    async def strays(self) -> frozenset[Stray]:
+        """Return our protocol's routes in other tables. This scans every table, so do not call it on every check."""
+
+    async def rules(self) -> frozenset[Rule]:
+        """Return all routing rules on this host, including those of other programs."""
+
+    async def replace(self, route: Route) -> None: ...
+
+    async def remove(self, route: Route) -> None:
+        """Remove a route from our table. A route that does not exist is ignored."""
+
+    async def remove_stray(self, stray: Stray) -> None:
+        """Remove one of our routes from another table. A route that does not exist is ignored."""
+
+    async def add_rule(self, rule: Rule) -> None:
+        """Add a routing rule, unless it already exists."""
+
+    async def remove_rule(self, rule: Rule) -> None:
+        """Remove a routing rule, if it exists."""
+
+    async def lookup(self, address: str, source: str = "", mark: int = 0) -> Lookup:
+        """Return the current route from `source` to `address`. If `source` is empty, the kernel chooses it."""
+
+    async def drops_from(self, peer: str, own: str, device: str) -> str:
+        """Return why the kernel would drop a packet from `peer` to `own` that arrives on `device`, or "" if it would
+        not.
+
+        The usual cause is strict rp_filter.
+        """
+
+    def events(self) -> AsyncIterator[str]:
+        """Yield a short description of each change by another program that may affect our routes.
+
+        Events are coarse and may be spurious.
+        """
+
+
+# Constants from linux/rtnetlink.h, linux/fib_rules.h and linux/netlink.h.
+_RTM_NEWLINK, _RTM_DELLINK, _RTM_NEWADDR, _RTM_DELADDR, _RTM_NEWROUTE, _RTM_DELROUTE = 16, 17, 20, 21, 24, 25
+_RTM_NEWRULE, _RTM_DELRULE = 32, 33
+_GROUPS: Final = 0x1 | 0x10 | 0x40 | 0x80 | 0x100 | 0x400 | (1 << 18)  # links; IPv4 and IPv6 addresses, routes, rules
+_NLM_F_REPLACE: Final = 0x100
+_FIB_RULE_INVERT: Final = 2
+_RT_TABLE_COMPAT: Final = 252
+_IFF_UP: Final = 1
+_SIOCGIFNAME, _SIOCGIFFLAGS, _SIOCGIFADDR = 0x8910, 0x8913, 0x8915
+_RULE_ACTIONS: Final = {1: "lookup", 2: "goto", 3: "nop", 6: "blackhole", 7: "unreachable", 8: "prohibit"}
+_FAMILIES: Final = {4: socket.AF_INET, 6: socket.AF_INET6}
+# Seconds to wait for a netlink reply. A reply normally takes under a millisecond.
+_TIMEOUT_S: Final = 5.0
+_NO_WAY: Final = (errno.ENETUNREACH, errno.EHOSTUNREACH, errno.EACCES, errno.EINVAL)
+# Rule conditions other than the mark, named as in `ip rule`.
+_SELECTORS: Final = {
+    "FRA_SRC": "from",
+    "FRA_DST": "to",
+    "FRA_IIFNAME": "iif",
+    "FRA_OIFNAME": "oif",
+    "FRA_UID_RANGE": "uidrange",
+    "FRA_IP_PROTO": "ipproto",
+    "FRA_SPORT_RANGE": "sport",
+    "FRA_DPORT_RANGE": "dport",
+    "FRA_TUN_ID": "tun_id",
+    "FRA_L3MDEV": "l3mdev",
+}
+
+
+def has_ipv6() -> bool:
+    """Return whether IPv6 is available. A kernel can be built or booted without it."""
+    try:
+        socket.socket(socket.AF_INET6, socket.SOCK_DGRAM).close()
+    except OSError:
+        return False
+    return True
+
+
+class Netlink:
+    """Implements `Kernel` for the network namespace in which `open` is called. Rules are managed with pyroute2."""
+
+    def __init__(self, settings: Settings) -> None:
+        self._settings = settings
+        self._requests: Any = None
+        self._events: socket.socket | None = None
+        self._routes: socket.socket | None = None
+        self._ports: tuple[int, ...] = ()
+        self._control: socket.socket | None = None
+        self.families: tuple[int, ...] = ()
+
+    async def open(self) -> None:
+        if self._requests is not None:
+            return
+        from pyroute2 import AsyncIPRoute
+
+        logging.getLogger("pyroute2").setLevel(logging.WARNING)  # DEBUG would log every message of every dump
+        try:
+            self.families = (4, 6) if has_ipv6() else (4,)
+            self._requests = AsyncIPRoute(strict_check=True, ext_ack=True)
+            await self._requests.bind(groups=0)  # by default, pyroute2 queues all host events forever
+            if self._routes is None:
+                self._events = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE)
+                self._events.setblocking(False)
+                self._events.bind((0, _GROUPS))
+                self._control = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+                self._routes = route_socket.open_socket()
+            self._ports = self._requests.socket.getsockname()[0], self._routes.getsockname()[0]
+        except (OSError, KeyError) as error:
+            await self.close()
+            raise SteeringError(f"cannot open a netlink socket: {error}") from error
+
+    async def close(self) -> None:
+        if self._requests is not None:
+            self._requests.close()
+            self._requests = None
+        for control in (self._events, self._control, self._routes):
+            if control is not None:
+                control.close()
+        self._events = self._control = self._routes = None
+
+    async def interface(self, name: str) -> Interface | None:
+        """Return the state of an interface, or None if it does not exist.
+
+        This uses ioctls, which take microseconds. Dumping all links takes about 0.1 s on a Pi with many containers.
+        """
+        try:
+            index = self._index(name)
+            (flags,) = struct.unpack_from("H", self._ioctl(_SIOCGIFFLAGS, struct.pack("16s16x8x", name.encode())), 16)
+        except OSError as error:
+            if error.errno in (errno.ENODEV, errno.ENXIO):
+                return None
+            raise SteeringError(f"cannot query interface {name}: {error.strerror}") from error
+        return Interface(index, bool(flags & _IFF_UP), self._addressed(name))
+
+    def _addressed(self, name: str) -> bool:
+        try:
+            self._ioctl(_SIOCGIFADDR, struct.pack("16sH14x8x", name.encode(), socket.AF_INET))
+        except OSError as error:
+            return error.errno != errno.EADDRNOTAVAIL
+        return True
+
+    def _ioctl(self, request: int, argument: bytes) -> bytes:
+        if self._control is None:
+            raise SteeringError("netlink is not open")
+        return fcntl.ioctl(self._control, request, argument)
+
+    def _index(self, name: str) -> int:
+        """Return an interface's index. Raises OSError with ENODEV if it does not exist."""
+        if self._routes is None:
+            raise SteeringError("netlink is not open")
+        return route_socket.interface_index(self._routes, name)
+
+    def _name(self, index: int) -> str:
+        try:
+            found = self._ioctl(_SIOCGIFNAME, struct.pack("16xi12x8x", index))
+        except OSError:
+            return f"#{index}"
+        return found[:16].partition(b"\0")[0].decode(errors="replace")
+
+    async def routes(self) -> Table:
+        table, protocol = self._settings.table, self._settings.protocol
+        found = [each for each in await self._show(f"read table {table}", table=table) if each.table == table]
+        ours = frozenset(each.route for each in found if each.protocol == protocol)
+        return Table(ours, frozenset(each.route for each in found if each.protocol != protocol))
+
+    async def strays(self) -> frozenset[Stray]:
+        table, protocol = self._settings.table, self._settings.protocol
+        found = await self._show("search other tables for our routes", protocol=protocol)
+        return frozenset(
+            Stray(one.table, one.route) for one in found if one.table != table and one.protocol == protocol
+        )
+
+    async def rules(self) -> frozenset[Rule]:
+        found: set[Rule] = set()
+        for family in self.families:
+            messages = await self._dump("read the rules", partial(_dump_rules, family=_FAMILIES[family]))
+            found.update(_rule(message, family) for message in messages)
+        return frozenset(found)
+
+    async def replace(self, route: Route) -> None:
+        await self._write(f"set route {route}", route_socket.replace, route, self._settings.table)
+
+    async def remove(self, route: Route) -> None:
+        await self.remove_stray(Stray(self._settings.table, route))
+
+    async def remove_stray(self, stray: Stray) -> None:
+        # ENODEV counts as success, because the kernel deletes a route together with its interface.
+        gone = (errno.ESRCH, errno.ENODEV)
+        await self._write(f"remove route {stray}", route_socket.delete, stray.route, stray.table, gone)
+
+    async def add_rule(self, rule: Rule) -> None:
+        await self._ask(f"add {rule}", lambda ipr: ipr.rule("add", **_rule_request(rule)), gone=(errno.EEXIST,))
+
+    async def remove_rule(self, rule: Rule) -> None:
+        request = _rule_request(rule)
+        await self._ask(f"remove {rule}", lambda ipr: ipr.rule("del", **request), gone=(errno.ENOENT,))
+
+    async def lookup(self, address: str, source: str = "", mark: int = 0) -> Lookup:
+        what = f"cannot look up the route to {address}{f' from {source}' if source else ''}"
+        try:
+            found = route_socket.get(await self._route_socket(), address, source, mark)
+        except OSError as error:
+            if error.errno in _NO_WAY:
+                return Lookup(error=f"{what}: {error.strerror}")
+            raise SteeringError(f"{what}: {_reason(error.errno or 0, error.strerror or str(error))}") from error
+        if found.kind != route_socket.UNICAST:
+            return Lookup(table=found.table, error=f"{what}: type {found.kind}")
+        return Lookup(self._name(found.interface) if found.interface else None, found.gateway, found.table)
+
+    async def drops_from(self, peer: str, own: str, device: str) -> str:
+        if ip_address(own).version == 6:
+            return ""
+        interface = await self.interface(device)
+        if interface is None:
+            return f"interface {device} is missing"
+        try:
+            route_socket.get(await self._route_socket(), own, peer, incoming=interface.index)
+        except OSError as error:
+            if error.errno in (errno.EINVAL, errno.EXDEV):
+                return f"strict rp_filter drops {peer} → {own} when it arrives on {device}"
+            refusal = f"cannot accept {peer} → {own} on {device}: {error.strerror}"
+            if error.errno in _NO_WAY:
+                return refusal
+            raise SteeringError(refusal) from error
+        return ""
+
+    async def _route_socket(self) -> socket.socket:
+        await self.open()
+        assert self._routes is not None
+        return self._routes
+
+    async def events(self) -> AsyncIterator[str]:
+        """Yield a description of each relevant change. Only headers are parsed, to keep this cheap on a busy host."""
+        if self._events is None:
+            raise SteeringError("netlink is not open")
+        loop = asyncio.get_running_loop()
+        while True:
+            try:
+                data = await loop.sock_recv(self._events, 65536)
+            except OSError as error:
+                if error.errno != errno.ENOBUFS:
+                    raise SteeringError(f"cannot read netlink events: {error}") from error
+                yield EVENTS_LOST
+                continue
+            for word in _words(data, self._settings, self._ports):
+                yield word
+
+    async def _show(self, what: str, table: int = 0, protocol: int = 0) -> list[route_socket.Entry]:
+        kernel, name_of = await self._route_socket(), cache(self._name)
+        try:
+            return [
+                entry
+                for family in self.families
+                for entry in route_socket.show(kernel, family, name_of, table, protocol)
+            ]
+        except OSError as error:
+            raise SteeringError(f"cannot {what}: {_reason(error.errno or 0, error.strerror or str(error))}") from error
+
+    async def _write(
+        self, what: str, write: Callable[..., None], route: Route, table: int, gone: tuple[int, ...] = ()
+    ) -> None:
+        """Add or delete a route with `write`. An errno in `gone` means that there was nothing to do, and is ignored."""
+        kernel = await self._route_socket()
+        try:
+            write(kernel, route, self._index(route.device) if route.device else 0, table, self._settings.protocol)
+        except OSError as error:
+            if error.errno not in gone:
+                text = f"there is no interface {route.device}" if error.errno == errno.ENODEV else error.strerror
+                raise SteeringError(f"cannot {what}: {_reason(error.errno or 0, text or str(error))}") from error
+
+    async def _dump(self, what: str, start: Callable[[Any], Awaitable[Any]]) -> list[Any]:
+        async def collect(ipr: Any) -> list[Any]:
+            return [message async for message in await start(ipr)]
+
+        return await self._ask(what, collect)
+
+    async def _ask(
+        self, what: str, send: Callable[[Any], Awaitable[list[Any]]], gone: tuple[int, ...] = ()
+    ) -> list[Any]:
+        """Send a pyroute2 request and convert failures to SteeringError.
+
+        An errno in `gone` means that there was nothing to do, and is ignored.
+        """
+        if self._requests is None:
+            await self.open()
+        from pyroute2.netlink.exceptions import NetlinkError
+
+        try:
+            async with asyncio.timeout(_TIMEOUT_S):
+                return await send(self._requests)
+        except NetlinkError as error:
+            if error.code in gone:
+                return []
+            raise SteeringError(f"cannot {what}: {_reason(error.code, str(error.args[-1]))}") from error
+        except OSError as error:  # includes TimeoutError; the socket may be broken, so reopen it later
+            self._requests.close()
+            self._requests = None
+            reason = f"no answer within {_TIMEOUT_S:.0f} s" if isinstance(error, TimeoutError) else str(error)
+            raise SteeringError(f"cannot {what}: {reason}") from error
+
+
+def _dump_rules(ipr: Any, family: int) -> Awaitable[Any]:
+    return cast("Awaitable[Any]", ipr.rule("dump", family=family))
+
+
+def _reason(code: int, text: str) -> str:
+    """Return the kernel's error message, with a suggested fix if one is known."""
+    remedies = {
+        errno.EPERM: "not permitted: needs CAP_NET_ADMIN (run as root, or AmbientCapabilities=CAP_NET_ADMIN)",
+        errno.EAFNOSUPPORT: "this host has no such address family",
+        errno.EOPNOTSUPP: "this kernel does not support it",
+    }
+    if "prefsrc" in text or "source address" in text:
+        return f"{text}: is the service address on lo? (ip addr add ADDRESS dev lo)"
+    return remedies.get(code, text)
+
+
+def _rule(message: Any, family: int) -> Rule:
+    attributes = dict(message["attrs"])
+    lengths = {"FRA_SRC": message["src_len"], "FRA_DST": message["dst_len"]}
+    selector = [
+        f"{word} {attributes[name]}{f'/{lengths[name]}' if name in lengths else ''}"
+        for name, word in _SELECTORS.items()
+        if name in attributes
+    ]
+    if message["tos"]:
+        selector.append(f"tos {message['tos']}")
+    if suppresses := attributes.get("FRA_SUPPRESS_PREFIXLEN", 0xFFFFFFFF) != 0xFFFFFFFF:
+        selector.append(f"suppress_prefixlength {attributes['FRA_SUPPRESS_PREFIXLEN']}")
+    mark = attributes.get("FRA_FWMARK", 0)
+    return Rule(
+        family=family,
+        priority=attributes.get("FRA_PRIORITY", 0),
+        table=attributes.get("FRA_TABLE", message["table"]),
+        mark=mark,
+        mask=attributes.get("FRA_FWMASK", 0xFFFFFFFF if mark else 0),
+        inverted=bool(message["flags"] & _FIB_RULE_INVERT),
+        protocol=attributes.get("FRA_PROTOCOL", 0),
+        selector=" ".join(selector),
+        action=_RULE_ACTIONS.get(message["action"], f"action {message['action']}"),
+        destination=f"{attributes['FRA_DST']}/{message['dst_len']}" if "FRA_DST" in attributes else "",
+        ip_protocol=attributes.get("FRA_IP_PROTO", 0),
+        suppresses=suppresses,
+    )
+
+
+def _rule_request(rule: Rule) -> dict[str, Any]:
+    request: dict[str, Any] = {
+        "family": _FAMILIES[rule.family],
+        "priority": rule.priority,
+        "table": rule.table,
+        "protocol": rule.protocol,
+    }
+    if rule.mask:
+        request |= {"fwmark": rule.mark, "fwmask": rule.mask}
+    if rule.destination:
+        request["dst"] = rule.destination
+    if rule.ip_protocol:
+        request["ip_proto"] = rule.ip_protocol
+    if rule.action == "prohibit":
+        request["action"] = rule.action
+    if rule.inverted:
+        request["flags"] = _FIB_RULE_INVERT
+    return request
+
+
+def _words(data: bytes, settings: Settings, own_ports: tuple[int, ...]) -> list[str]:
+    """Return a description of each relevant netlink notification in `data`, skipping those that we caused."""
+    words = []
+    offset = 0
+    while offset + 16 <= len(data):
+        length, kind, flags, _, port = struct.unpack_from("=IHHII", data, offset)
+        if length < 16:
+            break
+        if port not in own_ports or kind in (_RTM_NEWLINK, _RTM_DELLINK):
+            if kind in (_RTM_NEWLINK, _RTM_DELLINK):
+                words.append("an interface changed")
+            elif kind == _RTM_DELADDR:
+                words.append("an address was removed")
+            elif kind == _RTM_NEWADDR:
+                # struct ifaddrmsg starts with the family and the prefix length. Report only /32 and /128 addresses:
+                # service addresses normally have that length, and routers re-announce other prefixes every few seconds.
+                if offset + 18 <= len(data) and data[offset + 17] in (32, 128):
+                    words.append("an address was added")
+            elif kind == _RTM_DELRULE:
+                words.append("a rule was removed")
+            elif kind == _RTM_NEWRULE:
+                words.append("a rule was added")
+            elif kind in (_RTM_NEWROUTE, _RTM_DELROUTE) and offset + 28 <= len(data):
+                # struct rtmsg holds family, two lengths, tos, table and protocol. Tables above 255 appear as
+                # RT_TABLE_COMPAT.
+                table, protocol = data[offset + 20], data[offset + 21]
+                in_our_table = table == (settings.table if settings.table < 256 else _RT_TABLE_COMPAT)
+                ours = protocol == settings.protocol
+                if ours or (in_our_table and kind == _RTM_NEWROUTE and flags & _NLM_F_REPLACE):
+                    words.append(ROUTE_CHANGED)
+                elif data[offset + 17] <= 1:
+                    # A VPN may add its default route after its rule. Some VPNs use two /1 routes instead of a /0.
+                    words.append("a default route changed")
+        offset += (length + 3) & ~3
+    return words

@@ -1,0 +1,1 @@
+"""Probes every peer over every path, and tracks the state of each link."""

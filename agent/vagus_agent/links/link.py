@@ -1,0 +1,850 @@
+"""The state machine of one link (one peer over one path), driven by probe results.
+
+  unknown ─streak─► up ⇄ degraded            a burst of probes decides: any reply restores the link,
+     │              │ miss, alarm, step      and no reply makes it `down`
+     └─burst lost   ▼
+         ▼       suspect ─burst lost─► down ─streak─► up
+
+A burst counts as lost only if another path to the peer answered in the meantime. If all paths go silent together, no
+single path is at fault: a radio or a busy machine is delaying all packets, or the peer is gone. The link then stays
+`suspect`, and goes down after `_SILENCE_S`. As soon as the peer answers on any path, the link becomes suspect again and
+is tested anew.
+
+A flawless link (no probe lost or delayed in the last minute) can be declared down without waiting for a full round
+trip. If the peer's alarm arrives on time over another path, the peer's burst is under way, and it is enough that this
+burst does not arrive (see `expect_burst`).
+
+A link that has never answered may still be starting: its tunnel needs an endpoint and a handshake, and the peer needs
+its agent and the roster. It stays `unknown` for `_STARTUP_S`, unless a failover is waiting for the verdict.
+"""
+
+from __future__ import annotations
+
+from enum import StrEnum
+from math import inf
+from typing import Final
+
+from msgspec import Struct
+
+from vagus_agent.config import Probe
+from vagus_protocol.messages import LinkState
+from vagus_protocol.usability import ALIVE, Usability, ceiling, is_black_hole
+
+UNKNOWN, UP, DEGRADED, SUSPECT, DOWN = LinkState
+
+
+class Signal(StrEnum):
+    STREAK = "streak"  # enough consecutive probes were answered
+    REPLY = "reply"  # a single probe was answered
+    MISS = "miss"  # a probe was not answered in time
+    ALARM = "alarm"  # the peer reports this link as suspect
+    LOST = "burst lost"  # no probe of the burst was answered
+    SILENCE = "silence"  # no path to the peer has answered for a long time
+    BACK = "back"  # the peer answers again on some path
+    LOSSY = "lossy"
+    CLEAN = "clean"
+    UNSENDABLE = "unsendable"  # the kernel refuses to send on this path
+
+
+# On REPLY, a SUSPECT link returns to its previous state (UP or DEGRADED); see `Link._apply`.
+TRANSITIONS: Final[dict[tuple[LinkState, Signal], LinkState]] = {
+    (UNKNOWN, Signal.STREAK): UP,
+    (UNKNOWN, Signal.LOST): DOWN,
+    (UNKNOWN, Signal.UNSENDABLE): DOWN,
+    (UP, Signal.MISS): SUSPECT,
+    (UP, Signal.ALARM): SUSPECT,
+    (UP, Signal.LOSSY): DEGRADED,
+    (UP, Signal.UNSENDABLE): DOWN,
+    (DEGRADED, Signal.MISS): SUSPECT,
+    (DEGRADED, Signal.ALARM): SUSPECT,
+    (DEGRADED, Signal.CLEAN): UP,
+    (DEGRADED, Signal.UNSENDABLE): DOWN,
+    (SUSPECT, Signal.REPLY): UP,
+    (SUSPECT, Signal.LOST): DOWN,
+    (SUSPECT, Signal.SILENCE): DOWN,
+    (SUSPECT, Signal.UNSENDABLE): DOWN,
+    (DOWN, Signal.STREAK): UP,
+    (DOWN, Signal.BACK): SUSPECT,
+}
+
+# The gains and variance factor of the smoothed RTT, and the initial timeout, from RFC 6298.
+_ALPHA: Final = 1 / 8
+_BETA: Final = 1 / 4
+_K: Final = 4
+_INITIAL_TIMEOUT_S: Final = 1.0
+# Seconds before a link that has never answered may be declared down. If both ends of a WireGuard tunnel start a
+# handshake at once, both may fail, and they retry after 5 s (REKEY_TIMEOUT) plus up to a third of a second.
+_FIRST_WAIT_S: Final = 5.5
+# Seconds to wait for a peer's first reply on any path, and then again for its standby paths. This allows two retries
+# each of the handshake with a relay and of the handshake through it. A standby that never works is reported this much
+# later.
+_STARTUP_S: Final = 25.0
+# With a new peer, one end delays its first probe by this many seconds, so that the first handshakes do not collide.
+_STAGGER_S: Final = 0.6
+# The number of replies that bring an unknown link up. One stray echo is not enough proof.
+_FIRST_STREAK: Final = 2
+# The maximum seconds until a link's first probe, and until the next probe of a link that answers but is not up yet.
+# They apply even if idle probes are rare, so a metered path is known soon after a start and does not stay down for
+# minutes after an outage.
+FIRST_WITHIN_S: Final = 1.0
+_AGAIN_WITHIN_S: Final = 0.25
+# The jitter estimate decays per probe, not with time. On a rarely probed link, one stall (or the probes that a relay
+# held during an outage) would block the failback for minutes. A link with more jitter than this is therefore probed
+# every 2 s for 32 probes, and then once every 20 s.
+_JITTER_S: Final = 0.025
+_SETTLE_S, _SETTLE_PROBES, _SETTLE_COST_S = 2.0, 32, 20.0
+# Seconds for which all paths to a peer may be silent together before they count as down. Wi-Fi can delay packets by up
+# to 2 s.
+_SILENCE_S: Final = 3.0
+# A reply that arrives this many seconds later than usual counts as held up. Anything less is ordinary jitter.
+HELD_S: Final = 0.1
+# The minimum number of probes needed to judge packet loss.
+_LOSS_EVIDENCE: Final = 50
+_WINDOW_S: Final = 60
+# A node's links share `_SLOTS` send times per idle interval, at most `_SLOT_S` apart. A probe keeps its slot while that
+# is within `_STAY` slots of the ideal time. `_STAY` is a little over half, so that a probe does not oscillate between
+# two slots.
+_SLOTS: Final = 4
+_SLOT_S: Final = 1.0
+_STAY: Final = 0.6
+# A wide (full-size) probe accompanies the first idle probe after a link comes up, and then every `_WIDE_EVERY`-th one.
+# An unanswered wide probe is repeated after `_WIDE_SOON_S`, until `_WIDE_LOST` consecutive losses rule out chance. (20%
+# packet loss causes such a run once an hour, and is reported as loss.) After that it is retried every `_WIDE_AGAIN_S`,
+# since an operator may be fixing the problem.
+_WIDE_EVERY: Final = 50
+_WIDE_SOON_S: Final = 1.0
+_WIDE_LOST: Final = 5
+_WIDE_AGAIN_S: Final = 10.0
+_WIDE_RECENT_S: Final = 3.0
+
+
+class Change(Struct, frozen=True):
+    link: Link
+    old: LinkState
+    new: LinkState
+    reason: str
+    at: float
+
+
+class Link:
+    """The state of one link. Times are monotonic seconds, and state transitions are appended to `changes`."""
+
+    __slots__ = (
+        "_alarmed",
+        "_all_beats",
+        "_before",
+        "_before_reason",
+        "_buckets",
+        "_burst_began",
+        "_burst_deadline",
+        "_burst_left",
+        "_counts_from",
+        "_endpoint",
+        "_endpoint_since",
+        "_flawed_at",
+        "_handshakes",
+        "_overdue_at",
+        "_overtaken",
+        "_peer_seen",
+        "_peer_sent",
+        "_phase",
+        "_relearn_from",
+        "_sendable",
+        "_settings",
+        "_settle_paid_at",
+        "_settling",
+        "_silent",
+        "_streak",
+        "_transit",
+        "_transport",
+        "_up_since",
+        "beats",
+        "black_hole",
+        "blocked_ports",
+        "carries",
+        "changes",
+        "heard",
+        "heard_at",
+        "heard_seq",
+        "idle_interval",
+        "in_use",
+        "last_reply",
+        "last_sent",
+        "next_send",
+        "on_time",
+        "own_lag",
+        "paid",
+        "path",
+        "peer",
+        "peer_every_s",
+        "peer_lag",
+        "peer_state",
+        "peer_wants_s",
+        "promised_at",
+        "reason",
+        "reordered",
+        "rtt",
+        "rttvar",
+        "sent",
+        "since",
+        "state",
+        "wants_s",
+        "was_flawless",
+        "wide_bytes",
+        "wide_due",
+        "wide_lost",
+        "wide_lost_at_endpoint",
+        "wide_sent_at",
+        "wide_since",
+    )
+
+    def __init__(
+        self, peer: str, path: str, idle_interval: float, settings: Probe, start: float, changes: list[Change]
+    ) -> None:
+        self.peer = peer
+        self.path = path
+        self.idle_interval = idle_interval
+        # The probe interval that each end wants (see links/pace.py). None means that this end wants the current
+        # interval, or that the peer has not reported one.
+        self.wants_s: float | None = None
+        self.peer_wants_s: float | None = None
+        # Seconds between the peer's own probes.
+        self.peer_every_s = inf
+        # When the peer expects this node's next probe, and how many consecutive probes were beats (probes without an
+        # echo).
+        self.promised_at = inf
+        self.beats = 0
+        self.state = UNKNOWN
+        self.since = start
+        self.reason = "not probed yet"
+        self.rtt: float | None = None
+        self.rttvar = 0.0
+        self.last_reply: float | None = None
+        self.last_sent = start
+        self.next_send = start
+        self._phase = start
+        self.peer_state: LinkState | None = None
+        # How many seconds each end is running late, in its event loop or in the tunnel daemon of a CPU-starved machine.
+        self.own_lag = self.peer_lag = 0.0
+        self.changes = changes
+        # True if traffic to the peer is routed over this link.
+        self.carries = False
+        # True unless the pair is known to have no traffic.
+        self.in_use = True
+        # The send time of the first probe that the peer answered on another path.
+        self._peer_seen: float | None = None
+        # The number of failed WireGuard handshakes that a failover waits for.
+        self._handshakes = 1
+        # How the tunnel reaches the peer. `_relearn_from` is the time when that changed, until the new round trip has
+        # been measured.
+        self._transport = ("", "")
+        self._relearn_from = inf
+        # True if the peer's last probe arrived out of order.
+        self._overtaken = False
+        # True if the next burst probe has already been charged to the node's burst budget.
+        self.paid = False
+        self._settings = settings
+        self._before = UP
+        self._before_reason = ""
+        self._alarmed = False
+        self._streak = 0
+        self._settling, self._settle_paid_at = False, start
+        self._burst_left = 0
+        self._burst_began = start
+        self._burst_deadline: float | None = None
+        # The time from which an unanswered burst counts as lost. It is set once another path answers a probe sent
+        # during the burst.
+        self._counts_from: float | None = None
+        # The time by which the peer's burst should have arrived.
+        self._overdue_at = inf
+        # When the peer's newest probe arrived, when it was sent (by the peer's clock), the difference between the two,
+        # and whether that difference matches the previous probe's.
+        self.heard_at = self._peer_sent = -inf
+        self._transit = inf
+        self.on_time = False
+        # True if the link is down because all paths to the peer went silent.
+        self._silent = False
+        self._sendable = True
+        self._up_since = start
+        self._flawed_at = -inf
+        # The value of `is_flawless` when the link last became suspect.
+        self.was_flawless = False
+        # Counts of probes sent to the peer, received from it, and received out of order. `heard_seq` is the sequence
+        # number of the newest one received.
+        self.sent = self.heard = self.reordered = 0
+        self.heard_seq: int | None = None
+        # The number of beats included in `sent` and `heard`.
+        self._all_beats = 0
+        # When the next wide probe is due, and how many consecutive wide probes were lost.
+        self.wide_due = start
+        self.wide_lost = 0
+        # The tunnel's endpoint, the time when it came into use, and how many of the lost wide probes were sent to it.
+        self._endpoint: object = None
+        self._endpoint_since = -inf
+        self.wide_lost_at_endpoint = 0
+        # The total bytes of all wide probes so far, in both directions.
+        self.wide_bytes = 0
+        self.wide_since = self.wide_sent_at = start
+        self.black_hole = False
+        # The peer's TCP ports that the pair uses but that new connections cannot reach over this path.
+        self.blocked_ports: tuple[int, ...] = ()
+        # Maps each second to [probes, lost]. Only idle probes count, because bursts would bias the loss rate.
+        self._buckets: dict[int, list[int]] = {}
+
+    def introduce(self, now: float, *, second: bool) -> None:
+        """Mark the peer as new to this node, so that silence is not taken for an outage.
+
+        With `second`, this node delays its first probe and lets the peer probe first.
+        """
+        self._handshakes = 2
+        if second:
+            self.last_sent = self.next_send = max(self.next_send, now) + _STAGGER_S
+
+    # --- timers ------------------------------------------------------------------------------------------------------
+
+    @property
+    def deadline(self) -> float:
+        """Return the time at which `poll` must be called next. The `Prober` tracks probe timeouts separately."""
+        if self._burst_deadline is None or self._burst_left:
+            return self.next_send if self.next_send < self.promised_at else self.promised_at
+        return min(self.next_send, self._decided_at)
+
+    def poll(self, now: float, early: float = 0.0) -> bool:
+        """Return whether a probe should be sent now, and end a burst whose time is up.
+
+        An idle probe may be sent up to `early` seconds ahead of schedule.
+        """
+        if self._burst_deadline is not None and not self._burst_left and now >= self._decided_at:
+            overdue = now >= self._overdue_at
+            self._end_burst()
+            if overdue:
+                why = f"({self.reason}){self._patience_words()}"
+                self._apply(Signal.LOST, now, f"none of the peer's burst probes arrived {why}")
+            elif self.state is SUSPECT and self._counts_from is None:
+                self._apply(Signal.SILENCE, now, f"{self.peer} answers on no path")
+            elif self.state in (SUSPECT, UNKNOWN):
+                unanswered = f"{self._settings.burst} of {self._settings.burst} burst probes lost"
+                why = f" ({self.reason}){self._patience_words()}" if self.state is SUSPECT or not self._sendable else ""
+                self._apply(Signal.LOST, now, unanswered + why)
+        if now < (self.next_send if self._burst_left else self.next_send - early):
+            # Send anyway if the peer was promised a probe by now and the schedule has changed since.
+            return now >= self.promised_at - early
+        self.last_sent = now
+        if self._burst_left:
+            self._burst_left -= 1
+            self.next_send = now + self._settings.burst_interval_s if self._burst_left else self._next_idle(now)
+            self._burst_deadline = max(self._first_overdue, now + self._last_wait - self._head_start)
+        else:
+            # Keep the probe schedule's phase, unless this probe is badly late.
+            self.next_send = max(self.next_send + self.idle_interval, now + self.idle_interval / 2)
+        if self.state is UNKNOWN:
+            self.next_send = min(self.next_send, now + FIRST_WITHIN_S)
+        return True
+
+    @property
+    def _decided_at(self) -> float:
+        """Return the time at which an unanswered burst is judged."""
+        assert self._burst_deadline is not None
+        enough = self._burst_deadline
+        if self.state is SUSPECT:
+            enough = max(enough, self.since + _SILENCE_S if self._counts_from is None else self._counts_from)
+        elif self.state is UNKNOWN and self.peer_state is not DOWN:
+            wait = _INITIAL_TIMEOUT_S + self._handshakes * _FIRST_WAIT_S if self._delays_failover else _STARTUP_S
+            enough = max(enough, (self.since if self._peer_seen is None else self._peer_seen) + wait)
+        return min(enough, self._overdue_at) + self._patience
+
+    @property
+    def _delays_failover(self) -> bool:
+        """Return whether traffic is routed over this still unknown link although another path answers."""
+        return self.carries and self._peer_seen is not None
+
+    @property
+    def told(self) -> LinkState:
+        """Return the link state to report to the peer.
+
+        A suspicion that came from the peer is not reported back. It would alarm the peer in turn, endlessly if a round
+        trip takes longer than a burst.
+        """
+        return self._before if self.state is SUSPECT and self._alarmed else self.state
+
+    @property
+    def all_silent(self) -> bool:
+        """Return whether the link is suspect and no other path to the peer has answered since."""
+        return self.state is SUSPECT and self._counts_from is None
+
+    @property
+    def in_burst(self) -> bool:
+        return self._burst_deadline is not None
+
+    @property
+    def wants_burst_probe(self) -> bool:
+        """Return whether the next probe is part of a burst."""
+        return self._burst_left > 0
+
+    @property
+    def began_burst(self) -> bool:
+        """Return whether the probe that `poll` just requested is the first of a suspect link's burst."""
+        return self.state is SUSPECT and self._burst_left == self._settings.burst - 1
+
+    @property
+    def timeout(self) -> float:
+        """Return the seconds after which a probe counts as missed (RFC 6298)."""
+        if self.rtt is None:
+            return _INITIAL_TIMEOUT_S
+        return min(self.rtt + self.margin, self._settings.timeout_cap_s)
+
+    @property
+    def margin(self) -> float:
+        """Return the seconds by which a packet may arrive later than usual."""
+        return max(_K * self.rttvar, self._settings.timeout_floor_s)
+
+    @property
+    def _confirm_wait(self) -> float:
+        """Return the seconds to wait for a reply to a burst's first probe, not counting `_patience`.
+
+        The wait is 2.5 round trips. Together with the probe that was missed this makes nearly four, so that a jump in
+        RTT is not mistaken for an outage.
+        """
+        if self.rtt is None:
+            return _FIRST_WAIT_S
+        settings = self._settings
+        enough = 2.5 * self.rtt + _K * self.rttvar
+        return min(max(enough, settings.confirm_floor_s), settings.timeout_cap_s)
+
+    @property
+    def _patient_until(self) -> float:
+        return self._burst_began + self._confirm_wait - self._head_start
+
+    @property
+    def _first_overdue(self) -> float:
+        """Return when the burst's first probes are overdue. On a flawless link, the usual timeout is enough."""
+        if self.state is not SUSPECT or not self.was_flawless:
+            return self._patient_until
+        return min(self._patient_until, self._burst_began + 2 * self._settings.burst_interval_s + self.timeout)
+
+    @property
+    def _last_wait(self) -> float:
+        """Return the seconds to wait after a burst's last probe.
+
+        Any reply ends the burst, so the usual timeout is enough for the last probe. On a flawless link, it is enough
+        that the third probe has timed out.
+        """
+        settings, flawless = self._settings, self.state is SUSPECT and self.was_flawless
+        usual = self.timeout - (max(settings.burst - 3, 0) * settings.burst_interval_s if flawless else 0.0)
+        return min(max(usual, settings.confirm_floor_s), settings.timeout_cap_s)
+
+    @property
+    def _head_start(self) -> float:
+        """Return how many seconds earlier the peer that raised the alarm began its burst.
+
+        Both bursts should end together, because a path counts as dead only when both ends agree.
+        """
+        return (self.rtt or 0.0) / 2 if self._alarmed and self.state is SUSPECT else 0.0
+
+    @property
+    def _patience(self) -> float:
+        """Return the extra seconds to wait for the last burst probe: the current lag of the slower end.
+
+        Using the current lag covers a stall in the middle of the burst, while an event loop that is always late cannot
+        postpone the verdict forever.
+        """
+        return 0.0 if self.rtt is None else max(self.own_lag, self.peer_lag)
+
+    def ask(self, now: float) -> None:
+        """Probe at once because the link may have changed, unless a probe is due soon anyway."""
+        free = self.heard and not self._burst_left if self.state is UNKNOWN else not self.in_burst
+        if free and self.next_send > now + _AGAIN_WITHIN_S:
+            self.next_send = now
+
+    def retune(self, idle_interval: float, settings: Probe, now: float, *, odd: bool = False) -> None:
+        """Apply a new probe interval and settings, keeping the link's state and any running burst.
+
+        When the interval grows, the `odd` end sends its next probe after half an interval, so that the two ends
+        alternate from the start.
+        """
+        self._settings = settings
+        if idle_interval == self.idle_interval:
+            return
+        slower, self.idle_interval = idle_interval > self.idle_interval, idle_interval
+        self.wide_due = min(self.wide_due, self.last_sent + _WIDE_EVERY * idle_interval)
+        if not self.in_burst and slower and self.state is not UNKNOWN:
+            self.next_send = self.last_sent + idle_interval / (2 if odd else 1)
+        elif not self._burst_left:
+            # Never schedule the probe in the past, which would be mistaken for event loop lag.
+            self.next_send = min(self.next_send, max(self.last_sent + idle_interval, now))
+        self._settle(now)
+
+    def meeting(self, heard: float) -> float:
+        """Return when to send the next idle probe: about midway between the peer's probes.
+
+        Alternating probes test the link twice as often at no extra cost. The time is rounded to one of the slots that
+        all links share, because a wake-up costs more than a probe.
+        """
+        # The peer sent its probe half a round trip before it arrived here.
+        midway = heard + (self.idle_interval - (self.rtt or 0.0)) / 2 % self.idle_interval
+        slot = min(self.idle_interval / _SLOTS, _SLOT_S)
+        if abs(self.next_send - midway) <= _STAY * slot:
+            return self.next_send
+        return self._phase + round((midway - self._phase) / slot) * slot
+
+    def align(self, moment: float, now: float) -> None:
+        """Schedule the next idle probe for `moment`, unless that is over 1.5 intervals after the last probe.
+
+        The limit keeps a peer that sends bursts from postponing this node's probes indefinitely.
+        """
+        settled = self._burst_deadline is None and self.state is not UNKNOWN and not self._settling
+        if settled and now < moment <= self.last_sent + 1.5 * self.idle_interval:
+            self.next_send = moment
+
+    # --- events ------------------------------------------------------------------------------------------------------
+
+    def replied(self, rtt: float, sent: float, now: float, *, idle: bool) -> None:
+        """Record a reply that took `rtt` seconds, excluding the time that the responder held the probe."""
+        if self.rtt is not None and rtt - self.rtt >= HELD_S:
+            self._flawed_at = now
+        if self.rtt is None or rtt < self.rtt / 2:
+            # Initialize the estimate as in RFC 6298. Also restart it when the RTT drops sharply, since the old value
+            # may have included a wait for a handshake.
+            self.rtt, self.rttvar = rtt, rtt / 2
+        elif sent >= self._relearn_from:
+            self.rtt, self.rttvar = rtt, min(self.rttvar, rtt / 2)
+        else:
+            self.rttvar += _BETA * (abs(self.rtt - rtt) - self.rttvar)
+            self.rtt += _ALPHA * (rtt - self.rtt)
+        if sent >= self._relearn_from:
+            self._relearn_from = inf
+        self.last_reply = now if self.last_reply is None else max(self.last_reply, now)
+        self._sendable = True
+        if idle:
+            self._count(sent, lost=False)
+        self._streak += 1
+        if self._silent:
+            self._apply(Signal.BACK, now, f"{self.peer} answers again")
+        if self.state is SUSPECT:
+            self._end_burst()
+            self._apply(Signal.REPLY, now, f"answered in {_ms(rtt)}")
+        elif self._streak >= (_FIRST_STREAK if self.state is UNKNOWN else self._settings.up_after):
+            self._end_burst_if_unknown()
+            self._apply(Signal.STREAK, now, f"{self._streak} replies in a row, the last in {_ms(rtt)}")
+        elif self.state in (UNKNOWN, DOWN):
+            self.next_send = min(self.next_send, now + _AGAIN_WITHIN_S)
+        self._settle(now)
+
+    def set_transport(self, transport: tuple[str, str], now: float) -> bool:
+        """Record how the tunnel reaches the peer and through which relay, and return whether that changed.
+
+        After a change, the round trip is measured again.
+        """
+        if not transport[0] or transport == self._transport:
+            return False
+        self._transport, self._relearn_from = transport, now
+        self.ask(now)
+        return True
+
+    def missed(self, now: float, *, idle: bool = True, alarm: bool = False, promised: bool = False) -> bool:
+        """Record that a probe timed out, or that a probe that the peer `promised` is overdue.
+
+        Return whether the peer should be notified at once, because this node has now confirmed the peer's alarm.
+
+        On a long path, burst probes may time out after another reply has ended the burst. They do not start a new
+        burst, or each burst on a lossy link would cause several more. A missed probe that carried another link's
+        `alarm` does start one.
+        """
+        self._streak = 0
+        if idle and self.state is SUSPECT and self._alarmed and self.was_flawless:
+            self._alarmed = False
+            return True
+        if self.state in (UP, DEGRADED) and (idle or alarm):
+            overdue = f"the peer's probe is {_ms(self.margin)} overdue"
+            self._suspect(Signal.MISS, now, overdue if promised else f"no reply within {_ms(self.timeout)}")
+        elif self.state is UNKNOWN and self._burst_deadline is None:
+            self._start_burst(now)
+        return False
+
+    def other_answered(self, other: Link, sent: float, now: float) -> bool:
+        """Record that another path to the peer answered a probe that was sent at the time `sent`.
+
+        Return whether this changes the time at which this link is judged.
+        """
+        if self.state is UNKNOWN and self._peer_seen is None:
+            self._peer_seen = sent
+            return True
+        if self._silent:
+            self._apply(Signal.BACK, now, f"{self.peer} answers on another path")
+            self._start_burst(now)
+        elif self.state is not SUSPECT or self._counts_from is not None or sent < self._burst_began:
+            return False
+        elif sent > self._burst_began + self._settings.burst * self._settings.burst_interval_s:
+            # The whole burst may have fallen into the silence on all paths, so start a new one.
+            self._start_burst(now)
+        # If the other path's packets were delayed, allow this path's replies to be a little later too.
+        if self._is_outlived_by(other, now) and other.rtt is not None:
+            held, longer = max(now - sent - other.rtt, 0.0), max(self.timeout - other.rtt, 0.0)
+            self._counts_from = now + min(2 * held + longer + self._settings.timeout_floor_s, self._confirm_wait)
+        else:
+            self._counts_from = max(now + min(now - sent, self._confirm_wait), self._patient_until)
+        return True
+
+    def beat_sent(self, now: float) -> None:
+        """Count a sent beat as delivered.
+
+        If it were lost, the peer would raise an alarm, and all probes would then get echoes for a while.
+        """
+        self._count(now, lost=False)
+        self._all_beats += 1
+
+    def beat_heard(self, now: float) -> None:
+        """Count a received beat as a reply, because the peer sends beats only while it misses no probes."""
+        self._all_beats += 1
+        if self.state is UP:
+            self.last_reply = now
+
+    def lost(self, sent: float) -> None:
+        """Record that an idle probe was never answered."""
+        self._count(sent, lost=True)
+        if self.state is not DOWN and sent >= self._up_since:
+            self._flawed_at = max(self._flawed_at, sent)
+
+    def alarmed(self, now: float) -> None:
+        """Start a confirmation burst at once, because the peer suspects this link."""
+        if self.state in (UP, DEGRADED):
+            self._suspect(Signal.ALARM, now, "the peer had no reply")
+
+    def expect_burst(self, other: Link, now: float) -> None:
+        """Set a deadline for the peer's burst on this link, after the peer's alarm has arrived over `other`.
+
+        The alarm was sent together with the burst's first probe. The burst gets the time that the peer allows for it,
+        minus the return trip.
+        """
+        if self.state is not SUSPECT or self.rtt is None or other.rtt is None:
+            return
+        # The last condition means that everything received on this link left the peer before this node sent the packet
+        # that the peer is missing.
+        if self._is_outlived_by(other, now) and other.on_time and self._peer_sent < other._peer_sent - self.rtt / 2:
+            whole = (self._settings.burst - 1) * self._settings.burst_interval_s + self._last_wait
+            self._overdue_at = min(self._overdue_at, now + whole - min(other.rtt, self.rtt))
+
+    def refused(self, why: str, now: float, *, unconfigured: bool = False) -> None:
+        """Record that the kernel refused to send a probe on this path.
+
+        `unconfigured` means that the tunnel has no key or endpoint for the peer, which is normal while a link starts.
+        """
+        self._streak = 0
+        if unconfigured and self.state is UNKNOWN and not self._delays_failover:
+            self._sendable, self.reason = False, why
+        elif self._sendable or self.state is not DOWN:
+            self._sendable = False
+            self._end_burst()
+            self._apply(Signal.UNSENDABLE, now, why)
+
+    def judge_loss(self, now: float) -> None:
+        """Enter or leave the `degraded` state according to the packet loss in the last minute."""
+        total, lost = self._loss(now, _WINDOW_S)
+        if total < _LOSS_EVIDENCE:
+            return
+        share = lost / total
+        if share >= self._settings.degraded_enter_loss:
+            self._apply(Signal.LOSSY, now, f"{share:.0%} of the last minute's probes lost")
+        elif share <= self._settings.degraded_exit_loss:
+            self._apply(Signal.CLEAN, now, f"{share:.1%} of the last minute's probes lost")
+
+    @property
+    def packets(self) -> int:
+        """Return the total number of probes and echoes so far, in both directions."""
+        return 2 * (self.sent + self.heard) - self._all_beats
+
+    def is_flawless(self, now: float) -> bool:
+        """Return whether no probe was lost or held up in the last minute, not counting outages."""
+        return now - self._flawed_at >= _WINDOW_S
+
+    def loss(self, now: float, window: int) -> float | None:
+        """Return the share of idle probes lost in the last `window` seconds, or None if there were no probes.
+
+        For a working link, only probes since it came up count.
+        """
+        total, lost = self._loss(now, window)
+        return lost / total if total else None
+
+    # --- peer probes, wide probes and usability ----------------------------------------------------------------------
+
+    def time_probe(self, sent: float, arrived: float) -> None:
+        """Record the transit time of a probe from the peer that is not a replay. `sent` is on the peer's clock."""
+        transit, self._transit = self._transit, arrived - sent
+        self.on_time = abs(self._transit - transit) < self._settings.timeout_floor_s
+        self.heard_at, self._peer_sent = arrived, sent
+
+    def take_probe(self, *, late: bool, seq: int | None) -> None:
+        """Count a probe from the peer on this path.
+
+        `late` means that it arrived out of order. `seq` is the newest sequence number received.
+        """
+        self.heard += 1
+        self._overdue_at = inf
+        if not late:
+            self.heard_seq = seq
+        elif not self._overtaken and self.state not in (UNKNOWN, DOWN):
+            # Count a run of late probes once, because after a switch to a shorter route one probe overtakes all that
+            # are in flight.
+            self.reordered += 1
+        self._overtaken = late
+
+    def wide_sent(self, now: float, *, before_lost: bool) -> None:
+        """Record that a wide probe is being sent.
+
+        `before_lost` means that the previous wide probe was never answered. That loss counts only if a small probe has
+        been answered since.
+        """
+        if before_lost and self.last_reply is not None and self.last_reply >= self.wide_sent_at:
+            if not self.wide_lost:
+                self.wide_since = now
+            self.wide_lost += 1
+            if self.wide_sent_at >= self._endpoint_since:
+                self.wide_lost_at_endpoint += 1
+        self.wide_sent_at = now
+        self.black_hole = is_black_hole(self.large_lost_s(now), self.loss(now, 10))
+        soon = max(_WIDE_SOON_S, 3 * (self.rtt or 0.0))
+        if self.wide_lost < _WIDE_LOST:
+            self.wide_due = now + soon
+            self.next_send = min(self.next_send, self.wide_due)
+        else:
+            self.wide_due = now + _WIDE_AGAIN_S
+
+    def wide_answered(self, now: float) -> None:
+        self.wide_lost, self.wide_lost_at_endpoint, self.black_hole = 0, 0, False
+        # An answer from the previous endpoint must not postpone the test of the new one.
+        if self.wide_sent_at >= self._endpoint_since:
+            self.wide_due = now + _WIDE_EVERY * self.idle_interval
+
+    def set_endpoint(self, endpoint: object, now: float) -> bool:
+        """Record the tunnel's endpoint and return whether it changed. A new endpoint gets a wide probe at once."""
+        if endpoint == self._endpoint:
+            return False
+        self._endpoint, self._endpoint_since, self.wide_lost_at_endpoint = endpoint, now, 0
+        self.wide_due = now
+        if self.state in ALIVE:
+            self.ask(now)
+        return True
+
+    def lost_by_size(self, now: float) -> int:
+        """Return how many wide probes in a row the endpoint lost, or 0 if ordinary packet loss could explain that."""
+        if self.wide_lost_at_endpoint and (self.black_hole or not self.loss(now, _WINDOW_S)):
+            return self.wide_lost_at_endpoint
+        return 0
+
+    def ask_wide(self, now: float) -> None:
+        """Send a wide probe at once unless one was sent recently, because an old result is about to matter."""
+        if self.state in ALIVE and now - self.wide_sent_at >= _WIDE_RECENT_S and not self.wide_lost:
+            self.wide_due = now
+            self.ask(now)
+
+    @property
+    def usability(self) -> Usability:
+        """Return how usable the link is, based on what this end knows."""
+        if self.state is DOWN:
+            return Usability.DEAD
+        most = ceiling(self.black_hole, self.blocked_ports)
+        return most if self.state in ALIVE or most.unusable else Usability.UNPROVEN
+
+    def can_replace(self, other: Link) -> bool:
+        """Return whether `other` is unusable while this link answers and rates higher."""
+        return other.usability.unusable and self.state in ALIVE and self.usability > other.usability
+
+    def large_lost_s(self, now: float) -> float | None:
+        """Return for how many seconds wide probes have been lost while small ones pass.
+
+        Return None unless enough wide probes were lost to rule out chance.
+        """
+        if self.wide_lost < _WIDE_LOST or self.state not in (UP, DEGRADED, SUSPECT):
+            return None
+        return max(now - self.wide_since, 0.0)
+
+    # --- internals ---------------------------------------------------------------------------------------------------
+
+    def _settle(self, now: float) -> None:
+        may = self.idle_interval > _SETTLE_S and self._settle_paid_at - now < _SETTLE_PROBES * _SETTLE_COST_S
+        self._settling = may and self.state in (UP, DEGRADED) and self.rttvar > _JITTER_S
+        if self._settling and self.next_send > now + _SETTLE_S:
+            self.next_send = now + _SETTLE_S
+            self._settle_paid_at = max(self._settle_paid_at, now) + _SETTLE_COST_S
+
+    def _is_outlived_by(self, other: Link, now: float) -> bool:
+        """Return whether both links were flawless when this one became suspect, and `other` has stayed up since."""
+        return self.was_flawless and other.is_flawless(now) and other.state is UP and other.since < self.since
+
+    def _patience_words(self) -> str:
+        late = "this node" if self.own_lag >= self.peer_lag else "the peer"
+        return f", waited {_ms(self._patience)} longer because {late} was late" if self._patience else ""
+
+    def _apply(self, signal: Signal, now: float, reason: str) -> None:
+        new = TRANSITIONS.get((self.state, signal))
+        if new is None:
+            return
+        if signal is Signal.REPLY:
+            new = self._before
+            if new is DEGRADED:
+                reason = self._before_reason
+        old, self.state, self.since, self.reason = self.state, new, now, reason
+        if old in (DOWN, UNKNOWN):
+            self._up_since = self.wide_due = now
+            if new is UP:
+                self.next_send = min(self.next_send, now + _AGAIN_WITHIN_S)
+        self._silent = signal is Signal.SILENCE
+        if new is not SUSPECT:
+            self._before = new if new in (UP, DEGRADED) else UP
+        self.changes.append(Change(self, old, new, reason, now))
+
+    def _suspect(self, signal: Signal, now: float, reason: str) -> None:
+        self._before, self._before_reason = self.state, self.reason
+        self._alarmed = signal is Signal.ALARM
+        self.was_flawless = self.state is UP and self.is_flawless(now)
+        self._apply(signal, now, reason)
+        self._start_burst(now)
+
+    def _start_burst(self, now: float) -> None:
+        self._burst_left = self._settings.burst
+        self._burst_began, self._counts_from, self._overdue_at = now, None, inf
+        self._burst_deadline = now + self._settings.burst * self._settings.burst_interval_s + self._confirm_wait
+        self.next_send = now
+
+    def _end_burst(self) -> None:
+        if self._burst_left:
+            self.next_send = self._next_idle(self.last_sent)
+        self._burst_left, self._burst_deadline, self._overdue_at = 0, None, inf
+
+    def _next_idle(self, now: float) -> float:
+        """Return the last time within one interval from `now` that matches this link's phase.
+
+        Links that keep their initial phase send together, so the node wakes up less often.
+        """
+        return self._phase + (now + self.idle_interval - self._phase) // self.idle_interval * self.idle_interval
+
+    def _end_burst_if_unknown(self) -> None:
+        if self.state is UNKNOWN:
+            self._end_burst()
+
+    def _count(self, sent: float, *, lost: bool) -> None:
+        """Count a probe in the second in which it was sent, although its result may be known seconds later."""
+        second = int(sent)
+        bucket = self._buckets.get(second)
+        if bucket is None:
+            bucket = self._buckets[second] = [0, 0]
+            for old in [old for old in self._buckets if old < second - _WINDOW_S]:
+                del self._buckets[old]
+        bucket[0] += 1
+        bucket[1] += lost
+
+    def _loss(self, now: float, window: int) -> tuple[int, int]:
+        start = int(now) - window
+        if self.state not in (DOWN, UNKNOWN):
+            # Count only probes since the link came up, so that a past outage does not appear as loss.
+            start = max(start, int(self._up_since))
+        total = lost = 0
+        for second, (probes, gone) in self._buckets.items():
+            if second > start:
+                total += probes
+                lost += gone
+        return total, lost
+
+
+def _ms(seconds: float) -> str:
+    return f"{seconds * 1000:.0f} ms" if seconds >= 0.01 else f"{seconds * 1000:.1f} ms"

@@ -1,0 +1,110 @@
+"""Checks periodically that packets reach each peer over the kernel's own route.
+
+A link's probes are pinned to its interface, so they bypass routing rules that capture ordinary traffic. An unpinned
+probe is therefore sent now and then. While it goes unanswered, more follow, each with a pinned twin. Only answered
+twins count against the route. Loss, a stall or a dead path affect both probes alike, so chance gives a wrong result at
+most once in 2 ** `_TWINS` checks.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+from math import inf
+from typing import Final, NamedTuple
+
+from vagus_agent.links.link import Link
+
+_TWINS: Final = 24
+_RETRY_S: Final = 0.25
+# Retry at the slower interval after this many attempts without a result, and while the route is known to fail.
+_FAST_ATTEMPTS, _SLOW_RETRY_S = 40, 2.0
+# Check the route once per this many link probes, with the interval clamped to this range of seconds.
+_EVERY_PROBES, _LEAST_S, _MOST_S = 40, 10.0, 300.0
+
+
+def interval(probe_interval_s: float) -> float:
+    return min(max(_EVERY_PROBES * probe_interval_s, _LEAST_S), _MOST_S)
+
+
+class Check(NamedTuple):
+    """A route check probe to send. `family` is 4 or 6, or 0 for the family of the link's own probes."""
+
+    link: Link
+    pinned: bool
+    family: int = 0
+
+
+@dataclass(slots=True)
+class _Route:
+    family: int = 0
+    sent_at: float = -inf
+    path: str = ""
+    # The attempts and the answered pinned twins since an unpinned probe was last answered.
+    attempts: int = 0
+    twins: int = 0
+    # Maps the (seq, sent_us) of each unanswered probe to whether it was pinned.
+    waiting: dict[tuple[int, int], bool] = field(default_factory=dict)
+
+    @property
+    def lost(self) -> bool:
+        return self.twins >= _TWINS
+
+    def due(self, link: Link) -> float:
+        if not self.attempts:
+            return self.sent_at + interval(link.idle_interval)
+        return self.sent_at + (_SLOW_RETRY_S if self.lost or self.attempts > _FAST_ATTEMPTS else _RETRY_S)
+
+
+class RouteChecks:
+    def __init__(self) -> None:
+        self._routes: dict[str, _Route] = {}
+        self.deadline = inf
+
+    @property
+    def lost(self) -> dict[str, str]:
+        """Map each peer whose traffic is being lost to the path that should carry it."""
+        return {peer: route.path for peer, route in self._routes.items() if route.lost}
+
+    def request(self, peer: str, family: int) -> None:
+        """Check the route to `peer` at the next poll, and use the address `family` from now on."""
+        route = self._routes.setdefault(peer, _Route())
+        route.family, route.sent_at = family, -inf
+
+    def poll(self, carriers: Mapping[str, Link], now: float) -> Iterator[Check]:
+        """Yield the probes that are due. Pass each one to `sent` after sending it.
+
+        `carriers` maps each peer to the link that should carry its traffic, if that link is alive.
+        """
+        self._routes = {peer: self._routes.get(peer) or _Route() for peer in carriers}
+        self.deadline = inf
+        for peer, link in carriers.items():
+            route = self._routes[peer]
+            route.path = link.path
+            if now >= route.due(link):
+                # Send the unpinned probe first, because a full queue drops the later packet.
+                yield Check(link, False, route.family)
+                if route.attempts and not route.lost:
+                    yield Check(link, True)
+                route.attempts, route.sent_at = route.attempts + 1, now
+            self.deadline = min(self.deadline, route.due(link))
+
+    def sent(self, check: Check, token: tuple[int, int]) -> None:
+        waiting = self._routes[check.link.peer].waiting
+        waiting[token] = check.pinned
+        if len(waiting) > 2 * _TWINS:
+            del waiting[next(iter(waiting))]
+
+    def answered(self, peer: str, token: tuple[int, int]) -> bool:
+        """Record an echo, and return whether it belongs to a route check.
+
+        The echo may arrive on any path, because traffic may be moving.
+        """
+        route = self._routes.get(peer)
+        if route is None or token not in route.waiting:
+            return False
+        if route.waiting.pop(token):
+            route.twins += 1
+        else:
+            self._routes[peer] = _Route(route.family, route.sent_at)
+        return True

@@ -1,0 +1,439 @@
+"""The UDP sockets that send and receive probes.
+
+Probes are pinned to a path by interface index, and replies leave through the interface that the probe arrived on. Only
+the probes of verifications and route checks are unpinned: they are routed like normal traffic.
+
+There is one socket per address family, bound to the node's service address, so probes meet the same addresses, routes,
+filters and AllowedIPs as real traffic. Kernel receive timestamps (SO_TIMESTAMPNS) keep a slow event loop from looking
+like a slow link. Probing also works without them, for example under an emulator.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import fcntl
+import logging
+import os
+import socket
+import struct
+import time
+from collections.abc import Callable, Collection, Mapping, Sequence
+from typing import Final
+
+from vagus_agent.config import Address, Config
+from vagus_agent.kernel import route_socket
+from vagus_agent.kernel.routes import has_ipv6
+from vagus_agent.links.link import Change, Link
+from vagus_agent.links.prober import Gap, Prober, Proof, Send
+from vagus_agent.routing import layout
+from vagus_protocol.probe import MAX_WIDE, enclosed
+
+log = logging.getLogger("vagus")
+
+# Linux socket options that Python's socket module does not define.
+_SO_TIMESTAMPNS: Final = 35
+_IP_PKTINFO: Final = 8
+# The layouts of struct timespec, by size in bytes. A 32-bit program receives two 32-bit numbers.
+_TIMESPECS: Final = {16: struct.Struct("@qq"), 8: struct.Struct("@ii")}
+_PKTINFO4: Final = struct.Struct("@i4s4s")
+_PKTINFO6: Final = struct.Struct("@16sI")
+_ANCILLARY: Final = socket.CMSG_SPACE(max(_TIMESPECS)) + socket.CMSG_SPACE(max(_PKTINFO4.size, _PKTINFO6.size))
+# Maximum datagrams to read at once. The rest wait for the next iteration of the event loop.
+_BATCH: Final = 256
+_SIOCGIFMTU: Final = 0x8921
+_IFREQ: Final = struct.Struct("@16si20x")
+# Bytes of the IPv6 and UDP headers. The prober adds the difference for a peer that is probed over IPv4.
+_HEADERS: Final = 48
+# Maximum plausible age of a kernel timestamp, in seconds. An older one means that the wall clock has jumped.
+_CREDIBLE_HOLD_S: Final = 5.0
+_REFUSALS: Final = {
+    errno.ENODEV: "interface {interface} is gone",
+    errno.ENXIO: "interface {interface} is gone",
+    errno.ENETUNREACH: "no route to {peer} on {interface}",
+    errno.EHOSTUNREACH: "no route to {peer} on {interface}",
+    errno.ENETDOWN: "interface {interface} is down",
+    errno.EPERM: "a local firewall rule rejects probes on {interface}",
+    errno.EACCES: "no route to {peer} on {interface}",
+    errno.EINVAL: "this node's service address is not on any interface",
+    errno.EADDRNOTAVAIL: "this node's service address is not on any interface",
+    errno.ENOKEY: "{interface} has no key or endpoint for {peer}",
+    errno.EDESTADDRREQ: "{interface} has no endpoint for {peer}",
+}
+
+
+class ProbeSockets:
+    """Connects a `Prober` to real sockets and timers. `now` must return the event loop's time."""
+
+    def __init__(
+        self,
+        config: Config,
+        prober: Prober,
+        on_changes: Callable[[Sequence[Change]], None],
+        on_proof: Callable[[Proof], None],
+        now: Callable[[], float],
+        on_gap: Callable[[Gap], None] = lambda _: None,
+        on_wake: Callable[[float], None] = lambda _: None,
+    ) -> None:
+        """`on_wake` is called with the current time whenever probes are due, just before they are sent."""
+        self._config = config
+        self._prober = prober
+        self._on_changes = on_changes
+        self._on_proof = on_proof
+        self._on_gap = on_gap
+        self._on_wake = on_wake
+        self._now = now
+        # Called with the peer, the path and the authenticated message that the peer sent with `enclose`.
+        self.on_enclosed: Callable[[str, str, bytes], None] | None = None
+        # Called with each JSON datagram (probes are never JSON). Returns True if it was a controller's redirect.
+        self.on_redirect: Callable[[bytes], bool] = lambda _: False
+        self._sockets: dict[int, socket.socket] = {}
+        # A send-only IPv6 socket for each path, bound to the path's interface.
+        self._tied: dict[str, socket.socket] = {}
+        self._targets: dict[str, tuple[socket.socket, tuple[str, int], bytes]] = {}
+        # For each (peer, path): the socket, the destination, and the control message that pins a packet to the path.
+        self._ways: dict[tuple[str, str], tuple[socket.socket, tuple[str, int], tuple[int, int, bytes]]] = {}
+        self._peer_of: dict[str, str] = {}
+        self._interface_of = {path.name: path.interface for path in config.paths}
+        self._index_of: dict[str, int] = {}
+        self._path_of: dict[int, str] = {}
+        self._timer: asyncio.TimerHandle | None = None
+        self._due = 0.0
+
+    def open(self) -> None:
+        """Bind the sockets and start probing. Raises OSError if a service address is not on this machine."""
+        # A node that waits for a roster listens even without peers, because it may need a redirect to get the roster.
+        if not self._config.peers and self._config.roster is None:
+            return
+        for address in self._config.addresses:
+            if address.version not in self._sockets and (address.version == 4 or has_ipv6()):
+                self._sockets[address.version] = _socket(address, self._config.probe.port)
+        self._meet()
+        self._loop = asyncio.get_running_loop()
+        for version, sock in self._sockets.items():
+            self._loop.add_reader(sock, self._readable, version, sock)
+        self._poll()
+
+    def reconfigure(self, config: Config) -> None:
+        """Switch to a new set of peers. Call this after updating the prober.
+
+        If these are the first peers, this opens the sockets and may raise OSError like `open`.
+        """
+        self._config = config
+        if self._sockets:
+            self._meet()
+            self._poll()
+        else:
+            self.open()
+
+    def _meet(self) -> None:
+        """Rebuild the tables that map each peer to its socket and addresses."""
+        self._peer_of.clear()
+        self._targets.clear()
+        own = {address.version: address for address in reversed(self._config.addresses)}
+        for peer in self._config.peers:
+            for address in peer.addresses:
+                self._peer_of[str(address)] = peer.name
+            target = next((address for address in peer.addresses if address.version in self._sockets), None)
+            if target is not None:
+                source = own[target.version].packed
+                where = (str(target), self._config.probe.port)
+                self._targets[peer.name] = (self._sockets[target.version], where, source)
+        self._prober.ipv4_peers = {name for name, (sock, *_) in self._targets.items() if sock.family == socket.AF_INET}
+        self.interfaces_changed()
+
+    def close(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        for sock in self._sockets.values():
+            self._loop.remove_reader(sock)
+            sock.close()
+        self._sockets.clear()
+        self._untie()
+
+    def _untie(self) -> None:
+        for sock in self._tied.values():
+            sock.close()
+        self._tied.clear()
+
+    def interfaces_changed(self, _: Mapping[str, int] | None = None) -> None:
+        """Look up the interface indexes again, because a recreated tunnel gets a new index."""
+        self._index_of.clear()
+        self._ways.clear()
+        self._untie()
+        for path, interface in self._interface_of.items():
+            try:
+                with route_socket.open_socket() as kernel:
+                    self._index_of[path] = route_socket.interface_index(kernel, interface)
+            except OSError:
+                continue
+        self._path_of = {index: path for path, index in self._index_of.items()}
+        self.read_mtus()
+
+    def read_mtus(self) -> None:
+        """Size each path's full-size probes like the largest packet that its interface and its routes allow."""
+        limits = layout.packet_limits(self._config)
+        self._prober.wide_bytes = {
+            path: self._wide_bytes(self._interface_of[path], limits.get(path, 0)) for path in self._index_of
+        }
+
+    def _wide_bytes(self, interface: str, limit: int) -> int:
+        """Return the UDP payload of a full IPv6 packet, or 0 if it is unknown. `limit` is the routes' MTU, or 0."""
+        try:
+            asked = fcntl.ioctl(next(iter(self._sockets.values())), _SIOCGIFMTU, _IFREQ.pack(interface.encode(), 0))
+        except (OSError, StopIteration):
+            return 0
+        mtu: int = _IFREQ.unpack(asked)[1]
+        return max(0, min(mtu, limit or mtu) - _HEADERS)
+
+    def set_pace(self, watched: Collection[str] | None, carriers: Mapping[str, str], busy: Collection[str]) -> None:
+        """Call `Prober.set_pace` and apply the new probe intervals immediately."""
+        self._prober.set_pace(watched, carriers, self._now(), busy)
+        if self._prober.stale and self._sockets:
+            self._poll()
+
+    def verify(self, peer: str, path: str) -> None:
+        """Start `Prober.verify` immediately. The result is passed to `on_proof`."""
+        self._prober.verify(peer, path, self._now())
+        self._poll()
+
+    def measure(self, peer: str, path: str) -> None:
+        """Start `Prober.measure` immediately. The result is passed to `on_gap`."""
+        self._prober.measure(peer, path, self._now())
+        self._poll()
+
+    def ask(self, peer: str, path: str) -> None:
+        """Call `Prober.ask` and send the resulting probes immediately."""
+        self._prober.ask(peer, path, self._now())
+        self._drain_all()
+        self._poll()
+
+    def enclose(self, peer: str, path: str, message: bytes) -> None:
+        for send in self._prober.enclose(peer, path, message):
+            self._transmit(send)
+
+    def check_routes(self, carriers: Mapping[str, Link]) -> None:
+        """Send the probes that `Prober.check_routes` returns."""
+        for send in self._prober.check_routes(carriers, self._now()):
+            if send.pinned:
+                self._transmit(send)
+            else:
+                self._transmit_unpinned(send)
+
+    def _readable(self, version: int, sock: socket.socket) -> None:
+        if self._now() < self._due:
+            self._drain(version, sock)
+            if not self._prober.stale:
+                # Most datagrams are probes from peers. They have been answered, and no timer needs updating.
+                return
+        else:
+            self._drain_all()
+        self._poll()
+
+    def _fired(self) -> None:
+        self._timer = None
+        self._on_wake(self._now())
+        if self._prober.awaits_echoes:
+            self._drain_all()
+        self._poll()
+
+    def _drain_all(self) -> None:
+        """Read all queued datagrams. Call this before checking timeouts, so that a late read never counts as loss."""
+        for version, sock in self._sockets.items():
+            self._drain(version, sock)
+
+    def _poll(self) -> None:
+        prober = self._prober
+        sends = prober.poll(self._now())
+        if sends or prober.changes or prober.peer_changed or prober.proofs or prober.gaps:
+            self._send(sends)
+            self._tell()
+            due = prober.deadline
+        else:
+            due = prober.due
+        if self._timer is not None:
+            if due == self._due:
+                return
+            self._timer.cancel()
+        if self._sockets:
+            self._due = due
+            self._timer = self._loop.call_at(due, self._fired)
+
+    def _tell(self) -> None:
+        if self._prober.changes or self._prober.peer_changed:
+            changes, self._prober.changes[:] = tuple(self._prober.changes), []
+            self._prober.peer_changed = False
+            self._on_changes(changes)
+        proofs, self._prober.proofs[:] = tuple(self._prober.proofs), []
+        for proof in proofs:
+            self._on_proof(proof)
+        gaps, self._prober.gaps[:] = tuple(self._prober.gaps), []
+        for gap in gaps:
+            self._on_gap(gap)
+
+    def _drain(self, version: int, sock: socket.socket) -> None:
+        for _ in range(_BATCH):
+            try:
+                data, ancillary, _flags, source = sock.recvmsg(MAX_WIDE + 1, _ANCILLARY)
+            except BlockingIOError:
+                return
+            except OSError:
+                # This is an ICMP error for an earlier send. The probe's timeout will register the loss.
+                continue
+            if data[:1] == b"{" and self.on_redirect(data):
+                continue
+            index, hold = _ancillary(version, ancillary)
+            path = self._path_of.get(index)
+            if path is None:
+                for reply in self._prober.received_elsewhere(data, self._peer_of.get(source[0])):
+                    self._transmit(reply)
+                continue
+            now = self._now()
+            peer = self._peer_of.get(source[0])
+            for reply in self._prober.received(data, peer, path, now - hold, now, hold):
+                self._transmit(reply)
+                if self.on_enclosed is not None and (message := enclosed(data)):
+                    self.on_enclosed(reply.peer, path, message)
+
+    def _send(self, sends: Sequence[Send]) -> None:
+        for send in sends:
+            if not send.pinned:
+                self._transmit_unpinned(send)
+            elif (refused := self._transmit(send)) is not None:
+                why, unconfigured = refused
+                for news in self._prober.refused(send.peer, send.path, why, self._now(), unconfigured=unconfigured):
+                    self._transmit(news)
+
+    def _transmit(self, send: Send) -> tuple[str, bool] | None:
+        """Send one datagram pinned to its path.
+
+        If the kernel refuses, return the reason and whether WireGuard merely lacks the peer's key or endpoint.
+        Otherwise return None.
+        """
+        way = self._ways.get((send.peer, send.path)) or self._way(send.peer, send.path)
+        if isinstance(way, str):
+            return way, False
+        sock, where, control = way
+        try:
+            sock.sendmsg((send.data,), (control,), 0, where)
+        except OSError as error:
+            if error.errno in (errno.EAGAIN, errno.ENOBUFS, errno.ECONNREFUSED, errno.EMSGSIZE):
+                # The queue is full, an earlier probe caused an ICMP error, or a full-size probe exceeds the path MTU.
+                # This probe is lost, and its timeout will register that.
+                return None
+            unconfigured = error.errno in (errno.ENOKEY, errno.EDESTADDRREQ)
+            if not unconfigured:
+                self._index_of.pop(send.path, None)
+                self._ways.clear()
+            return _refusal(error, self._interface_of[send.path], send.peer), unconfigured
+        return None
+
+    def _transmit_unpinned(self, send: Send) -> None:
+        """Send one datagram like normal traffic: from our service address, over the route that the kernel chooses."""
+        target = self._targets.get(send.peer)
+        if target is None:
+            self._prober.unroutable(send.peer, f"{send.peer} has no service address in this node's address families")
+            return
+        sock, where, _source = target
+        if send.family in self._sockets:
+            theirs = (each for peer in self._config.peers if peer.name == send.peer for each in peer.addresses)
+            if address := next((each for each in theirs if each.version == send.family), None):
+                sock, where = self._sockets[send.family], (str(address), where[1])
+        try:
+            sock.sendto(send.data, where)
+        except OSError as error:
+            if error.errno not in (errno.EAGAIN, errno.ENOBUFS, errno.ECONNREFUSED):
+                text = os.strerror(error.errno or 0)
+                self._prober.unroutable(send.peer, f"the kernel cannot send to {send.peer}: {text}")
+
+    def _way(self, peer: str, path: str) -> tuple[socket.socket, tuple[str, int], tuple[int, int, bytes]] | str:
+        """Return the socket, destination and control message for sending to `peer` over `path`, or an error message."""
+        target = self._targets.get(peer)
+        if target is None:
+            return f"{peer} has no service address in this node's address families"
+        if path not in self._index_of:
+            self.interfaces_changed()
+        index = self._index_of.get(path)
+        if index is None:
+            return f"interface {self._interface_of[path]} is gone"
+        sock, where, source = target
+        if sock.family == socket.AF_INET:
+            control = (socket.IPPROTO_IP, _IP_PKTINFO, _PKTINFO4.pack(index, source, b"\0\0\0\0"))
+        else:
+            try:
+                sock = self._tied.get(path) or _tied(source, self._interface_of[path])
+            except OSError as error:
+                return _refusal(error, self._interface_of[path], peer)
+            self._tied[path] = sock
+            control = (socket.IPPROTO_IPV6, socket.IPV6_PKTINFO, _PKTINFO6.pack(source, index))
+        way = self._ways[peer, path] = sock, where, control
+        return way
+
+
+def _refusal(error: OSError, interface: str, peer: str) -> str:
+    words = _REFUSALS.get(error.errno or 0)
+    return words.format(interface=interface, peer=peer) if words else f"{interface}: {os.strerror(error.errno or 0)}"
+
+
+def _socket(address: Address, port: int) -> socket.socket:
+    """Open a non-blocking socket on `address` that reports each datagram's interface and receive time."""
+    family = socket.AF_INET if address.version == 4 else socket.AF_INET6
+    sock = socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
+    try:
+        _ask_for_times(sock)
+        if family == socket.AF_INET:
+            sock.setsockopt(socket.IPPROTO_IP, _IP_PKTINFO, 1)
+        else:
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)
+        sock.bind((str(address), port))
+    except OSError as error:
+        sock.close()
+        remedy = {
+            errno.EADDRNOTAVAIL: f"add it: ip addr add {address}/{address.max_prefixlen} dev lo",
+            errno.EADDRINUSE: "another vagus-agent is running here, or another program uses the port: see ss -ulpn",
+        }.get(error.errno or 0, os.strerror(error.errno or 0))
+        raise OSError(error.errno, f"cannot probe from service address {address} port {port}: {remedy}") from None
+    return sock
+
+
+def _ask_for_times(sock: socket.socket) -> None:
+    try:
+        sock.setsockopt(socket.SOL_SOCKET, _SO_TIMESTAMPNS, 1)
+    except OSError as error:
+        log.warning(
+            "this kernel has no receive timestamps (SO_TIMESTAMPNS: %s): probes work, but round trips include the "
+            "agent's own delays",
+            error.strerror,
+        )
+
+
+def _tied(source: bytes, interface: str) -> socket.socket:
+    """Open an IPv6 socket that sends only through `interface`. Raises OSError.
+
+    Once the source address is set, IPv6 treats the interface in IPV6_PKTINFO as a hint: a route with a lower metric
+    through another interface wins (ip6_route_output). Only binding the socket to the interface is strict. Replies go to
+    the probe port, so this socket's port does not matter.
+    """
+    sock = socket.socket(socket.AF_INET6, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
+    try:
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, interface.encode())
+        sock.bind((socket.inet_ntop(socket.AF_INET6, source), 0))
+    except OSError:
+        sock.close()
+        raise
+    return sock
+
+
+def _ancillary(version: int, ancillary: Sequence[tuple[int, int, bytes]]) -> tuple[int, float]:
+    """Return a datagram's interface index and the seconds since the kernel received it. Unknown values are 0."""
+    index, hold = 0, 0.0
+    for level, kind, data in ancillary:
+        if level == socket.SOL_SOCKET and kind == _SO_TIMESTAMPNS and (timespec := _TIMESPECS.get(len(data))):
+            seconds, nanoseconds = timespec.unpack(data)
+            age = time.clock_gettime(time.CLOCK_REALTIME) - seconds - nanoseconds / 1e9
+            hold = age if 0 <= age <= _CREDIBLE_HOLD_S else 0.0
+        elif version == 4 and level == socket.IPPROTO_IP and kind == _IP_PKTINFO:
+            index = _PKTINFO4.unpack_from(data)[0]
+        elif version == 6 and level == socket.IPPROTO_IPV6 and kind == socket.IPV6_PKTINFO:
+            index = _PKTINFO6.unpack_from(data)[1]
+    return index, hold

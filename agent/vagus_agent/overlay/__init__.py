@@ -1,0 +1,1 @@
+"""Reads Tailscale's status, and checks that Tailscale carries this node's service addresses."""

@@ -1,0 +1,148 @@
+"""Restores the service addresses and the tunnel interfaces after another program has removed them.
+
+Routing rules and routes are restored by `routing/steering.py`, and WireGuard peers and the relay by `wireguard/service.py`.
+An operator's deliberate changes are left alone: `tunnel down`, a stopped address unit, and settings that were edited
+after the agent started.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from functools import partial
+from ipaddress import ip_interface
+from math import inf
+from time import monotonic
+from typing import Final
+
+from vagus_agent.config import Address, Config, Path, Tunnel
+from vagus_agent.diagnostics import facts
+from vagus_agent.kernel import interfaces
+from vagus_agent.kernel.interfaces import Repair
+from vagus_agent.wireguard import device, interface
+from vagus_runtime import threads
+from vagus_runtime.settings import ConfigError
+
+log = logging.getLogger("vagus")
+
+# Seconds to wait after the kernel's first notification. The wait doubles while another program keeps undoing the
+# repairs.
+_SETTLE_S: Final = 0.2
+# Seconds between periodic checks. They retry failed repairs and catch changes to WireGuard's settings, which send no
+# notification.
+_EVERY_S: Final = 10.0
+# A systemd unit counts as running until its ExecStop has finished, so an address may be restored by mistake during the
+# stop. If the unit has stopped within this many seconds of a restore, the address is removed again.
+_UNDO_S: Final = 2 * _EVERY_S
+_DEVICE_TIMEOUT_S: Final = 1.0
+
+
+class Restorer:
+    def __init__(self, config: Config, on_disk: Callable[[], Config]) -> None:
+        """`on_disk` loads the current settings from the file, and raises ConfigError if they are invalid."""
+        self._config, self._on_disk = config, on_disk
+        self._woken = asyncio.Event()
+        # Each service address as it was last seen on lo, and the addresses that a systemd unit has added.
+        self._seen: dict[Address, interfaces.Assigned] = {}
+        self._by_unit: set[Address] = set()
+        self._restored_at: dict[Address, float] = {}
+        # Maps each interface to its private key. The keys are cached because only root can read the key file.
+        self._keys: dict[str, str] = {}
+        self._failed: set[str] = set()
+
+    def wake(self) -> None:
+        self._woken.set()
+
+    async def run(self, on_restored: Callable[[list[str]], None]) -> None:
+        settle_s = _SETTLE_S
+        self.wake()
+        while True:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_EVERY_S):
+                    await self._woken.wait()
+            await asyncio.sleep(settle_s)
+            self._woken.clear()
+            if restored := await threads.run("restorer", self.restore):
+                on_restored(restored)
+            settle_s = min(2 * settle_s, _EVERY_S) if restored else _SETTLE_S
+
+    def restore(self) -> list[str]:
+        """Apply all needed repairs and return descriptions of what was restored. This call blocks."""
+        restored: list[str] = []
+        failed: dict[str, str] = {}
+
+        def apply(repairs: Iterable[Repair]) -> None:
+            for repair in repairs:
+                try:
+                    repair.apply()
+                    restored.append(repair.what)
+                except (OSError, ConfigError) as error:
+                    failed[repair.what] = getattr(error, "strerror", None) or str(error)
+
+        try:
+            apply(self._addresses())
+            for path in self._config.paths:
+                if path.tunnel is not None:
+                    with interface.locked(path.interface):
+                        apply(self._tunnel(path, path.tunnel))
+        except OSError as error:
+            failed["addresses and interfaces"] = error.strerror or str(error)
+        for what in failed.keys() - self._failed:
+            log.warning("cannot restore %s: %s", what, failed[what])
+        self._failed = set(failed)
+        return restored
+
+    def _addresses(self) -> Iterator[Repair]:
+        on_lo = {each.ip: each for each in interfaces.addresses(interfaces.LOOPBACK)}
+        for address in self._config.addresses:
+            if running := facts.address_unit_runs(address):
+                self._by_unit.add(address)
+            stopped = not running and address in self._by_unit
+            if address in on_lo:
+                self._seen[address] = on_lo[address]
+                if stopped and monotonic() - self._restored_at.pop(address, -inf) < _UNDO_S:
+                    interfaces.remove_address(interfaces.LOOPBACK, on_lo[address])
+            elif stopped:
+                self._by_unit.discard(address)
+                self._seen.pop(address, None)
+            elif (running or (address in self._seen and self._config.steering.enabled)) and (
+                address in self._settings().addresses
+            ):
+                self._restored_at[address] = monotonic()
+                add = partial(
+                    interfaces.add_address, interfaces.LOOPBACK, self._seen.get(address) or ip_interface(address)
+                )
+                yield Repair(f"service address {address} on lo", add)
+
+    def _tunnel(self, path: Path, tunnel: Tunnel) -> Iterator[Repair]:
+        for repair in self._tunnel_repairs(path, tunnel):
+            now = self._settings()
+            tunnels = [(each.interface, each.networks, each.tunnel, now.steering.mark) for each in now.paths]
+            if (path.interface, path.networks, tunnel, self._config.steering.mark) not in tunnels:
+                return
+            yield repair
+
+    def _tunnel_repairs(self, path: Path, tunnel: Tunnel) -> Iterator[Repair]:
+        name, mark = path.interface, self._config.steering.mark
+
+        def configure() -> None:
+            interface.configure(name, self._keys.get(name) or interface.read_key(tunnel), tunnel.port, mark)
+
+        if interface.was_deleted(path, tunnel):
+            yield Repair(f"interface {name}", configure)
+        yield from interface.repairs(path, tunnel)
+        # Ignore a device that cannot be read, because wireguard/service.py reports it.
+        with suppress(OSError):
+            if (found := device.read(name, _DEVICE_TIMEOUT_S)) is not None:
+                if found.key:
+                    self._keys[name] = device.private_key(name)
+                if not found.key or (found.port, found.mark) != (tunnel.port, mark):
+                    yield Repair(f"key, port and mark of {name}", configure)
+
+    def _settings(self) -> Config:
+        try:
+            return self._on_disk()
+        except ConfigError:
+            return self._config

@@ -1,0 +1,686 @@
+"""The agent's MQTT client. It runs paho in its own thread, with one session to the first broker that works.
+
+The thread owns every socket and paho object. The event loop only fills bounded queues under a lock (the newest reports,
+the newest retained payloads and the event backlog) and wakes the thread. Incoming messages reach the loop through
+`call_soon_threadsafe`.
+
+Every new session sends presence, observed, the subscriptions and then the backlog, so a broker that has lost its data
+knows the node again. A replaced session is closed without DISCONNECT, so the old broker publishes the last will. If the
+old and the new broker are the same, the takeover publishes the will before the new presence. The agent subscribes to
+its own presence, and announces itself again if an "offline" message still arrives last.
+
+`vagus_protocol.brokers` decides which broker to use, when to abandon it and when to return to a preferred one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import random
+import select
+import socket
+import ssl
+import threading
+from collections import deque
+from collections.abc import Callable
+from dataclasses import dataclass
+from ipaddress import ip_address
+from pathlib import Path
+from time import monotonic
+from typing import Any, Final
+
+import paho.mqtt.client as mqtt
+from msgspec.structs import replace
+from paho.mqtt.enums import CallbackAPIVersion
+from paho.mqtt.reasoncodes import ReasonCode
+
+from vagus_agent import config
+from vagus_agent.uplink.backlog import Backlog
+from vagus_protocol import compression, topics
+from vagus_protocol.brokers import CONNECT_S, KEEPALIVE_S, RETURN_SOON_S, Rotation, Said, Silence
+from vagus_protocol.codec import encode
+from vagus_protocol.messages import Event
+from vagus_runtime import names, tls
+from vagus_runtime.settings import ConfigError, doubt_of, read_line
+from vagus_runtime.text import Unusable
+
+log = logging.getLogger(__name__)
+
+# On a clean stop, wait `GOODBYE_S` for the broker to acknowledge the goodbye message. `stop` returns within `STOP_S`.
+GOODBYE_S: Final = 1.0
+STOP_S: Final = 2.0
+# The minimum seconds between re-announcements when a different presence message appears under this node's name.
+REANNOUNCE_S: Final = 1.0
+# The MQTT 5 reason code for a message without subscribers. Such events are kept, and are sent again every
+# `UNHEARD_RETRY_S` or as soon as a controller appears. MQTT 3.1.1 has no such code, so the events are lost there.
+NO_SUBSCRIBERS: Final = 0x10
+UNHEARD_RETRY_S: Final = 2.0
+# TCP_USER_TIMEOUT makes the kernel drop a connection with unacknowledged data, so that nothing lingers on a dead path.
+USER_TIMEOUT_MS: Final = 3000
+# A broker's address may be inside the backup network, where the MTU of vagus's routes does not apply. This segment size
+# limits packets to 1280 bytes.
+_MAX_SEGMENT_BYTES: Final = 1220
+RETAINED: Final[tuple[topics.NodeLeaf, ...]] = ("presence", "observed")
+NOT_AUTHORIZED: Final = ("Bad user name or password", "Not authorized", "Banned")
+
+
+@dataclass(frozen=True, slots=True)
+class Session:
+    """An established MQTT session: the broker and its index in the list of brokers."""
+
+    index: int
+    broker: config.Broker
+
+    @property
+    def name(self) -> str:
+        return f"{self.broker.host}:{self.broker.port}"
+
+
+class Unreachable(Exception):
+    """A session could not be established. The message names the broker and what to check.
+
+    `refused` is True if only an operator can fix the problem, as with a wrong password.
+    """
+
+    def __init__(self, reason: str, *, refused: bool = False) -> None:
+        super().__init__(reason)
+        self.refused = refused
+
+
+class _Client(mqtt.Client):
+    """A single MQTT connection. Clients are never reused, so no paho state leaks from one session to the next."""
+
+    def __init__(self, protocol: str, client_id: str) -> None:
+        five = protocol == "5"
+        super().__init__(
+            CallbackAPIVersion.VERSION2,
+            client_id=client_id,
+            protocol=mqtt.MQTTv5 if five else mqtt.MQTTv311,
+            clean_session=None if five else True,
+            reconnect_on_failure=False,
+        )
+        self.suppress_exceptions = True
+        self.connect_timeout = CONNECT_S
+        self.connack: ReasonCode | None = None
+        self.silence = Silence(monotonic())
+        # `compresses` is whether the broker accepts compressed reports, or None while unknown. `asking` is the id of
+        # the test message that finds out.
+        self.compresses: bool | None = None if five else False
+        self.asking: int | None = None
+        self.on_connect = self._connected
+        self.on_socket_open = self._tune
+
+    def _connected(self, _client: mqtt.Client, _data: Any, _flags: Any, reason: ReasonCode, _props: Any) -> None:
+        self.connack = reason
+
+    def _tune(self, _client: mqtt.Client, _data: Any, sock: Any) -> None:
+        # Without TCP_NODELAY, an event waits 40 ms or more for the acknowledgement of the previous event.
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, USER_TIMEOUT_MS)
+
+    def _create_socket_connection(self) -> socket.socket:
+        try:
+            address = ip_address(self._host)
+        except ValueError:
+            return names.connect(self._host, self._port, self.connect_timeout)
+        sock = socket.socket(socket.AF_INET if address.version == 4 else socket.AF_INET6)
+        try:
+            # Set the segment size before connecting, because the broker learns it from the SYN.
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, _MAX_SEGMENT_BYTES)
+            sock.settimeout(self.connect_timeout)
+            sock.connect(socket.getaddrinfo(self._host, self._port, flags=socket.AI_NUMERICHOST)[0][4])
+        except OSError:
+            sock.close()
+            raise
+        return sock
+
+    def _ssl_wrap_socket(self, tcp_sock: Any) -> ssl.SSLSocket:
+        # Overridden because paho's version leaves the socket open when the handshake fails.
+        assert self._ssl_context is not None
+        return self._ssl_context.wrap_socket(tcp_sock, server_hostname=_host(self._host))
+
+    def _sock_recv(self, bufsize: int) -> bytes:
+        data = super()._sock_recv(bufsize)
+        self.silence.heard(monotonic())
+        return data
+
+    def pump(self, timeout: float, wake: int) -> None:
+        """Wait for the socket or `wake`, then do all pending I/O. `socket()` returns None once the connection ends."""
+        sock = self.socket()
+        if sock is None:
+            return
+        pending = sock.pending() if isinstance(sock, ssl.SSLSocket) else 0
+        readers: list[Any] = [sock, wake]
+        writers: list[Any] = [sock] if self.want_write() else []
+        readable, writable, _ = select.select(readers, writers, [], 0.0 if pending else max(timeout, 0.0))
+        if wake in readable:
+            os.eventfd_read(wake)
+        if sock in readable or pending:
+            self.loop_read()
+        if writable and self.socket() is not None:
+            self.loop_write()
+        if self.socket() is not None:
+            self.loop_misc()
+
+    def close(self) -> None:
+        """Close the socket without sending DISCONNECT, so that the broker publishes the last will."""
+        self._sock_close()
+
+
+class Uplink:
+    """The agent's MQTT connection to the controllers.
+
+    Call all methods from the event loop's thread. None of them blocks. The callbacks receive unverified payloads:
+
+      on_desired(payload)                       a message on this node's `desired` topic
+      on_roster(payload)                        this node's roster; pass None to skip that subscription
+      on_controllers(topic, payload, retained)  a controller's presence, which may be a retained message
+      on_session(session, reason)               a new session, or None and the reason why it ended
+      on_refused(text)                          each refused login, which only an operator can fix
+    """
+
+    def __init__(
+        self,
+        settings: config.Mqtt,
+        *,
+        fleet: str,
+        node: str,
+        loop: asyncio.AbstractEventLoop,
+        will: bytes,
+        on_desired: Callable[[bytes], None],
+        on_controllers: Callable[[str, bytes, bool], None],
+        on_session: Callable[[Session | None, str], None],
+        on_refused: Callable[[str], object],
+        on_roster: Callable[[bytes], None] | None = None,
+    ) -> None:
+        self._settings = settings
+        self._client_id = f"vagus-{fleet}-{node}"
+        self._topics = {leaf: topics.node(fleet, node, leaf) for leaf in topics.NODE_LEAVES}
+        self._compressed = topics.compressed(fleet, node)
+        self._subscriptions = [*topics.agent_subscriptions(fleet, node), (self._topics["presence"], 1)]
+        self._roster, self._on_roster = topics.roster(fleet, node), on_roster
+        if on_roster is not None:
+            self._subscriptions.append((self._roster, 1))
+        self._loop = loop
+        self._will = will
+        self._on_desired = on_desired
+        self._on_controllers = on_controllers
+        self._on_session = on_session
+        self._on_refused = on_refused
+
+        # The following state is shared with the event loop's thread and guarded by this lock. The lock is reentrant
+        # because paho may call `_published` from inside a publish.
+        self._lock = threading.RLock()
+        self._backlog = Backlog(settings.backlog)
+        self._retained: dict[topics.NodeLeaf, bytes] = {}
+        self._unsent: set[topics.NodeLeaf] = set()
+        self._reports: deque[tuple[bytes, bool]] = deque(maxlen=4)
+        self._down_paths: list[tuple[str, str]] = []
+        self._brokers = settings.brokers
+        self._hurried = False
+        self._goodbye: bytes | None = None
+        self._stopping = False
+
+        # The following state belongs to the MQTT thread.
+        self._wake = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
+        self._rotation = Rotation(len(settings.brokers))
+        self._said = Said()
+        # Brokers that get no compressed reports, because they disconnect a client that publishes to a forbidden topic.
+        self._plain_only: set[config.Broker] = set()
+        self._announce_at: float | None = None
+        self._announced = 0.0
+        # When to send events again after the broker has reported that they have no subscribers.
+        self._unheard_until: float | None = None
+        self._looker: threading.Thread | None = None
+        self._found: tuple[int, _Client | None] | None = None
+        self._stopped = asyncio.Event()
+        self._thread = threading.Thread(target=self._run, name="uplink", daemon=True)
+
+    # --- methods for the event loop ----------------------------------------------------------------------------------
+
+    @property
+    def dropped_events(self) -> int:
+        """Return the number of events that were dropped because the backlog overflowed."""
+        return self._backlog.dropped
+
+    @property
+    def waiting_events(self) -> int:
+        return len(self._backlog)
+
+    def start(self) -> None:
+        self._thread.start()
+
+    async def stop(self, goodbye: bytes) -> None:
+        """Publish `goodbye` (an offline `Presence`) instead of the last will, and disconnect. Returns within 2 s."""
+        with self._lock:
+            self._goodbye = goodbye
+            self._stopping = True
+        self._rouse()
+        try:
+            async with asyncio.timeout(STOP_S):
+                await self._stopped.wait()
+        except TimeoutError:
+            log.warning("mqtt: no clean disconnect within %g s; the broker will publish the last will", STOP_S)
+
+    def publish_report(self, payload: bytes, *, compress: bool = False) -> None:
+        """Publish a report with QoS 0. Without a session it is dropped, since the next report supersedes it.
+
+        `compress` takes effect only if the broker allows compressed reports.
+        """
+        with self._lock:
+            if self._rotation.current is not None:
+                self._reports.append((payload, compress))
+        self._rouse()
+
+    def publish_event(self, event: Event) -> None:
+        """Queue an event for in-order delivery with QoS 1. An event that waits for a session is sent with its age."""
+        with self._lock:
+            self._backlog.add(monotonic(), event)
+        self._rouse()
+
+    def publish_retained(self, leaf: topics.NodeLeaf, payload: bytes) -> None:
+        """Publish a retained presence or observed message. The newest one is published again in every new session."""
+        with self._lock:
+            self._retained[leaf] = payload
+            self._unsent.add(leaf)
+        self._rouse()
+
+    def path_down(self, peer: str, path: str) -> None:
+        """Report a dead link. A session over that link switches to another broker at once, if there is one."""
+        with self._lock:
+            self._down_paths.append((peer, path))
+        self._rouse()
+
+    def set_brokers(self, brokers: tuple[config.Broker, ...]) -> None:
+        """Replace the list of brokers. The current session continues if its broker is still in the list."""
+        self._brokers = brokers
+        self._rouse()
+
+    def hurry(self) -> None:
+        """Try a preferred broker soon, because no leading controller is connected to the current broker."""
+        self._hurried = True
+        self._rouse()
+
+    def _rouse(self) -> None:
+        os.eventfd_write(self._wake, 1)
+
+    # --- MQTT thread -------------------------------------------------------------------------------------------------
+
+    def _run(self) -> None:
+        try:
+            while not self._stopping:
+                try:
+                    self._next_session()
+                except Exception as error:
+                    # No error may end this thread. Without it, the agent would look alive but report nothing.
+                    self._say("unexpected", logging.ERROR, f"mqtt: unexpected {type(error).__name__}: {error}")
+                    self._drop_session(f"unexpected {type(error).__name__}")
+                    self._pause(1.0)
+        finally:
+            self._tell(self._stopped.set)
+
+    def _next_session(self) -> None:
+        self._take_brokers(None)
+        index, wait_s = self._rotation.next(monotonic())
+        if wait_s > 0:
+            self._pause(wait_s)
+            return
+        client = self._attempt(index)
+        while client is not None:
+            broker = self._settings.brokers[index]
+            if broker in self._plain_only:
+                client.compresses = False
+            try:
+                index, successor = self._serve(index, client)
+            finally:
+                client.close()
+            if client.asking is not None:
+                self._plain_only.add(broker)
+            client = successor
+
+    def _take_brokers(self, current: config.Broker | None) -> bool:
+        """Apply a changed broker list. Return False if `current`, the session's broker, is not in the new list."""
+        brokers = self._brokers
+        if brokers == self._settings.brokers:
+            return True
+        if self._looker is not None:
+            if current is not None or self._looker.is_alive():
+                return True
+            # This background attempt outlived its session, and its result refers to an index in the old list.
+            if self._found is not None and self._found[1] is not None:
+                self._found[1].close()
+            self._found = self._looker = None
+        if current is not None and current not in brokers:
+            return False
+        with self._lock:
+            self._settings, self._rotation = replace(self._settings, brokers=brokers), Rotation(len(brokers))
+            if current is not None:
+                self._rotation.connected(monotonic(), brokers.index(current), random.random())
+        return True
+
+    def _pause(self, seconds: float) -> None:
+        """Sleep for `seconds`, or until the thread is woken. Waking early is harmless, since callers check again."""
+        readable, _, _ = select.select([self._wake], [], [], seconds)
+        if readable:
+            os.eventfd_read(self._wake)
+
+    def _attempt(self, index: int) -> _Client | None:
+        try:
+            return self._open(index)
+        except Exception as error:
+            if not isinstance(error, Unreachable):
+                error = Unreachable(f"broker {self._settings.brokers[index].host}: {type(error).__name__}: {error}")
+            self._rotation.failed(monotonic(), index, random.random(), refused=error.refused)
+            if error.refused:
+                self._tell(self._on_refused, f"mqtt: {error}")
+                return None
+            _, wait_s = self._rotation.next(monotonic())
+            self._say(f"broker {index}", logging.WARNING, f"mqtt: {error}", f"; next attempt in {max(wait_s, 0):.1f} s")
+            return None
+
+    def _open(self, index: int) -> _Client:
+        """Connect and log in to a broker. Raises Unreachable.
+
+        This blocks for up to `CONNECT_S`, plus the same again for TLS, for a name lookup and for each additional
+        address of the broker.
+        """
+        broker, settings = self._settings.brokers[index], self._settings
+        client = _Client(settings.protocol, self._client_id)
+        client.will_set(self._topics["presence"], self._will, qos=1, retain=True)
+        client.on_message = self._message
+        client.on_publish = self._published
+        client.on_subscribe = self._subscribed
+        _log_in(client, settings, broker)
+        return client
+
+    def _serve(self, index: int, client: _Client) -> tuple[int, _Client | None]:
+        """Run one session until it ends.
+
+        If a preferred broker takes over, return its index and its connected client. Otherwise return `index` and None.
+        """
+        session = Session(index, self._settings.brokers[index])
+        with self._lock:
+            self._rotation.connected(monotonic(), index, random.random())
+            self._unsent = set(self._retained)
+            self._reports.clear()
+            self._down_paths.clear()
+        self._announce_at = self._unheard_until = None
+        # Publish presence and observed before subscribing, so that the retained presence that comes back is the current
+        # one.
+        self._flush(client)
+        client.subscribe(self._subscriptions)
+        log.info("mqtt: session with broker %s", session.name)
+        self._tell(self._on_session, session, f"session with broker {session.name}")
+
+        reason, hinted = "", False
+        while not reason:
+            self._flush(client)
+            if client.socket() is None:
+                reason = "connection lost"
+                break
+            if self._stopping:
+                self._leave(client)
+                return index, None
+            client.pump(self._timeout(client), self._wake)
+            if self._on_dead_path(session.broker):
+                reason, hinted = f"path {session.broker.path} to {session.broker.peer} is down", True
+                break
+            if not self._take_brokers(session.broker):
+                reason = "no longer a broker of this fleet"
+                break
+            if self._hurried:
+                self._hurried = False
+                self._rotation.hurry(monotonic(), RETURN_SOON_S * random.random())
+            match client.silence.check(monotonic()):
+                case "ping":
+                    client._send_pingreq()
+                case "silent":
+                    reason = "silent"
+            if handover := self._look_for_earlier():
+                self._session_over()
+                return handover
+        if self._looker is not None:
+            # The background attempt may have reached the same broker by another address and taken this session over. If
+            # so, it becomes the next session.
+            self._looker.join(2 * CONNECT_S)
+            if handover := self._look_for_earlier():
+                self._session_over()
+                return handover
+        self._drop_session(f"broker {session.name}: {reason}", hinted=hinted)
+        return index, None
+
+    def _timeout(self, client: _Client) -> float:
+        due = (client.silence.deadline(), self._announce_at, self._unheard_until)
+        return min(at for at in due if at is not None) - monotonic()
+
+    def _session_over(self) -> None:
+        with self._lock:
+            self._backlog.requeue()
+
+    def _drop_session(self, reason: str, *, hinted: bool = False) -> None:
+        if self._rotation.current is None:
+            return
+        self._session_over()
+        with self._lock:
+            self._rotation.lost(monotonic(), random.random(), hinted=hinted)
+        self._say("session", logging.WARNING, f"mqtt: {reason}; reconnecting")
+        self._tell(self._on_session, None, reason)
+
+    def _flush(self, client: _Client) -> None:
+        """Publish all queued retained messages, reports and events."""
+        now = monotonic()
+        with self._lock:
+            if self._announce_at is not None and now >= self._announce_at:
+                self._announce_at, self._announced = None, now
+                self._unsent.add("presence")
+            for leaf in RETAINED:
+                if leaf in self._unsent and leaf in self._retained:
+                    client.publish(self._topics[leaf], self._retained[leaf], qos=1, retain=True)
+            self._unsent.clear()
+            while self._reports:
+                self._send_report(client, *self._reports.popleft())
+            if self._unheard_until is not None and now >= self._unheard_until:
+                self._unheard_until = None
+            while (
+                self._unheard_until is None
+                and client.socket() is not None
+                and (event := self._backlog.peek(now)) is not None
+            ):
+                self._backlog.sent(client.publish(self._topics["event"], encode(event), qos=1).mid)
+
+    def _send_report(self, client: _Client, payload: bytes, compress: bool) -> None:
+        """Publish a report, compressed if that is requested and allowed.
+
+        An ACL from before release 0.3 would silently drop compressed reports, so a test message checks the topic first.
+        """
+        if compress and client.compresses:
+            client.publish(self._compressed, compression.compress(payload), qos=0)
+            return
+        client.publish(self._topics["report"], payload, qos=0)
+        if compress and client.compresses is None and client.asking is None:
+            client.asking = client.publish(self._compressed, b"", qos=1).mid
+
+    def _on_dead_path(self, broker: config.Broker) -> bool:
+        with self._lock:
+            down, self._down_paths = self._down_paths, []
+        return len(self._settings.brokers) > 1 and bool(broker.peer) and (broker.peer, broker.path) in down
+
+    def _leave(self, client: _Client) -> None:
+        """Publish the goodbye message and disconnect, waiting at most `GOODBYE_S` for the acknowledgement."""
+        if self._goodbye is None:
+            return
+        deadline = monotonic() + GOODBYE_S
+        goodbye = client.publish(self._topics["presence"], self._goodbye, qos=1, retain=True)
+        while not goodbye.is_published() and client.socket() is not None and monotonic() < deadline:
+            client.pump(deadline - monotonic(), self._wake)
+        client.disconnect()
+        if self._looker is not None:
+            self._looker.join(CONNECT_S / 2)
+            if self._found is not None and self._found[1] is not None:
+                self._found[1].disconnect()
+
+    # --- returning to a preferred broker -----------------------------------------------------------------------------
+
+    def _look_for_earlier(self) -> tuple[int, _Client] | None:
+        """Return a connection to a preferred broker if a background attempt has made one.
+
+        Start an attempt if one is due.
+        """
+        if self._found is not None:
+            (index, client), self._found, self._looker = self._found, None, None
+            if client is not None and client.socket() is not None:
+                return index, client
+            self._rotation.stayed(monotonic(), random.random())
+        elif self._looker is None and (target := self._rotation.earlier(monotonic())) is not None:
+            self._looker = threading.Thread(target=self._look, args=(target,), name="uplink-look", daemon=True)
+            self._looker.start()
+        return None
+
+    def _look(self, index: int) -> None:
+        client: _Client | None = None
+        try:
+            client = self._open(index)
+        except Exception as error:
+            log.debug("mqtt: still disconnected: %s", error)
+        self._found = (index, client)
+        self._rouse()
+
+    # --- paho callbacks, called in the MQTT thread -------------------------------------------------------------------
+
+    def _message(self, _client: mqtt.Client, _data: Any, message: mqtt.MQTTMessage) -> None:
+        topic, payload = message.topic, bytes(message.payload)
+        if topic == self._topics["desired"]:
+            self._tell(self._on_desired, payload)
+        elif topic == self._roster and self._on_roster is not None:
+            self._tell(self._on_roster, payload)
+        elif topic == self._topics["presence"]:
+            if payload != self._retained.get("presence"):
+                self._announce_at = max(monotonic(), self._announced + REANNOUNCE_S)
+        else:
+            self._unheard_until = None
+            self._tell(self._on_controllers, topic, payload, message.retain)
+
+    def _published(self, client: mqtt.Client, _data: Any, mid: int, reason: ReasonCode, _props: Any) -> None:
+        if isinstance(client, _Client) and mid == client.asking:
+            client.asking, client.compresses = None, not reason.is_failure
+            if reason.is_failure:
+                text = f"mqtt: reports are not compressed: the broker's ACL does not allow {self._compressed}"
+                self._say("compressed", logging.INFO, text)
+            return
+        if reason.is_failure:
+            self._say(
+                "publish",
+                logging.WARNING,
+                f"mqtt: the broker does not allow user {self._settings.username!r} to publish ({reason}); check its "
+                "ACL",
+            )
+        with self._lock:
+            if reason.value == NO_SUBSCRIBERS and self._backlog.flying(mid):
+                self._backlog.requeue()
+                self._unheard_until = monotonic() + UNHEARD_RETRY_S
+            else:
+                self._backlog.acked(mid)
+
+    def _subscribed(self, _client: mqtt.Client, _data: Any, _mid: int, reasons: list[ReasonCode], _props: Any) -> None:
+        for (topic, _), reason in zip(self._subscriptions, reasons, strict=False):
+            if reason.is_failure:
+                self._say(topic, logging.WARNING, f"mqtt: subscription to {topic} refused ({reason}); check the ACL")
+
+    # --- callbacks into the event loop, and logging ------------------------------------------------------------------
+
+    def _tell(self, callback: Callable[..., object], *args: object) -> None:
+        try:
+            self._loop.call_soon_threadsafe(self._call, callback, args)
+        except RuntimeError:
+            # The event loop has closed, so stop the MQTT thread too.
+            self._stopping = True
+
+    def _call(self, callback: Callable[..., object], args: tuple[object, ...]) -> None:
+        try:
+            callback(*args)
+        except Exception as error:
+            name = getattr(callback, "__qualname__", repr(callback))
+            self._say(name, logging.ERROR, f"mqtt: {name} failed: {type(error).__name__}: {error}")
+
+    def _say(self, key: str, level: int, text: str, detail: str = "") -> None:
+        """Log `text`, at most once a minute while it stays the same. A change in `detail` alone does not count."""
+        if self._said.due(monotonic(), key, text):
+            log.log(level, "%s%s", text, detail)
+
+
+def try_login(settings: config.Mqtt, broker: config.Broker, client_id: str, timeout_s: float) -> None:
+    """Log in and out again, without a last will or any message. This call blocks. Raises Unreachable."""
+    client = _Client(settings.protocol, client_id)
+    client.connect_timeout = timeout_s
+    try:
+        _log_in(client, settings, broker)
+        client.disconnect()
+    finally:
+        client.close()
+
+
+def _log_in(client: _Client, settings: config.Mqtt, broker: config.Broker) -> None:
+    """Connect `client` and log in. Raises Unreachable, with an OSError as its cause if DNS, TCP or TLS failed."""
+    place = f"broker {broker.host}:{broker.port}"
+    if settings.username:
+        client.username_pw_set(settings.username, _password(settings.password_file) or None)
+    if broker.tls:
+        client.tls_set_context(_tls(settings))
+    wake = os.eventfd(0, os.EFD_CLOEXEC)
+    try:
+        client.connect(broker.host, broker.port, keepalive=KEEPALIVE_S)
+        deadline = monotonic() + client.connect_timeout
+        while client.connack is None and client.socket() is not None and monotonic() < deadline:
+            client.pump(deadline - monotonic(), wake)
+    except ssl.SSLError as error:
+        why = tls.clock_trouble(error) or f"{tls.reason(error)}; check mqtt.ca_file and the host name"
+        raise Unreachable(f"{place}: TLS failed: {why}") from error
+    except OSError as error:
+        raise Unreachable(f"{place}: {error.strerror or error or type(error).__name__}") from error
+    finally:
+        os.close(wake)
+    if client.connack is None:
+        gone = client.socket() is None
+        client.close()
+        if gone:
+            other = "3.1.1" if settings.protocol == "5" else "5"
+            raise Unreachable(
+                f'{place} closed the connection on CONNECT; does it need mqtt.protocol = "{other}", or TLS?'
+            )
+        raise Unreachable(
+            f"{place} does not respond to CONNECT: it is frozen, or does not support MQTT {settings.protocol}"
+        )
+    if client.connack.is_failure:
+        client.close()
+        word = client.connack.getName()
+        if word not in NOT_AUTHORIZED:
+            raise Unreachable(f"{place} refused the connection: {word}")
+        named = settings.password_file
+        file = f" ({named}{doubt_of(Path(named))})" if named else ""
+        raise Unreachable(
+            f"{place} rejected user {settings.username!r} ({word}); check mqtt.username and mqtt.password_file{file}",
+            refused=True,
+        )
+
+
+def _host(name: str) -> str | bytes:
+    """Return an ASCII host name as bytes. A str would load the IDNA codec, which costs 0.3 MB."""
+    return name.encode() if name.isascii() else name
+
+
+def _password(file: str) -> str:
+    """Read the password from `file`. It is read for every attempt, because it may be replaced while the agent runs."""
+    if not file:
+        return ""
+    try:
+        return read_line(Path(file))
+    except ConfigError as error:
+        raise Unreachable(f"cannot read mqtt.password_file {error}", refused=True) from None
+
+
+def _tls(settings: config.Mqtt) -> ssl.SSLContext:
+    try:
+        return tls.context(settings.ca_file, settings.cert_file, settings.key_file)
+    except Unusable as error:
+        raise Unreachable(f"mqtt: TLS: {error}", refused=True) from None

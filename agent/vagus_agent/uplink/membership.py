@@ -1,0 +1,152 @@
+"""Manages this node's membership of the fleet: the card that it publishes and the roster that it receives."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from msgspec.structs import replace
+
+from vagus_agent.config import Config
+from vagus_agent.diagnostics import facts
+from vagus_agent.failover.state_file import RosterFile
+from vagus_agent.settings import fleet as fleet_settings
+from vagus_agent.settings.loader import load_keys
+from vagus_agent.uplink import roster
+from vagus_agent.wireguard import device, peers
+from vagus_protocol.codec import Rejected
+from vagus_protocol.messages import Card, Member, Roster
+from vagus_protocol.signing import open_roster, seal_card
+from vagus_runtime import threads
+
+log = logging.getLogger("vagus")
+
+# Seconds between checks for an interface that has appeared or changed its address.
+_LOOK_EVERY_S: Final = 15.0
+# Seconds to wait for the saved roster, so that a hung disk cannot keep the agent from starting.
+_START_S: Final = 10.0
+
+
+def with_roster(config: Config) -> Config:
+    """Return `config` with the peers and brokers from the saved roster, for commands that run outside the daemon."""
+    if config.roster is None:
+        return config
+    membership = Membership(config, load_keys(config).node)
+    membership.restore(RosterFile(config.state_dir).load())
+    brokers = fleet_settings.brokers(config.mqtt, membership.roster)
+    return replace(membership.join(config), mqtt=replace(config.mqtt, brokers=brokers))
+
+
+class Membership:
+    def __init__(self, config: Config, key: bytes) -> None:
+        """`config` holds the settings as loaded from the file. Without a `[roster]` table, this class does nothing."""
+        self._config = config
+        self._key = key
+        self._file = RosterFile(config.state_dir)
+        self.roster: Roster | None = None
+        self._member: Member | None = None
+        self._unsaved = b""
+        self._news = asyncio.Event()
+
+    async def start(self) -> None:
+        """Load the saved roster, so that the agent keeps its peers and moves no traffic after a restart."""
+        if self._config.roster is None:
+            return
+        try:
+            payload = await asyncio.wait_for(threads.run("roster", self._file.load), _START_S)
+        except TimeoutError:
+            log.error(
+                "cannot read %s: the disk is not responding; waiting for the controller's next roster", self._file
+            )
+            payload = b""
+        self.restore(payload)
+        await self._look()
+
+    def restore(self, payload: bytes) -> None:
+        if payload and (trouble := self._open(payload)):
+            log.error("ignoring %s: %s", self._file, trouble)
+
+    def take(self, payload: bytes) -> str | None:
+        """Process a roster received from the broker.
+
+        Return "" if the roster is newer and was accepted, None if it is empty or unchanged, and otherwise the reason
+        for refusing it.
+        """
+        if not payload:
+            return None
+        last = self.roster
+        if trouble := self._open(payload):
+            return trouble
+        if self.roster is last:
+            return None
+        self._unsaved = payload
+        self._news.set()
+        return ""
+
+    def join(self, config: Config) -> Config:
+        """Return `config` with the roster's peers added to the peers from the file."""
+        # Use the `[roster]` networks that the agent started with. A change to that table requires a restart.
+        joined = roster.join(replace(config, roster=self._config.roster), self.roster)
+        for name, why in joined.refused.items():
+            log.warning("%s is in the fleet's roster, but was not added as a peer: %s", name, why)
+        return replace(config, peers=joined.config.peers)
+
+    @property
+    def card(self) -> str:
+        if self._member is None:
+            return ""
+        epoch = self.roster.epoch if self.roster is not None else 0
+        return seal_card(Card(v=1, fleet=self._config.fleet, member=self._member, epoch=epoch), self._key)
+
+    async def run(self, on_card: Callable[[], None]) -> None:
+        """Save new rosters and watch this node's addresses. Call `on_card` when the node's card changes."""
+        while True:
+            if self._unsaved:
+                payload, self._unsaved = self._unsaved, b""
+                try:
+                    await threads.run("roster", partial(self._file.save, payload))
+                except OSError as error:
+                    log.error(
+                        "%s cannot be written: %s; after a restart the agent would use an older list of peers",
+                        self._file,
+                        error.strerror,
+                    )
+            if await self._look():
+                on_card()
+            self._news.clear()
+            try:
+                await asyncio.wait_for(self._news.wait(), _LOOK_EVERY_S)
+            except TimeoutError:
+                continue
+
+    async def _look(self) -> bool:
+        """Re-read this node's addresses and tunnels, and return whether they have changed."""
+        before = self._member
+        self._member = roster.with_known_tunnels(await threads.run("interfaces", self._own), before)
+        return self._member != before
+
+    def _own(self) -> Member:
+        devices = {}
+        for path in peers.paths(self._config):
+            try:
+                found = device.read(path.interface)
+            except OSError as error:
+                # Log at debug level only, because the WireGuard reconciler already warns about this.
+                log.debug("%s: its WireGuard key cannot be read: %s", path.interface, error)
+                continue
+            if found is not None and found.key:
+                devices[path.name] = found.key, found.port
+        return roster.own(self._config, facts.interfaces(()), devices)
+
+    def _open(self, payload: bytes) -> str:
+        found = open_roster(payload, self._key, self._config.fleet, self._config.node)
+        if isinstance(found, Rejected):
+            return found.reason
+        if roster.newer(found, self.roster):
+            self.roster = found
+        elif found != self.roster:
+            return f"epoch {found.epoch} generation {found.generation} is older than the current roster: a replay"
+        return ""
